@@ -8,7 +8,9 @@ use std::sync::Arc;
 
 use super::Exit;
 use super::output::{print, print_error};
-use crate::config::{self, Config, GroupConfig, KeyType, Problems, StateDir, show_ports};
+use crate::config::{
+    self, Config, GroupConfig, KeyType, Problems, Protocol, StateDir, show_ports, show_ranges,
+};
 use crate::groups::saved_groups::SavedGroups;
 use crate::groups::{GroupRegistry, SharedStatus, Status};
 use crate::logging;
@@ -66,9 +68,19 @@ fn print_problems(name: &str, problems: &Problems) {
 }
 
 fn summary(path: &Path, config: &Config, key_type: KeyType, warnings: &[String]) -> String {
-    let mut rows = vec![
-        ("addresses", joined(&config.bind_addrs)),
-        ("ports", show_ports(config.ports.iter().copied())),
+    let mut rows = vec![("addresses", joined(&config.bind_addrs))];
+    if !config.ports.is_empty() {
+        rows.push(("ports", show_ports(config.ports.iter().copied())));
+    }
+    if !config.udp_ports.is_empty() {
+        let ports = show_ports(config.udp_ports.iter().copied());
+        let seconds = config.udp_timeout.as_secs_f64();
+        rows.push((
+            "UDP ports",
+            format!("{ports}; sessions end after {seconds} s of silence"),
+        ));
+    }
+    rows.extend([
         ("key", key(key_type, config.key_ipv6_prefix)),
         (
             "sticks",
@@ -79,7 +91,7 @@ fn summary(path: &Path, config: &Config, key_type: KeyType, warnings: &[String])
             ),
         ),
         ("balance", config.balance.to_string()),
-    ];
+    ]);
     rows.extend(optional_rows(config));
     rows.push(("groups", config.groups.len().to_string()));
     let mut lines = vec![format!("{} is valid\n", path.display())];
@@ -89,7 +101,9 @@ fn summary(path: &Path, config: &Config, key_type: KeyType, warnings: &[String])
     );
     for group in &config.groups {
         lines.push(format!("  {}", group_line(group)));
-        let targets = target_lines(group).into_iter();
+        let targets = Protocol::ALL
+            .into_iter()
+            .flat_map(|it| target_lines(group, it));
         lines.extend(targets.map(|line| format!("      {line}")));
     }
     lines.push(counted_or_none(warnings.len(), "warning"));
@@ -179,6 +193,9 @@ fn group_line(group: &GroupConfig) -> String {
     if let Some(max) = group.max_connections {
         let _ = write!(line, ", at most {max} connections");
     }
+    if let Some(timeout) = group.udp_timeout {
+        let _ = write!(line, ", UDP timeout {} s", timeout.as_secs_f64());
+    }
     if let Some(version) = group.send_proxy {
         let _ = write!(line, ", PROXY header {version}");
     }
@@ -194,21 +211,22 @@ fn group_line(group: &GroupConfig) -> String {
     line
 }
 
-/// One line for each host with the same ports as the listeners, and one for each port that is mapped to
-/// another.
-fn target_lines(group: &GroupConfig) -> Vec<String> {
+/// One line for each host with the same ports as the listeners, and one for each port or range that
+/// is mapped to another.
+fn target_lines(group: &GroupConfig, protocol: Protocol) -> Vec<String> {
     let mut by_host: BTreeMap<String, Vec<u16>> = BTreeMap::new();
     let mut mapped = Vec::new();
-    for (&port, target) in &group.targets {
-        match target.host_for(port) {
-            Some(host) => by_host.entry(host).or_default().push(port),
-            None => mapped.push(format!("{port} → {target}")),
+    for (port, target) in group.targets_of(protocol) {
+        match target.host_for(*port) {
+            Some(host) => by_host.entry(host).or_default().push(*port),
+            None => mapped.push((port, target)),
         }
     }
     let shown = by_host
         .into_iter()
-        .map(|(host, ports)| format!("{} → {host}", show_ports(ports)));
-    shown.chain(mapped).collect()
+        .map(|(host, ports)| (show_ports(ports), host));
+    let line = |(ports, target)| format!("{}{ports} → {target}", protocol.label());
+    shown.chain(show_ranges(mapped)).map(line).collect()
 }
 
 fn counted_or_none(count: usize, what: &str) -> String {

@@ -30,6 +30,11 @@ pub(super) fn port_range(text: &str) -> Option<(u16, u16)> {
     (first <= last).then_some((first, last))
 }
 
+/// The first and the last port of `6000` or `6000-6099`.
+pub(super) fn port_or_range(text: &str) -> Option<(u16, u16)> {
+    port_range(text).or_else(|| port(text).map(|port| (port, port)))
+}
+
 /// Ports as ranges: `5280-5282, 6000`.
 pub fn show_ports(ports: impl IntoIterator<Item = u16>) -> String {
     let mut ranges: Vec<(u16, u16)> = Vec::new();
@@ -166,6 +171,27 @@ impl TargetAddr {
             host: name.to_owned(),
             port,
         })
+    }
+
+    /// Its port; a Unix socket has none.
+    pub fn port(&self) -> Option<u16> {
+        match self {
+            TargetAddr::Socket(address) => Some(address.port()),
+            TargetAddr::Name { port, .. } => Some(*port),
+            TargetAddr::Unix(_) => None,
+        }
+    }
+
+    /// Another port of the same host. A Unix socket stays as it is.
+    #[must_use]
+    pub fn at(&self, port: u16) -> TargetAddr {
+        let mut target = self.clone();
+        match &mut target {
+            TargetAddr::Socket(address) => address.set_port(port),
+            TargetAddr::Name { port: own, .. } => *own = port,
+            TargetAddr::Unix(_) => {}
+        }
+        target
     }
 
     /// The host, if the target has the same port as the listener. A Unix socket has no ports and serves

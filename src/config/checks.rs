@@ -7,6 +7,7 @@ use std::time::Duration;
 use tcpffee_raft::settings::MAX_HEARTBEAT_MS;
 
 use super::addresses::{Host, IpNetwork, TargetAddr, show_ports};
+use super::choices::ProxyHeader;
 use super::environment::{Environment, KeyType};
 use super::settings::{Config, GroupConfig, HealthCheck, Peer};
 use super::sockets;
@@ -137,6 +138,14 @@ fn groups(top: &Table<'_>, config: &Config) {
             entry.warn(format!(
                 "never reached: all groups together have at most {all} connections (max_connections)"
             ));
+        }
+        if let Some(entry) = table.get("send_proxy")
+            && group.send_proxy == Some(ProxyHeader::V1)
+            && !group.udp_targets.is_empty()
+        {
+            entry.reject_for(
+                "\"v2\" or \"off\": the group has UDP targets, and version 1 is only for TCP",
+            );
         }
         unix_socket(&table, group);
         healthchecks(&table, config, group);

@@ -119,6 +119,38 @@ choice!(
     }
 );
 
+choice!(
+    /// The transport protocol of a port or a health check.
+    #[derive(PartialOrd, Ord, Hash)]
+    Protocol {
+        /// TCP
+        Tcp = "tcp",
+        /// UDP
+        Udp = "udp",
+    }
+);
+
+impl Protocol {
+    /// Both.
+    pub const ALL: [Protocol; 2] = [Protocol::Tcp, Protocol::Udp];
+
+    /// The text before its ports in messages. A port without one is a TCP port.
+    pub fn label(self) -> &'static str {
+        match self {
+            Protocol::Tcp => "",
+            Protocol::Udp => "UDP ",
+        }
+    }
+
+    /// The key that lists its ports.
+    pub(super) fn ports_key(self) -> &'static str {
+        match self {
+            Protocol::Tcp => "ports",
+            Protocol::Udp => "udp_ports",
+        }
+    }
+}
+
 /// Version of the PROXY protocol header that is sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ProxyHeader {

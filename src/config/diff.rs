@@ -3,18 +3,24 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use super::addresses::{TargetAddr, show_ports};
-use super::groups::show_targets;
+use super::addresses::show_ports;
+use super::choices::Protocol;
 use super::key::TakesEffect;
+use super::portmap::show_targets;
 use super::settings::{Config, GroupConfig, GroupId, HealthCheck, HttpCheck, Peer};
 use super::value::Setting;
 
 /// Every setting that applies except `ports`, as logs and pages may show it.
 pub fn shown_settings(config: &Config) -> Vec<(String, String)> {
-    let mut settings = top_settings(config);
+    let mut settings = top_settings(config, &["ports"]);
     for group in &config.groups {
         let path = format!("groups.{}.", group.id);
-        settings.extend(group.settings(&path));
+        settings.extend(group.settings(&path).into_iter().map(|mut setting| {
+            if setting.key.name() == "portmap" {
+                setting.shown = show_targets(&group.targets, &group.udp_targets);
+            }
+            setting
+        }));
         for (at, check) in group.healthchecks.iter().enumerate() {
             settings.extend(check_settings(&format!("{path}healthchecks[{at}]."), check));
         }
@@ -26,9 +32,9 @@ pub fn shown_settings(config: &Config) -> Vec<(String, String)> {
     shown.map(|setting| (setting.path, setting.shown)).collect()
 }
 
-fn top_settings(config: &Config) -> Vec<Setting> {
+fn top_settings(config: &Config, except: &[&str]) -> Vec<Setting> {
     let mut settings = config.settings("");
-    settings.retain(|setting| setting.key.pattern != "ports");
+    settings.retain(|setting| !except.contains(&setting.key.pattern));
     settings.extend(config.raft_sockets.settings(""));
     settings
 }
@@ -88,8 +94,11 @@ pub struct Changes {
 /// What a reload from one configuration to another changes.
 pub fn diff(old: &Config, new: &Config) -> Changes {
     let mut changes = Changes::default();
-    changes.ports(old, new);
-    changes.compare(top_settings(old), top_settings(new));
+    for protocol in Protocol::ALL {
+        changes.ports(protocol, old, new);
+    }
+    let ports = Protocol::ALL.map(Protocol::ports_key);
+    changes.compare(top_settings(old, &ports), top_settings(new, &ports));
     changes.groups(old, new);
     changes.compare_elements("peers", &old.peers, &new.peers, peer_settings);
     changes
@@ -146,20 +155,23 @@ impl Changes {
         }
     }
 
-    fn ports(&mut self, old: &Config, new: &Config) {
-        let ports = |config: &Config| -> BTreeSet<u16> { config.ports.iter().copied().collect() };
+    fn ports(&mut self, protocol: Protocol, old: &Config, new: &Config) {
+        let ports = |config: &Config| -> BTreeSet<u16> {
+            config.ports_of(protocol).iter().copied().collect()
+        };
         let (old_ports, new_ports) = (ports(old), ports(new));
         let mut add = |ports: BTreeSet<u16>, change: fn(String) -> [Option<String>; 2]| {
             if !ports.is_empty() {
                 let [from, to] = change(show_ports(ports));
-                self.add("ports", TakesEffect::Live, from, to);
+                self.add(protocol.ports_key(), TakesEffect::Live, from, to);
             }
         };
         add(&old_ports - &new_ports, |ports| [Some(ports), None]);
         add(&new_ports - &old_ports, |ports| [None, Some(ports)]);
         // Health checks try the single ports of a server, which stand for its ranges.
         let in_both = &old_ports & &new_ports;
-        let (old_singles, new_singles) = (&old.single_ports, &new.single_ports);
+        let (old_singles, new_singles) =
+            (old.single_ports_of(protocol), new.single_ports_of(protocol));
         add(&in_both & &(new_singles - old_singles), |ports| {
             [
                 Some(format!("{ports} in a range")),
@@ -185,7 +197,12 @@ impl Changes {
             .chain(new_groups.keys())
             .copied()
             .collect();
-        let shown = |group: &&GroupConfig| format!("portmap {}", show_targets(&group.targets));
+        let shown = |group: &&GroupConfig| {
+            format!(
+                "portmap {}",
+                show_targets(&group.targets, &group.udp_targets)
+            )
+        };
         for id in ids {
             let path = format!("groups.{id}");
             match (old_groups.get(&id), new_groups.get(&id)) {
@@ -213,20 +230,24 @@ impl Changes {
     /// Compares targets on ports that both configurations listen on: a port that is added or removed
     /// changes no group.
     fn portmap(&mut self, group: &str, old: (&Config, &GroupConfig), new: (&Config, &GroupConfig)) {
-        let is_listened = |config: &Config, port: &u16| config.ports.binary_search(port).is_ok();
-        let ports = old.0.ports.iter().filter(|port| {
-            is_listened(new.0, port) && old.1.targets.get(port) != new.1.targets.get(port)
+        let changed = Protocol::ALL.map(|protocol| {
+            let mut ports = old.0.ports_of(protocol).to_vec();
+            ports.retain(|port| {
+                new.0.ports_of(protocol).binary_search(port).is_ok()
+                    && old.1.targets_of(protocol).get(port) != new.1.targets_of(protocol).get(port)
+            });
+            (protocol, ports)
         });
-        let ports: Vec<u16> = ports.copied().collect();
-        if ports.is_empty() {
+        if changed.iter().all(|(_, ports)| ports.is_empty()) {
             return;
         }
         let shown = |group: &GroupConfig| {
-            let targets: Vec<(&u16, &TargetAddr)> = ports
-                .iter()
-                .filter_map(|port| Some((port, group.targets.get(port)?)))
-                .collect();
-            Some(show_targets(targets))
+            let [tcp, udp] = changed.each_ref().map(|(protocol, ports)| {
+                let mut targets = group.targets_of(*protocol).clone();
+                targets.retain(|port, _| ports.binary_search(port).is_ok());
+                targets
+            });
+            Some(show_targets(&tcp, &udp))
         };
         let key = format!("{group}.portmap");
         self.add(key, TakesEffect::NewConnections, shown(old.1), shown(new.1));

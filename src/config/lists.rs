@@ -11,6 +11,7 @@ use toml::de::DeValue;
 use super::addresses::{
     self, HostPattern, IpNetwork, IpRange, MAX_SOURCES, MacAddress, show_ports,
 };
+use super::choices::Protocol;
 use super::table::{Entry, Table};
 use super::value::{Show, Value, show_as_displayed};
 
@@ -41,7 +42,7 @@ impl Value for Vec<u16> {
     fn read(entry: &Entry<'_>) -> Option<Vec<u16>> {
         const EXPECTED: &str = "a port from 1 to 65535 or a range such as \"6000-6099\"";
         let elements = entry.expect_array()?;
-        if elements.is_empty() {
+        if elements.is_empty() && !entry.may_be_empty() {
             entry.reject_for("at least one port");
         }
         // Each port with the element that lists it.
@@ -79,8 +80,20 @@ impl Value for Vec<u16> {
 
 impl Show for Vec<u16> {
     fn text(&self) -> Option<String> {
-        Some(show_ports(self.iter().copied()))
+        (!self.is_empty()).then(|| show_ports(self.iter().copied()))
     }
+}
+
+/// `ports`, which may be empty or missing if there are UDP ports.
+pub(super) fn tcp_ports(top: &Table<'_>) -> Vec<u16> {
+    let is_empty = |key| {
+        let entry = top.get(key);
+        entry.is_none_or(|entry| entry.elements().is_some_and(|list| list.is_empty()))
+    };
+    if is_empty("ports") && !is_empty("udp_ports") {
+        return Vec::new();
+    }
+    top.setting("ports", &None).unwrap_or_default()
 }
 
 fn report_repeated(element: &Entry<'_>, earlier: &Entry<'_>, value: impl Display, noun: &str) {
@@ -93,9 +106,7 @@ fn report_repeated(element: &Entry<'_>, earlier: &Entry<'_>, value: impl Display
 /// The ports of an element: `6000` or `"6000-6099"`.
 fn port_range(element: &Entry<'_>) -> Option<(u16, u16)> {
     match element.value.get_ref() {
-        DeValue::String(text) => {
-            addresses::port_range(text).or_else(|| addresses::port(text).map(|port| (port, port)))
-        }
+        DeValue::String(text) => addresses::port_or_range(text),
         DeValue::Integer(integer) => {
             let port = u16::from_str_radix(integer.as_str(), integer.radix());
             port.ok().filter(|port| *port > 0).map(|port| (port, port))
@@ -104,22 +115,27 @@ fn port_range(element: &Entry<'_>) -> Option<(u16, u16)> {
     }
 }
 
-fn port_ranges<'a>(table: &Table<'a>) -> impl Iterator<Item = (Entry<'a>, (u16, u16))> {
-    let elements = table.get("ports").and_then(|entry| entry.elements());
+fn port_ranges<'a>(
+    table: &Table<'a>,
+    protocol: Protocol,
+) -> impl Iterator<Item = (Entry<'a>, (u16, u16))> {
+    let elements = table
+        .get(protocol.ports_key())
+        .and_then(|entry| entry.elements());
     let elements = elements.into_iter().flatten();
     elements.filter_map(|element| port_range(&element).map(|range| (element, range)))
 }
 
 /// The element of `ports` that lists a port.
 pub(super) fn element_with_port<'a>(top: &Table<'a>, port: u16) -> Option<Entry<'a>> {
-    let mut ranges = port_ranges(top);
+    let mut ranges = port_ranges(top, Protocol::Tcp);
     let found = ranges.find(|(_, (first, last))| (*first..=*last).contains(&port));
     found.map(|(element, _)| element)
 }
 
-/// The ports of `ports` that are listed separately, not in a range.
-pub(super) fn single_ports(top: &Table<'_>) -> BTreeSet<u16> {
-    let singles = port_ranges(top).filter(|(_, (first, last))| first == last);
+/// The listened ports that are listed separately, not in a range.
+pub(super) fn single_ports(top: &Table<'_>, protocol: Protocol) -> BTreeSet<u16> {
+    let singles = port_ranges(top, protocol).filter(|(_, (first, last))| first == last);
     singles.map(|(_, (port, _))| port).collect()
 }
 

@@ -17,10 +17,11 @@ mod choices; // settings with a fixed choice of words
 mod defaults_file; // /etc/default/tcpffee
 mod diff; // what a reload changes
 pub mod environment; // environment variables
-mod groups; // [groups.N] and portmap
+mod groups; // [groups.N]
 mod key; // what is known of a key; the macro that declares settings
 mod lists; // lists of ports and addresses
 mod load; // from a file to a Config
+mod portmap; // the targets of a group
 mod problems; // error messages with their place
 pub mod reference; // every key, for messages, documentation and tests
 mod settings; // every setting, declared once
@@ -36,13 +37,15 @@ pub use addresses::{
     HostPattern, IpNetwork, MacAddress, TargetAddr, UnixPath, canonical, network, show_ports,
 };
 pub use choices::{
-    Balance, CheckHeader, FallAction, HttpMethod, NoQuorum, OnDisabled, ProxyHeader, StickTableFull,
+    Balance, CheckHeader, FallAction, HttpMethod, NoQuorum, OnDisabled, Protocol, ProxyHeader,
+    StickTableFull,
 };
 pub use diff::{Change, Changes, diff, shown_settings};
 pub use environment::{Environment, KeyType, MAX_SLICE_END};
 #[cfg(test)]
 pub use load::valid;
 pub use load::{Loaded, MAX_FILE_BYTES, load, read};
+pub use portmap::show_ranges;
 pub use problems::{Place, Problem, Problems};
 pub use settings::{Config, GroupConfig, GroupId, HealthCheck, HttpCheck, Peer, PeerPorts};
 pub use state_dir::{StateDir, StateDirError};

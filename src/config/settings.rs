@@ -12,8 +12,8 @@ use std::time::Duration;
 
 use super::addresses::{Host, HostPattern, IpNetwork, IpRange, MacAddress, TargetAddr};
 use super::choices::{
-    Balance, CheckHeader, FallAction, HttpMethod, NoQuorum, OnDisabled, ProxyHeader, SEND_PROXY,
-    StickTableFull,
+    Balance, CheckHeader, FallAction, HttpMethod, NoQuorum, OnDisabled, Protocol, ProxyHeader,
+    SEND_PROXY, StickTableFull,
 };
 use super::key::Absent::{Empty, Required, Toml, Unset};
 use super::key::ValueType::{Bool, Choice};
@@ -21,11 +21,16 @@ use super::key::{
     DAY_MS, HOUR_MS, Key, TakesEffect, ValueType, YEAR_MS, integer, list, other, seconds, settings,
     text,
 };
+use super::portmap::{Listened, Portmap};
 use super::table::Table;
 use super::value::{self, PerSecond, Setting, Show};
 use super::{groups, lists};
 
 const PORT: ValueType = integer(1, 65535);
+const PORTS: ValueType = other(
+    "array",
+    r#"a list of ports from 1 to 65535 and ranges such as "6000-6099", each port once"#,
+);
 const SOCKET: ValueType = other(
     "string",
     "a socket address such as \"127.0.0.1:2340\" or \"[::1]:2340\"",
@@ -47,10 +52,12 @@ settings! {
         /// Bind addresses that this host does not hold yet, such as a virtual IP address on a
         /// standby.
         freebind: bool = Bool, Toml("false"), "true", Live;
-        /// Ports to listen on.
+        /// TCP ports to listen on.
         ports: Vec<u16> =
-            other("array", r#"a list of ports from 1 to 65535 and ranges such as "6000-6099", each port once"#),
-            Required, r#"[5280, "6000-6099"]"#, Live;
+            PORTS, Unset("required unless there are `udp_ports`"), r#"[5280, "6000-6099"]"#, Live,
+            by lists::tcp_ports(table);
+        /// UDP ports to listen on. A client has the same group on all TCP and UDP ports.
+        udp_ports: Vec<u16> = PORTS, Empty("[]", "none"), r#"[5060, "10000-10099"]"#, Live;
         /// Connections that may wait at each listener; the kernel's `net.core.somaxconn` limits it
         /// too.
         listen_backlog: u32 = integer(1, 1_000_000), Toml("4096"), "1024", Live;
@@ -100,6 +107,9 @@ settings! {
         /// A connection that one side has closed in its direction is closed after this long without
         /// data.
         half_closed_timeout: Duration = seconds(1, YEAR_MS), Toml("3600"), "60", NewConnections;
+        /// A UDP session, which is one address and port of a client on one listened port, ends
+        /// after this long without a datagram in either direction.
+        udp_timeout: Duration = seconds(1, YEAR_MS), Toml("30"), "120", NewConnections;
         /// Seconds without data after which a side gets a keep-alive probe; more follow at a quarter
         /// of that time. The connection is closed if a side answers none of three probes. If data is
         /// waiting for that side, the connection is closed after twice this time without an answer.
@@ -188,21 +198,51 @@ settings! {
     }
     and {
         /// The ports of `ports` that are listed separately, not in a range.
-        single_ports: BTreeSet<u16> = lists::single_ports(table);
+        single_ports: BTreeSet<u16> = lists::single_ports(table, Protocol::Tcp);
+        /// The same for `udp_ports`.
+        single_udp_ports: BTreeSet<u16> = lists::single_ports(table, Protocol::Udp);
         /// The sockets between peers.
         raft_sockets: RaftSockets = RaftSockets::read(table)?;
         /// At least one, in ascending order of their ids.
-        groups: Vec<GroupConfig> = groups::read(table, ports.as_deref().unwrap_or_default());
+        groups: Vec<GroupConfig> = groups::read(table, Listened {
+            tcp: ports.as_deref().unwrap_or_default(),
+            udp: udp_ports.as_deref().unwrap_or_default(),
+        });
         /// The nodes of the cluster, this one included; empty: a standalone node.
         peers: Vec<Peer> = tables(table, "peers", Peer::read);
     }
 }
 
 impl Config {
-    /// Every address and port to listen on.
+    /// The listened ports of a protocol, in ascending order.
+    pub fn ports_of(&self, protocol: Protocol) -> &[u16] {
+        match protocol {
+            Protocol::Tcp => &self.ports,
+            Protocol::Udp => &self.udp_ports,
+        }
+    }
+
+    /// Those of them that are listed separately, not in a range.
+    pub fn single_ports_of(&self, protocol: Protocol) -> &BTreeSet<u16> {
+        match protocol {
+            Protocol::Tcp => &self.single_ports,
+            Protocol::Udp => &self.single_udp_ports,
+        }
+    }
+
+    /// Every address and TCP port to listen on.
     pub fn listen_addresses(&self) -> Vec<SocketAddr> {
+        self.addresses_of(Protocol::Tcp)
+    }
+
+    /// Every address and UDP port to listen on.
+    pub fn udp_listen_addresses(&self) -> Vec<SocketAddr> {
+        self.addresses_of(Protocol::Udp)
+    }
+
+    fn addresses_of(&self, protocol: Protocol) -> Vec<SocketAddr> {
         let with_ports = |&ip: &IpAddr| {
-            let ports = self.ports.iter();
+            let ports = self.ports_of(protocol).iter();
             ports.map(move |&port| SocketAddr::new(ip, port))
         };
         self.bind_addrs.iter().flat_map(with_ports).collect()
@@ -265,13 +305,16 @@ impl std::fmt::Display for GroupId {
 
 settings! {
     /// One `[groups.N]`.
-    pub struct GroupConfig in "groups.N.", read(table, id: GroupId, ports: &[u16]) {
+    pub struct GroupConfig in "groups.N.", read(table, id: GroupId, portmap: Portmap) {
         /// Where the group's server is: one host or Unix socket for every listened port, or a
-        /// target for each port. A host name may have several addresses: all ports of the group use
+        /// target for each port or range. A range leads to one port or to a range of the same
+        /// length. An entry applies to TCP and UDP; one such as `"udp/5060"` or `"tcp/6000-6099"`
+        /// overrides it for that protocol. Unix sockets serve only TCP ports.
+        /// A host name may have several addresses: all ports of the group use
         /// the same one, and if it does not take a connection, the next one is tried.
         targets as "portmap": BTreeMap<u16, TargetAddr> =
             other("string or table", r#"an IP address, a host name or "unix:/path", or a table of listened port = "address:port" or "unix:/path""#),
-            Required, r#""192.0.2.20""#, NewConnections, by groups::targets(table, ports);
+            Required, r#""192.0.2.20""#, NewConnections, by portmap.tcp;
         /// Name of the group in logs, commands and pages.
         name: Option<String> =
             text("a name of 1 to 64 characters without control characters", is_group_name), Unset("none"),
@@ -292,6 +335,9 @@ settings! {
         on_disabled: OnDisabled = Choice(OnDisabled::WORDS), Toml(r#""keep""#), r#""reset""#, Live;
         /// Time after which a Draining group's connections are closed.
         drain_timeout: Option<Duration> = seconds(1, YEAR_MS), Unset("none"), "3600", Live;
+        /// Replaces the general `udp_timeout` for the UDP sessions of this group.
+        udp_timeout: Option<Duration> =
+            seconds(1, YEAR_MS), Unset("the general `udp_timeout`"), "300", NewConnections;
         /// Connections that the group may have at once through this node, including those that are
         /// being made. New clients prefer groups with free places; clients of a full group wait in
         /// its queue, at most 1,024 at a time, for up to `queue_timeout`. A lower limit cuts no
@@ -299,7 +345,7 @@ settings! {
         /// the sessions that you want to serve at once.
         max_connections: Option<u64> = integer(1, 10_000_000), Unset("none"), "500", Live;
         /// PROXY protocol header before every connection to the targets, including health checks,
-        /// except those with a `port` of their own.
+        /// except those with a `port` of their own. A group with UDP targets cannot use `v1`.
         send_proxy: Option<ProxyHeader> =
             Choice(SEND_PROXY), Toml(r#""off""#), r#""v2""#, NewConnections;
         /// Connect to the targets from the client's own address, see docs/TRANSPARENT.md. Needs
@@ -312,8 +358,20 @@ settings! {
     and {
         /// N of `[groups.N]`.
         id: GroupId = id;
+        /// The target for each listened UDP port, never a Unix socket; `targets` has those for TCP.
+        udp_targets: BTreeMap<u16, TargetAddr> = portmap.udp;
         /// In the order of the file.
         healthchecks: Vec<HealthCheck> = tables(table, "healthchecks", HealthCheck::read);
+    }
+}
+
+impl GroupConfig {
+    /// The target for each listened port of a protocol.
+    pub fn targets_of(&self, protocol: Protocol) -> &BTreeMap<u16, TargetAddr> {
+        match protocol {
+            Protocol::Tcp => &self.targets,
+            Protocol::Udp => &self.udp_targets,
+        }
     }
 }
 

@@ -166,6 +166,13 @@ impl OutgoingPorts {
         if !taken.is_empty() {
             shown.push(show_ports(taken.iter().copied()));
         }
+        let mut udp = config.udp_ports.clone();
+        udp.retain(|port| self.has(*port));
+        if !udp.is_empty() {
+            key.get_or_insert("udp_ports");
+            shown.push(format!("UDP {}", show_ports(udp.iter().copied())));
+            taken.extend(udp);
+        }
         let is_used = |key: &str| key == "stats_bind_socket" || !config.peers.is_empty();
         for (name, socket) in sockets(config) {
             if is_used(name) && self.has(socket.port()) {
@@ -259,6 +266,15 @@ mod tests {
                 "{range} {reserved}"
             );
         }
+    }
+
+    #[test]
+    fn udp_ports_count_too() {
+        let found = warnings("32768 60999", "", "udp_ports = [53, 40000]");
+        assert!(
+            found[0].contains("udp_ports: UDP 40000 may be in use"),
+            "{found:?}"
+        );
     }
 
     #[test]

@@ -358,17 +358,22 @@ impl<'a> Entry<'a> {
         elements
     }
 
-    /// The elements of a list, or the value itself as the only one. The list may be empty if that is
-    /// the default.
+    /// A list may be empty if that is its default.
+    pub fn may_be_empty(&self) -> bool {
+        self.key.is_some_and(|key| key.default.toml() == Some("[]"))
+    }
+
+    /// The elements of a list, or the value itself as the only one.
     pub fn one_or_more(&self) -> Vec<Entry<'a>> {
         let max = match *self.takes() {
             ValueType::List { max, .. } => max,
             _ => usize::MAX,
         };
-        let may_be_empty = self.key.is_some_and(|key| key.default.toml() == Some("[]"));
         match self.elements() {
             None => vec![self.clone()],
-            Some(elements) if elements.len() > max || (elements.is_empty() && !may_be_empty) => {
+            Some(elements)
+                if elements.len() > max || (elements.is_empty() && !self.may_be_empty()) =>
+            {
                 self.reject();
                 Vec::new()
             }
