@@ -16,6 +16,7 @@ use cpu_time::{CpuTime, thread_cpu_time};
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
 use tcpffee::config::{Balance, GroupConfig, GroupId, OnDisabled, StickTableFull};
 use tcpffee::groups::{Group, GroupRegistry, Groups, SharedStatus, Target};
+use tcpffee::net::address::Port;
 use tcpffee::stick_table::{
     Assignment, Client, ClientIp, Cursor, KeyRef, PageLimits, Route, RouteRequest, Settings,
     StickTable, Table, TableReader, Ticket,
@@ -23,7 +24,7 @@ use tcpffee::stick_table::{
 use tcpffee::util::clock::Millis;
 
 const ENTRIES: u32 = 1_000_000;
-const PORT: u16 = 5280;
+const PORT: Port = Port::Tcp(5280);
 const NOW: Millis = Millis(1 << 40);
 const EXPIRATION: Duration = Duration::from_secs(3600);
 

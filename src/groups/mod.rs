@@ -19,6 +19,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::config::{GroupConfig, GroupId, OnDisabled, ProxyHeader};
+use crate::net::address::Port;
 use crate::util::clock::Millis;
 
 pub use addresses::AddressClaim;
@@ -117,8 +118,8 @@ impl Groups {
     }
 
     /// The ports among these for which no group that is Up has a target.
-    pub fn unserved(&self, ports: &[u16]) -> BTreeSet<u16> {
-        let mut missing: BTreeSet<u16> = ports.iter().copied().collect();
+    pub fn unserved(&self, ports: impl Iterator<Item = Port>) -> BTreeSet<Port> {
+        let mut missing: BTreeSet<Port> = ports.collect();
         for group in self.iter().filter(|group| group.status() == Status::Up) {
             let targets = group.targets().iter();
             for (port, _) in targets.filter(|(_, target)| target.has_endpoint()) {
@@ -175,6 +176,8 @@ pub struct Group {
     pub on_disabled: OnDisabled,
     /// How long connections may stay while it is Draining.
     pub drain_timeout: Option<Duration>,
+    /// How long its UDP sessions may be silent; `None`: the global `udp_timeout`.
+    pub udp_timeout: Option<Duration>,
     /// The PROXY protocol header at the start of its connections.
     pub send_proxy: Option<ProxyHeader>,
     /// Connections that it may have at once; `None`: no limit.
@@ -188,14 +191,14 @@ pub struct Group {
     /// An operator's order; a reload ends it, unless it is a lasting one.
     pub status_override: Arc<StatusOverride>,
     configured: Status,
-    targets: BTreeMap<u16, Target>,
+    targets: BTreeMap<Port, Target>,
 }
 
 impl Group {
     /// A group as configured, with its targets by listened port.
     pub fn new(
         config: &GroupConfig,
-        targets: BTreeMap<u16, Target>,
+        targets: BTreeMap<Port, Target>,
         counters: Arc<GroupCounters>,
         health: Arc<SharedStatus>,
     ) -> Group {
@@ -212,6 +215,7 @@ impl Group {
             slow_start: config.slow_start,
             on_disabled: config.on_disabled,
             drain_timeout: config.drain_timeout,
+            udp_timeout: config.udp_timeout,
             send_proxy: config.send_proxy,
             max_connections: config.max_connections,
             transparent: config.transparent,
@@ -324,12 +328,12 @@ impl Group {
 
     /// Whether it has a usable target for the listened `port`. It has none if the port is not in
     /// its portmap, the target's name is not resolved, or the target is this proxy itself.
-    pub fn serves(&self, port: u16) -> bool {
+    pub fn serves(&self, port: Port) -> bool {
         self.targets.get(&port).is_some_and(Target::has_endpoint)
     }
 
     /// Its targets by listened port.
-    pub fn targets(&self) -> &BTreeMap<u16, Target> {
+    pub fn targets(&self) -> &BTreeMap<Port, Target> {
         &self.targets
     }
 }

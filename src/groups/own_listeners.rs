@@ -17,7 +17,7 @@ pub struct OwnListeners {
 }
 
 impl OwnListeners {
-    /// The listeners of a configuration, on the addresses that this host has now.
+    /// The TCP listeners of a configuration, on the addresses that this host has now.
     pub fn of(config: &Config) -> OwnListeners {
         let host = sys::interface_addresses().unwrap_or_else(|error| {
             log::warn!("cannot list this host's addresses: {error}");
@@ -28,6 +28,14 @@ impl OwnListeners {
             listening: config.listen_addresses(),
             v6only,
             host,
+        }
+    }
+
+    /// The same for UDP.
+    pub fn of_udp(config: &Config) -> OwnListeners {
+        OwnListeners {
+            listening: config.udp_listen_addresses(),
+            ..OwnListeners::of(config)
         }
     }
 

@@ -1,16 +1,71 @@
-//! Addresses that connections are made to.
+//! Listened ports, and the addresses that connections are made to.
 
 use std::fmt::{Display, Formatter, Result};
 use std::net::{IpAddr, SocketAddr};
 
 use rustix::net::AddressFamily;
 
-use crate::config::UnixPath;
+use crate::config::{Config, GroupConfig, TargetAddr, UnixPath, show_ports};
+
+/// A listened port. It is shown as in a portmap: `5060`, `udp/5060`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum Port {
+    /// One of `ports`.
+    Tcp(u16),
+    /// One of `udp_ports`.
+    Udp(u16),
+}
+
+impl Port {
+    /// All ports of a configuration, ascending.
+    pub fn all_of(config: &Config) -> impl Iterator<Item = Port> {
+        let tcp = config.ports.iter().copied().map(Port::Tcp);
+        tcp.chain(config.udp_ports.iter().copied().map(Port::Udp))
+    }
+
+    /// All targets of a group, with their ports.
+    pub fn targets_of(group: &GroupConfig) -> impl Iterator<Item = (Port, &TargetAddr)> {
+        let (tcp, udp) = (group.targets.iter(), group.udp_targets.iter());
+        let tcp = tcp.map(|(&port, target)| (Port::Tcp(port), target));
+        tcp.chain(udp.map(|(&port, target)| (Port::Udp(port), target)))
+    }
+
+    /// Ascending ports as ranges: `21, 80-89, udp/5060`.
+    pub fn show(ports: impl IntoIterator<Item = Port>) -> String {
+        let (udp, tcp): (Vec<Port>, Vec<Port>) = ports.into_iter().partition(|port| port.is_udp());
+        let [tcp, udp] = [tcp, udp].map(|ports| show_ports(ports.into_iter().map(Port::number)));
+        let tcp = tcp.split_terminator(", ").map(str::to_owned);
+        let udp = udp
+            .split_terminator(", ")
+            .map(|range| format!("udp/{range}"));
+        tcp.chain(udp).collect::<Vec<_>>().join(", ")
+    }
+
+    /// The number without the protocol.
+    pub fn number(self) -> u16 {
+        let (Port::Tcp(number) | Port::Udp(number)) = self;
+        number
+    }
+
+    /// Whether it is one of `udp_ports`.
+    pub fn is_udp(self) -> bool {
+        matches!(self, Port::Udp(_))
+    }
+}
+
+impl Display for Port {
+    fn fmt(&self, f: &mut Formatter<'_>) -> Result {
+        match self {
+            Port::Tcp(number) => number.fmt(f),
+            Port::Udp(number) => write!(f, "udp/{number}"),
+        }
+    }
+}
 
 /// What a connection to a target is made to, after its name is looked up.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Endpoint {
-    /// An IP address and a port, by TCP.
+    /// An IP address and a port.
     Ip(SocketAddr),
     /// A Unix stream socket of this host.
     Unix(UnixPath),

@@ -98,7 +98,8 @@ pub fn errno_of(error: io::Error) -> Errno {
     Errno::from_io_error(&error).unwrap_or(Errno::IO)
 }
 
-fn set_int(
+/// Sets a socket option that is an int.
+pub fn set_int(
     socket: impl AsFd,
     level: libc::c_int,
     option: libc::c_int,

@@ -17,6 +17,7 @@ use rustix::net::{RecvFlags, SocketFlags, acceptfrom_with, recv};
 
 use crate::config::canonical;
 use crate::logging::RateLimit;
+use crate::net::address::Port;
 use crate::util::clock::Millis;
 
 use super::generation::LocalGeneration;
@@ -251,9 +252,9 @@ impl Worker {
         generation: Rc<LocalGeneration>,
         reads_early: bool,
     ) -> Option<bool> {
-        let generation = self.generation_for(port, generation);
+        let generation = self.generation_for(Port::Tcp(port), generation);
         let has_header = generation.balancers.contains(peer.ip());
-        let cell = self.cells.port(&self.shared.cells, port);
+        let cell = self.cells.port(&self.shared.cells, Port::Tcp(port));
         cell.accepted.add(1);
         let session = Session::new(socket, peer, (port, cell), generation, self.now);
         let id = self.sessions.insert(session);
@@ -278,7 +279,7 @@ impl Worker {
         if self.shared.buffered.is_full() {
             return false;
         }
-        let client = &mut session.client;
+        let client = session.client.stream_mut();
         match recv(&client.socket, &mut self.buffer[..], RecvFlags::empty()) {
             Ok((len, _)) if len > 0 => {
                 let bytes = &self.buffer[..len];
@@ -316,7 +317,7 @@ impl Worker {
             if listener.closes_at.is_some() {
                 continue;
             }
-            if generation.listens_on(listener.address.port()) {
+            if generation.listens_on(Port::Tcp(listener.address.port())) {
                 listener.generation = Rc::clone(generation);
             }
             if listener.options != options {

@@ -34,7 +34,7 @@ impl Worker {
         let deadline = self.now + HEADER_TIMEOUT;
         let session = &mut self.sessions[id];
         session.state = State::ProxyHeader { deadline };
-        session.client.readable = true; // the header has usually arrived
+        session.client.stream_mut().readable = true; // the header has usually arrived
         self.read_proxy_header(id)?;
         match self.sessions[id].state {
             State::ProxyHeader { .. } => self.wait_in(id, State::ProxyHeader { deadline }),
@@ -45,12 +45,12 @@ impl Worker {
     /// Reads up to the end of the header, and at most as much beyond it as a header may be long.
     pub fn read_proxy_header(&mut self, id: SessionId) -> Step {
         let session = &mut self.sessions[id];
-        while session.client.readable {
+        while session.client.stream().readable {
             let received = session.to_target.buffered();
             let is_first = received.is_empty();
             let room = MAX_HEADER_BYTES.saturating_sub(received.len());
             let buffer = &mut self.buffer[..room];
-            match recv(&session.client.socket, buffer, RecvFlags::empty()) {
+            match recv(&session.client.stream().socket, buffer, RecvFlags::empty()) {
                 Ok((0, _)) if is_first => return Err(End::ClientLeft),
                 Ok((0, _)) => {
                     let why = ": the connection ended within the header";
@@ -62,7 +62,7 @@ impl Worker {
                 }
                 Err(Errno::INTR) => continue,
                 Err(Errno::AGAIN) => {
-                    session.client.readable = false;
+                    session.client.stream_mut().readable = false;
                     return Ok(());
                 }
                 Err(_) => return Err(End::ClientLeft),
@@ -72,7 +72,8 @@ impl Worker {
                 Ok(Some((header, length))) => {
                     session.to_target.take_front(length, &self.shared.buffered);
                     // More input is reported once the socket is watched.
-                    session.client.readable = session.client.watched != Watch::Nothing;
+                    session.client.stream_mut().readable =
+                        session.client.stream().watched != Watch::Nothing;
                     return self.take_header(id, header);
                 }
                 Err(malformed) => {

@@ -59,7 +59,7 @@ impl Worker {
             return Ok(());
         };
         let stream = match flush.survivor {
-            Side::Client => Some(&session.client),
+            Side::Client => Some(session.client.stream()),
             Side::Target => session.target.as_ref(),
         };
         let unsent = stream.map_or(0, Stream::unacknowledged_bytes);
@@ -89,9 +89,10 @@ impl Worker {
     pub fn refuse_with(&self, id: SessionId, end: End, details: &dyn Display) -> End {
         if let Some(left_out) = REFUSED[end as usize].admit(self.now) {
             let session = &self.sessions[id];
-            let (client, port) = (session.client_address, session.port);
+            let (client, port) = (session.client_address, session.listened());
             let why = end.explanation();
-            log::warn!("{client} on port {port} is reset: {why}{details}{left_out}");
+            let what = if port.is_udp() { "dropped" } else { "reset" };
+            log::warn!("{client} on port {port} is {what}: {why}{details}{left_out}");
         }
         end
     }
@@ -101,12 +102,15 @@ impl Worker {
         let Some(session) = self.sessions.get_mut(id) else {
             return;
         };
-        if !matches!(end, End::ClientFinished | End::TargetFinished) {
-            reset_at_close(&session.client.socket);
+        if session.is_udp() {
+            self.release_udp(id);
+        } else if !matches!(end, End::ClientFinished | End::TargetFinished) {
+            reset_at_close(&session.client.stream().socket);
             if let Some(target) = &session.target {
                 reset_at_close(&target.socket);
             }
         }
+        let session = &mut self.sessions[id];
         for direction in [&mut session.to_target, &mut session.to_client] {
             direction.discard(&mut self.pipes, &self.shared.buffered);
         }
@@ -131,11 +135,13 @@ impl Worker {
         let Some(assignment) = session.assignment else {
             return;
         };
-        if session.connected().is_none() {
-            return self.shared.sticks.abandoned(assignment.stick, self.now);
+        match session.is_established() {
+            true => self.shared.sticks.closed(assignment.stick, self.now),
+            false => self.shared.sticks.abandoned(assignment.stick, self.now),
         }
-        self.shared.sticks.closed(assignment.stick, self.now);
-        if let Some(group) = session.assigned_group() {
+        if session.connected().is_some()
+            && let Some(group) = session.assigned_group()
+        {
             group.counters.add_connections(self.index, -1);
         }
     }
@@ -164,7 +170,7 @@ impl Session {
     pub fn reset_end(&self, survivor: Side) -> End {
         let target_is_lost = || self.target.as_ref().is_some_and(|target| target.is_lost);
         match survivor {
-            Side::Target if self.client.is_lost => End::ClientLost,
+            Side::Target if self.client.stream().is_lost => End::ClientLost,
             Side::Target => End::ClientReset,
             Side::Client if target_is_lost() => End::TargetLost,
             Side::Client => End::TargetReset,
@@ -184,19 +190,20 @@ impl Session {
             .connected()
             .map(|at| at.since(self.accepted).as_millis());
         log::info!(
-            target: TARGET,
-            "client={} key={key} port={} group={} target={} in={} out={} queued_ms={} \
-             connect_ms={} duration_ms={} end={end}",
-            self.client_address,
-            self.port,
-            OrDash(self.group()),
-            OrDash(self.attempt.as_ref().map(|attempt| &attempt.endpoint)),
-            self.to_target.bytes,
-            self.to_client.bytes,
-            self.queued.as_millis(),
-            OrDash(connect_ms),
-            now.since(self.accepted).as_millis(),
-        );
+                    target: TARGET,
+                    "client={} key={key} port={} group={} target={} in={} out={} queued_ms={} \
+                     connect_ms={} duration_ms={} end={end}{}",
+                    self.client_address,
+                    self.port,
+                    OrDash(self.group()),
+                    OrDash(self.attempt.as_ref().map(|attempt| &attempt.endpoint)),
+                    self.to_target.bytes,
+                    self.to_client.bytes,
+                    self.queued.as_millis(),
+                    OrDash(connect_ms),
+                    now.since(self.accepted).as_millis(),
+        if self.is_udp() { " protocol=udp" } else { "" },
+                );
     }
 }
 

@@ -16,7 +16,6 @@ use crate::config::{ProxyHeader, UnixPath};
 use crate::groups::Status;
 use crate::logging::RateLimit;
 use crate::net::address::Endpoint;
-use crate::net::bind_source::SourceAddresses;
 use crate::net::fault::Fault;
 use crate::net::proxy_protocol::{self, Addresses, Tlvs};
 use crate::stick_table::Assignment;
@@ -24,6 +23,7 @@ use crate::util::clock::Millis;
 
 use super::End;
 use super::counters::CONNECT_BOUNDS_US;
+use super::failover::NO_PROBE;
 use super::session::{Affinity, AfterPause, Attempt, Proxied, Relay, State};
 use super::sockets::connector::{self, Progress, Source, Started};
 use super::sockets::direction::Flow;
@@ -122,14 +122,17 @@ impl Worker {
     ) -> Step {
         let started = Instant::now();
         let session = &self.sessions[id];
+        if session.forwards_to(address) {
+            return self.connected(id, upstream, started);
+        }
         let has_data =
             upstream.group.send_proxy.is_some() || !session.to_target.buffered().is_empty();
         let socket = loop {
             // A server that is only probed must not see a whole handshake.
             let data_follows = has_data || self.probed_for(id).is_some();
             let opened = match upstream.client_source(address) {
-                Ok(None) => self.open(id, address, data_follows, &upstream.generation.sources),
-                Ok(client) => connector::start(address, client, data_follows),
+                Ok(None) => self.open(id, address, data_follows, upstream),
+                Ok(client) => upstream.open(address, client, data_follows),
                 Err(fault) => Err(fault),
             };
             match opened {
@@ -143,7 +146,10 @@ impl Worker {
         let session = &mut self.sessions[id];
         match socket {
             Started::Connected(socket) => {
-                session.target = Some(Stream::target(socket));
+                session.target = Some(match upstream.is_udp {
+                    true => Stream::udp_target(socket),
+                    false => Stream::target(socket),
+                });
                 self.connected(id, upstream, started)
             }
             Started::Pending(socket) => {
@@ -165,11 +171,12 @@ impl Worker {
         id: SessionId,
         address: SocketAddr,
         data_follows: bool,
-        sources: &SourceAddresses,
+        upstream: &Upstream<'_>,
     ) -> Result<Started, Fault> {
         let client = self.sessions[id].client_ip().ip();
+        let sources = &upstream.generation.sources;
         sources.connect_client(client, address, |source| {
-            let opened = connector::start(address, source.map(Source::Own), data_follows);
+            let opened = upstream.open(address, source.map(Source::Own), data_follows);
             if let Err(Fault::Source(source, error)) = opened {
                 self.log_unusable(address, source, error);
             }
@@ -258,15 +265,21 @@ impl Worker {
         let assignment = session
             .assignment
             .expect("only an assigned session connects");
-        if let Some(cell) = session.group_cell {
+        if let Some(cell) = session.group_cell.filter(|_| !upstream.is_udp) {
             cell.connect_time.note(CONNECT_BOUNDS_US, started.elapsed());
         }
-        let (port, routed) = (session.port, Rc::clone(&session.generation));
+        let (port, routed) = (session.listened(), Rc::clone(&session.generation));
         // A generation that was published during the connect applies to it too.
         let in_force = self.generation_for(port, Rc::clone(&routed));
         let groups = &in_force.groups;
         let sticks = &self.shared.sticks;
-        if sticks
+        if upstream.is_udp {
+            // It is established when the server answers.
+            if !sticks.prolong(assignment.stick, groups, self.now) {
+                sticks.abandoned(assignment.stick, self.now);
+                return self.reroute(id);
+            }
+        } else if sticks
             .established(assignment.stick, groups, self.now)
             .is_err()
         {
@@ -276,6 +289,11 @@ impl Worker {
             && let (Status::Draining, Some(timeout)) = (group.status(), group.drain_timeout)
         {
             self.check_draining_at(self.now + timeout);
+        }
+        // Counted by the generation that will count the end: the one in force may lack the group.
+        upstream.group.counters.add_connections(self.index, 1);
+        if upstream.is_udp {
+            return self.start_forwarding(id);
         }
         let session = &mut self.sessions[id];
         session.state = State::Relaying(Relay {
@@ -288,12 +306,8 @@ impl Worker {
             has_keepalive: session.target.as_ref().is_some_and(|target| target.is_unix),
         });
         let proxied = session.proxied.take();
-        // Counted by the generation that will count the end: the one in force may lack the group.
-        if let Some(group) = session.assigned_group() {
-            group.counters.add_connections(self.index, 1);
-            if let Some(version) = group.send_proxy {
-                self.send_proxy_header(id, version, proxied)?;
-            }
+        if let Some(version) = upstream.group.send_proxy {
+            self.send_proxy_header(id, version, proxied)?;
         }
         self.watch_client(id)?;
         let target = self.sessions[id].target.as_ref();
@@ -315,7 +329,15 @@ impl Worker {
             Affinity::Released(ip) => Some(ip),
             Affinity::None | Affinity::Bound | Affinity::Probing(_) => None,
         };
-        match upstream.target.claim(client, address, released) {
+        let port = if upstream.is_udp {
+            NO_PROBE
+        } else {
+            address.port()
+        };
+        let claimed = upstream
+            .target
+            .claim(client, SocketAddr::new(address.ip(), port), released);
+        match claimed.map_err(|elsewhere| SocketAddr::new(elsewhere.ip(), address.port())) {
             Ok(claim) => {
                 if !attempt.failed.is_empty() {
                     upstream.target.avoid(&attempt.failed);
@@ -353,7 +375,7 @@ impl Worker {
         let (destination, tlvs) = match proxied {
             Some(proxied) => (proxied.destination, proxied.tlvs),
             None => {
-                let own = own_address(&session.client.socket).ok_or(End::LocalError)?;
+                let own = own_address(&session.client.stream().socket).ok_or(End::LocalError)?;
                 (own, Tlvs::default())
             }
         };

@@ -69,6 +69,10 @@ reasons! {
     GroupDisabled = "group_disabled": "its group was disabled (on_disabled)",
     DrainTimeout = "drain_timeout": "drain_timeout of its group passed",
     Shutdown = "shutdown": "shutdown_grace passed",
+    UdpTimeout = "udp_timeout": "no datagram in either direction for udp_timeout",
+    UdpRefused = "udp_refused": "the target refused a datagram after it had answered earlier ones",
+    UdpDisplaced = "udp_displaced":
+        "its server had not answered, and a new UDP session needed the room",
 }
 
 impl std::fmt::Display for End {

@@ -16,6 +16,7 @@ use crate::logging::RateLimit;
 use crate::net::address::Endpoint;
 use crate::net::fault::Fault;
 use crate::stick_table::Route;
+use crate::util::split_mix::mix;
 
 use super::End;
 use super::route::request;
@@ -27,6 +28,12 @@ use super::worker::{Step, Worker};
 /// Limits of the pause before a server that refuses is tried again. The pause is half as long as the
 /// server has refused.
 const RETRY_PAUSE: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(1));
+/// A UDP session pauses up to this much longer.
+const RETRY_SPREAD_MS: u64 = 128;
+
+/// In place of the port of a client's first connection, if that is a UDP session: no connect can
+/// show whether its server is there.
+pub const NO_PROBE: u16 = 0;
 
 static TARGET_FAILED: RateLimit = RateLimit::new();
 static ADDRESS_FAILED: RateLimit = RateLimit::new();
@@ -72,6 +79,12 @@ impl Worker {
             (Affinity::Bound | Affinity::Probing(_), Fault::Target(error)) => {
                 let elsewhere = upstream.first_besides(failed.ip())?;
                 let open = upstream.target.session_of(client);
+                // Without a probe, the client stays as long as it has anything open there.
+                if open.is_some_and(|open| {
+                    open.ip() == failed.ip() && (upstream.is_udp || open.port() == NO_PROBE)
+                }) {
+                    return None;
+                }
                 match open.filter(|open| open.ip() == failed.ip() && *open != failed) {
                     Some(open) if attempt.affinity == Affinity::Bound => {
                         attempt.affinity = Affinity::Probing(error);
@@ -197,7 +210,8 @@ impl Worker {
         }
     }
 
-    fn target_failed(&self, upstream: &Upstream<'_>, endpoint: &Endpoint, error: Errno) {
+    /// Counts and logs a failure of the target, and has it checked.
+    pub fn target_failed(&self, upstream: &Upstream<'_>, endpoint: &Endpoint, error: Errno) {
         self.counters().connect_failures.add(1);
         let target = &upstream.target.state;
         self.report(target, target.note_failed_connect());
@@ -370,8 +384,14 @@ impl Worker {
         if left < least {
             return Ok(false);
         }
-        let pause = (self.now.since(since) / 2).clamp(least, most).min(left);
-        self.pause(id, self.now + pause, AfterPause::Route)?;
+        let mut pause = (self.now.since(since) / 2).clamp(least, most);
+        if session.is_udp() {
+            // Sessions of a new client that come back together would tie each other to the group again.
+            pause += Duration::from_millis(
+                mix(self.now.0 ^ u64::from(session.client_address.port())) % RETRY_SPREAD_MS,
+            );
+        }
+        self.pause(id, self.now + pause.min(left), AfterPause::Route)?;
         Ok(true)
     }
 

@@ -8,10 +8,12 @@ use std::sync::Arc;
 use crate::config::{Config, GroupConfig, GroupId, TargetAddr};
 use crate::groups::own_listeners::OwnListeners;
 use crate::groups::{Group, GroupRegistry, Groups, SharedStatus, Target, TargetState};
+use crate::net::address::Port;
 use crate::net::bind_source::SourceAddresses;
 
 use super::limits::networks::{Access, Networks};
 use super::worker::Worker;
+use super::worker::arena::SessionId;
 
 /// One configuration in force. A connection keeps the generation by which it was routed.
 #[derive(Debug)]
@@ -109,11 +111,12 @@ impl Generation {
         health: HealthOf<'_>,
         lookup: Lookup<'_>,
     ) -> Generation {
-        let own = OwnListeners::of(&config);
+        let (own_tcp, own_udp) = (OwnListeners::of(&config), OwnListeners::of_udp(&config));
         let build = |group: &GroupConfig| {
-            let targets = group.targets.iter().map(|(&port, configured)| {
+            let targets = Port::targets_of(group).map(|(port, configured)| {
+                let own = if port.is_udp() { &own_udp } else { &own_tcp };
                 let state = registry.target(group.id, configured);
-                (port, target(state, &own, lookup))
+                (port, target(state, own, lookup))
             });
             Group::new(
                 group,
@@ -143,8 +146,11 @@ impl Generation {
     }
 
     /// Whether the port is in the configuration. Groups have targets for these ports only.
-    pub fn listens_on(&self, port: u16) -> bool {
-        self.config.ports.binary_search(&port).is_ok()
+    pub fn listens_on(&self, port: Port) -> bool {
+        match port {
+            Port::Tcp(port) => self.config.ports.binary_search(&port).is_ok(),
+            Port::Udp(port) => self.config.udp_ports.binary_search(&port).is_ok(),
+        }
     }
 }
 
@@ -166,12 +172,18 @@ impl Worker {
 
     /// The generation that routes a client of `port`: the one in force, or `last`, the last one with
     /// targets for the port, if the port has been closed.
-    pub fn generation_for(&mut self, port: u16, last: Rc<LocalGeneration>) -> Rc<LocalGeneration> {
+    pub fn generation_for(&mut self, port: Port, last: Rc<LocalGeneration>) -> Rc<LocalGeneration> {
         self.refresh_generation();
         match self.generation.listens_on(port) {
             true => Rc::clone(&self.generation),
             false => last,
         }
+    }
+
+    /// The same for a session.
+    pub fn generation_of(&mut self, id: SessionId) -> Rc<LocalGeneration> {
+        let session = &self.sessions[id];
+        self.generation_for(session.listened(), Rc::clone(&session.generation))
     }
 }
 

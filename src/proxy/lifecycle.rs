@@ -36,7 +36,9 @@ use super::shared::{ListenerCounts, Shared};
 use super::sockets::listener::{self, BoundSockets, ListenError, ListenOptions};
 use super::sockets::outgoing_ports;
 use super::sockets::transparent::{self, TransparentError};
+use super::sockets::udp_ports::{UdpPort, UdpPorts};
 use super::statuses::Statuses;
+use super::udp::UdpSessions;
 use super::worker::Worker;
 use super::worker::inbox::{Message, WorkerHandle, WorkerTask};
 
@@ -93,10 +95,12 @@ pub enum ApplyError {
     Transparent(#[from] TransparentError),
     /// The listeners would take every port for outgoing connections.
     #[error(
-        "ports: they are all of net.ipv4.ip_local_port_range ({first}-{last}), which would leave no \
+        "{key}: they are all of net.ipv4.ip_local_port_range ({first}-{last}), which would leave no \
          port for outgoing connections to the servers; widen that range, or listen on fewer ports"
     )]
     NoOutgoingPort {
+        /// `ports` or `udp_ports`.
+        key: &'static str,
         /// The first port of the range.
         first: u16,
         /// The last one.
@@ -119,6 +123,7 @@ pub struct Proxy {
     statuses: Arc<Statuses>,
     threads: Vec<JoinHandle<()>>,
     descriptors: Descriptors,
+    udp_ports: UdpPorts,
 }
 
 /// Delivers late answers of the stick table to the connections that wait for them.
@@ -152,7 +157,7 @@ impl Proxy {
             statistics: parts.statistics_descriptors,
             own: descriptors::open_now(),
         };
-        let listeners = config.listen_addresses().len() * parts.workers;
+        let listeners = listened_addresses(&config) * parts.workers;
         let budget = descriptors.budget(listeners, health.descriptors);
         let (mut workers, mut seats) = (Vec::new(), Vec::new());
         for _ in 0..parts.workers {
@@ -162,6 +167,7 @@ impl Proxy {
         }
         let empty = Config {
             ports: Vec::new(),
+            udp_ports: Vec::new(),
             groups: Vec::new(),
             bind_source: Vec::new(),
             ..config.clone()
@@ -176,6 +182,7 @@ impl Proxy {
             clock: parts.clock,
             workers,
             connections: Connections::new(0, wakers),
+            udp: UdpSessions::default(),
             clients: ClientConnections::default(),
             client_rates: ClientRates::default(),
             buffered: BufferedBytes::default(),
@@ -194,6 +201,7 @@ impl Proxy {
             statuses: Arc::new(statuses),
             threads: Vec::new(),
             descriptors,
+            udp_ports: UdpPorts::default(),
         };
         let max_pipes = budget.pipes / parts.workers;
         let started = proxy
@@ -239,17 +247,22 @@ impl Proxy {
         transparent::check(&config)?;
         let old = self.generation();
         let is_start = old.number == 0;
-        if !is_start
-            && config.ports != old.config.ports
-            && let Some(range) = outgoing_ports::whole_range_in(&config.ports)
-        {
-            let (&first, &last) = (range.start(), range.end());
-            return Err(ApplyError::NoOutgoingPort { first, last });
+        for (key, ports, before) in [
+            ("ports", &config.ports, &old.config.ports),
+            ("udp_ports", &config.udp_ports, &old.config.udp_ports),
+        ] {
+            if !is_start
+                && ports != before
+                && let Some(range) = outgoing_ports::whole_range_in(ports)
+            {
+                let (&first, &last) = (range.start(), range.end());
+                return Err(ApplyError::NoOutgoingPort { key, first, last });
+            }
         }
         let workers = self.shared.workers.len();
         let before = old.config.listen_addresses();
         let after = config.listen_addresses();
-        let listeners = after.len() * workers;
+        let listeners = listened_addresses(&config) * workers;
         let budget = self.descriptors.budget(listeners, health.descriptors);
         if budget.connections == 0 {
             return Err(ApplyError::Descriptors(budget));
@@ -257,6 +270,7 @@ impl Proxy {
         if config.bind_source != old.config.bind_source {
             SourceAddresses::of(&config).probe(config.freebind)?;
         }
+        let udp_ports = self.udp_ports.open(&config, workers)?;
         // Whether an IPv6 socket accepts IPv4 too cannot be changed after bind(2).
         let v6only_changes = old.config.is_v6only() != config.is_v6only();
         let missing_in = |list: &[SocketAddr], other: &[SocketAddr]| -> Vec<SocketAddr> {
@@ -294,6 +308,7 @@ impl Proxy {
             self.close_listeners(&closing); // before new ones of the same address are added
         }
         self.add_listeners(opened, options);
+        self.set_udp_ports(udp_ports);
         Ok(())
     }
 
@@ -337,7 +352,8 @@ impl Proxy {
         let deadline = Instant::now() + CLOSE_PATIENCE;
         let listeners = &self.shared.listeners;
         loop {
-            if listeners.open() + sockets <= budget.room_for_listeners(self.connections()) {
+            let open = listeners.open() + self.udp_ports.sockets();
+            if open + sockets <= budget.room_for_listeners(self.connections()) {
                 return true;
             }
             if listeners.closing().is_empty() || Instant::now() >= deadline {
@@ -389,10 +405,20 @@ impl Proxy {
         }
     }
 
+    /// Has the workers receive from these UDP ports. All others close when their sessions have ended.
+    fn set_udp_ports(&self, ports: Vec<Arc<UdpPort>>) {
+        self.udp_ports.keep_only(&ports);
+        let ports: Arc<[_]> = ports.into();
+        for worker in &self.shared.workers {
+            worker.assign(WorkerTask::UdpPorts(Arc::clone(&ports)));
+        }
+    }
+
     /// Closes all listeners. Clients that are queued already are still served.
     pub fn stop_accepting(&self) {
         self.shared.is_accepting.store(false, Ordering::Relaxed);
         self.close_listeners(&self.generation().config.listen_addresses());
+        self.set_udp_ports(Vec::new());
     }
 
     /// Resets all connections, for good.
@@ -445,6 +471,10 @@ impl Proxy {
     pub fn view(&self) -> View {
         View::new(Arc::clone(&self.shared))
     }
+}
+
+fn listened_addresses(config: &Config) -> usize {
+    config.listen_addresses().len() + config.udp_listen_addresses().len()
 }
 
 fn max_connections(config: &Config, budget: &DescriptorBudget) -> usize {

@@ -22,6 +22,8 @@
 //!
 //! Most sessions get as far as `connect` within one event. There they wait for the server's
 //! handshake, unless the server is on this host.
+//!
+//! A UDP session takes the same way, with the files of `udp` in place of `accept` and `relay`.
 
 mod worker; // the event loop: where to start reading
 
@@ -36,6 +38,7 @@ mod failover;
 mod relay;
 mod route;
 mod slots;
+mod udp; // what a UDP session does differently
 mod upstream; // the target of a session and its addresses
 
 mod enforce; // what reloads and statuses do to open connections

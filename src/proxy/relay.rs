@@ -95,7 +95,7 @@ impl Worker {
                 || side.watched == Watch::Both
                 || side.watch(&self.poll, subject, Watch::Both).is_ok()
         };
-        let client = watch(&mut session.client, Subject::Client(id));
+        let client = watch(session.client.stream_mut(), Subject::Client(id));
         let target = session
             .target
             .as_mut()
@@ -112,7 +112,7 @@ impl Worker {
         let session = &mut self.sessions[id];
         if session.timeout().is_some_and(|(at, _)| at <= now) {
             // There may be bytes that no event has reported yet.
-            session.client.expect_more();
+            session.client.stream_mut().expect_more();
             if let Some(target) = &mut session.target {
                 target.expect_more();
             }
@@ -190,7 +190,7 @@ impl Session {
         let (State::Relaying(relay), Some(target)) = (&mut self.state, &mut self.target) else {
             return Outcome::Waits;
         };
-        let client = &mut self.client;
+        let client = self.client.stream_mut();
         let (to_target, to_client) = (&mut self.to_target, &mut self.to_client);
         let mut budget = turn_bytes;
         let to_client_first = relay.to_client_first;
@@ -241,12 +241,12 @@ impl Session {
 
     /// One side is known to be reset, and the other has not got everything yet.
     fn is_reset(&self) -> bool {
-        self.client.is_reset || self.target.as_ref().is_some_and(|target| target.is_reset)
+        self.client.stream().is_reset || self.target.as_ref().is_some_and(|target| target.is_reset)
     }
 
     /// Gives up a peer that has answered nothing for `patience`.
     fn judge_peers(&mut self, patience: Duration) -> PeerStatus {
-        let client = self.client.judge_peer(patience);
+        let client = self.client.stream_mut().judge_peer(patience);
         let target = self.target.as_mut();
         let target = target.map_or(PeerStatus::Settled, |target| target.judge_peer(patience));
         client.max(target)
@@ -260,7 +260,7 @@ impl Session {
         let config = &self.generation.config;
         let since = relay.last_activity;
         let reset = relay.reset_since.map(|reset| {
-            let survivor = match self.client.is_reset {
+            let survivor = match self.client.stream().is_reset {
                 true => Side::Target,
                 false => Side::Client,
             };

@@ -4,8 +4,6 @@
 //! message. A standalone node's table answers at once. In a cluster the answer may come later, as a
 //! message to this worker; the session then waits as [`State::Routing`].
 
-use std::rc::Rc;
-
 use rustix::io::Errno;
 use rustix::net::{RecvFlags, recv};
 
@@ -50,35 +48,42 @@ impl Worker {
 
     /// Reads up to the end of the key's slice. Routes if it is complete or the stream has ended.
     pub fn read_first_message(&mut self, id: SessionId) -> Step {
-        let KeyType::IpWithFirstMessageSlice { start, end } = self.shared.key_type else {
+        let KeyType::IpWithFirstMessageSlice { end, .. } = self.shared.key_type else {
             unreachable!("sessions wait for a message only if the key has a slice of it")
         };
         let session = &mut self.sessions[id];
         let mut has_ended = false;
-        while session.client.readable && !has_ended {
+        while session.client.stream().readable && !has_ended {
             let missing = end.saturating_sub(session.to_target.buffered().len());
             if missing == 0 {
                 break;
             }
             let buffer = &mut self.buffer[..missing];
-            match recv(&session.client.socket, buffer, RecvFlags::empty()) {
+            match recv(&session.client.stream().socket, buffer, RecvFlags::empty()) {
                 Ok((0, _)) => has_ended = true,
                 Ok((len, _)) => {
                     let bytes = &self.buffer[..len];
                     session.to_target.buffer(bytes, &self.shared.buffered);
                 }
                 Err(Errno::INTR) => {}
-                Err(Errno::AGAIN) => session.client.readable = false,
+                Err(Errno::AGAIN) => session.client.stream_mut().readable = false,
                 Err(_) => return Err(End::ClientLeft),
             }
         }
-        let message = session.to_target.buffered();
+        let message = self.sessions[id].to_target.buffered();
         if message.len() < end && !has_ended {
             return Ok(());
         }
-        let slice = &message[start.min(message.len())..end.min(message.len())];
-        session.message_key = MessageKey::Slice(slice.into());
+        self.sessions[id].message_key = self.key_of_message(message);
         self.route(id)
+    }
+
+    /// The key's slice of a first message or datagram, as far as that goes.
+    pub fn key_of_message(&self, message: &[u8]) -> MessageKey {
+        let KeyType::IpWithFirstMessageSlice { start, end } = self.shared.key_type else {
+            return MessageKey::None;
+        };
+        MessageKey::Slice(message[start.min(message.len())..end.min(message.len())].into())
     }
 
     /// `first_message_timeout` has passed: the key is the address alone.
@@ -99,9 +104,7 @@ impl Worker {
 impl Worker {
     /// Asks the stick table for a group, and connects to it.
     pub fn route(&mut self, id: SessionId) -> Step {
-        let session = &self.sessions[id];
-        let (port, last) = (session.port, Rc::clone(&session.generation));
-        let generation = self.generation_for(port, last);
+        let generation = self.generation_of(id);
         let session = &mut self.sessions[id];
         session.generation = generation;
         let request = request(session, id, self.index, self.now);
@@ -177,7 +180,7 @@ pub fn request(session: &Session, id: SessionId, worker: usize, now: Millis) -> 
     };
     RouteRequest {
         client,
-        port: session.port,
+        port: session.listened(),
         groups: &session.generation.groups,
         slot_in: session.slot.as_ref().map(|(group, _)| *group),
         ticket: Ticket {

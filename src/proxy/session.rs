@@ -11,7 +11,7 @@ use rustix::net::{RecvFlags, recv};
 
 use crate::config::GroupId;
 use crate::groups::{AddressClaim, Group, GroupCounters};
-use crate::net::address::Endpoint;
+use crate::net::address::{Endpoint, Port};
 use crate::net::proxy_protocol::Tlvs;
 use crate::stick_table::{Assignment, ClientIp};
 use crate::util::clock::Millis;
@@ -21,6 +21,7 @@ use super::counters::{GroupCell, PortCell};
 use super::generation::LocalGeneration;
 use super::sockets::direction::Direction;
 use super::sockets::stream::Stream;
+use super::udp::UdpClient;
 use super::worker::timers::Link;
 
 /// How far a session has come, with what only this state needs.
@@ -56,6 +57,8 @@ pub enum State {
     Relaying(Relay),
     /// One side was reset and is gone. The other gets what is left, and then its reset (`close`).
     Flushing(Relay, Flush),
+    /// Datagrams flow (`udp`). Until the server has answered, earlier states may follow again.
+    Forwarding,
 }
 
 /// What a paused session does next.
@@ -105,7 +108,53 @@ pub enum Side {
     Target,
 }
 
-/// A client's connection, from accept to close.
+/// The client's end of a session.
+#[derive(Debug)]
+pub enum ClientSide {
+    Tcp(Stream),
+    Udp(Box<UdpClient>),
+}
+
+const _: () = assert!(size_of::<ClientSide>() == size_of::<Stream>());
+
+impl From<OwnedFd> for ClientSide {
+    fn from(accepted: OwnedFd) -> ClientSide {
+        ClientSide::Tcp(Stream::client(accepted))
+    }
+}
+
+/// For the steps that only one protocol has.
+impl ClientSide {
+    pub fn stream(&self) -> &Stream {
+        match self {
+            ClientSide::Tcp(client) => client,
+            ClientSide::Udp(_) => unreachable!("only TCP connections take this step"),
+        }
+    }
+
+    pub fn stream_mut(&mut self) -> &mut Stream {
+        match self {
+            ClientSide::Tcp(client) => client,
+            ClientSide::Udp(_) => unreachable!("only TCP connections take this step"),
+        }
+    }
+
+    pub fn udp(&self) -> &UdpClient {
+        match self {
+            ClientSide::Udp(client) => client,
+            ClientSide::Tcp(_) => unreachable!("only UDP sessions take this step"),
+        }
+    }
+
+    pub fn udp_mut(&mut self) -> &mut UdpClient {
+        match self {
+            ClientSide::Udp(client) => client,
+            ClientSide::Tcp(_) => unreachable!("only UDP sessions take this step"),
+        }
+    }
+}
+
+/// A client's connection or UDP session, from accept to close.
 #[derive(Debug)]
 pub struct Session {
     pub state: State,
@@ -113,7 +162,7 @@ pub struct Session {
     /// to. It stands before the sockets because it has to be dropped first: a client that sees the
     /// end may come back at once.
     pub claim: Option<Box<AddressClaim>>,
-    pub client: Stream,
+    pub client: ClientSide,
     /// There from the start of the connect on.
     pub target: Option<Stream>,
     pub to_target: Direction,
@@ -252,7 +301,7 @@ impl State {
             | State::Paused {
                 until: deadline, ..
             } => Some(deadline),
-            State::Running | State::Relaying(_) | State::Flushing(..) => None,
+            State::Running | State::Relaying(_) | State::Flushing(..) | State::Forwarding => None,
         }
     }
 }
@@ -260,7 +309,7 @@ impl State {
 impl Session {
     /// A connection that was accepted just now.
     pub fn new(
-        client: OwnedFd,
+        client: impl Into<ClientSide>,
         client_address: SocketAddr,
         (port, port_cell): (u16, &'static PortCell),
         generation: Rc<LocalGeneration>,
@@ -269,7 +318,7 @@ impl Session {
         Session {
             state: State::Running,
             claim: None,
-            client: Stream::client(client),
+            client: client.into(),
             target: None,
             to_target: Direction::default(),
             to_client: Direction::default(),
@@ -294,10 +343,31 @@ impl Session {
         }
     }
 
+    pub fn is_udp(&self) -> bool {
+        matches!(self.client, ClientSide::Udp(_))
+    }
+
+    /// The listened port with its protocol.
+    pub fn listened(&self) -> Port {
+        match self.client {
+            ClientSide::Tcp(_) => Port::Tcp(self.port),
+            ClientSide::Udp(_) => Port::Udp(self.port),
+        }
+    }
+
+    /// Whether the stick table knows that the server has accepted it.
+    pub fn is_established(&self) -> bool {
+        match &self.client {
+            ClientSide::Tcp(_) => self.connected().is_some(),
+            ClientSide::Udp(client) => client.last_answer.is_some(),
+        }
+    }
+
     /// When the target was connected.
     pub fn connected(&self) -> Option<Millis> {
         match &self.state {
             State::Relaying(relay) | State::Flushing(relay, _) => Some(relay.connected),
+            State::Forwarding => Some(self.client.udp().connected),
             _ => None,
         }
     }
@@ -305,11 +375,14 @@ impl Session {
     /// Whether the client has left while it waits: it has reset the connection, or closed it without
     /// having sent anything.
     pub fn has_left(&self) -> bool {
+        let ClientSide::Tcp(client) = &self.client else {
+            return false;
+        };
         let next = || {
             let flags = RecvFlags::PEEK | RecvFlags::DONTWAIT;
-            recv(&self.client.socket, &mut [0; 1][..], flags)
+            recv(&client.socket, &mut [0; 1][..], flags)
         };
-        self.client.is_reset
+        client.is_reset
             || (self.to_target.buffered().is_empty()
                 && match next() {
                     Ok((length, _)) => length == 0,

@@ -20,6 +20,7 @@ use super::limits::buffered_bytes::BufferedBytes;
 use super::limits::client_connections::ClientConnections;
 use super::limits::client_rates::ClientRates;
 use super::limits::connections::Connections;
+use super::udp::UdpSessions;
 use super::worker::inbox::WorkerHandle;
 
 pub struct Shared {
@@ -31,6 +32,7 @@ pub struct Shared {
     pub clock: Clock,
     pub workers: Vec<WorkerHandle>,
     pub connections: Connections,
+    pub udp: UdpSessions,
     pub clients: ClientConnections,
     pub client_rates: ClientRates,
     pub buffered: BufferedBytes,

@@ -193,7 +193,7 @@ impl Worker {
         let assignment = session
             .assignment
             .expect("it waited for the assigned group");
-        let (port, last) = (session.port, Rc::clone(&session.generation));
+        let (port, last) = (session.listened(), Rc::clone(&session.generation));
         // A generation that was published while it waited applies to it too.
         let generation = self.generation_for(port, Rc::clone(&last));
         let number = generation.number_of(assignment.group, &last);
@@ -288,7 +288,7 @@ impl Worker {
         let Some(assignment) = session.assignment else {
             return false;
         };
-        let (port, last) = (session.port, Rc::clone(&session.generation));
+        let (port, last) = (session.listened(), Rc::clone(&session.generation));
         // A generation that was published while it waited applies to it too.
         let generation = self.generation_for(port, Rc::clone(&last));
         let number_now = |id| generation.number_of(id, &last);

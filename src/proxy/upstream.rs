@@ -10,7 +10,7 @@ use crate::util::clock::Millis;
 
 use super::generation::Generation;
 use super::session::{Affinity, Attempt, Session};
-use super::sockets::connector::Source;
+use super::sockets::connector::{self, Source, Started};
 use super::sockets::transparent::TransparentClient;
 
 /// The group that a session was given to, and the group's target for its port.
@@ -19,6 +19,7 @@ pub struct Upstream<'g> {
     pub generation: &'g Generation,
     pub group: &'g Group,
     pub target: &'g Target,
+    pub is_udp: bool,
     /// The client, if the target is to see its address (`transparent`).
     pub client: Option<TransparentClient>,
 }
@@ -34,7 +35,8 @@ impl<'g> Upstream<'g> {
         Some(Upstream {
             generation,
             group,
-            target: group.targets().get(&session.port)?,
+            target: group.targets().get(&session.listened())?,
+            is_udp: session.is_udp(),
             client: group.transparent.then_some(client),
         })
     }
@@ -84,9 +86,14 @@ impl<'g> Upstream<'g> {
     /// Whether the client may connect to an address where it has connections. The host name may have
     /// lost the address since, and it must not be one of this proxy's own listeners.
     pub fn may_connect_to(&self, address: SocketAddr) -> bool {
+        let own = if self.is_udp {
+            OwnListeners::of_udp
+        } else {
+            OwnListeners::of
+        };
         self.suits(address)
             && (self.target.addresses().contains(&address)
-                || !OwnListeners::of(&self.generation.config).contains(address))
+                || !own(&self.generation.config).contains(address))
     }
 
     /// The client's address as the source of a connection, if the target is to see it.
@@ -96,6 +103,19 @@ impl<'g> Upstream<'g> {
     pub fn client_source(&self, target: SocketAddr) -> Result<Option<Source>, Fault> {
         let source = self.client.map(|client| client.source_towards(target));
         Ok(source.transpose()?.map(Source::Client))
+    }
+
+    /// Opens a socket of the session's protocol, and starts its connect.
+    pub fn open(
+        &self,
+        address: SocketAddr,
+        source: Option<Source>,
+        data_follows: bool,
+    ) -> Result<Started, Fault> {
+        match self.is_udp {
+            true => connector::start_udp(address, source),
+            false => connector::start(address, source, data_follows),
+        }
     }
 
     /// Whether at least one address can be reached from the client's, if the target is to see it. If

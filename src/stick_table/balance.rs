@@ -6,6 +6,7 @@ use std::sync::{Mutex, PoisonError};
 
 use crate::config::{Balance, GroupId};
 use crate::groups::{Group, Groups, Status};
+use crate::net::address::Port;
 use crate::util::clock::Millis;
 
 use super::key::KeyRef;
@@ -32,7 +33,7 @@ impl Balancer {
         &self,
         policy: Balance,
         groups: &'g Groups,
-        (port, slot_in): (u16, Option<GroupId>),
+        (port, slot_in): (Port, Option<GroupId>),
         key: KeyRef<'_>,
         now: Millis,
     ) -> Option<&'g Group> {
@@ -52,7 +53,7 @@ impl Balancer {
         &self,
         policy: Balance,
         groups: &'g Groups,
-        port: u16,
+        port: Port,
         key: KeyRef<'_>,
         tried: &[GroupId],
         now: Millis,
@@ -175,7 +176,7 @@ impl Balancer {
 
 /// The groups that take a new client on a listening port, except those in `tried`, ascending. They
 /// may be full.
-pub fn candidates<'g>(groups: &'g Groups, port: u16, tried: &[GroupId]) -> Vec<&'g Group> {
+pub fn candidates<'g>(groups: &'g Groups, port: Port, tried: &[GroupId]) -> Vec<&'g Group> {
     let takes_new = |group: &&Group| group.status() == Status::Up && group.serves(port);
     let mut candidates: Vec<&Group> = groups.iter().filter(takes_new).collect();
     let ordinary = candidates.iter().any(|group| !group.is_backup());

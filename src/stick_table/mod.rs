@@ -30,6 +30,7 @@ mod tests;
 
 use crate::config::GroupId;
 use crate::groups::Groups;
+use crate::net::address::Port;
 use crate::util::clock::Millis;
 
 pub use balance::candidates;
@@ -44,7 +45,7 @@ pub struct RouteRequest<'a> {
     /// The client.
     pub client: Client<'a>,
     /// The listening port of the connection.
-    pub port: u16,
+    pub port: Port,
     /// The groups of the connection's configuration.
     pub groups: &'a Groups,
     /// The group in which the connection already has a slot. A new client gets this group, if it
@@ -148,6 +149,13 @@ pub trait StickTable: Send + Sync {
 
     /// Whether `established` would succeed now. Changes nothing.
     fn still_holds(&self, entry: EntryRef, groups: &Groups, now: Millis) -> bool;
+
+    /// [`StickTable::still_holds`] for a UDP session that sends to a server which has not answered.
+    /// The entry must not expire, but stays provisional if it is. A table that cannot extend it at
+    /// once returns false in time, and extends it when the session asks for its group again.
+    fn prolong(&self, entry: EntryRef, groups: &Groups, now: Millis) -> bool {
+        self.still_holds(entry, groups, now)
+    }
 
     /// Whether clients of the group are sent to it. In a cluster this follows the agreed status,
     /// not this node's own.

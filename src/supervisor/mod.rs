@@ -28,6 +28,7 @@ use crate::control::{Order, PendingOrder, Reply, StatusSource};
 use crate::groups::saved_groups::SavedGroups;
 use crate::groups::{GroupRegistry, Status};
 use crate::health::Health;
+use crate::net::address::Port;
 use crate::net::resolve::Resolver;
 use crate::proxy::Proxy;
 use crate::stats::{self, Statistics};
@@ -161,11 +162,8 @@ impl Supervisor {
 
 /// All host names in a configuration.
 fn host_names(config: &Config) -> BTreeSet<String> {
-    let targets = config
-        .groups
-        .iter()
-        .flat_map(|group| group.targets.values());
-    let of_targets = targets.filter_map(|target| match target {
+    let targets = config.groups.iter().flat_map(Port::targets_of);
+    let of_targets = targets.filter_map(|(_, target)| match target {
         TargetAddr::Name { host, .. } => Some(host.clone()),
         TargetAddr::Socket(_) | TargetAddr::Unix(_) => None,
     });

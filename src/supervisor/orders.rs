@@ -10,9 +10,10 @@ use std::collections::BTreeMap;
 
 use log::Level;
 
-use crate::config::{self, GroupId};
+use crate::config::GroupId;
 use crate::groups::saved_groups::SavedGroups;
 use crate::groups::{Group, Groups, Status, override_reason};
+use crate::net::address::Port;
 use crate::proxy::{Generation, Proxy};
 use crate::stick_table::{EntryView, Key};
 use crate::util::counted;
@@ -159,17 +160,17 @@ fn warnings(generation: &Generation, group: &Group, ordered: Status) -> Vec<Stri
 
 /// The warning if there are ports for which no group takes new clients.
 fn warn_unserved(generation: &Generation) -> Option<String> {
-    let all = &generation.config.ports;
-    let ports = generation.groups.unserved(all);
+    let all = || Port::all_of(&generation.config);
+    let ports = generation.groups.unserved(all());
     match ports.len() {
         0 => None,
-        count if count == all.len() => {
+        count if count == all().count() => {
             Some("no group takes new clients any more: they are reset until one does".to_owned())
         }
         _ => Some(format!(
             "no group takes new clients on ports {} any more: they are reset there until one \
              does",
-            config::show_ports(ports)
+            Port::show(ports)
         )),
     }
 }

@@ -13,10 +13,11 @@ use super::systemd::watchdog::Watchdog;
 use super::systemd::{STEP_TIMEOUT, ServiceManager};
 use super::{Supervisor, addresses_of, look_up_names};
 use crate::cluster;
-use crate::config::{self, Config, Environment, GroupId};
+use crate::config::{Config, Environment, GroupId};
 use crate::groups::GroupRegistry;
 use crate::groups::saved_groups::{self, SavedGroups};
 use crate::health;
+use crate::net::address::Port;
 use crate::net::resolve::Resolver;
 use crate::proxy::{self, Proxy};
 use crate::stats::{self, Statistics};
@@ -272,7 +273,7 @@ fn ready_line(config: &Config, workers: usize, mode: &Mode) -> String {
         env!("CARGO_PKG_VERSION"),
         mode.node_name(config),
         addresses.join(", "),
-        config::show_ports(config.ports.iter().copied()),
+        Port::show(Port::all_of(config)),
         groups.join(", "),
     )
 }

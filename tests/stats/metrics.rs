@@ -18,6 +18,7 @@ use crate::real;
 use crate::support::{Fleet, Proxy, client, eventually};
 use exposition::Exposition;
 use snapshot::snapshot;
+use tcpffee::net::address::Port;
 use tcpffee::proxy::{OTHER_PORT, PortTraffic};
 use tcpffee::stats::api::groups::Group;
 use tcpffee::stats::metrics::MAX_SERIES;
@@ -55,7 +56,9 @@ fn no_metric_has_more_series_than_the_limit_and_the_rest_is_summed() {
         connections: 1,
         accepted: 2,
     };
-    snapshot.ports = (OTHER_PORT..3_000).map(|number| (number, port)).collect();
+    snapshot.ports = (OTHER_PORT.number()..3_000)
+        .map(|number| (Port::Tcp(number), port))
+        .collect();
     snapshot.groups = (0..1_500)
         .map(|id| Group {
             id,
@@ -254,7 +257,7 @@ fn the_documentation_lists_every_metric() {
     let mut snapshot = snapshot();
     // With so many ports, tcpffee_metrics_series_left_out has a series too.
     snapshot.ports = (0..3_000)
-        .map(|port| (port, PortTraffic::default()))
+        .map(|port| (Port::Tcp(port), PortTraffic::default()))
         .collect();
     let exposition = Exposition::parse(&snapshot.to_text());
     let mut page = HEAD.to_owned();

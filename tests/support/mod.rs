@@ -23,6 +23,7 @@ pub mod service_manager; // in the place of systemd
 pub mod settings; // the configuration of a test
 pub mod stopped_thread; // stops one thread of a process
 pub mod traffic; // clients in the background
+pub mod udp; // servers and clients for UDP
 pub mod wait; // waits for conditions
 pub mod wakeup_delay; // how busy the machine is
 

@@ -67,6 +67,12 @@ impl Settings {
         self.set("ports", list)
     }
 
+    /// The listened UDP ports.
+    pub fn udp_ports(self, ports: &[u16]) -> Settings {
+        let list: Vec<u32> = ports.iter().copied().map(u32::from).collect();
+        self.set("udp_ports", list)
+    }
+
     /// A key at the top level.
     pub fn set(mut self, key: &str, value: impl Into<Value>) -> Settings {
         self.table.insert(key.to_owned(), value.into());

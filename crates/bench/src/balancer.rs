@@ -70,12 +70,17 @@ impl Balancer {
     }
 
     /// Starts it on a core and waits until it listens.
-    pub fn start(&self, addresses: &Addresses, cores: Cores) -> anyhow::Result<Running> {
+    pub fn start(
+        &self,
+        addresses: &Addresses,
+        cores: Cores,
+        with_udp: bool,
+    ) -> anyhow::Result<Running> {
         let dir = tempfile::Builder::new()
             .prefix("tcpffee-bench-")
             .tempdir()
             .context("make a directory for the balancer")?;
-        let mut command = self.command(addresses, dir.path())?;
+        let mut command = self.command(addresses, dir.path(), with_udp)?;
         let log = dir.path().join("log");
         let file = File::create(&log).with_context(|| format!("create {}", log.display()))?;
         command
@@ -92,13 +97,18 @@ impl Balancer {
         Ok(running)
     }
 
-    fn command(&self, addresses: &Addresses, dir: &Path) -> anyhow::Result<Command> {
+    fn command(
+        &self,
+        addresses: &Addresses,
+        dir: &Path,
+        with_udp: bool,
+    ) -> anyhow::Result<Command> {
         let path = dir.join("config");
         let mut command = Command::new(&self.program);
         let text = match self.name {
             BalancerName::Tcpffee | BalancerName::Other => {
                 run_in(&mut command, dir, &path);
-                config::tcpffee(addresses)
+                config::tcpffee(addresses, with_udp)
             }
             BalancerName::Haproxy => {
                 command.arg("-db").arg("-f").arg(&path);
@@ -106,7 +116,7 @@ impl Balancer {
             }
             BalancerName::Nginx => {
                 command.arg("-p").arg(dir).arg("-c").arg(&path);
-                config::nginx(addresses, dir, &self.nginx_stream_module)
+                config::nginx(addresses, dir, &self.nginx_stream_module, with_udp)
             }
             BalancerName::Bare => {
                 let listen: Vec<_> = addresses.listens().map(|a| a.to_string()).collect();

@@ -175,6 +175,8 @@ pub enum WorkloadName {
     Bulk,
     /// Idle connections.
     Idle,
+    /// Ping-pong, bulk and loss with UDP, for tcpffee and nginx.
+    Udp,
 }
 
 /// A balancer to measure.

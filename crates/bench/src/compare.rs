@@ -38,6 +38,9 @@ pub fn run(options: &CompareOptions) -> anyhow::Result<()> {
             // Each round starts with another balancer.
             for at in 0..balancers.len() {
                 let balancer = &balancers[(at + round as usize) % balancers.len()];
+                if !workload.suits(balancer.name) {
+                    continue;
+                }
                 let sample = workload.measure(balancer, &addresses, cores)?;
                 print_sample(round, rounds, workload, balancer.name, &sample);
                 results.add(workload, balancer.name, sample);

@@ -16,8 +16,10 @@ const PIPES: u32 = 256;
 pub const STICK_SECONDS: u32 = 1800;
 
 /// tcpffee with its default balance, and statistics at another port.
-pub fn tcpffee(addresses: &Addresses) -> String {
-    tcpffee_with(addresses, STICK_SECONDS, "")
+pub fn tcpffee(addresses: &Addresses, with_udp: bool) -> String {
+    let (first, last) = addresses.ports();
+    let udp = format!("udp_ports = [\"{first}-{last}\"]\n");
+    tcpffee_with(addresses, STICK_SECONDS, if with_udp { &udp } else { "" })
 }
 
 /// [`tcpffee`] with another `expiration`, and with more settings.
@@ -77,7 +79,7 @@ pub fn haproxy_with(addresses: &Addresses, table: &str, more: &str) -> String {
 }
 
 /// nginx with a consistent hash of the client address, and one upstream per port.
-pub fn nginx(addresses: &Addresses, dir: &Path, stream_module: &Path) -> String {
+pub fn nginx(addresses: &Addresses, dir: &Path, stream_module: &Path, with_udp: bool) -> String {
     let mut text = String::new();
     if stream_module.exists() {
         let module = stream_module.display();
@@ -120,6 +122,14 @@ pub fn nginx(addresses: &Addresses, dir: &Path, stream_module: &Path) -> String 
             "    }}\n    server {{ listen {listen} backlog=4096; proxy_pass u{port}; }}"
         )
         .expect("a string takes all");
+        if with_udp {
+            // The buffers that tcpffee asks for.
+            writeln!(
+                text,
+                "    server {{ listen {listen} udp rcvbuf=4m sndbuf=4m; proxy_pass u{port}; }}"
+            )
+            .expect("a string takes all");
+        }
     }
     text.push_str("}\n");
     text

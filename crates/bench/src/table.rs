@@ -44,10 +44,13 @@ pub fn render(workloads: &[Workload], names: &[BalancerName], results: &Results)
     }
     text.push_str("   to best other  goal\n");
     for &workload in workloads {
+        if !names.iter().any(|&name| workload.suits(name)) {
+            continue;
+        }
         writeln!(text, "{}", workload.title()).expect("a string takes all");
         cost_rows(&mut text, workload, names, results);
         let mut plain = |label: &str, of: fn(&Sample) -> f64, show: fn(f64) -> String| {
-            row(&mut text, label, names, |name| {
+            row(&mut text, label, workload, names, |name| {
                 show(results.median(workload, name, of))
             });
             text.push('\n');
@@ -76,17 +79,20 @@ pub fn render(workloads: &[Workload], names: &[BalancerName], results: &Results)
 fn cost_rows(text: &mut String, workload: Workload, names: &[BalancerName], results: &Results) {
     let of_cost = |name| results.median(workload, name, |s| s.cost);
     let label = format!("  {}", cost_unit(workload));
-    row(text, &label, names, |name| cost(workload, of_cost(name)));
+    row(text, &label, workload, names, |name| {
+        cost(workload, of_cost(name))
+    });
     let own = names
         .contains(&BalancerName::Tcpffee)
         .then(|| of_cost(BalancerName::Tcpffee));
     let best = names
         .iter()
         .filter(|name| matches!(name, BalancerName::Haproxy | BalancerName::Nginx))
+        .filter(|&&name| workload.suits(name))
         .map(|&name| of_cost(name))
         .min_by(f64::total_cmp);
     writeln!(text, "   {}", verdict(workload.goal(), own, best)).expect("a string takes all");
-    row(text, "    lowest to highest", names, |name| {
+    row(text, "    lowest to highest", workload, names, |name| {
         let values = results.values(workload, name, |s| s.cost);
         let lowest = values.iter().copied().fold(f64::INFINITY, f64::min);
         let highest = values.iter().copied().fold(f64::NEG_INFINITY, f64::max);
@@ -94,12 +100,18 @@ fn cost_rows(text: &mut String, workload: Workload, names: &[BalancerName], resu
     });
     text.push('\n');
     if matches!(workload, Workload::Idle(_)) {
-        row(text, "  resident B per connection", names, |name| {
-            format!(
-                "{:.0}",
-                results.median(workload, name, |s| s.resident_growth)
-            )
-        });
+        row(
+            text,
+            "  resident B per connection",
+            workload,
+            names,
+            |name| {
+                format!(
+                    "{:.0}",
+                    results.median(workload, name, |s| s.resident_growth)
+                )
+            },
+        );
         text.push('\n');
     }
     if names.contains(&BalancerName::Other)
@@ -113,20 +125,30 @@ fn cost_rows(text: &mut String, workload: Workload, names: &[BalancerName], resu
 fn row(
     text: &mut String,
     label: &str,
+    workload: Workload,
     names: &[BalancerName],
     cell: impl Fn(BalancerName) -> String,
 ) {
     write!(text, "{label:<34}").expect("a string takes all");
     for &name in names {
-        write!(text, "{:>13}", cell(name)).expect("a string takes all");
+        let cell = if workload.suits(name) {
+            cell(name)
+        } else {
+            "-".to_owned()
+        };
+        write!(text, "{cell:>13}").expect("a string takes all");
     }
 }
 
 /// The ratio of tcpffee to the best other, the goal, and whether it is reached.
 fn verdict(goal: Goal, own: Option<f64>, best: Option<f64>) -> String {
-    let ratio = own.zip(best).map(|(own, best)| own / best);
+    let ratio = own
+        .zip(best)
+        .map(|(own, best)| own / best)
+        .filter(|ratio| ratio.is_finite());
     let (goal, reached) = match goal {
         Goal::OfBest(part) => (format!("≤ {part:.2}"), ratio.map(|ratio| ratio <= part)),
+        Goal::Zero => ("0".to_owned(), own.map(|own| own == 0.0)),
         Goal::AtMost(most) => (format!("≤ {most:.0} B"), own.map(|own| own <= most)),
     };
     let ratio = ratio.map_or_else(|| "-".to_owned(), |ratio| format!("{ratio:.2}"));
@@ -142,27 +164,31 @@ fn verdict(goal: Goal, own: Option<f64>, best: Option<f64>) -> String {
 pub fn cost_unit(workload: Workload) -> &'static str {
     match workload {
         Workload::Connect(_) => "CPU µs per connection",
-        Workload::Pingpong(_) => "CPU µs per round trip",
-        Workload::Bulk(..) => "CPU s per GB",
+        Workload::Pingpong(_) | Workload::UdpPingpong(_) => "CPU µs per round trip",
+        Workload::Bulk(..) | Workload::UdpBulk(..) => "CPU s per GB",
         Workload::Idle(_) => "private B per connection",
+        Workload::UdpLoss(_) => "lost datagrams",
     }
 }
 
 fn rate_unit(workload: Workload) -> &'static str {
     match workload {
         Workload::Connect(_) => "  connections/s",
-        Workload::Pingpong(_) => "  round trips/s",
-        Workload::Bulk(..) => "  GB/s",
+        Workload::Pingpong(_) | Workload::UdpPingpong(_) => "  round trips/s",
+        Workload::Bulk(..) | Workload::UdpBulk(..) => "  GB/s",
         Workload::Idle(_) => "  connections opened/s",
+        Workload::UdpLoss(_) => "  datagrams/s",
     }
 }
 
 /// A cost in the workload's unit.
 pub fn cost(workload: Workload, value: f64) -> String {
     match workload {
-        Workload::Connect(_) | Workload::Pingpong(_) => format!("{:.2}", value / 1e3),
-        Workload::Bulk(..) => format!("{:.3}", value / 1e9),
-        Workload::Idle(_) => format!("{value:.0}"),
+        Workload::Connect(_) | Workload::Pingpong(_) | Workload::UdpPingpong(_) => {
+            format!("{:.2}", value / 1e3)
+        }
+        Workload::Bulk(..) | Workload::UdpBulk(..) => format!("{:.3}", value / 1e9),
+        Workload::Idle(_) | Workload::UdpLoss(_) => format!("{value:.0}"),
     }
 }
 

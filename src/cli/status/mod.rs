@@ -140,6 +140,34 @@ struct Totals {
     accepted: u64,
     bytes_in: u64,
     bytes_out: u64,
+    udp: Udp,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+struct Udp {
+    ports: u64,
+    sessions: u64,
+    unanswered: u64,
+    datagrams_in: u64,
+    datagrams_out: u64,
+    datagrams_dropped: u64,
+}
+
+impl Udp {
+    /// No line for a node without UDP.
+    fn line(&self) -> Option<String> {
+        (self.ports + self.sessions > 0).then(|| {
+            format!(
+                "udp          {}, {} unanswered; datagrams: {} in, {} out, {} dropped",
+                counted(self.sessions, "session"),
+                self.unanswered,
+                self.datagrams_in,
+                self.datagrams_out,
+                self.datagrams_dropped
+            )
+        })
+    }
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -199,6 +227,7 @@ impl Node {
         lines.extend(labelled("warning", &health.warnings));
         lines.push(String::new());
         lines.extend(self.totals(rates.as_ref()));
+        lines.extend(self.overview.totals.udp.line());
         lines.extend(self.cluster.iter().flat_map(Cluster::lines));
         lines.push(String::new());
         lines.extend(self.group_table(rates.as_ref()));

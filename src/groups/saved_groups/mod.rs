@@ -20,6 +20,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::config::{Config, GroupConfig, GroupId};
 use crate::groups::{GroupRegistry, Status};
+use crate::net::address::Port;
 use crate::util::state_file::{self, set_aside_now, with_suffix};
 
 pub use matching::Renumbering;
@@ -364,9 +365,11 @@ fn groups_of(config: &Config) -> Vec<SavedGroup> {
 }
 
 fn targets(group: &GroupConfig) -> BTreeSet<String> {
-    let targets = group.targets.iter();
-    let shown = |(&port, target): (&u16, &crate::config::TargetAddr)| {
-        target.host_for(port).unwrap_or_else(|| target.to_string())
+    let targets = Port::targets_of(group);
+    let shown = |(port, target): (Port, &crate::config::TargetAddr)| {
+        target
+            .host_for(port.number())
+            .unwrap_or_else(|| target.to_string())
     };
     targets.map(shown).collect()
 }

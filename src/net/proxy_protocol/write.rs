@@ -12,8 +12,10 @@ use super::{
 pub const LOCAL_V2: &[u8] = b"\r\n\r\n\0\r\nQUIT\n\x20\x00\x00\x00";
 
 const PROXY: u8 = 0x21; // version 2
-const TCP_OVER_IPV4: u8 = 0x11;
-const TCP_OVER_IPV6: u8 = 0x21;
+const IPV4: u8 = 0x10;
+const IPV6: u8 = 0x20;
+const STREAM: u8 = 0x01;
+const DGRAM: u8 = 0x02;
 
 /// The version 1 header of a connection.
 pub fn v1(addresses: Addresses) -> Vec<u8> {
@@ -38,10 +40,19 @@ fn in_text(address: IpAddr) -> String {
 
 /// The version 2 header of a client's connection. It has a checksum if the received TLVs had one.
 pub fn v2(addresses: Addresses, tlvs: &Tlvs) -> Vec<u8> {
+    v2_over(STREAM, addresses, tlvs)
+}
+
+/// The version 2 header of a client's UDP session.
+pub fn v2_udp(addresses: Addresses) -> Vec<u8> {
+    v2_over(DGRAM, addresses, &Tlvs::default())
+}
+
+fn v2_over(transport: u8, addresses: Addresses, tlvs: &Tlvs) -> Vec<u8> {
     let pair = in_one_family(addresses);
     let (family, address_bytes) = match pair.0 {
-        IpAddr::V4(_) => (TCP_OVER_IPV4, INET_BYTES),
-        IpAddr::V6(_) => (TCP_OVER_IPV6, INET6_BYTES),
+        IpAddr::V4(_) => (IPV4, INET_BYTES),
+        IpAddr::V6(_) => (IPV6, INET6_BYTES),
     };
     let sum_bytes = if tlvs.is_checksummed {
         CRC32C_TLV_BYTES
@@ -52,7 +63,7 @@ pub fn v2(addresses: Addresses, tlvs: &Tlvs) -> Vec<u8> {
     let stated = u16::try_from(length).expect("TLVs come from a header of 4,096 bytes at most");
     let mut header = Vec::with_capacity(FIXED_BYTES + length);
     header.extend_from_slice(&SIGNATURE);
-    header.extend_from_slice(&[PROXY, family]);
+    header.extend_from_slice(&[PROXY, family | transport]);
     header.extend_from_slice(&stated.to_be_bytes());
     for address in [pair.0, pair.1] {
         match address {

@@ -12,6 +12,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use foldhash::fast::RandomState;
 
 use crate::config::GroupId;
+use crate::net::address::Port;
 use crate::proxy::End;
 use crate::util::histogram::Histogram;
 
@@ -22,7 +23,7 @@ pub const MAX_PORTS: usize = 4_096;
 /// Groups with cells of their own; further ones share one.
 pub const MAX_GROUPS: usize = 4_096;
 /// Stands for all ports beyond [`MAX_PORTS`]; no listener can have it.
-pub const OTHER_PORT: u16 = 0;
+pub const OTHER_PORT: Port = Port::Tcp(0);
 
 /// Connections of one port.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -74,7 +75,7 @@ impl GroupTraffic {
 
     fn add(&mut self, cell: &GroupCell) {
         // Ends first, so that there are never more ends than connections.
-        for (sum, count) in self.ended.iter_mut().zip(&cell.ends) {
+        for (sum, count) in self.ended.iter_mut().zip(&cell.ends.0) {
             *sum += count.get();
         }
         self.connections_total += cell.connections.get();
@@ -102,7 +103,7 @@ impl AddAssign<&GroupTraffic> for GroupTraffic {
 /// The cells of all workers.
 #[derive(Debug)]
 pub struct Cells {
-    ports: CellMap<u16, PortCell>,
+    ports: CellMap<Port, PortCell>,
     groups: CellMap<GroupId, GroupCell>,
 }
 
@@ -115,8 +116,8 @@ impl Cells {
     }
 
     /// Every port that had a connection; [`OTHER_PORT`] stands for those beyond [`MAX_PORTS`].
-    pub fn ports(&self) -> BTreeMap<u16, PortTraffic> {
-        let mut sums: BTreeMap<u16, PortTraffic> = BTreeMap::new();
+    pub fn ports(&self) -> BTreeMap<Port, PortTraffic> {
+        let mut sums: BTreeMap<Port, PortTraffic> = BTreeMap::new();
         for (&(port, _), cell) in self.ports.all().iter() {
             let sum = sums.entry(port.unwrap_or(OTHER_PORT)).or_default();
             let closed = cell.closed.get(); // first, so that it never exceeds `accepted`
@@ -156,7 +157,7 @@ impl Cells {
 #[derive(Debug, Default)]
 pub struct WorkerCells {
     worker: usize,
-    ports: HashMap<u16, &'static PortCell, RandomState>,
+    ports: HashMap<Port, &'static PortCell, RandomState>,
     groups: HashMap<GroupId, &'static GroupCell, RandomState>,
 }
 
@@ -169,7 +170,7 @@ impl WorkerCells {
     }
 
     /// The worker's cell of a port.
-    pub fn port(&mut self, cells: &Cells, port: u16) -> &'static PortCell {
+    pub fn port(&mut self, cells: &Cells, port: Port) -> &'static PortCell {
         find(&mut self.ports, &cells.ports, port, self.worker)
     }
 

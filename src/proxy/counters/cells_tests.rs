@@ -9,18 +9,18 @@ fn ports_are_summed_over_all_workers() {
     let all = Cells::new();
     for worker in 0..2 {
         let mut cells = WorkerCells::new(worker);
-        for (port, accepted) in [(80, 3), (443, 1)] {
+        for (port, accepted) in [(Port::Tcp(80), 3), (Port::Udp(80), 1)] {
             let cell = cells.port(&all, port);
             cell.accepted.add(accepted);
             assert!(std::ptr::eq(cell, cells.port(&all, port)));
         }
-        cells.port(&all, 80).closed.add(1);
+        cells.port(&all, Port::Tcp(80)).closed.add(1);
     }
     let of = |connections, accepted| PortTraffic {
         connections,
         accepted,
     };
-    let expected = BTreeMap::from([(80, of(4, 6)), (443, of(2, 2))]);
+    let expected = BTreeMap::from([(Port::Tcp(80), of(4, 6)), (Port::Udp(80), of(2, 2))]);
     assert_eq!(all.ports(), expected);
 }
 
@@ -81,7 +81,7 @@ fn ports_and_groups_beyond_the_limit_are_counted_together() {
     let mut cells = WorkerCells::new(0);
     let beyond = 10;
     for number in 1..=(MAX_PORTS + beyond) as u16 {
-        cells.port(&all, number).accepted.add(1);
+        cells.port(&all, Port::Tcp(number)).accepted.add(1);
         cells.group(&all, GroupId(number.into())).connections.add(1);
     }
     let ports = all.ports();
@@ -92,9 +92,12 @@ fn ports_and_groups_beyond_the_limit_are_counted_together() {
     let but_one = all.groups_except(|id| id != GroupId(1));
     assert_eq!(but_one.connections_total, beyond as u64 + 1);
     assert_eq!(all.group(GroupId(5_000)), GroupTraffic::default());
-    assert!(std::ptr::eq(cells.port(&all, 1), cells.port(&all, 1)));
+    assert!(std::ptr::eq(
+        cells.port(&all, Port::Tcp(1)),
+        cells.port(&all, Port::Tcp(1))
+    ));
     assert_eq!(
-        all.ports()[&1].accepted,
+        all.ports()[&Port::Tcp(1)].accepted,
         1,
         "found again after the worker forgot it"
     );

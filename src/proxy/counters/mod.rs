@@ -51,14 +51,17 @@ pub struct WorkerCounters {
     pub connect_failures: Count,
     pub moves: Count,
     pub buffer_pressure: Count,
-    ends: [Count; End::ALL.len()],
+    pub datagrams_in: Count,
+    pub datagrams_out: Count,
+    pub datagrams_dropped: Count,
+    ends: Ends,
 }
 
 impl WorkerCounters {
     /// Connections that ended for this reason before they were given to a group. The others are
     /// counted in the [`GroupCell`].
     pub fn ended(&self, end: End) -> &Count {
-        &self.ends[end as usize]
+        &self.ends.0[end as usize]
     }
 }
 
@@ -79,13 +82,23 @@ pub struct GroupCell {
     pub bytes_out: Count,
     pub connect_time: Times<{ CONNECT_BOUNDS_US.len() + 1 }>,
     pub session_time: Times<{ SESSION_BOUNDS_US.len() + 1 }>,
-    ends: [Count; End::ALL.len()],
+    ends: Ends,
 }
 
 impl GroupCell {
     /// Connections that ended for this reason and were last given to the group.
     pub fn ended(&self, end: End) -> &Count {
-        &self.ends[end as usize]
+        &self.ends.0[end as usize]
+    }
+}
+
+/// A count for each of [`End::ALL`].
+#[derive(Debug)]
+struct Ends([Count; End::ALL.len()]);
+
+impl Default for Ends {
+    fn default() -> Ends {
+        Ends(std::array::from_fn(|_| Count::default()))
     }
 }
 

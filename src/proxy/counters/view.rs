@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use crate::config::GroupId;
+use crate::net::address::Port;
 use crate::proxy::End;
 use crate::proxy::generation::Generation;
 use crate::proxy::shared::Shared;
@@ -37,6 +38,12 @@ pub struct Totals {
     pub bytes_in: u64,
     /// Bytes from targets to clients, including open connections.
     pub bytes_out: u64,
+    /// Datagrams sent to targets.
+    pub datagrams_in: u64,
+    /// Datagrams sent to clients.
+    pub datagrams_out: u64,
+    /// Datagrams that were received and not sent on.
+    pub datagrams_dropped: u64,
 }
 
 impl View {
@@ -52,6 +59,16 @@ impl View {
     /// Open connections.
     pub fn connections(&self) -> u64 {
         self.shared.connections.open() as u64
+    }
+
+    /// The UDP sessions among them.
+    pub fn udp_sessions(&self) -> u64 {
+        self.shared.udp.open() as u64
+    }
+
+    /// UDP sessions whose server has not answered yet.
+    pub fn udp_unanswered(&self) -> u64 {
+        self.shared.udp.unanswered() as u64
     }
 
     /// Limit of open connections.
@@ -100,6 +117,9 @@ impl View {
             buffer_pressure: self.sum(|worker| &worker.buffer_pressure),
             bytes_in,
             bytes_out,
+            datagrams_in: self.sum(|worker| &worker.datagrams_in),
+            datagrams_out: self.sum(|worker| &worker.datagrams_out),
+            datagrams_dropped: self.sum(|worker| &worker.datagrams_dropped),
         }
     }
 
@@ -136,7 +156,7 @@ impl View {
 
     /// Connections of each port that had any. Ports beyond [`MAX_PORTS`](super::cells::MAX_PORTS) are summed
     /// under [`OTHER_PORT`](super::OTHER_PORT).
-    pub fn ports(&self) -> BTreeMap<u16, PortTraffic> {
+    pub fn ports(&self) -> BTreeMap<Port, PortTraffic> {
         self.shared.cells.ports()
     }
 

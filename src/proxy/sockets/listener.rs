@@ -20,11 +20,36 @@ pub type BoundSockets = BTreeMap<SocketAddr, Vec<OwnedFd>>;
 
 /// What cannot be changed after bind(2).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct BindOptions {
+pub struct BindOptions {
     /// Bind addresses that this host does not have.
     freebind: bool,
     /// IPv6 sockets do not accept IPv4.
     v6only: bool,
+}
+
+impl BindOptions {
+    pub fn of(config: &Config) -> BindOptions {
+        BindOptions {
+            freebind: config.freebind,
+            v6only: config.is_v6only(),
+        }
+    }
+
+    /// Binds a worker's socket. For the first one of a port this fails if anybody else has the port.
+    pub fn bind(self, socket: &Socket, address: SocketAddr, is_first: bool) -> io::Result<()> {
+        socket.set_reuse_port(!is_first)?;
+        if address.is_ipv6() {
+            socket.set_only_v6(self.v6only)?;
+        }
+        if self.freebind {
+            match address.ip() {
+                IpAddr::V4(_) => socket.set_freebind_v4(true)?,
+                IpAddr::V6(_) => socket.set_freebind_v6(true)?,
+            }
+        }
+        socket.bind(&address.into())?;
+        socket.set_reuse_port(true)
+    }
 }
 
 /// What a reload may change.
@@ -83,6 +108,17 @@ pub enum ListenError {
         /// The address to listen on.
         address: SocketAddr,
     },
+    /// Another socket has the UDP port.
+    #[error(
+        "cannot listen on {address}: the UDP port is taken (`ss -uanp sport = :{}` names the \
+         program); stop that one or change `udp_ports` or `bind_addr`. If it is an outgoing \
+         socket, name the port in net.ipv4.ip_local_reserved_ports",
+        address.port()
+    )]
+    UdpTaken {
+        /// The address to listen on.
+        address: SocketAddr,
+    },
     /// An outgoing connection of this host uses the port.
     #[error(
         "cannot listen on {address}: an outgoing connection of this host, to {peer}, uses the port; \
@@ -134,6 +170,13 @@ pub enum ListenError {
 }
 
 impl ListenError {
+    pub(super) fn of_udp(address: SocketAddr, source: io::Error) -> ListenError {
+        match source.raw_os_error() {
+            Some(libc::EADDRINUSE) => ListenError::UdpTaken { address },
+            _ => ListenError::new(address, source),
+        }
+    }
+
     fn new(address: SocketAddr, source: io::Error) -> ListenError {
         match source.raw_os_error() {
             Some(libc::EADDRINUSE) => match outgoing_ports::outgoing_connection(address) {
@@ -156,10 +199,7 @@ pub fn open(
     workers: usize,
     own: &[SocketAddr],
 ) -> Result<BoundSockets, ListenError> {
-    let options = BindOptions {
-        freebind: config.freebind,
-        v6only: config.is_v6only(),
-    };
+    let options = BindOptions::of(config);
     let mut own_by_port: HashMap<u16, Vec<SocketAddr>> = HashMap::new();
     for &own in own {
         own_by_port.entry(own.port()).or_default().push(own);
@@ -202,21 +242,10 @@ fn bind_one(address: SocketAddr, options: BindOptions, is_first: bool) -> io::Re
     let stream = Type::STREAM.nonblocking().cloexec();
     let socket = Socket::new(Domain::for_address(address), stream, Some(Protocol::TCP))?;
     socket.set_reuse_address(true)?;
-    socket.set_reuse_port(!is_first)?;
-    if address.is_ipv6() {
-        socket.set_only_v6(options.v6only)?;
-    }
-    if options.freebind {
-        match address.ip() {
-            IpAddr::V4(_) => socket.set_freebind_v4(true)?,
-            IpAddr::V6(_) => socket.set_freebind_v6(true)?,
-        }
-    }
     // Accepted sockets inherit these two.
     socket.set_tcp_nodelay(true)?;
     socket.set_out_of_band_inline(true)?;
-    socket.bind(&address.into())?;
-    socket.set_reuse_port(true)?;
+    options.bind(&socket, address, is_first)?;
     Ok(socket.into())
 }
 

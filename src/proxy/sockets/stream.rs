@@ -92,6 +92,11 @@ impl Stream {
         Stream::new(socket, Nagle::Off, true)
     }
 
+    /// A UDP socket that is connected to its target.
+    pub fn udp_target(socket: OwnedFd) -> Stream {
+        Stream::new(socket, Nagle::Off, false)
+    }
+
     fn new(socket: OwnedFd, nagle: Nagle, is_unix: bool) -> Stream {
         Stream {
             socket,

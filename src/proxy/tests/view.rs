@@ -1,5 +1,6 @@
 //! What statistics see of connections, while they are open and after.
 
+use crate::net::address::Port;
 use std::collections::BTreeMap;
 use std::io::{Read, Write};
 
@@ -8,7 +9,7 @@ use super::*;
 #[test]
 fn open_connections_and_their_bytes_are_counted() {
     let rig = Rig::new("");
-    let (view, port) = (rig.proxy.view(), rig.address.port());
+    let (view, port) = (rig.proxy.view(), Port::Tcp(rig.address.port()));
     let mut client = rig.connect();
     rig.let_through();
     let mut served = rig.accept();
@@ -47,7 +48,7 @@ fn open_connections_and_their_bytes_are_counted() {
 #[test]
 fn the_end_counts_for_the_group_and_counts_outlive_the_proxy() {
     let rig = Rig::new("");
-    let (view, port) = (rig.proxy.view(), rig.address.port());
+    let (view, port) = (rig.proxy.view(), Port::Tcp(rig.address.port()));
     let client = rig.connect();
     rig.let_through();
     let served = rig.accept();

@@ -18,6 +18,8 @@ pub enum Subject {
     Target(SessionId),
     /// A listener, by its number in the worker.
     Listener(u32),
+    /// A UDP listener, by its descriptor.
+    UdpListener(u32),
     /// Another thread has something for this worker.
     Waker,
 }
@@ -32,6 +34,8 @@ pub struct SessionId {
 }
 
 const OCCUPANT_MASK: u32 = (1 << 30) - 1;
+/// Set in the token of a UDP listener.
+const UDP_BIT: u64 = 1 << 32;
 
 impl SessionId {
     /// As a number for a [`crate::stick_table::Ticket`].
@@ -54,6 +58,7 @@ impl Subject {
             Subject::Client(id) => (0, id.to_u64()),
             Subject::Target(id) => (1, id.to_u64()),
             Subject::Listener(index) => (2, u64::from(index)),
+            Subject::UdpListener(number) => (2, UDP_BIT | u64::from(number)),
             Subject::Waker => (3, 0),
         };
         Token((subject << 62 | number) as usize)
@@ -64,6 +69,7 @@ impl Subject {
         match number >> 62 {
             0 => Subject::Client(SessionId::from_u64(number)),
             1 => Subject::Target(SessionId::from_u64(number)),
+            2 if number & UDP_BIT != 0 => Subject::UdpListener(number as u32),
             2 => Subject::Listener(number as u32),
             _ => Subject::Waker,
         }
@@ -185,6 +191,7 @@ mod tests {
             Subject::Client(id),
             Subject::Target(id),
             Subject::Listener(7),
+            Subject::UdpListener(7),
             Subject::Waker,
         ] {
             assert_eq!(Subject::of(subject.token()), subject);

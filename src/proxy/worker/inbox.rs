@@ -13,6 +13,7 @@ use mio::{Poll, Waker};
 use crate::groups::GroupCounters;
 use crate::proxy::End;
 use crate::proxy::sockets::listener::ListenOptions;
+use crate::proxy::sockets::udp_ports::UdpPort;
 use crate::stick_table::{Route, Ticket};
 
 use super::arena::{SessionId, Subject};
@@ -27,6 +28,8 @@ pub enum WorkerTask {
     Listen(Vec<(SocketAddr, OwnedFd)>, ListenOptions),
     /// Close the listeners of these addresses, once their queued clients are accepted.
     CloseListeners(Arc<HashSet<SocketAddr>>),
+    /// Receive from these UDP ports, and let go of those that are closing.
+    UdpPorts(Arc<[Arc<UdpPort>]>),
     /// Apply the generation just published to listeners and open connections.
     NewGeneration,
     /// Reset every connection, for this reason.

@@ -32,12 +32,13 @@ use super::End;
 use super::accept::{LISTENERS_PER_TURN, Listeners};
 use super::counters::{WorkerCells, WorkerCounters};
 use super::generation::LocalGeneration;
-use super::session::{AfterPause, State};
+use super::session::{AfterPause, ClientSide, State};
 use super::shared::Shared;
 use super::slots::Queue;
 use super::sockets::direction::BUFFER_BYTES;
 use super::sockets::pipes::PipePool;
 use super::sockets::stream::Watch;
+use super::udp::Udp;
 
 use arena::{Arena, SessionId, Subject};
 use inbox::{Message, WorkerTask};
@@ -65,6 +66,7 @@ pub type Step<T = ()> = Result<T, End>;
 pub enum Ready {
     Session(SessionId),
     Listener(u32),
+    UdpListener(u32),
 }
 
 /// The state of one worker thread.
@@ -76,6 +78,7 @@ pub struct Worker {
     pub timers: Timers,
     pub ready: VecDeque<Ready>,
     pub listeners: Listeners,
+    pub udp: Udp,
     /// Sessions that wait for a slot of their group.
     pub queue: Queue,
     pub buffer: Box<[u8]>,
@@ -111,6 +114,7 @@ impl Worker {
             timers: Timers::new(now),
             ready: VecDeque::new(),
             listeners: Listeners::default(),
+            udp: Udp::default(),
             queue: Queue::default(),
             buffer: vec![0; BUFFER_BYTES].into_boxed_slice(),
             pipes: PipePool::new(max_pipes),
@@ -141,6 +145,7 @@ impl Worker {
                     Subject::Client(id) => self.client_event(id, event),
                     Subject::Target(id) => self.target_event(id, event),
                     Subject::Listener(index) => self.listener_event(index),
+                    Subject::UdpListener(number) => self.udp_listener_turn(number),
                     Subject::Waker => is_woken = true,
                 }
             }
@@ -164,6 +169,7 @@ impl Worker {
                 }
             }
             self.tend_listeners();
+            self.tend_udp_listeners();
             self.check_draining();
             self.look_for_room();
             self.sessions.recycle();
@@ -179,7 +185,7 @@ impl Worker {
 
     fn client_event(&mut self, id: SessionId, event: &Event) {
         if let Some(session) = self.sessions.get_mut(id) {
-            session.client.note(event);
+            session.client.stream_mut().note(event);
             self.step(id, Worker::advance);
         }
     }
@@ -188,6 +194,9 @@ impl Worker {
         let Some(session) = self.sessions.get_mut(id) else {
             return;
         };
+        if session.is_udp() {
+            return self.step(id, Worker::advance);
+        }
         let Some(target) = &mut session.target else {
             return;
         };
@@ -213,7 +222,9 @@ impl Worker {
             State::FirstMessage { .. } => self.read_first_message(id),
             State::Relaying(_) => self.relay(id),
             State::Flushing(..) => self.flush(id),
-            _ if session.client.is_reset => Err(End::ClientLeft),
+            State::Forwarding => self.forward(id),
+            _ if session.is_udp() => Ok(()),
+            _ if session.client.stream().is_reset => Err(End::ClientLeft),
             // Nothing else notices that the client closes the connection during this pause.
             State::Paused {
                 next: AfterPause::Route,
@@ -250,6 +261,7 @@ impl Worker {
             State::Connecting { .. } => self.connect_timeout(id),
             State::Paused { next, .. } => self.resume(id, next),
             State::Relaying(_) => self.relay_timer(id),
+            State::Forwarding => self.udp_timer(id),
             State::Flushing(..) => self.flush(id),
             State::Running => Ok(()),
         }
@@ -261,7 +273,7 @@ impl Worker {
         let session = &mut self.sessions[id];
         match session.state {
             State::ProxyHeader { .. } | State::FirstMessage { .. } => {
-                session.client.expect_more();
+                session.client.stream_mut().expect_more();
                 self.advance(id)
             }
             State::Routing { .. } | State::Queued { .. } => {
@@ -286,7 +298,9 @@ impl Worker {
 
     /// Makes the event loop report the client's socket.
     pub fn watch_client(&mut self, id: SessionId) -> Step {
-        let client = &mut self.sessions[id].client;
+        let ClientSide::Tcp(client) = &mut self.sessions[id].client else {
+            return Ok(()); // its listener is watched
+        };
         if client.watched != Watch::Nothing {
             return Ok(());
         }
@@ -339,6 +353,7 @@ impl Worker {
             self.listeners.next_moment(),
             self.next_drain_check,
             self.queue.next_look,
+            self.udp.listeners.next_look,
         ];
         let others = moments
             .into_iter()
@@ -362,6 +377,7 @@ impl Worker {
                     }
                 }
                 Some(Ready::Listener(index)) => self.ready_listener(index),
+                Some(Ready::UdpListener(number)) => self.ready_udp_listener(number),
                 None => return,
             }
         }
@@ -383,7 +399,7 @@ impl Worker {
     /// Carries out some of the tasks. One that concerns many listeners takes several turns.
     fn run_tasks(&mut self) {
         for _ in 0..LISTENERS_PER_TURN {
-            if self.do_listener_task() {
+            if self.do_listener_task() || self.do_udp_listener_task() {
                 continue;
             }
             match self.tasks.try_recv() {
@@ -400,6 +416,7 @@ impl Worker {
         match task {
             WorkerTask::Listen(sockets, options) => self.add_listeners(sockets, options),
             WorkerTask::CloseListeners(addresses) => self.close_listeners(&addresses),
+            WorkerTask::UdpPorts(ports) => self.set_udp_ports(&ports),
             WorkerTask::NewGeneration => self.apply_generation(),
             WorkerTask::ResetAll(end) => {
                 for id in self.sessions.ids() {

@@ -157,6 +157,9 @@ pub struct Draining {
 pub struct Target {
     /// The listened port.
     pub port: u16,
+    /// Its protocol: `tcp` or `udp`.
+    #[cfg_attr(test, schema(example = "tcp"))]
+    pub protocol: String,
     /// The target, as configured.
     #[cfg_attr(test, schema(example = "192.0.2.7:5280"))]
     pub target: String,
@@ -333,7 +336,8 @@ fn targets(group: &groups::Group) -> Vec<Target> {
     let targets = group.targets().iter().take(MAX_TARGETS);
     targets
         .map(|(&port, target)| Target {
-            port,
+            port: port.number(),
+            protocol: if port.is_udp() { "udp" } else { "tcp" }.to_owned(),
             target: target.configured.to_string(),
             address: target.endpoint().map(|endpoint| endpoint.to_string()),
             connect_failures: target.state.failed_connects(),

@@ -12,6 +12,7 @@ use super::raft::Raft;
 use super::{Statistics, cluster_health};
 use crate::config;
 use crate::groups::{Group, MAX_QUEUED, Status};
+use crate::net::address::Port;
 use crate::proxy::{End, Generation};
 use crate::stats::request::{Access, Request};
 #[cfg(test)]
@@ -174,12 +175,12 @@ fn unserved_ports(generation: &Generation) -> Option<String> {
     if groups.all(|group| group.status() != Status::Up) {
         return Some("no group is Up".to_owned());
     }
-    let unserved = generation.groups.unserved(&generation.config.ports);
+    let unserved = generation.groups.unserved(Port::all_of(&generation.config));
     if unserved.is_empty() {
         return None;
     }
     let count = unserved.len();
-    let ports = config::show_ports(unserved);
+    let ports = Port::show(unserved);
     let ports = match ports.char_indices().nth(200) {
         Some((cut, _)) => format!("{}… ({count} in all)", &ports[..cut]),
         None => ports,

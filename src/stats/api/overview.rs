@@ -85,6 +85,8 @@ pub struct Totals {
     pub slice_timeouts: u64,
     /// Failed connects to targets; each retry counts.
     pub connect_failures: u64,
+    /// UDP. Its sessions and bytes are part of the other totals too.
+    pub udp: Udp,
     /// Configured groups.
     pub groups: u64,
     /// Groups that are Up.
@@ -107,6 +109,24 @@ pub struct Totals {
     /// Clients whose connection rate was forgotten early because there were too many clients.
     #[serde(skip)]
     pub client_rates_forgotten: u64,
+}
+
+/// UDP sessions and datagrams. Counters begin at the start of the process.
+#[derive(Clone, Debug, Default, PartialEq, Serialize)]
+#[cfg_attr(test, derive(ToSchema))]
+pub struct Udp {
+    /// Configured ports (`udp_ports`).
+    pub ports: u64,
+    /// Open sessions.
+    pub sessions: u64,
+    /// Open sessions whose server has not answered yet.
+    pub unanswered: u64,
+    /// Datagrams sent to targets.
+    pub datagrams_in: u64,
+    /// Datagrams sent to clients.
+    pub datagrams_out: u64,
+    /// Datagrams that were received and not sent on: their session was refused, or a queue was full.
+    pub datagrams_dropped: u64,
 }
 
 /// The stick table. Counters begin at the start of the process.
@@ -217,6 +237,14 @@ impl Statistics {
             accept_pauses: totals.accept_pauses,
             slice_timeouts: totals.slice_timeouts,
             connect_failures: totals.connect_failures,
+            udp: Udp {
+                ports: generation.config.udp_ports.len() as u64,
+                sessions: proxy.udp_sessions(),
+                unanswered: proxy.udp_unanswered(),
+                datagrams_in: totals.datagrams_in,
+                datagrams_out: totals.datagrams_out,
+                datagrams_dropped: totals.datagrams_dropped,
+            },
             groups: groups().count() as u64,
             groups_up: groups_up.count() as u64,
             is_accepting: proxy.is_accepting(),

@@ -22,6 +22,7 @@ use super::response::Response;
 #[cfg(test)]
 use super::spec::document::{Busy, Refused};
 use crate::health::Durations;
+use crate::net::address::Port;
 use crate::proxy::{End, GroupTraffic, PortTraffic};
 use format::Text;
 
@@ -49,7 +50,7 @@ pub struct Snapshot {
     pub is_healthy: bool,
     /// Connections by port. [`OTHER_PORT`](crate::proxy::OTHER_PORT) has the sum of those that are not
     /// counted one by one.
-    pub ports: BTreeMap<u16, PortTraffic>,
+    pub ports: BTreeMap<Port, PortTraffic>,
     /// Connections that ended before they had a group, in the order of [`End::ALL`].
     pub ended_without_group: [u64; End::ALL.len()],
     /// The groups, without their lists of targets and checks.

@@ -48,12 +48,12 @@ pub const METRICS: &[Metric<Snapshot>] = &[
     ),
     gauge(
         "tcpffee_connections",
-        "Open connections by listened port.",
+        "Open connections and UDP sessions by listened port, such as 5060 or udp/5060.",
         |node, out| by_port(node, out, |port| port.connections),
     ),
     counter(
         "tcpffee_connections_accepted_total",
-        "Accepted connections by listened port.",
+        "Accepted connections and UDP sessions by listened port, such as 5060 or udp/5060.",
         |node, out| by_port(node, out, |port| port.accepted),
     ),
     gauge(
@@ -80,6 +80,30 @@ pub const METRICS: &[Metric<Snapshot>] = &[
         "tcpffee_connect_failures_total",
         "Failed connects to targets; each retry counts.",
         |node, out| out.value(node.overview.totals.connect_failures),
+    ),
+    gauge(
+        "tcpffee_udp_sessions",
+        "Open UDP sessions; they count as connections too.",
+        |node, out| out.value(node.overview.totals.udp.sessions),
+    ),
+    gauge(
+        "tcpffee_udp_unanswered_sessions",
+        "Open UDP sessions whose server has not answered yet.",
+        |node, out| out.value(node.overview.totals.udp.unanswered),
+    ),
+    counter(
+        "tcpffee_udp_datagrams_total",
+        "Datagrams sent on: in to targets, out to clients.",
+        |node, out| {
+            let udp = &node.overview.totals.udp;
+            out.add(&[("direction", "in")], udp.datagrams_in);
+            out.add(&[("direction", "out")], udp.datagrams_out);
+        },
+    ),
+    counter(
+        "tcpffee_udp_datagrams_dropped_total",
+        "Datagrams that were received and not sent on: refused, or a queue was full.",
+        |node, out| out.value(node.overview.totals.udp.datagrams_dropped),
     ),
     gauge(
         "tcpffee_held_bytes",

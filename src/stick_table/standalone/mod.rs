@@ -415,6 +415,15 @@ impl StickTable for Table {
         })
     }
 
+    fn prolong(&self, entry: EntryRef, groups: &Groups, now: Millis) -> bool {
+        self.shard_of(entry).is_some_and(|mut shard| {
+            let now = shard.advance(now);
+            let slot = shard.current(entry);
+            let slot = slot.filter(|&slot| usable(groups, shard.store[slot].group).is_some());
+            slot.map(|slot| shard.prolong(slot, now)).is_some()
+        })
+    }
+
     fn is_movable(&self, assignment: Assignment) -> bool {
         assignment.created
             && self.shard_of(assignment.stick).is_some_and(|shard| {

@@ -170,6 +170,20 @@ impl Shard {
         entry.last_activity = now;
     }
 
+    /// Starts the entry's `expiration` anew, without an established connection.
+    pub fn prolong(&mut self, slot: u32, now: Millis) {
+        self.leave_idle_list(slot);
+        let entry = &mut self.store[slot];
+        entry.last_activity = now;
+        if entry.state == EntryState::Lapsed {
+            entry.state = EntryState::Active;
+            self.counts.changes += 1;
+        }
+        if entry.is_idle() {
+            self.idle.push(&mut self.store, slot);
+        }
+    }
+
     /// An established connection of the entry has ended.
     pub fn close(&mut self, slot: u32, now: Millis) {
         let entry = &mut self.store[slot];

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use crate::config::{Balance, GroupConfig, GroupId, OnDisabled, StickTableFull};
 use crate::groups::{Group, GroupRegistry, Groups, SharedStatus, Status, Target};
+use crate::net::address::Port;
 use crate::util::clock::Millis;
 
 pub(in crate::stick_table) use crate::stick_table::listing::Sharded;
@@ -17,10 +18,10 @@ use crate::stick_table::{
 };
 
 /// The port that every group serves unless a test says otherwise.
-pub const PORT: u16 = 5280;
+pub const PORT: Port = Port::Tcp(5280);
 
 /// A port that no group serves unless a test says otherwise.
-pub const OTHER_PORT: u16 = 5281;
+pub const OTHER_PORT: Port = Port::Udp(5280);
 
 /// Builds groups of successive generations over one registry.
 pub struct Cluster {
@@ -34,7 +35,7 @@ pub struct Wanted {
     pub status: Status,
     pub weight: u32,
     pub backup: bool,
-    pub ports: Vec<u16>,
+    pub ports: Vec<Port>,
 }
 
 /// A group that is Up, of weight 1, on [`PORT`].
@@ -64,7 +65,7 @@ impl Wanted {
         self
     }
 
-    pub fn ports(mut self, ports: &[u16]) -> Wanted {
+    pub fn ports(mut self, ports: &[Port]) -> Wanted {
         self.ports = ports.to_vec();
         self
     }
@@ -98,7 +99,9 @@ impl Cluster {
             transparent: false,
             healthchecks: Vec::new(),
         };
-        let address = |port| Target::fixed(config.id, SocketAddr::from(([127, 0, 0, 1], port)));
+        let address = |port: Port| {
+            Target::fixed(config.id, SocketAddr::from(([127, 0, 0, 1], port.number())))
+        };
         let targets = wanted.ports.iter().map(|&port| (port, address(port)));
         Group::new(
             &config,

@@ -6,11 +6,12 @@ use std::time::{Duration, SystemTime};
 use tcpffee::config::NoQuorum;
 use tcpffee::groups::Status;
 use tcpffee::health::{CheckState, Durations};
+use tcpffee::net::address::Port;
 use tcpffee::proxy::{End, GroupTraffic, OTHER_PORT, PortTraffic};
 use tcpffee::stats::api::cluster_node::{AgreedMember, AgreedState, ClusterNode, Latency};
 use tcpffee::stats::api::groups::Group;
 use tcpffee::stats::api::healthchecks::{Check, CheckKind, CheckTarget};
-use tcpffee::stats::api::overview::{Overview, Reloads, Saves, Sticks, Totals};
+use tcpffee::stats::api::overview::{Overview, Reloads, Saves, Sticks, Totals, Udp};
 use tcpffee::stats::api::process::Process;
 use tcpffee::stats::api::raft::{Conflict, Member, Raft, RaftCounts, RaftGroup, RaftRole};
 use tcpffee::stats::metrics::Snapshot;
@@ -36,8 +37,8 @@ pub fn snapshot() -> Snapshot {
         overview: overview(),
         is_healthy: true,
         ports: BTreeMap::from([
-            (80, port(3, 30)),
-            (443, port(2, 20)),
+            (Port::Tcp(80), port(3, 30)),
+            (Port::Tcp(443), port(2, 20)),
             (OTHER_PORT, port(4, 40)),
         ]),
         ended_without_group,
@@ -75,6 +76,14 @@ fn overview() -> Overview {
             accept_pauses: 11,
             slice_timeouts: 12,
             connect_failures: 13,
+            udp: Udp {
+                ports: 1,
+                sessions: 901,
+                unanswered: 902,
+                datagrams_in: 903,
+                datagrams_out: 904,
+                datagrams_dropped: 905,
+            },
             groups: 2,
             groups_up: 1,
             is_accepting: true,

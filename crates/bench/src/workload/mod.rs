@@ -2,17 +2,19 @@
 
 mod bulk;
 mod exchange;
+mod udp;
 
 use anyhow::{Context, ensure};
 
 use crate::addresses::Addresses;
 use crate::balancer::{Balancer, Running};
-use crate::cli::{CompareOptions, WorkloadName};
+use crate::cli::{BalancerName, CompareOptions, WorkloadName};
 use crate::cores::Cores;
 use crate::sample::{Measurement, Sample};
 use bulk::Bulk;
 pub use bulk::Direction;
 pub use exchange::Exchange;
+use udp::{DATAGRAM_BYTES, Sending, Udp};
 
 /// Concurrent connects in the connect workload, and while idle connections are opened.
 pub const CONNECT_AT_ONCE: usize = 32;
@@ -34,6 +36,12 @@ pub enum Workload {
     Bulk(Direction, u64),
     /// This many idle connections.
     Idle(usize),
+    /// This many requests and responses of 64 bytes.
+    UdpPingpong(u64),
+    /// This many datagrams of 1,200 bytes in one direction.
+    UdpBulk(Direction, Sending, u64),
+    /// This many of them from the clients, at half of the balancer's highest rate.
+    UdpLoss(u64),
 }
 
 /// The goal of a workload.
@@ -43,6 +51,8 @@ pub enum Goal {
     OfBest(f64),
     /// At most this cost.
     AtMost(f64),
+    /// Nothing is lost.
+    Zero,
 }
 
 impl Workload {
@@ -56,6 +66,11 @@ impl Workload {
             Workload::Bulk(Direction::Download, whole(6e9)),
             Workload::Bulk(Direction::Upload, whole(6e9)),
             Workload::Idle(if options.quick { 2_000 } else { 8_000 }),
+            Workload::UdpPingpong(whole(250_000.0)),
+            Workload::UdpBulk(Direction::Download, Sending::Single, whole(500_000.0)),
+            Workload::UdpBulk(Direction::Upload, Sending::Single, whole(500_000.0)),
+            Workload::UdpBulk(Direction::Download, Sending::Segmented, whole(500_000.0)),
+            Workload::UdpLoss(whole(250_000.0)),
         ];
         let wanted = |workload: &Workload| {
             options.only.is_empty() || options.only.contains(&workload.name())
@@ -69,7 +84,16 @@ impl Workload {
             Workload::Pingpong(_) => WorkloadName::Pingpong,
             Workload::Bulk(..) => WorkloadName::Bulk,
             Workload::Idle(_) => WorkloadName::Idle,
+            Workload::UdpPingpong(_) | Workload::UdpBulk(..) | Workload::UdpLoss(_) => {
+                WorkloadName::Udp
+            }
         }
+    }
+
+    /// Whether a balancer can carry it.
+    pub fn suits(self, balancer: BalancerName) -> bool {
+        self.name() != WorkloadName::Udp
+            || !matches!(balancer, BalancerName::Haproxy | BalancerName::Bare)
     }
 
     /// The name in the table.
@@ -80,6 +104,11 @@ impl Workload {
             Workload::Bulk(Direction::Download, _) => "bulk, server to client",
             Workload::Bulk(Direction::Upload, _) => "bulk, client to server",
             Workload::Idle(_) => "idle connections",
+            Workload::UdpPingpong(_) => "UDP ping-pong, 64 sessions",
+            Workload::UdpBulk(_, Sending::Segmented, _) => "UDP bulk, sender with GSO",
+            Workload::UdpBulk(Direction::Download, ..) => "UDP bulk, server to client",
+            Workload::UdpBulk(Direction::Upload, ..) => "UDP bulk, client to server",
+            Workload::UdpLoss(_) => "UDP at half the highest rate",
         }
     }
 
@@ -90,6 +119,9 @@ impl Workload {
             Workload::Pingpong(_) => Goal::OfBest(0.95),
             Workload::Bulk(..) => Goal::OfBest(0.7),
             Workload::Idle(_) => Goal::AtMost(600.0),
+            Workload::UdpPingpong(_) => Goal::OfBest(0.8),
+            Workload::UdpBulk(..) => Goal::OfBest(0.6),
+            Workload::UdpLoss(_) => Goal::Zero,
         }
     }
 
@@ -104,7 +136,7 @@ impl Workload {
         let through_exchange =
             |workload: &dyn Fn(&mut Exchange<'_>, &Running) -> anyhow::Result<Sample>| {
                 let mut exchange = Exchange::listen(addresses)?;
-                with_balancer(balancer, addresses, cores, |running| {
+                with_balancer(self, balancer, addresses, cores, |running| {
                     let sample = workload(&mut exchange, running)?;
                     exchange.release()?;
                     Ok(sample)
@@ -127,9 +159,41 @@ impl Workload {
             Workload::Idle(connections) => {
                 through_exchange(&|exchange, running| idle(exchange, running, connections))
             }
+            Workload::UdpPingpong(total) => {
+                with_balancer(self, balancer, addresses, cores, |running| {
+                    let udp = Udp::open(addresses, PINGPONG_CONNECTIONS)?;
+                    udp.ping_pong(total / 20)?;
+                    let measurement = Measurement::start(running)?;
+                    udp.ping_pong(total)?;
+                    measurement.end(total as f64, 0)
+                })
+            }
+            Workload::UdpBulk(direction, sending, total) => {
+                with_balancer(self, balancer, addresses, cores, |running| {
+                    let udp = Udp::open(addresses, udp::BULK_SESSIONS)?;
+                    udp.bulk(direction, sending, total / 20)?;
+                    let measurement = Measurement::start(running)?;
+                    let moved = udp.bulk(direction, sending, total)?;
+                    measurement.end(moved as f64 * DATAGRAM_BYTES as f64 / GB, 0)
+                })
+            }
+            Workload::UdpLoss(total) => {
+                with_balancer(self, balancer, addresses, cores, |running| {
+                    let udp = Udp::open(addresses, udp::BULK_SESSIONS)?;
+                    let measurement = Measurement::start(running)?;
+                    let moved = udp.bulk(Direction::Upload, Sending::Single, total)?;
+                    let highest = measurement.end(moved as f64, 0)?.rate;
+                    let measurement = Measurement::start(running)?;
+                    let cost = udp.lost_at(highest / 2.0, total)? as f64;
+                    Ok(Sample {
+                        cost,
+                        ..measurement.end(total as f64, 0)?
+                    })
+                })
+            }
             Workload::Bulk(direction, bytes) => {
                 let bulk = Bulk::listen(addresses)?;
-                with_balancer(balancer, addresses, cores, |running| {
+                with_balancer(self, balancer, addresses, cores, |running| {
                     let warm_up_errors = bulk.transfer(direction, bytes / 20)?;
                     let measurement = Measurement::start(running)?;
                     let errors = bulk.transfer(direction, bytes)?;
@@ -169,12 +233,13 @@ fn idle(
 /// Runs the workload through a balancer that it starts, and stops in any case. An error of the
 /// workload takes precedence.
 fn with_balancer(
+    kind: Workload,
     balancer: &Balancer,
     addresses: &Addresses,
     cores: Cores,
     workload: impl FnOnce(&Running) -> anyhow::Result<Sample>,
 ) -> anyhow::Result<Sample> {
-    let running = balancer.start(addresses, cores)?;
+    let running = balancer.start(addresses, cores, kind.name() == WorkloadName::Udp)?;
     let sample = workload(&running);
     let stopped = running.stop();
     let sample = sample?;

@@ -1,4 +1,4 @@
-// The targets of a group. All ports of one server share a line.
+// The targets of a group. All ports of one server and protocol share a line.
 
 import { el, setText, setAttribute, show } from "./dom.js";
 import { count, counted, portRanges } from "./format.js";
@@ -15,14 +15,15 @@ export function targetLines(targets, leftOut) {
   const places = new Map();
   for (const target of targets) {
     const { key, place } = placeOf(target);
-    const one = places.get(key) ?? { place, ports: [], failures: 0, isAbsent: target.address === null };
+    const prefix = target.protocol === "udp" ? "UDP " : "";
+    const one = places.get(prefix + key) ?? { place, prefix, ports: [], failures: 0, isAbsent: target.address === null };
     one.ports.push(target.port);
     one.failures += target.connect_failures;
-    places.set(key, one);
+    places.set(prefix + key, one);
   }
   const lines = [...places].map(([key, one]) => ({
     key,
-    ports: portRanges(one.ports),
+    ports: one.prefix + portRanges(one.ports),
     place: one.place,
     failures: one.failures,
     isAbsent: one.isAbsent,

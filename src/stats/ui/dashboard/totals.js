@@ -1,7 +1,7 @@
 // The most important values of the node, each with a chart of the last five minutes.
 
-import { byId, el, setText, setAttribute, svg } from "./dom.js";
-import { bytes, change, count, rate, short } from "./format.js";
+import { byId, el, setText, setAttribute, show, svg } from "./dom.js";
+import { bytes, change, count, counted, rate, short } from "./format.js";
 import { Chart } from "./chart.js";
 import { Rate, Series } from "./series.js";
 
@@ -14,6 +14,7 @@ const bytesOut = new Rate();
 const bytesAll = new Rate();
 const sticks = new Series();
 const failures = new Rate();
+const datagrams = new Rate();
 
 const tiles = {
   connections: tile("Connections"),
@@ -27,8 +28,9 @@ function tile(title, lines = 1) {
   const figure = el("p", { class: "figure" }, "–");
   const note = el("p", { class: "note" }, "\u00a0");
   const chart = new Chart(title, lines);
-  byId("tiles").append(el("article", { class: "tile" }, el("h3", {}, title), figure, note, chart.element));
-  return { figure, note, chart };
+  const element = el("article", { class: "tile" }, el("h3", {}, title), figure, note, chart.element);
+  byId("tiles").append(element);
+  return { element, figure, note, chart };
 }
 
 /** In the chart of the throughput, the dashed line is the outgoing traffic. */
@@ -41,7 +43,7 @@ tiles.traffic.note.replaceChildren(directions.in, outgoing);
 /** Reasons that should never end a connection. */
 const FAILURES = [
   "connect_failed", "connect_timeout", "no_port", "local_error", "no_group",
-  "no_target", "table_full", "unanswered", "unsettled",
+  "no_target", "table_full", "unanswered", "unsettled", "udp_displaced",
 ];
 
 /** How many connections ended for these reasons since the start. */
@@ -58,6 +60,7 @@ export function showTotals(now, { totals, sticks: table }) {
   bytesAll.count(now, totals.bytes_in + totals.bytes_out);
   sticks.add(now, table.entries);
   failures.count(now, failed(totals));
+  showUdp(now, totals.udp);
   drawTotals(now);
 
   setText(tiles.connections.figure, count(totals.connections));
@@ -74,9 +77,22 @@ export function showTotals(now, { totals, sticks: table }) {
   setText(tiles.failures.note, `${count(failed(totals))} since the start`);
 }
 
+/** Only a node with UDP has this tile. */
+function showUdp(now, udp) {
+  datagrams.count(now, udp.datagrams_in + udp.datagrams_out);
+  const isUsed = udp.ports + udp.sessions > 0;
+  if (!isUsed && !tiles.udp) {
+    return;
+  }
+  tiles.udp ??= tile("UDP datagrams");
+  show(tiles.udp.element, isUsed);
+  setText(tiles.udp.figure, rate(datagrams.now));
+  setText(tiles.udp.note, `${counted(udp.sessions, "session")}, ${short(udp.datagrams_dropped)} dropped`);
+}
+
 /** Adds a gap to every chart, because the proxy did not answer. */
 export function addGapToTotals(now) {
-  for (const series of [connections, accepted, bytesIn, bytesOut, bytesAll, sticks, failures]) {
+  for (const series of [connections, accepted, bytesIn, bytesOut, bytesAll, sticks, failures, datagrams]) {
     series.add(now, null);
   }
   drawTotals(now);
@@ -88,6 +104,7 @@ function drawTotals(now) {
   tiles.traffic.chart.draw(now, [bytesAll, bytesOut], (value) => rate(value, bytes));
   tiles.sticks.chart.draw(now, [sticks], count);
   tiles.failures.chart.draw(now, [failures], perSecond);
+  tiles.udp?.chart.draw(now, [datagrams], perSecond);
 }
 
 function share(value, most, series) {

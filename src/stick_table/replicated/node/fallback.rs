@@ -10,6 +10,7 @@ use tcpffee_raft::ids::LogTime;
 use crate::config::{GroupId, NoQuorum};
 use crate::groups::{Groups, Status};
 use crate::logging::RateLimit;
+use crate::net::address::Port;
 use crate::stick_table::replicated::command::{ClientKey, Op, Outcome};
 use crate::stick_table::{
     Assignment, Client, EntryRef, Key, KeyRef, Refusal, Route, RouteRequest, rendezvous,
@@ -33,7 +34,7 @@ impl Node {
     pub(super) fn assign_fallback(
         &self,
         client: Client<'_>,
-        port: u16,
+        port: Port,
         groups: &Groups,
     ) -> Result<Assignment, Refusal> {
         let key = match client {
@@ -102,7 +103,7 @@ impl Node {
     fn choose_by_hash(
         &self,
         key: KeyRef<'_>,
-        port: u16,
+        port: Port,
         groups: &Groups,
         tried: &[GroupId],
     ) -> Option<GroupId> {

@@ -11,6 +11,7 @@ use tcpffee_raft::ids::Index;
 
 use crate::config::GroupId;
 use crate::groups::Groups;
+use crate::net::address::Port;
 use crate::stick_table::replicated::command::{AssignedEntry, ClientKey, Op, Outcome};
 use crate::stick_table::{Client, Key, KeyRef, Refusal, Route, RouteRequest};
 use crate::util::clock::Millis;
@@ -85,7 +86,7 @@ impl Node {
     fn choose_group(
         &self,
         groups: &Groups,
-        at: (u16, Option<GroupId>),
+        at: (Port, Option<GroupId>),
         key: KeyRef<'_>,
         now: Option<Millis>,
     ) -> Option<GroupId> {

@@ -4,6 +4,7 @@
 use tcpffee_raft::ids::{Index, LogTime};
 
 use crate::config::GroupId;
+use crate::net::address::Port;
 use crate::stick_table::index::SlotIndex;
 use crate::stick_table::store::{KeyHasher, SHARDS};
 use crate::stick_table::{Assignment, EntryRef, Key, KeyRef, Ticket};
@@ -114,7 +115,7 @@ pub(super) struct PendingLookup {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Waiter {
     pub ticket: Ticket,
-    pub port: u16,
+    pub port: Port,
     /// The group in which the connection has a slot already.
     pub slot_in: Option<GroupId>,
     /// When it gives up. Time in which this process does not run is left out.

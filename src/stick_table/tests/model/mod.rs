@@ -12,6 +12,7 @@ use proptest::prelude::*;
 use super::fixtures::*;
 use crate::config::StickTableFull;
 use crate::groups::Status;
+use crate::net::address::Port;
 
 use world::{Connection, World};
 
@@ -23,7 +24,7 @@ const EXPIRATIONS_MS: [u64; 3] = [50, 200, 1000];
 enum Op {
     Route {
         client: Asking,
-        port: u16,
+        port: Port,
     },
     /// Of the connections that are still connecting, this one (modulo their number)…
     Established(usize),

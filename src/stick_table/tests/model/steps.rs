@@ -4,13 +4,14 @@ use super::super::fixtures::*;
 use super::Asking;
 use super::world::{Connection, Expected, Plain, PlainKey, World, owned};
 use crate::config::GroupId;
+use crate::net::address::Port;
 use crate::stick_table::{
     Assignment, Client, KeyRef, Refusal, Route, RouteRequest, Stale, StickTable,
 };
 use crate::util::clock::Millis;
 
 impl World {
-    pub fn route(&mut self, asking: Asking, port: u16) {
+    pub fn route(&mut self, asking: Asking, port: Port) {
         let expected = self.expect_route(asking, port);
         let slice;
         let client = match asking {
@@ -101,7 +102,7 @@ impl World {
         assert!(is_fresh, "versions are never used twice");
     }
 
-    pub fn connect(&mut self, key: PlainKey, port: u16, answer: Assignment, assignment: u64) {
+    pub fn connect(&mut self, key: PlainKey, port: Port, answer: Assignment, assignment: u64) {
         self.connecting.push(Connection {
             key: owned(key),
             port,

@@ -7,6 +7,7 @@ use super::super::fixtures::*;
 use super::{Asking, EXPIRATIONS_MS, GROUPS};
 use crate::config::{Balance, GroupId, StickTableFull};
 use crate::groups::{Groups, Status};
+use crate::net::address::Port;
 use crate::stick_table::{Assignment, EntryView, Key, Refusal, Settings, Table};
 use crate::util::clock::Millis;
 
@@ -34,7 +35,7 @@ pub struct Plain {
 #[derive(Clone, Debug)]
 pub struct Connection {
     pub key: Key,
-    pub port: u16,
+    pub port: Port,
     pub answer: Assignment,
     pub assignment: u64,
     pub tried: Vec<GroupId>,
@@ -89,7 +90,7 @@ impl World {
     pub fn groups(&self) -> Groups {
         let wanted = self.statuses.iter().map(|(&id, &status)| {
             // Group 1 serves the other port too.
-            let ports: &[u16] = if id == 1 {
+            let ports: &[Port] = if id == 1 {
                 &[PORT, OTHER_PORT]
             } else {
                 &[PORT]
@@ -104,11 +105,11 @@ impl World {
         status.is_some_and(|status| status.is_usable())
     }
 
-    pub fn serves(group: u32, port: u16) -> bool {
+    pub fn serves(group: u32, port: Port) -> bool {
         port == PORT || group == 1
     }
 
-    pub fn candidates(&self, port: u16, tried: &[GroupId]) -> Vec<u32> {
+    pub fn candidates(&self, port: Port, tried: &[GroupId]) -> Vec<u32> {
         let up = self.statuses.iter().filter(|(id, status)| {
             **status == Status::Up && World::serves(**id, port) && !tried.contains(&GroupId(**id))
         });
@@ -116,7 +117,7 @@ impl World {
     }
 
     /// Fewest sticks, lower id among equals.
-    pub fn lightest(&self, port: u16, tried: &[GroupId]) -> Option<u32> {
+    pub fn lightest(&self, port: Port, tried: &[GroupId]) -> Option<u32> {
         let sticks = |id: &u32| {
             self.entries
                 .values()
@@ -149,7 +150,7 @@ impl World {
         }
     }
 
-    pub fn expect_route(&self, asking: Asking, port: u16) -> Expected {
+    pub fn expect_route(&self, asking: Asking, port: Port) -> Expected {
         let key = self.answering(asking);
         let known = self.entries.get(&key);
         if let Some(entry) = known

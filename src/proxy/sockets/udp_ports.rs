@@ -1,0 +1,140 @@
+//! The sockets of UDP ports: how they are opened, kept over reloads, and closed.
+//!
+//! Each worker has a socket at each address (SO_REUSEPORT). The kernel chooses one by a hash of the
+//! datagram's addresses and by the number of sockets. So a client stays with its worker only while
+//! that number stays the same: the sockets of an address begin to receive together, and are closed
+//! together.
+
+use std::collections::HashMap;
+use std::io;
+use std::net::SocketAddr;
+use std::os::fd::OwnedFd;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Arc, Weak};
+
+use socket2::{Domain, SockFilter, SockRef, Socket, Type};
+
+use crate::config::Config;
+use crate::net::sys;
+
+use super::datagrams;
+use super::listener::{BindOptions, ListenError};
+use super::outgoing_ports::overlap;
+
+/// The kernel's buffer of a listener in each direction, which all its clients share.
+const BUFFER_BYTES: usize = 4 * 1024 * 1024;
+
+/// The sockets of one address. They are closed when the last worker lets go of them.
+#[derive(Debug)]
+pub struct UdpPort {
+    pub address: SocketAddr,
+    /// An IPv6 address that does not receive IPv4.
+    pub v6only: bool,
+    /// By worker.
+    pub sockets: Vec<OwnedFd>,
+    /// Sessions of all workers that answer their clients through these sockets.
+    pub sessions: AtomicUsize,
+    /// It is not configured any more, and stays open only for its sessions.
+    pub is_closing: AtomicBool,
+}
+
+/// All UDP ports that are open, closing ones included.
+#[derive(Debug, Default)]
+pub struct UdpPorts(Vec<Weak<UdpPort>>);
+
+impl UdpPorts {
+    pub fn iter(&self) -> impl Iterator<Item = Arc<UdpPort>> {
+        self.0.iter().filter_map(Weak::upgrade)
+    }
+
+    /// The number of their sockets.
+    pub fn sockets(&self) -> usize {
+        self.iter().map(|port| port.sockets.len()).sum()
+    }
+
+    /// The ports of a configuration: those that are open already, and new ones. Dropping the result
+    /// undoes everything.
+    pub fn open(
+        &mut self,
+        config: &Config,
+        workers: usize,
+    ) -> Result<Vec<Arc<UdpPort>>, ListenError> {
+        self.0.retain(|port| port.strong_count() > 0);
+        let mut by_number: HashMap<u16, Vec<Arc<UdpPort>>> = HashMap::new();
+        for port in self.iter() {
+            by_number.entry(port.address.port()).or_default().push(port);
+        }
+        let options = BindOptions::of(config);
+        let open = |address: SocketAddr| {
+            let v6only = address.is_ipv6() && config.is_v6only();
+            let mut own = by_number.get(&address.port()).into_iter().flatten();
+            let is_same = |own: &&Arc<UdpPort>| (own.address, own.v6only) == (address, v6only);
+            if let Some(port) = own.clone().find(is_same) {
+                return Ok(Arc::clone(port));
+            }
+            let is_new = !own.any(|own| overlap(own.address, address));
+            let sockets = bind_all(address, workers, options, is_new);
+            let port = Arc::new(UdpPort {
+                address,
+                v6only,
+                sockets: sockets.map_err(|source| ListenError::of_udp(address, source))?,
+                sessions: AtomicUsize::new(0),
+                is_closing: AtomicBool::new(false),
+            });
+            self.0.push(Arc::downgrade(&port));
+            Ok(port)
+        };
+        config
+            .udp_listen_addresses()
+            .into_iter()
+            .map(open)
+            .collect()
+    }
+
+    /// Marks all ports as closing, except these.
+    pub fn keep_only(&self, kept: &[Arc<UdpPort>]) {
+        let mut kept: Vec<_> = kept.iter().map(Arc::as_ptr).collect();
+        kept.sort_unstable();
+        for port in self.iter() {
+            let is_closing = kept.binary_search(&Arc::as_ptr(&port)).is_err();
+            port.is_closing.store(is_closing, Ordering::SeqCst);
+        }
+    }
+}
+
+fn bind_all(
+    address: SocketAddr,
+    workers: usize,
+    options: BindOptions,
+    is_new: bool,
+) -> io::Result<Vec<OwnedFd>> {
+    let bind = |worker| bind_one(address, options, is_new && worker == 0);
+    let sockets: Vec<OwnedFd> = (0..workers).map(bind).collect::<io::Result<_>>()?;
+    for socket in &sockets {
+        datagrams::prepare(socket, BUFFER_BYTES);
+        match SockRef::from(socket).detach_filter() {
+            Err(error) if error.raw_os_error() != Some(libc::ENOENT) => return Err(error),
+            _ => {}
+        }
+    }
+    Ok(sockets)
+}
+
+/// Without SO_REUSEADDR, which would let any other program take a UDP port over.
+fn bind_one(address: SocketAddr, options: BindOptions, is_first: bool) -> io::Result<OwnedFd> {
+    let kind = Type::DGRAM.nonblocking().cloexec();
+    let socket = Socket::new(Domain::for_address(address), kind, None)?;
+    // It drops everything until all are bound. If filters are not allowed, a client that sends at
+    // this moment may get a second session.
+    let drop_all = SockFilter::new((libc::BPF_RET | libc::BPF_K) as u16, 0, 0, 0);
+    let _ = socket.attach_filter(&[drop_all]);
+    socket.set_send_buffer_size(BUFFER_BYTES)?;
+    sys::set_int(&socket, libc::IPPROTO_IP, libc::IP_PKTINFO, 1)?;
+    options.bind(&socket, address, is_first)?;
+    if address.is_ipv6() {
+        sys::set_int(&socket, libc::IPPROTO_IPV6, libc::IPV6_RECVPKTINFO, 1)?;
+        // For answers from an address that is local by a route only, which IPv4 allows anyway.
+        socket.set_freebind_v6(true)?;
+    }
+    Ok(socket.into())
+}

@@ -1,0 +1,114 @@
+//! A client has one server for TCP and UDP on all nodes, whether or not the server answers.
+
+use std::time::{Duration, Instant};
+
+use crate::cluster::{ClusterConfig, TestCluster, network};
+use crate::support::eventually;
+use crate::support::udp::{ONE_WAY, UdpClient, UdpServer, WHO};
+
+const ALL: [usize; 3] = [1, 2, 3];
+const PORTS: [u16; 2] = [500, 4500];
+
+fn config() -> ClusterConfig {
+    let config = ClusterConfig::new(&ALL, 4).set("balance", "round-robin");
+    config.with(|settings| settings.udp_ports(&PORTS))
+}
+
+/// UDP servers for the groups, named by their numbers.
+fn servers(cluster: &TestCluster) -> Vec<UdpServer> {
+    let start = |group: u32| UdpServer::start(&group.to_string(), network::server(group), &PORTS);
+    cluster
+        .network
+        .servers
+        .run(move || (0..4).map(start).collect())
+}
+
+fn client(cluster: &TestCluster, key: u32, node: usize) -> UdpClient {
+    let to = (network::address(node), PORTS[node % 2]);
+    cluster
+        .network
+        .clients
+        .run(move || UdpClient::new(network::client(key), to))
+}
+
+#[test]
+#[ignore = "takes long, needs root"]
+fn first_datagrams_at_all_nodes_reach_one_server_and_sessions_outlive_the_leader() {
+    let Some(mut cluster) = TestCluster::started_with(config(), 3) else {
+        return;
+    };
+    let mut running = servers(&cluster);
+    let mut open = Vec::new();
+    for key in 0..30 {
+        let sessions = ALL.map(|node| client(&cluster, key, node));
+        for datagram in [b"1", b"2", WHO] {
+            sessions.iter().for_each(|session| session.send(datagram));
+        }
+        let group = cluster.group_of(key, 1).to_string();
+        for session in &sessions {
+            for expected in ["1", "2", &group] {
+                assert_eq!(session.receive(), expected.as_bytes());
+            }
+        }
+        open.push((group, sessions));
+    }
+    let (leader, other) = (cluster.leader(), cluster.follower());
+    cluster.kill(&[leader]);
+    for (key, (group, sessions)) in (0..).zip(&open) {
+        assert_eq!(&sessions[other - 1].ask(), group);
+        assert_eq!(&client(&cluster, key, other).ask(), group);
+    }
+    // New clients of a server that refuses are moved by the log.
+    running.remove(0);
+    for key in 100..105 {
+        let group = client(&cluster, key, other).ask();
+        assert_eq!(group, cluster.group_of(key, other).to_string());
+    }
+}
+
+#[test]
+#[ignore = "takes long, needs root"]
+fn one_way_clients_keep_one_server_beyond_expiration_and_leave_no_entry() {
+    let config = config().set("expiration", 3).set("udp_timeout", 2);
+    let Some(cluster) = TestCluster::started_with(config, 3) else {
+        return;
+    };
+    let servers = servers(&cluster);
+    let datagram = |key: u32| [ONE_WAY, &key.to_be_bytes()].concat();
+    let (mut sessions, mut sent) = (Vec::new(), 0);
+    // The last node sees the clients when their first entries would have expired.
+    for (node, length_ms) in [(1, 300), (2, 4_000), (3, 300)] {
+        let keys = (0..7).map(|key| (key + node as u32) % 7);
+        sessions.extend(keys.map(|key| (key, client(&cluster, key, node))));
+        let end = Instant::now() + Duration::from_millis(length_ms);
+        while Instant::now() < end {
+            sessions
+                .iter()
+                .for_each(|(key, session)| session.send(&datagram(*key)));
+            sent += sessions.len();
+            cluster.sleep(Duration::from_millis(50));
+        }
+    }
+    // A first answer after all that time.
+    sessions[0].1.ask();
+    eventually("all datagrams have arrived", || {
+        servers.iter().map(|it| it.arrivals().len()).sum::<usize>() == sent + 1
+    });
+    for key in 0..7 {
+        let has_it = |it: &&UdpServer| it.arrivals().iter().any(|(_, got)| *got == datagram(key));
+        assert_eq!(
+            servers.iter().filter(has_it).count(),
+            1,
+            "servers of client {key}"
+        );
+    }
+    let sockets: usize = servers.iter().map(|it| it.senders().len()).sum();
+    assert_eq!(
+        sockets,
+        sessions.len(),
+        "each session has kept its source port"
+    );
+    eventually("the unanswered clients are gone", || {
+        cluster.node(1).entries() <= 1
+    });
+}
