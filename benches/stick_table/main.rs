@@ -103,6 +103,8 @@ fn group(id: u32, registry: &GroupRegistry) -> Group {
         id: GroupId(id),
         name: None,
         targets: BTreeMap::new(),
+        udp_targets: BTreeMap::new(),
+        udp_timeout: None,
         weight: 1,
         drain: false,
         disabled: false,

@@ -60,9 +60,7 @@ fn a_refusal_triggers_the_check_that_frees_a_known_client() {
 #[test]
 fn a_client_that_keeps_sending_leaves_a_silent_server_that_fails_its_checks() {
     let mut scene = Scene::new(2);
-    let settings = scene
-        .settings()
-        .check(0, "interval = 0.1\ntimeout = 5\nfall = 1");
+    let settings = scene.settings().check(0, "interval = 1\nfall = 1");
     let proxy = Proxy::start(&settings.set("connect_timeout", 0.3).set("udp_timeout", 2));
     let client = scene.client(1, PORT);
     assert_eq!(client.ask(), "g0");

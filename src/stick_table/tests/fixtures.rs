@@ -87,6 +87,8 @@ impl Cluster {
             id: GroupId(wanted.id),
             name: None,
             targets: BTreeMap::new(),
+            udp_targets: BTreeMap::new(),
+            udp_timeout: None,
             weight: wanted.weight,
             drain: wanted.status == Status::Draining,
             disabled: wanted.status == Status::Disabled,
