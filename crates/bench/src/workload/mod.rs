@@ -239,8 +239,13 @@ fn with_balancer(
     cores: Cores,
     workload: impl FnOnce(&Running) -> anyhow::Result<Sample>,
 ) -> anyhow::Result<Sample> {
-    let running = balancer.start(addresses, cores, kind.name() == WorkloadName::Udp)?;
+    let with_udp = kind.name() == WorkloadName::Udp;
+    // The start is awaited by TCP connects, and nginx takes out servers that refuse them.
+    let tcp_servers = with_udp.then(|| Bulk::listen(addresses)).transpose()?;
+    let running = balancer.start(addresses, cores, with_udp)?;
+
     let sample = workload(&running);
+    drop(tcp_servers);
     let stopped = running.stop();
     let sample = sample?;
     stopped?;
