@@ -9,7 +9,8 @@ use std::sync::Arc;
 use super::Exit;
 use super::output::{print, print_error};
 use crate::config::{
-    self, Config, GroupConfig, KeyType, Problems, Protocol, StateDir, show_ports, show_ranges,
+    self, Config, GroupConfig, HealthCheck, KeyType, Problems, Protocol, StateDir, show_ports,
+    show_ranges,
 };
 use crate::groups::saved_groups::SavedGroups;
 use crate::groups::{GroupRegistry, SharedStatus, Status};
@@ -104,7 +105,8 @@ fn summary(path: &Path, config: &Config, key_type: KeyType, warnings: &[String])
         let targets = Protocol::ALL
             .into_iter()
             .flat_map(|it| target_lines(group, it));
-        lines.extend(targets.map(|line| format!("      {line}")));
+        let checks = group.healthchecks.iter().map(check_line);
+        lines.extend(targets.chain(checks).map(|line| format!("      {line}")));
     }
     lines.push(counted_or_none(warnings.len(), "warning"));
     lines.extend(warnings.iter().map(|warning| format!("  {warning}")));
@@ -227,6 +229,28 @@ fn target_lines(group: &GroupConfig, protocol: Protocol) -> Vec<String> {
         .map(|(host, ports)| (show_ports(ports), host));
     let line = |(ports, target)| format!("{}{ports} → {target}", protocol.label());
     shown.chain(show_ranges(mapped)).map(line).collect()
+}
+
+fn check_line(check: &HealthCheck) -> String {
+    let mut line = format!("check {}", check.title());
+    if let Some(port) = check.port {
+        let _ = write!(line, " at port {port}");
+    }
+    let _ = write!(line, " every {} s", check.interval.as_secs_f64());
+    if !check.steps.is_empty() {
+        let _ = write!(line, ": {}", joined(&check.steps));
+    }
+    if let Some(http) = check.http.as_ref().filter(|http| http.tls) {
+        if let Some(name) = &http.tls_name {
+            let _ = write!(line, ", name {name}");
+        }
+        let _ = match (http.tls_verify, &http.tls_ca_file) {
+            (false, _) => write!(line, ", certificate not verified"),
+            (true, None) => write!(line, ", verified by the system's authorities"),
+            (true, Some(path)) => write!(line, ", verified by {}", path.display()),
+        };
+    }
+    line
 }
 
 fn counted_or_none(count: usize, what: &str) -> String {

@@ -7,10 +7,12 @@ use std::time::Duration;
 use tcpffee_raft::settings::MAX_HEARTBEAT_MS;
 
 use super::addresses::{Host, IpNetwork, TargetAddr, show_ports};
-use super::choices::ProxyHeader;
+use super::choices::{Protocol, ProxyHeader};
 use super::environment::{Environment, KeyType};
-use super::settings::{Config, GroupConfig, HealthCheck, Peer};
+use super::healthchecks::{HealthCheck, HttpCheck};
+use super::settings::{Config, GroupConfig, GroupId, Peer};
 use super::sockets;
+use super::steps::Step;
 use super::table::{Entry, Table};
 
 pub(super) fn check(top: &Table<'_>, config: &Config, env: &Environment) {
@@ -115,12 +117,17 @@ fn first_message(top: &Table<'_>, config: &Config, env: &Environment) {
     }
 }
 
+/// The table of a group in the file.
+pub(super) fn table_of_group<'a>(top: &Table<'a>, id: GroupId) -> Option<Table<'a>> {
+    top.get("groups")?
+        .as_table()?
+        .get(&id.to_string())?
+        .as_table()
+}
+
 fn groups(top: &Table<'_>, config: &Config) {
-    let tables = top.get("groups").and_then(|entry| entry.as_table());
-    let Some(tables) = tables else { return };
     for (at, group) in config.groups.iter().enumerate() {
-        let entry = tables.get(&group.id.to_string());
-        let Some(table) = entry.and_then(|entry| entry.as_table()) else {
+        let Some(table) = table_of_group(top, group.id) else {
             continue;
         };
         let same_name = |other: &&GroupConfig| group.name.is_some() && other.name == group.name;
@@ -165,7 +172,11 @@ fn unix_socket(table: &Table<'_>, group: &GroupConfig) {
         ));
     }
     for (check, table) in tables_of(table.get("healthchecks"), &group.healthchecks) {
-        if let Some(entry) = table.get("port").filter(|_| check.port.is_some()) {
+        let is_asked = check.targets(group).values().any(|target| target == unix);
+        if let Some(entry) = table
+            .get("port")
+            .filter(|_| check.port.is_some() && is_asked)
+        {
             entry.error(format!(
                 "{unix} in portmap has no ports; remove this key, and the socket itself is checked"
             ));
@@ -185,38 +196,111 @@ fn healthchecks(table: &Table<'_>, config: &Config, group: &GroupConfig) {
             let seconds = check.interval.as_secs_f64();
             entry.reject_for(format!("at most the interval, {seconds} seconds"));
         }
+        check_protocol(&table, group, check);
+        if let Some(http) = &check.http {
+            unused_tls_keys(&table, http);
+        }
     }
-    // Not every port of a range may always be open.
-    let targets = &group.targets;
-    let checks_targets = |check: &HealthCheck| check.port.is_none();
+    for protocol in Protocol::ALL {
+        checked_range(&entry, config, group, protocol);
+    }
+}
+
+/// Settings that the protocol of a check rules out.
+fn check_protocol(table: &Table<'_>, group: &GroupConfig, check: &HealthCheck) {
+    let error = |key: &str, sentence: &str| {
+        if let Some(entry) = table.get(key) {
+            entry.error(sentence);
+        }
+    };
+    if check.http.is_some() && !check.steps.is_empty() {
+        error(
+            "steps",
+            "a check has either steps or http_ keys; write two checks",
+        );
+    }
+    let has_targets = |protocol| !group.targets_of(protocol).is_empty();
+    if table.get("port").is_none()
+        && !has_targets(check.protocol)
+        && has_targets(check.protocol.other())
+    {
+        let protocol = check.protocol.as_str().to_uppercase();
+        table.missing(
+            "port",
+            format!("the port to check, as the group has no {protocol} targets"),
+        );
+    }
+    if check.protocol == Protocol::Tcp {
+        return;
+    }
+    if check.http.is_some() {
+        error(
+            "protocol",
+            "HTTP checks use TCP; remove this key, or the http_ keys",
+        );
+    }
+    if let Some(Step::Expect(_)) = check.steps.first() {
+        error(
+            "steps",
+            "a UDP server cannot speak first; begin with a send step",
+        );
+    }
+    if check.header(None) == Some(ProxyHeader::V1) {
+        error(
+            "send_proxy",
+            "version 1 is only for TCP; use \"v2\" or \"off\"",
+        );
+    }
+}
+
+fn unused_tls_keys(table: &Table<'_>, http: &HttpCheck) {
+    let warn = |key: &str, switch: &str| {
+        if let Some(entry) = table.get(key) {
+            entry.warn(format!("without effect: {switch} is false"));
+        }
+    };
+    if !http.tls {
+        for key in ["http_tls_name", "http_tls_ca_file", "http_tls_verify"] {
+            warn(key, "http_tls");
+        }
+    } else if !http.tls_verify {
+        warn("http_tls_ca_file", "http_tls_verify");
+    }
+}
+
+/// Not every port of a range may always be open.
+fn checked_range(entry: &Entry<'_>, config: &Config, group: &GroupConfig, protocol: Protocol) {
+    let targets = group.targets_of(protocol);
+    let checks_targets = |check: &HealthCheck| check.port.is_none() && check.protocol == protocol;
     if targets.len() > 1
         && group.healthchecks.iter().any(checks_targets)
         && !targets
             .keys()
-            .any(|port| config.single_ports.contains(port))
+            .any(|port| config.single_ports_of(protocol).contains(port))
         && !targets
             .values()
             .any(|target| matches!(target, TargetAddr::Unix(_)))
     {
         entry.warn(format!(
-            "all {} ports of the range are checked, and a single closed one takes the group out; set \
+            "all {} {}ports of the range are checked, and a single closed one takes the group out; set \
              port in the check unless all of them are always open",
-            targets.len()
+            targets.len(), protocol.label()
         ));
     }
 }
 
 /// The elements of an array of tables, each with its table in the file.
-fn tables_of<'a, 't, T>(
+pub(super) fn tables_of<'a, T>(
     entry: Option<Entry<'a>>,
-    elements: &'t [T],
-) -> impl Iterator<Item = (&'t T, Table<'a>)> {
+    elements: impl IntoIterator<Item = T, IntoIter: ExactSizeIterator>,
+) -> impl Iterator<Item = (T, Table<'a>)> {
+    let elements = elements.into_iter();
     let entries = entry.and_then(|entry| entry.elements()).unwrap_or_default();
     let tables: Vec<Table<'a>> = entries.iter().filter_map(Entry::as_table).collect();
     // Elements with errors may be missing: then it is not known which table belongs to which.
     let is_complete = tables.len() == elements.len();
     let tables = if is_complete { tables } else { Vec::new() };
-    elements.iter().zip(tables)
+    elements.zip(tables)
 }
 
 /// `raft_heartbeat` and `raft_election_timeout`.

@@ -134,6 +134,15 @@ impl Protocol {
     /// Both.
     pub const ALL: [Protocol; 2] = [Protocol::Tcp, Protocol::Udp];
 
+    /// The other one.
+    #[must_use]
+    pub fn other(self) -> Protocol {
+        match self {
+            Protocol::Tcp => Protocol::Udp,
+            Protocol::Udp => Protocol::Tcp,
+        }
+    }
+
     /// The text before its ports in messages. A port without one is a TCP port.
     pub fn label(self) -> &'static str {
         match self {

@@ -5,9 +5,10 @@ use std::fmt;
 
 use super::addresses::show_ports;
 use super::choices::Protocol;
+use super::healthchecks::{HealthCheck, HttpCheck};
 use super::key::TakesEffect;
 use super::portmap::show_targets;
-use super::settings::{Config, GroupConfig, GroupId, HealthCheck, HttpCheck, Peer};
+use super::settings::{Config, GroupConfig, GroupId, Peer};
 use super::value::Setting;
 
 /// Every setting that applies except `ports`, as logs and pages may show it.
@@ -42,8 +43,20 @@ fn top_settings(config: &Config, except: &[&str]) -> Vec<Setting> {
 fn check_settings(path: &str, check: &HealthCheck) -> Vec<Setting> {
     let mut settings = check.settings(path);
     match &check.http {
-        Some(http) => settings.extend(http.settings(path)),
+        Some(http) => settings.extend(http_settings(path, http)),
         None => settings.extend(HttpCheck::KEYS.iter().map(|key| Setting::none(path, key))),
+    }
+    settings
+}
+
+/// The contents of the CA file count as a part of its setting.
+fn http_settings(path: &str, http: &HttpCheck) -> Vec<Setting> {
+    let mut settings = http.settings(path);
+    for setting in &mut settings {
+        if let ("http_tls_ca_file", Some(authorities)) = (setting.key.name(), &http.authorities) {
+            setting.shown = format!("{} ({authorities})", setting.shown);
+            setting.value = Some(setting.shown.clone());
+        }
     }
     settings
 }

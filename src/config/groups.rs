@@ -1,7 +1,8 @@
 //! `[groups.N]`: the groups of a file.
 
+use super::healthchecks::HealthCheck;
 use super::portmap::{Listened, Portmap};
-use super::settings::{GroupConfig, GroupId};
+use super::settings::{GroupConfig, GroupId, tables};
 use super::table::{Entry, Table};
 
 /// Groups in one configuration.
@@ -37,7 +38,11 @@ pub(super) fn read(top: &Table<'_>, listened: Listened<'_>) -> Vec<GroupConfig> 
         let id = id(name, member)?;
         let expected = "a group's table, such as [groups.0] with portmap = \"192.0.2.20\"";
         let table = member.expect_table(expected)?.with_keys(GroupConfig::KEYS);
-        GroupConfig::read(&table, id, Portmap::read(&table, listened))
+        let portmap = Portmap::read(&table, listened);
+        let checks = tables(&table, "healthchecks", |check| {
+            HealthCheck::read(check, &portmap)
+        });
+        GroupConfig::read(&table, id, portmap, checks)
     };
     let mut groups: Vec<GroupConfig> = members.iter().filter_map(group).collect();
     groups.sort_by_key(|group| group.id);

@@ -8,7 +8,6 @@ use std::path::Path;
 
 use toml::de::DeTable;
 
-use super::checks;
 use super::environment::Environment;
 use super::problems::{Fault, Problem, Problems, Report};
 use super::settings::Config;
@@ -16,6 +15,7 @@ use super::sockets::OutgoingPorts;
 use super::table::Table;
 use super::text;
 use super::unknown_names::report_unknown_keys;
+use super::{authorities, checks};
 
 /// The largest file that is read, in bytes.
 pub const MAX_FILE_BYTES: u64 = 4 << 20;
@@ -71,7 +71,7 @@ fn read_bytes(path: &Path) -> Result<Vec<u8>, String> {
     }
 }
 
-fn too_large() -> String {
+pub(super) fn too_large() -> String {
     let mib = MAX_FILE_BYTES >> 20;
     format!("is larger than {mib} MiB, expected a smaller file")
 }
@@ -102,7 +102,8 @@ pub(super) fn load_with(
     let config = parse(text, &report).and_then(|values| {
         let top = Table::top(&report, &values);
         report_unknown_keys(&top, "");
-        let config = Config::read(&top)?;
+        let mut config = Config::read(&top)?;
+        authorities::read_all(&top, &mut config);
         checks::check(&top, &config, env);
         if let Some(outgoing) = outgoing {
             outgoing.warn(&top, &config);

@@ -12,12 +12,14 @@
 //! Each step adds to one list of `problems`. [`diff()`] lists what a reload changes.
 
 mod addresses; // ports, hosts, targets, networks, MAC addresses
+mod authorities; // CA files of HTTPS checks
 mod checks; // settings that depend on each other
 mod choices; // settings with a fixed choice of words
 mod defaults_file; // /etc/default/tcpffee
 mod diff; // what a reload changes
 pub mod environment; // environment variables
 mod groups; // [groups.N]
+mod healthchecks; // the settings of a health check
 mod key; // what is known of a key; the macro that declares settings
 mod lists; // lists of ports and addresses
 mod load; // from a file to a Config
@@ -27,6 +29,7 @@ pub mod reference; // every key, for messages, documentation and tests
 mod settings; // every setting, declared once
 mod sockets; // listeners that collide, or whose port may be taken
 mod state_dir; // --state: one folder for all files that the process writes
+mod steps; // what a health check sends and expects
 mod table; // a table of the parsed file
 mod text; // encodings, and characters that look like others
 mod unknown_names; // unknown keys and variables, with suggestions
@@ -36,17 +39,20 @@ mod variables; // every environment variable, declared once
 pub use addresses::{
     HostPattern, IpNetwork, MacAddress, TargetAddr, UnixPath, canonical, network, show_ports,
 };
+pub use authorities::Authorities;
 pub use choices::{
     Balance, CheckHeader, FallAction, HttpMethod, NoQuorum, OnDisabled, Protocol, ProxyHeader,
     StickTableFull,
 };
 pub use diff::{Change, Changes, diff, shown_settings};
 pub use environment::{Environment, KeyType, MAX_SLICE_END};
+pub use healthchecks::{HealthCheck, HttpCheck};
 #[cfg(test)]
 pub use load::valid;
 pub use load::{Loaded, MAX_FILE_BYTES, load, read};
 pub use portmap::show_ranges;
 pub use problems::{Place, Problem, Problems};
-pub use settings::{Config, GroupConfig, GroupId, HealthCheck, HttpCheck, Peer, PeerPorts};
+pub use settings::{Config, GroupConfig, GroupId, Peer, PeerPorts};
 pub use state_dir::{StateDir, StateDirError};
+pub use steps::{Pattern, Step, quoted_bytes};
 pub use value::PerSecond;

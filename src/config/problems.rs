@@ -259,6 +259,11 @@ impl<'a> Report<'a> {
         (line, before.chars().count() + 1)
     }
 
+    /// A part of the text, as written.
+    pub fn source(&self, span: Span) -> &'a str {
+        self.text.get(span).unwrap_or_default()
+    }
+
     /// The text of a line, from 1.
     pub fn line(&self, line: usize) -> &'a str {
         let start = self.line_starts[line - 1];

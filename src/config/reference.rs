@@ -2,7 +2,8 @@
 
 use std::sync::LazyLock;
 
-use super::settings::{Config, GroupConfig, HealthCheck, HttpCheck, Peer, PeerPorts, RaftSockets};
+use super::healthchecks::{HealthCheck, HttpCheck};
+use super::settings::{Config, GroupConfig, Peer, PeerPorts, RaftSockets};
 
 pub use super::key::{Absent, Key, TakesEffect};
 

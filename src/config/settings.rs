@@ -1,4 +1,4 @@
-//! Every setting of the configuration file, declared once.
+//! Every setting of the configuration file, declared once; those of checks are in `healthchecks`.
 //!
 //! To add one, add it here and use its field: [`settings!`](super::key) explains a declaration. The
 //! tests ask for its line in `tcpffee.toml` and its text in `man/tcpffee.toml.5`. The limits in
@@ -12,9 +12,9 @@ use std::time::Duration;
 
 use super::addresses::{Host, HostPattern, IpNetwork, IpRange, MacAddress, TargetAddr};
 use super::choices::{
-    Balance, CheckHeader, FallAction, HttpMethod, NoQuorum, OnDisabled, Protocol, ProxyHeader,
-    SEND_PROXY, StickTableFull,
+    Balance, NoQuorum, OnDisabled, Protocol, ProxyHeader, SEND_PROXY, StickTableFull,
 };
+use super::healthchecks::HealthCheck;
 use super::key::Absent::{Empty, Required, Toml, Unset};
 use super::key::ValueType::{Bool, Choice};
 use super::key::{
@@ -26,7 +26,7 @@ use super::table::Table;
 use super::value::{self, PerSecond, Setting, Show};
 use super::{groups, lists};
 
-const PORT: ValueType = integer(1, 65535);
+pub(super) const PORT: ValueType = integer(1, 65535);
 const PORTS: ValueType = other(
     "array",
     r#"a list of ports from 1 to 65535 and ranges such as "6000-6099", each port once"#,
@@ -305,7 +305,7 @@ impl std::fmt::Display for GroupId {
 
 settings! {
     /// One `[groups.N]`.
-    pub struct GroupConfig in "groups.N.", read(table, id: GroupId, portmap: Portmap) {
+    pub struct GroupConfig in "groups.N.", read(table, id: GroupId, portmap: Portmap, checks: Vec<HealthCheck>) {
         /// Where the group's server is: one host or Unix socket for every listened port, or a
         /// target for each port or range. A range leads to one port or to a range of the same
         /// length. An entry applies to TCP and UDP; one such as `"udp/5060"` or `"tcp/6000-6099"`
@@ -361,7 +361,7 @@ settings! {
         /// The target for each listened UDP port, never a Unix socket; `targets` has those for TCP.
         udp_targets: BTreeMap<u16, TargetAddr> = portmap.udp;
         /// In the order of the file.
-        healthchecks: Vec<HealthCheck> = tables(table, "healthchecks", HealthCheck::read);
+        healthchecks: Vec<HealthCheck> = checks;
     }
 }
 
@@ -377,90 +377,6 @@ impl GroupConfig {
 
 fn is_group_name(text: &str) -> bool {
     (1..=64).contains(&text.chars().count()) && !text.chars().any(char::is_control)
-}
-
-settings! {
-    /// One `[[groups.N.healthchecks]]`.
-    pub struct HealthCheck in "groups.N.healthchecks[].", read(table) {
-        /// Failures in a row after which the check counts as failing.
-        fall: u32 = integer(1, 1000), Toml("3"), "2", Live;
-        /// Successes in a row after which it counts as passing again.
-        rise: u32 = integer(1, 1000), Toml("5"), "2", Live;
-        /// Status of the whole group while the check is failing; `Up` only watches.
-        fall_action: FallAction =
-            Choice(FallAction::WORDS), Toml(r#""Draining""#), r#""Disabled""#, Live;
-        /// Time between two runs of the check.
-        interval: Duration = seconds(10, DAY_MS), Toml("5"), "1", Live;
-        /// Time after which a run without an answer counts as a failure; at most `interval`.
-        timeout: Duration =
-            seconds(1, DAY_MS), Unset("half of `interval`"), "0.5", Live,
-            by timeout(table, interval);
-        /// Port to check instead of the targets' own. Not for Unix sockets.
-        port: Option<u16> =
-            PORT, Unset("the group's single ports, or all ports if it has only ranges"), "8080",
-            Live;
-        /// PROXY protocol header before the check.
-        send_proxy: CheckHeader =
-            Choice(SEND_PROXY), Unset("that of the group; off if `port` is set"), r#""v1""#,
-            Live;
-    }
-    and {
-        /// An HTTP check if there is any `http_` key, else a TCP connect.
-        http: Option<HttpCheck> = http_check(table);
-    }
-}
-
-impl HealthCheck {
-    /// The header before this check of a group whose connections begin with `group_header`.
-    pub fn header(&self, group_header: Option<ProxyHeader>) -> Option<ProxyHeader> {
-        match (self.send_proxy, self.port) {
-            (CheckHeader::Given(header), _) => header,
-            (CheckHeader::AsConnections, None) => group_header,
-            (CheckHeader::AsConnections, Some(_)) => None,
-        }
-    }
-}
-
-fn timeout(check: &Table<'_>, interval: Option<Duration>) -> Duration {
-    let entry = check.get("timeout");
-    let given = entry.and_then(|entry| entry.seconds());
-    given.unwrap_or(interval.unwrap_or_default() / 2)
-}
-
-settings! {
-    /// The `http_` keys of a health check.
-    pub struct HttpCheck in "groups.N.healthchecks[].", read(table) {
-        /// Path to request. Any `http_` key makes the check an HTTP check.
-        target as "http_target": String =
-            text(r#"a path that begins with "/", with a query or not, other characters percent-encoded as in a URL"#,
-                is_request_target),
-            Toml(r#""/""#), r#""/health""#, Live;
-        /// Method of the request.
-        method as "http_method": HttpMethod =
-            Choice(HttpMethod::WORDS), Toml(r#""GET""#), r#""POST""#, Live;
-        /// Headers of the request.
-        headers as "http_headers": BTreeMap<String, String> =
-            other("table", r#"a table of header name = "value""#), Empty("{}", "none"),
-            r#"{ Content-Type = "text/plain" }"#, Live;
-        /// Body of the request.
-        body as "http_body": Option<String> = text("a string", |_| true), Unset("none"), r#""ping""#, Live;
-        /// Status of a healthy server's answer, or of one that precedes it (100 to 199).
-        status as "http_status": u16 = integer(100, 599), Toml("200"), "204", Live;
-    }
-}
-
-fn http_check(check: &Table<'_>) -> Option<HttpCheck> {
-    let mut keys = check.values.keys();
-    let is_http = keys.any(|key| key.get_ref().starts_with("http_"));
-    is_http.then(|| HttpCheck::read(check)).flatten()
-}
-
-/// Whether a text has only the characters of a path and a query: pchar, "/" and "?" of RFC 3986,
-/// sections 3.3 and 3.4. A fragment is never sent.
-fn is_request_target(text: &str) -> bool {
-    let is_good =
-        |byte: u8| byte.is_ascii_alphanumeric() || b"-._~!$&'()*+,;=:@%/?".contains(&byte);
-    text.starts_with('/') && text.bytes().all(is_good)
 }
 
 settings! {
@@ -506,7 +422,11 @@ fn peer_ports(peer: &Table<'_>) -> PeerPorts {
 }
 
 /// The elements of an array of tables.
-fn tables<T>(parent: &Table<'_>, name: &str, read: fn(&Table<'_>) -> Option<T>) -> Vec<T> {
+pub(super) fn tables<T>(
+    parent: &Table<'_>,
+    name: &str,
+    read: impl Fn(&Table<'_>) -> Option<T>,
+) -> Vec<T> {
     const MAX: usize = 64;
     let Some(entry) = parent.get(name) else {
         return Vec::new();
@@ -519,10 +439,10 @@ fn tables<T>(parent: &Table<'_>, name: &str, read: fn(&Table<'_>) -> Option<T>) 
     tables.iter().filter_map(read).collect()
 }
 
-fn is_host(text: &str) -> bool {
+pub(super) fn is_host(text: &str) -> bool {
     Host::parse(text).is_some()
 }
 
-fn is_path(text: &str) -> bool {
+pub(super) fn is_path(text: &str) -> bool {
     !text.is_empty() && !text.contains('\0')
 }

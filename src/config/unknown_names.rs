@@ -96,13 +96,25 @@ const USUAL_NAMES: &[(&str, &str, &[&str])] = &[
     ("groups.N", "timeout", &["connect_timeout", "idle_timeout"]),
     (
         "groups.N.healthchecks[]",
-        "endpoint path protocol request target type uri url",
+        "endpoint path request target type uri url",
         &["http_target"],
     ),
     (
         "groups.N.healthchecks[]",
-        "code expect expected_status status status_code",
+        "code expected_status status status_code",
         &["http_status"],
+    ),
+    (
+        "groups.N.healthchecks[]",
+        "expect",
+        &["steps", "http_status"],
+    ),
+    ("groups.N.healthchecks[]", "expect_regex send", &["steps"]),
+    ("groups.N.healthchecks[]", "https ssl tls", &["http_tls"]),
+    (
+        "groups.N.healthchecks[]",
+        "server_name sni",
+        &["http_tls_name"],
     ),
     (
         "groups.N.healthchecks[]",

@@ -5,14 +5,15 @@ use std::fmt::{self, Write};
 
 use sha2::{Digest, Sha256};
 
-use crate::config::{CheckHeader, GroupId, HealthCheck, HttpCheck};
+use crate::config::{CheckHeader, GroupId, HealthCheck, HttpCheck, Protocol};
 
 /// A check, identified by the hash of its definition. Shown as 16 hexadecimal digits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct CheckId(pub u64);
 
 impl CheckId {
-    /// The id of a definition: every key counts, defaults included.
+    /// The id of a definition: every key counts. Saved states and the votes of other versions depend
+    /// on it, so a key that is added to the program must add nothing while it has its default.
     pub fn of(check: &HealthCheck) -> CheckId {
         let HealthCheck {
             fall,
@@ -22,6 +23,8 @@ impl CheckId {
             timeout,
             port: _,
             send_proxy: _,
+            protocol: _,
+            steps: _,
             http: _,
         } = check;
         let mut text = probe_text(check);
@@ -61,20 +64,19 @@ impl ProbeId {
     }
 }
 
-/// The name of a check in the log: `TCP`, `HTTP GET /health`.
-pub fn title(check: &HealthCheck) -> String {
-    match &check.http {
-        None => "TCP".to_owned(),
-        Some(http) => format!("HTTP {} {}", http.method.as_str(), http.target),
-    }
-}
-
 fn probe_text(check: &HealthCheck) -> String {
     let mut text = String::new();
     put(&mut text, "port", format_args!("{:?}", check.port));
     // A header that comes from the group's settings is not part of the check.
     if let CheckHeader::Given(header) = check.send_proxy {
         put(&mut text, "send_proxy", format_args!("{header:?}"));
+    }
+    if check.protocol != Protocol::Tcp {
+        put(&mut text, "protocol", check.protocol);
+    }
+    for step in &check.steps {
+        let (key, bytes) = step.key_and_bytes();
+        put(&mut text, key, bytes.escape_ascii());
     }
     if let Some(http) = &check.http {
         let HttpCheck {
@@ -83,6 +85,12 @@ fn probe_text(check: &HealthCheck) -> String {
             headers,
             body,
             status,
+            tls,
+            tls_name,
+            tls_ca_file,
+            tls_verify,
+            // Nodes vote on the same check while their CA files differ.
+            authorities: _,
         } = http;
         put(&mut text, "http_target", target);
         put(&mut text, "http_method", method.as_str());
@@ -93,6 +101,15 @@ fn probe_text(check: &HealthCheck) -> String {
             put(&mut text, "http_body", body);
         }
         put(&mut text, "http_status", status);
+        if *tls {
+            put(&mut text, "http_tls_verify", tls_verify);
+            if let Some(name) = tls_name {
+                put(&mut text, "http_tls_name", name);
+            }
+            if let Some(path) = tls_ca_file {
+                put(&mut text, "http_tls_ca_file", path.display());
+            }
+        }
     }
     text
 }
@@ -116,7 +133,7 @@ mod tests {
 
     use super::*;
     use crate::config::{FallAction, HttpMethod};
-    use crate::health::test_support::{http_check, tcp_check};
+    use crate::health::test_support::{check_with, http_check, tcp_check};
 
     const TIMEOUT: Duration = Duration::from_millis(2_500);
 
@@ -162,6 +179,37 @@ mod tests {
                 let has_changed = ProbeId::of(&edited) != ProbeId::of(&http());
                 assert_eq!(has_changed, changes_probe, "{edited:?}");
             }
+        }
+    }
+
+    #[test]
+    fn protocol_steps_and_tls_change_the_probe() {
+        let keys = [
+            "",
+            "protocol = 'udp'",
+            "steps = [{ send = 'a' }]",
+            "steps = [{ send = 'b' }]",
+            "steps = [{ expect = 'a' }]",
+            "steps = [{ expect_regex = 'a' }]",
+            "steps = [{ send = 'a' }, { send = 'a' }]",
+        ];
+        let tls: [fn(&mut HttpCheck); 5] = [
+            |_| {},
+            |http| http.tls = false,
+            |http| http.tls_verify = false,
+            |http| http.tls_name = Some("a".into()),
+            |http| http.tls_ca_file = Some("a".into()),
+        ];
+        let https = tls.map(|edit| {
+            http_check(TIMEOUT, |http| {
+                http.tls = true;
+                edit(http);
+            })
+        });
+        let checks = keys.map(check_with);
+        let ids: Vec<_> = checks.iter().chain(&https).map(ProbeId::of).collect();
+        for (at, id) in ids.iter().enumerate() {
+            assert!(!ids[..at].contains(id), "check {at}");
         }
     }
 

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use crate::config::HealthCheck;
+use crate::config::{HealthCheck, Protocol};
 use crate::util::clock::Millis;
 use crate::util::histogram::Histogram;
 
@@ -84,6 +84,10 @@ pub struct Durations {
     pub tcp: Histogram,
     /// HTTP checks.
     pub http: Histogram,
+    /// HTTPS checks.
+    pub https: Histogram,
+    /// UDP checks.
+    pub udp: Histogram,
 }
 
 impl Default for Durations {
@@ -91,6 +95,8 @@ impl Default for Durations {
         Durations {
             tcp: Histogram::new(BOUNDS_US),
             http: Histogram::new(BOUNDS_US),
+            https: Histogram::new(BOUNDS_US),
+            udp: Histogram::new(BOUNDS_US),
         }
     }
 }
@@ -98,8 +104,10 @@ impl Default for Durations {
 impl Durations {
     /// Counts one check.
     pub(super) fn note(&mut self, definition: &HealthCheck, took: Duration) {
-        match definition.http {
+        match &definition.http {
+            None if definition.protocol == Protocol::Udp => self.udp.note(took),
             None => self.tcp.note(took),
+            Some(http) if http.tls => self.https.note(took),
             Some(_) => self.http.note(took),
         }
     }

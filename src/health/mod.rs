@@ -17,7 +17,7 @@ mod checks; // the state of all checks, and the groups' statuses
 mod history; // past results, for statistics
 mod plan; // what to check under a configuration
 mod pool; // the threads that run checks
-mod probe; // one check of one target: TCP, HTTP
+mod probe; // one check of one target: connect, steps, HTTP, HTTPS
 mod save; // the state file
 mod scheduler; // the thread that starts checks and applies their results
 mod streak; // rise and fall

@@ -87,7 +87,7 @@ impl Plan {
 impl From<&Config> for Plan {
     fn from(config: &Config) -> Plan {
         let groups = config.groups.iter();
-        let groups = groups.map(|group| (group.id, planned(group, &config.single_ports)));
+        let groups = groups.map(|group| (group.id, planned(group, config)));
         Plan {
             groups: groups.collect(),
             connect: ConnectOptions {
@@ -98,7 +98,7 @@ impl From<&Config> for Plan {
     }
 }
 
-fn planned(group: &GroupConfig, single_ports: &BTreeSet<u16>) -> PlannedGroup {
+fn planned(group: &GroupConfig, config: &Config) -> PlannedGroup {
     let mut checks: Vec<PlannedCheck> = Vec::new();
     for definition in &group.healthchecks {
         let id = CheckId::of(definition);
@@ -110,7 +110,11 @@ fn planned(group: &GroupConfig, single_ports: &BTreeSet<u16>) -> PlannedGroup {
             id,
             definition: Arc::new(definition.clone()),
             send_proxy: definition.header(group.send_proxy),
-            targets: checked_targets(group, definition, single_ports),
+            targets: checked_targets(
+                group,
+                definition,
+                config.single_ports_of(definition.protocol),
+            ),
         });
     }
     PlannedGroup {
@@ -130,10 +134,12 @@ fn checked_targets(
     check: &HealthCheck,
     single_ports: &BTreeSet<u16>,
 ) -> Vec<PlannedTarget> {
-    let host = |target| at_port(target, Some(0));
+    let host = |target: &TargetAddr| target.at(0);
     let is_single = |port: &u16| check.port.is_some() || single_ports.contains(port);
-    let (singles, ranges): (Vec<_>, Vec<_>) =
-        group.targets.iter().partition(|(port, _)| is_single(port));
+    let (singles, ranges): (Vec<_>, Vec<_>) = check
+        .targets(group)
+        .iter()
+        .partition(|(port, _)| is_single(port));
     let mut targets: Vec<PlannedTarget> = Vec::new();
     let (mut positions, mut first_at_host) = (HashMap::new(), HashMap::new());
     let mut seen = HashSet::new();
@@ -145,7 +151,9 @@ fn checked_targets(
             true => None,
             false => first_at_host.get(&host(configured)).copied(),
         };
-        let target = at_port(configured, check.port);
+        let target = check
+            .port
+            .map_or_else(|| configured.clone(), |port| configured.at(port));
         let position = single_port.or_else(|| positions.get(&target).copied());
         let position = position.unwrap_or_else(|| {
             positions.insert(target.clone(), targets.len());
@@ -160,17 +168,14 @@ fn checked_targets(
             first_at_host.entry(host(configured)).or_insert(position);
         }
     }
-    targets
-}
-
-fn at_port(target: &TargetAddr, port: Option<u16>) -> TargetAddr {
-    let mut target = target.clone();
-    match (&mut target, port) {
-        (_, None) | (TargetAddr::Unix(_), _) => {}
-        (TargetAddr::Socket(address), Some(port)) => address.set_port(port),
-        (TargetAddr::Name { port: own, .. }, Some(port)) => *own = port,
+    // A client that fails at a target of the other protocol triggers this check too.
+    for configured in group.targets_of(check.protocol.other()).values() {
+        if seen.insert(configured) {
+            let position = first_at_host.get(&host(configured)).copied().unwrap_or(0);
+            targets[position].serves.push(configured.clone());
+        }
     }
-    target
+    targets
 }
 
 #[cfg(test)]
@@ -215,6 +220,21 @@ mod tests {
         let ten: Vec<u16> = (5280..5290).collect();
         assert_eq!(planned_targets(&format!("{ten:?}"), host, "").len(), 10);
         assert_eq!(planned_targets("[21, \"22-24\"]", host, ""), [at(21, 4)]);
+    }
+
+    #[test]
+    fn a_check_asks_the_targets_of_its_protocol_and_stands_for_all() {
+        let both = "[80]\nudp_ports = [5060, '10000-10009']";
+        let only_udp = "[]\nudp_ports = [5060, '10000-10009']";
+        for (ports, check, port, serves) in [
+            (both, "", 80, 12),
+            (both, "protocol = 'udp'", 5060, 12),
+            (only_udp, "", 5060, 11),
+            (only_udp, "port = 8080\nhttp_target = '/'", 8080, 11),
+        ] {
+            let expected = [(format!("192.0.2.1:{port}"), serves)];
+            assert_eq!(planned_targets(ports, "'192.0.2.1'", check), expected);
+        }
     }
 
     #[test]

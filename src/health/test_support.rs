@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use crate::config::{CheckHeader, FallAction, HealthCheck, HttpCheck, HttpMethod};
+use crate::config::{CheckHeader, FallAction, HealthCheck, HttpCheck, HttpMethod, Protocol, valid};
 
 /// A TCP check with the defaults for everything but the timeout.
 pub fn tcp_check(timeout: Duration) -> HealthCheck {
@@ -15,6 +15,8 @@ pub fn tcp_check(timeout: Duration) -> HealthCheck {
         timeout,
         port: None,
         send_proxy: CheckHeader::AsConnections,
+        protocol: Protocol::Tcp,
+        steps: Vec::new(),
         http: None,
     }
 }
@@ -27,12 +29,26 @@ pub fn http_check(timeout: Duration, edit: impl FnOnce(&mut HttpCheck)) -> Healt
         headers: BTreeMap::new(),
         body: None,
         status: 200,
+        tls: false,
+        tls_name: None,
+        tls_ca_file: None,
+        tls_verify: true,
+        authorities: None,
     };
     edit(&mut http);
     HealthCheck {
         http: Some(http),
         ..tcp_check(timeout)
     }
+}
+
+/// The check with these keys, in a group with a TCP and a UDP target.
+pub fn check_with(keys: &str) -> HealthCheck {
+    let config = valid(&format!(
+        "ports = [1]\nudp_ports = [1]\nexpiration = 1\n[groups.0]\nportmap = '::1'\n\
+         [[groups.0.healthchecks]]\n{keys}"
+    ));
+    config.groups[0].healthchecks[0].clone()
 }
 
 /// Waits until the condition holds. Panics if it does not hold within 30 s.

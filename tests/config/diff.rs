@@ -13,6 +13,8 @@ const NEW_CONNECTIONS: &[&str] = &[
     "connect_timeout",
     "idle_timeout",
     "half_closed_timeout",
+    "udp_timeout",
+    "groups.N.udp_timeout",
     "tcp_keepalive",
     "queue_timeout",
     "first_message_timeout",
@@ -52,18 +54,25 @@ fn table_of(pattern: &'static str) -> (&'static str, &'static str) {
     (longest.0, &pattern[longest.0.len()..])
 }
 
-/// A file with one group, one HTTP check and one peer, and a key set as given.
-fn file(key: Option<(&'static str, &str)>) -> String {
+/// A file with one group, one check and one peer, in which a key has this value, if any.
+fn file(pattern: &'static str, value: Option<&str>) -> String {
     let mut settings = vec![
         ("ports", "[5280, 5281]"),
         ("expiration", "30"),
         ("groups.N.portmap", "\"127.0.0.11\""),
-        ("groups.N.healthchecks[].http_status", "200"),
+        ("udp_ports", "[53]"),
         ("groups.N.healthchecks[].timeout", "0.25"),
         ("peers[].host", "\"localhost\""),
         ("peers[].mac_address", "\"02:00:00:00:00:99\""),
     ];
-    if let Some((pattern, value)) = key {
+    if pattern.contains("http_") {
+        settings.push(("groups.N.healthchecks[].http_status", "200"));
+    }
+    if pattern.ends_with("http_tls") {
+        // This system may have no certificate authorities.
+        settings.push(("groups.N.healthchecks[].http_tls_verify", "false"));
+    }
+    if let Some(value) = value {
         settings.retain(|(other, _)| *other != pattern);
         settings.push((pattern, value));
     }
@@ -123,7 +132,10 @@ fn a_change_of_any_key_is_reported_with_its_effect() {
         if let Some(default) = key.default.toml() {
             assert_ne!(key.example, default, "{}", key.pattern);
         }
-        let (old, new) = (file(None), file(Some((key.pattern, key.example))));
+        let (old, new) = (
+            file(key.pattern, None),
+            file(key.pattern, Some(key.example)),
+        );
         assert_reported(key, &diff(&old, &new));
         assert_reported(key, &diff(&new, &old));
     }
@@ -132,7 +144,7 @@ fn a_change_of_any_key_is_reported_with_its_effect() {
 #[test]
 fn the_same_configuration_changes_nothing() {
     for key in KEYS.iter() {
-        let text = file(Some((key.pattern, key.example)));
+        let text = file(key.pattern, Some(key.example));
         let Changes {
             changed,
             needs_restart,

@@ -49,8 +49,9 @@ fn every_line_of_the_example_works_without_its_comment_sign() {
     assert_eq!(config.peers.len(), 2);
     assert_eq!(config.groups[2].healthchecks.len(), 2);
     let warnings = lines(&warnings);
-    let only_peers = warnings.iter().all(|line| line.contains("cannot reach"));
-    assert!(only_peers, "{warnings:#?}");
+    let is_expected =
+        |line: &String| line.contains("cannot reach") || line.contains("http_tls is false");
+    assert!(warnings.iter().all(is_expected), "{warnings:#?}");
 }
 
 /// Lists of tables, which the reference marks with `[]`.

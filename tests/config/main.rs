@@ -14,6 +14,8 @@ mod groups_and_peers;
 mod load;
 mod malformed;
 mod man;
+mod protocol_checks;
 mod reference;
+mod udp_and_ranges;
 mod values;
 mod warnings;

@@ -359,3 +359,29 @@ fn probable_mistakes_are_warned_about() {
         assert!(told.contains("no warnings"), "{lines}\n{told}");
     }
 }
+
+#[test]
+fn udp_ranges_and_checks_are_summarized() {
+    let told = check(
+        r#"
+udp_ports = [53, "3000-3099"]
+expiration = 10
+[groups.0]
+portmap = { 53 = "10.0.0.1:53", 3000-3099 = "10.0.0.1:4000-4099" }
+udp_timeout = 5
+healthchecks = [
+    { steps = [{ send = "secret" }, { expect_regex = '^\d' }] },
+    { port = 443, http_tls = true, http_tls_name = "a.test", http_tls_verify = false },
+]"#,
+    );
+    let expected = r"
+UDP ports 53, 3000-3099; sessions end after 30 s of silence
+  0: Up, weight 1, UDP timeout 5 s, 2 health checks
+      UDP 53 → 10.0.0.1
+      UDP 3000-3099 → 10.0.0.1:4000-4099
+      check UDP with 2 steps every 5 s: send 6 bytes, expect /^\d/
+      check HTTPS GET / at port 443 every 5 s, name a.test, certificate not verified";
+    for line in expected.lines() {
+        assert!(told.stdout.contains(line), "{}{}", told.stdout, told.stderr);
+    }
+}

@@ -3,7 +3,9 @@
 #[path = "../support/mod.rs"]
 mod support;
 
+mod check_examples;
 mod health;
+mod https_checks;
 mod iperf3;
 mod migrating;
 mod nginx;

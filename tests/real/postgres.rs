@@ -4,7 +4,6 @@
 
 use std::fs;
 use std::net::SocketAddr;
-use std::path::Path;
 
 use crate::real;
 use crate::support;
@@ -23,18 +22,18 @@ const OPTIONS: &str = "
     autovacuum = off
 ";
 
-struct Postgres {
-    _server: Server,
-    _directory: TempDir,
+pub struct Postgres {
+    pub server: Server,
+    pub directory: TempDir,
     address: SocketAddr,
 }
 
 impl Postgres {
     /// A cluster of its own. Neither initdb nor the server runs as root: there, both run as the
     /// package's user.
-    fn start(block: &AddressBlock, number: u8) -> Postgres {
+    pub fn start(block: &AddressBlock, number: u8, authentication: &str) -> Postgres {
         let directory = real::directory();
-        give_away(directory.path());
+        real::give_away(directory.path(), "postgres");
         let data = directory.path().join("data");
         let mut initdb = real::command(&real::find("initdb", "postgresql"), POSTGRES);
         initdb
@@ -52,24 +51,16 @@ impl Postgres {
         );
         let text = fs::read_to_string(&config).unwrap() + &listen;
         fs::write(&config, text).unwrap();
-        let trusted = "host all all 127.0.0.0/8 trust\n";
-        fs::write(data.join("pg_hba.conf"), trusted).unwrap();
+        let rule = format!("host all all 127.0.0.0/8 {authentication}\n");
+        fs::write(data.join("pg_hba.conf"), rule).unwrap();
         let mut server = real::command(&real::find("postgres", "postgresql"), POSTGRES);
         server.arg("-D").arg(&data).current_dir(directory.path());
         Postgres {
             // SIGINT: end sessions and stop, without waiting for clients.
-            _server: Server::start(server, directory.path(), &[address]).ended_by(Signal::INT),
-            _directory: directory,
+            server: Server::start(server, directory.path(), &[address]).ended_by(Signal::INT),
+            directory,
             address,
         }
-    }
-}
-
-fn give_away(directory: &Path) {
-    if real::is_root() {
-        let mut chown = std::process::Command::new("chown");
-        chown.arg("postgres:postgres").arg(directory);
-        real::run(chown);
     }
 }
 
@@ -122,7 +113,7 @@ fn pgbench_runs_whole_against_one_server_and_its_books_balance() {
         return;
     }
     let block = AddressBlock::claim();
-    let servers = [0, 1].map(|number| Postgres::start(&block, number));
+    let servers = [0, 1].map(|number| Postgres::start(&block, number, "trust"));
     let mut settings = Settings::new(&block).ports(&[PORT]);
     for number in [0, 1] {
         settings = settings.group(u32::from(number), block.backend(number));

@@ -13,10 +13,11 @@ use std::process::{Child, Command, ExitStatus, Output, Stdio};
 use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
+use serde_json::Value;
 
 use crate::support::process::listens;
 use crate::support::wait::{PATIENCE, holds_within};
-use crate::support::{AddressBlock, Proxy, Settings, scaled};
+use crate::support::{AddressBlock, Proxy, Settings, http, scaled};
 
 /// How long a client program may run.
 pub fn run_limit() -> Duration {
@@ -291,6 +292,39 @@ pub fn open_to_all(directory: &Path) {
     use std::os::unix::fs::PermissionsExt;
     let mode = std::fs::Permissions::from_mode(0o755);
     std::fs::set_permissions(directory, mode).expect("an own directory's mode can be set");
+}
+
+/// Gives a directory and its files to a user, if the tests run as root.
+pub fn give_away(directory: &Path, user: &str) {
+    if is_root() {
+        let mut chown = Command::new("chown");
+        chown
+            .args(["--recursive", &format!("{user}:")])
+            .arg(directory);
+        run(chown);
+    }
+}
+
+/// Waits until the first target of the proxy's first health check is as wanted, and returns it.
+pub fn wait_check(proxy: &Proxy, wanted: impl Fn(&Value) -> bool) -> Value {
+    let mut target = Value::Null;
+    let is_found = holds_within(PATIENCE, || {
+        target = http::json(proxy.statistics(), "/api/v1/healthchecks")[0]["targets"][0].take();
+        wanted(&target)
+    });
+    assert!(
+        is_found,
+        "{} passed, last error: {}",
+        target["passed"], target["last_error"]
+    );
+    target
+}
+
+/// Waits until that target fails with this text in its error.
+pub fn wait_check_error(proxy: &Proxy, text: &str) {
+    wait_check(proxy, |target| {
+        target["last_result"] == "failed" && target["last_error"].as_str().unwrap().contains(text)
+    });
 }
 
 /// The SHA-256 of what a reader gives, in hexadecimal, by coreutils.

@@ -14,14 +14,14 @@ use tempfile::TempDir;
 const REDIS_PORT: u16 = 6379;
 const PORTS: [u16; 2] = [5280, 5281];
 
-struct Redis {
-    _server: Server,
+pub struct Redis {
+    pub server: Server,
     _directory: TempDir,
-    address: SocketAddr,
+    pub address: SocketAddr,
 }
 
 impl Redis {
-    fn start(block: &AddressBlock, number: u8) -> Redis {
+    pub fn start(block: &AddressBlock, number: u8) -> Redis {
         let directory = real::directory();
         let address = SocketAddr::new(block.backend(number).into(), REDIS_PORT);
         let program = real::find("redis-server", "redis-server");
@@ -35,7 +35,7 @@ impl Redis {
             .arg("--dir")
             .arg(directory.path());
         Redis {
-            _server: Server::start(command, directory.path(), &[address]),
+            server: Server::start(command, directory.path(), &[address]),
             _directory: directory,
             address,
         }
@@ -74,7 +74,7 @@ fn start() -> Setting {
 }
 
 /// Sends one inline command and `QUIT`; the answer up to the end of the stream.
-fn command(from: IpAddr, to: SocketAddr, words: &str) -> String {
+pub fn command(from: IpAddr, to: SocketAddr, words: &str) -> String {
     let stream = client::connect(from, to).unwrap();
     (&stream)
         .write_all(format!("{words}\r\nQUIT\r\n").as_bytes())

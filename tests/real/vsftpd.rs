@@ -13,20 +13,20 @@ use crate::real::{self, Server, TwoServers, User};
 use crate::support::AddressBlock;
 use tempfile::TempDir;
 
-const CONTROL_PORT: u16 = 2121;
+pub const CONTROL_PORT: u16 = 2121;
 const FIRST_PASSIVE_PORT: u16 = 30_000;
 const LAST_PASSIVE_PORT: u16 = 30_019;
 const CLIENTS: u32 = 8;
 const LARGE_BYTES: usize = 5_000_000;
 
-struct Ftp {
-    _server: Server,
-    directory: TempDir,
+pub struct Ftp {
+    pub server: Server,
+    pub directory: TempDir,
 }
 
 impl Ftp {
     /// Serves `name` (its number) and `large` to anonymous users, and takes uploads in `incoming`.
-    fn start(block: &AddressBlock, number: u8) -> Ftp {
+    pub fn start(block: &AddressBlock, number: u8) -> Ftp {
         assert!(
             real::is_root(),
             "vsftpd serves anonymous users only when started by root"
@@ -47,7 +47,7 @@ impl Ftp {
         let mut command = real::command(&real::find("vsftpd", "vsftpd"), User::Same);
         command.arg(&config);
         Ftp {
-            _server: Server::start(command, directory.path(), &[address]),
+            server: Server::start(command, directory.path(), &[address]),
             directory,
         }
     }
@@ -86,7 +86,8 @@ fn configuration(block: &AddressBlock, address: SocketAddr, directory: &TempDir)
          seccomp_sandbox=NO\n\
          isolate=NO\n\
          isolate_network=NO\n\
-         xferlog_enable=NO\n",
+         vsftpd_log_file={path}/log\n\
+         xferlog_enable=YES\n",
         address.ip(),
         block.proxy(),
     )

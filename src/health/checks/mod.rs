@@ -25,7 +25,7 @@ use crate::config::{FallAction, GroupId, HealthCheck, TargetAddr};
 use crate::groups::{SharedStatus, Status};
 use crate::util::clock::Millis;
 
-use super::check_id::{CheckId, CheckKey, title};
+use super::check_id::{CheckId, CheckKey};
 use super::history::{Durations, TargetHistory};
 use super::probe::{Outcome, Probe};
 use super::save::SavedState;
@@ -205,7 +205,7 @@ impl Checks {
                 check.verdict = verdict;
                 let summary = votes.summary(key);
                 if has_changed {
-                    let (title, state) = (title(&check.definition), verdict.as_str());
+                    let (title, state) = (check.definition.title(), verdict.as_str());
                     changes.push(StateChange {
                         group: id,
                         state: verdict,
@@ -361,7 +361,7 @@ impl Check {
     fn reason(&self) -> String {
         let reason = match self.failing_target() {
             Some(target) => target.reason.clone(),
-            None => format!("health check {} is failing", title(&self.definition)),
+            None => format!("health check {} is failing", self.definition.title()),
         };
         match self.votes.as_str() {
             "" => reason,
@@ -373,7 +373,7 @@ impl Check {
 impl CheckedTarget {
     /// The name of the check and its target in the log.
     pub fn title(&self, check: &HealthCheck) -> String {
-        format!("health check {} at {}", title(check), self.target)
+        format!("health check {} at {}", check.title(), self.target)
     }
 }
 

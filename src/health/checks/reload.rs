@@ -82,8 +82,11 @@ impl Checks {
         let new_probe = || Arc::new(Probe::new(&check.definition, target, check.send_proxy));
         let known = previous.target(target);
         let (key, probe, streak) = match (previous, known) {
-            (Previous::Same(_), Some(known)) => {
-                let probe = match known.probe.send_proxy == check.send_proxy {
+            (Previous::Same(old), Some(known)) => {
+                // The id covers neither the group's header nor the contents of a CA file.
+                let is_same = known.probe.send_proxy == check.send_proxy
+                    && old.definition == check.definition;
+                let probe = match is_same {
                     true => Arc::clone(&known.probe),
                     false => new_probe(),
                 };

@@ -9,10 +9,11 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;
 use rustix::net::sockopt::{self, Timeout};
 use rustix::net::{
-    AddressFamily, RecvFlags, SendFlags, SocketAddrUnix, SocketFlags, SocketType, getsockname,
+    AddressFamily, RecvFlags, SendFlags, Shutdown, SocketAddrUnix, SocketFlags, SocketType,
+    getsockname,
 };
 
-use crate::config::UnixPath;
+use crate::config::{Protocol, UnixPath};
 use crate::net::address::{Endpoint, family};
 use crate::net::bind_source::{self, SourceAddresses};
 use crate::net::fault::{Fault, is_connected_to_itself};
@@ -21,10 +22,11 @@ use crate::util::clock::Clock;
 
 use super::{Deadline, Failure, NotRun, Outcome};
 
-/// A connected stream. Each call has a deadline.
+/// A connected stream or UDP socket. Each call has a deadline.
 #[derive(Debug)]
 pub(super) struct Connection {
     socket: OwnedFd,
+    pub protocol: Protocol,
     /// The target's address; `None` for a Unix socket.
     target: Option<SocketAddr>,
 }
@@ -37,6 +39,7 @@ impl Connection {
     /// The outcome of the check.
     pub fn open(
         endpoint: &Endpoint,
+        protocol: Protocol,
         (clock, timeout): (Clock, Duration),
         sources: &SourceAddresses,
         runs: &AtomicUsize,
@@ -46,12 +49,16 @@ impl Connection {
             Endpoint::Unix(path) => (to_unix(path, deadline), None),
             Endpoint::Ip(address) => {
                 let turn = runs.fetch_add(1, Ordering::Relaxed);
-                let connect = |source| to_ip(*address, deadline, source);
+                let connect = |source| to_ip(*address, protocol, deadline, source);
                 (sources.connect(*address, turn, connect), Some(*address))
             }
         };
         match connected {
-            Ok(socket) => Ok(Connection { socket, target }),
+            Ok(socket) => Ok(Connection {
+                socket,
+                protocol,
+                target,
+            }),
             Err(fault) => Err(outcome_of(fault, timeout)),
         }
     }
@@ -68,6 +75,18 @@ impl Connection {
         }
     }
 
+    /// Sends the delayed last step of the TCP handshake now, for a server that speaks first.
+    pub fn complete_handshake(&self) {
+        if self.protocol == Protocol::Tcp && self.target.is_some() {
+            let _ = sockopt::set_tcp_quickack(&self.socket, true);
+        }
+    }
+
+    /// Ends the stream towards the server, unless the server has reset it.
+    pub fn finish_sending(&self) {
+        let _ = rustix::net::shutdown(&self.socket, Shutdown::Write);
+    }
+
     /// The addresses of both ends. A Unix socket has none; this host's loopback address stands for
     /// them.
     pub fn ends(&self) -> Addresses {
@@ -80,14 +99,16 @@ impl Connection {
         }
     }
 
-    /// Sends all bytes, in one piece if the socket's buffer has room.
+    /// Sends all bytes, in one piece if the socket's buffer has room. Over UDP they are one datagram,
+    /// which may be empty.
     ///
     /// # Errors
     /// TIMEDOUT if not all could be sent by the deadline, otherwise the system's error.
     pub fn send(&self, mut bytes: &[u8], deadline: Deadline) -> Result<(), Errno> {
         let flags = SendFlags::DONTWAIT | SendFlags::NOSIGNAL;
-        while !bytes.is_empty() {
+        while !bytes.is_empty() || self.protocol == Protocol::Udp {
             match rustix::net::send(&self.socket, bytes, flags) {
+                Ok(count) if count == bytes.len() => break,
                 Ok(count) => bytes = &bytes[count..],
                 Err(Errno::AGAIN) => wait(&self.socket, PollFlags::OUT, deadline)?,
                 Err(Errno::INTR) => {}
@@ -97,7 +118,8 @@ impl Connection {
         Ok(())
     }
 
-    /// Waits for bytes and receives those that have arrived. Returns 0 at the end of the stream.
+    /// Waits for bytes and receives those that have arrived. Returns 0 at the end of the stream, and
+    /// for an empty datagram.
     ///
     /// # Errors
     /// TIMEDOUT if nothing arrived by the deadline, otherwise the system's error.
@@ -133,19 +155,30 @@ fn wait(socket: &OwnedFd, events: PollFlags, deadline: Deadline) -> Result<(), E
 /// Connects to an address, from `source` if it is given.
 fn to_ip(
     address: SocketAddr,
+    protocol: Protocol,
     deadline: Deadline,
     source: Option<IpAddr>,
 ) -> Result<OwnedFd, Fault> {
-    let socket = stream(family(address.ip()), SocketFlags::NONBLOCK)?;
-    sockopt::set_tcp_nodelay(&socket, true).map_err(Fault::Local)?;
-    // Delays the last step of the handshake until this side sends a request or a reset
-    // ([`Connection::abort`]). Without this option the check works, but the server sees the
-    // connection.
-    let _ = sockopt::set_tcp_quickack(&socket, false);
+    let kind = match protocol {
+        Protocol::Tcp => SocketType::STREAM,
+        Protocol::Udp => SocketType::DGRAM,
+    };
+    let socket = open_socket(family(address.ip()), kind, SocketFlags::NONBLOCK)?;
+    if protocol == Protocol::Tcp {
+        sockopt::set_tcp_nodelay(&socket, true).map_err(Fault::Local)?;
+        // Delays the last step of the handshake until this side sends a request or a reset
+        // ([`Connection::abort`]). Without this option the check works, but the server sees the
+        // connection.
+        let _ = sockopt::set_tcp_quickack(&socket, false);
+    }
     if let Some(source) = source {
         bind_source::bind(&socket, source)?;
     }
-    match (connect_to_ip(&socket, address, deadline), source) {
+    let connected = match protocol {
+        Protocol::Tcp => connect_to_ip(&socket, address, deadline),
+        Protocol::Udp => rustix::net::connect(&socket, &address),
+    };
+    match (connected, source) {
         (Ok(()), _) => not_itself(socket, address, source.is_some()),
         (Err(error), Some(source)) => Err(Fault::of_connect_from(source, error)),
         (Err(error), None) => Err(Fault::of(error)),
@@ -154,7 +187,11 @@ fn to_ip(
 
 fn to_unix(path: &UnixPath, deadline: Deadline) -> Result<OwnedFd, Fault> {
     let address = SocketAddrUnix::new(path.path()).map_err(Fault::of)?;
-    let socket = stream(AddressFamily::UNIX, SocketFlags::empty())?;
+    let socket = open_socket(
+        AddressFamily::UNIX,
+        SocketType::STREAM,
+        SocketFlags::empty(),
+    )?;
     match connect_to_unix(&socket, &address, deadline) {
         Ok(()) => Ok(socket),
         // The backlog was full until the deadline.
@@ -163,9 +200,13 @@ fn to_unix(path: &UnixPath, deadline: Deadline) -> Result<OwnedFd, Fault> {
     }
 }
 
-fn stream(family: AddressFamily, flags: SocketFlags) -> Result<OwnedFd, Fault> {
+fn open_socket(
+    family: AddressFamily,
+    kind: SocketType,
+    flags: SocketFlags,
+) -> Result<OwnedFd, Fault> {
     let flags = flags | SocketFlags::CLOEXEC;
-    rustix::net::socket_with(family, SocketType::STREAM, flags, None).map_err(Fault::of)
+    rustix::net::socket_with(family, kind, flags, None).map_err(Fault::of)
 }
 
 /// Connects a non-blocking socket. (With a timeout of the socket itself, a thousand checks would

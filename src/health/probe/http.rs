@@ -1,7 +1,6 @@
 //! HTTP checks. The library ureq sends the request, over a connection that is already open.
 
 use std::io::{self, ErrorKind, Read};
-use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -18,7 +17,10 @@ use ureq::{Agent, Error, RequestBuilder, Timeout};
 use crate::config::{HttpCheck, HttpMethod, TargetAddr};
 
 use super::connection::Connection;
-use super::{Deadline, Failure, MAX_BODY_BYTES, MAX_HEADER_BYTES, NotRun, Outcome};
+use super::tls::{self, TlsClient, TlsSession};
+use super::{
+    Deadline, Failure, MAX_BODY_BYTES, MAX_HEADER_BYTES, NotRun, Outcome, outcome_of_errno,
+};
 
 /// The most headers in a response. ureq has the same limit.
 const MAX_HEADERS: usize = 128;
@@ -29,6 +31,7 @@ pub(super) struct HttpProbe {
     config: Config,
     url: String,
     check: HttpCheck,
+    tls: Option<TlsClient>,
     timeout: Duration,
 }
 
@@ -51,8 +54,14 @@ impl HttpProbe {
         set_default(&mut check, "Host", host);
         // Each check opens a new connection, as this is part of what is checked.
         set_default(&mut check, "Connection", "close");
+        let given = check
+            .headers
+            .iter()
+            .find(|(name, _)| name.eq_ignore_ascii_case("Host"));
+        let host = given.map_or(host, |(_, value)| value);
         HttpProbe {
             config,
+            tls: check.tls.then(|| TlsClient::new(&check, host)),
             // The URL's host is not used: the connection exists, and the `Host` header is set.
             url: format!("http://localhost{}", check.target),
             check,
@@ -61,15 +70,20 @@ impl HttpProbe {
     }
 
     /// Runs the check over a connection. `header` is sent in front of the request, in one piece
-    /// with it.
+    /// with it, or in front of the TLS handshake.
     ///
     /// The check passes if the response, or an interim response (1xx) before it, has the expected
     /// status.
     pub fn run(&self, connection: Connection, header: Vec<u8>, deadline: Deadline) -> Outcome {
         let expected = self.check.status;
         let found_early = Arc::new(AtomicBool::new(false));
+        let tls = match self.tls.as_ref().map(TlsClient::session).transpose() {
+            Ok(tls) => tls,
+            Err(why) => return Outcome::NotRun(why),
+        };
         let transport = HttpTransport {
             connection,
+            tls,
             deadline,
             buffers: LazyBuffers::new(
                 self.config.input_buffer_size(),
@@ -127,13 +141,11 @@ impl HttpProbe {
             Error::Timeout(_) => Failure::NoAnswer(self.timeout),
             Error::LargeResponseHeader(..) => Failure::LargeHeaders,
             Error::Io(error) => match Errno::from_io_error(&error) {
-                Some(errno @ (Errno::NOBUFS | Errno::NOMEM)) => {
-                    return Outcome::NotRun(NotRun::Local(errno));
-                }
-                Some(Errno::CONNRESET | Errno::PIPE) => Failure::Reset,
-                Some(errno) => Failure::Lost(errno),
+                Some(errno) => return outcome_of_errno(errno, self.timeout),
                 None if error.kind() == ErrorKind::UnexpectedEof => Failure::Closed,
-                None => Failure::NotHttp(error.to_string()),
+                None => {
+                    tls::failure_of(&error).unwrap_or_else(|| Failure::NotHttp(error.to_string()))
+                }
             },
             Error::Http(_) | Error::BadUri(_) | Error::BodyExceedsLimit(_) => {
                 return Outcome::NotRun(NotRun::Request(error.to_string()));
@@ -183,6 +195,7 @@ impl Connector<()> for OneConnection {
 #[derive(Debug)]
 struct HttpTransport {
     connection: Connection,
+    tls: Option<TlsSession>,
     deadline: Deadline,
     buffers: LazyBuffers,
     /// The PROXY protocol header, until it is sent together with the first bytes of the request.
@@ -201,18 +214,25 @@ impl Transport for HttpTransport {
 
     fn transmit_output(&mut self, amount: usize, timeout: NextTimeout) -> Result<(), Error> {
         let output = &self.buffers.output()[..amount];
-        let sent = match std::mem::take(&mut self.header) {
-            header if header.is_empty() => self.connection.send(output, self.deadline),
-            header => {
-                let bytes = [&header, output].concat();
-                self.connection.send(&bytes, self.deadline)
-            }
+        let (connection, deadline) = (&self.connection, self.deadline);
+        let header = std::mem::take(&mut self.header);
+        let send_plain = |bytes: &[u8]| connection.send(bytes, deadline).map_err(io::Error::from);
+        let sent = match &mut self.tls {
+            Some(tls) => send_plain(&header).and_then(|()| tls.send(connection, output, deadline)),
+            None => send_plain(&[&header, output].concat()),
         };
         match sent {
             // A server may answer and close before it has read the whole request. The answer
             // counts.
-            Err(Errno::CONNRESET | Errno::PIPE) => self.is_reset = true,
-            sent => sent.map_err(|errno| ureq_error(errno, &timeout))?,
+            Err(error)
+                if matches!(
+                    error.kind(),
+                    ErrorKind::ConnectionReset | ErrorKind::BrokenPipe
+                ) =>
+            {
+                self.is_reset = true
+            }
+            sent => sent.map_err(|error| ureq_error(error, &timeout))?,
         }
         Ok(())
     }
@@ -231,8 +251,14 @@ impl Transport for HttpTransport {
             false => self.deadline,
         };
         let room = self.buffers.input_append_buf();
-        let received = self.connection.receive(room, deadline);
-        match received.map_err(|errno| ureq_error(errno, &timeout))? {
+        let received = match &mut self.tls {
+            Some(tls) => tls.receive(&self.connection, room, deadline),
+            None => self
+                .connection
+                .receive(room, deadline)
+                .map_err(io::Error::from),
+        };
+        match received.map_err(|error| ureq_error(error, &timeout))? {
             0 if self.is_reset => Err(Error::Io(Errno::CONNRESET.into())),
             // Otherwise ureq would call this again and again.
             0 if awaits_100 => Err(Error::Io(ErrorKind::UnexpectedEof.into())),
@@ -254,11 +280,19 @@ impl Transport for HttpTransport {
     }
 }
 
+impl Drop for HttpTransport {
+    fn drop(&mut self) {
+        if let Some(tls) = &mut self.tls {
+            tls.close(&self.connection, self.deadline);
+        }
+    }
+}
+
 /// The error that ureq expects from a transport.
-fn ureq_error(errno: Errno, timeout: &NextTimeout) -> Error {
-    match errno {
-        Errno::TIMEDOUT => Error::Timeout(timeout.reason),
-        errno => Error::Io(errno.into()),
+fn ureq_error(error: io::Error, timeout: &NextTimeout) -> Error {
+    match error.kind() {
+        ErrorKind::TimedOut => Error::Timeout(timeout.reason),
+        _ => Error::Io(error),
     }
 }
 
@@ -294,18 +328,20 @@ impl InterimResponses {
     }
 }
 
-/// The `Host` header: the target as configured, without the default port 80.
-pub(super) fn host(target: &TargetAddr, port: Option<u16>) -> String {
-    let (name, own) = match target {
-        TargetAddr::Socket(SocketAddr::V4(address)) => (address.ip().to_string(), address.port()),
-        TargetAddr::Socket(SocketAddr::V6(address)) => {
-            (format!("[{}]", address.ip()), address.port())
-        }
-        TargetAddr::Name { host, port } => (host.clone(), *port),
-        TargetAddr::Unix(_) => return "localhost".to_owned(),
+/// The `Host` header: `http_tls_name` or the target as configured, without the default port.
+pub(super) fn host(check: &HttpCheck, target: &TargetAddr, port: Option<u16>) -> String {
+    let mut name = match (&check.tls_name, target) {
+        (Some(name), _) if check.tls => name.clone(),
+        (_, TargetAddr::Socket(address)) => address.ip().to_string(),
+        (_, TargetAddr::Name { host, .. }) => host.clone(),
+        (_, TargetAddr::Unix(_)) => "localhost".to_owned(),
     };
-    match port.unwrap_or(own) {
-        80 => name,
-        port => format!("{name}:{port}"),
+    if name.contains(':') {
+        name = format!("[{name}]");
+    }
+    let default_port = if check.tls { 443 } else { 80 };
+    match target.port().map(|own| port.unwrap_or(own)) {
+        Some(port) if port != default_port => format!("{name}:{port}"),
+        _ => name,
     }
 }

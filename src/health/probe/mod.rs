@@ -2,8 +2,10 @@
 
 mod connection; // connect, send, receive, each until a deadline
 mod http; // send a request and read the status
+mod steps; // send and expect
 #[cfg(test)]
 mod tests;
+mod tls; // TLS below HTTP
 
 use std::net::IpAddr;
 use std::sync::atomic::AtomicUsize;
@@ -11,7 +13,7 @@ use std::time::Duration;
 
 use rustix::io::Errno;
 
-use crate::config::{HealthCheck, ProxyHeader, TargetAddr};
+use crate::config::{HealthCheck, Protocol, ProxyHeader, Step, TargetAddr};
 use crate::net::address::Endpoint;
 use crate::net::bind_source::SourceAddresses;
 use crate::net::proxy_protocol::{self, LOCAL_V2};
@@ -20,11 +22,14 @@ use crate::util::clock::Clock;
 use super::timing::{Deadline, Stopwatch};
 use connection::Connection;
 use http::HttpProbe;
+use steps::Exchange;
 
 /// The most bytes of headers in a response.
 pub const MAX_HEADER_BYTES: usize = 64 * 1024;
 /// The most bytes that are read of a response's body.
 pub const MAX_BODY_BYTES: usize = 64 * 1024;
+/// The most bytes in which one step looks for its answer.
+pub const MAX_ANSWER_BYTES: usize = 64 * 1024;
 
 /// The check of one target, to be run again and again. Each run opens a connection of its own.
 #[derive(Debug)]
@@ -32,15 +37,18 @@ pub struct Probe {
     /// The PROXY protocol header that each connection starts with.
     pub send_proxy: Option<ProxyHeader>,
     timeout: Duration,
-    protocol: Protocol,
+    /// The protocol of its connections.
+    pub protocol: Protocol,
+    method: Method,
     /// Counts the runs, so that they use the source addresses in turn.
     runs: AtomicUsize,
 }
 
 #[derive(Debug)]
-enum Protocol {
+enum Method {
     /// Passes if the target accepts the connection.
-    Tcp,
+    Connect,
+    Steps(Vec<Step>),
     Http(Box<HttpProbe>),
 }
 
@@ -96,6 +104,22 @@ pub enum Failure {
     /// Another error on the connection before the status arrived.
     #[error("lost the connection: {0}")]
     Lost(Errno),
+    /// The TLS handshake failed, or a record is bad.
+    #[error("TLS: {0}")]
+    Tls(String),
+    /// A step has read [`MAX_ANSWER_BYTES`].
+    #[error("no match within {} KiB", MAX_ANSWER_BYTES / 1024)]
+    LargeAnswer,
+    /// One of the check's `steps` failed.
+    #[error("step {number} ({step}): {problem}")]
+    Step {
+        /// From 1.
+        number: usize,
+        /// The step, as the log may show it.
+        step: String,
+        /// What happened instead.
+        problem: String,
+    },
 }
 
 impl Failure {
@@ -150,6 +174,18 @@ impl NotRun {
     }
 }
 
+/// The outcome of a check that could not send or receive.
+fn outcome_of_errno(errno: Errno, timeout: Duration) -> Outcome {
+    Outcome::Failed(match errno {
+        Errno::NOBUFS | Errno::NOMEM => return Outcome::NotRun(NotRun::Local(errno)),
+        Errno::TIMEDOUT => Failure::NoAnswer(timeout),
+        Errno::CONNRESET | Errno::PIPE => Failure::Reset,
+        // Over UDP: ICMP "port unreachable".
+        Errno::CONNREFUSED => Failure::Refused,
+        errno => Failure::Lost(errno),
+    })
+}
+
 /// In seconds.
 fn to_the_millisecond(duration: &Duration) -> f64 {
     (duration.as_secs_f64() * 1_000.0).round() / 1_000.0
@@ -163,11 +199,15 @@ impl Probe {
             send_proxy,
             timeout: check.timeout,
             runs: AtomicUsize::new(0),
-            protocol: match &check.http {
-                None => Protocol::Tcp,
+            protocol: check.protocol,
+            method: match &check.http {
+                None if check.protocol == Protocol::Tcp && check.steps.is_empty() => {
+                    Method::Connect
+                }
+                None => Method::Steps(check.steps.clone()),
                 Some(http) => {
-                    let host = http::host(target, check.port);
-                    Protocol::Http(Box::new(HttpProbe::new(http, &host, check.timeout)))
+                    let host = http::host(http, target, check.port);
+                    Method::Http(Box::new(HttpProbe::new(http, &host, check.timeout)))
                 }
             },
         }
@@ -203,8 +243,12 @@ impl Probe {
             if share.is_zero() {
                 break;
             }
-            match Connection::open(endpoint, (clock, share), sources, &self.runs) {
-                Ok(connection) => return self.check_over(connection, deadline),
+            match Connection::open(endpoint, self.protocol, (clock, share), sources, &self.runs) {
+                Ok(connection) => match self.check_over(connection, deadline) {
+                    // A UDP port refuses only after a datagram was sent.
+                    refused @ Outcome::Failed(Failure::Refused) => failed = Some(refused),
+                    outcome => return outcome,
+                },
                 Err(Outcome::NotRun(why)) if why.concerns_one_address() => not_run = why,
                 Err(Outcome::NotRun(why)) => return Outcome::NotRun(why),
                 Err(outcome) => failed = Some(outcome),
@@ -220,18 +264,23 @@ impl Probe {
             ProxyHeader::V1 => proxy_protocol::v1(connection.ends()),
             ProxyHeader::V2 => LOCAL_V2.to_vec(),
         });
-        match (&self.protocol, header) {
-            (Protocol::Tcp, None) => {
+        match (&self.method, header) {
+            (Method::Connect, None) => {
                 connection.abort();
                 Outcome::Passed
             }
-            (Protocol::Tcp, Some(header)) => {
+            (Method::Connect, Some(header)) => {
                 // A server that expects a header would log an error without it. So few bytes always
                 // fit into a new socket's buffer.
                 let _ = connection.send(&header, deadline);
                 Outcome::Passed
             }
-            (Protocol::Http(http), header) => {
+            (Method::Steps(steps), header) => {
+                let exchange = Exchange::new(&connection, deadline, self.timeout);
+                let result = exchange.run(steps, &header.unwrap_or_default());
+                result.err().unwrap_or(Outcome::Passed)
+            }
+            (Method::Http(http), header) => {
                 http.run(connection, header.unwrap_or_default(), deadline)
             }
         }

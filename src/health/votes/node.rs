@@ -7,7 +7,7 @@ use std::time::Duration;
 use tcpffee_raft::ids::NodeId;
 
 use crate::config::HealthCheck;
-use crate::health::check_id::{CheckKey, title};
+use crate::health::check_id::CheckKey;
 use crate::health::streak::CheckState;
 use crate::util::clock::Millis;
 use crate::util::liveness::Liveness;
@@ -119,7 +119,7 @@ impl Disagreements {
         Some(format!(
             "group {group}, health check {} ({id}): {} on this node for {} s, but {} by the \
              cluster's vote ({}); check the connection from this node to the server",
-            title(check),
+            check.title(),
             seen.as_str(),
             lasted.as_secs(),
             verdict.as_str(),

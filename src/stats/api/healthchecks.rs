@@ -58,6 +58,10 @@ pub struct Check {
     /// The requested path of an HTTP check; otherwise null.
     #[cfg_attr(test, schema(example = "/health"))]
     pub path: Option<String>,
+    /// Its `steps`, with only the length of what is sent; empty if it has none.
+    pub steps: Vec<String>,
+    /// The TLS settings of an HTTPS check; otherwise null.
+    pub tls: Option<CheckTls>,
     /// Seconds between two checks (`interval`).
     pub interval_seconds: f64,
     /// Seconds after which a check fails (`timeout`).
@@ -79,6 +83,18 @@ pub struct Check {
     pub targets: Vec<CheckTarget>,
     /// How many further targets there are.
     pub targets_left_out: u64,
+}
+
+/// The TLS settings of an HTTPS check.
+#[derive(Clone, Debug, PartialEq, Serialize)]
+#[cfg_attr(test, derive(ToSchema))]
+pub struct CheckTls {
+    /// Whether the certificate is verified (`http_tls_verify`).
+    pub verify: bool,
+    /// `http_tls_name`; null if the name is that of the Host header or the target.
+    pub name: Option<String>,
+    /// `http_tls_ca_file`; null for the system's authorities.
+    pub ca_file: Option<String>,
 }
 
 /// What a node of the cluster sees.
@@ -192,6 +208,15 @@ impl From<CheckView> for Check {
                 None => CheckKind::Tcp,
             },
             path: http.map(|http| http.target.clone()),
+            steps: definition.steps.iter().map(ToString::to_string).collect(),
+            tls: http.filter(|http| http.tls).map(|http| CheckTls {
+                verify: http.tls_verify,
+                name: http.tls_name.clone(),
+                ca_file: http
+                    .tls_ca_file
+                    .as_ref()
+                    .map(|path| path.display().to_string()),
+            }),
             interval_seconds: definition.interval.as_secs_f64(),
             timeout_seconds: definition.timeout.as_secs_f64(),
             fall: definition.fall,

@@ -15,6 +15,7 @@ use crate::health::test_support::{http_check, tcp_check};
 use crate::net::fault::Fault;
 
 mod sources; // checks from `bind_source`
+mod steps; // checks that send and expect
 mod unix; // checks of Unix sockets
 
 /// Long enough for anything on one machine.
@@ -165,6 +166,7 @@ fn an_answer_that_has_arrived_counts_even_after_the_deadline() {
     let runs = AtomicUsize::new(0);
     let connection = Connection::open(
         &address.into(),
+        Protocol::Tcp,
         (clock, PLENTY),
         &SourceAddresses::default(),
         &runs,
@@ -610,7 +612,8 @@ fn the_host_header_is_the_target_as_configured() {
         (socket("192.0.2.1:5280"), Some(80), "192.0.2.1"),
         (socket("[2001:db8::1]:5280"), None, "[2001:db8::1]:5280"),
     ] {
-        assert_eq!(http::host(&target, port), expected);
+        let check = http_check(PLENTY, |_| {}).http.unwrap();
+        assert_eq!(http::host(&check, &target, port), expected);
     }
 }
 

@@ -161,7 +161,13 @@ fn a_listener_can_use_the_local_port_of_a_check() {
     for list in [SourceAddresses::default(), sources(&["127.0.0.2"])] {
         let runs = AtomicUsize::new(0);
         let clock = Clock::start();
-        let connection = Connection::open(&address.into(), (clock, PLENTY), &list, &runs);
+        let connection = Connection::open(
+            &address.into(),
+            Protocol::Tcp,
+            (clock, PLENTY),
+            &list,
+            &runs,
+        );
         let connection = connection.unwrap();
         let own = connection.ends().source;
         TcpListener::bind(own).unwrap();

@@ -1,0 +1,143 @@
+//! Checks that send and expect bytes, over TCP, UDP or a Unix socket.
+
+use std::time::Duration;
+
+use rustix::io::Errno;
+
+use crate::config::{Pattern, Protocol, Step, quoted_bytes};
+
+use super::connection::Connection;
+use super::{Deadline, Failure, MAX_ANSWER_BYTES, Outcome, outcome_of_errno};
+
+/// One run of the steps of a check.
+pub(super) struct Exchange<'a> {
+    connection: &'a Connection,
+    deadline: Deadline,
+    timeout: Duration,
+    /// The bytes after the last match; over UDP, those of one datagram.
+    unmatched: Vec<u8>,
+    /// Has room for any datagram.
+    buffer: Vec<u8>,
+}
+
+impl<'a> Exchange<'a> {
+    pub fn new(connection: &'a Connection, deadline: Deadline, timeout: Duration) -> Exchange<'a> {
+        Exchange {
+            connection,
+            deadline,
+            timeout,
+            unmatched: Vec::new(),
+            buffer: vec![0; MAX_ANSWER_BYTES],
+        }
+    }
+
+    /// Runs the steps. The PROXY protocol `header` comes first, in one piece with a first `send`.
+    ///
+    /// # Errors
+    /// The outcome of a check that has not passed.
+    pub fn run(mut self, steps: &[Step], header: &[u8]) -> Result<(), Outcome> {
+        let (first, done) = match steps.first() {
+            Some(Step::Send(bytes)) => (&bytes[..], 1),
+            _ => (&[][..], 0),
+        };
+        self.connection.complete_handshake();
+        // For a UDP check without steps, this is an empty datagram.
+        self.send(&[header, first].concat())?;
+        for (at, step) in steps.iter().enumerate().skip(done) {
+            let result = match step {
+                Step::Send(bytes) => self.send(bytes),
+                Step::Expect(pattern) => self.expect(pattern),
+            };
+            result.map_err(|outcome| self.at_step(at + 1, step, outcome))?;
+        }
+        match self.connection.protocol {
+            Protocol::Tcp => self.close(),
+            Protocol::Udp if steps.iter().any(|step| matches!(step, Step::Expect(_))) => {}
+            // Only an ICMP error can show that something is wrong.
+            Protocol::Udp => match self
+                .connection
+                .receive(&mut self.buffer, self.deadline.halfway())
+            {
+                Ok(_) | Err(Errno::TIMEDOUT) => {}
+                Err(errno) => return Err(outcome_of_errno(errno, self.timeout)),
+            },
+        }
+        Ok(())
+    }
+
+    fn is_udp(&self) -> bool {
+        self.connection.protocol == Protocol::Udp
+    }
+
+    fn send(&mut self, bytes: &[u8]) -> Result<(), Outcome> {
+        if self.is_udp() {
+            self.unmatched.clear();
+        }
+        let sent = self.connection.send(bytes, self.deadline);
+        sent.map_err(|errno| outcome_of_errno(errno, self.timeout))
+    }
+
+    fn expect(&mut self, pattern: &Pattern) -> Result<(), Outcome> {
+        let mut searched = self.unmatched.len();
+        let mut is_late = false;
+        loop {
+            if let Some(end) = pattern.end_in(&self.unmatched) {
+                self.unmatched.drain(..end);
+                return Ok(());
+            }
+            if searched >= MAX_ANSWER_BYTES {
+                return Err(Outcome::Failed(Failure::LargeAnswer));
+            }
+            // Bytes that have arrived count after the deadline, but only once: more may keep coming.
+            if is_late {
+                return Err(Outcome::Failed(Failure::NoAnswer(self.timeout)));
+            }
+            is_late = self.deadline.left().is_zero();
+            let room = &mut self.buffer[..MAX_ANSWER_BYTES - searched];
+            let received = self.connection.receive(room, self.deadline);
+            let count = received.map_err(|errno| outcome_of_errno(errno, self.timeout))?;
+            if self.is_udp() {
+                self.unmatched.clear();
+            } else if count == 0 {
+                return Err(Outcome::Failed(Failure::Closed));
+            }
+            self.unmatched.extend_from_slice(&self.buffer[..count]);
+            searched += count;
+        }
+    }
+
+    /// Adds the step to a failure, and the bytes that came instead of the expected ones.
+    fn at_step(&self, number: usize, step: &Step, outcome: Outcome) -> Outcome {
+        let cause = match outcome {
+            Outcome::Failed(cause) if cause != Failure::Refused => cause,
+            other => return other,
+        };
+        let received = quoted_bytes(&self.unmatched);
+        let problem = match cause {
+            _ if self.unmatched.is_empty() => cause.to_string(),
+            Failure::NoAnswer(_) => format!("received {received}, and no match before the timeout"),
+            Failure::Closed => {
+                format!("received {received}, then the server closed the connection")
+            }
+            _ => format!("received {received}; {cause}"),
+        };
+        Outcome::Failed(Failure::Step {
+            number,
+            step: step.to_string(),
+            problem,
+        })
+    }
+
+    /// Ends this direction and reads the rest. Closing with unread bytes would reset the connection,
+    /// which servers log as an error.
+    fn close(&mut self) {
+        self.connection.finish_sending();
+        let deadline = self.deadline.halfway();
+        let mut room = &mut self.buffer[..];
+        while !room.is_empty()
+            && let Ok(count @ 1..) = self.connection.receive(room, deadline)
+        {
+            room = &mut room[count..];
+        }
+    }
+}

@@ -1,0 +1,224 @@
+//! The checks of docs/HEALTH_CHECKS.md against real servers: they pass, leave no complaint in the
+//! server's log, and fail when the server does.
+
+#![allow(clippy::unwrap_used, reason = "in a test it is an assertion")]
+
+use std::fs;
+use std::net::SocketAddr;
+use std::process::Command;
+
+use rustix::process::Signal;
+use tempfile::TempDir;
+
+use crate::postgres::Postgres;
+use crate::real::{self, Server, User};
+use crate::redis::{self, Redis};
+use crate::support::{AddressBlock, Proxy, Settings, client, eventually, guide};
+use crate::vsftpd::Ftp;
+
+const PORT: u16 = 5280;
+const PASSES: u64 = 5;
+
+/// Runs the example with this title against a server, which must not log anything meanwhile.
+fn passes_unnoticed(block: &AddressBlock, title: &str, server: &Server, port: u16) -> Proxy {
+    let example = guide::block("HEALTH_CHECKS.md", &format!("# {title}"));
+    let (_, keys) = example.split_once("healthchecks]]").unwrap();
+    let settings = Settings::new(block)
+        .ports(&[port])
+        .set("udp_ports", vec![u32::from(port)])
+        .set("bind_source", block.proxy().to_string())
+        .group(0, block.backend(0))
+        .check(0, &format!("{keys}interval = 0.5\ntimeout = 0.5"));
+    let proxy = Proxy::start(&settings);
+    // Checks fail, and may be logged, while the server starts or the machine is very busy.
+    for _ in 0..20 {
+        let first = real::wait_check(&proxy, |target| target["last_result"] == "passed");
+        let before = server.output().len();
+        let enough = first["passed"].as_u64().unwrap() + PASSES;
+        let last = real::wait_check(&proxy, |target| target["passed"].as_u64() >= Some(enough));
+        if last["failed"] == first["failed"] {
+            assert_eq!(&server.output()[before..], "");
+            return proxy;
+        }
+    }
+    panic!("the check does not pass {PASSES} times in a row");
+}
+
+/// The addresses and files of a server that only these tests start.
+struct Place {
+    block: AddressBlock,
+    directory: TempDir,
+    address: SocketAddr,
+}
+
+impl Place {
+    fn new() -> Place {
+        let (block, directory) = (AddressBlock::claim(), real::directory());
+        let address = SocketAddr::new(block.backend(0).into(), PORT);
+        Place {
+            block,
+            directory,
+            address,
+        }
+    }
+
+    /// Fills in `$DIR`, `$IP` and `$PORT`.
+    fn expand(&self, text: &str) -> String {
+        text.replace("$DIR", self.directory.path().to_str().unwrap())
+            .replace("$IP", &self.address.ip().to_string())
+            .replace("$PORT", &PORT.to_string())
+    }
+
+    fn write(&self, name: &str, text: &str) {
+        fs::write(self.directory.path().join(name), self.expand(text)).unwrap();
+    }
+
+    fn command(&self, package: &str, user: User<'_>, line: &str) -> Command {
+        let mut words = line.split_whitespace().map(|word| self.expand(word));
+        let mut command = real::command(&real::find(&words.next().unwrap(), package), user);
+        command.args(words).current_dir(self.directory.path());
+        command
+    }
+
+    fn start(&self, package: &str, user: User<'_>, line: &str) -> Server {
+        Server::start(
+            self.command(package, user, line),
+            self.directory.path(),
+            &[self.address],
+        )
+    }
+}
+
+#[test]
+#[ignore = "needs redis-server"]
+fn redis() {
+    let block = AddressBlock::claim();
+    let redis = Redis::start(&block, 0);
+    let proxy = passes_unnoticed(&block, "Redis", &redis.server, redis.address.port());
+    redis::command(block.client(0), redis.address, "CONFIG SET requirepass x");
+    real::wait_check_error(&proxy, "NOAUTH");
+}
+
+#[test]
+#[ignore = "needs PostgreSQL"]
+fn postgresql() {
+    let block = AddressBlock::claim();
+    let postgres = Postgres::start(&block, 0, "scram-sha-256");
+    let proxy = passes_unnoticed(&block, "PostgreSQL", &postgres.server, PORT);
+    let rules = postgres.directory.path().join("data/pg_hba.conf");
+    fs::write(rules, "host all all 127.0.0.0/8 reject\n").unwrap();
+    postgres.server.signal(Signal::HUP);
+    real::wait_check_error(&proxy, "pg_hba.conf rejects connection");
+}
+
+#[test]
+#[ignore = "needs MariaDB"]
+fn mariadb() {
+    let place = Place::new();
+    let files = "--no-defaults --datadir=$DIR/data --innodb-log-file-size=4M --debug-no-sync";
+    let install = format!("mariadb-install-db {files} --force --skip-test-db --skip-name-resolve");
+    real::run(place.command("mariadb-server-core", User::Same, &install));
+    let line = format!(
+        "mariadbd {files} --user=root --socket=$DIR/socket --bind-address=$IP --port=$PORT \
+         --skip-name-resolve --log-warnings=2"
+    );
+    let server = place.start("mariadb-server-core", User::Same, &line);
+    let sql = |statement: &str| {
+        let line = "mariadb --no-defaults --socket=$DIR/socket --execute";
+        let mut client = place.command("mariadb-client-core", User::Same, line);
+        client.arg(statement);
+        real::run(client);
+    };
+    eventually("it is ready", || {
+        server.output().contains("ready for connections")
+    });
+    let user = format!("tcpffee@'{}'", place.block.proxy());
+    sql(&format!("CREATE USER {user}"));
+    let proxy = passes_unnoticed(&place.block, "MySQL and MariaDB", &server, PORT);
+    // A client that leaves without a login, which counts towards a block, would have been noticed.
+    drop(client::connect(place.block.proxy().into(), place.address));
+    eventually("it is logged", || {
+        server.output().contains("Aborted connection")
+    });
+    sql(&format!("ALTER USER {user} ACCOUNT LOCK"));
+    real::wait_check_error(&proxy, "account is locked");
+}
+
+#[test]
+#[ignore = "needs Exim"]
+fn smtp() {
+    let place = Place::new();
+    place.write(
+        "exim.conf",
+        "primary_hostname = mail.test\nlocal_interfaces = $IP\ndaemon_smtp_ports = $PORT\n\
+         spool_directory = $DIR\nlog_file_path = $DIR/%slog\npid_file_path = $DIR/pid\n\
+         keep_environment =\ntls_advertise_hosts =\nnotifier_socket =\n\
+         acl_smtp_connect = ${if exists{$DIR/closed}{deny}{accept}}\n\
+         acl_smtp_notquit = accept logwrite = left without QUIT\n",
+    );
+    // Exim writes only to log files of its own.
+    place.write("output", "");
+    fs::hard_link(place.expand("$DIR/output"), place.expand("$DIR/mainlog")).unwrap();
+    real::give_away(place.directory.path(), "Debian-exim");
+    let user = User::Named("Debian-exim");
+    let server = place.start("exim4-daemon-light", user, "exim4 -C $DIR/exim.conf -bdf");
+    let proxy = passes_unnoticed(&place.block, "SMTP and FTP", &server, PORT);
+    place.write("closed", "");
+    real::wait_check_error(&proxy, "received \"55");
+    eventually("it is logged", || server.output().contains("rejected"));
+}
+
+#[test]
+#[ignore = "needs vsftpd and root"]
+fn ftp() {
+    let block = AddressBlock::claim();
+    let ftp = Ftp::start(&block, 0);
+    let proxy = passes_unnoticed(
+        &block,
+        "SMTP and FTP",
+        &ftp.server,
+        crate::vsftpd::CONTROL_PORT,
+    );
+    let log = fs::read_to_string(ftp.directory.path().join("log")).unwrap();
+    assert!(
+        !log.is_empty() && log.lines().all(|line| line.contains("CONNECT: ")),
+        "{log}"
+    );
+    fs::remove_dir(ftp.directory.path().join("empty")).unwrap();
+    real::wait_check_error(&proxy, "500 OOPS");
+}
+
+#[test]
+#[ignore = "needs dnsmasq"]
+fn dns() {
+    let place = Place::new();
+    place.write("hosts", "192.0.2.1 example.net\n");
+    let line = "dnsmasq --no-daemon --conf-file=/dev/null --no-resolv --no-hosts --bind-interfaces \
+                --listen-address=$IP --port=$PORT --addn-hosts=$DIR/hosts --log-facility=-";
+    let server = place.start("dnsmasq-base", User::Same, line);
+    let proxy = passes_unnoticed(&place.block, "DNS", &server, PORT);
+    place.write("hosts", "");
+    server.signal(Signal::HUP);
+    real::wait_check_error(&proxy, r#"received "tf\x81\x85"#);
+    drop(server);
+    real::wait_check_error(&proxy, "connection refused");
+}
+
+#[test]
+#[ignore = "needs slapd"]
+fn ldap() {
+    let place = Place::new();
+    let start = |configuration| {
+        place.write("slapd.conf", configuration);
+        place.start(
+            "slapd",
+            User::Same,
+            "slapd -f $DIR/slapd.conf -h ldap://$IP:$PORT -d none",
+        )
+    };
+    let server = start("");
+    let proxy = passes_unnoticed(&place.block, "LDAP", &server, PORT);
+    drop(server);
+    let _server = start("disallow bind_anon\n");
+    real::wait_check_error(&proxy, "anonymous bind disallowed");
+}
