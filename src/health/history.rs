@@ -12,7 +12,7 @@ use super::probe::Outcome;
 /// Results kept for each target.
 pub const MAX_HISTORY: usize = 30;
 /// Characters kept of the last error.
-const MAX_ERROR_CHARS: usize = 256;
+const MAX_ERROR_CHARS: usize = 1024;
 
 /// Buckets for the durations of checks.
 const BOUNDS_US: &[u64] = &[

@@ -22,6 +22,8 @@ pub struct Plan {
 pub(super) struct ConnectOptions {
     /// Addresses that are never checked: this process would be checking itself.
     pub own_listeners: Arc<OwnListeners>,
+    /// The same for UDP checks.
+    pub own_udp_listeners: Arc<OwnListeners>,
     /// The source addresses of checks.
     pub sources: Arc<SourceAddresses>,
 }
@@ -92,6 +94,7 @@ impl From<&Config> for Plan {
             groups: groups.collect(),
             connect: ConnectOptions {
                 own_listeners: Arc::new(OwnListeners::of(config)),
+                own_udp_listeners: Arc::new(OwnListeners::of_udp(config)),
                 sources: Arc::new(SourceAddresses::of(config)),
             },
         }

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use crossbeam_channel::{Receiver, Sender, never, select, unbounded};
 use log::Level;
 
-use crate::config::TargetAddr;
+use crate::config::{Protocol, TargetAddr};
 use crate::groups::TargetState;
 use crate::logging::RateLimit;
 use crate::net::address::Endpoint;
@@ -219,7 +219,7 @@ impl Scheduler {
         };
         let (probe, target) = (Arc::clone(&target.probe), target.target.clone());
         drop(checks);
-        match self.endpoints(&target) {
+        match self.endpoints(&target, probe.protocol) {
             Ok(endpoints) => self.pool.submit(Job {
                 key,
                 probe,
@@ -236,7 +236,7 @@ impl Scheduler {
     }
 
     /// The addresses of a target, or the check's outcome if there are none to connect to.
-    fn endpoints(&self, target: &TargetAddr) -> Result<Vec<Endpoint>, Outcome> {
+    fn endpoints(&self, target: &TargetAddr, protocol: Protocol) -> Result<Vec<Endpoint>, Outcome> {
         let mut addresses = match target {
             TargetAddr::Socket(address) => vec![*address],
             TargetAddr::Unix(path) => return Ok(vec![Endpoint::Unix(path.clone())]),
@@ -250,7 +250,11 @@ impl Scheduler {
         if addresses.is_empty() {
             return Err(Outcome::Failed(Failure::Unresolved));
         }
-        addresses.retain(|&address| !self.connect.own_listeners.contains(address));
+        let own_listeners = match protocol {
+            Protocol::Tcp => &self.connect.own_listeners,
+            Protocol::Udp => &self.connect.own_udp_listeners,
+        };
+        addresses.retain(|&address| !own_listeners.contains(address));
         match addresses.is_empty() {
             true => Err(Outcome::NotRun(NotRun::OwnListener)),
             false => Ok(addresses.into_iter().map(Endpoint::Ip).collect()),

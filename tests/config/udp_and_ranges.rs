@@ -1,8 +1,11 @@
 //! UDP ports, and ranges and protocols in a portmap.
 
+use std::net::TcpListener;
+
 use tcpffee::config::{self, Protocol, show_ranges};
 
 use crate::fixtures::*;
+use crate::support::{AddressBlock, Proxy, Settings, client, eventually};
 
 const PORTS: &str = "ports = ['100-109']\nudp_ports = [53, '100-109']";
 
@@ -122,4 +125,22 @@ fn a_reload_reports_changes_that_concern_only_udp() {
             "groups.7.portmap: a → udp/100-109 = a:1-10"
         ]
     );
+}
+
+#[test]
+fn a_client_reaches_the_mapped_port_also_after_a_reload() {
+    let block = AddressBlock::claim();
+    let settings = |first: u16| {
+        let target = format!("{}:{first}-{}", block.backend(0), first + 2);
+        let portmap = toml::Table::from_iter([("5280-5282".to_owned(), target.into())]);
+        Settings::new(&block).group_set(0, "portmap", portmap)
+    };
+    let mut proxy = Proxy::start(&settings(6000));
+    for first in [6000, 7000] {
+        proxy.reload_ok(&settings(first));
+        let server = TcpListener::bind((block.backend(0), first + 1)).unwrap();
+        server.set_nonblocking(true).unwrap();
+        let _client = client::connect(block.client(0), block.listener(5281)).unwrap();
+        eventually("the server is reached", || server.accept().is_ok());
+    }
 }
