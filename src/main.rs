@@ -2,23 +2,20 @@
 
 use std::path::PathBuf;
 use std::process::ExitCode;
-use std::time::Duration;
 
 use crossbeam_channel::{Receiver, Sender, bounded};
 use tcpffee::cli::demo::{Demo, DemoError};
 use tcpffee::cli::{self, Arguments, ClusterTask, Exit, SticksTask, Task};
 use tcpffee::config::{self, Environment, Loaded, Problems, StateDir, StateDirError};
-use tcpffee::control::pid_file::{PidFile, PidFileError};
-use tcpffee::control::{ControlError, ControlSocket, MAX_PENDING_ORDERS, Order, PendingOrder};
+use tcpffee::control::pid_file::PidFileError;
+use tcpffee::control::{MAX_PENDING_ORDERS, Order, PendingOrder};
 use tcpffee::logging::{self, LogGuard};
 use tcpffee::supervisor::files::{self, ForeignState, PathsCollide, Unwritable};
 use tcpffee::supervisor::signals::{self, SignalError};
 use tcpffee::supervisor::systemd::ServiceManager;
+use tcpffee::supervisor::upgrade::{self, OldProcess, Program};
 use tcpffee::supervisor::{Start, StartError, Supervisor};
 use tcpffee::util::state_file::LockError;
-
-/// How long the last responses of the control socket may take at the end.
-const LAST_RESPONSES_TIMEOUT: Duration = Duration::from_secs(1);
 
 fn main() -> ExitCode {
     let arguments = Arguments::from_command_line();
@@ -49,20 +46,46 @@ fn run(
     service_manager: &ServiceManager,
 ) -> Result<ExitCode, Failure> {
     let orders = OrderQueue::open()?;
+    service_manager.set_main(!OldProcess::exists());
+    let old = OldProcess::exists().then(OldProcess::greet).transpose();
+    let mut old = old.map_err(StartError::from)?;
+    let started = start_from_file(
+        config_path,
+        state,
+        orders.sender,
+        service_manager,
+        old.as_mut(),
+    );
+    if let (Err(failure), Some(old)) = (&started, old) {
+        old.report(failure.for_upgrade());
+    }
+    Ok(started?.run(orders.receiver).into())
+}
+
+fn start_from_file(
+    config_path: Option<PathBuf>,
+    state: &StateDir,
+    orders: Sender<PendingOrder>,
+    service_manager: &ServiceManager,
+    old: Option<&mut OldProcess>,
+) -> Result<Supervisor, Failure> {
     let environment = state.environment()?;
     let config_path = config_path.unwrap_or_else(|| environment.config_path.clone());
     let loaded = config::read(&config_path, &environment)?;
     state.create()?;
     let has_peers = !loaded.config.peers.is_empty();
-    serve(
-        loaded,
-        environment.clone(),
-        config_path,
-        orders,
-        service_manager,
-        || (),
-    )
-    .map_err(|failure| failure.with_all_unwritable(&environment, has_peers))
+    let start = Start {
+        program: Some(Program::of_this_process()),
+        ..prepare(
+            loaded,
+            environment.clone(),
+            config_path,
+            orders,
+            service_manager,
+        )?
+    };
+    Supervisor::start(start, old)
+        .map_err(|error| Failure::from(error).with_all_unwritable(&environment, has_peers))
 }
 
 /// `tcpffee demo`: the proxy with three small servers.
@@ -72,14 +95,16 @@ fn demo(service_manager: &ServiceManager) -> Result<ExitCode, Failure> {
     let demo = Demo::start(environment)?;
     let (loaded, environment) = (demo.loaded.clone(), demo.environment.clone());
     let config_path = environment.config_path.clone();
-    serve(
+    let start = prepare(
         loaded,
         environment,
         config_path,
-        orders,
+        orders.sender,
         service_manager,
-        || cli::print(&demo.instructions()),
-    )
+    )?;
+    let supervisor = Supervisor::start(start, None)?;
+    cli::print(&demo.instructions());
+    Ok(supervisor.run(orders.receiver).into())
 }
 
 /// The supervisor's queue of orders.
@@ -98,36 +123,27 @@ impl OrderQueue {
     }
 }
 
-/// Starts the proxy, calls `on_ready`, and returns when it has stopped.
-fn serve(
+/// Logs the warnings of a configuration, and checks the paths of the process's files.
+fn prepare(
     loaded: Loaded,
     environment: Environment,
     config_path: PathBuf,
-    orders: OrderQueue,
+    orders: Sender<PendingOrder>,
     service_manager: &ServiceManager,
-    on_ready: impl FnOnce(),
-) -> Result<ExitCode, Failure> {
+) -> Result<Start, Failure> {
     for warning in &loaded.warnings {
         log::warn!("{warning}");
     }
     files::check_distinct(&environment, &config_path)?;
     files::check_owner(&environment)?;
-    let pid_file = PidFile::acquire(environment.pid_path())?;
-    let control = ControlSocket::open(&pid_file, orders.sender)?;
-    let supervisor = Supervisor::start(Start {
+    Ok(Start {
         config: loaded.config,
         environment,
         config_path: Some(config_path),
         service_manager: service_manager.clone(),
-    })?;
-    control.set_status_source(supervisor.status_source());
-    on_ready();
-    let exit = supervisor.run(&orders.receiver);
-    // Drops the orders that came too late; their clients get an error.
-    drop(orders.receiver);
-    control.close(LAST_RESPONSES_TIMEOUT);
-    pid_file.release();
-    Ok(exit.into())
+        orders,
+        program: None,
+    })
 }
 
 /// Starts the log and runs a task. If the task fails, the log and the service manager get the
@@ -173,11 +189,7 @@ enum Failure {
     #[error(transparent)]
     Unwritable(#[from] Unwritable),
     #[error(transparent)]
-    PidFile(#[from] PidFileError),
-    #[error(transparent)]
     Signals(#[from] SignalError),
-    #[error(transparent)]
-    Control(#[from] ControlError),
     #[error(transparent)]
     Start(#[from] StartError),
     #[error(transparent)]
@@ -189,28 +201,42 @@ impl Failure {
     fn with_all_unwritable(self, environment: &Environment, has_peers: bool) -> Failure {
         let is_of_files = matches!(
             self,
-            Failure::PidFile(PidFileError::Unusable { .. })
-                | Failure::Control(_)
-                | Failure::Start(
-                    StartError::Lock(LockError::Folder { .. } | LockError::Unlockable { .. })
-                        | StartError::Load(_)
-                        | StartError::SavedGroups(_)
-                )
+            Failure::Start(
+                StartError::PidFile(PidFileError::Unusable { .. })
+                    | StartError::Control(_)
+                    | StartError::Lock(LockError::Folder { .. } | LockError::Unlockable { .. })
+                    | StartError::Load(_)
+                    | StartError::SavedGroups(_)
+            )
         );
         let files = is_of_files.then(|| files::find_unwritable(environment, has_peers));
         files.flatten().map_or(self, Failure::Unwritable)
     }
 
-    fn log(&self) {
-        if let Failure::Configuration(problems) = self {
-            for problem in problems.iter() {
-                log::error!("{problem}");
-            }
+    /// The single problems, if there are several.
+    fn details(&self) -> Vec<String> {
+        match self {
+            Failure::Configuration(problems) => problems.iter().map(ToString::to_string).collect(),
+            Failure::Unwritable(Unwritable { files }) => files.clone(),
+            _ => Vec::new(),
         }
-        if let Failure::Unwritable(Unwritable { files }) = self {
-            for file in files {
-                log::error!("{file}");
-            }
+    }
+
+    fn for_upgrade(&self) -> upgrade::Failure {
+        upgrade::Failure {
+            reasons: [vec![self.to_string()], self.details()].concat(),
+            needs_restart: matches!(
+                self,
+                Failure::Start(StartError::TakeOver(upgrade::TakeOverError::NeedsRestart(
+                    _
+                )))
+            ),
+        }
+    }
+
+    fn log(&self) {
+        for line in self.details() {
+            log::error!("{line}");
         }
         log::error!("cannot start: {self}");
     }

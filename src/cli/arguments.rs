@@ -32,6 +32,8 @@ Exit codes:
   3  could not start: a port is taken, another process uses the PID file or the state, ...
   4  no running process was found, or it did not answer
   5  stopped, and open connections were cut
+  6  the upgrade failed; the old process continues
+  7  the upgrade needs a restart; the old process continues
   101  internal error: a thread panicked
 
 Environment:

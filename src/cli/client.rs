@@ -51,6 +51,7 @@ impl RunningProcess {
         on_progress: &mut dyn FnMut(&Response),
     ) -> Result<Response, Failure> {
         let name = command.to_string();
+        let is_upgrade = command == Command::Order(control::Order::Upgrade);
         let outcome = control::request(&self.pid_paths, command, on_progress);
         let response = outcome
             .map_err(|error| Failure::no_answer(&name, error))?
@@ -58,14 +59,14 @@ impl RunningProcess {
         if response.kind != ResponseKind::Failed {
             return Ok(response);
         }
-        let mut lines = lines(&response);
+        let (mut lines, mut exit) = (lines(&response), response.exit);
         if response.text.starts_with(UNKNOWN_COMMAND) {
             lines.push(OLDER_PROCESS.to_owned());
+            if is_upgrade {
+                exit = Exit::NeedsRestart as u8;
+            }
         }
-        Err(Failure {
-            lines,
-            exit: response.exit,
-        })
+        Err(Failure { lines, exit })
     }
 }
 

@@ -14,7 +14,9 @@ mod sticks; // tcpffee sticks
 
 use std::process::ExitCode;
 
-use crate::control::{EXIT_CONNECTIONS_CUT, EXIT_FAILED, EXIT_NO_ANSWER};
+use crate::control::{
+    EXIT_CONNECTIONS_CUT, EXIT_FAILED, EXIT_NEEDS_RESTART, EXIT_NO_ANSWER, EXIT_UPGRADE_FAILED,
+};
 
 pub use arguments::{Arguments, ClusterTask, SticksTask, Task};
 pub use check::check;
@@ -39,17 +41,23 @@ pub enum Exit {
     NoAnswer = EXIT_NO_ANSWER,
     /// Stopped, and open connections were cut.
     ConnectionsCut = EXIT_CONNECTIONS_CUT,
+    /// The upgrade failed; the old process continues.
+    UpgradeFailed = EXIT_UPGRADE_FAILED,
+    /// The upgrade needs a restart; the old process continues.
+    NeedsRestart = EXIT_NEEDS_RESTART,
 }
 
 impl Exit {
     /// All exit codes except 101, with which a panic ends.
-    pub const ALL: [Exit; 6] = [
+    pub const ALL: [Exit; 8] = [
         Exit::Done,
         Exit::Refused,
         Exit::Usage,
         Exit::CannotStart,
         Exit::NoAnswer,
         Exit::ConnectionsCut,
+        Exit::UpgradeFailed,
+        Exit::NeedsRestart,
     ];
 }
 

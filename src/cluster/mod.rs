@@ -15,96 +15,42 @@
 mod differences; // where this node's configuration differs from the cluster's
 mod events; // what happens in the cluster, for people
 mod form_command; // `tcpffee cluster form`
+mod handover; // the node during an upgrade
 pub mod identity; // which of the configured peers this node is
 mod peers; // names and addresses of the peers
 mod raft_group; // how each Raft group is started
 mod runtime; // connects the stick table's node to Raft and the proxy
+mod start; // starts the node
 mod sync; // keeps the configuration, the log and the groups' statuses in line
 
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use tcpffee_raft::driver;
 use tcpffee_raft::ids::NodeId;
 use tcpffee_raft::lease::LeaseReader;
 use tcpffee_raft::wire::hello::SharedSettings;
 
-use crate::config::{Config, Environment, KeyType};
-use crate::groups::GroupRegistry;
-use crate::health::votes::{HealthVotes, SharedVotes, machine as health_machine};
-use crate::net::resolve::Resolver;
+use crate::config::{Config, KeyType};
+use crate::health::votes::{HealthVotes, SharedVotes};
 use crate::proxy::{Completer, Generation, Statuses, View};
-use crate::stick_table::replicated::node::{Identity, Node, Policy, TICK_MS, TickState};
-use crate::stick_table::replicated::{Replica, machine};
-use crate::stick_table::{Key, RestoredEntry};
+use crate::stick_table::Key;
+use crate::stick_table::replicated::node::{Node, Policy, TICK_MS, TickState};
 use crate::util::clock::{Clock, in_ms};
 use crate::util::event_log::EventLog;
 use crate::util::watched_loops::{WatchedLoop, WatchedLoops};
 
-use events::EventRecorder;
-use identity::{LocalMacs, NodeIdError, node_id, own_peer};
+use identity::{LocalMacs, node_id, own_peer};
 use peers::{NodeNames, PeerAddresses};
-use raft_group::RaftGroup;
 use runtime::NodeRuntime;
 use sync::{ClusterSync, HealthStatuses, SyncHandle};
 
 pub use form_command::{FormTarget, form};
+pub use handover::ClusterCounts;
 pub use peers::{hosts_by_id, names_to_resolve};
 pub use raft_group::{RaftMember, SecretFileError};
-
-/// Why a node of a cluster does not start.
-#[derive(Debug, thiserror::Error)]
-pub enum StartError {
-    /// It is unclear which of the peers it is.
-    #[error(transparent)]
-    Identity(#[from] NodeIdError),
-    /// The peers are on other hosts, but this node listens on loopback addresses.
-    #[error(
-        "the other peers cannot reach this node: {host} is another host, but these settings have \
-         loopback addresses: {sockets}. Set them to an address that the peers can reach"
-    )]
-    Unreachable {
-        /// The settings.
-        sockets: String,
-        /// One of the other hosts.
-        host: String,
-    },
-    /// The shared secret cannot be read.
-    #[error(transparent)]
-    Secret(#[from] SecretFileError),
-    /// A Raft group does not start.
-    #[error(transparent)]
-    Raft(#[from] driver::StartError),
-    /// A thread cannot be started.
-    #[error("cannot start the cluster's threads: {0}")]
-    Thread(#[source] std::io::Error),
-    /// The system has no random numbers.
-    #[error("cannot get a random number from the system: {0}")]
-    Random(#[source] std::io::Error),
-}
-
-/// What a node of a cluster needs.
-pub struct Parts<'a> {
-    /// The configuration.
-    pub config: &'a Config,
-    /// The environment.
-    pub environment: &'a Environment,
-    /// The groups' counters.
-    pub registry: Arc<GroupRegistry>,
-    /// Resolves the peers' host names.
-    pub names: Arc<Resolver>,
-    /// Records elections, members and conflicts.
-    pub event_log: Arc<EventLog>,
-    /// The saved stick table, if this node was standalone before.
-    pub standalone_entries: Vec<RestoredEntry>,
-    /// The file of that table.
-    pub standalone_path: PathBuf,
-    /// Watches the threads.
-    pub watched_loops: WatchedLoops,
-}
+pub use start::{Parts, PreparedCluster, StartError};
 
 /// How long an operator's command waits until the cluster has applied it.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(2);
@@ -132,93 +78,6 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Starts both Raft groups. This node joins or forms the cluster in the background. Connections
-    /// wait until [`Cluster::attach_proxy`].
-    ///
-    /// # Errors
-    /// Why the node cannot start. Nothing is left running.
-    pub fn start(parts: Parts<'_>) -> Result<Cluster, StartError> {
-        let (config, environment) = (parts.config, parts.environment);
-        let macs = LocalMacs::find(environment.mac_address)?;
-        let own = node_id(own_peer(&config.peers, &macs)?.mac_address);
-        let secrets = raft_group::secrets(config)?;
-        peers::check_reachable(config, &parts.names)?;
-        let boot = raft_group::random_number().map_err(StartError::Random)?;
-        let names = Arc::new(NodeNames::new(own, config));
-        let start = |group, make_machine, seed| {
-            let recorder = EventRecorder {
-                group,
-                event_log: Arc::clone(&parts.event_log),
-                names: Arc::clone(&names),
-                leader_changes: Arc::default(),
-                standalone_path: parts.standalone_path.clone(),
-            };
-            let raft = raft_group::driver_config(
-                group,
-                config,
-                environment,
-                own,
-                &parts.names,
-                secrets.clone(),
-            );
-            RaftMember::start(raft, make_machine, seed, recorder)
-        };
-
-        let replica = Replica::new(Arc::clone(&parts.registry));
-        let sync = Arc::new(SyncHandle::default());
-        let (machine_replica, listener) = (Arc::clone(&replica), Arc::clone(&sync));
-        let stick_table = start(
-            RaftGroup::StickTable,
-            Box::new(move || {
-                let listener = Box::new(Arc::clone(&listener));
-                machine(Arc::clone(&machine_replica), own, listener)
-            }),
-            raft_group::seed(parts.standalone_entries, config),
-        )?;
-        if stick_table.status().cluster.is_some() {
-            // The cluster's table is newer than one from before.
-            raft_group::set_standalone_table_aside(&parts.standalone_path);
-        }
-        let health_votes = SharedVotes::new(own);
-        let shared_votes = health_votes.clone();
-        let make_machine = Box::new(move || health_machine(&shared_votes));
-        let healthchecks = start(RaftGroup::HealthChecks, make_machine, None)?;
-
-        let event_log = Arc::clone(&parts.event_log);
-        let runtime = Arc::new(NodeRuntime::new(stick_table.handle.clone(), event_log));
-        let node = Node::new(
-            Identity { node: own, boot },
-            replica,
-            parts.registry,
-            stick_table.handle.lease(),
-            policy(config),
-            Box::new(Arc::clone(&runtime)),
-        );
-        let members = [&stick_table, &healthchecks];
-        let watched_drivers = members.map(|member| member.watch(&parts.watched_loops));
-        let addresses = PeerAddresses::new(parts.names, members.map(Clone::clone));
-        addresses.refresh(config);
-        Ok(Cluster {
-            own,
-            macs,
-            key_type: environment.key_type,
-            shared_settings: raft_group::shared_settings(config, environment.key_type),
-            node,
-            stick_table,
-            healthchecks,
-            health_votes,
-            runtime,
-            addresses: Arc::new(addresses),
-            sync,
-            event_log: parts.event_log,
-            names,
-            is_stopping: Arc::default(),
-            threads: Vec::new(),
-            watched_loops: parts.watched_loops,
-            watched_drivers,
-        })
-    }
-
     /// The stick table, for the proxy.
     pub fn node(&self) -> Arc<Node> {
         Arc::clone(&self.node)
@@ -261,6 +120,7 @@ impl Cluster {
         view: View,
         statuses: Arc<Statuses>,
         health_statuses: HealthStatuses,
+        is_upgrade: bool,
     ) -> Result<(), StartError> {
         self.runtime.attach_proxy(completer, view.clone());
         let (node, is_stopping) = (Arc::clone(&self.node), Arc::clone(&self.is_stopping));
@@ -287,6 +147,7 @@ impl Cluster {
             is_stopping: Arc::clone(&self.is_stopping),
             clock: Clock::start(),
             watched: self.watched_loops.register("cluster-sync", |_| ()),
+            has_statuses: is_upgrade,
             state: sync::SyncState::default(),
         };
         self.spawn("cluster-sync", move || sync.run())

@@ -13,6 +13,7 @@ use tcpffee_raft::driver::{
     self, Handle, MakeMachine, Network, ProposalLimits, SNAPSHOT_AFTER_BYTES, Seed, Status,
 };
 use tcpffee_raft::ids::{ClusterId, NodeId};
+use tcpffee_raft::lease::LeaseWriter;
 use tcpffee_raft::membership::Statement;
 use tcpffee_raft::settings::{MAX_HEARTBEAT_MS, Settings};
 use tcpffee_raft::store::files::SystemFiles;
@@ -95,12 +96,13 @@ impl RaftGroup {
 pub struct RaftMember {
     pub(super) group: RaftGroup,
     pub(super) handle: Handle,
-    leader_changes: Arc<AtomicU64>,
+    pub(super) leader_changes: Arc<AtomicU64>,
 }
 
 impl RaftMember {
     pub(super) fn start(
         config: driver::Config,
+        lease: LeaseWriter,
         make_machine: MakeMachine,
         seed: Option<Seed>,
         recorder: EventRecorder,
@@ -109,7 +111,14 @@ impl RaftMember {
         let notify = Box::new(move |event| recorder.record(&event));
         Ok(RaftMember {
             group,
-            handle: driver::start(SystemFiles, config, make_machine, seed, notify)?,
+            handle: driver::start_with_lease(
+                SystemFiles,
+                config,
+                lease,
+                make_machine,
+                seed,
+                notify,
+            )?,
             leader_changes,
         })
     }
@@ -162,6 +171,11 @@ pub(super) fn driver_config(
             limits: tcpffee_raft::transport::Limits::default(),
         },
     }
+}
+
+/// The lease of one Raft group, not granted yet.
+pub(super) fn lease(group: RaftGroup, config: &Config) -> LeaseWriter {
+    LeaseWriter::new(settings(group, config).hit_lease_ms)
 }
 
 fn settings(group: RaftGroup, config: &Config) -> Settings {

@@ -16,7 +16,7 @@ use crate::util::event_log::{EventKind, EventLog};
 
 pub(super) struct NodeRuntime {
     clock: Clock,
-    raft: Handle,
+    raft: OnceLock<Handle>,
     event_log: Arc<EventLog>,
     proxy: OnceLock<(Completer, View)>,
     /// Answers from before the proxy was attached.
@@ -24,14 +24,19 @@ pub(super) struct NodeRuntime {
 }
 
 impl NodeRuntime {
-    pub fn new(raft: Handle, event_log: Arc<EventLog>) -> NodeRuntime {
+    pub fn new(event_log: Arc<EventLog>) -> NodeRuntime {
         NodeRuntime {
             clock: Clock::start(),
-            raft,
+            raft: OnceLock::new(),
             event_log,
             proxy: OnceLock::new(),
             early: Mutex::default(),
         }
+    }
+
+    /// Raft has started.
+    pub fn attach_raft(&self, raft: Handle) {
+        self.raft.get_or_init(|| raft);
     }
 
     /// From now on the proxy gets the answers.
@@ -55,7 +60,9 @@ impl Runtime for Arc<NodeRuntime> {
     }
 
     fn propose(&self, body: Bytes, version: u16, deadline: NodeTime, done: ReplyCallback) {
-        self.raft.propose(body, version, deadline, done);
+        let raft = self.raft.get();
+        let raft = raft.expect("a node proposes nothing before its threads run");
+        raft.propose(body, version, deadline, done);
     }
 
     fn complete(&self, ticket: Ticket, route: Route) {

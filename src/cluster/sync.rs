@@ -103,6 +103,8 @@ pub(super) struct ClusterSync {
     pub is_stopping: Arc<AtomicBool>,
     pub clock: Clock,
     pub watched: WatchedLoop,
+    /// The groups have their statuses from the process before an upgrade.
+    pub has_statuses: bool,
     pub state: SyncState,
 }
 
@@ -153,6 +155,9 @@ impl ClusterSync {
         let is_registered = self.node.own_registration(agreed).is_some();
         let catches_up = !self.state.has_caught_up && is_registered;
         self.state.has_caught_up |= catches_up;
+        if self.has_statuses && !self.state.has_caught_up {
+            return; // an outdated status from the log could reset open connections
+        }
         for group in self.view.generation().groups.iter() {
             let (status, reason) = agreed_status(agreed, group.id);
             if let Some(known) = agreed.groups.get(&group.id) {

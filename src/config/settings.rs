@@ -254,7 +254,9 @@ impl RaftSockets {
 }
 
 /// The id of a group, as in `[groups.N]`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(
+    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, serde::Serialize, serde::Deserialize,
+)]
 pub struct GroupId(pub u32);
 
 impl std::fmt::Display for GroupId {

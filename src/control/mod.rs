@@ -40,6 +40,10 @@ pub const EXIT_FAILED: u8 = 1;
 pub const EXIT_NO_ANSWER: u8 = 4;
 /// The exit code of the process, and of `tcpffee stop`, when open connections were cut.
 pub const EXIT_CONNECTIONS_CUT: u8 = 5;
+/// The exit code of `tcpffee upgrade` if it failed, and the old process continues.
+pub const EXIT_UPGRADE_FAILED: u8 = 6;
+/// The same if trying again will not help: only a restart can do it.
+pub const EXIT_NEEDS_RESTART: u8 = 7;
 
 /// What a client can send.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -29,6 +29,12 @@ Examples:
 pub enum Order {
     /// Apply the changed configuration file, and print what changed
     Reload,
+    /// Replace the running program by the installed one; no connection is cut or refused
+    ///
+    /// The new process reads the configuration file, and takes over listeners, open connections,
+    /// sticks, orders and statistics. If it cannot, the old process continues, and the exit code is
+    /// 6, or 7 if only a restart can do it.
+    Upgrade,
     /// Stop the running process, and print how it ended
     Stop,
     /// Send no new clients to a group; it keeps serving those it has
@@ -91,6 +97,7 @@ impl std::fmt::Display for Order {
         let option = |is_set: &bool, text| if *is_set { text } else { "" };
         match self {
             Order::Reload => f.write_str("reload"),
+            Order::Upgrade => f.write_str("upgrade"),
             Order::Stop => f.write_str("stop"),
             Order::Drain { group, keep } => write!(f, "drain {group}{}", option(keep, " --keep")),
             Order::Disable { group, keep } => {
@@ -175,9 +182,14 @@ impl Reply {
     }
 
     /// Failure; the client exits with 1.
-    pub fn failed(mut self, text: impl Into<String>, lines: Vec<String>) {
+    pub fn failed(self, text: impl Into<String>, lines: Vec<String>) {
+        self.failed_with_exit(EXIT_FAILED, text, lines);
+    }
+
+    /// A failure that has its own exit code.
+    pub fn failed_with_exit(mut self, exit: u8, text: impl Into<String>, lines: Vec<String>) {
         self.is_finished = true;
-        self.send(ResponseKind::Failed, text.into(), lines, EXIT_FAILED);
+        self.send(ResponseKind::Failed, text.into(), lines, exit);
     }
 
     fn send(&self, kind: ResponseKind, text: String, lines: Vec<String>, exit: u8) {

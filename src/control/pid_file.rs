@@ -5,7 +5,8 @@
 
 use std::fs::{self, File, OpenOptions, Permissions};
 use std::io::{self, Read, Seek, Write};
-use std::os::unix::fs::{MetadataExt, PermissionsExt};
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 use std::{process, thread};
@@ -30,6 +31,8 @@ const RETRY: Duration = Duration::from_millis(10);
 pub struct PidFile {
     path: PathBuf,
     file: File,
+    /// False while the other process of an upgrade is in charge of it.
+    is_own: bool,
 }
 
 /// The PID file could not be taken.
@@ -101,7 +104,11 @@ impl PidFile {
                     }
                     write_pid(&mut file).map_err(unusable("write"))?;
                     let path = path.to_owned();
-                    return Ok(PidFile { path, file });
+                    return Ok(PidFile {
+                        path,
+                        file,
+                        is_own: true,
+                    });
                 }
                 // Its process removed it after this one opened it.
                 Ok(()) | Err(Errno::INTR) => {}
@@ -117,6 +124,32 @@ impl PidFile {
         }
     }
 
+    /// The file of the old process of an upgrade. Both share its lock, so no third process can start
+    /// in between.
+    pub fn shared(path: &Path, file: OwnedFd) -> PidFile {
+        PidFile {
+            path: path.to_owned(),
+            file: file.into(),
+            is_own: false,
+        }
+    }
+
+    /// Writes this process's id into a shared file. A reader never finds it empty.
+    pub fn take_over(&mut self) {
+        self.is_own = true;
+        let pid = format!("{}\n", process::id());
+        // Blanks cover the rest of a longer id until the file is cut.
+        let written = self.file.write_all_at(format!("{pid:<12}").as_bytes(), 0);
+        if let Err(error) = written.and_then(|()| self.file.set_len(pid.len() as u64)) {
+            log::error!("cannot write the PID file {}: {error}", self.path.display());
+        }
+    }
+
+    /// Leaves the file to the process that shares it.
+    pub fn hand_over(mut self) {
+        self.is_own = false;
+    }
+
     /// The path of the file.
     pub fn path(&self) -> &Path {
         &self.path
@@ -126,11 +159,18 @@ impl PidFile {
     pub fn release(self) {}
 }
 
+impl AsFd for PidFile {
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        self.file.as_fd()
+    }
+}
+
 impl Drop for PidFile {
     fn drop(&mut self) {
         // Before the lock is released, so that the next process to lock it sees that the file is
         // gone.
-        if is_still_at(&self.file, &self.path)
+        if self.is_own
+            && is_still_at(&self.file, &self.path)
             && let Err(error) = fs::remove_file(&self.path)
         {
             log::warn!(

@@ -50,6 +50,8 @@ pub struct ControlError {
 pub struct ControlSocket {
     path: PathBuf,
     server: Arc<Server>,
+    /// `path` leads to this socket.
+    has_name: bool,
 }
 
 struct Server {
@@ -71,7 +73,41 @@ impl ControlSocket {
         pid_file: &PidFile,
         orders: Sender<PendingOrder>,
     ) -> Result<ControlSocket, ControlError> {
+        ControlSocket::open_at(socket_path(pid_file.path()), orders)
+    }
+
+    /// Opens the socket under another name, as the old process of an upgrade still has its own.
+    ///
+    /// # Errors
+    /// As [`ControlSocket::open`].
+    pub fn open_beside(
+        pid_file: &PidFile,
+        orders: Sender<PendingOrder>,
+    ) -> Result<ControlSocket, ControlError> {
+        // No longer than the final name: the length of the path is limited.
+        ControlSocket::open_at(socket_path(pid_file.path()).with_extension("soc~"), orders)
+    }
+
+    /// Takes the place of the old process's socket in one step.
+    pub fn take_over(&mut self, pid_file: &PidFile) {
         let path = socket_path(pid_file.path());
+        match fs::rename(&self.path, &path) {
+            Ok(()) => self.path = path,
+            Err(error) => log::error!("{}", ControlError { path, error }),
+        }
+    }
+
+    /// Leaves the socket's name to the new process of an upgrade.
+    pub fn hand_over(&mut self) {
+        self.has_name = false;
+    }
+
+    /// Whether any client is being served.
+    pub fn has_clients(&self) -> bool {
+        self.server.clients.state().count > 0
+    }
+
+    fn open_at(path: PathBuf, orders: Sender<PendingOrder>) -> Result<ControlSocket, ControlError> {
         let open = || {
             let server = Arc::new(Server {
                 listener: listen(&path)?,
@@ -86,7 +122,11 @@ impl ControlSocket {
             Ok(server)
         };
         match open() {
-            Ok(server) => Ok(ControlSocket { path, server }),
+            Ok(server) => Ok(ControlSocket {
+                path,
+                server,
+                has_name: true,
+            }),
             Err(error) => Err(ControlError { path, error }),
         }
     }
@@ -107,7 +147,9 @@ impl ControlSocket {
         if self.server.clients.shut_down() {
             // Wakes the thread that waits in accept.
             let _ = rustix::net::shutdown(&self.server.listener, rustix::net::Shutdown::Both);
-            let _ = fs::remove_file(&self.path);
+            if self.has_name {
+                let _ = fs::remove_file(&self.path);
+            }
         }
     }
 }

@@ -72,6 +72,11 @@ impl NameAddresses {
         });
     }
 
+    /// The addresses that are tried last.
+    pub fn avoided(&self) -> Vec<IpAddr> {
+        self.avoided.load().to_vec()
+    }
+
     /// The address at which a client has open connections, with the port of the first one.
     pub fn of_client(&self, client: IpAddr) -> Option<SocketAddr> {
         self.shard(client).get(&client).map(|used| used.address)

@@ -96,6 +96,14 @@ impl GroupCounters {
         self.up_since_ms.store(now.0.max(1), Ordering::Relaxed);
     }
 
+    /// Continues the `drain_timeout` and the slow start of another process.
+    pub(super) fn set_times(&self, draining_since: Option<Millis>, up_since: Option<Millis>) {
+        self.draining_since_ms
+            .store(draining_since.unwrap_or_default().0, Ordering::Relaxed);
+        self.up_since_ms
+            .store(up_since.unwrap_or_default().0, Ordering::Relaxed);
+    }
+
     /// Notes a new status.
     pub fn note_status(&self, status: Status, now: Millis) {
         if status != Status::Up {

@@ -8,6 +8,7 @@
 
 mod addresses; // which address of a host name is used
 mod counters; // counts and state that outlive a reload
+mod handover; // their state at an upgrade
 pub mod own_listeners; // the proxy's own listeners as targets
 pub mod saved_groups; // recognises renumbered groups after a reload or a restart; lasting orders
 mod slots; // max_connections, and the queue for it
@@ -23,6 +24,7 @@ use crate::util::clock::Millis;
 
 pub use addresses::AddressClaim;
 pub use counters::{GroupCounters, GroupRegistry};
+pub use handover::HandedGroup;
 pub use slots::{MAX_QUEUED, SlotResult, Waiter};
 pub use status::{SharedStatus, Status, StatusOverride, override_reason};
 pub use target::{Target, TargetState};

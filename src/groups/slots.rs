@@ -122,6 +122,11 @@ impl Slots {
         at.is_some()
     }
 
+    /// How many connections are before this one in the queue, if it is there.
+    pub fn place_of(&self, waiter: Waiter) -> Option<usize> {
+        self.lock().queue.iter().position(|&other| other == waiter)
+    }
+
     /// Changes the limit. Connections beyond it stay open. Returns the waiting ones that have a
     /// slot now.
     #[must_use]

@@ -94,6 +94,12 @@ impl Target {
         }
     }
 
+    /// The addresses of its name that are tried last.
+    pub(super) fn avoided(&self) -> Vec<IpAddr> {
+        let name = self.state.name.as_ref();
+        name.map(|name| name.avoided()).unwrap_or_default()
+    }
+
     /// The address at which a client has open connections to the name, with the port of the first
     /// one.
     pub fn session_of(&self, client: IpAddr) -> Option<SocketAddr> {
@@ -202,6 +208,11 @@ impl TargetState {
     /// Reports the next failed connect again.
     pub fn forget_report(&self) {
         self.is_reported.store(false, Ordering::Release);
+    }
+
+    /// Continues the count of another process.
+    pub(super) fn set_failed_connects(&self, count: u64) {
+        self.failed_connects.store(count, Ordering::Relaxed);
     }
 
     /// Failed connects since the start, or since the target was added to the configuration.

@@ -21,7 +21,7 @@ const BOUNDS_US: &[u64] = &[
 ];
 
 /// The result of a check.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum CheckResult {
@@ -34,7 +34,7 @@ pub enum CheckResult {
 }
 
 /// One past check.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub(super) struct PastCheck {
     pub result: CheckResult,
     /// Zero if nothing was sent.
@@ -44,7 +44,7 @@ pub(super) struct PastCheck {
 }
 
 /// The results of one target of one check.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, serde::Serialize, serde::Deserialize)]
 pub(super) struct TargetHistory {
     pub passed: u64,
     pub failed: u64,
@@ -96,6 +96,12 @@ impl Default for Durations {
 }
 
 impl Durations {
+    /// Each histogram with its name.
+    pub(super) fn by_protocol(&mut self) -> [(&'static str, &mut Histogram); 2] {
+        let Durations { tcp, http } = self;
+        [("tcp", tcp), ("http", http)]
+    }
+
     /// Counts one check.
     pub(super) fn note(&mut self, definition: &HealthCheck, took: Duration) {
         match definition.http {

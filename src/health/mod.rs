@@ -48,7 +48,7 @@ use save::Saver;
 use scheduler::Reloaded;
 use votes::{HealthVotes, VoteThread};
 
-pub use checks::OnChange;
+pub use checks::{HandedChecks, OnChange};
 pub use history::{CheckResult, Durations};
 pub use plan::Plan;
 pub use save::SaveError;
@@ -124,13 +124,28 @@ pub enum StartError {
 }
 
 impl Prepared {
-    /// Reads the states that an earlier process saved at `path`: a group that was out is out from
-    /// the start. If the file cannot be used, that is logged and all checks start anew.
+    /// The checks of a plan, all passing. No file is touched yet.
     ///
     /// # Errors
-    /// Another process uses the path, or the system cannot start a thread.
+    /// The system cannot start a thread.
     pub fn new(plan: impl Into<Plan>, path: &Path) -> Result<Prepared, StartError> {
-        let lock = match lock_path(path) {
+        let plan = plan.into();
+        Ok(Prepared {
+            checks: Checks::default().for_plan(&plan),
+            plan,
+            saver: Saver::start(path)?,
+            lock: None,
+        })
+    }
+
+    /// Locks the state file at `path`, and continues with the states that an earlier process has
+    /// `handed` over or else saved there: a group that was out is out from the start. If the file
+    /// cannot be used, that is logged and all checks start anew.
+    ///
+    /// # Errors
+    /// Another process uses the path.
+    pub fn restore(&mut self, path: &Path, handed: Option<HandedChecks>) -> Result<(), StartError> {
+        self.lock = match lock_path(path) {
             Ok(lock) => Some(lock),
             Err(error @ LockError::InUse { .. }) => return Err(error.into()),
             Err(error) => {
@@ -139,28 +154,21 @@ impl Prepared {
             }
         };
         let saved = save::load(path);
-        let plan = plan.into();
-        let mut checks = Checks::default().for_plan(&plan);
-        let failing = checks.restore(&saved);
-        if failing > 0 {
+        if let Some(handed) = handed {
+            self.checks.take_over(handed);
+        } else if let failing @ 1.. = self.checks.restore(&saved) {
             log::info!(
                 "{failing} failing health checks restored from {}",
                 path.display()
             );
         }
-        let saver = Saver::start(path)?;
         // After a crash, the next process must not restore streaks that have ended, or removed
         // checks.
-        let current = checks.saved(SaveMode::Running);
+        let current = self.checks.saved(SaveMode::Running);
         if !saved.is_empty() && current != saved {
-            saver.save(current);
+            self.saver.save(current);
         }
-        Ok(Prepared {
-            checks,
-            plan,
-            saver,
-            lock,
-        })
+        Ok(())
     }
 
     /// The plan of the configuration.

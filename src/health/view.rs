@@ -142,6 +142,11 @@ impl HealthView {
         self.views(group, Some(limits))
     }
 
+    /// The state of all checks, for the new process of an upgrade.
+    pub fn hand_over(&self) -> super::HandedChecks {
+        self.checks.read().hand_over()
+    }
+
     /// How long checks took since the start, removed ones included.
     pub fn durations(&self) -> Durations {
         self.checks.read().durations.clone()

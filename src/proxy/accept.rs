@@ -5,6 +5,7 @@
 //! new handshakes, accepts all queued clients, and closes a second later.
 
 use std::collections::{HashSet, VecDeque};
+use std::io;
 use std::net::SocketAddr;
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::rc::Rc;
@@ -20,9 +21,11 @@ use crate::logging::RateLimit;
 use crate::util::clock::Millis;
 
 use super::generation::LocalGeneration;
+use super::handover::Listening;
 use super::session::Session;
 use super::sockets::direction::Flow;
 use super::sockets::listener::{self, ListenOptions};
+use super::sockets::stream::Stream;
 use super::worker::arena::{SessionId, Subject};
 use super::worker::{Ready, Worker};
 
@@ -90,6 +93,19 @@ impl Listeners {
         let first = first.and_then(|&index| self.list[index as usize].as_ref());
         let closes_at = first.and_then(|listener| listener.closes_at);
         closes_at.into_iter().chain(self.paused_until).min()
+    }
+
+    /// Copies of `count` listeners, from the one at `from` on.
+    pub fn copy(&self, from: usize, count: usize) -> io::Result<Vec<Listening<OwnedFd>>> {
+        let some = self.list.iter().flatten().skip(from).take(count);
+        some.map(|listener| {
+            Ok(Listening {
+                address: listener.address,
+                options: listener.options,
+                socket: listener.socket.try_clone()?,
+            })
+        })
+        .collect()
     }
 
     fn get_mut(&mut self, index: u32) -> Option<&mut Listener> {
@@ -255,7 +271,8 @@ impl Worker {
         let has_header = generation.balancers.contains(peer.ip());
         let cell = self.cells.port(&self.shared.cells, port);
         cell.accepted.add(1);
-        let session = Session::new(socket, peer, (port, cell), generation, self.now);
+        let client = Stream::client(socket);
+        let session = Session::new(client, peer, (port, cell), generation, self.now);
         let id = self.sessions.insert(session);
         let mut has_sent = None;
         self.step(id, |worker, id| {
@@ -349,7 +366,7 @@ impl Worker {
         true
     }
 
-    fn add_listener(&mut self, address: SocketAddr, socket: OwnedFd, options: ListenOptions) {
+    pub fn add_listener(&mut self, address: SocketAddr, socket: OwnedFd, options: ListenOptions) {
         self.refresh_generation();
         let index = self.listeners.free.pop().unwrap_or_else(|| {
             self.listeners.list.push(None);

@@ -75,6 +75,8 @@ impl Worker {
         match next {
             AfterPause::Connect => self.start_connect(id),
             AfterPause::Route => self.retry(id),
+            AfterPause::RouteAdopted => self.route(id),
+            AfterPause::ConnectAdopted { since } => self.continue_connect(id, since),
             AfterPause::ConnectUnix { since } => {
                 let session = &self.sessions[id];
                 let attempt = session.attempt.as_ref();
@@ -148,15 +150,21 @@ impl Worker {
             }
             Started::Pending(socket) => {
                 session.target = Some(Stream::target(socket));
-                let attempt = session.attempt.as_ref().expect("a connect has begun");
-                // Each address gets an equal share of the time that is left.
-                let left = attempt.deadline.since(self.now);
-                let addresses = u32::try_from(attempt.addresses_left).unwrap_or(u32::MAX);
-                let deadline = self.now + left / addresses.max(1);
-                self.wait_in(id, State::Connecting { deadline, started })?;
-                self.watch_target(id, Watch::Both)
+                self.await_connect(id, started)
             }
         }
+    }
+
+    /// Waits for the outcome of a connect that has begun.
+    pub fn await_connect(&mut self, id: SessionId, started: Instant) -> Step {
+        let attempt = self.sessions[id].attempt.as_ref();
+        let attempt = attempt.expect("a connect has begun");
+        // Each address gets an equal share of the time that is left.
+        let left = attempt.deadline.since(self.now);
+        let addresses = u32::try_from(attempt.addresses_left).unwrap_or(u32::MAX);
+        let deadline = self.now + left / addresses.max(1);
+        self.wait_in(id, State::Connecting { deadline, started })?;
+        self.watch_target(id, Watch::Both)
     }
 
     /// Opens a socket that connects to an address from the client's address of `bind_source`.

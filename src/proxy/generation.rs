@@ -133,6 +133,23 @@ impl Generation {
         }
     }
 
+    /// A generation with the same groups, which keep their health and their operators' orders.
+    pub fn rebuilt(
+        &self,
+        number: u64,
+        config: Config,
+        registry: &GroupRegistry,
+        lookup: Lookup<'_>,
+    ) -> Generation {
+        let health = |id| match self.groups.get(id) {
+            Some(group) => Arc::clone(&group.health),
+            None => Arc::new(SharedStatus::up()),
+        };
+        let mut generation = Generation::new(number, config, registry, &health, lookup);
+        generation.groups.keep_overrides_of(&self.groups);
+        generation
+    }
+
     /// The id in this generation of the group that had `id` in `before`: a reload may renumber
     /// groups. If the group is gone, it is an id that no group has.
     pub fn number_of(&self, id: GroupId, before: &Generation) -> GroupId {
@@ -158,6 +175,11 @@ impl Worker {
         let generation = Rc::new(LocalGeneration(Arc::clone(&in_force)));
         drop(in_force);
         self.generation = generation;
+        self.count_open_sessions();
+    }
+
+    /// Counts sessions for the limits that did not apply when they began.
+    pub fn count_open_sessions(&mut self) {
         if self.generation.config.max_connections_per_client.is_some() {
             self.count_open_clients();
         }

@@ -2,7 +2,8 @@
 //!
 //! A configuration comes into force as a [`Generation`]. First everything that may fail is tried, and
 //! new ports are opened. Then the generation is published by one pointer swap, and the workers are
-//! told to apply it. The start is no exception: it replaces a configuration without ports and groups.
+//! told to apply it. The start is no exception: it replaces a configuration without groups,
+//! which has no ports either, or those of the old process of an upgrade.
 
 use std::collections::HashSet;
 use std::io;
@@ -17,7 +18,7 @@ use crossbeam_channel::{Receiver, Sender};
 use mio::Poll;
 
 use crate::config::{Config, KeyType};
-use crate::groups::{GroupRegistry, SharedStatus, TargetState};
+use crate::groups::{GroupRegistry, TargetState};
 use crate::net::bind_source::{BindSourceError, SourceAddresses};
 use crate::stick_table::{Route, StickTable, Ticket};
 use crate::util::clock::Clock;
@@ -27,6 +28,7 @@ use crate::util::watched_loops::WatchedLoops;
 use super::End;
 use super::counters::{Cells, View, WorkerCounters};
 use super::generation::{Generation, HealthOf, Lookup};
+use super::handover::{InheritedListeners, Listening};
 use super::limits::buffered_bytes::BufferedBytes;
 use super::limits::client_connections::ClientConnections;
 use super::limits::client_rates::ClientRates;
@@ -68,6 +70,8 @@ pub struct Parts {
     pub event_log: Arc<EventLog>,
     /// Watches the workers' loops.
     pub watched_loops: WatchedLoops,
+    /// The listeners that are open already.
+    pub inherited: InheritedListeners,
 }
 
 /// What the proxy needs from the health checks.
@@ -115,7 +119,7 @@ pub enum ApplyError {
 
 /// A running proxy.
 pub struct Proxy {
-    shared: Arc<Shared>,
+    pub(super) shared: Arc<Shared>,
     statuses: Arc<Statuses>,
     threads: Vec<JoinHandle<()>>,
     descriptors: Descriptors,
@@ -137,7 +141,7 @@ impl Completer {
 }
 
 impl Proxy {
-    /// Starts the workers, opens every port and accepts connections.
+    /// Starts the workers, and opens every port. Clients wait until [`Proxy::resume`].
     ///
     /// # Errors
     /// The configuration cannot be applied. Nothing is left running.
@@ -150,18 +154,20 @@ impl Proxy {
         let descriptors = Descriptors {
             limit: parts.descriptor_limit,
             statistics: parts.statistics_descriptors,
-            own: descriptors::open_now(),
+            own: descriptors::open_now().saturating_sub(parts.inherited.0.len()),
         };
         let listeners = config.listen_addresses().len() * parts.workers;
         let budget = descriptors.budget(listeners, health.descriptors);
         let (mut workers, mut seats) = (Vec::new(), Vec::new());
         for _ in 0..parts.workers {
             let (worker, poll, tasks) = WorkerHandle::new()?;
+            worker.assign(WorkerTask::Pause);
             workers.push(worker);
             seats.push((poll, tasks));
         }
         let empty = Config {
-            ports: Vec::new(),
+            ports: parts.inherited.distinct(|it| Some(it.address.port())),
+            bind_addrs: parts.inherited.distinct(|it| Some(it.address.ip())),
             groups: Vec::new(),
             bind_source: Vec::new(),
             ..config.clone()
@@ -199,13 +205,31 @@ impl Proxy {
         let started = proxy
             .start_threads(seats, max_pipes, &parts.watched_loops)
             .map_err(ApplyError::from)
-            .and_then(|()| proxy.reload(config, health, lookup));
+            .and_then(|()| {
+                proxy.inherit(parts.inherited);
+                proxy.reload(config, health, lookup)
+            });
         if let Err(error) = started {
             proxy.quit();
             return Err(error);
         }
         log::info!("{budget}");
         Ok(proxy)
+    }
+
+    fn inherit(&self, InheritedListeners(listeners): InheritedListeners) {
+        self.shared.listeners.opened(listeners.len());
+        for (
+            worker,
+            Listening {
+                address,
+                options,
+                socket,
+            },
+        ) in listeners
+        {
+            self.on_worker(worker, move |it| it.add_listener(address, socket, options));
+        }
     }
 
     fn start_threads(
@@ -300,14 +324,12 @@ impl Proxy {
     /// Applies the same configuration again, with new addresses of its host names.
     pub fn refresh_targets(&mut self, lookup: Lookup<'_>) {
         let old = self.generation();
-        let health = |id| match old.groups.get(id) {
-            Some(group) => Arc::clone(&group.health),
-            None => Arc::new(SharedStatus::up()),
-        };
-        let (number, config) = (old.number + 1, old.config.clone());
-        let registry = &self.shared.registry;
-        let mut generation = Generation::new(number, config, registry, &health, lookup);
-        generation.groups.keep_overrides_of(&old.groups);
+        let generation = old.rebuilt(
+            old.number + 1,
+            old.config.clone(),
+            &self.shared.registry,
+            lookup,
+        );
         self.publish(&old, generation);
     }
 
@@ -334,13 +356,20 @@ impl Proxy {
     /// Waits until closing listeners have left enough descriptors for new ones. Returns false if
     /// there will not be enough.
     fn await_room(&self, budget: &DescriptorBudget, sockets: usize) -> bool {
+        let room = || budget.room_for_listeners(self.connections());
+        self.await_closing(|| self.shared.listeners.open() + sockets <= room())
+    }
+
+    /// Waits while listeners are closing, until `is_enough`. Returns false if it will not be.
+    pub(super) fn await_closing(&self, is_enough: impl Fn() -> bool) -> bool {
         let deadline = Instant::now() + CLOSE_PATIENCE;
         let listeners = &self.shared.listeners;
         loop {
-            if listeners.open() + sockets <= budget.room_for_listeners(self.connections()) {
+            let are_closed = listeners.closing().is_empty();
+            if is_enough() {
                 return true;
             }
-            if listeners.closing().is_empty() || Instant::now() >= deadline {
+            if are_closed || Instant::now() >= deadline {
                 return false;
             }
             std::thread::sleep(CLOSE_POLL);

@@ -40,6 +40,7 @@ mod upstream; // the target of a session and its addresses
 
 mod enforce; // what reloads and statuses do to open connections
 mod generation; // a configuration in force
+mod handover; // listeners and sessions move to the new process of an upgrade
 mod lifecycle; // start, reload, stop
 mod shared; // what all workers share
 mod statuses; // logs changes of the groups' statuses
@@ -54,6 +55,7 @@ mod tests;
 pub use counters::{GroupTraffic, OTHER_PORT, PortTraffic, View};
 pub use end::End;
 pub use generation::Generation;
+pub use handover::{Adoption, HandedListeners, HandedProxy, HandedSessions, InheritedListeners};
 pub use lifecycle::{ApplyError, Completer, Health, Parts, Proxy};
-pub use limits::descriptors::raise_limit;
+pub use limits::descriptors::{open_now as open_descriptors, raise_limit};
 pub use statuses::Statuses;

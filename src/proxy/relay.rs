@@ -150,7 +150,7 @@ impl Worker {
 
     /// Makes the timer fire soon enough to notice a peer that acknowledges nothing. Once everything is
     /// acknowledged, keep-alive notices it, and an idle connection needs no timer.
-    fn arm_peer_check(&mut self, id: SessionId) {
+    pub fn arm_peer_check(&mut self, id: SessionId) {
         let session = &self.sessions[id];
         let next = self.now + session.generation.config.tcp_keepalive / CHECKS_PER_KEEPALIVE;
         self.arm_by(id, next);

@@ -1,7 +1,7 @@
 //! One client connection: its states, and what is known of it.
 
 use std::net::{IpAddr, SocketAddr};
-use std::os::fd::OwnedFd;
+
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -67,10 +67,14 @@ pub enum AfterPause {
     ConnectUnix { since: Instant },
     /// Asks the stick table again: the server refused, but the client has to stay with it.
     Route,
+    /// Asks the stick table: the old process of an upgrade had no answer yet.
+    RouteAdopted,
+    /// Goes on with the connect of that process; it has waited for the stick table since then.
+    ConnectAdopted { since: Millis },
 }
 
 /// A connected session.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, serde::Serialize, serde::Deserialize)]
 pub struct Relay {
     pub connected: Millis,
     /// When a byte last moved.
@@ -86,7 +90,7 @@ pub struct Relay {
 }
 
 /// Waiting for the kernel to deliver the last bytes before a reset.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, serde::Serialize, serde::Deserialize)]
 pub struct Flush {
     /// The side that is still there.
     pub survivor: Side,
@@ -99,7 +103,7 @@ pub struct Flush {
 }
 
 /// The two ends of a session.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub enum Side {
     Client,
     Target,
@@ -155,7 +159,7 @@ pub struct Session {
 }
 
 /// What a PROXY protocol header said besides the client's address.
-#[derive(Debug)]
+#[derive(Clone, Debug, serde::Serialize, serde::Deserialize)]
 pub struct Proxied {
     /// Where the client connected to.
     pub destination: SocketAddr,
@@ -164,7 +168,7 @@ pub struct Proxied {
 }
 
 /// What makes a key besides the client's address.
-#[derive(Debug)]
+#[derive(Clone, Debug, serde::Serialize, serde::Deserialize)]
 pub enum MessageKey {
     /// Nothing.
     None,
@@ -260,7 +264,7 @@ impl State {
 impl Session {
     /// A connection that was accepted just now.
     pub fn new(
-        client: OwnedFd,
+        client: Stream,
         client_address: SocketAddr,
         (port, port_cell): (u16, &'static PortCell),
         generation: Rc<LocalGeneration>,
@@ -269,7 +273,7 @@ impl Session {
         Session {
             state: State::Running,
             claim: None,
-            client: Stream::client(client),
+            client,
             target: None,
             to_target: Direction::default(),
             to_client: Direction::default(),

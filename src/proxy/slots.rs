@@ -68,7 +68,7 @@ impl Shared {
         }
     }
 
-    fn pass_slot(&self, waiter: Waiter, group: &Arc<GroupCounters>) {
+    pub fn pass_slot(&self, waiter: Waiter, group: &Arc<GroupCounters>) {
         let id = SessionId::from_u64(waiter.token);
         self.workers[waiter.worker].send(Message::Slot(id, Arc::clone(group)));
     }
@@ -123,14 +123,19 @@ impl Worker {
                 // All waits of a session together are no longer than `queue_timeout`.
                 let timeout = generation.config.queue_timeout;
                 let deadline = since + timeout.saturating_sub(session.queued);
-                self.queue.last_number += 1;
-                self.queue.sessions.insert(id, self.queue.last_number);
-                self.queue.next_look.get_or_insert(since + LOOK_FOR_ROOM);
-                self.wait_in(id, State::Queued { since, deadline })?;
+                self.wait_for_slot(id, since, deadline)?;
                 Ok(false)
             }
             SlotResult::QueueFull => Err(self.refuse(id, End::QueueFull)),
         }
+    }
+
+    /// Has a session wait that is in its group's queue.
+    pub fn wait_for_slot(&mut self, id: SessionId, since: Millis, deadline: Millis) -> Step {
+        self.queue.last_number += 1;
+        self.queue.sessions.insert(id, self.queue.last_number);
+        self.queue.next_look.get_or_insert(since + LOOK_FOR_ROOM);
+        self.wait_in(id, State::Queued { since, deadline })
     }
 
     /// Releases a session's slot, or its place in the queue.
@@ -165,7 +170,7 @@ impl Worker {
         true
     }
 
-    fn waiter(&self, id: SessionId) -> Waiter {
+    pub fn waiter(&self, id: SessionId) -> Waiter {
         Waiter {
             worker: self.index,
             token: id.to_u64(),

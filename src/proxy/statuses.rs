@@ -68,6 +68,15 @@ impl Statuses {
         }
     }
 
+    /// The groups have their statuses from the old process of an upgrade, which has logged them.
+    pub(super) fn accept_as_logged(&self, generation: &Generation) {
+        let (mut logged, now) = (self.logged(), self.shared.clock.now());
+        for group in generation.groups.iter() {
+            group.counters.note_status(group.status(), now);
+            logged.insert(group.stick_id(), group.status());
+        }
+    }
+
     /// Logs the group's status if it is a new one, and returns whether it is. A group that comes back
     /// starts slowly, and so does a new one, unless the process has just started (`is_start`).
     fn update(

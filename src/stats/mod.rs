@@ -21,5 +21,6 @@ mod server; // the HTTP server, which protects them from slow and hostile client
 mod spec; // the OpenAPI document
 pub mod ui; // files for browsers: the dashboard and the API explorer
 
+pub use api::handover::HandedStatistics;
 pub use api::{Sources, Statistics};
 pub use server::{ListenError, Server, descriptors, listen};

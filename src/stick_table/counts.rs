@@ -11,7 +11,8 @@ use crate::config::GroupId;
 use crate::groups::{GroupCounters, GroupRegistry};
 
 /// Counts since the table was created; `entries` is the present number.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[serde(default)]
 pub struct Counts {
     /// Entries in the table, including expired ones that were not removed yet.
     pub entries: u64,

@@ -6,7 +6,10 @@ use crate::util::bytes::hex_digit;
 
 /// A client's address as the key uses it: IPv4 in its IPv4-mapped form, IPv6 cut to
 /// `key_ipv6_prefix` bits.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
+#[derive(
+    Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, serde::Serialize, serde::Deserialize,
+)]
+#[serde(from = "IpAddr", into = "IpAddr")]
 pub struct ClientIp([u8; 16]);
 
 impl ClientIp {
@@ -52,6 +55,18 @@ impl ClientIp {
     }
 }
 
+impl From<IpAddr> for ClientIp {
+    fn from(ip: IpAddr) -> ClientIp {
+        ClientIp::new(ip, 128)
+    }
+}
+
+impl From<ClientIp> for IpAddr {
+    fn from(client: ClientIp) -> IpAddr {
+        client.ip()
+    }
+}
+
 impl std::fmt::Display for ClientIp {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         self.ip().fmt(f)
@@ -84,7 +99,7 @@ impl KeyRef<'_> {
 }
 
 /// A key, owned.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash, serde::Serialize, serde::Deserialize)]
 pub struct Key {
     /// The client's address.
     pub ip: ClientIp,

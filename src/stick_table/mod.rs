@@ -36,7 +36,7 @@ pub use balance::candidates;
 pub use counts::Counts;
 pub use key::{ClientIp, Key, KeyError, KeyRef};
 pub use listing::{AddressFilter, Cursor, EntryView, PageLimits, TableReader};
-pub use standalone::{Remaining, RestoredEntry, Settings, Table, save};
+pub use standalone::{Remaining, RestoredEntry, Settings, Table, TableCopy, save};
 
 /// A connection asks for its group.
 #[derive(Clone, Copy, Debug)]
@@ -137,6 +137,26 @@ pub struct EntryRef {
     pub version: u64,
 }
 
+impl EntryRef {
+    /// A reference that is stale in every table.
+    pub const STALE: EntryRef = EntryRef {
+        shard: u32::MAX,
+        slot: 0,
+        version: 0,
+    };
+}
+
+/// The entry of a connection, as the new process of an upgrade gets it.
+#[derive(Clone, Debug, serde::Serialize, serde::Deserialize)]
+pub struct UsedEntry {
+    key: Key,
+    group: GroupId,
+    /// Its version in the log of a cluster.
+    version: u64,
+    is_provisional: bool,
+    is_movable: bool,
+}
+
 /// The entry has changed while its connection was being made: ask for a group again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Stale;
@@ -192,4 +212,15 @@ pub trait StickTable: Send + Sync {
 
     /// An established connection has ended. Its last activity was now.
     fn closed(&self, entry: EntryRef, now: Millis);
+
+    /// Describes a connection's entry for another process; `None` if the reference is stale.
+    fn describe(&self, entry: EntryRef) -> Option<UsedEntry>;
+
+    /// Counts a connection of another process in its entry. `is_open`: it is established.
+    fn adopt(&self, used: &UsedEntry, is_open: bool, now: Millis) -> EntryRef;
+
+    /// Whether the table can tell yet if an adopted entry still holds.
+    fn is_ready(&self) -> bool {
+        true
+    }
 }

@@ -1,4 +1,4 @@
-//! The life of the process: start, reload, stop.
+//! The life of the process: start, reload, upgrade, stop.
 //!
 //! [`Supervisor::start`] starts all parts in order. Then one thread waits for
 //! [orders](crate::control::Order) from operators and signals, and carries them out one at a time,
@@ -12,9 +12,10 @@ pub mod signals; // signals become orders
 mod start; // starts all parts
 mod stop; // lets connections end, then saves the state
 pub mod systemd; // reports to the service manager, and feeds its watchdog
+pub mod upgrade; // hands everything over to the installed program
 
 use std::collections::BTreeSet;
-use std::net::IpAddr;
+use std::net::{IpAddr, TcpListener};
 use std::ops::ControlFlow;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -24,7 +25,8 @@ use crossbeam_channel::{Receiver, select};
 
 use crate::cluster;
 use crate::config::{Config, Environment, TargetAddr};
-use crate::control::{Order, PendingOrder, Reply, StatusSource};
+use crate::control::pid_file::PidFile;
+use crate::control::{ControlSocket, Order, PendingOrder, Reply};
 use crate::groups::saved_groups::SavedGroups;
 use crate::groups::{GroupRegistry, Status};
 use crate::health::Health;
@@ -39,6 +41,7 @@ use mode::Mode;
 use orders::Report;
 use systemd::ServiceManager;
 use systemd::watchdog::Watchdog;
+use upgrade::{Committed, Program};
 
 pub use start::{Start, StartError};
 
@@ -69,8 +72,11 @@ pub struct Supervisor {
     environment: Environment,
     config_path: Option<PathBuf>,
     service_manager: ServiceManager,
-    /// The status to report at the end of the start.
-    ready: String,
+    /// For the new process of an upgrade.
+    statistics_listener: TcpListener,
+    program: Option<Program>,
+    control: ControlSocket,
+    pid_file: PidFile,
     watched: WatchedLoop,
     /// Wakes the loop for the watchdog's probes.
     wakeups: Receiver<()>,
@@ -78,26 +84,25 @@ pub struct Supervisor {
     watchdog: Watchdog,
 }
 
-impl Supervisor {
-    /// Answers `tcpffee status` and `tcpffee sticks`, whatever the supervisor is busy with.
-    pub fn status_source(&self) -> Arc<dyn StatusSource> {
-        Arc::clone(&self.statistics) as Arc<dyn StatusSource>
-    }
+/// Why the supervisor takes no more orders.
+enum Ending {
+    Stop(Reply),
+    Upgrade(Committed, Reply),
+}
 
-    /// Reports that the process is ready, and carries out orders until one stops it. Returns the
-    /// exit code.
-    pub fn run(mut self, orders: &Receiver<PendingOrder>) -> u8 {
-        self.service_manager.ready(&self.ready);
-        let reply = loop {
+impl Supervisor {
+    /// Carries out orders until one ends the process. Returns the exit code.
+    pub fn run(mut self, orders: Receiver<PendingOrder>) -> u8 {
+        let ending = loop {
             self.watched.alive();
             select! {
                 recv(orders) -> pending => {
                     let Ok(pending) = pending else {
-                        break Reply::to_nobody();
+                        break Ending::Stop(Reply::to_nobody());
                     };
                     let _busy = self.watched.busy(ORDER_TIMEOUT);
-                    if let ControlFlow::Break(reply) = self.carry_out(pending) {
-                        break reply;
+                    if let ControlFlow::Break(ending) = self.carry_out(pending) {
+                        break ending;
                     }
                 }
                 recv(self.names_changed) -> _ => {
@@ -107,13 +112,17 @@ impl Supervisor {
                 recv(self.wakeups) -> _ => {}
             }
         };
-        self.stop(reply, orders)
+        match ending {
+            Ending::Stop(reply) => self.stop(reply, orders),
+            Ending::Upgrade(upgrade, reply) => self.retire(upgrade, reply, orders),
+        }
     }
 
-    /// Carries out one order. An order to stop ends the loop and returns its reply.
-    fn carry_out(&mut self, PendingOrder { order, reply }: PendingOrder) -> ControlFlow<Reply> {
+    /// Carries out one order.
+    fn carry_out(&mut self, PendingOrder { order, reply }: PendingOrder) -> ControlFlow<Ending> {
         let result = match &order {
-            Order::Stop => return ControlFlow::Break(reply),
+            Order::Stop => return ControlFlow::Break(Ending::Stop(reply)),
+            Order::Upgrade => return self.upgrade(reply),
             Order::Reload => {
                 self.reload(reply);
                 return ControlFlow::Continue(());

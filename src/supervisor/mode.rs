@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::cluster::{self, Cluster};
+use crate::cluster::{self, Cluster, PreparedCluster};
 use crate::config::{Config, Environment};
 use crate::control::Reply;
 use crate::health;
@@ -23,17 +23,55 @@ pub(super) enum Mode {
     Clustered(Box<Cluster>),
 }
 
-impl Mode {
-    /// Restores the stick table, or joins the cluster of the configuration.
-    pub fn start(parts: cluster::Parts<'_>, clock: Clock) -> Result<Mode, StartError> {
+/// A stick table that uses no file and no port yet.
+pub(super) enum PreparedMode {
+    Standalone(Arc<Table>),
+    Clustered(Box<PreparedCluster>),
+}
+
+impl PreparedMode {
+    pub fn new(parts: &cluster::Parts<'_>) -> Result<PreparedMode, StartError> {
         if !parts.config.peers.is_empty() {
-            return Ok(Mode::Clustered(Box::new(Cluster::start(parts)?)));
+            return Ok(PreparedMode::Clustered(Box::new(PreparedCluster::new(
+                parts,
+            )?)));
         }
+        let table = Table::new(table_settings(parts.config), Arc::clone(&parts.registry));
+        Ok(PreparedMode::Standalone(Arc::new(table)))
+    }
+
+    pub fn sticks(&self) -> Arc<dyn StickTable> {
+        match self {
+            PreparedMode::Standalone(table) => Arc::clone(table) as Arc<dyn StickTable>,
+            PreparedMode::Clustered(cluster) => cluster.node(),
+        }
+    }
+
+    /// The table of a standalone node.
+    pub fn table(&self) -> Option<&Table> {
+        match self {
+            PreparedMode::Standalone(table) => Some(table),
+            PreparedMode::Clustered(_) => None,
+        }
+    }
+
+    /// The id of a cluster's node.
+    pub fn node(&self) -> Option<String> {
+        match self {
+            PreparedMode::Standalone(_) => None,
+            PreparedMode::Clustered(cluster) => Some(cluster.id().to_string()),
+        }
+    }
+
+    /// Begins to save the stick table, or joins the cluster of the configuration.
+    pub fn start(self, parts: cluster::Parts<'_>, clock: Clock) -> Result<Mode, StartError> {
+        let table = match self {
+            PreparedMode::Standalone(table) => table,
+            PreparedMode::Clustered(cluster) => {
+                return Ok(Mode::Clustered(Box::new(cluster.start(parts)?)));
+            }
+        };
         let (config, path) = (parts.config, &parts.standalone_path);
-        let table = Arc::new(Table::new(table_settings(config), parts.registry));
-        let count = table.restore(parts.standalone_entries, clock.now());
-        log::info!("{count} stick entries restored from {}", path.display());
-        // Before the first client, so that the journal has every stick.
         let saver = TableSaver::start(
             Arc::clone(&table),
             path,
@@ -44,9 +82,16 @@ impl Mode {
         )?;
         Ok(Mode::Standalone { table, saver })
     }
+}
 
+impl Mode {
     /// Lets the cluster work with the running proxy.
-    pub fn attach(&mut self, proxy: &Proxy, health: &health::Health) -> Result<(), StartError> {
+    pub fn attach(
+        &mut self,
+        proxy: &Proxy,
+        health: &health::Health,
+        is_upgrade: bool,
+    ) -> Result<(), StartError> {
         let Mode::Clustered(cluster) = self else {
             return Ok(());
         };
@@ -58,21 +103,28 @@ impl Mode {
             let lease = checks.until(tcpffee_raft::driver::boot_time());
             lease.map(|_| health.statuses())
         });
-        cluster.attach_proxy(completer, view, proxy.statuses(), health_statuses)?;
+        cluster.attach_proxy(
+            completer,
+            view,
+            proxy.statuses(),
+            health_statuses,
+            is_upgrade,
+        )?;
         Ok(())
     }
 
-    pub fn sticks(&self) -> Arc<dyn StickTable> {
+    /// The table of a standalone node.
+    pub fn table(&self) -> Option<&Table> {
         match self {
-            Mode::Standalone { table, .. } => Arc::clone(table) as Arc<dyn StickTable>,
-            Mode::Clustered(cluster) => cluster.node(),
+            Mode::Standalone { table, .. } => Some(table),
+            Mode::Clustered(_) => None,
         }
     }
 
-    pub fn health_votes(&self) -> Option<health::votes::HealthVotes> {
+    pub fn cluster(&self) -> Option<&Cluster> {
         match self {
             Mode::Standalone { .. } => None,
-            Mode::Clustered(cluster) => Some(cluster.health_votes()),
+            Mode::Clustered(cluster) => Some(cluster),
         }
     }
 
@@ -87,13 +139,6 @@ impl Mode {
         match self {
             Mode::Standalone { saver, .. } => Some(saver.status()),
             Mode::Clustered(_) => None,
-        }
-    }
-
-    pub fn cluster_view(&self) -> Option<cluster::ClusterView> {
-        match self {
-            Mode::Standalone { .. } => None,
-            Mode::Clustered(cluster) => Some(cluster.view()),
         }
     }
 
@@ -175,6 +220,14 @@ impl Mode {
                 saver.set_save_interval(new.stick_table_save_interval);
             }
             Mode::Clustered(cluster) => cluster.apply_config(new),
+        }
+    }
+
+    /// Leaves files and ports to the new process of an upgrade.
+    pub fn hand_over(self) {
+        match self {
+            Mode::Standalone { saver, .. } => saver.hand_over(),
+            Mode::Clustered(cluster) => cluster.stop(),
         }
     }
 

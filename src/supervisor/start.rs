@@ -1,26 +1,31 @@
 //! Starts all parts of the process, in the order of their dependencies.
+//!
+//! An ordinary start reads the saved state and opens the ports. The new process of an upgrade gets
+//! both from the old one, and may use the state files only after that one has released them.
 
-use std::collections::HashMap;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use crossbeam_channel::bounded;
+use crossbeam_channel::{Sender, bounded};
 
-use super::mode::{Mode, key_shape};
+use super::mode::{Mode, PreparedMode, key_shape};
 use super::systemd::watchdog::Watchdog;
 use super::systemd::{STEP_TIMEOUT, ServiceManager};
+use super::upgrade::{OldProcess, Program, TakeOverError};
 use super::{Supervisor, addresses_of, look_up_names};
-use crate::cluster;
-use crate::config::{self, Config, Environment, GroupId};
+use crate::cluster::{self, Cluster};
+use crate::config::{self, Config, Environment};
+use crate::control::pid_file::{PidFile, PidFileError};
+use crate::control::{ControlError, ControlSocket, PendingOrder};
 use crate::groups::GroupRegistry;
-use crate::groups::saved_groups::{self, SavedGroups};
+use crate::groups::saved_groups::{self, GroupUpdate, SavedGroups};
 use crate::health;
 use crate::net::resolve::Resolver;
-use crate::proxy::{self, Proxy};
+use crate::proxy::{self, InheritedListeners, Proxy};
 use crate::stats::{self, Statistics};
-use crate::stick_table::{RestoredEntry, save};
+use crate::stick_table::save;
 use crate::util::clock::Clock;
 use crate::util::event_log::{EventKind, EventLog};
 use crate::util::state_file::{LockError, lock_path};
@@ -36,11 +41,24 @@ pub struct Start {
     pub config_path: Option<PathBuf>,
     /// Gets reports about the start, the stop and every reload.
     pub service_manager: ServiceManager,
+    /// The supervisor's queue, for the control socket.
+    pub orders: Sender<PendingOrder>,
+    /// What an upgrade starts; `None`: this process cannot be upgraded.
+    pub program: Option<Program>,
 }
 
 /// The process could not start.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
+    /// The PID file.
+    #[error(transparent)]
+    PidFile(#[from] PidFileError),
+    /// The control socket.
+    #[error(transparent)]
+    Control(#[from] ControlError),
+    /// The state of the old process of an upgrade.
+    #[error(transparent)]
+    TakeOver(#[from] TakeOverError),
     /// Listeners, workers or descriptors.
     #[error(transparent)]
     Proxy(#[from] proxy::ApplyError),
@@ -78,18 +96,22 @@ impl Supervisor {
     ///
     /// # Errors
     /// When a part cannot start. Those that have started are stopped again.
-    pub fn start(start: Start) -> Result<Supervisor, StartError> {
+    pub fn start(start: Start, mut old: Option<&mut OldProcess>) -> Result<Supervisor, StartError> {
         let Start {
             config,
             environment,
             config_path,
             service_manager,
+            orders,
+            program,
         } = start;
+        let (mut pid_file, mut control) = open_control(&environment, orders, old.as_deref_mut())?;
         let progress = service_manager.extend_timeout(STEP_TIMEOUT);
         let watched_loops = WatchedLoops::default();
         let clock = Clock::start();
         let event_log = Arc::new(EventLog::default());
-        let workers = config.workers.unwrap_or_else(available_cpus);
+        let workers = config.workers.or(old.as_ref().map(|old| old.workers()));
+        let workers = workers.unwrap_or_else(available_cpus);
         let registry = Arc::new(GroupRegistry::new(workers));
 
         progress.step("starting: looking up host names");
@@ -101,24 +123,42 @@ impl Supervisor {
         look_up_names(&names, &config);
 
         progress.step("starting: restoring the stick table");
-        let path = environment.stick_table_save_path.clone();
-        let path_lock = lock_path(&path)?;
-        let restored = Restored::load(&config, &environment, &registry)?;
-        let parts = cluster::Parts {
+        let table_path = &environment.stick_table_save_path;
+        let checks_path = &environment.healthcheck_save_path;
+        let (path_lock, mut saved_groups) = match old {
+            None => (Some(lock_path(table_path)?), SavedGroups::load(table_path)?),
+            Some(_) => (None, SavedGroups::read(table_path)),
+        };
+        let groups = saved_groups.compare(&config);
+        groups.register(&config, &registry);
+        let mut mode_parts = cluster::Parts {
             config: &config,
             environment: &environment,
             registry: Arc::clone(&registry),
             names: Arc::clone(&names),
             event_log: Arc::clone(&event_log),
-            standalone_entries: restored.entries,
-            standalone_path: path,
+            standalone_entries: Vec::new(),
+            standalone_path: table_path.clone(),
             watched_loops: watched_loops.clone(),
         };
-        let mut mode = Mode::start(parts, clock)?;
-
-        progress.step("starting: restoring the health checks");
-        let plan = health::Plan::from(&config).with_stick_ids(&restored.stick_ids);
-        let prepared = health::Prepared::new(plan, &environment.healthcheck_save_path)?;
+        let mode = PreparedMode::new(&mode_parts)?;
+        let plan = health::Plan::from(&config).with_stick_ids(&groups.stick_ids());
+        let mut prepared = health::Prepared::new(plan, checks_path)?;
+        let (inherited, statistics_listener) = match &mut old {
+            None => {
+                restore_table(&mode, &mut mode_parts, &groups, clock)?;
+                progress.step("starting: restoring the health checks");
+                prepared.restore(checks_path, None)?;
+                (
+                    InheritedListeners::default(),
+                    stats::listen(config.stats_bind_socket)?,
+                )
+            }
+            Some(old) => {
+                old.check(&config, &environment, mode.node(), &names)?;
+                old.receive_copy(mode.table())?
+            }
+        };
 
         progress.step("starting: opening listeners");
         let (failed_sender, failed_targets) = bounded(health::QUEUE_FAILED_TARGETS);
@@ -130,19 +170,36 @@ impl Supervisor {
             registry: Arc::clone(&registry),
             clock,
             failed_targets: failed_sender,
+            inherited,
             descriptor_limit,
             statistics_descriptors: stats::descriptors(descriptor_limit),
             event_log: Arc::clone(&event_log),
             watched_loops: watched_loops.clone(),
         };
-        let ready = ready_line(&config, workers, &mode);
-        let statistics_listener = stats::listen(config.stats_bind_socket)?;
+
         let plan = prepared.plan();
         let checks = proxy::Health {
             of: &|id| plan.status(id),
             descriptors: health::descriptors(plan, descriptor_limit),
         };
-        let proxy = Proxy::start(config, parts, checks, &|host| addresses_of(&names, host))?;
+        let lookup = |host: &str| addresses_of(&names, host);
+        let proxy = Proxy::start(config.clone(), parts, checks, &lookup)?;
+
+        let mut counted_before = None;
+        if let Some(old) = &old {
+            old.take_connections(&proxy, mode.table(), &event_log, &names)?;
+            pid_file.take_over();
+            let (checks, statistics) = old.await_release().unzip();
+            service_manager.set_main(true);
+            prepared.restore(checks_path, checks)?;
+            counted_before = statistics;
+        }
+        let path_lock = path_lock.map_or_else(|| lock_path(table_path), Ok)?;
+        for warning in saved_groups.save(groups).warnings {
+            log::warn!("{warning}");
+        }
+        let mut mode = mode.start(mode_parts, clock)?;
+        proxy.resume();
 
         let statuses = proxy.statuses();
         let health = prepared.start(health::Dependencies {
@@ -153,10 +210,10 @@ impl Supervisor {
             }),
             failed_targets,
             descriptor_limit,
-            votes: mode.health_votes(),
+            votes: mode.cluster().map(Cluster::health_votes),
             watched_loops: watched_loops.clone(),
         })?;
-        mode.attach(&proxy, &health)?;
+        mode.attach(&proxy, &health, old.is_some())?;
 
         let statistics = Arc::new(Statistics::new(stats::Sources {
             clock,
@@ -167,10 +224,28 @@ impl Supervisor {
             table: mode.table_reader(),
             saves: mode.save_status(),
             event_log: Arc::clone(&event_log),
-            cluster: mode.cluster_view(),
+            cluster: mode.cluster().map(Cluster::view),
         }));
+        if let Some(counted) = counted_before {
+            statistics.take_over(&counted);
+        }
+        control.set_status_source(Arc::clone(&statistics) as _);
+        let mut ready = ready_line(&config, workers, &mode);
+        if let Some(old) = &old {
+            ready += &format!("; upgraded from {}", old.version());
+            // Until then the node would report itself as unhealthy, and lose its traffic.
+            if mode
+                .cluster()
+                .is_some_and(|cluster| !cluster.await_leases())
+            {
+                log::warn!("no leader of the cluster has answered since the upgrade; clients wait");
+            }
+            control.take_over(&pid_file);
+        }
         let statistics_server = stats::Server::start(
-            statistics_listener,
+            statistics_listener
+                .try_clone()
+                .map_err(StartError::StatisticsThread)?,
             stats::descriptors(descriptor_limit),
             run_directory(&environment),
             Arc::clone(&statistics),
@@ -183,6 +258,10 @@ impl Supervisor {
         drop(progress);
         log::info!("{ready}");
         event_log.note(EventKind::Process, false, &*ready);
+        service_manager.ready(&ready);
+        if let Some(old) = old {
+            old.dismiss();
+        }
         Ok(Supervisor {
             proxy,
             health,
@@ -191,7 +270,7 @@ impl Supervisor {
             path_lock,
             names,
             names_changed,
-            saved_groups: restored.saved_groups,
+            saved_groups,
             registry,
             event_log,
             statistics,
@@ -199,7 +278,10 @@ impl Supervisor {
             environment,
             config_path,
             service_manager,
-            ready,
+            statistics_listener,
+            program,
+            control,
+            pid_file,
             watched,
             wakeups,
             watchdog,
@@ -207,43 +289,45 @@ impl Supervisor {
     }
 }
 
-/// The state that an earlier process has saved.
-struct Restored {
-    /// Entries of the stick table.
-    entries: Vec<RestoredEntry>,
-    saved_groups: SavedGroups,
-    /// The groups whose stick id differs from the configured id.
-    stick_ids: HashMap<GroupId, GroupId>,
+/// Takes the PID file and opens the control socket.
+fn open_control(
+    environment: &Environment,
+    orders: Sender<PendingOrder>,
+    old: Option<&mut OldProcess>,
+) -> Result<(PidFile, ControlSocket), StartError> {
+    let path = environment.pid_path();
+    let (pid_file, open): (_, fn(&_, _) -> _) = match old {
+        None => (PidFile::acquire(path)?, ControlSocket::open),
+        Some(old) => (old.pid_file(path)?, ControlSocket::open_beside),
+    };
+    let control = open(&pid_file, orders)?;
+    Ok((pid_file, control))
 }
 
-impl Restored {
-    fn load(
-        config: &Config,
-        environment: &Environment,
-        registry: &GroupRegistry,
-    ) -> Result<Restored, StartError> {
-        let path = &environment.stick_table_save_path;
-        let mut restored = save::load(path, &key_shape(config, environment), SystemTime::now())?;
-        let mut saved_groups = SavedGroups::load(path)?;
-        let update = saved_groups.compare(config);
-        if !config.peers.is_empty() {
-            restored.entries.retain_mut(|entry| {
-                let id = update.number_for_cluster(entry.group);
-                entry.group = id.unwrap_or(entry.group);
-                id.is_some()
-            });
-        }
-        update.register(config, registry);
-        let stick_ids = update.stick_ids();
-        for warning in saved_groups.save(update).warnings {
-            log::warn!("{warning}");
-        }
-        Ok(Restored {
-            entries: restored.entries,
-            saved_groups,
-            stick_ids,
-        })
+/// Reads the saved stick table: into a standalone node's table, or as the start of a new cluster's.
+fn restore_table(
+    mode: &PreparedMode,
+    parts: &mut cluster::Parts<'_>,
+    groups: &GroupUpdate,
+    clock: Clock,
+) -> Result<(), StartError> {
+    let (path, shape) = (
+        &parts.standalone_path,
+        key_shape(parts.config, parts.environment),
+    );
+    let mut entries = save::load(path, &shape, SystemTime::now())?.entries;
+    if let Some(table) = mode.table() {
+        let count = table.restore(entries, clock.now());
+        log::info!("{count} stick entries restored from {}", path.display());
+    } else {
+        entries.retain_mut(|entry| {
+            let id = groups.number_for_cluster(entry.group);
+            entry.group = id.unwrap_or(entry.group);
+            id.is_some()
+        });
+        parts.standalone_entries = entries;
     }
+    Ok(())
 }
 
 /// The directory for short-lived files: that of the PID file.

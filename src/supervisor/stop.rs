@@ -14,13 +14,15 @@ use crate::util::event_log::EventKind;
 
 /// How often to check whether all connections have ended.
 const POLL: Duration = Duration::from_millis(20);
+/// How long the last responses of the control socket may take.
+const LAST_RESPONSES_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long workers may take to close connections that are cut.
 const CUT_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Supervisor {
     /// Refuses new clients, gives open connections `shutdown_grace`, and saves the state. Returns
     /// the exit code.
-    pub(super) fn stop(self, reply: Reply, orders: &Receiver<PendingOrder>) -> u8 {
+    pub(super) fn stop(self, reply: Reply, orders: Receiver<PendingOrder>) -> u8 {
         let grace = self.proxy.generation().config.shutdown_grace;
         self.proxy.stop_accepting();
         let open = counted(self.proxy.connections() as u64, "open connection");
@@ -33,7 +35,7 @@ impl Supervisor {
         self.event_log.note(EventKind::Process, false, &*text);
         reply.progress(text);
         let mut replies = vec![reply];
-        let all_ended = self.await_connections(grace, orders, &mut replies);
+        let all_ended = self.await_connections(grace, &orders, &mut replies);
         // This loop has ended; each of the following steps has a time limit of its own.
         let _busy = self.watched.busy(Duration::MAX);
         let progress = self.service_manager.extend_timeout(STEP_TIMEOUT);
@@ -54,6 +56,7 @@ impl Supervisor {
         });
         let table_saved = self.mode.stop();
         drop(self.path_lock);
+        drop(self.statistics_listener);
         drop(self.statistics_server);
         drop(progress);
         drop(self.watchdog);
@@ -76,6 +79,10 @@ impl Supervisor {
         for reply in replies {
             reply.done_with_exit(exit, text.clone(), Vec::new());
         }
+        // Drops the orders that came too late; their clients get an error.
+        drop(orders);
+        self.control.close(LAST_RESPONSES_TIMEOUT);
+        self.pid_file.release();
         exit
     }
 

@@ -34,7 +34,19 @@ const LOGGED_PAUSE: Duration = Duration::from_secs(1);
 
 /// A point in the process's time, in milliseconds. Zero is long before the start of the process, so
 /// that restored entries can have a time before it.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(
+    Clone,
+    Copy,
+    Debug,
+    Default,
+    PartialEq,
+    Eq,
+    PartialOrd,
+    Ord,
+    Hash,
+    serde::Serialize,
+    serde::Deserialize,
+)]
 pub struct Millis(pub u64);
 
 /// How long before the machine's boot [`Millis`] zero is: about 34 years.
@@ -88,6 +100,17 @@ impl Clock {
             }
         });
         Clock(())
+    }
+
+    /// The time that this clock has left out, for [`Clock::continue_after`].
+    pub fn left_out_ms(&self) -> u64 {
+        RUNNING.left_out_ms.load(Ordering::Acquire)
+    }
+
+    /// Makes this process's clock agree with that of another process on this machine, so that both
+    /// mean the same by a [`Millis`]. Call it before [`Clock::start`].
+    pub fn continue_after(left_out_ms: u64) {
+        RUNNING.left_out_ms.store(left_out_ms, Ordering::Release);
     }
 
     /// How long this process has run, from a point before its start.

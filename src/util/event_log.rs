@@ -40,7 +40,7 @@ pub struct Event {
 }
 
 /// What an event is about.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, serde::Deserialize)]
 #[cfg_attr(test, derive(ToSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum EventKind {
@@ -68,6 +68,10 @@ struct Events {
     kept: VecDeque<Event>,
     last_number: u64,
 }
+
+/// The events as the new process of an upgrade gets them.
+#[derive(Debug, Serialize, serde::Deserialize)]
+pub struct HandedEvents(Vec<(u64, SystemTime, EventKind, bool, String)>);
 
 impl EventLog {
     /// Adds an event that has just happened.
@@ -97,6 +101,35 @@ impl EventLog {
         let is_wanted = |event: &&Event| before.is_none_or(|before| event.number < before);
         let wanted = events.kept.iter().rev().filter(is_wanted);
         wanted.take(limit).cloned().collect()
+    }
+
+    /// All events that are kept.
+    pub fn hand_over(&self) -> HandedEvents {
+        let fields = |it: &Event| {
+            (
+                it.number,
+                it.time.0,
+                it.kind,
+                it.is_warning,
+                it.text.clone(),
+            )
+        };
+        HandedEvents(self.events().kept.iter().map(fields).collect())
+    }
+
+    /// Replaces all events by those of the old process.
+    pub fn take_over(&self, HandedEvents(handed): HandedEvents) {
+        let surplus = handed.len().saturating_sub(MAX_EVENTS);
+        let event = |(number, time, kind, is_warning, text)| Event {
+            number,
+            time: Timestamp(time),
+            kind,
+            is_warning,
+            text,
+        };
+        let kept: VecDeque<Event> = handed.into_iter().skip(surplus).map(event).collect();
+        let last_number = kept.back().map_or(0, |last| last.number);
+        *self.events() = Events { kept, last_number };
     }
 
     /// How many events were dropped.

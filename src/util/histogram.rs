@@ -10,6 +10,15 @@ pub struct Histogram {
     sum_us: u64,
 }
 
+/// The contents of a histogram, without its bounds.
+#[derive(Debug, serde::Serialize, serde::Deserialize)]
+pub struct Buckets {
+    /// The count of each bucket.
+    pub counts: Vec<u64>,
+    /// The sum of the durations.
+    pub sum_us: u64,
+}
+
 impl Histogram {
     /// An empty histogram. Its buckets end at these ascending bounds; one more has longer durations.
     pub fn new(bounds_us: &'static [u64]) -> Histogram {
@@ -38,6 +47,14 @@ impl Histogram {
     /// Adds another histogram with the same bounds.
     pub fn merge(&mut self, other: &Histogram) {
         self.add(other.counts.iter().copied(), other.sum_us);
+    }
+
+    /// Its contents.
+    pub fn buckets(&self) -> Buckets {
+        Buckets {
+            counts: self.counts.to_vec(),
+            sum_us: self.sum_us,
+        }
     }
 
     /// The number of durations.

@@ -36,3 +36,4 @@ mod random;
 mod reloads;
 mod secrets;
 mod slow_start;
+mod upgrades;

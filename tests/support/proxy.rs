@@ -4,14 +4,17 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
-use std::process::{Child, ChildStderr, Command, ExitStatus, Stdio};
+use std::process::{ChildStderr, Command, ExitStatus, Stdio};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{
+    Pid, Signal, WaitOptions, getpid, kill_process, set_child_subreaper, waitpid,
+};
+use tcpffee::control::pid_file::{self, Holder};
 use tempfile::TempDir;
 
-use super::wait::{PATIENCE, eventually, holds_within};
+use super::wait::{PATIENCE, eventually, eventually_some, holds_within};
 use super::{Log, Settings, process};
 
 /// The program under test.
@@ -35,6 +38,14 @@ impl ProxyFiles {
     /// A file in it.
     pub fn path(&self, name: &str) -> PathBuf {
         self.directory.path().join(name)
+    }
+
+    /// Makes this the program of a proxy that was started with [`Builder::installed`].
+    pub fn install(&self, program: &Path) -> PathBuf {
+        let (new, path) = (self.path("tcpffee.new"), self.path("tcpffee"));
+        std::os::unix::fs::symlink(program, &new).expect("a link can be made");
+        std::fs::rename(&new, &path).expect("it can be renamed");
+        path
     }
 
     /// The configuration file.
@@ -67,6 +78,7 @@ impl Default for ProxyFiles {
 /// Options for the start of a proxy.
 #[derive(Debug)]
 pub struct Builder {
+    program: PathBuf,
     text: String,
     state: ProxyFiles,
     env: Vec<(String, String)>,
@@ -112,6 +124,12 @@ impl Builder {
         self
     }
 
+    /// Starts it by a path at which [`ProxyFiles::install`] can put another program.
+    pub fn installed(mut self) -> Builder {
+        self.program = self.state.install(Path::new(BINARY));
+        self
+    }
+
     /// Standard error is a pipe that nobody reads.
     pub fn unread_stderr(mut self) -> Builder {
         self.unread_stderr = true;
@@ -138,6 +156,9 @@ impl Builder {
         let config_path = self.state.config_path();
         std::fs::write(&config_path, &self.text).expect("the configuration can be written");
         let mut command = self.command();
+        // The new process of an upgrade becomes a child of this one.
+        set_child_subreaper(Some(getpid())).expect("any process may adopt orphans");
+        #[expect(clippy::zombie_processes, reason = "`Proxy` waits for it by its id")]
         let mut child = command.spawn().expect("the proxy's binary can be started");
         let stderr = child.stderr.take().expect("standard error is a pipe");
         let (log, unread) = match self.unread_stderr {
@@ -145,7 +166,7 @@ impl Builder {
             false => (Log::read_from(stderr), None),
         };
         Proxy {
-            child,
+            pid: child.id(),
             log,
             state: self.state,
             env: self.env,
@@ -159,17 +180,17 @@ impl Builder {
 
     fn command(&self) -> Command {
         let mut command = match (self.descriptors, self.wrapper.split_first()) {
-            (None, None) => Command::new(BINARY),
+            (None, None) => Command::new(&self.program),
             (None, Some((program, arguments))) => {
                 let mut wrapped = Command::new(program);
-                wrapped.args(arguments).arg(BINARY);
+                wrapped.args(arguments).arg(&self.program);
                 wrapped
             }
             (Some(limit), _) => {
                 // The shell sets both limits and becomes the proxy: the process id stays.
                 let mut shell = Command::new("sh");
                 shell.args(["-c", &format!("ulimit -n {limit} && exec \"$0\" \"$@\"")]);
-                shell.arg(BINARY);
+                shell.arg(&self.program);
                 shell
             }
         };
@@ -186,7 +207,8 @@ impl Builder {
     }
 }
 
-fn environment(command: &mut Command, state: &ProxyFiles) {
+/// Gives a command the environment of a proxy with these files.
+pub fn environment(command: &mut Command, state: &ProxyFiles) {
     for name in [
         "TCPFFEE_KEY_TYPE",
         "TCPFFEE_KEY_FIRST_MESSAGE_SLICE_START",
@@ -293,7 +315,8 @@ pub fn subcommand(state: &ProxyFiles, arguments: &[&str]) -> CommandOutput {
 pub struct Proxy {
     /// Its standard error.
     pub log: Log,
-    child: Child,
+    /// A child of this process.
+    pid: u32,
     state: ProxyFiles,
     env: Vec<(String, String)>,
     descriptors: Option<u32>,
@@ -317,6 +340,7 @@ impl Proxy {
     /// Prepares a proxy with any text as its configuration.
     pub fn builder_from_text(text: impl Into<String>) -> Builder {
         Builder {
+            program: BINARY.into(),
             text: text.into(),
             state: ProxyFiles::new(),
             env: Vec::new(),
@@ -334,7 +358,7 @@ impl Proxy {
 
     /// The process id.
     pub fn pid(&self) -> u32 {
-        self.child.id()
+        self.pid
     }
 
     /// Its files.
@@ -428,15 +452,42 @@ impl Proxy {
 
     /// Sends a signal.
     pub fn signal(&self, signal: Signal) {
-        let pid = i32::try_from(self.pid()).ok().and_then(Pid::from_raw);
-        kill_process(pid.expect("a child has a process id"), signal)
-            .expect("the process is there until it is waited for");
+        kill_process(self.child(), signal).expect("the process is there until it is waited for");
+    }
+
+    fn child(&self) -> Pid {
+        Pid::from_raw(self.pid.cast_signed()).expect("a child has a process id")
+    }
+
+    /// `tcpffee upgrade`, which must succeed. Returns its output.
+    pub fn upgrade(&mut self) -> String {
+        let answer = self.subcommand(&["upgrade"]);
+        assert_eq!(answer.code, 0, "upgrade: {}", answer.text);
+        assert!(self.follow_upgrade().success());
+        answer.text
+    }
+
+    /// Waits for the end of the old process, and stands for the new one from now on.
+    pub fn follow_upgrade(&mut self) -> ExitStatus {
+        let status = self.wait_exit(PATIENCE);
+        self.pid = eventually_some("the PID file names another process", || self.successor());
+        self.exited = None;
+        status
+    }
+
+    fn successor(&self) -> Option<u32> {
+        match pid_file::look(&self.state.pid_path()) {
+            Ok(Holder::Running { pid }) => pid.filter(|&pid| pid != self.pid),
+            _ => None,
+        }
     }
 
     /// The exit status if it has ended.
     pub fn poll_exit(&mut self) -> Option<ExitStatus> {
         if self.exited.is_none() {
-            self.exited = self.child.try_wait().expect("a child can be waited for");
+            let ended = waitpid(Some(self.child()), WaitOptions::NOHANG);
+            let ended = ended.expect("a child can be waited for");
+            self.exited = ended.map(|(_, status)| ExitStatus::from_raw(status.as_raw()));
         }
         self.exited
     }
@@ -460,7 +511,9 @@ impl Proxy {
 
     /// `kill -9`.
     pub fn kill9(&mut self) {
-        let _ = self.child.kill();
+        if self.poll_exit().is_none() {
+            self.signal(Signal::KILL);
+        }
         self.wait_exit(PATIENCE);
     }
 
@@ -477,10 +530,17 @@ impl Proxy {
 impl Drop for Proxy {
     fn drop(&mut self) {
         if self.poll_exit().is_none() {
-            let _ = self.child.kill();
-            let _ = self.child.wait();
+            self.signal(Signal::KILL);
+            let _ = waitpid(Some(self.child()), WaitOptions::empty());
         }
         if std::thread::panicking() {
+            if let Some(new) = self
+                .successor()
+                .and_then(|pid| Pid::from_raw(pid.cast_signed()))
+                && matches!(waitpid(Some(new), WaitOptions::NOHANG), Ok(None))
+            {
+                let _ = kill_process(new, Signal::KILL);
+            }
             eprintln!("--- log of proxy {} ---\n{}", self.pid(), self.log.text());
         }
     }

@@ -9,6 +9,7 @@
 //! group: the same on a standalone node, the cluster's vote otherwise. No threads and no clock are
 //! involved; [`SharedChecks`] adds the locks.
 
+mod handover; // their state at an upgrade
 mod reload; // the checks of a new configuration, with the state of those before
 mod shared; // locks for changing and for reading
 #[cfg(test)]
@@ -32,6 +33,7 @@ use super::save::SavedState;
 use super::streak::{CheckState, Streak};
 use super::votes::VoteState;
 
+pub use handover::HandedChecks;
 pub(super) use shared::{SharedChecks, Writer};
 
 /// Called after a target or check has changed its state and the group's status was updated: with

@@ -160,7 +160,7 @@ impl Checks {
     }
 
     /// Updates the status of all groups, and first, on a standalone node, all verdicts.
-    fn update_all(&mut self) {
+    pub(super) fn update_all(&mut self) {
         for group in self.groups.values_mut() {
             if !self.follows_votes {
                 for check in &mut group.checks {

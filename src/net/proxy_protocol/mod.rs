@@ -73,7 +73,7 @@ impl Addresses {
 
 /// TLVs to send on. Without padding (`NOOP`), the network namespace (`NETNS`), which means nothing on
 /// another host, and the checksum (`CRC32C`), which is computed again.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct Tlvs {
     bytes: Box<[u8]>,
     is_checksummed: bool,

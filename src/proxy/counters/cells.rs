@@ -102,8 +102,8 @@ impl AddAssign<&GroupTraffic> for GroupTraffic {
 /// The cells of all workers.
 #[derive(Debug)]
 pub struct Cells {
-    ports: CellMap<u16, PortCell>,
-    groups: CellMap<GroupId, GroupCell>,
+    pub(super) ports: CellMap<u16, PortCell>,
+    pub(super) groups: CellMap<GroupId, GroupCell>,
 }
 
 impl Cells {
@@ -188,7 +188,7 @@ fn find<K: Copy + Ord + Hash, C: Default>(
     if let Some(cell) = found.get(&key) {
         return cell;
     }
-    let cell = cells.get(key, worker);
+    let cell = cells.get(Some(key), worker);
     if found.len() >= cells.max_keys {
         found.clear(); // those in use are found again at once
     }
@@ -200,7 +200,7 @@ fn find<K: Copy + Ord + Hash, C: Default>(
 type ByKey<K, C> = BTreeMap<(Option<K>, usize), &'static C>;
 
 #[derive(Debug)]
-struct CellMap<K, C: 'static> {
+pub(super) struct CellMap<K, C: 'static> {
     max_keys: usize,
     cells: Mutex<KnownCells<K, C>>,
 }
@@ -224,15 +224,15 @@ impl<K: Copy + Ord, C: Default> CellMap<K, C> {
 
     /// The cell of a key for a worker, made at the first call. It is never freed: there is one for
     /// each worker and key, up to the limit.
-    fn get(&self, key: K, worker: usize) -> &'static C {
+    pub fn get(&self, key: Option<K>, worker: usize) -> &'static C {
         let mut cells = self.lock();
-        let mut same_key = cells.by_key.range((Some(key), 0)..=(Some(key), usize::MAX));
+        let mut same_key = cells.by_key.range((key, 0)..=(key, usize::MAX));
         let is_known = same_key.next().is_some();
         let has_own = is_known || cells.keys < self.max_keys;
-        if has_own && !is_known {
+        if has_own && !is_known && key.is_some() {
             cells.keys += 1;
         }
-        let key = (has_own.then_some(key), worker);
+        let key = (key.filter(|_| has_own), worker);
         if let Some(cell) = cells.by_key.get(&key) {
             return cell;
         }
@@ -242,7 +242,7 @@ impl<K: Copy + Ord, C: Default> CellMap<K, C> {
         cell
     }
 
-    fn all(&self) -> Arc<ByKey<K, C>> {
+    pub fn all(&self) -> Arc<ByKey<K, C>> {
         Arc::clone(&self.lock().by_key)
     }
 

@@ -5,6 +5,7 @@
 //! locked instruction, and without touching another worker's cache lines. [`View`] adds them up.
 
 mod cells; // finds and sums the cells of ports and groups
+mod handover; // the counts at an upgrade
 mod view; // the sums, for statistics
 
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -16,6 +17,7 @@ use super::End;
 use super::session::Session;
 
 pub use cells::{Cells, GroupTraffic, OTHER_PORT, PortTraffic, WorkerCells};
+pub use handover::HandedCounters;
 pub use view::View;
 
 /// Limits of the buckets for connect times.

@@ -14,7 +14,7 @@
 
 use std::hash::BuildHasher;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, OnceLock, PoisonError};
+use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use crossbeam_utils::CachePadded;
@@ -81,6 +81,13 @@ impl Shard {
     }
 }
 
+/// The buckets that are not full, as the new process of an upgrade gets them.
+#[derive(Debug, serde::Serialize, serde::Deserialize)]
+pub struct HandedRates {
+    full_at_ns: Vec<(ClientIp, u64)>,
+    forgotten: u64,
+}
+
 impl ClientRates {
     /// Takes a token for a connection. Returns false if there is none. `paused`: how long this
     /// process could not accept connections; the client may have made that many more meanwhile.
@@ -88,16 +95,9 @@ impl ClientRates {
         let token_ns = rate.interval_ns();
         let paused_ns = u64::try_from(paused.as_nanos()).unwrap_or(u64::MAX);
         let ahead_ns = SECOND_NS.saturating_sub(token_ns).saturating_add(paused_ns);
-        let hash = self.hasher.hash_one(client);
-        let shards = self.shards.get_or_init(|| {
-            let shards = (0..SHARDS).map(|_| CachePadded::new(Mutex::new(Shard::new())));
-            shards.collect()
-        });
-        let mut shard = shards[hash as usize % SHARDS]
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let (mut shard, set) = self.set_of(client);
         let now_ns = shard.advance(now);
-        let set = &mut shard.sets[(hash >> 32) as usize % SETS];
+        let set = &mut shard.sets[set];
         let own = set.iter_mut().find(|bucket| bucket.client == client);
         let (full_at_ns, bucket) = match own {
             Some(bucket) => {
@@ -122,6 +122,47 @@ impl ClientRates {
             full_at_ns: full_at_ns.saturating_add(token_ns),
         };
         true
+    }
+
+    /// The client's shard, and its set there.
+    fn set_of(&self, client: ClientIp) -> (MutexGuard<'_, Shard>, usize) {
+        let hash = self.hasher.hash_one(client);
+        let shards = self.shards.get_or_init(|| {
+            let shards = (0..SHARDS).map(|_| CachePadded::new(Mutex::new(Shard::new())));
+            shards.collect()
+        });
+        let shard = shards[hash as usize % SHARDS].lock();
+        (
+            shard.unwrap_or_else(PoisonError::into_inner),
+            (hash >> 32) as usize % SETS,
+        )
+    }
+
+    pub fn hand_over(&self, now: Millis) -> HandedRates {
+        let mut full_at_ns = Vec::new();
+        for shard in self.shards.get().into_iter().flatten() {
+            let mut shard = shard.lock().unwrap_or_else(PoisonError::into_inner);
+            let now_ns = shard.advance(now);
+            let used = shard
+                .sets
+                .iter()
+                .flatten()
+                .filter(|it| it.full_at_ns > now_ns);
+            full_at_ns.extend(used.map(|it| (it.client, it.full_at_ns)));
+        }
+        HandedRates {
+            full_at_ns,
+            forgotten: self.forgotten(),
+        }
+    }
+
+    pub fn take_over(&self, handed: HandedRates) {
+        self.forgotten.store(handed.forgotten, Ordering::Relaxed);
+        for (client, full_at_ns) in handed.full_at_ns {
+            let (mut shard, set) = self.set_of(client);
+            let soonest = shard.sets[set].iter_mut().min_by_key(|it| it.full_at_ns);
+            *soonest.expect("a set has buckets") = Bucket { client, full_at_ns };
+        }
     }
 
     /// How many clients were forgotten before their bucket was full.

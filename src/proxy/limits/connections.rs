@@ -61,6 +61,11 @@ impl Connections {
         false
     }
 
+    /// Counts a connection that is open already, whatever the limit.
+    pub fn count_existing(&self) {
+        self.open.fetch_add(1, Ordering::SeqCst);
+    }
+
     /// A connection has ended.
     pub fn leave(&self) {
         self.open.fetch_sub(1, Ordering::SeqCst);

@@ -17,6 +17,10 @@ use crate::proxy::limits::buffered_bytes::BufferedBytes;
 use super::pipes::{Pipe, PipePool};
 use super::stream::Stream;
 
+#[path = "direction_handover.rs"]
+mod handover;
+pub use handover::HandedDirection;
+
 /// Size of the worker's buffer.
 pub const BUFFER_BYTES: usize = 64 * 1024;
 /// After [`HEAVY_READS`] reads in a row of at least this size a direction splices.
@@ -27,7 +31,7 @@ const THIN_BYTES: usize = 4 * 1024;
 const THIN_SPLICES: u8 = 8;
 
 /// Whether a direction goes on.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub enum Flow {
     /// More bytes may come.
     Open,

@@ -28,7 +28,7 @@ struct BindOptions {
 }
 
 /// What a reload may change.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct ListenOptions {
     backlog: u32,
     keepalive: Duration,

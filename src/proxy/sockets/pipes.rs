@@ -59,7 +59,7 @@ impl PipePool {
         if let Some(pipe) = self.idle.pop_back() {
             return Some(pipe);
         }
-        if self.open == self.limit {
+        if self.open >= self.limit {
             return None;
         }
         if self.copies_left > 0 {
@@ -72,6 +72,11 @@ impl PipePool {
             None => self.copies_left = COPIES_AFTER_REFUSAL,
         }
         pipe
+    }
+
+    /// Counts a pipe that comes from another process, whatever the limit.
+    pub fn count_existing(&mut self) {
+        self.open += 1;
     }
 
     /// Takes a pipe back. It is closed if there are bytes left in it.

@@ -10,6 +10,7 @@ use mio::{Interest, Poll};
 use rustix::io::Errno;
 use rustix::net::sockopt;
 
+use crate::net::channel::{Descriptor, Incoming, Outgoing};
 use crate::net::sys;
 use crate::proxy::worker::arena::Subject;
 
@@ -41,7 +42,7 @@ pub struct Stream {
 /// It never delays the first send. So TCP_NODELAY is set on a target's socket only before the second
 /// send, which most short connections never reach. A client's socket inherits it from the listener,
 /// and a Unix socket has no such delay.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 enum Nagle {
     /// Nothing has been sent.
     Unsent,
@@ -194,5 +195,38 @@ impl Stream {
             Watch::Nothing => poll.registry().register(source, token, interest),
             Watch::Reading | Watch::Both => poll.registry().reregister(source, token, interest),
         }
+    }
+}
+
+/// A stream as the new process of an upgrade gets it. The event loop there reports anew whether it
+/// is ready; an error is reported only once.
+#[derive(Debug, serde::Serialize, serde::Deserialize)]
+pub struct HandedStream {
+    socket: Descriptor,
+    nagle: Nagle,
+    is_unix: bool,
+    is_reset: bool,
+    is_lost: bool,
+}
+
+impl Stream {
+    pub fn hand_over<'a>(&'a self, attached: &mut Outgoing<'a>) -> HandedStream {
+        HandedStream {
+            socket: attached.descriptor(&self.socket),
+            nagle: self.nagle,
+            is_unix: self.is_unix,
+            is_reset: self.is_reset,
+            is_lost: self.is_lost,
+        }
+    }
+
+    pub fn take_over(handed: HandedStream, attached: &mut Incoming) -> io::Result<Stream> {
+        let socket = attached.descriptor(handed.socket)?;
+        Ok(Stream {
+            readable: handed.is_reset,
+            is_reset: handed.is_reset,
+            is_lost: handed.is_lost,
+            ..Stream::new(socket, handed.nagle, handed.is_unix)
+        })
     }
 }

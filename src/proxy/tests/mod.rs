@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use crate::config::{self, Config, GroupId, KeyType};
 use crate::groups::{GroupCounters, GroupRegistry, Groups, SharedStatus};
 use crate::stick_table::{
-    Assignment, EntryRef, Refusal, Route, RouteRequest, Stale, StickTable, Ticket,
+    Assignment, EntryRef, Refusal, Route, RouteRequest, Stale, StickTable, Ticket, UsedEntry,
 };
 use crate::util::clock::{Clock, Millis};
 use crate::util::watched_loops::WatchedLoops;
@@ -61,6 +61,12 @@ impl LateTable {
 }
 
 impl StickTable for LateTable {
+    fn describe(&self, _: EntryRef) -> Option<UsedEntry> {
+        None
+    }
+    fn adopt(&self, _: &UsedEntry, _: bool, _: Millis) -> EntryRef {
+        EntryRef::STALE
+    }
     fn route(&self, ask: &RouteRequest<'_>) -> Route {
         let mut seen = self.seen();
         seen.slots.push(ask.slot_in);
@@ -136,6 +142,7 @@ impl Rig {
         let table = Arc::new(LateTable::default());
         let registry = Arc::new(GroupRegistry::new(2));
         let parts = Parts {
+            inherited: Default::default(),
             workers: 2,
             key_type: KeyType::Ip,
             sticks: Arc::clone(&table) as Arc<dyn StickTable>,
@@ -148,6 +155,7 @@ impl Rig {
             watched_loops: WatchedLoops::default(),
         };
         let proxy = Proxy::start(config, parts, health(), &|_| Vec::new()).expect("starts");
+        proxy.resume();
         Rig {
             proxy,
             table,

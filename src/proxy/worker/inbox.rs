@@ -15,13 +15,13 @@ use crate::proxy::End;
 use crate::proxy::sockets::listener::ListenOptions;
 use crate::stick_table::{Route, Ticket};
 
+use super::Worker;
 use super::arena::{SessionId, Subject};
 
 /// Tasks that may wait for one worker.
 const MAX_TASKS: usize = 64;
 
 /// What the proxy's owner has a worker do.
-#[derive(Debug)]
 pub enum WorkerTask {
     /// Accept from these listening sockets, which have these options.
     Listen(Vec<(SocketAddr, OwnedFd)>, ListenOptions),
@@ -31,6 +31,12 @@ pub enum WorkerTask {
     NewGeneration,
     /// Reset every connection, for this reason.
     ResetAll(End),
+    /// Touch no socket until `Resume`.
+    Pause,
+    /// End a pause.
+    Resume,
+    /// Call this in the worker's thread.
+    Call(Box<dyn FnOnce(&mut Worker) + Send>),
     /// End the thread.
     Quit,
 }

@@ -92,6 +92,7 @@ pub struct Worker {
     tasks: Receiver<WorkerTask>,
     /// There may be more tasks to carry out.
     has_tasks: bool,
+    is_paused: bool,
     quits: bool,
 }
 
@@ -121,6 +122,7 @@ impl Worker {
             next_drain_check: None,
             tasks,
             has_tasks: false,
+            is_paused: false,
             quits: false,
             shared,
         }
@@ -130,7 +132,7 @@ impl Worker {
     pub fn run(mut self, watched: &WatchedLoop) {
         let mut events = Events::with_capacity(BATCH);
         let mut due = Vec::new();
-        while !self.quits {
+        loop {
             self.wait(&mut events);
             self.now = self.shared.clock.now();
             let waiting = events.iter().count() + self.ready.len();
@@ -155,6 +157,10 @@ impl Worker {
             }
             if self.has_tasks {
                 self.run_tasks();
+                self.wait_while_paused(watched);
+                if self.quits {
+                    return;
+                }
             }
             self.serve_ready();
             self.timers.expire(&mut self.sessions, self.now, &mut due);
@@ -383,6 +389,9 @@ impl Worker {
     /// Carries out some of the tasks. One that concerns many listeners takes several turns.
     fn run_tasks(&mut self) {
         for _ in 0..LISTENERS_PER_TURN {
+            if self.is_paused {
+                return;
+            }
             if self.do_listener_task() {
                 continue;
             }
@@ -396,6 +405,16 @@ impl Worker {
         }
     }
 
+    /// Carries out tasks, but leaves all changes of listeners for later.
+    fn wait_while_paused(&mut self, watched: &WatchedLoop) {
+        while self.is_paused && !self.quits {
+            let _idle = watched.busy(Duration::MAX); // the supervisor limits the pause
+            let task = self.tasks.recv().unwrap_or(WorkerTask::Quit);
+            self.now = self.shared.clock.now();
+            self.run_task(task);
+        }
+    }
+
     fn run_task(&mut self, task: WorkerTask) {
         match task {
             WorkerTask::Listen(sockets, options) => self.add_listeners(sockets, options),
@@ -406,6 +425,9 @@ impl Worker {
                     self.close(id, end);
                 }
             }
+            WorkerTask::Pause => self.is_paused = true,
+            WorkerTask::Resume => self.is_paused = false,
+            WorkerTask::Call(call) => call(self),
             WorkerTask::Quit => self.quits = true,
         }
     }

@@ -161,6 +161,14 @@ impl Statistics {
         self.recent_problems().update(count, Instant::now());
     }
 
+    /// What was counted so far is no recent problem: it comes from the process before an upgrade.
+    pub(super) fn dismiss_past_problems(&self) {
+        self.note_recent_problems();
+        for (_, grew_at) in &mut self.recent_problems().0 {
+            *grew_at = None;
+        }
+    }
+
     fn recent_problems(&self) -> MutexGuard<'_, RecentProblems> {
         self.recent_problems
             .lock()

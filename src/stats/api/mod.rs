@@ -13,6 +13,7 @@ pub mod cluster_node; // /api/v1/raft: how this node serves, and what the cluste
 pub mod config; // /api/v1/config
 pub mod events; // /api/v1/events
 pub mod groups; // /api/v1/groups
+pub mod handover; // no path: the counts that outlive an upgrade
 pub mod health; // /api/v1/health
 pub mod healthchecks; // /api/v1/healthchecks
 pub mod overview; // /api/v1/

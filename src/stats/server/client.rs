@@ -119,6 +119,11 @@ impl Client {
         &mut self.stream
     }
 
+    /// Whether it has got a response, and has not begun another request.
+    pub fn is_between_requests(&self) -> bool {
+        self.stage() == Stage::Request && self.requests > 0 && self.received.is_empty()
+    }
+
     /// How far it is.
     pub fn stage(&self) -> Stage {
         match self.phase {

@@ -28,6 +28,8 @@ const ACCEPTS_PER_TURN: usize = 64;
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// How often the handler's tick is called; also the longest sleep.
 const TICK: Duration = Duration::from_secs(1);
+/// How long requests that are under way may take when the server stops.
+const LAST_REQUESTS: Duration = Duration::from_millis(500);
 /// Priority of this thread and of the backend's: below the proxy's workers.
 const NICENESS: i32 = 5;
 
@@ -43,6 +45,8 @@ pub struct EventLoop {
     listener: TcpListener,
     is_accept_due: bool,
     accept_again: Option<Instant>,
+    /// Set when the server stops.
+    ends_at: Option<Instant>,
     clients: Vec<Option<Client>>,
     free_slots: Vec<usize>,
     last_serial: u64,
@@ -93,6 +97,7 @@ impl EventLoop {
             listener,
             is_accept_due: true,
             accept_again: None,
+            ends_at: None,
             clients: (0..max_clients).map(|_| None).collect(),
             free_slots: (0..max_clients).rev().collect(),
             last_serial: 0,
@@ -106,11 +111,11 @@ impl EventLoop {
         Ok((event_loop, waker))
     }
 
-    /// Serves clients until `is_stopped` is set.
+    /// Serves clients until `is_stopped` is set, and those with a request under way a moment longer.
     pub fn run(mut self, is_stopped: &AtomicBool) {
         let mut events = Events::with_capacity(MAX_CLIENTS);
         let mut next_tick = self.now;
-        while !is_stopped.load(Ordering::Acquire) {
+        while !self.has_ended() {
             match self.poll.poll(&mut events, Some(self.sleep())) {
                 Err(error) if error.kind() == ErrorKind::Interrupted => continue,
                 result => result.expect("an event loop that was created can be polled"),
@@ -127,6 +132,10 @@ impl EventLoop {
                     Token(token) => self.advance_client(token - FIRST_CLIENT),
                 }
             }
+            if is_stopped.load(Ordering::Acquire) {
+                self.ends_at.get_or_insert(self.now + LAST_REQUESTS);
+                self.is_accept_due = false;
+            }
             self.accept();
             self.close_expired();
             self.backend.restart_if_due(self.poll.registry(), self.now);
@@ -139,6 +148,15 @@ impl EventLoop {
         }
     }
 
+    fn has_ended(&self) -> bool {
+        let are_answered = || {
+            self.present()
+                .all(|(_, client)| client.is_between_requests())
+        };
+        self.ends_at
+            .is_some_and(|at| self.now >= at || are_answered())
+    }
+
     /// How long the loop may sleep if nothing happens.
     fn sleep(&self) -> Duration {
         let deadlines = self.clients.iter().flatten().map(|client| client.deadline);
@@ -147,7 +165,11 @@ impl EventLoop {
             (true, again) => again,
             (false, _) => None,
         };
-        let first = deadlines.chain(accept).chain(self.backend.due()).min();
+        let first = deadlines
+            .chain(accept)
+            .chain(self.ends_at)
+            .chain(self.backend.due())
+            .min();
         // The poll rounds up to whole milliseconds, so it does not spin before a deadline.
         let until = first.map_or(TICK, |first| first.saturating_duration_since(self.now));
         until.min(TICK)

@@ -368,7 +368,7 @@ pub(super) fn get_time(reader: &mut Reader<'_>) -> Result<LogTime> {
 const IPV4: u8 = 1;
 const SLICE: u8 = 2;
 
-pub(super) fn put_key(out: &mut Vec<u8>, key: KeyRef<'_>) {
+pub(in crate::stick_table) fn put_key(out: &mut Vec<u8>, key: KeyRef<'_>) {
     let slice = if key.slice.is_some() { SLICE } else { 0 };
     match key.ip.ipv4_octets() {
         Some(ipv4) => {
@@ -385,7 +385,7 @@ pub(super) fn put_key(out: &mut Vec<u8>, key: KeyRef<'_>) {
     }
 }
 
-pub(super) fn get_key(reader: &mut Reader<'_>) -> Result<Key> {
+pub(in crate::stick_table) fn get_key(reader: &mut Reader<'_>) -> Result<Key> {
     let flags = reader.u8()?;
     if flags & !(IPV4 | SLICE) != 0 {
         return Err(Malformed::UnknownKind(flags));

@@ -11,7 +11,7 @@
 //! [`Replica`] is the part that workers read while the log is applied: the entries, and what is
 //! agreed on ([`Agreed`]). The rest of the state belongs to the thread that applies the log.
 
-mod codec; // commands and results as bytes
+pub(super) mod codec; // commands and results as bytes
 pub mod command; // what nodes propose, and the results
 
 mod machine; // connects the state to Raft

@@ -7,13 +7,14 @@
 //! 2. `shard.rs`: connections open and close on the entry (`entry.rs`, `lists.rs`).
 //! 3. `expiry.rs`: the entry expires, or is evicted from a full table.
 //! 4. `save/`: the entry is saved, with `journal_queue.rs`, and comes back after a restart with
-//!    `restore.rs`.
+//!    `restore.rs`. An upgrade copies it with `handover.rs`.
 //!
 //! Each shard has a mutex. It is held for one operation on one entry, or for at most
 //! [`SLOTS_PER_LOCK`](crate::stick_table::store::SLOTS_PER_LOCK) of them. No thread holds two.
 
 pub(super) mod entry;
 mod expiry;
+mod handover;
 mod journal_queue;
 pub(super) mod lists;
 mod restore;
@@ -37,8 +38,10 @@ use super::listing::{EntryView, ListedEntry, Moment, Shard as _, Sharded};
 use super::store::{KeyHasher, SHARDS, StoredEntry, shard_of};
 use super::{
     Assignment, Client, EntryRef, KeyRef, Refusal, Route, RouteRequest, Stale, StickTable,
+    UsedEntry,
 };
 use entry::EntryState;
+pub use handover::TableCopy;
 use journal_queue::JournalSignal;
 use lists::{NEVER, Visits};
 pub use restore::{Remaining, RestoredEntry};
@@ -463,6 +466,14 @@ impl StickTable for Table {
         tried: &[GroupId],
     ) -> Route {
         moved(self.move_on(request, assignment, tried, false))
+    }
+
+    fn describe(&self, entry: EntryRef) -> Option<UsedEntry> {
+        self.describe_entry(entry)
+    }
+
+    fn adopt(&self, used: &UsedEntry, is_open: bool, now: Millis) -> EntryRef {
+        self.adopt_entry(used, is_open, now)
     }
 
     fn abandoned(&self, entry: EntryRef, now: Millis) {

@@ -60,7 +60,7 @@ impl Table {
                 Remaining::Full => Duration::ZERO,
                 Remaining::Left(left) => settings.expiration.saturating_sub(left),
             };
-            shard.restore(ip_hash, entry, now - spent);
+            shard.restore(ip_hash, key, entry.group, entry.returned, now - spent);
             self.group_counts.add(entry.group, 1);
             restored += 1;
         }

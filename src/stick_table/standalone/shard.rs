@@ -2,18 +2,17 @@
 //!
 //! A shard knows group ids only. The table keeps the groups' counters in step.
 
-use std::collections::VecDeque;
+use std::collections::{HashSet, VecDeque};
 
 use crate::config::GroupId;
 use crate::stick_table::counts::ShardCounts;
 use crate::stick_table::listing::{self, ListedEntry};
 use crate::stick_table::store::{KeyHasher, NO_SLOT, SHARDS, SLOTS_PER_LOCK, Store, StoredEntry};
-use crate::stick_table::{ClientIp, EntryRef, KeyRef, Settings};
+use crate::stick_table::{ClientIp, EntryRef, Key, KeyRef, Settings};
 use crate::util::clock::Millis;
 
 use super::entry::{Entry, EntryState, SliceKey};
 use super::lists::{IdleLists, RoutedLists, Visits};
-use super::restore::RestoredEntry;
 
 /// What a shard's lock guards.
 #[derive(Debug)]
@@ -25,6 +24,8 @@ pub(in crate::stick_table) struct Shard {
     pub settings: Settings,
     /// Slots whose entries are not in the journal yet, in the order in which they became active.
     pub journal_queue: VecDeque<u32>,
+    /// The keys that have changed, while the table is being copied for an upgrade.
+    pub changed: Option<HashSet<Key>>,
     routed: RoutedLists,
     latest_now: Millis,
     next_version: u64,
@@ -51,6 +52,7 @@ impl Shard {
             counts: ShardCounts::default(),
             settings,
             journal_queue: VecDeque::new(),
+            changed: None,
             routed: RoutedLists::default(),
             latest_now: Millis(0),
             // Each shard starts elsewhere and counts in steps of SHARDS: no two share a version.
@@ -118,6 +120,7 @@ impl Shard {
     /// Gives an entry to another group: provisional, with a new version and one connection
     /// connecting. Existing references become stale.
     pub fn reassign(&mut self, slot: u32, group: GroupId, now: Millis) {
+        self.note_change(slot);
         self.leave_idle_list(slot);
         let version = self.take_version();
         let expiration = self.settings.expiration;
@@ -148,12 +151,14 @@ impl Shard {
     /// An entry was just routed: it is the latest of its address.
     pub fn note_routed(&mut self, slot: u32) {
         if self.store[slot].slice.is_some() {
+            self.note_change(slot);
             self.routed.move_to_front(&mut self.store, slot);
         }
     }
 
     /// A connection of the entry is established.
     pub fn open(&mut self, slot: u32, now: Millis) {
+        self.note_change(slot);
         self.leave_idle_list(slot);
         let entry = &mut self.store[slot];
         if !entry.is_provisional() && !entry.returned {
@@ -172,6 +177,7 @@ impl Shard {
 
     /// An established connection of the entry has ended.
     pub fn close(&mut self, slot: u32, now: Millis) {
+        self.note_change(slot);
         let entry = &mut self.store[slot];
         debug_assert!(entry.open > 0, "closed more often than established");
         if entry.open == 0 {
@@ -213,6 +219,7 @@ impl Shard {
 
     /// Removes an entry and returns its group.
     pub fn remove(&mut self, slot: u32) -> GroupId {
+        self.note_change(slot);
         self.leave_idle_list(slot);
         if self.store[slot].slice.is_some() {
             self.routed.remove(&mut self.store, slot);
@@ -251,13 +258,26 @@ impl Shard {
     }
 
     /// Adds a saved entry, active and idle. Entries have to come in the order of their activity.
-    pub fn restore(&mut self, ip_hash: u64, restored: &RestoredEntry, activity: Millis) {
-        let slot = self.insert(ip_hash, restored.key.as_ref(), restored.group, activity);
+    pub fn restore(
+        &mut self,
+        ip_hash: u64,
+        key: KeyRef<'_>,
+        group: GroupId,
+        returned: bool,
+        activity: Millis,
+    ) {
+        let slot = self.insert(ip_hash, key, group, activity);
         let entry = &mut self.store[slot];
-        entry.returned = restored.returned;
+        entry.returned = returned;
         entry.connecting = 0;
         entry.state = EntryState::Active;
         self.idle.push(&mut self.store, slot);
+    }
+
+    fn note_change(&mut self, slot: u32) {
+        if let Some(changed) = &mut self.changed {
+            changed.insert(self.store[slot].key().to_key());
+        }
     }
 
     fn leave_idle_list(&mut self, slot: u32) {

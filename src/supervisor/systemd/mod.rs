@@ -17,6 +17,7 @@ pub mod watchdog;
 
 use std::ffi::OsString;
 use std::fmt;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, Once, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
@@ -45,6 +46,8 @@ struct Connection {
     status: Mutex<Status>,
     /// Whether a failed message has been logged.
     warned: Once,
+    /// Another process is the main process of the service: nothing is sent.
+    is_silent: AtomicBool,
     watchdog_timeout: Option<Duration>,
 }
 
@@ -85,6 +88,7 @@ impl ServiceManager {
                     socket,
                     status: Mutex::default(),
                     warned: Once::new(),
+                    is_silent: AtomicBool::new(false),
                     watchdog_timeout: watchdog_timeout(vars, pid),
                 })),
             },
@@ -127,6 +131,19 @@ impl ServiceManager {
     /// The start or the stop makes progress, and may take another [`EXTENSION`].
     pub fn progress(&self, text: &str) {
         self.send(Some(text), |message| message.extend_timeout(EXTENSION));
+    }
+
+    /// Another process is the main process of the service from now on.
+    pub fn hand_over(&self, pid: u32) {
+        self.send(None, |message| message.main_pid(pid).watchdog());
+        self.set_main(false);
+    }
+
+    /// Only the main process of the service may send messages.
+    pub fn set_main(&self, is_main: bool) {
+        if let Some(connection) = &self.connection {
+            connection.is_silent.store(!is_main, Ordering::SeqCst);
+        }
     }
 
     /// The process could not start.
@@ -175,6 +192,9 @@ impl ServiceManager {
 impl Connection {
     /// Sends under the lock of the status, so that the last status set is also the last one sent.
     fn send(&self, text: Option<&str>, add: impl FnOnce(Message) -> Message, with_status: bool) {
+        if self.is_silent.load(Ordering::SeqCst) {
+            return;
+        }
         let mut status = self.status();
         if let Some(text) = text {
             text.clone_into(&mut status.text);

@@ -39,6 +39,10 @@ impl Message {
         self.assign("STOPPING", "1")
     }
 
+    pub fn main_pid(self, pid: u32) -> Message {
+        self.assign("MAINPID", &pid.to_string())
+    }
+
     pub fn watchdog(self) -> Message {
         self.assign("WATCHDOG", "1")
     }

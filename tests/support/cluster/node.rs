@@ -133,6 +133,11 @@ impl Node {
         ended
     }
 
+    /// `tcpffee upgrade`, which must succeed. Returns its output.
+    pub fn upgrade(&mut self) -> String {
+        self.process_mut().upgrade()
+    }
+
     /// SIGSTOP.
     pub fn pause(&self) {
         self.process().signal(Signal::STOP);

@@ -77,6 +77,7 @@ pub(super) enum Request {
     ChangeMembership(Change, Sender<Result<Position, ChangeError>>),
     Fence(Index, Sender<bool>),
     FormCluster(FormRequest, Sender<FormResult>),
+    StepDown(Sender<bool>),
     TakeSnapshot,
     Call(Box<dyn FnOnce() + Send>),
     Stop,
@@ -181,6 +182,12 @@ impl Handle {
     /// If this node does not lead or does not answer, or if the other one cannot lead.
     pub fn transfer_leadership(&self, to: NodeId) -> Result<(), RequestError<TransferError>> {
         Ok(self.request(|reply| Request::TransferLeadership(to, reply))??)
+    }
+
+    /// Begins to transfer leadership to the best successor. Returns false if this node does not
+    /// lead, or there is no successor.
+    pub fn step_down(&self) -> bool {
+        self.answer_to(Request::StepDown).unwrap_or(false)
     }
 
     /// Changes the membership. The change applies at once, and is final when the returned position
@@ -303,6 +310,9 @@ impl<F: Files> Node<F> {
             }
             Request::FormCluster(request, reply) => {
                 let _ = reply.send(self.bootstrap.form_cluster(request));
+            }
+            Request::StepDown(reply) => {
+                let _ = reply.send(self.step_down());
             }
             Request::TakeSnapshot => self.snapshots.is_requested = true,
             Request::Call(callback) => callback(),

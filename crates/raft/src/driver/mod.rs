@@ -57,7 +57,7 @@ pub use config::{
     StartError,
 };
 pub use handle::{Handle, RequestError};
-pub use node::start;
+pub use node::{start, start_with_lease};
 pub use peers::Conflict;
 pub use status::{Counters, Status, Trouble};
 pub use system::boot_time;

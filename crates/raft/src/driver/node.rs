@@ -126,6 +126,22 @@ enum Stopping {
 pub fn start<F: Files>(
     files: F,
     config: Config,
+    make_machine: MakeMachine,
+    seed: Option<Seed>,
+    notify: Notify,
+) -> Result<Handle, StartError> {
+    let lease = LeaseWriter::new(config.settings.hit_lease_ms);
+    start_with_lease(files, config, lease, make_machine, seed, notify)
+}
+
+/// [`start`] for an owner that needs the reader of the lease before the node can start.
+///
+/// # Errors
+/// As [`start`].
+pub fn start_with_lease<F: Files>(
+    files: F,
+    config: Config,
+    lease: LeaseWriter,
     mut make_machine: MakeMachine,
     seed: Option<Seed>,
     notify: Notify,
@@ -173,7 +189,6 @@ pub fn start<F: Files>(
     let (proposal_sender, proposals) = queue(Some(MAX_QUEUED_PROPOSALS), &waker);
     // Requests are few, and may come from the node's own thread.
     let (request_sender, requests) = queue(None, &waker);
-    let lease = LeaseWriter::new(config.settings.hit_lease_ms);
     let lease_reader = lease.reader();
     let unfinished_form = instance.unfinished_form;
     let mut node = Node {
@@ -357,6 +372,16 @@ impl<F: Files> Node<F> {
     /// Begins to stop. A leader first transfers leadership to the voter that has most of the log,
     /// so that the cluster does not wait for an election timeout.
     pub(super) fn begin_to_stop(&mut self) {
+        let deadline = self.now.plus(self.config.settings.election_max_ms);
+        self.stopping = match self.step_down() {
+            true => Stopping::TransferringLeadership(deadline),
+            false => Stopping::Now,
+        };
+    }
+
+    /// Begins to transfer leadership to the voter with the longest log. Returns false if this node
+    /// does not lead, or there is no successor.
+    pub(super) fn step_down(&mut self) -> bool {
         let core = &mut self.instance.core;
         let timeout_ms = self.config.settings.election_max_ms;
         let is_alive = |peer: &PeerProgress| peer.silent_ms.is_some_and(|ms| ms < timeout_ms);
@@ -365,12 +390,7 @@ impl<F: Files> Node<F> {
             .into_iter()
             .filter(|peer| is_alive(peer) && core.is_voter(peer.id))
             .max_by_key(|peer| peer.matched);
-        let transferred = successor.map(|peer| core.transfer_leadership(peer.id));
-        self.stopping = match transferred {
-            Some(Ok(())) => Stopping::TransferringLeadership(self.now.plus(timeout_ms)),
-            // This node does not lead, or there is no successor.
-            Some(Err(_)) | None => Stopping::Now,
-        };
+        successor.is_some_and(|peer| core.transfer_leadership(peer.id).is_ok())
     }
 
     fn end(&mut self) {

@@ -123,7 +123,8 @@ impl Cluster {
         let handle = handle.expect("the node starts");
         let config = self.checks_config(number, "");
         let saved = self.folder.path().join(format!("{number}.healthchecks"));
-        let prepared = Prepared::new(&config, &saved).expect("health checks");
+        let mut prepared = Prepared::new(&config, &saved).expect("health checks");
+        prepared.restore(&saved, None).expect("the state file");
         let status = prepared.plan().status(GroupId(1));
         let changes = Arc::clone(&self.nodes[number].changes);
         let health = prepared.start(Dependencies {

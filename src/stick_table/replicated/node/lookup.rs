@@ -12,6 +12,7 @@ use crate::stick_table::replicated::command::{AssignedEntry, Op};
 use crate::stick_table::replicated::replica::{HELD, ReplicaEntry};
 use crate::stick_table::{
     Assignment, Client, EntryRef, KeyRef, Refusal, Route, RouteRequest, Stale, StickTable,
+    UsedEntry,
 };
 use crate::util::clock::Millis;
 
@@ -144,6 +145,18 @@ impl StickTable for Node {
 
     fn cannot_serve(&self, ask: &RouteRequest<'_>, answer: Assignment, tried: &[GroupId]) -> Route {
         self.reassign(ask, answer, tried, false)
+    }
+
+    fn describe(&self, entry: EntryRef) -> Option<UsedEntry> {
+        self.describe_entry(entry)
+    }
+
+    fn adopt(&self, used: &UsedEntry, is_open: bool, _: Millis) -> EntryRef {
+        self.adopt_entry(used, is_open).unwrap_or(EntryRef::STALE)
+    }
+
+    fn is_ready(&self) -> bool {
+        self.has_lease() && self.registration.is_stated()
     }
 
     fn abandoned(&self, entry: EntryRef, _: Millis) {

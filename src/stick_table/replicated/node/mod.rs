@@ -37,6 +37,7 @@ const NEVER_MUTATED: bool = false;
 
 mod activity; // reports the use of entries to the log
 mod fallback; // assigns groups without a leader
+mod handover; // connections that move to the new process of an upgrade
 mod leader_duties; // what the leader writes into the log
 mod lookup; // answers connections
 mod pending; // lookups that wait for the log

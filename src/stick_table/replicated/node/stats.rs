@@ -21,13 +21,17 @@ macro_rules! counters {
         }
 
         /// Counters of a node in a cluster, since its start.
-        #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize)]
+        #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
         #[cfg_attr(test, derive(utoipa::ToSchema))]
         pub struct NodeCounts {
             $($(#[$doc])* pub $name: u64,)*
         }
 
         impl Counters {
+            fn add(&self, more: &NodeCounts) {
+                $(self.$name.fetch_add(more.$name, Ordering::Relaxed);)*
+            }
+
             fn read(&self) -> NodeCounts {
                 NodeCounts {
                     $($name: self.$name.load(Ordering::Relaxed),)*
@@ -138,6 +142,17 @@ impl Node {
     /// How long batches took from the proposal to the answer.
     pub fn latency(&self) -> Histogram {
         self.latency.read()
+    }
+
+    /// Continues the counts of another process.
+    pub fn continue_counts(&self, counts: &NodeCounts, latency: &histogram::Buckets) {
+        self.counters.add(counts);
+        for (count, more) in self.latency.counts.iter().zip(&latency.counts) {
+            count.fetch_add(*more, Ordering::Relaxed);
+        }
+        self.latency
+            .sum_us
+            .fetch_add(latency.sum_us, Ordering::Relaxed);
     }
 
     /// Its statistics now.

@@ -27,6 +27,8 @@ const MAX_WAITING_FOR_OFFERS: usize = 512;
 /// What [`Node::tick`] remembers between two calls.
 #[derive(Debug, Default)]
 pub struct TickState {
+    /// This process has been registered. Reports about adopted connections would pile up before.
+    was_stated: bool,
     reported_at: NodeTime,
     probed_at: NodeTime,
     retried_at: NodeTime,
@@ -63,7 +65,8 @@ impl Node {
             self.offer_fallback_entries();
         }
         let interval = (agreed.expiration_ms / REPORTS_PER_EXPIRATION).max(TICK_MS);
-        if now.since(state.reported_at) >= interval {
+        state.was_stated |= is_stated;
+        if state.was_stated && now.since(state.reported_at) >= interval {
             state.reported_at = now;
             self.report_all();
         }

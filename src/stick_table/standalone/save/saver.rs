@@ -29,7 +29,7 @@ pub struct TableSaver {
 /// What the thread and its owner share.
 #[derive(Debug)]
 pub(super) struct Shared {
-    /// One of [`RUN`], [`STOP`], [`ABANDON`].
+    /// One of [`RUN`], [`STOP`], [`ABANDON`], [`HAND_OVER`].
     pub phase: AtomicU8,
     pub save_interval_ms: AtomicU64,
     pub saves: AtomicU64,
@@ -45,9 +45,12 @@ pub(super) const RUN: u8 = 0;
 pub(super) const STOP: u8 = 1;
 /// End without a save.
 pub(super) const ABANDON: u8 = 2;
+/// Complete the journal and end.
+pub(super) const HAND_OVER: u8 = 3;
 
 /// Counts of saves since the start.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[serde(default)]
 pub struct SaveCounts {
     /// Full saves written.
     pub saves: u64,
@@ -158,6 +161,11 @@ impl TableSaver {
         self.end(STOP).unwrap_or(Ok(()))
     }
 
+    /// Completes the journal and ends the thread. Another process saves the table from now on.
+    pub fn hand_over(mut self) {
+        self.end(HAND_OVER);
+    }
+
     fn end(&mut self, phase: u8) -> Option<Result<(), StopError>> {
         let thread = self.thread.take()?;
         self.shared.phase.store(phase, Ordering::Release);
@@ -198,6 +206,15 @@ impl SaveStatus {
             records: self.0.records.load(Ordering::Relaxed),
             journal_failures: self.0.journal_failures.load(Ordering::Relaxed),
         }
+    }
+
+    /// Continues the counts of another process.
+    pub fn continue_counts(&self, before: SaveCounts) {
+        let add = |count: &AtomicU64, more| count.fetch_add(more, Ordering::Relaxed);
+        add(&self.0.saves, before.saves);
+        add(&self.0.save_failures, before.save_failures);
+        add(&self.0.records, before.records);
+        add(&self.0.journal_failures, before.journal_failures);
     }
 
     /// Why the last full save failed, if it did.

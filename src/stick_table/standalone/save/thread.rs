@@ -20,7 +20,7 @@ use super::KeyShape;
 use super::codec::{FileKind, Header};
 use super::file::EntryFile;
 use super::paths::Paths;
-use super::saver::{ABANDON, STOP, Shared, StopError};
+use super::saver::{ABANDON, HAND_OVER, STOP, Shared, StopError};
 use super::write::{Journal, write_save};
 
 /// Names of the two threads.
@@ -102,8 +102,11 @@ impl SaveThread {
                     drop(watched); // the last save may take long
                     return self.finish();
                 }
-                ABANDON => {
+                phase @ (ABANDON | HAND_OVER) => {
                     self.table.set_journal_thread(None);
+                    if phase == HAND_OVER {
+                        self.write_journal();
+                    }
                     self.writer.finish();
                     return Ok(());
                 }

@@ -1,0 +1,210 @@
+//! Starts a node of a cluster, in two steps. The first touches neither the logs nor the ports of
+//! Raft, which the old process of an upgrade still uses.
+
+use super::events::EventRecorder;
+use super::identity::{LocalMacs, NodeIdError, node_id, own_peer};
+use super::peers::{NodeNames, PeerAddresses};
+use super::raft_group::RaftGroup;
+use super::runtime::NodeRuntime;
+use super::sync::SyncHandle;
+use super::{Cluster, RaftMember, SecretFileError, peers, raft_group};
+use crate::config::{Config, Environment};
+use crate::groups::GroupRegistry;
+use crate::health::votes::{SharedVotes, machine as health_machine};
+use crate::net::resolve::Resolver;
+use crate::stick_table::RestoredEntry;
+use crate::stick_table::replicated::node::{Identity, Node};
+use crate::stick_table::replicated::{Replica, machine};
+use crate::util::event_log::EventLog;
+use crate::util::watched_loops::WatchedLoops;
+use std::path::PathBuf;
+use std::sync::Arc;
+use tcpffee_raft::driver;
+use tcpffee_raft::ids::NodeId;
+use tcpffee_raft::lease::LeaseWriter;
+use tcpffee_raft::wire::secrets::Secrets;
+
+/// Why a node of a cluster does not start.
+#[derive(Debug, thiserror::Error)]
+pub enum StartError {
+    /// It is unclear which of the peers it is.
+    #[error(transparent)]
+    Identity(#[from] NodeIdError),
+    /// The peers are on other hosts, but this node listens on loopback addresses.
+    #[error(
+        "the other peers cannot reach this node: {host} is another host, but these settings have \
+         loopback addresses: {sockets}. Set them to an address that the peers can reach"
+    )]
+    Unreachable {
+        /// The settings.
+        sockets: String,
+        /// One of the other hosts.
+        host: String,
+    },
+    /// The shared secret cannot be read.
+    #[error(transparent)]
+    Secret(#[from] SecretFileError),
+    /// A Raft group does not start.
+    #[error(transparent)]
+    Raft(#[from] driver::StartError),
+    /// A thread cannot be started.
+    #[error("cannot start the cluster's threads: {0}")]
+    Thread(#[source] std::io::Error),
+    /// The system has no random numbers.
+    #[error("cannot get a random number from the system: {0}")]
+    Random(#[source] std::io::Error),
+}
+
+/// What a node of a cluster needs.
+pub struct Parts<'a> {
+    /// The configuration.
+    pub config: &'a Config,
+    /// The environment.
+    pub environment: &'a Environment,
+    /// The groups' counters.
+    pub registry: Arc<GroupRegistry>,
+    /// Resolves the peers' host names.
+    pub names: Arc<Resolver>,
+    /// Records elections, members and conflicts.
+    pub event_log: Arc<EventLog>,
+    /// The saved stick table, if this node was standalone before.
+    pub standalone_entries: Vec<RestoredEntry>,
+    /// The file of that table.
+    pub standalone_path: PathBuf,
+    /// Watches the threads.
+    pub watched_loops: WatchedLoops,
+}
+
+/// A node before its Raft groups start. Connections that ask it for a group wait.
+pub struct PreparedCluster {
+    own: NodeId,
+    macs: LocalMacs,
+    secrets: Secrets,
+    lease: LeaseWriter,
+    node: Arc<Node>,
+    runtime: Arc<NodeRuntime>,
+}
+
+impl PreparedCluster {
+    /// Checks all that can be checked without starting Raft.
+    ///
+    /// # Errors
+    /// Why the node cannot start.
+    pub fn new(parts: &Parts<'_>) -> Result<PreparedCluster, StartError> {
+        let config = parts.config;
+        let macs = LocalMacs::find(parts.environment.mac_address)?;
+        let own = node_id(own_peer(&config.peers, &macs)?.mac_address);
+        let secrets = raft_group::secrets(config)?;
+        peers::check_reachable(config, &parts.names)?;
+        let boot = raft_group::random_number().map_err(StartError::Random)?;
+        let lease = raft_group::lease(RaftGroup::StickTable, config);
+        let runtime = Arc::new(NodeRuntime::new(Arc::clone(&parts.event_log)));
+        let node = Node::new(
+            Identity { node: own, boot },
+            Replica::new(Arc::clone(&parts.registry)),
+            Arc::clone(&parts.registry),
+            lease.reader(),
+            super::policy(config),
+            Box::new(Arc::clone(&runtime)),
+        );
+        Ok(PreparedCluster {
+            own,
+            macs,
+            secrets,
+            lease,
+            node,
+            runtime,
+        })
+    }
+
+    /// The stick table, for the proxy.
+    pub fn node(&self) -> Arc<Node> {
+        Arc::clone(&self.node)
+    }
+
+    /// This node's id.
+    pub fn id(&self) -> NodeId {
+        self.own
+    }
+
+    /// Starts both Raft groups. This node joins or forms the cluster in the background. Connections
+    /// wait until [`Cluster::attach_proxy`].
+    ///
+    /// # Errors
+    /// Why the node cannot start. Nothing is left running.
+    pub fn start(self, parts: Parts<'_>) -> Result<Cluster, StartError> {
+        let PreparedCluster {
+            own,
+            macs,
+            secrets,
+            lease,
+            node,
+            runtime,
+        } = self;
+        let (config, environment) = (parts.config, parts.environment);
+        let names = Arc::new(NodeNames::new(own, config));
+        let start = |group, lease, make_machine, seed| {
+            let recorder = EventRecorder {
+                group,
+                event_log: Arc::clone(&parts.event_log),
+                names: Arc::clone(&names),
+                leader_changes: Arc::default(),
+                standalone_path: parts.standalone_path.clone(),
+            };
+            let raft = raft_group::driver_config(
+                group,
+                config,
+                environment,
+                own,
+                &parts.names,
+                secrets.clone(),
+            );
+            RaftMember::start(raft, lease, make_machine, seed, recorder)
+        };
+
+        let sync = Arc::new(SyncHandle::default());
+        let (machine_replica, listener) = (Arc::clone(node.replica()), Arc::clone(&sync));
+        let stick_table = start(
+            RaftGroup::StickTable,
+            lease,
+            Box::new(move || {
+                let listener = Box::new(Arc::clone(&listener));
+                machine(Arc::clone(&machine_replica), own, listener)
+            }),
+            raft_group::seed(parts.standalone_entries, config),
+        )?;
+        if stick_table.status().cluster.is_some() {
+            // The cluster's table is newer than one from before.
+            raft_group::set_standalone_table_aside(&parts.standalone_path);
+        }
+        let health_votes = SharedVotes::new(own);
+        let shared_votes = health_votes.clone();
+        let make_machine = Box::new(move || health_machine(&shared_votes));
+        let lease = raft_group::lease(RaftGroup::HealthChecks, config);
+        let healthchecks = start(RaftGroup::HealthChecks, lease, make_machine, None)?;
+        runtime.attach_raft(stick_table.handle.clone());
+        let members = [&stick_table, &healthchecks];
+        let watched_drivers = members.map(|member| member.watch(&parts.watched_loops));
+        let addresses = PeerAddresses::new(parts.names, members.map(Clone::clone));
+        addresses.refresh(config);
+        Ok(Cluster {
+            own,
+            macs,
+            key_type: environment.key_type,
+            shared_settings: raft_group::shared_settings(config, environment.key_type),
+            node,
+            stick_table,
+            healthchecks,
+            health_votes,
+            runtime,
+            addresses: Arc::new(addresses),
+            sync,
+            event_log: parts.event_log,
+            names,
+            is_stopping: Arc::default(),
+            threads: Vec::new(),
+            watched_loops: parts.watched_loops,
+            watched_drivers,
+        })
+    }
+}

@@ -1,0 +1,93 @@
+//! The state of a group as the new process of an upgrade gets it.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+use serde::{Deserialize, Serialize};
+
+use super::{Group, Groups, SharedStatus, Status};
+use crate::config::{GroupId, TargetAddr};
+use crate::util::clock::Millis;
+
+/// Everything about a group that is neither configured nor follows from its connections.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct HandedGroup {
+    stick_id: GroupId,
+    order: Option<Status>,
+    health: (Status, String),
+    cluster: (Status, String),
+    draining_since: Option<Millis>,
+    up_since: Option<Millis>,
+    /// By target.
+    failed_connects: BTreeMap<String, u64>,
+    /// By host name: the addresses that are tried last.
+    avoided: BTreeMap<String, Vec<IpAddr>>,
+}
+
+impl Groups {
+    /// The state of all groups.
+    pub fn hand_over(&self) -> Vec<HandedGroup> {
+        self.iter().map(Group::hand_over).collect()
+    }
+
+    /// Continues with the state of those groups that are still configured.
+    pub fn take_over(&self, groups: &[HandedGroup]) {
+        for handed in groups {
+            if let Some(group) = self.by_stick_id(handed.stick_id) {
+                group.take_over(handed);
+            }
+        }
+    }
+}
+
+impl Group {
+    fn hand_over(&self) -> HandedGroup {
+        let status = |shared: &SharedStatus| {
+            let (status, reason) = shared.with_reason();
+            (status, reason.to_string())
+        };
+        let (mut failed_connects, mut avoided) = (BTreeMap::new(), BTreeMap::new());
+        for target in self.targets().values() {
+            if let count @ 1.. = target.state.failed_connects() {
+                failed_connects.insert(target.configured.to_string(), count);
+            }
+            if let TargetAddr::Name { host, .. } = &target.configured
+                && !avoided.contains_key(host)
+            {
+                avoided.insert(host.clone(), target.avoided());
+            }
+        }
+        HandedGroup {
+            stick_id: self.stick_id(),
+            order: self.status_override.get(),
+            health: status(&self.health),
+            cluster: status(&self.counters.cluster_status),
+            draining_since: self.counters.draining_since(),
+            up_since: self.counters.up_since(),
+            failed_connects,
+            avoided,
+        }
+    }
+
+    fn take_over(&self, handed: &HandedGroup) {
+        let counters = &self.counters;
+        self.status_override.set(handed.order);
+        self.health.set(handed.health.0, &handed.health.1);
+        counters
+            .cluster_status
+            .set(handed.cluster.0, &handed.cluster.1);
+        counters.set_times(handed.draining_since, handed.up_since);
+        for target in self.targets().values() {
+            if !handed.failed_connects.is_empty()
+                && let Some(&count) = handed.failed_connects.get(&target.configured.to_string())
+            {
+                target.state.set_failed_connects(count);
+            }
+            if let TargetAddr::Name { host, .. } = &target.configured
+                && let Some(avoided) = handed.avoided.get(host).filter(|it| !it.is_empty())
+            {
+                target.avoid(avoided);
+            }
+        }
+    }
+}

@@ -1,0 +1,108 @@
+//! The checks as the new process of an upgrade gets them: with streaks, reasons and statistics.
+
+use std::collections::{BTreeMap, HashMap};
+
+use serde::{Deserialize, Serialize};
+
+use super::{Check, Checks};
+use crate::config::GroupId;
+use crate::health::history::TargetHistory;
+use crate::health::streak::{CheckState, Streak};
+use crate::util::histogram::Buckets;
+
+/// The state of all checks.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct HandedChecks {
+    checks: Vec<HandedCheck>,
+    follows_votes: bool,
+    /// By protocol.
+    durations: BTreeMap<String, Buckets>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+struct HandedCheck {
+    stick_id: GroupId,
+    id: u64,
+    verdict: CheckState,
+    votes: String,
+    targets: BTreeMap<String, HandedTarget>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+struct HandedTarget {
+    state: CheckState,
+    against: u32,
+    reason: String,
+    history: TargetHistory,
+}
+
+impl Checks {
+    pub fn hand_over(&self) -> HandedChecks {
+        let checks = self.groups.values().flat_map(|group| {
+            group
+                .checks
+                .iter()
+                .map(|check| check.hand_over(group.stick_id))
+        });
+        let mut durations = self.durations.clone();
+        let durations = durations
+            .by_protocol()
+            .map(|(name, times)| (name.to_owned(), times.buckets()));
+        HandedChecks {
+            checks: checks.collect(),
+            follows_votes: self.follows_votes,
+            durations: durations.into(),
+        }
+    }
+
+    /// Continues the checks that are still configured.
+    pub fn take_over(&mut self, handed: HandedChecks) {
+        let checks = handed.checks.into_iter();
+        let mut checks: HashMap<_, _> = checks.map(|it| ((it.stick_id, it.id), it)).collect();
+        for group in self.groups.values_mut() {
+            for check in &mut group.checks {
+                if let Some(handed) = checks.remove(&(group.stick_id, check.id.0)) {
+                    check.take_over(handed);
+                }
+            }
+        }
+        for (name, times) in self.durations.by_protocol() {
+            if let Some(before) = handed.durations.get(name) {
+                times.add(before.counts.iter().copied(), before.sum_us);
+            }
+        }
+        self.follows_votes = handed.follows_votes;
+        self.update_all();
+    }
+}
+
+impl Check {
+    fn hand_over(&self, stick_id: GroupId) -> HandedCheck {
+        let targets = self.targets.iter().map(|target| {
+            let handed = HandedTarget {
+                state: target.streak.state,
+                against: target.streak.against,
+                reason: target.reason.clone(),
+                history: target.history.clone(),
+            };
+            (target.target.to_string(), handed)
+        });
+        HandedCheck {
+            stick_id,
+            id: self.id.0,
+            verdict: self.verdict,
+            votes: self.votes.clone(),
+            targets: targets.collect(),
+        }
+    }
+
+    fn take_over(&mut self, mut handed: HandedCheck) {
+        (self.verdict, self.votes) = (handed.verdict, handed.votes);
+        for target in &mut self.targets {
+            if let Some(handed) = handed.targets.remove(&target.target.to_string()) {
+                target.streak = Streak::restored(handed.state, handed.against, &self.definition);
+                (target.reason, target.history) = (handed.reason, handed.history);
+            }
+        }
+    }
+}

@@ -1,0 +1,211 @@
+//! Copies the table to the new process of an upgrade.
+//!
+//! Connections must not stand still for as long as a large table takes. So all entries are copied
+//! while the table is in use, and the shards note which keys change meanwhile. Only those are
+//! copied again during the pause.
+//!
+//! A record is a key and a byte of flags; with [`ACTIVE`], group and last activity follow.
+//! Provisional entries are not copied: their connections bring them along ([`Table::adopt_entry`]).
+
+use std::collections::HashSet;
+use std::io;
+use std::ops::ControlFlow;
+use std::sync::atomic::Ordering;
+
+use bytes::BufMut;
+
+use super::Table;
+use super::entry::{Entry, EntryState};
+use crate::config::GroupId;
+use crate::stick_table::listing::Sharded;
+use crate::stick_table::replicated::codec::{get_key, put_key};
+use crate::stick_table::store::{NO_SLOT, SLOTS_PER_LOCK, StoredEntry, shard_of};
+use crate::stick_table::{Counts, Cursor, EntryRef, Key, KeyRef, UsedEntry};
+use crate::util::bytes::{Malformed, Reader};
+use crate::util::clock::Millis;
+
+/// The key has an active entry.
+const ACTIVE: u8 = 1;
+/// The client has connected more than once.
+const RETURNED: u8 = 2;
+/// Of the entries with a slice, it is the one that its address has used last.
+const LATEST: u8 = 4;
+
+/// Records that the new process has received.
+#[derive(Debug, Default)]
+pub struct TableCopy(Vec<Record>);
+
+#[derive(Debug)]
+struct Record {
+    key: Key,
+    flags: u8,
+    group: GroupId,
+    activity: Millis,
+}
+
+impl TableCopy {
+    /// Adds a block of records.
+    pub fn read(&mut self, block: &[u8]) -> Result<(), Malformed> {
+        let mut reader = Reader::new(block);
+        while !reader.is_empty() {
+            let (key, flags) = (get_key(&mut reader)?, reader.u8()?);
+            let (group, activity) = match flags & ACTIVE {
+                0 => (0, 0),
+                _ => (reader.u32()?, reader.u64()?),
+            };
+            self.0.push(Record {
+                key,
+                flags,
+                group: GroupId(group),
+                activity: Millis(activity),
+            });
+        }
+        Ok(())
+    }
+}
+
+fn put_record(block: &mut Vec<u8>, key: KeyRef<'_>, entry: Option<&Entry>) {
+    put_key(block, key);
+    let Some(entry) = entry.filter(|entry| entry.state == EntryState::Active) else {
+        return block.put_u8(0);
+    };
+    let is_latest = entry.slice.as_ref().is_some_and(|it| it.newer == NO_SLOT);
+    let flag = |is_set, flag| if is_set { flag } else { 0 };
+    block.put_u8(ACTIVE | flag(entry.returned, RETURNED) | flag(is_latest, LATEST));
+    block.put_u32_le(entry.group.0);
+    block.put_u64_le(entry.last_activity.0);
+}
+
+/// The old process.
+impl Table {
+    /// Sends all entries in blocks, and notes changes from now on.
+    pub fn copy_all(&self, mut send: impl FnMut(&[u8]) -> io::Result<()>) -> io::Result<()> {
+        for cell in &self.shards {
+            cell.lock().changed = Some(HashSet::new());
+        }
+        let mut next = Some(Cursor::START);
+        while let Some(cursor) = next {
+            let mut block = Vec::new();
+            (_, next) = self.visit(cursor, SLOTS_PER_LOCK, |shard, slot| {
+                let entry = &shard.store[slot];
+                put_record(&mut block, entry.key(), Some(entry));
+                ControlFlow::Continue(())
+            });
+            if !block.is_empty() {
+                send(&block)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// The block of all keys that have changed since [`Table::copy_all`] began. Changes are no
+    /// longer noted.
+    pub fn take_changes(&self) -> Vec<u8> {
+        let mut block = Vec::new();
+        for cell in &self.shards {
+            let mut shard = cell.lock();
+            for key in shard.changed.take().unwrap_or_default() {
+                let slot = shard.store.find(self.hasher.ip(key.ip), key.as_ref());
+                put_record(
+                    &mut block,
+                    key.as_ref(),
+                    slot.map(|slot| &shard.store[slot]),
+                );
+            }
+        }
+        block
+    }
+
+    pub(super) fn describe_entry(&self, entry: EntryRef) -> Option<UsedEntry> {
+        let shard = self.shard_of(entry)?;
+        let entry = &shard.store[shard.current(entry)?];
+        Some(UsedEntry {
+            key: entry.key().to_key(),
+            group: entry.group,
+            version: 0,
+            is_provisional: entry.state != EntryState::Active,
+            is_movable: entry.state == EntryState::Provisional,
+        })
+    }
+}
+
+/// The new process.
+impl Table {
+    /// Replaces the entries of the copied keys. No connection may use the table yet.
+    pub fn apply_copy(&self, TableCopy(mut records): TableCopy) {
+        records.sort_unstable_by_key(|record| record.activity); // the order of the idle lists
+        let locate = |key: &Key| {
+            let ip_hash = self.hasher.ip(key.ip);
+            let shard = self.shards[shard_of(ip_hash)].lock();
+            let slot = shard.store.find(ip_hash, key.as_ref());
+            (ip_hash, shard, slot)
+        };
+        for record in &records {
+            let (ip_hash, mut shard, outdated) = locate(&record.key);
+            if let Some(slot) = outdated {
+                self.discard(&mut shard, slot);
+            }
+            if record.flags & ACTIVE != 0 {
+                let activity = shard.advance(record.activity);
+                let returned = record.flags & RETURNED != 0;
+                shard.restore(
+                    ip_hash,
+                    record.key.as_ref(),
+                    record.group,
+                    returned,
+                    activity,
+                );
+                self.count_entry(record.group);
+            }
+        }
+        for record in records.iter().filter(|record| record.flags & LATEST != 0) {
+            if let (_, mut shard, Some(slot)) = locate(&record.key) {
+                shard.note_routed(slot);
+            }
+        }
+    }
+
+    /// Continues the counts of the old process.
+    pub fn continue_counts(&self, before: Counts) {
+        let counts = &mut self.shards[0].lock().counts;
+        counts.assignments += before.assignments;
+        counts.hits += before.hits;
+        counts.reassignments += before.reassignments;
+        counts.moves += before.moves;
+        counts.expiries += before.expiries;
+        counts.evictions += before.evictions;
+        counts.refusals += before.refusals;
+    }
+
+    pub(super) fn adopt_entry(&self, used: &UsedEntry, is_open: bool, now: Millis) -> EntryRef {
+        let (key, ip_hash) = (used.key.as_ref(), self.hasher.ip(used.key.ip));
+        let mut shard = self.shards[shard_of(ip_hash)].lock();
+        let now = shard.advance(now);
+        let slot = match shard.store.find(ip_hash, key) {
+            Some(slot) => {
+                shard.store[slot].connecting += 1;
+                slot
+            }
+            None => {
+                self.count_entry(used.group);
+                let slot = shard.insert(ip_hash, key, used.group, now);
+                if !used.is_movable {
+                    shard.store[slot].state = EntryState::Pinned;
+                }
+                slot
+            }
+        };
+        if is_open {
+            let returned = shard.store[slot].returned;
+            shard.open(slot, now);
+            shard.store[slot].returned = returned; // this is no further visit
+        }
+        shard.entry_ref(slot)
+    }
+
+    /// Counts an entry whatever the limit: as at a reload, a lower limit removes nothing.
+    fn count_entry(&self, group: GroupId) {
+        self.entries.fetch_add(1, Ordering::Relaxed);
+        self.group_counts.add(group, 1);
+    }
+}

@@ -1,0 +1,267 @@
+//! The new process of an upgrade. [`Supervisor::start`](crate::supervisor::Supervisor::start) calls
+//! these steps in the place of opening ports and reading saved state.
+
+use std::io;
+use std::net::TcpListener;
+use std::os::fd::AsFd;
+use std::os::unix::net::UnixStream;
+use std::path::Path;
+use std::time::Duration;
+
+use rustix::process::Signal;
+use tcpffee_raft::driver::boot_time;
+
+use super::program::{CHANNEL_VARIABLE, OtherProcess};
+use super::{ANSWER_TIMEOUT, FORMAT, Failure, FromNew, FromOld, Process, VERSION, fixed_settings};
+use crate::config::{Config, Environment};
+use crate::control::pid_file::PidFile;
+use crate::health::HandedChecks;
+use crate::net::channel::{Channel, Incoming, invalid, is_closed};
+use crate::net::resolve::Resolver;
+use crate::proxy::{self, Adoption, InheritedListeners, Proxy};
+use crate::stats::HandedStatistics;
+use crate::stick_table::{Table, TableCopy};
+use crate::supervisor::{addresses_of, host_names};
+use crate::util::clock::Clock;
+use crate::util::event_log::EventLog;
+
+/// How long to wait for the old process before the commit. It may have to wait for its cluster.
+const PREPARE_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long the kernel may take to end the old process, with all its sockets.
+const EXIT_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Why the new process cannot take over.
+#[derive(Debug, thiserror::Error)]
+pub enum TakeOverError {
+    /// The old process is gone, or what it has sent cannot be used.
+    #[error("cannot take over from the running process: {0}")]
+    Channel(#[from] io::Error),
+    /// Settings differ that only a restart can change.
+    #[error("only a restart can change {0}")]
+    NeedsRestart(String),
+    /// Clients would lose a server that the old process can still reach.
+    #[error("{0} cannot be looked up now; try again when the name server answers")]
+    Unresolved(String),
+    /// The connections would not fit.
+    #[error(
+        "the running process has {open} descriptors open, but the new one may open only {limit}; \
+         raise the limit (`ulimit -n`, LimitNOFILE=)"
+    )]
+    Descriptors {
+        /// Of the old process.
+        open: usize,
+        /// Of this process.
+        limit: usize,
+    },
+}
+
+/// The process that this one replaces.
+#[derive(Debug)]
+pub struct OldProcess {
+    channel: Channel,
+    process: OtherProcess,
+    about: Process,
+    attached: Incoming,
+}
+
+impl OldProcess {
+    /// Whether this process was started by `tcpffee upgrade`.
+    pub fn exists() -> bool {
+        std::env::var_os(CHANNEL_VARIABLE).is_some()
+    }
+
+    /// Greets the old process. Call it before the clock is started.
+    ///
+    /// # Errors
+    /// It has ended, or sends a format that this version does not read.
+    pub fn greet() -> Result<OldProcess, TakeOverError> {
+        let channel = Channel::from(UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?));
+        channel.set_timeout(PREPARE_TIMEOUT)?;
+        channel.send(&FromNew::Hello {
+            version: VERSION.to_owned(),
+            pid: std::process::id(),
+            formats: vec![FORMAT],
+        })?;
+        let (FromOld::Process(about @ Process { format: FORMAT, .. }), attached) =
+            channel.receive()?
+        else {
+            return Err(out_of_order());
+        };
+        Clock::continue_after(about.clock_left_out_ms);
+        let process = OtherProcess::find(about.pid)?;
+        Ok(OldProcess {
+            channel,
+            process,
+            about,
+            attached,
+        })
+    }
+
+    /// Tells the old process why this one gives up.
+    pub fn report(&self, failure: Failure) {
+        // If it has ended, only the log has the reasons.
+        let _ = self.channel.send(&FromNew::Failed(failure));
+    }
+
+    pub(in crate::supervisor) fn version(&self) -> &str {
+        &self.about.version
+    }
+
+    pub(in crate::supervisor) fn workers(&self) -> usize {
+        self.about.workers
+    }
+
+    pub(in crate::supervisor) fn pid_file(
+        &mut self,
+        path: &Path,
+    ) -> Result<PidFile, TakeOverError> {
+        Ok(PidFile::shared(
+            path,
+            self.attached.descriptor(self.about.pid_file)?,
+        ))
+    }
+
+    /// Checks that this process can serve all clients of the old one.
+    pub(in crate::supervisor) fn check(
+        &self,
+        config: &Config,
+        environment: &Environment,
+        node: Option<String>,
+        names: &Resolver,
+    ) -> Result<(), TakeOverError> {
+        let workers = config.workers.unwrap_or(self.workers());
+        let own = fixed_settings(config, environment, workers, node);
+        let changes = own.iter().filter_map(|(name, new)| {
+            let old = self.about.fixed_settings.get(name)?;
+            (old != new).then(|| format!("{name}: {old} → {new}"))
+        });
+        let changes: Vec<String> = changes.collect();
+        if !changes.is_empty() {
+            return Err(TakeOverError::NeedsRestart(changes.join("; ")));
+        }
+        let mut needed = (&host_names(config) & &self.about.resolved).into_iter();
+        if let Some(host) = needed.find(|host| addresses_of(names, host).is_empty()) {
+            return Err(TakeOverError::Unresolved(host));
+        }
+        let (open, limit) = (self.about.open_descriptors, proxy::raise_limit());
+        if open > limit {
+            return Err(TakeOverError::Descriptors { open, limit });
+        }
+        // Each time the kernel enlarges the table of descriptors, it waits for milliseconds. One
+        // high descriptor has it do so now, and not during the pause.
+        let highest = i32::try_from((open * 2).min(limit - 1)).unwrap_or(0);
+        let _ = rustix::io::fcntl_dupfd_cloexec(io::stdin(), highest);
+        Ok(())
+    }
+
+    /// Receives the stick table of a standalone node. Returns the listeners of the proxy and of the
+    /// statistics.
+    pub(in crate::supervisor) fn receive_copy(
+        &mut self,
+        table: Option<&Table>,
+    ) -> Result<(InheritedListeners, TcpListener), TakeOverError> {
+        let (mut listeners, mut copy) = (InheritedListeners::default(), TableCopy::default());
+        loop {
+            match self.channel.receive()? {
+                (FromOld::Listeners(some), attached) => listeners.add(some, attached)?,
+                (FromOld::Sticks(block), attached) => {
+                    copy.read(attached.bytes(block)?).map_err(invalid)?
+                }
+                (FromOld::Copied, _) => break,
+                _ => return Err(out_of_order()),
+            }
+        }
+        if let Some(table) = table {
+            table.apply_copy(copy);
+        }
+        let statistics = self.attached.descriptor(self.about.statistics_listener)?;
+        Ok((listeners, statistics.into()))
+    }
+
+    /// Receives the connections, and has the paused proxy relay them.
+    pub(in crate::supervisor) fn take_connections(
+        &self,
+        proxy: &Proxy,
+        table: Option<&Table>,
+        event_log: &EventLog,
+        names: &Resolver,
+    ) -> Result<(), TakeOverError> {
+        self.channel.send(&FromNew::Ready)?;
+        let (
+            FromOld::Paused {
+                sticks,
+                proxy: shared,
+                events,
+            },
+            attached,
+        ) = self.channel.receive()?
+        else {
+            return Err(out_of_order());
+        };
+        if let Some(table) = table {
+            let mut changes = TableCopy::default();
+            changes.read(attached.bytes(sticks)?).map_err(invalid)?;
+            table.apply_copy(changes);
+        }
+        proxy.take_over(shared);
+        event_log.take_over(events);
+        let lookup = |host: &str| addresses_of(names, host);
+        let mut adoption = Adoption::new(proxy, &lookup);
+        loop {
+            match self.channel.receive()? {
+                (FromOld::Sessions(some), attached) => adoption.add(some, attached)?,
+                (FromOld::Complete, _) => break,
+                _ => return Err(out_of_order()),
+            }
+        }
+        adoption.finish()?;
+        self.await_commit()?;
+        proxy.resume();
+        // From here on this process goes on, whatever happens to the old one.
+        let _ = self.channel.send(&FromNew::Running {
+            since_ms: boot_time().0,
+        });
+        Ok(())
+    }
+
+    fn await_commit(&self) -> Result<(), TakeOverError> {
+        let accepted = self.channel.send(&FromNew::Accepted);
+        match accepted.and_then(|()| self.channel.receive()) {
+            Ok((FromOld::Commit, _)) => Ok(()),
+            Ok(_) => Err(out_of_order()),
+            // It has not relayed since the copy was made: it would have ended this process first.
+            Err(error) if is_closed(&error) && self.process.ends_within(EXIT_TIMEOUT) => Ok(()),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    /// Waits until the old process has released its files and ports; one that hangs is ended.
+    /// Returns its last state, if it has sent it.
+    pub(in crate::supervisor) fn await_release(
+        &self,
+    ) -> Option<(HandedChecks, Box<HandedStatistics>)> {
+        let limited = self.channel.set_timeout(ANSWER_TIMEOUT);
+        if let Ok((FromOld::Released { checks, statistics }, _)) =
+            limited.and_then(|()| self.channel.receive())
+        {
+            return Some((checks, statistics));
+        }
+        log::warn!(
+            "the old process (PID {}) has crashed or hangs; continuing with the saved states of health checks",
+            self.process.pid
+        );
+        self.process.signal(Signal::KILL);
+        self.process.ends_within(ANSWER_TIMEOUT);
+        None
+    }
+
+    /// Tells the old process that the upgrade is complete.
+    pub(in crate::supervisor) fn dismiss(&self) {
+        // It may have ended.
+        let _ = self.channel.send(&FromNew::Started);
+    }
+}
+
+fn out_of_order() -> TakeOverError {
+    invalid("it has sent a message out of order").into()
+}

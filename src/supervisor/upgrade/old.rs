@@ -1,0 +1,334 @@
+//! The old process of an upgrade.
+
+use std::io::{self, ErrorKind};
+use std::ops::ControlFlow;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use crossbeam_channel::Receiver;
+use rustix::process::Signal;
+use tcpffee_raft::driver::boot_time;
+
+use super::program::{OtherProcess, why_irreplaceable};
+use super::{ANSWER_TIMEOUT, FORMAT, Failure, FromNew, FromOld, Process, VERSION, fixed_settings};
+use crate::control::{self, EXIT_FAILED, EXIT_NEEDS_RESTART, EXIT_UPGRADE_FAILED};
+use crate::control::{ControlSocket, Order, PendingOrder, Reply, ResponseKind};
+use crate::net::channel::{Channel, Outgoing, invalid, is_closed};
+use crate::proxy;
+use crate::supervisor::{Ending, Supervisor, addresses_of, host_names};
+use crate::util::counted;
+use crate::util::event_log::EventKind;
+
+/// How long the new process may be silent while connections stand still.
+const PAUSED_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long it may take to start its other parts. A cluster's logs may be large.
+const START_TIMEOUT: Duration = Duration::from_secs(40);
+/// How long clients of the old control socket may take to send their orders.
+const LAST_ORDERS_TIMEOUT: Duration = Duration::from_secs(5);
+const LAST_ORDERS_POLL: Duration = Duration::from_millis(5);
+
+/// An upgrade whose new process has the connections.
+pub(in crate::supervisor) struct Committed {
+    channel: Arc<Channel>,
+    new: OtherProcess,
+    version: String,
+    connections: usize,
+    paused_at_ms: u64,
+}
+
+impl Failure {
+    fn because(reason: impl Into<String>) -> Failure {
+        Failure {
+            reasons: vec![reason.into()],
+            needs_restart: false,
+        }
+    }
+
+    fn needs_restart(reason: impl Into<String>) -> Failure {
+        Failure {
+            needs_restart: true,
+            ..Failure::because(reason)
+        }
+    }
+}
+
+impl From<io::Error> for Failure {
+    fn from(error: io::Error) -> Failure {
+        Failure::because(match error.kind() {
+            _ if is_closed(&error) => "the new process has ended; see the log".to_owned(),
+            ErrorKind::WouldBlock => "the new process did not answer in time".to_owned(),
+            _ => format!("cannot hand over to the new process: {error}"),
+        })
+    }
+}
+
+/// Until the commit.
+impl Supervisor {
+    /// Hands the connections to a new process. If that fails, this one continues and replies.
+    pub(in crate::supervisor) fn upgrade(&self, reply: Reply) -> ControlFlow<Ending> {
+        let failure = match self.try_upgrade() {
+            Ok(committed) => return ControlFlow::Break(Ending::Upgrade(committed, reply)),
+            Err(failure) => failure,
+        };
+        if let Some(table) = self.mode.table() {
+            table.take_changes();
+        }
+        let (exit, what) = match failure.needs_restart {
+            true => (EXIT_NEEDS_RESTART, "the upgrade needs a restart"),
+            false => (EXIT_UPGRADE_FAILED, "the upgrade failed"),
+        };
+        let summary = format!("{what}; tcpffee {VERSION} continues to run");
+        let text = format!("{summary}: {}", failure.reasons.join("; "));
+        log::error!("{text}");
+        self.event_log.note(EventKind::Process, true, text);
+        reply.failed_with_exit(exit, summary, failure.reasons);
+        ControlFlow::Continue(())
+    }
+
+    fn try_upgrade(&self) -> Result<Committed, Failure> {
+        let Some(program) = &self.program else {
+            return Err(Failure::needs_restart(
+                "the servers of the demo cannot be handed over",
+            ));
+        };
+        if let Some(reason) = why_irreplaceable() {
+            return Err(Failure::needs_restart(reason));
+        }
+        let path = program.path().display();
+        log::info!("upgrade: starting {path}");
+        let (channel, started) = program
+            .start()
+            .map_err(|error| Failure::because(format!("cannot start {path}: {error}")))?;
+        self.hand_over_to(Arc::new(channel)).inspect_err(|_| {
+            if let Some(started) = started {
+                started.signal(Signal::KILL);
+            }
+        })
+    }
+
+    fn hand_over_to(&self, channel: Arc<Channel>) -> Result<Committed, Failure> {
+        channel.set_timeout(ANSWER_TIMEOUT)?;
+        let FromNew::Hello {
+            version,
+            pid,
+            formats,
+        } = receive(&channel)?
+        else {
+            return Err(out_of_order());
+        };
+        if !formats.contains(&FORMAT) {
+            return Err(Failure::needs_restart(format!(
+                "tcpffee {version} cannot read the state of {VERSION}: it reads the formats {formats:?}, not {FORMAT}"
+            )));
+        }
+        // Not the started process, if the program is a script.
+        let new = OtherProcess::find(pid)?;
+        let (connections, paused_at_ms) = self.transfer(&channel).inspect_err(|_| {
+            // In this order: its copy of the sessions is outdated as soon as this process relays.
+            new.signal(Signal::KILL);
+            self.proxy.resume();
+        })?;
+        Ok(Committed {
+            channel,
+            new,
+            version,
+            connections,
+            paused_at_ms,
+        })
+    }
+
+    /// Returns the number of connections, and since when they stand still.
+    fn transfer(&self, channel: &Arc<Channel>) -> Result<(usize, u64), Failure> {
+        let FromNew::Ready = answer_to(self.send_copy(channel), channel)? else {
+            return Err(out_of_order());
+        };
+        if let Some(cluster) = self.mode.cluster() {
+            cluster.prepare_upgrade().map_err(Failure::because)?;
+        }
+        channel.set_timeout(PAUSED_TIMEOUT)?;
+        let paused_at_ms = boot_time().0;
+        self.proxy.pause();
+        let FromNew::Accepted = answer_to(self.send_sessions(channel), channel)? else {
+            return Err(out_of_order());
+        };
+        channel.send(&FromOld::Commit)?;
+        Ok((self.proxy.connections(), paused_at_ms))
+    }
+
+    /// Sends all that can be sent while connections go on.
+    fn send_copy(&self, channel: &Channel) -> io::Result<()> {
+        let generation = self.proxy.generation();
+        let (config, workers) = (&generation.config, self.proxy.workers());
+        let node = self.mode.cluster().map(|cluster| cluster.id().to_string());
+        let mut resolved = host_names(config);
+        resolved.retain(|host| !addresses_of(&self.names, host).is_empty());
+        let mut attached = Outgoing::default();
+        let process = Process {
+            format: FORMAT,
+            version: VERSION.to_owned(),
+            pid: std::process::id(),
+            clock_left_out_ms: self.clock.left_out_ms(),
+            workers,
+            open_descriptors: proxy::open_descriptors(),
+            fixed_settings: fixed_settings(config, &self.environment, workers, node),
+            resolved,
+            pid_file: attached.descriptor(&self.pid_file),
+            statistics_listener: attached.descriptor(&self.statistics_listener),
+        };
+        channel.send_with(&FromOld::Process(process), &attached)?;
+        self.proxy.copy_listeners(|some, attached| {
+            channel.send_with(&FromOld::Listeners(some), attached)
+        })?;
+        if let Some(table) = self.mode.table() {
+            table.copy_all(|block| {
+                let mut attached = Outgoing::default();
+                channel.send_with(&FromOld::Sticks(attached.bytes(block)), &attached)
+            })?;
+        }
+        channel.send(&FromOld::Copied)
+    }
+
+    /// Sends the rest, while the proxy is paused.
+    fn send_sessions(&self, channel: &Arc<Channel>) -> io::Result<()> {
+        let changes = self.mode.table().map(|table| table.take_changes());
+        let mut attached = Outgoing::default();
+        let paused = FromOld::Paused {
+            sticks: attached.bytes(&changes.unwrap_or_default()),
+            proxy: self.proxy.hand_over(),
+            events: self.event_log.hand_over(),
+        };
+        channel.send_with(&paused, &attached)?;
+        let shared = Arc::clone(channel);
+        self.proxy.copy_sessions(move |some, attached| {
+            shared.send_with(&FromOld::Sessions(some), attached)
+        })?;
+        channel.send(&FromOld::Complete)
+    }
+}
+
+/// After the commit.
+impl Supervisor {
+    /// Stops all parts, so that the new process can start its own. Returns the exit code.
+    pub(in crate::supervisor) fn retire(
+        mut self,
+        upgrade: Committed,
+        reply: Reply,
+        orders: Receiver<PendingOrder>,
+    ) -> u8 {
+        let Committed {
+            channel,
+            new,
+            version,
+            connections,
+            paused_at_ms,
+        } = upgrade;
+
+        // At once: a socket that the new process closes stays open while this one has a copy.
+        self.proxy.quit();
+        self.service_manager.hand_over(new.pid);
+        drop(self.watchdog);
+        self.control.hand_over();
+        let pid_path = self.pid_file.path().to_owned();
+        self.pid_file.hand_over();
+        let checks = self.health.view();
+        drop(self.statistics_server);
+        if let Err(error) = self.health.stop() {
+            log::error!("{error}");
+        }
+        self.mode.hand_over();
+        drop(self.path_lock);
+        let released = FromOld::Released {
+            checks: checks.hand_over(),
+            statistics: Box::new(self.statistics.hand_over()),
+        };
+        let exit = match await_start(&channel, &released) {
+            Ok(resumed_at_ms) => {
+                let text = format!(
+                    "upgraded from {VERSION} (PID {}) to {version} (PID {}): {} handed over, paused for {} ms",
+                    std::process::id(),
+                    new.pid,
+                    counted(connections as u64, "connection"),
+                    resumed_at_ms.saturating_sub(paused_at_ms)
+                );
+                log::info!("{text}");
+                reply.done(text, Vec::new());
+                0
+            }
+            Err(Failure { reasons, .. }) => {
+                let text = "the new process has taken over the connections, but did not finish its start; if it has ended, start tcpffee again";
+                log::error!("{text}: {}", reasons.join("; "));
+                reply.failed(text, reasons);
+                EXIT_FAILED
+            }
+        };
+        forward_orders(&orders, &self.control, &new, pid_path);
+        exit
+    }
+}
+
+/// Returns since when the new process relays.
+fn await_start(channel: &Channel, released: &FromOld) -> Result<u64, Failure> {
+    channel.set_timeout(START_TIMEOUT)?;
+    match (
+        answer_to(channel.send(released), channel)?,
+        receive(channel)?,
+    ) {
+        (FromNew::Running { since_ms }, FromNew::Started) => Ok(since_ms),
+        _ => Err(out_of_order()),
+    }
+}
+
+/// Passes signals and commands that came during the upgrade on to the new process.
+fn forward_orders(
+    orders: &Receiver<PendingOrder>,
+    control: &ControlSocket,
+    new: &OtherProcess,
+    pid_path: PathBuf,
+) {
+    let pid_paths = [pid_path];
+    let mut deadline = Instant::now() + LAST_ORDERS_TIMEOUT;
+    while !orders.is_empty() || (control.has_clients() && Instant::now() < deadline) {
+        let Ok(PendingOrder { order, reply }) = orders.recv_timeout(LAST_ORDERS_POLL) else {
+            continue;
+        };
+        if reply.is_from_signal() {
+            new.signal(if order == Order::Stop {
+                Signal::TERM
+            } else {
+                Signal::USR1
+            });
+            continue;
+        }
+        let outcome = control::request(&pid_paths, order.into(), &mut |it| {
+            reply.progress(&*it.text)
+        });
+        match outcome.map(|outcome| outcome.response) {
+            Ok(it) if it.kind == ResponseKind::Done => {
+                reply.done_with_exit(it.exit, it.text, it.lines)
+            }
+            Ok(it) => reply.failed_with_exit(it.exit, it.text, it.lines),
+            Err(error) => reply.failed(error.to_string(), Vec::new()),
+        }
+        deadline = Instant::now() + LAST_ORDERS_TIMEOUT;
+    }
+}
+
+/// The answer to what was sent. A new process that gives up stops reading, but leaves its reasons.
+fn answer_to(sent: io::Result<()>, channel: &Channel) -> Result<FromNew, Failure> {
+    match sent {
+        Err(error) if !is_closed(&error) => Err(error.into()),
+        _ => receive(channel),
+    }
+}
+
+fn receive(channel: &Channel) -> Result<FromNew, Failure> {
+    match channel.receive()? {
+        (FromNew::Failed(failure), _) => Err(failure),
+        (message, _) => Ok(message),
+    }
+}
+
+fn out_of_order() -> Failure {
+    invalid("it has sent a message out of order").into()
+}

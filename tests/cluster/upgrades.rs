@@ -1,0 +1,94 @@
+//! `tcpffee upgrade` on the nodes of a cluster.
+
+use std::time::Duration;
+
+use crate::cluster::{ClientLoad, ClusterConfig, TestCluster};
+use crate::support::{Traffic, client, eventually, scaled};
+
+const ALL: [usize; 3] = [1, 2, 3];
+
+#[test]
+#[ignore = "takes long, needs root"]
+fn rolling_upgrades_under_load_refuse_nobody_and_cut_nothing() {
+    let config = ClusterConfig::new(&ALL, 4).set("expiration", 120);
+    let mut cluster = TestCluster::started_with(config, 3).unwrap();
+    let mut traffic = Traffic::new();
+    let idle = ALL.map(|node| cluster.open(1_000, node).1);
+    for node in ALL {
+        let (stream, mut pattern) = (
+            cluster.open(1_001, node).1,
+            crate::support::bulk::Pattern::new(node as u64),
+        );
+        traffic.spawn(move || client::exchange(&stream, pattern.take(60_000)).unwrap());
+    }
+    let mut load = ClientLoad::new(300, &ALL);
+    load.timeout = Duration::from_secs(20);
+    cluster.start_clients(load);
+    for node in ALL.repeat(scaled(7, 20)) {
+        cluster.wait_served();
+        print!("{}", cluster.node_mut(node).upgrade());
+        cluster.wait_healthy(&[node]);
+    }
+    cluster.wait_rounds(0);
+    traffic.finish();
+    for stream in idle {
+        client::exchange(&stream, b"still here").unwrap();
+    }
+    cluster.wait_all_voters();
+    cluster.assert_one_group_per_key();
+    let results = cluster.history().results;
+    let unserved: Vec<_> = results.iter().filter(|it| !it.is_served()).collect();
+    assert!(unserved.is_empty(), "{unserved:?}");
+    let longest = results.iter().map(|it| it.finished - it.started).max();
+    println!("the longest wait of a new connection: {longest:?}");
+}
+
+#[test]
+#[ignore = "takes long, needs root"]
+fn the_leader_steps_down_and_keeps_its_orders_and_the_entries_of_its_connections() {
+    let config =
+        ClusterConfig::new(&ALL, 4)
+            .set("expiration", 2)
+            .group_set(0, "on_disabled", "reset");
+    let mut cluster = TestCluster::started_with(config, 3).unwrap();
+    let leader = cluster.leader();
+    // The new process goes through this part of the log again.
+    cluster.disable(0);
+    cluster.enable(0);
+    let key = cluster.clients_of(0, 1)[0];
+    let (group, open) = cluster.open(key, leader);
+    assert_eq!(
+        cluster
+            .node(leader)
+            .subcommand(&["drain", &group.to_string()])
+            .code,
+        0
+    );
+    cluster.node_mut(leader).upgrade();
+    let other = cluster.leader();
+    assert_ne!(other, leader);
+    for later in [500, 501] {
+        cluster.group_of(later, other);
+        eventually("only the held entry is left", || {
+            cluster.node(other).entries() <= 1
+        });
+    }
+    cluster.wait_status(&ALL, group, "Draining");
+    assert_eq!(cluster.group_of(key, other), group);
+    client::exchange(&open, b"still here").unwrap();
+    drop(open);
+    eventually("the entry expires", || cluster.node(other).entries() == 0);
+}
+
+#[test]
+#[ignore = "takes long, needs root"]
+fn a_node_without_a_leader_is_not_upgraded() {
+    let mut cluster = TestCluster::started(3).unwrap();
+    let (_, open) = cluster.open(0, 1);
+    cluster.kill(&[2, 3]);
+    eventually("it has no lease", || !cluster.node(1).is_healthy());
+    let answer = cluster.node(1).subcommand(&["upgrade"]);
+    assert_eq!(answer.code, 6, "{}", answer.text);
+    assert!(answer.text.contains("no leader"), "{}", answer.text);
+    client::exchange(&open, b"still here").unwrap();
+}

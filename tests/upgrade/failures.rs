@@ -1,0 +1,164 @@
+//! If the new program cannot take over, the old process continues as if nothing had happened.
+
+use std::net::{TcpListener, TcpStream};
+use std::path::Path;
+
+use crate::mediator::{Mediator, install_script};
+use crate::support::proxy::{BINARY, CommandOutput};
+use crate::support::{Fleet, Proxy, client, eventually};
+use crate::{PORT, api};
+
+/// A proxy with some open connections.
+pub struct Serving {
+    pub proxy: Proxy,
+    pub open: Vec<(String, TcpStream)>,
+    pub fleet: Fleet,
+}
+
+impl Serving {
+    pub fn start() -> Serving {
+        let fleet = Fleet::new(3);
+        let proxy = Proxy::builder(&fleet.settings).installed().start();
+        let greet =
+            |number| client::greet(fleet.block.client(number), fleet.listener(PORT)).unwrap();
+        Serving {
+            proxy,
+            open: (0..30).map(greet).collect(),
+            fleet,
+        }
+    }
+
+    pub fn assert_same_servers(&self) {
+        for (number, (server, _)) in (0..30).zip(&self.open).rev() {
+            assert_eq!(self.fleet.served_by(number, PORT + 1), *server);
+        }
+    }
+
+    pub fn assert_undisturbed(&self) {
+        for (_, stream) in &self.open {
+            client::exchange(stream, b"still here").unwrap();
+        }
+        self.assert_same_servers();
+        assert_eq!(api(&self.proxy, "", "/process/pid"), self.proxy.pid());
+        assert_eq!(self.proxy.subcommand(&["status"]).code, 0);
+        let pid = std::fs::read_to_string(self.proxy.state().pid_path()).unwrap();
+        assert_eq!(pid, format!("{}\n", self.proxy.pid()));
+    }
+
+    pub fn assert_failed(&self, answer: &CommandOutput, code: i32, reason: &str) {
+        assert_eq!(answer.code, code, "{}", answer.text);
+        assert!(answer.text.contains(reason), "{}", answer.text);
+        self.assert_undisturbed();
+    }
+
+    fn expect_failure(&self, code: i32, reason: &str) {
+        self.assert_failed(&self.proxy.subcommand(&["upgrade"]), code, reason);
+    }
+}
+
+#[test]
+fn a_configuration_that_cannot_be_used_is_named() {
+    let mut serving = Serving::start();
+    let settings = serving.fleet.settings.clone();
+    let descriptors = serving.proxy.settled_descriptors();
+    let _taken = TcpListener::bind(serving.fleet.listener(5290)).unwrap();
+    for (changed, code, reason) in [
+        (settings.clone().set("expiraton", 5), 6, "expiraton"),
+        (settings.clone().ports(&[5290]), 6, "the port is taken"),
+        (settings.clone().set("workers", 3), 7, "workers: 2 → 3"),
+        (
+            settings.clone().set("key_ipv6_prefix", 64),
+            7,
+            "key_ipv6_prefix 64",
+        ),
+        (
+            settings.clone().stats(serving.fleet.block.statistics(1)),
+            7,
+            "stats_bind_socket",
+        ),
+    ] {
+        serving.proxy.write_config(&changed.text());
+        serving.expect_failure(code, reason);
+    }
+    eventually("no descriptor is left over", || {
+        serving.proxy.descriptors() <= descriptors
+    });
+    serving.proxy.write_config(&settings.text());
+    serving.proxy.upgrade();
+    serving.assert_undisturbed();
+}
+
+#[test]
+fn a_program_that_is_missing_or_crashes_or_lacks_resources_changes_nothing() {
+    let serving = Serving::start();
+    serving.proxy.state().install(Path::new("/nonexistent"));
+    serving.expect_failure(6, "No such file");
+    for (commands, reason) in [
+        ("kill -KILL $$", "the new process has ended"),
+        ("echo 'this is no message' >&0; exit", "too large"),
+        ("ulimit -n 64", "may open only 64"),
+        ("ulimit -c 0; ulimit -v 20000", "the upgrade failed"),
+    ] {
+        install_script(
+            &serving.proxy,
+            &format!("{commands}; exec {BINARY:?} \"$@\""),
+        );
+        serving.expect_failure(6, reason);
+    }
+}
+
+#[test]
+fn a_version_that_cannot_read_the_state_gets_nothing() {
+    let serving = Serving::start();
+    let mut mediator = Mediator::start(&serving.proxy);
+    mediator.hold("Hello")["Hello"]["formats"] = vec![98, 99].into();
+    mediator.pass();
+    serving.assert_failed(&mediator.result(), 7, "it reads the formats [98, 99]");
+}
+
+#[test]
+#[ignore = "takes long"]
+fn a_program_that_does_not_answer_in_ten_seconds_is_ended() {
+    let serving = Serving::start();
+    let pid_path = serving.proxy.state().path("silent");
+    install_script(
+        &serving.proxy,
+        &format!("echo $$ > {pid_path:?}; exec sleep 100"),
+    );
+    serving.expect_failure(6, "did not answer in time");
+    let pid = std::fs::read_to_string(pid_path).unwrap();
+    eventually("it has ended", || {
+        std::fs::read_link(format!("/proc/{}/exe", pid.trim())).is_err()
+    });
+}
+
+#[test]
+fn connections_go_on_if_the_new_process_hangs_during_the_pause() {
+    let mut serving = Serving::start();
+    // The new process would close the port that the test uses.
+    serving
+        .proxy
+        .write_config(&serving.fleet.settings.clone().ports(&[PORT]).text());
+    let mut mediator = Mediator::start(&serving.proxy);
+    mediator.hold("Accepted");
+    mediator.log.wait_end();
+    serving.assert_failed(&mediator.result(), 6, "did not answer in time");
+}
+
+#[test]
+#[ignore = "needs root"]
+fn process_one_of_a_container_refuses() {
+    let fleet = Fleet::new(1);
+    let proxy = Proxy::builder(&fleet.settings)
+        .wrapped(&["unshare", "--pid", "--kill-child"])
+        .launch();
+    proxy.log.wait("the start", |line| line.contains("ready:"));
+    let answer = proxy.subcommand(&["upgrade"]);
+    assert_eq!(answer.code, 7, "{}", answer.text);
+    assert!(
+        answer.text.contains("process 1 of a container"),
+        "{}",
+        answer.text
+    );
+    assert_eq!(fleet.served_by(0, PORT), "g0");
+}

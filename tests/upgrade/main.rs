@@ -1,0 +1,29 @@
+//! `tcpffee upgrade` with the real binary. Clusters are in `tests/cluster`, systemd in `tests/package`.
+
+#![allow(clippy::unwrap_used, reason = "in a test it is an assertion")]
+
+#[path = "../support/mod.rs"]
+mod support;
+
+mod mediator; // stands between the two processes
+
+mod connections; // connections in every state go on
+mod crashes; // either process is killed at each step
+mod failures; // the new program cannot take over
+mod speed; // how long connections stand still
+mod state; // sticks, orders, limits and statistics stay
+
+const PORT: u16 = 5280;
+
+/// The value at a JSON pointer in the response to `/api/v1/<path>`.
+fn api(proxy: &support::Proxy, path: &str, pointer: &str) -> serde_json::Value {
+    let response = support::http::json(proxy.statistics(), &format!("/api/v1/{path}"));
+    let value = response.pointer(pointer).cloned();
+    value.unwrap_or_else(|| panic!("no {pointer} in {response}"))
+}
+
+fn wait_connections(proxy: &support::Proxy, count: usize) {
+    support::eventually(&format!("{count} connections are open"), || {
+        api(proxy, "", "/totals/connections") == count
+    });
+}
