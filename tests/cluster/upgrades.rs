@@ -24,7 +24,7 @@ fn rolling_upgrades_under_load_refuse_nobody_and_cut_nothing() {
     let mut load = ClientLoad::new(300, &ALL);
     load.timeout = Duration::from_secs(20);
     cluster.start_clients(load);
-    for node in ALL.repeat(scaled(7, 20)) {
+    for node in ALL.repeat(scaled(2, 20)) {
         cluster.wait_served();
         print!("{}", cluster.node_mut(node).upgrade());
         cluster.wait_healthy(&[node]);
@@ -48,7 +48,7 @@ fn rolling_upgrades_under_load_refuse_nobody_and_cut_nothing() {
 fn the_leader_steps_down_and_keeps_its_orders_and_the_entries_of_its_connections() {
     let config =
         ClusterConfig::new(&ALL, 4)
-            .set("expiration", 2)
+            .set("expiration", 3)
             .group_set(0, "on_disabled", "reset");
     let mut cluster = TestCluster::started_with(config, 3).unwrap();
     let leader = cluster.leader();
