@@ -23,14 +23,19 @@ const LAST_RESPONSES_TIMEOUT: Duration = Duration::from_secs(1);
 fn main() -> ExitCode {
     let arguments = Arguments::from_command_line();
     let task = arguments.task();
-    let state = StateDir::new(arguments.state);
+    let state = arguments.state_dir();
     let send = |order: Order| cli::send(&state, order.into());
     match task {
         Task::Run(_) => with_log(logging::DEFAULT_FILTER, |service_manager| {
             run(arguments.config, &state, service_manager)
         }),
         Task::Demo => with_log(logging::DEMO_FILTER, demo),
-        Task::Check(_) => cli::check(&state, arguments.config.as_deref()),
+        Task::Check(_) => {
+            let path = arguments
+                .config
+                .or_else(|| state.config_path_for_subcommand());
+            cli::check(&state, path.as_deref())
+        }
         Task::Status { json, watch } => cli::status(&state, json, watch),
         Task::Sticks { filter, task: None } => cli::sticks(&state, filter),
         Task::Sticks {

@@ -7,6 +7,8 @@ use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Args, CommandFactory, Parser, Subcommand, ValueHint};
 
 use super::sticks::SticksFilter;
+use crate::config::StateDir;
+use crate::config::environment::Instance;
 use crate::control::Order;
 
 /// Shown at the end of `--help`.
@@ -24,6 +26,7 @@ Examples:
   tcpffee sticks --ip 192.0.2.0/24    show which client belongs to which group
   tcpffee sticks remove 192.0.2.7     assign a client to a group again when it connects next
   tcpffee cluster form                show what forming a cluster by hand would do, and what is lost
+  tcpffee --name licences status      ask the service tcpffee@licences, one of several
 
 Exit codes:
   0  success
@@ -37,7 +40,7 @@ Exit codes:
 Environment:
   TCPFFEE_CONFIG_PATH, TCPFFEE_STATE_DIR, TCPFFEE_KEY_TYPE, RUST_LOG and more: see
   `man tcpffee`. All commands except `run` and `demo` also read /etc/default/tcpffee, for
-  variables that the environment does not set.
+  variables that the environment does not set; with --name, /etc/default/tcpffee@NAME.
 
 More: `man tcpffee` has a quick start and explains lines of the log, `man tcpffee.toml` every key of
 the configuration.";
@@ -68,7 +71,12 @@ pub struct Arguments {
     /// One folder for all files that the process writes, created if it is missing; commands find the
     /// process by it. Instead of TCPFFEE_STATE_DIR
     #[arg(long, short, value_name = "DIR", global = true, value_hint = ValueHint::DirPath)]
-    pub state: Option<PathBuf>,
+    state: Option<PathBuf>,
+
+    /// One of several services on this machine: tcpffee@NAME, with /etc/tcpffee/NAME.toml and its own
+    /// state
+    #[arg(long, short, value_name = "NAME", global = true, value_hint = ValueHint::Other)]
+    name: Option<Instance>,
 
     #[command(subcommand)]
     task: Option<Task>,
@@ -172,6 +180,13 @@ impl Arguments {
         self.task.clone().unwrap_or_else(run)
     }
 
+    /// Where the process has its files.
+    pub fn state_dir(&self) -> StateDir {
+        let instance = self.name.clone().map(StateDir::OfInstance);
+        let folder = self.state.clone().map(StateDir::Folder);
+        instance.or(folder).unwrap_or_default()
+    }
+
     /// Takes the file of `run FILE` and `check FILE` as `config`. Fails if options contradict each
     /// other.
     fn with_config_file(mut self) -> Result<Arguments, String> {
@@ -181,6 +196,12 @@ impl Arguments {
         }
         if self.state.is_some() && task == Task::Demo {
             return Err("--state cannot be used here: `demo` has a folder of its own".to_owned());
+        }
+        if self.name.is_some() && task == Task::Demo {
+            return Err("--name cannot be used here: `demo` is not a service".to_owned());
+        }
+        if self.name.is_some() && self.state.is_some() {
+            return Err("--name and --state both choose a process: use one of them".to_owned());
         }
         if let Task::Run(ConfigFile { file: Some(file) })
         | Task::Check(ConfigFile { file: Some(file) }) = task

@@ -1,11 +1,15 @@
 //! Commands to the running process: `tcpffee reload`, `tcpffee drain`, `tcpffee status` and others.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use super::Exit;
+use clap::CommandFactory;
+
 use super::output::{print, print_error};
+use super::{Arguments, Exit};
 use crate::config::StateDir;
+use crate::config::environment::Instance;
+use crate::control::pid_file::{self, Holder};
 use crate::control::{self, Command, Response, ResponseKind, UNKNOWN_COMMAND};
 
 /// Printed if the running process does not know a command.
@@ -17,7 +21,7 @@ pub fn send(state: &StateDir, command: Command) -> ExitCode {
     let process = RunningProcess::new(state);
     match process.request(command, &mut |progress| print(&progress.text)) {
         Ok(response) => {
-            lines(&response).iter().for_each(|line| print(line));
+            process.lines(&response).iter().for_each(|line| print(line));
             ExitCode::from(response.exit)
         }
         Err(failure) => failure.print(),
@@ -27,6 +31,7 @@ pub fn send(state: &StateDir, command: Command) -> ExitCode {
 /// The running process, wherever its PID file may be.
 pub(super) struct RunningProcess {
     pid_paths: Vec<PathBuf>,
+    instance: Option<Instance>,
 }
 
 /// A command that failed.
@@ -41,6 +46,7 @@ impl RunningProcess {
     pub fn new(state: &StateDir) -> RunningProcess {
         RunningProcess {
             pid_paths: state.running_pid_paths(),
+            instance: state.instance().cloned(),
         }
     }
 
@@ -53,12 +59,12 @@ impl RunningProcess {
         let name = command.to_string();
         let outcome = control::request(&self.pid_paths, command, on_progress);
         let response = outcome
-            .map_err(|error| Failure::no_answer(&name, error))?
+            .map_err(|error| self.no_answer(&name, error))?
             .response;
         if response.kind != ResponseKind::Failed {
             return Ok(response);
         }
-        let mut lines = lines(&response);
+        let mut lines = self.lines(&response);
         if response.text.starts_with(UNKNOWN_COMMAND) {
             lines.push(OLDER_PROCESS.to_owned());
         }
@@ -66,6 +72,28 @@ impl RunningProcess {
             lines,
             exit: response.exit,
         })
+    }
+
+    fn no_answer(&self, command: &str, error: impl std::fmt::Display) -> Failure {
+        if self.pid_paths.iter().any(|path| may_run(path)) {
+            return Failure::no_answer(command, error);
+        }
+        let reason = match self.instance.as_ref().map(Instance::unit) {
+            Some(unit) => format!("{unit} is not running; see `systemctl status {unit}`"),
+            None => error.to_string(),
+        };
+        let mut failure = Failure::no_answer(command, reason);
+        failure.lines.extend(running_instances());
+        failure
+    }
+
+    fn lines(&self, response: &Response) -> Vec<String> {
+        let details = response.lines.iter().map(|line| format!("  {line}"));
+        let lines = [response.text.clone()].into_iter().chain(details);
+        match &self.instance {
+            Some(instance) => with_name(lines, instance),
+            None => lines.collect(),
+        }
     }
 }
 
@@ -89,7 +117,39 @@ impl Failure {
     }
 }
 
-fn lines(response: &Response) -> Vec<String> {
-    let details = response.lines.iter().map(|line| format!("  {line}"));
-    [response.text.clone()].into_iter().chain(details).collect()
+/// Whether a PID file is locked, or is there but cannot be read.
+fn may_run(pid_path: &Path) -> bool {
+    matches!(
+        pid_file::look(pid_path),
+        Ok(Holder::Running { .. }) | Err(_)
+    )
+}
+
+/// A line with the names of the instances that run, if any do.
+fn running_instances() -> Option<String> {
+    let mut instances = Instance::with_runtime_dir();
+    instances.retain(|instance| may_run(&instance.pid_path()));
+    let names: Vec<String> = instances.iter().map(Instance::to_string).collect();
+    (!names.is_empty()).then(|| format!("running instances, for --name: {}", names.join(", ")))
+}
+
+/// Adds `--name` to the commands that a response suggests. Copied without it, they would change the
+/// main service.
+fn with_name(lines: impl Iterator<Item = String>, instance: &Instance) -> Vec<String> {
+    const PROGRAM: &str = "tcpffee ";
+    let program = Arguments::command();
+    let add = |line: String| {
+        let mut parts = line.split(PROGRAM);
+        let mut named = parts.next().unwrap_or_default().to_owned();
+        for part in parts {
+            named += PROGRAM;
+            let word = part.split(|c: char| !c.is_alphanumeric()).next();
+            if word.is_some_and(|word| program.find_subcommand(word).is_some()) {
+                named += &format!("--name {instance} ");
+            }
+            named += part;
+        }
+        named
+    };
+    lines.map(add).collect()
 }

@@ -14,6 +14,7 @@ use super::variables::{
     RUST_LOG, SLICE_END, SLICE_START, STATE_DIR, STICK_TABLE_SAVE_PATH,
 };
 
+pub use super::state_dir::Instance;
 pub use super::variables::{VARIABLES, Variable};
 
 /// Last possible end of a key slice, in bytes.
@@ -86,8 +87,12 @@ impl Environment {
     /// # Errors
     /// Every bad value, and bounds of the slice that are missing or out of order.
     pub fn from_vars(vars: impl Fn(&str) -> Option<OsString>) -> Result<Environment, Problems> {
-        let own = |name: &str| Some((vars(name)?, Place::Environment));
-        Reader::new(&|variable| lookup(variable, own)).environment()
+        let sources = Sources {
+            vars: Box::new(vars),
+            file: None,
+            instance: None,
+        };
+        sources.environment()
     }
 
     /// The environment for commands to a running service: variables that `vars` does not have are
@@ -99,15 +104,12 @@ impl Environment {
         vars: impl Fn(&str) -> Option<OsString>,
         file: &Path,
     ) -> Result<Environment, Problems> {
-        let file = DefaultsFile::read(file);
-        let own = |name: &str| Some((vars(name)?, Place::Environment));
-        let lookup = |variable: &Variable| {
-            lookup(variable, own).or_else(|| lookup(variable, |name| file.get(name)))
+        let sources = Sources {
+            vars: Box::new(vars),
+            file: Some(DefaultsFile::read(file)),
+            instance: None,
         };
-        let mut reader = Reader::new(&lookup);
-        reader.problems.extend(file.problems.iter().cloned());
-        reader.problems.extend(file.unknown_variables());
-        reader.environment()
+        sources.environment()
     }
 
     /// Warns about unknown names that begin with `TCPFFEE_`: they are probably misspelled.
@@ -167,27 +169,62 @@ fn lookup<P>(
     })
 }
 
-type Lookup<'v> = &'v dyn Fn(&Variable) -> Option<(OsString, Place)>;
+type Vars<'v> = Box<dyn Fn(&str) -> Option<OsString> + 'v>;
+
+/// Where variables come from. The first source that has one counts.
+pub(super) struct Sources<'v> {
+    /// The environment of the process.
+    pub vars: Vars<'v>,
+    /// The variables of the service.
+    pub file: Option<DefaultsFile>,
+    /// An instance has its own defaults.
+    pub instance: Option<&'v Instance>,
+}
+
+impl Sources<'_> {
+    pub fn environment(&self) -> Result<Environment, Problems> {
+        let mut problems = Vec::new();
+        if let Some(file) = &self.file {
+            problems.extend(file.problems.iter().cloned());
+            problems.extend(file.unknown_variables());
+        }
+        let sources = self;
+        Reader { sources, problems }.environment()
+    }
+
+    pub fn path(&self, variable: &Variable) -> Option<PathBuf> {
+        self.get(variable).map(|(value, _)| value.into())
+    }
+
+    fn get(&self, variable: &Variable) -> Option<(OsString, Place)> {
+        let default =
+            |name: &str| Some((self.instance?.default_of(name)?.into(), Place::Environment));
+        lookup(variable, |name| self.in_process(name))
+            .or_else(|| lookup(variable, |name| self.in_file(name)))
+            .or_else(|| lookup(variable, default))
+    }
+
+    fn in_process(&self, name: &str) -> Option<(OsString, Place)> {
+        Some(((self.vars)(name)?, Place::Environment))
+    }
+
+    fn in_file(&self, name: &str) -> Option<(OsString, Place)> {
+        self.file.as_ref()?.get(name)
+    }
+}
 
 /// Reads variables and collects their problems.
 struct Reader<'v> {
-    lookup: Lookup<'v>,
+    sources: &'v Sources<'v>,
     problems: Vec<Problem>,
 }
 
-impl<'v> Reader<'v> {
-    fn new(lookup: Lookup<'v>) -> Reader<'v> {
-        Reader {
-            lookup,
-            problems: Vec::new(),
-        }
-    }
-
+impl Reader<'_> {
     fn environment(mut self) -> Result<Environment, Problems> {
         self.warn_of_odd_characters();
         let environment = Environment {
             config_path: self.path_or_default(&CONFIG_PATH),
-            pid_path: self.path(&PID_PATH),
+            pid_path: self.pid_path(),
             healthcheck_save_path: self.path_or_default(&HEALTHCHECK_SAVE_PATH),
             stick_table_save_path: self.path_or_default(&STICK_TABLE_SAVE_PATH),
             raft_path: self.path_or_default(&RAFT_PATH),
@@ -206,18 +243,32 @@ impl<'v> Reader<'v> {
         })
     }
 
-    fn path(&self, variable: &Variable) -> Option<PathBuf> {
-        (self.lookup)(variable).map(|(value, _)| value.into())
+    fn pid_path(&mut self) -> Option<PathBuf> {
+        let Some(instance) = self.sources.instance else {
+            return self.sources.path(&PID_PATH);
+        };
+        let path = instance.pid_path();
+        let set = self.sources.in_process(PID_PATH.name);
+        if let Some((value, place)) = set.or_else(|| self.sources.in_file(PID_PATH.name))
+            && !value.is_empty()
+        {
+            let sentence = format!(
+                "without effect: with --name {instance} the PID file is {}",
+                path.display()
+            );
+            self.warn(place, &PID_PATH, sentence);
+        }
+        Some(path)
     }
 
     fn path_or_default(&self, variable: &Variable) -> PathBuf {
-        let path = self.path(variable);
+        let path = self.sources.path(variable);
         path.unwrap_or_else(|| variable.default.into())
     }
 
     /// The text of a variable and its origin. Other encodings than UTF-8 are errors.
     fn text(&mut self, variable: &Variable) -> Option<(String, Place)> {
-        let (value, place) = (self.lookup)(variable)?;
+        let (value, place) = self.sources.get(variable)?;
         match value.into_string() {
             Ok(text) => Some((text, place)),
             Err(value) => {
@@ -295,7 +346,7 @@ impl<'v> Reader<'v> {
     /// Typographic quotes and invisible characters come with text from web pages.
     fn warn_of_odd_characters(&mut self) {
         for variable in VARIABLES {
-            let Some((value, place)) = (self.lookup)(variable) else {
+            let Some((value, place)) = self.sources.get(variable) else {
                 continue;
             };
             let text = value.to_str().unwrap_or_default();
@@ -308,7 +359,7 @@ impl<'v> Reader<'v> {
 
     fn warn_of_unused_bounds(&mut self) {
         for variable in [SLICE_START, SLICE_END] {
-            if let Some((_, place)) = (self.lookup)(&variable) {
+            if let Some((_, place)) = self.sources.get(&variable) {
                 let sentence = format!("without effect: {} is {TYPE_IP}", KEY_TYPE.name);
                 self.warn(place, &variable, sentence);
             }

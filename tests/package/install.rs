@@ -14,6 +14,7 @@ root root 644 /etc/default/tcpffee
 root root 755 /usr/bin/tcpffee
 root root 777 /usr/sbin/tcpffee
 root root 644 /lib/systemd/system/tcpffee.service
+root root 644 /lib/systemd/system/tcpffee@.service
 root root 644 /usr/share/man/man8/tcpffee.8.gz
 root root 644 /usr/share/man/man5/tcpffee.toml.5.gz
 root root 644 /usr/share/bash-completion/completions/tcpffee
@@ -110,6 +111,13 @@ fn without_systemd_the_service_is_started_by_hand_as_in_the_manual() {
         machine.run("tcpffee status").code == Some(0)
     });
     machine.ok("tcpffee reload && tcpffee stop");
+
+    machine.configure_instance("games", 6000);
+    machine.ok("tcpffee --name games run >/run/log 2>&1 &");
+    eventually("the instance answers", || {
+        machine.run("tcpffee --name games status").code == Some(0)
+    });
+    machine.ok("tcpffee --name games stop && test -d /var/lib/tcpffee@games");
 }
 
 /// The PATH of users has no /usr/sbin. Scripts may still use the program's old path there.

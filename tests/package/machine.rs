@@ -38,7 +38,25 @@ pub struct Outcome {
     pub output: String,
 }
 
+impl Outcome {
+    /// Asserts the exit code, and parts of the output.
+    pub fn expect(&self, code: i32, parts: &[&str]) {
+        assert_eq!(self.code, Some(code), "{}", self.output);
+        for part in parts {
+            assert!(self.output.contains(part), "{part:?} in {}", self.output);
+        }
+    }
+}
+
 impl Machine {
+    /// Starts a system with systemd, on which the service of the package runs.
+    pub fn installed() -> Option<Machine> {
+        let (package, machine) = (deb::package()?, Machine::booted()?);
+        machine.install(&package);
+        machine.await_active();
+        Some(machine)
+    }
+
     /// Starts a system with systemd, and waits until it has booted. Fails the test if this process
     /// may not do so.
     pub fn booted() -> Option<Machine> {
@@ -196,6 +214,25 @@ impl Machine {
         })
     }
 
+    /// Writes the file of an instance with one port, in front of alder and birch. Its statistics are on
+    /// the next port.
+    pub fn configure_instance(&self, name: &str, port: u16) {
+        let text = format!(
+            "bind_addr = '127.0.0.1'\nports = [{port}]\nexpiration = 3600\n\
+             stats_bind_socket = '127.0.0.1:{}'\n\
+             [groups.0]\nname = 'alder'\nportmap = {{ {port} = '127.0.0.11:5280' }}\n\
+             [groups.1]\nname = 'birch'\nportmap = {{ {port} = '127.0.0.12:5280' }}\n",
+            port + 1
+        );
+        self.write(&format!("/etc/tcpffee/{name}.toml"), &text);
+    }
+
+    /// Configures, enables and starts such an instance.
+    pub fn start_instance(&self, name: &str, port: u16) {
+        self.configure_instance(name, port);
+        self.ok(&format!("systemctl enable --now tcpffee@{name}"));
+    }
+
     /// Which server answers a client of 127.0.0.0/8 with this last number at a port of the proxy.
     pub fn ask(&self, client: u8, port: u16) -> io::Result<String> {
         self.inside(move || client::ask(client_address(client), proxy(port)))
@@ -209,8 +246,13 @@ impl Machine {
 
     /// A property of the service, from `systemctl show`.
     pub fn service(&self, property: &str) -> String {
+        self.unit("tcpffee", property)
+    }
+
+    /// The same for any unit.
+    pub fn unit(&self, unit: &str, property: &str) -> String {
         let shown = self.ok(&format!(
-            "systemctl show --property {property} --value tcpffee"
+            "systemctl show --property {property} --value {unit}"
         ));
         shown.trim().to_owned()
     }

@@ -11,7 +11,9 @@ mod support;
 
 mod copyright;
 mod deb;
+mod hand_over;
 mod install;
+mod instances;
 mod lint;
 mod machine;
 mod remove;

@@ -27,6 +27,9 @@ fn remove_keeps_configuration_and_state_and_purge_leaves_nothing() {
     machine.write("/etc/tcpffee/peer_secret", "not to be left behind\n");
     let _servers = machine.servers();
     machine.ask(1, 5280).unwrap();
+    machine.write("/etc/default/tcpffee@games", "RUST_LOG=info\n");
+    machine.start_instance("games", 6000);
+    machine.ask(7, 6000).unwrap();
     let pid = machine.service_pid();
 
     machine.ok("dpkg --remove tcpffee");
@@ -35,6 +38,7 @@ fn remove_keeps_configuration_and_state_and_purge_leaves_nothing() {
         "the process still runs"
     );
     assert!(machine.ask(1, 5280).is_err());
+    assert!(machine.ask(7, 6000).is_err());
     for kept in [
         "/etc/tcpffee/tcpffee.toml",
         "/etc/default/tcpffee",
@@ -47,6 +51,11 @@ fn remove_keeps_configuration_and_state_and_purge_leaves_nothing() {
     machine.install(&package);
     machine.await_active();
     assert!(machine.journal().contains("1 stick entries restored"));
+    assert!(
+        machine
+            .ok("tcpffee --name games sticks")
+            .contains("127.0.0.7")
+    );
 
     machine.ok("dpkg --purge tcpffee");
     let after = everything(&machine);
@@ -54,7 +63,7 @@ fn remove_keeps_configuration_and_state_and_purge_leaves_nothing() {
     assert!(left.is_empty(), "left behind: {left:?}");
     let gone: Vec<_> = before.difference(&after).collect();
     assert!(gone.is_empty(), "also removed: {gone:?}");
-    assert!(!machine.path("/run/tcpffee").exists());
+    assert_eq!(machine.ok("find /run -maxdepth 1 -name 'tcpffee*'"), "");
 }
 
 #[test]

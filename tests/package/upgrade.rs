@@ -90,7 +90,7 @@ fn the_old_process_continues_if_the_new_version_refuses_the_configuration() {
     for words in [
         "expiratoin",
         "old process continues",
-        "systemctl restart tcpffee",
+        "run: tcpffee upgrade",
     ] {
         assert!(output.contains(words), "{words:?} in {output}");
     }
@@ -107,9 +107,9 @@ fn the_old_process_continues_if_the_new_version_refuses_the_configuration() {
         "expiratoin = 3600",
         "expiration = 3600",
     );
-    machine.ok("tcpffee check");
-    drop(stream);
-    machine.ok("systemctl restart tcpffee");
+    machine.ok("tcpffee upgrade");
+    assert_ne!(machine.service_pid(), pid);
+    client::exchange(&stream, b"no cut").unwrap();
     assert_eq!(machine.ask(1, 5282).unwrap(), before);
 }
 
@@ -189,9 +189,11 @@ fn a_failed_removal_starts_the_service_again() {
     let Some((machine, _)) = running_previous() else {
         return;
     };
+    machine.start_instance("games", 6000);
     machine.ok("/var/lib/dpkg/info/tcpffee.prerm remove");
     assert_eq!(machine.service("ActiveState"), "inactive");
     machine.ok("/var/lib/dpkg/info/tcpffee.postinst abort-remove");
+    machine.ok("tcpffee --name games status");
     machine.await_active();
 }
 
@@ -231,17 +233,18 @@ fn an_upgrade_checks_the_file_that_the_service_reads() {
     };
     machine.write(
         "/etc/systemd/system/tcpffee.service.d/elsewhere.conf",
-        "[Service]\nEnvironment=TCPFFEE_CONFIG_PATH=/etc/tcpffee/elsewhere.toml\n",
+        "[Service]\nEnvironment=\"TCPFFEE_CONFIG_PATH=/etc/tcpffee/else where.toml\"\n",
     );
-    machine.ok("cp /etc/tcpffee/tcpffee.toml /etc/tcpffee/elsewhere.toml");
+    let file = "/etc/tcpffee/else where.toml";
+    machine.ok(&format!("cp /etc/tcpffee/tcpffee.toml '{file}'"));
     machine.ok("systemctl daemon-reload && systemctl restart tcpffee");
     let pid = machine.service_pid();
-    machine.replace(
-        "/etc/tcpffee/elsewhere.toml",
-        "expiration = 3600",
-        "expiratoin = 3600",
-    );
+    machine.replace(file, "expiration = 3600", "expiratoin = 3600");
     let output = machine.install(&package);
-    assert!(output.contains("elsewhere.toml"), "{output}");
+    assert!(output.contains(file), "{output}");
     assert_eq!(machine.service_pid(), pid);
+    // The same if the service has failed, so that no process can be asked.
+    machine.run("systemctl restart tcpffee");
+    let output = machine.install(&package);
+    assert!(output.contains(file), "{output}");
 }

@@ -69,6 +69,13 @@ fn wrong_usage_ends_with_2() {
         &["check", "x.toml", "--config", "y.toml"],
         &["run", "x.toml", "--config", "y.toml"],
         &["demo", "--state", "x"],
+        &["demo", "--name", "x"],
+        &["--name", "x", "check", "--state", "y"],
+        &["check", "--name", ""],
+        &["check", "--name", "a/b"],
+        &["check", "--name", ".."],
+        &["check", "--name", "tcpffee"],
+        &["check", "--name", &"x".repeat(65)],
         &["enable", "birch", "--keep"],
         &["reload", "--config", "x.toml"],
         &["stop", "-c", "x.toml"],
@@ -93,6 +100,18 @@ fn wrong_usage_ends_with_2() {
             stderr(&output)
         );
     }
+}
+
+#[test]
+fn check_reads_the_file_of_an_instance_even_if_a_variable_is_wrong() {
+    let output = Command::new(BINARY)
+        .args(["--name", "nonexistent", "check"])
+        .env("TCPFFEE_KEY_TYPE", "wrong")
+        .output()
+        .unwrap();
+    assert_eq!(output.status.code(), Some(1));
+    let text = stderr(&output);
+    assert!(text.contains("/etc/tcpffee/nonexistent.toml"), "{text}");
 }
 
 #[test]

@@ -20,7 +20,7 @@ fn remedy(source: &io::Error, address: SocketAddr) -> String {
     match source.raw_os_error() {
         Some(libc::EADDRINUSE) => format!(
             "another program has the port (`ss -ltnp sport = :{}` names it): stop that one, or set \
-             another stats_bind_socket",
+             another stats_bind_socket; each tcpffee on a machine needs its own",
             address.port()
         ),
         Some(libc::EADDRNOTAVAIL) => {

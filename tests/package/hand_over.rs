@@ -1,0 +1,263 @@
+//! Upgrades of the package hand open connections over to the new program. To dpkg, installing the
+//! same version again is an upgrade.
+
+use std::io::Write;
+use std::net::TcpStream;
+use std::os::unix::net::UnixListener;
+
+use tcpffee::control::{Response, UNKNOWN_COMMAND};
+
+use crate::deb;
+use crate::machine::{Machine, client_address, proxy};
+use crate::support::client;
+use crate::support::wait::eventually;
+
+fn upgrade(machine: &Machine) -> String {
+    machine.install(&deb::package().unwrap())
+}
+
+fn connect(machine: &Machine, port: u16) -> TcpStream {
+    let greeted = machine.inside(move || client::greet(client_address(1), proxy(port)));
+    greeted.unwrap().1
+}
+
+/// Whether the main process of a unit runs the program that is installed now.
+fn is_up_to_date(machine: &Machine, unit: &str) -> bool {
+    let pid = machine.unit(unit, "MainPID");
+    machine.ok(&format!("readlink /proc/{pid}/exe")) == "/usr/bin/tcpffee\n"
+}
+
+/// User, privileges, limits, control group and namespaces of the main process of a unit.
+fn sandbox(machine: &Machine, unit: &str) -> String {
+    let pid = machine.unit(unit, "MainPID");
+    machine.ok(&format!(
+        "cd /proc/{pid} && grep -E '^(Name|Umask|Uid|Gid|Cap|NoNewPrivs|Seccomp)' status \
+         && cat limits cgroup && readlink ns/*"
+    ))
+}
+
+#[test]
+#[ignore = "needs the package and a bare Debian"]
+fn open_connections_of_all_services_survive_two_upgrades() {
+    let Some(machine) = Machine::installed() else {
+        return;
+    };
+    let _servers = machine.servers();
+    machine.start_instance("games", 6000);
+    // One runs without being enabled, and one is enabled but stopped.
+    machine.configure_instance("trial", 6100);
+    machine.start_instance("paused", 6200);
+    machine.ok("systemctl start tcpffee@trial && systemctl stop tcpffee@paused");
+    let units = ["tcpffee", "tcpffee@games", "tcpffee@trial"];
+    let streams = [5280, 6000, 6100].map(|port| connect(&machine, port));
+    let lasting = |unit| {
+        (
+            machine.unit(
+                unit,
+                "InvocationID,ActiveState,ActiveExitTimestampMonotonic",
+            ),
+            sandbox(&machine, unit),
+        )
+    };
+    let before = units.map(lasting);
+
+    for _ in 0..2 {
+        let output = upgrade(&machine);
+        assert!(!output.contains("tcpffee: "), "{output}");
+        for (unit, stream) in units.iter().zip(&streams) {
+            client::exchange(stream, b"no cut").unwrap();
+            assert!(output.contains(&format!("{unit}.service: ")), "{output}");
+            assert!(is_up_to_date(&machine, unit), "{unit}");
+            let pid = machine.read(&format!("/run/{unit}/tcpffee.pid"));
+            assert_eq!(machine.unit(unit, "MainPID"), pid.trim());
+            eventually("the status has the upgrade and the version", || {
+                let status = machine.unit(unit, "StatusText");
+                status.contains("upgraded") && status.contains(env!("CARGO_PKG_VERSION"))
+            });
+        }
+        assert_eq!(units.map(lasting), before);
+    }
+    assert_eq!(machine.unit("tcpffee@paused", "ActiveState"), "inactive");
+
+    // A new port below 1024 needs the capability.
+    machine.ok("sed -i s/6000/80/ /etc/tcpffee/games.toml && systemctl reload tcpffee@games");
+    machine.ask(1, 80).unwrap();
+    for (unit, stream) in units.iter().zip(streams) {
+        machine.ok(&format!(
+            "systemctl reload {unit} && systemctl --no-block stop {unit}"
+        ));
+        eventually("the process has begun to stop", || {
+            machine.unit(unit, "StatusText").contains("stopping")
+        });
+        assert_eq!(machine.unit(unit, "SubState"), "stop-sigterm");
+        client::exchange(&stream, b"still here").unwrap();
+        drop(stream);
+        eventually("the service has stopped", || {
+            machine.unit(unit, "ActiveState") == "inactive"
+        });
+        assert_eq!(machine.unit(unit, "Result"), "success");
+    }
+    let journal = machine.journal();
+    assert!(journal.contains("every connection had ended"), "{journal}");
+    for complaint in [
+        "[ERROR",
+        "not our child",
+        "reception only permitted",
+        "Killing",
+    ] {
+        assert!(!journal.contains(complaint), "{journal}");
+    }
+}
+
+#[test]
+#[ignore = "needs the package and a bare Debian"]
+fn the_watchdog_follows_the_new_process() {
+    let Some(machine) = Machine::installed() else {
+        return;
+    };
+    machine.write(
+        "/etc/systemd/system/tcpffee.service.d/impatient.conf",
+        "[Service]\nWatchdogSec=8\n",
+    );
+    machine.ok("systemctl daemon-reload && systemctl restart tcpffee && tcpffee upgrade");
+    for _ in 0..2 {
+        let fed = machine.service("WatchdogTimestampMonotonic");
+        eventually("the new process reports to the watchdog", || {
+            machine.service("WatchdogTimestampMonotonic") != fed
+        });
+    }
+    assert_eq!(machine.service("NRestarts"), "0");
+    machine.ok(&format!("kill -STOP {}", machine.service_pid()));
+    eventually("the watchdog has restarted it", || {
+        machine.service("NRestarts") == "1"
+    });
+    machine.await_active();
+}
+
+#[test]
+#[ignore = "needs the package and a bare Debian"]
+fn a_unit_with_changed_settings_asks_for_a_restart() {
+    let Some(machine) = Machine::installed() else {
+        return;
+    };
+    let _servers = machine.servers();
+    machine.start_instance("games", 6000);
+    let stream = connect(&machine, 6000);
+    machine.replace(
+        "/lib/systemd/system/tcpffee.service",
+        "# Put changes",
+        "# Write changes",
+    );
+    machine.replace(
+        "/lib/systemd/system/tcpffee@.service",
+        "ProtectClock=yes\n",
+        "",
+    );
+    let output = upgrade(&machine);
+    assert!(output.contains("tcpffee@.service has changed"), "{output}");
+    assert!(
+        output.contains("systemctl restart tcpffee@games\n"),
+        "{output}"
+    );
+    assert!(!output.contains("tcpffee.service has changed"), "{output}");
+    assert!(is_up_to_date(&machine, "tcpffee@games"));
+    client::exchange(&stream, b"no cut").unwrap();
+    machine.ok("test ! -e /run/tcpffee.old-units");
+}
+
+#[test]
+#[ignore = "needs the package and a bare Debian"]
+fn a_service_that_must_not_or_cannot_be_upgraded_does_not_hold_up_the_others() {
+    let Some(machine) = Machine::installed() else {
+        return;
+    };
+    machine.start_instance("broken", 6000);
+    machine.start_instance("games", 6100);
+    machine.replace("/etc/tcpffee/broken.toml", "expiration", "expiratoin");
+    machine.write(
+        "/usr/sbin/policy-rc.d",
+        "#!/bin/sh\n[ \"$1\" != tcpffee.service ] || exit 101\n",
+    );
+    machine.ok("chmod +x /usr/sbin/policy-rc.d");
+    let output = upgrade(&machine);
+    for words in [
+        "policy-rc.d forbids restarting tcpffee.service",
+        "expiratoin",
+        "run: tcpffee --name broken upgrade",
+    ] {
+        assert!(output.contains(words), "{words:?} in {output}");
+    }
+    let units = ["tcpffee", "tcpffee@broken", "tcpffee@games"];
+    assert_eq!(
+        units.map(|unit| is_up_to_date(&machine, unit)),
+        [false, false, true]
+    );
+}
+
+#[test]
+#[ignore = "needs the package and a bare Debian"]
+fn a_process_with_its_pid_file_elsewhere_is_found() {
+    let Some(machine) = Machine::installed() else {
+        return;
+    };
+    machine.write(
+        "/etc/default/tcpffee",
+        "TCPFFEE_PID_PATH=/run/tcpffee/other.pid\n",
+    );
+    machine.write(
+        "/etc/systemd/system/tcpffee.service.d/own.conf",
+        "[Service]\nEnvironment=\"NOTE=it's \\\"odd text\"\n",
+    );
+    machine.ok("systemctl daemon-reload && systemctl restart tcpffee");
+    let invocation = machine.service("InvocationID");
+    let output = upgrade(&machine);
+    assert_eq!(machine.service("InvocationID"), invocation, "{output}");
+    assert!(is_up_to_date(&machine, "tcpffee"), "{output}");
+}
+
+/// Replaces the control socket of the main service by one that answers as versions without the command
+/// `upgrade` do.
+fn answer_as_an_old_version(machine: &Machine) {
+    let path = machine.path("/run/tcpffee/tcpffee.sock");
+    std::fs::remove_file(&path).unwrap();
+    let listener = UnixListener::bind(path).unwrap();
+    let response = Response::failed(format!("{UNKNOWN_COMMAND}: unknown variant `upgrade`"));
+    let line = serde_json::to_string(&response).unwrap() + "\n";
+    std::thread::spawn(move || {
+        for stream in listener.incoming() {
+            let _ = stream.unwrap().write_all(line.as_bytes());
+        }
+    });
+}
+
+#[test]
+#[ignore = "needs the package and a bare Debian"]
+fn a_process_that_cannot_hand_over_is_restarted_with_its_sticks() {
+    let Some(machine) = Machine::installed() else {
+        return;
+    };
+    let _servers = machine.servers();
+    let file = "/etc/tcpffee/tcpffee.toml";
+    machine.replace(file, "expiration = 10", "expiration = 3600");
+    machine.ok("tcpffee reload");
+    let before = [1, 2, 3].map(|client| (client, machine.ask(client, 5280).unwrap()));
+    answer_as_an_old_version(&machine);
+    machine.run("tcpffee upgrade").expect(7, &["restart"]);
+
+    // It is not stopped if it could not start again.
+    machine.replace(file, "expiration = 3600", "expiratoin = 3600");
+    let output = upgrade(&machine);
+    assert!(
+        output.contains("expiratoin") && output.contains("old process continues"),
+        "{output}"
+    );
+    assert!(!is_up_to_date(&machine, "tcpffee"));
+
+    machine.replace(file, "expiratoin = 3600", "expiration = 3600");
+    let output = upgrade(&machine);
+    assert!(output.contains("Restarting tcpffee.service"), "{output}");
+    assert!(is_up_to_date(&machine, "tcpffee"));
+    for (client, server) in before.into_iter().rev() {
+        assert_eq!(machine.ask(client, 5281).unwrap(), server);
+    }
+}
