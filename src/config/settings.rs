@@ -1,4 +1,4 @@
-//! Every setting of the configuration file, declared once.
+//! Every setting of the configuration file, declared once; those of checks are in `healthchecks`.
 //!
 //! To add one, add it here and use its field: [`settings!`](super::key) explains a declaration. The
 //! tests ask for its line in `tcpffee.toml` and its text in `man/tcpffee.toml.5`. The limits in
@@ -12,20 +12,25 @@ use std::time::Duration;
 
 use super::addresses::{Host, HostPattern, IpNetwork, IpRange, MacAddress, TargetAddr};
 use super::choices::{
-    Balance, CheckHeader, FallAction, HttpMethod, NoQuorum, OnDisabled, ProxyHeader, SEND_PROXY,
-    StickTableFull,
+    Balance, NoQuorum, OnDisabled, Protocol, ProxyHeader, SEND_PROXY, StickTableFull,
 };
+use super::healthchecks::HealthCheck;
 use super::key::Absent::{Empty, Required, Toml, Unset};
 use super::key::ValueType::{Bool, Choice};
 use super::key::{
     DAY_MS, HOUR_MS, Key, TakesEffect, ValueType, YEAR_MS, integer, list, other, seconds, settings,
     text,
 };
+use super::portmap::{Listened, Portmap};
 use super::table::Table;
 use super::value::{self, PerSecond, Setting, Show};
 use super::{groups, lists};
 
-const PORT: ValueType = integer(1, 65535);
+pub(super) const PORT: ValueType = integer(1, 65535);
+const PORTS: ValueType = other(
+    "array",
+    r#"a list of ports from 1 to 65535 and ranges such as "6000-6099", each port once"#,
+);
 const SOCKET: ValueType = other(
     "string",
     "a socket address such as \"127.0.0.1:2340\" or \"[::1]:2340\"",
@@ -47,10 +52,12 @@ settings! {
         /// Bind addresses that this host does not hold yet, such as a virtual IP address on a
         /// standby.
         freebind: bool = Bool, Toml("false"), "true", Live;
-        /// Ports to listen on.
+        /// TCP ports to listen on.
         ports: Vec<u16> =
-            other("array", r#"a list of ports from 1 to 65535 and ranges such as "6000-6099", each port once"#),
-            Required, r#"[5280, "6000-6099"]"#, Live;
+            PORTS, Unset("required unless there are `udp_ports`"), r#"[5280, "6000-6099"]"#, Live,
+            by lists::tcp_ports(table);
+        /// UDP ports to listen on. A client has the same group on all TCP and UDP ports.
+        udp_ports: Vec<u16> = PORTS, Empty("[]", "none"), r#"[5060, "10000-10099"]"#, Live;
         /// Connections that may wait at each listener; the kernel's `net.core.somaxconn` limits it
         /// too.
         listen_backlog: u32 = integer(1, 1_000_000), Toml("4096"), "1024", Live;
@@ -100,6 +107,9 @@ settings! {
         /// A connection that one side has closed in its direction is closed after this long without
         /// data.
         half_closed_timeout: Duration = seconds(1, YEAR_MS), Toml("3600"), "60", NewConnections;
+        /// A UDP session, which is one address and port of a client on one listened port, ends
+        /// after this long without a datagram in either direction.
+        udp_timeout: Duration = seconds(1, YEAR_MS), Toml("30"), "120", NewConnections;
         /// Seconds without data after which a side gets a keep-alive probe; more follow at a quarter
         /// of that time. The connection is closed if a side answers none of three probes. If data is
         /// waiting for that side, the connection is closed after twice this time without an answer.
@@ -188,21 +198,51 @@ settings! {
     }
     and {
         /// The ports of `ports` that are listed separately, not in a range.
-        single_ports: BTreeSet<u16> = lists::single_ports(table);
+        single_ports: BTreeSet<u16> = lists::single_ports(table, Protocol::Tcp);
+        /// The same for `udp_ports`.
+        single_udp_ports: BTreeSet<u16> = lists::single_ports(table, Protocol::Udp);
         /// The sockets between peers.
         raft_sockets: RaftSockets = RaftSockets::read(table)?;
         /// At least one, in ascending order of their ids.
-        groups: Vec<GroupConfig> = groups::read(table, ports.as_deref().unwrap_or_default());
+        groups: Vec<GroupConfig> = groups::read(table, Listened {
+            tcp: ports.as_deref().unwrap_or_default(),
+            udp: udp_ports.as_deref().unwrap_or_default(),
+        });
         /// The nodes of the cluster, this one included; empty: a standalone node.
         peers: Vec<Peer> = tables(table, "peers", Peer::read);
     }
 }
 
 impl Config {
-    /// Every address and port to listen on.
+    /// The listened ports of a protocol, in ascending order.
+    pub fn ports_of(&self, protocol: Protocol) -> &[u16] {
+        match protocol {
+            Protocol::Tcp => &self.ports,
+            Protocol::Udp => &self.udp_ports,
+        }
+    }
+
+    /// Those of them that are listed separately, not in a range.
+    pub fn single_ports_of(&self, protocol: Protocol) -> &BTreeSet<u16> {
+        match protocol {
+            Protocol::Tcp => &self.single_ports,
+            Protocol::Udp => &self.single_udp_ports,
+        }
+    }
+
+    /// Every address and TCP port to listen on.
     pub fn listen_addresses(&self) -> Vec<SocketAddr> {
+        self.addresses_of(Protocol::Tcp)
+    }
+
+    /// Every address and UDP port to listen on.
+    pub fn udp_listen_addresses(&self) -> Vec<SocketAddr> {
+        self.addresses_of(Protocol::Udp)
+    }
+
+    fn addresses_of(&self, protocol: Protocol) -> Vec<SocketAddr> {
         let with_ports = |&ip: &IpAddr| {
-            let ports = self.ports.iter();
+            let ports = self.ports_of(protocol).iter();
             ports.map(move |&port| SocketAddr::new(ip, port))
         };
         self.bind_addrs.iter().flat_map(with_ports).collect()
@@ -267,13 +307,16 @@ impl std::fmt::Display for GroupId {
 
 settings! {
     /// One `[groups.N]`.
-    pub struct GroupConfig in "groups.N.", read(table, id: GroupId, ports: &[u16]) {
+    pub struct GroupConfig in "groups.N.", read(table, id: GroupId, portmap: Portmap, checks: Vec<HealthCheck>) {
         /// Where the group's server is: one host or Unix socket for every listened port, or a
-        /// target for each port. A host name may have several addresses: all ports of the group use
+        /// target for each port or range. A range leads to one port or to a range of the same
+        /// length. An entry applies to TCP and UDP; one such as `"udp/5060"` or `"tcp/6000-6099"`
+        /// overrides it for that protocol. Unix sockets serve only TCP ports.
+        /// A host name may have several addresses: all ports of the group use
         /// the same one, and if it does not take a connection, the next one is tried.
         targets as "portmap": BTreeMap<u16, TargetAddr> =
             other("string or table", r#"an IP address, a host name or "unix:/path", or a table of listened port = "address:port" or "unix:/path""#),
-            Required, r#""192.0.2.20""#, NewConnections, by groups::targets(table, ports);
+            Required, r#""192.0.2.20""#, NewConnections, by portmap.tcp;
         /// Name of the group in logs, commands and pages.
         name: Option<String> =
             text("a name of 1 to 64 characters without control characters", is_group_name), Unset("none"),
@@ -294,6 +337,9 @@ settings! {
         on_disabled: OnDisabled = Choice(OnDisabled::WORDS), Toml(r#""keep""#), r#""reset""#, Live;
         /// Time after which a Draining group's connections are closed.
         drain_timeout: Option<Duration> = seconds(1, YEAR_MS), Unset("none"), "3600", Live;
+        /// Replaces the general `udp_timeout` for the UDP sessions of this group.
+        udp_timeout: Option<Duration> =
+            seconds(1, YEAR_MS), Unset("the general `udp_timeout`"), "300", NewConnections;
         /// Connections that the group may have at once through this node, including those that are
         /// being made. New clients prefer groups with free places; clients of a full group wait in
         /// its queue, at most 1,024 at a time, for up to `queue_timeout`. A lower limit cuts no
@@ -301,7 +347,7 @@ settings! {
         /// the sessions that you want to serve at once.
         max_connections: Option<u64> = integer(1, 10_000_000), Unset("none"), "500", Live;
         /// PROXY protocol header before every connection to the targets, including health checks,
-        /// except those with a `port` of their own.
+        /// except those with a `port` of their own. A group with UDP targets cannot use `v1`.
         send_proxy: Option<ProxyHeader> =
             Choice(SEND_PROXY), Toml(r#""off""#), r#""v2""#, NewConnections;
         /// Connect to the targets from the client's own address, see docs/TRANSPARENT.md. Needs
@@ -314,97 +360,25 @@ settings! {
     and {
         /// N of `[groups.N]`.
         id: GroupId = id;
+        /// The target for each listened UDP port, never a Unix socket; `targets` has those for TCP.
+        udp_targets: BTreeMap<u16, TargetAddr> = portmap.udp;
         /// In the order of the file.
-        healthchecks: Vec<HealthCheck> = tables(table, "healthchecks", HealthCheck::read);
+        healthchecks: Vec<HealthCheck> = checks;
+    }
+}
+
+impl GroupConfig {
+    /// The target for each listened port of a protocol.
+    pub fn targets_of(&self, protocol: Protocol) -> &BTreeMap<u16, TargetAddr> {
+        match protocol {
+            Protocol::Tcp => &self.targets,
+            Protocol::Udp => &self.udp_targets,
+        }
     }
 }
 
 fn is_group_name(text: &str) -> bool {
     (1..=64).contains(&text.chars().count()) && !text.chars().any(char::is_control)
-}
-
-settings! {
-    /// One `[[groups.N.healthchecks]]`.
-    pub struct HealthCheck in "groups.N.healthchecks[].", read(table) {
-        /// Failures in a row after which the check counts as failing.
-        fall: u32 = integer(1, 1000), Toml("3"), "2", Live;
-        /// Successes in a row after which it counts as passing again.
-        rise: u32 = integer(1, 1000), Toml("5"), "2", Live;
-        /// Status of the whole group while the check is failing; `Up` only watches.
-        fall_action: FallAction =
-            Choice(FallAction::WORDS), Toml(r#""Draining""#), r#""Disabled""#, Live;
-        /// Time between two runs of the check.
-        interval: Duration = seconds(10, DAY_MS), Toml("5"), "1", Live;
-        /// Time after which a run without an answer counts as a failure; at most `interval`.
-        timeout: Duration =
-            seconds(1, DAY_MS), Unset("half of `interval`"), "0.5", Live,
-            by timeout(table, interval);
-        /// Port to check instead of the targets' own. Not for Unix sockets.
-        port: Option<u16> =
-            PORT, Unset("the group's single ports, or all ports if it has only ranges"), "8080",
-            Live;
-        /// PROXY protocol header before the check.
-        send_proxy: CheckHeader =
-            Choice(SEND_PROXY), Unset("that of the group; off if `port` is set"), r#""v1""#,
-            Live;
-    }
-    and {
-        /// An HTTP check if there is any `http_` key, else a TCP connect.
-        http: Option<HttpCheck> = http_check(table);
-    }
-}
-
-impl HealthCheck {
-    /// The header before this check of a group whose connections begin with `group_header`.
-    pub fn header(&self, group_header: Option<ProxyHeader>) -> Option<ProxyHeader> {
-        match (self.send_proxy, self.port) {
-            (CheckHeader::Given(header), _) => header,
-            (CheckHeader::AsConnections, None) => group_header,
-            (CheckHeader::AsConnections, Some(_)) => None,
-        }
-    }
-}
-
-fn timeout(check: &Table<'_>, interval: Option<Duration>) -> Duration {
-    let entry = check.get("timeout");
-    let given = entry.and_then(|entry| entry.seconds());
-    given.unwrap_or(interval.unwrap_or_default() / 2)
-}
-
-settings! {
-    /// The `http_` keys of a health check.
-    pub struct HttpCheck in "groups.N.healthchecks[].", read(table) {
-        /// Path to request. Any `http_` key makes the check an HTTP check.
-        target as "http_target": String =
-            text(r#"a path that begins with "/", with a query or not, other characters percent-encoded as in a URL"#,
-                is_request_target),
-            Toml(r#""/""#), r#""/health""#, Live;
-        /// Method of the request.
-        method as "http_method": HttpMethod =
-            Choice(HttpMethod::WORDS), Toml(r#""GET""#), r#""POST""#, Live;
-        /// Headers of the request.
-        headers as "http_headers": BTreeMap<String, String> =
-            other("table", r#"a table of header name = "value""#), Empty("{}", "none"),
-            r#"{ Content-Type = "text/plain" }"#, Live;
-        /// Body of the request.
-        body as "http_body": Option<String> = text("a string", |_| true), Unset("none"), r#""ping""#, Live;
-        /// Status of a healthy server's answer, or of one that precedes it (100 to 199).
-        status as "http_status": u16 = integer(100, 599), Toml("200"), "204", Live;
-    }
-}
-
-fn http_check(check: &Table<'_>) -> Option<HttpCheck> {
-    let mut keys = check.values.keys();
-    let is_http = keys.any(|key| key.get_ref().starts_with("http_"));
-    is_http.then(|| HttpCheck::read(check)).flatten()
-}
-
-/// Whether a text has only the characters of a path and a query: pchar, "/" and "?" of RFC 3986,
-/// sections 3.3 and 3.4. A fragment is never sent.
-fn is_request_target(text: &str) -> bool {
-    let is_good =
-        |byte: u8| byte.is_ascii_alphanumeric() || b"-._~!$&'()*+,;=:@%/?".contains(&byte);
-    text.starts_with('/') && text.bytes().all(is_good)
 }
 
 settings! {
@@ -450,7 +424,11 @@ fn peer_ports(peer: &Table<'_>) -> PeerPorts {
 }
 
 /// The elements of an array of tables.
-fn tables<T>(parent: &Table<'_>, name: &str, read: fn(&Table<'_>) -> Option<T>) -> Vec<T> {
+pub(super) fn tables<T>(
+    parent: &Table<'_>,
+    name: &str,
+    read: impl Fn(&Table<'_>) -> Option<T>,
+) -> Vec<T> {
     const MAX: usize = 64;
     let Some(entry) = parent.get(name) else {
         return Vec::new();
@@ -463,10 +441,10 @@ fn tables<T>(parent: &Table<'_>, name: &str, read: fn(&Table<'_>) -> Option<T>) 
     tables.iter().filter_map(read).collect()
 }
 
-fn is_host(text: &str) -> bool {
+pub(super) fn is_host(text: &str) -> bool {
     Host::parse(text).is_some()
 }
 
-fn is_path(text: &str) -> bool {
+pub(super) fn is_path(text: &str) -> bool {
     !text.is_empty() && !text.contains('\0')
 }

@@ -18,11 +18,12 @@ use rustix::net::{RecvFlags, SocketFlags, acceptfrom_with, recv};
 
 use crate::config::canonical;
 use crate::logging::RateLimit;
+use crate::net::address::Port;
 use crate::util::clock::Millis;
 
 use super::generation::LocalGeneration;
 use super::handover::Listening;
-use super::session::Session;
+use super::session::{ClientSide, Session};
 use super::sockets::direction::Flow;
 use super::sockets::listener::{self, ListenOptions};
 use super::sockets::stream::Stream;
@@ -267,11 +268,11 @@ impl Worker {
         generation: Rc<LocalGeneration>,
         reads_early: bool,
     ) -> Option<bool> {
-        let generation = self.generation_for(port, generation);
+        let generation = self.generation_for(Port::Tcp(port), generation);
         let has_header = generation.balancers.contains(peer.ip());
-        let cell = self.cells.port(&self.shared.cells, port);
+        let cell = self.cells.port(&self.shared.cells, Port::Tcp(port));
         cell.accepted.add(1);
-        let client = Stream::client(socket);
+        let client = ClientSide::Tcp(Stream::client(socket));
         let session = Session::new(client, peer, (port, cell), generation, self.now);
         let id = self.sessions.insert(session);
         let mut has_sent = None;
@@ -295,7 +296,7 @@ impl Worker {
         if self.shared.buffered.is_full() {
             return false;
         }
-        let client = &mut session.client;
+        let client = session.client.stream_mut();
         match recv(&client.socket, &mut self.buffer[..], RecvFlags::empty()) {
             Ok((len, _)) if len > 0 => {
                 let bytes = &self.buffer[..len];
@@ -333,7 +334,7 @@ impl Worker {
             if listener.closes_at.is_some() {
                 continue;
             }
-            if generation.listens_on(listener.address.port()) {
+            if generation.listens_on(Port::Tcp(listener.address.port())) {
                 listener.generation = Rc::clone(generation);
             }
             if listener.options != options {

@@ -3,14 +3,15 @@
 use std::net::{IpAddr, SocketAddr};
 
 use crate::groups::own_listeners::OwnListeners;
-use crate::groups::{Group, Target};
+use crate::groups::{AddressClaim, Group, Target};
 use crate::net::address::Endpoint;
 use crate::net::fault::Fault;
 use crate::util::clock::Millis;
 
+use super::failover::NO_PROBE;
 use super::generation::Generation;
 use super::session::{Affinity, Attempt, Session};
-use super::sockets::connector::Source;
+use super::sockets::connector::{self, Source, Started};
 use super::sockets::transparent::TransparentClient;
 
 /// The group that a session was given to, and the group's target for its port.
@@ -19,6 +20,7 @@ pub struct Upstream<'g> {
     pub generation: &'g Generation,
     pub group: &'g Group,
     pub target: &'g Target,
+    pub is_udp: bool,
     /// The client, if the target is to see its address (`transparent`).
     pub client: Option<TransparentClient>,
 }
@@ -34,7 +36,8 @@ impl<'g> Upstream<'g> {
         Some(Upstream {
             generation,
             group,
-            target: group.targets().get(&session.port)?,
+            target: group.targets().get(&session.listened())?,
+            is_udp: session.is_udp(),
             client: group.transparent.then_some(client),
         })
     }
@@ -84,9 +87,14 @@ impl<'g> Upstream<'g> {
     /// Whether the client may connect to an address where it has connections. The host name may have
     /// lost the address since, and it must not be one of this proxy's own listeners.
     pub fn may_connect_to(&self, address: SocketAddr) -> bool {
+        let own = if self.is_udp {
+            OwnListeners::of_udp
+        } else {
+            OwnListeners::of
+        };
         self.suits(address)
             && (self.target.addresses().contains(&address)
-                || !OwnListeners::of(&self.generation.config).contains(address))
+                || !own(&self.generation.config).contains(address))
     }
 
     /// The client's address as the source of a connection, if the target is to see it.
@@ -96,6 +104,37 @@ impl<'g> Upstream<'g> {
     pub fn client_source(&self, target: SocketAddr) -> Result<Option<Source>, Fault> {
         let source = self.client.map(|client| client.source_towards(target));
         Ok(source.transpose()?.map(Source::Client))
+    }
+
+    /// [`Target::claim`] for a session of either protocol.
+    pub fn claim(
+        &self,
+        client: IpAddr,
+        address: SocketAddr,
+        released: Option<IpAddr>,
+    ) -> Result<Option<AddressClaim>, SocketAddr> {
+        let port = if self.is_udp {
+            NO_PROBE
+        } else {
+            address.port()
+        };
+        let claimed = self
+            .target
+            .claim(client, SocketAddr::new(address.ip(), port), released);
+        claimed.map_err(|elsewhere| SocketAddr::new(elsewhere.ip(), address.port()))
+    }
+
+    /// Opens a socket of the session's protocol, and starts its connect.
+    pub fn open(
+        &self,
+        address: SocketAddr,
+        source: Option<Source>,
+        data_follows: bool,
+    ) -> Result<Started, Fault> {
+        match self.is_udp {
+            true => connector::start_udp(address, source),
+            false => connector::start(address, source, data_follows),
+        }
     }
 
     /// Whether at least one address can be reached from the client's, if the target is to see it. If

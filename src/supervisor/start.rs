@@ -16,12 +16,13 @@ use super::systemd::{STEP_TIMEOUT, ServiceManager};
 use super::upgrade::{OldProcess, Program, TakeOverError};
 use super::{Supervisor, addresses_of, look_up_names};
 use crate::cluster::{self, Cluster};
-use crate::config::{self, Config, Environment};
+use crate::config::{Config, Environment};
 use crate::control::pid_file::{PidFile, PidFileError};
 use crate::control::{ControlError, ControlSocket, PendingOrder};
 use crate::groups::GroupRegistry;
 use crate::groups::saved_groups::{self, GroupUpdate, SavedGroups};
 use crate::health;
+use crate::net::address::Port;
 use crate::net::resolve::Resolver;
 use crate::proxy::{self, InheritedListeners, Proxy};
 use crate::stats::{self, Statistics};
@@ -356,7 +357,7 @@ fn ready_line(config: &Config, workers: usize, mode: &Mode) -> String {
         env!("CARGO_PKG_VERSION"),
         mode.node_name(config),
         addresses.join(", "),
-        config::show_ports(config.ports.iter().copied()),
+        Port::show(Port::all_of(config)),
         groups.join(", "),
     )
 }

@@ -36,4 +36,5 @@ mod random;
 mod reloads;
 mod secrets;
 mod slow_start;
+mod udp;
 mod upgrades;

@@ -207,8 +207,7 @@ impl Builder {
     }
 }
 
-/// Gives a command the environment of a proxy with these files.
-pub fn environment(command: &mut Command, state: &ProxyFiles) {
+fn environment(command: &mut Command, state: &ProxyFiles) {
     for name in [
         "TCPFFEE_KEY_TYPE",
         "TCPFFEE_KEY_FIRST_MESSAGE_SLICE_START",
@@ -457,6 +456,12 @@ impl Proxy {
 
     fn child(&self) -> Pid {
         Pid::from_raw(self.pid.cast_signed()).expect("a child has a process id")
+    }
+
+    /// Gives a command this proxy's environment.
+    pub fn pass_environment(&self, command: &mut Command) {
+        environment(command, &self.state);
+        command.envs(self.env.iter().cloned());
     }
 
     /// `tcpffee upgrade`, which must succeed. Returns its output.

@@ -126,7 +126,7 @@ fn twenty_upgrades_under_load_lose_no_byte_and_move_no_client() {
         ["client_finished", "target_finished"].map(|end| totals["ended"][end].as_u64().unwrap());
     assert_eq!(totals["accepted"], finished[0] + finished[1], "{totals}");
     let metrics = crate::support::http::get(proxy.statistics(), "/metrics").text();
-    assert!(metrics.contains("\ntcpffee_buffered_bytes 0\n"));
+    assert!(metrics.contains(crate::NOTHING_BUFFERED));
     assert_eq!(proxy.stop(), 0);
     assert!(!proxy.state().pid_path().exists() && !proxy.state().path("tcpffee.sock").exists());
 }

@@ -10,10 +10,12 @@ mod mediator; // stands between the two processes
 mod connections; // connections in every state go on
 mod crashes; // either process is killed at each step
 mod failures; // the new program cannot take over
+mod format; // what released versions send
 mod speed; // how long connections stand still
 mod state; // sticks, orders, limits and statistics stay
 
 const PORT: u16 = 5280;
+const NOTHING_BUFFERED: &str = "\ntcpffee_held_bytes 0\n";
 
 /// The value at a JSON pointer in the response to `/api/v1/<path>`.
 fn api(proxy: &support::Proxy, path: &str, pointer: &str) -> serde_json::Value {

@@ -14,7 +14,7 @@ use serde_json::Value;
 use tcpffee::net::channel::{Channel, Incoming, Outgoing};
 use tcpffee::supervisor::upgrade::CHANNEL_VARIABLE;
 
-use crate::support::proxy::{BINARY, CommandOutput, environment, subcommand};
+use crate::support::proxy::{BINARY, CommandOutput, subcommand};
 use crate::support::wait::eventually_some;
 use crate::support::{Log, PATIENCE, Proxy};
 
@@ -67,7 +67,7 @@ impl Mediator {
 
         let (ours, theirs) = UnixStream::pair().unwrap();
         let mut program = Command::new(proxy.state().install(Path::new(BINARY)));
-        environment(&mut program, proxy.state());
+        proxy.pass_environment(&mut program);
         program
             .arg("run")
             .env(CHANNEL_VARIABLE, "1")

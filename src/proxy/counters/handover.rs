@@ -9,6 +9,7 @@ use super::{
     CONNECT_BOUNDS_US, Count, GroupCell, PortCell, SESSION_BOUNDS_US, Times, WorkerCounters,
 };
 use crate::config::GroupId;
+use crate::net::address::Port;
 use crate::proxy::End;
 use crate::proxy::shared::Shared;
 
@@ -19,7 +20,7 @@ type Values = BTreeMap<String, u64>;
 #[derive(Debug, Serialize, Deserialize)]
 pub struct HandedCounters {
     workers: Vec<Values>,
-    ports: Vec<(Option<u16>, usize, Values)>,
+    ports: Vec<(Option<Port>, usize, Values)>,
     groups: Vec<(Option<GroupId>, usize, Values)>,
 }
 
@@ -82,6 +83,9 @@ impl Named for WorkerCounters {
             connect_failures,
             moves,
             buffer_pressure,
+            datagrams_in,
+            datagrams_out,
+            datagrams_dropped,
             ends,
         } = self;
         visit("accept_pauses", accept_pauses);
@@ -89,7 +93,10 @@ impl Named for WorkerCounters {
         visit("connect_failures", connect_failures);
         visit("moves", moves);
         visit("buffer_pressure", buffer_pressure);
-        visit_ends(ends, visit);
+        visit("datagrams_in", datagrams_in);
+        visit("datagrams_out", datagrams_out);
+        visit("datagrams_dropped", datagrams_dropped);
+        visit_ends(&ends.0, visit);
     }
 }
 
@@ -116,7 +123,7 @@ impl Named for GroupCell {
         visit("bytes_out", bytes_out);
         visit_times("connect_us", connect_time, CONNECT_BOUNDS_US, visit);
         visit_times("session_us", session_time, SESSION_BOUNDS_US, visit);
-        visit_ends(ends, visit);
+        visit_ends(&ends.0, visit);
     }
 }
 

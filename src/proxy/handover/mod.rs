@@ -5,12 +5,11 @@
 //!
 //! Both have the same number of workers, and everything stays with the worker of the same number.
 
+mod listeners; // copies the listeners
 mod receive; // builds sessions from their descriptions
 mod session; // describes a session
 
 use std::io;
-use std::net::SocketAddr;
-use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
 use crossbeam_channel::{Receiver, bounded};
@@ -19,70 +18,17 @@ use serde::{Deserialize, Serialize};
 use super::Proxy;
 use super::counters::HandedCounters;
 use super::limits::client_rates::HandedRates;
-use super::sockets::listener::ListenOptions;
 use super::worker::Worker;
 use super::worker::inbox::WorkerTask;
 use crate::groups::HandedGroup;
-use crate::net::channel::{Descriptor, Incoming, MAX_DESCRIPTORS, Outgoing};
+use crate::net::channel::{MAX_DESCRIPTORS, Outgoing};
 
+pub use listeners::{HandedListeners, InheritedListeners, Listening};
 pub use receive::Adoption;
 use session::HandedSession;
 
 /// A session has at most two sockets, and two pipes with two ends each.
 const SESSIONS_PER_MESSAGE: usize = MAX_DESCRIPTORS / 6;
-/// Each listener takes a spare descriptor while it is being sent.
-const LISTENERS_PER_MESSAGE: usize = 8;
-
-/// Some listeners of one worker.
-#[derive(Debug, Serialize, Deserialize)]
-pub struct HandedListeners {
-    worker: usize,
-    listeners: Vec<Listening<Descriptor>>,
-}
-
-/// A listener as it is copied.
-#[derive(Debug, Serialize, Deserialize)]
-pub struct Listening<S> {
-    pub address: SocketAddr,
-    pub options: ListenOptions,
-    pub socket: S,
-}
-
-impl<S> Listening<S> {
-    fn with<T>(&self, socket: T) -> Listening<T> {
-        Listening {
-            address: self.address,
-            options: self.options,
-            socket,
-        }
-    }
-}
-
-/// The listeners of the old process, each with its worker. Empty at an ordinary start.
-#[derive(Debug, Default)]
-pub struct InheritedListeners(pub(super) Vec<(usize, Listening<OwnedFd>)>);
-
-impl InheritedListeners {
-    /// Adds the listeners of a message.
-    pub fn add(&mut self, handed: HandedListeners, mut attached: Incoming) -> io::Result<()> {
-        for listener in handed.listeners {
-            let socket = attached.descriptor(listener.socket)?;
-            self.0.push((handed.worker, listener.with(socket)));
-        }
-        Ok(())
-    }
-
-    /// The distinct values that `part` finds in them, in ascending order.
-    pub(super) fn distinct<T: Ord>(
-        &self,
-        part: impl Fn(&Listening<OwnedFd>) -> Option<T>,
-    ) -> Vec<T> {
-        let mut values: Vec<T> = self.0.iter().filter_map(|(_, it)| part(it)).collect();
-        values.sort_unstable();
-        values.dedup();
-        values
-    }
-}
 
 /// What all workers share.
 #[derive(Debug, Serialize, Deserialize)]
@@ -134,35 +80,6 @@ impl Proxy {
         for worker in &self.shared.workers {
             worker.assign(WorkerTask::Resume);
         }
-    }
-
-    /// Sends copies of all listeners, while the workers go on. Those that a reload is closing get
-    /// their time first.
-    pub fn copy_listeners(
-        &self,
-        send: impl Fn(HandedListeners, &Outgoing<'_>) -> io::Result<()>,
-    ) -> io::Result<()> {
-        if !self.await_closing(|| self.shared.listeners.closing().is_empty()) {
-            return Err(io::Error::other(
-                "ports that a reload has removed still have clients waiting",
-            ));
-        }
-        for worker in 0..self.workers() {
-            for from in (0..).step_by(LISTENERS_PER_MESSAGE) {
-                let copy = move |it: &mut Worker| it.listeners.copy(from, LISTENERS_PER_MESSAGE);
-                let copies = result_of(&self.on_worker(worker, copy))?;
-                if copies.is_empty() {
-                    break;
-                }
-                let mut attached = Outgoing::default();
-                let listeners = copies
-                    .iter()
-                    .map(|it| it.with(attached.descriptor(&it.socket)));
-                let listeners = listeners.collect();
-                send(HandedListeners { worker, listeners }, &attached)?;
-            }
-        }
-        Ok(())
     }
 
     /// The shared state of a paused proxy.

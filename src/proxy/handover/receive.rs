@@ -7,16 +7,20 @@ use std::time::{Duration, Instant};
 
 use crossbeam_channel::Receiver;
 
-use super::session::{HandedAssignment, HandedSession, HandedTarget, Stage, Timeouts};
+use super::session::{
+    HandedAssignment, HandedClient, HandedSession, HandedTarget, Stage, Timeouts,
+};
 use super::{HandedSessions, result_of};
 use crate::config::{GroupId, UnixPath};
 use crate::groups::{GroupCounters, SlotResult, Waiter};
 use crate::net::address::Endpoint;
 use crate::net::channel::{Incoming, invalid};
 use crate::proxy::generation::{Generation, LocalGeneration, Lookup};
-use crate::proxy::session::{Affinity, AfterPause, Attempt, Session, State};
+use crate::proxy::session::{Affinity, AfterPause, Attempt, ClientSide, Session, State};
 use crate::proxy::sockets::direction::Direction;
 use crate::proxy::sockets::stream::{Stream, Watch};
+use crate::proxy::sockets::udp_ports::UdpPortsByKey;
+use crate::proxy::udp::UdpClient;
 use crate::proxy::upstream::Upstream;
 use crate::proxy::worker::arena::SessionId;
 use crate::proxy::worker::{Step, Worker};
@@ -33,6 +37,7 @@ pub struct Adoption<'a> {
     lookup: Lookup<'a>,
     /// The generation in force, then its copies for sessions with timeouts from before a reload.
     generations: Vec<Arc<Generation>>,
+    udp_ports: Arc<UdpPortsByKey>,
     jobs: Vec<Receiver<io::Result<Vec<Queued>>>>,
 }
 
@@ -51,6 +56,7 @@ impl<'a> Adoption<'a> {
             proxy,
             lookup,
             generations: vec![proxy.generation()],
+            udp_ports: Arc::new(proxy.udp_ports.iter().map(|it| (it.key(), it)).collect()),
             jobs: Vec::new(),
         }
     }
@@ -64,11 +70,12 @@ impl<'a> Adoption<'a> {
         let sessions: Vec<_> = sessions
             .map(|it| (self.generation_with(it.timeouts), it))
             .collect();
+        let udp_ports = Arc::clone(&self.udp_ports);
         self.jobs
             .push(self.proxy.on_worker(handed.worker, move |worker| {
                 let mut queued = Vec::new();
                 for (generation, session) in sessions {
-                    queued.extend(worker.adopt(session, generation, &mut attached)?);
+                    queued.extend(worker.adopt(session, generation, &udp_ports, &mut attached)?);
                 }
                 Ok(queued)
             }));
@@ -119,20 +126,31 @@ impl Worker {
         &mut self,
         handed: HandedSession,
         generation: Arc<Generation>,
+        udp_ports: &UdpPortsByKey,
         attached: &mut Incoming,
     ) -> io::Result<Option<Queued>> {
         let generation = match Arc::ptr_eq(&generation, &self.generation.0) {
             true => Rc::clone(&self.generation),
             false => Rc::new(LocalGeneration(generation)),
         };
-        let is_open = matches!(handed.stage, Stage::Relaying(_) | Stage::Flushing(..));
-        let client = Stream::take_over(handed.client, attached)?;
         let port = (
-            handed.port,
+            handed.port.number(),
             self.cells.port(&self.shared.cells, handed.port),
         );
         let (pipes, buffered) = (&mut self.pipes, &self.shared.buffered);
+        let client = match handed.client {
+            HandedClient::Tcp(it) => ClientSide::Tcp(Stream::take_over(it, attached)?),
+            HandedClient::Udp(it) => ClientSide::Udp(Box::new(UdpClient::take_over(
+                it, attached, udp_ports, buffered,
+            )?)),
+        };
         let mut session = Session {
+            state: match handed.stage {
+                Stage::Relaying(relay) => State::Relaying(relay),
+                Stage::Flushing(relay, flush) => State::Flushing(relay, flush),
+                Stage::Forwarding => State::Forwarding,
+                _ => State::Running,
+            },
             to_target: Direction::take_over(handed.to_target, attached, pipes, buffered)?,
             to_client: Direction::take_over(handed.to_client, attached, pipes, buffered)?,
             proxied: handed.proxied,
@@ -147,10 +165,10 @@ impl Worker {
             )
         };
         if let Some(assignment) = handed.assignment {
-            self.adopt_assignment(&mut session, assignment, is_open);
+            self.adopt_assignment(&mut session, assignment);
         }
         if let Some(target) = handed.target {
-            session.adopt_target(target, is_open, attached)?;
+            session.adopt_target(target, attached)?;
         }
         if let Some(group) = handed
             .slot
@@ -160,16 +178,22 @@ impl Worker {
             session.slot = Some((group.id, Arc::clone(&group.counters)));
         }
         self.shared.connections.count_existing();
-        let id = self.sessions.insert(session);
+        let id = match session.is_udp() {
+            true => self.insert_udp(session),
+            false => self.sessions.insert(session),
+        };
         self.enter(id, handed.stage)
             .map_err(|end| io::Error::other(end.explanation()))
     }
 
-    fn adopt_assignment(&mut self, session: &mut Session, handed: HandedAssignment, is_open: bool) {
+    fn adopt_assignment(&mut self, session: &mut Session, handed: HandedAssignment) {
         let stick_id = handed.stick_id.unwrap_or(GroupId(u32::MAX));
         let group = session.generation.groups.id_for_stick_id(stick_id);
         let stick = match &handed.entry {
-            Some(entry) => self.shared.sticks.adopt(entry, is_open, self.now),
+            Some(entry) => self
+                .shared
+                .sticks
+                .adopt(entry, session.is_established(), self.now),
             None => EntryRef::STALE,
         };
         session.assignment = Some(Assignment {
@@ -178,15 +202,24 @@ impl Worker {
             created: handed.created,
         });
         session.group_cell = Some(self.cells.group(&self.shared.cells, group));
-        if let Some(group) = session.assigned_group().filter(|_| is_open) {
+        if let Some(group) = session.assigned_group()
+            && session.connected().is_some()
+        {
             group.counters.add_connections(self.index, 1);
         }
     }
 
-    /// Sets the session's state, and has the event loop go on from there.
+    /// Has the event loop go on with the session.
     fn enter(&mut self, id: SessionId, stage: Stage) -> Step<Option<Queued>> {
         let session = &mut self.sessions[id];
         let group = session.assigned_group().map(|it| Arc::clone(&it.counters));
+        if session.is_udp() || session.connected().is_some() {
+            if session.target.is_some() {
+                self.watch_target(id, Watch::Reading)?;
+            }
+        } else if group.is_none() {
+            session.target = None;
+        }
         let mut queued = None;
         match (stage, group) {
             (Stage::ProxyHeader { deadline }, _) => {
@@ -214,24 +247,17 @@ impl Worker {
                 self.pause(id, self.now, AfterPause::ConnectAdopted { since: self.now })?
             }
             (Stage::Route | Stage::Queued { .. } | Stage::Connect, _) => {
-                session.target = None;
                 self.pause(id, self.now, AfterPause::RouteAdopted)?;
             }
-            (Stage::Relaying(relay), _) => self.watch_connected(id, State::Relaying(relay))?,
-            (Stage::Flushing(relay, flush), _) => {
-                self.watch_connected(id, State::Flushing(relay, flush))?
+            (Stage::Relaying(_) | Stage::Flushing(..), _) => {
+                self.watch_client(id)?;
+                self.arm_relay_timer(id);
+                self.arm_peer_check(id);
             }
+            (Stage::Forwarding, _) => self.arm_udp_timer(id),
         }
         self.give_turn(id);
         Ok(queued)
-    }
-
-    fn watch_connected(&mut self, id: SessionId, state: State) -> Step {
-        self.wait_in(id, state)?;
-        self.watch_target(id, Watch::Reading)?;
-        self.arm_relay_timer(id);
-        self.arm_peer_check(id);
-        Ok(())
     }
 
     /// Goes on with a connect of the old process, as soon as the stick table can confirm its group.
@@ -248,20 +274,16 @@ impl Worker {
                 AfterPause::ConnectAdopted { since },
             );
         }
-        match self.sessions[id].target {
-            Some(_) => self.await_connect(id, Instant::now()),
-            None => self.start_connect(id),
+        let session = &self.sessions[id];
+        match session.target.is_some() && !session.is_udp() {
+            true => self.await_connect(id, Instant::now()),
+            false => self.start_connect(id),
         }
     }
 }
 
 impl Session {
-    fn adopt_target(
-        &mut self,
-        handed: HandedTarget,
-        is_open: bool,
-        attached: &mut Incoming,
-    ) -> io::Result<()> {
+    fn adopt_target(&mut self, handed: HandedTarget, attached: &mut Incoming) -> io::Result<()> {
         let endpoint = match UnixPath::parse(&handed.endpoint) {
             Some(path) => Endpoint::Unix(path),
             None => Endpoint::Ip(handed.endpoint.parse().map_err(invalid)?),
@@ -269,8 +291,10 @@ impl Session {
         let mut attempt = Attempt::new(endpoint, handed.addresses_left, handed.deadline);
         if let Some(address) = attempt.address().filter(|_| handed.binds_client) {
             attempt.affinity = Affinity::Bound;
-            if let Some(upstream) = Upstream::of(self, &self.generation).filter(|_| is_open) {
-                let claimed = upstream.target.claim(self.client_ip().ip(), address, None);
+            if let Some(upstream) = Upstream::of(self, &self.generation)
+                && self.connected().is_some()
+            {
+                let claimed = upstream.claim(self.client_ip().ip(), address, None);
                 self.claim = claimed.ok().flatten().map(Box::new);
             }
         }

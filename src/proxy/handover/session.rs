@@ -6,10 +6,14 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::config::{Config, GroupId};
+use crate::net::address::Port;
 use crate::net::channel::Outgoing;
-use crate::proxy::session::{Affinity, AfterPause, Flush, MessageKey, Proxied, Relay, State};
+use crate::proxy::session::{
+    Affinity, AfterPause, ClientSide, Flush, MessageKey, Proxied, Relay, State,
+};
 use crate::proxy::sockets::direction::HandedDirection;
 use crate::proxy::sockets::stream::HandedStream;
+use crate::proxy::udp::HandedUdpClient;
 use crate::proxy::worker::Worker;
 use crate::proxy::worker::arena::SessionId;
 use crate::stick_table::UsedEntry;
@@ -18,13 +22,13 @@ use crate::util::clock::{Millis, in_ms};
 #[derive(Debug, Serialize, Deserialize)]
 pub struct HandedSession {
     pub stage: Stage,
-    pub client: HandedStream,
+    pub client: HandedClient,
     pub target: Option<HandedTarget>,
     pub to_target: HandedDirection,
     pub to_client: HandedDirection,
     pub client_address: SocketAddr,
     pub proxied: Option<Box<Proxied>>,
-    pub port: u16,
+    pub port: Port,
     pub message_key: MessageKey,
     pub assignment: Option<HandedAssignment>,
     /// The stick id of the group of which it has a slot.
@@ -55,6 +59,13 @@ pub enum Stage {
     Connect,
     Relaying(Relay),
     Flushing(Relay, Flush),
+    Forwarding,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub enum HandedClient {
+    Tcp(HandedStream),
+    Udp(HandedUdpClient),
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -128,6 +139,7 @@ impl Worker {
                 }
             }
             State::Connecting { .. } | State::Paused { .. } => Stage::Connect,
+            State::Forwarding => Stage::Forwarding,
             State::Relaying(relay) => Stage::Relaying(relay),
             State::Flushing(relay, flush) => Stage::Flushing(relay, flush),
         };
@@ -150,13 +162,16 @@ impl Worker {
             });
         HandedSession {
             stage,
-            client: session.client.hand_over(attached),
+            client: match &session.client {
+                ClientSide::Tcp(client) => HandedClient::Tcp(client.hand_over(attached)),
+                ClientSide::Udp(client) => HandedClient::Udp(client.hand_over(attached)),
+            },
             target,
             to_target: session.to_target.hand_over(attached),
             to_client: session.to_client.hand_over(attached),
             client_address: session.client_address,
             proxied: session.proxied.clone(),
-            port: session.port,
+            port: session.listened(),
             message_key: session.message_key.clone(),
             assignment: session.assignment.map(|assignment| HandedAssignment {
                 stick_id: group.map(|group| group.stick_id()),

@@ -1,0 +1,156 @@
+//! Both processes have the same listening sockets for a while, so no client in their queues is lost.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::net::SocketAddr;
+use std::os::fd::OwnedFd;
+
+use serde::{Deserialize, Serialize};
+
+use super::result_of;
+use crate::net::channel::{Descriptor, Incoming, MAX_DESCRIPTORS, Outgoing};
+use crate::proxy::Proxy;
+use crate::proxy::sockets::listener::ListenOptions;
+use crate::proxy::sockets::udp_ports::UdpPortKey;
+use crate::proxy::worker::Worker;
+
+/// Each TCP listener takes a spare descriptor while it is being sent.
+const LISTENERS_PER_MESSAGE: usize = 8;
+
+/// Some listeners.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct HandedListeners(Sockets);
+
+#[derive(Debug, Serialize, Deserialize)]
+enum Sockets {
+    Tcp {
+        worker: usize,
+        listeners: Vec<Listening<Descriptor>>,
+    },
+    /// The sockets of the next workers.
+    Udp {
+        port: UdpPortKey,
+        sockets: Vec<Descriptor>,
+    },
+}
+
+/// A TCP listener as it is copied.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Listening<S> {
+    pub address: SocketAddr,
+    pub options: ListenOptions,
+    pub socket: S,
+}
+
+impl<S> Listening<S> {
+    fn with<T>(&self, socket: T) -> Listening<T> {
+        Listening {
+            address: self.address,
+            options: self.options,
+            socket,
+        }
+    }
+}
+
+/// The listeners of the old process. Empty at an ordinary start.
+#[derive(Debug, Default)]
+pub struct InheritedListeners {
+    /// Each with its worker.
+    tcp: Vec<(usize, Listening<OwnedFd>)>,
+    udp: BTreeMap<UdpPortKey, Vec<OwnedFd>>,
+}
+
+impl InheritedListeners {
+    /// Adds the listeners of a message.
+    pub fn add(&mut self, handed: HandedListeners, mut attached: Incoming) -> io::Result<()> {
+        match handed.0 {
+            Sockets::Tcp { worker, listeners } => {
+                for listener in listeners {
+                    let socket = attached.descriptor(listener.socket)?;
+                    self.tcp.push((worker, listener.with(socket)));
+                }
+            }
+            Sockets::Udp { port, sockets } => {
+                for socket in sockets {
+                    self.udp
+                        .entry(port)
+                        .or_default()
+                        .push(attached.descriptor(socket)?);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    pub(in crate::proxy) fn sockets(&self) -> usize {
+        self.tcp.len() + self.udp.values().map(Vec::len).sum::<usize>()
+    }
+
+    /// The distinct parts of the TCP addresses, in ascending order.
+    pub(in crate::proxy) fn distinct<T: Ord>(&self, part: fn(&SocketAddr) -> T) -> Vec<T> {
+        let mut parts: Vec<T> = self.tcp.iter().map(|(_, it)| part(&it.address)).collect();
+        parts.sort_unstable();
+        parts.dedup();
+        parts
+    }
+}
+
+impl Proxy {
+    /// Sends copies of all listeners, while the workers go on. Those that a reload is closing get
+    /// their time first.
+    pub fn copy_listeners(
+        &self,
+        send: impl Fn(HandedListeners, &Outgoing<'_>) -> io::Result<()>,
+    ) -> io::Result<()> {
+        if !self.await_closing(|| self.shared.listeners.closing().is_empty()) {
+            return Err(io::Error::other(
+                "ports that a reload has removed still have clients waiting",
+            ));
+        }
+        for worker in 0..self.workers() {
+            for from in (0..).step_by(LISTENERS_PER_MESSAGE) {
+                let copy = move |it: &mut Worker| it.listeners.copy(from, LISTENERS_PER_MESSAGE);
+                let copies = result_of(&self.on_worker(worker, copy))?;
+                if copies.is_empty() {
+                    break;
+                }
+                let mut attached = Outgoing::default();
+                let listeners = copies
+                    .iter()
+                    .map(|it| it.with(attached.descriptor(&it.socket)));
+                let listeners = listeners.collect();
+                send(
+                    HandedListeners(Sockets::Tcp { worker, listeners }),
+                    &attached,
+                )?;
+            }
+        }
+        for port in self.udp_ports.iter() {
+            for some in port.sockets.chunks(MAX_DESCRIPTORS) {
+                let mut attached = Outgoing::default();
+                let sockets = some.iter().map(|it| attached.descriptor(it)).collect();
+                let port = port.key();
+                send(HandedListeners(Sockets::Udp { port, sockets }), &attached)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Gives the paused workers their listeners, as if an earlier configuration had opened them.
+    pub(in crate::proxy) fn inherit(
+        &mut self,
+        InheritedListeners { tcp, udp }: InheritedListeners,
+    ) {
+        self.shared.listeners.opened(tcp.len());
+        for (worker, it) in tcp {
+            self.on_worker(worker, move |worker| {
+                worker.add_listener(it.address, it.socket, it.options)
+            });
+        }
+        let ports = udp
+            .into_iter()
+            .map(|(key, sockets)| self.udp_ports.add(key, sockets))
+            .collect();
+        self.set_udp_ports(ports);
+    }
+}
