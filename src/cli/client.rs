@@ -67,10 +67,12 @@ impl RunningProcess {
         }
         let (mut lines, mut exit) = (self.lines(&response), response.exit);
         if response.text.starts_with(UNKNOWN_COMMAND) {
-            lines.push(OLDER_PROCESS.to_owned());
             if is_upgrade {
+                // This is expected once, so the old version's list of commands would only alarm.
+                lines.clear();
                 exit = Exit::NeedsRestart as u8;
             }
+            lines.push(OLDER_PROCESS.to_owned());
         }
         Err(Failure { lines, exit })
     }

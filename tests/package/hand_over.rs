@@ -24,7 +24,8 @@ fn connect(machine: &Machine, port: u16) -> TcpStream {
 /// Whether the main process of a unit runs the program that is installed now.
 fn is_up_to_date(machine: &Machine, unit: &str) -> bool {
     let pid = machine.unit(unit, "MainPID");
-    machine.ok(&format!("readlink /proc/{pid}/exe")) == "/usr/bin/tcpffee\n"
+    let is_same = format!("test /proc/{pid}/exe -ef /usr/bin/tcpffee");
+    machine.run(&is_same).code == Some(0)
 }
 
 /// User, privileges, limits, control group and namespaces of the main process of a unit.
