@@ -9,8 +9,8 @@ use std::sync::Arc;
 use super::Exit;
 use super::output::{print, print_error};
 use crate::config::{
-    self, Config, GroupConfig, HealthCheck, KeyType, Problems, Protocol, StateDir, show_ports,
-    show_ranges,
+    self, Config, GroupConfig, HealthCheck, IdleScope, KeyType, Problems, Protocol, StateDir,
+    show_ports, show_ranges,
 };
 use crate::groups::saved_groups::SavedGroups;
 use crate::groups::{GroupRegistry, SharedStatus, Status};
@@ -136,6 +136,17 @@ fn optional_rows(config: &Config) -> Vec<(&'static str, String)> {
         let from = first_of(&config.accept_proxy_from);
         rows.push(("header", format!("PROXY protocol, from {from}")));
     }
+    if !config.accept_proxy_optional_from.is_empty() {
+        let from = first_of(&config.accept_proxy_optional_from);
+        rows.push(("header", format!("PROXY protocol or none, from {from}")));
+    }
+    if let (Some(idle), IdleScope::Client) = (config.idle_timeout, config.idle_timeout_scope) {
+        let seconds = idle.as_secs_f64();
+        rows.push((
+            "idle",
+            format!("closed when the whole client is silent for {seconds} s"),
+        ));
+    }
     if config.transparent_listen {
         rows.push(("listeners", "transparent".to_owned()));
     }
@@ -169,6 +180,10 @@ fn key(key_type: KeyType, ipv6_prefix: u8) -> String {
     };
     match key_type {
         KeyType::Ip => ip,
+        KeyType::None => "none: everybody is one client, whatever expiration is".to_owned(),
+        KeyType::FirstMessageSlice { start, end } => {
+            format!("bytes {start} to {end} (exclusive) of the first message, from any address")
+        }
         KeyType::IpWithFirstMessageSlice { start, end } => {
             format!("{ip} with bytes {start} to {end} (exclusive) of the first message")
         }

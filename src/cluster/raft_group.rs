@@ -23,7 +23,7 @@ use tcpffee_raft::wire::secrets::{SecretError, Secrets};
 use super::events::EventRecorder;
 use super::identity::node_id;
 use super::peers;
-use crate::config::{Config, Environment, KeyType, Peer};
+use crate::config::{Config, Environment, IpNetwork, KeyType, Peer};
 use crate::health::votes;
 use crate::net::resolve::Resolver;
 use crate::stick_table::replicated::command;
@@ -212,15 +212,18 @@ pub(super) fn shared_settings(config: &Config, key_type: KeyType) -> SharedSetti
         key_type,
         ipv6_prefix: config.key_ipv6_prefix,
     };
-    let networks = config.accept_proxy_from.iter();
-    let mut networks: Vec<String> = networks
-        .map(|network| format!("{}/{}", network.address, network.prefix))
-        .collect();
-    networks.sort_unstable();
-    let from = match networks.as_slice() {
-        [] => "nobody".to_owned(),
-        networks => networks.join(", "),
+    let list = |networks: &[IpNetwork]| {
+        let mut networks: Vec<String> = networks
+            .iter()
+            .map(|network| format!("{}/{}", network.address, network.prefix))
+            .collect();
+        networks.sort_unstable();
+        (!networks.is_empty()).then(|| networks.join(", "))
     };
+    let mut from = list(&config.accept_proxy_from).unwrap_or_else(|| "nobody".to_owned());
+    if let Some(optional) = list(&config.accept_proxy_optional_from) {
+        from += &format!(", optional from {optional}");
+    }
     // Part of the protocol: nodes compare the hash, so another wording would separate versions.
     let text = format!("keys by {shape}; PROXY protocol accepted from {from}");
     let hash = Sha256::digest(text.as_bytes());

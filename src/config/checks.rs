@@ -8,7 +8,7 @@ use tcpffee_raft::settings::MAX_HEARTBEAT_MS;
 
 use super::addresses::{Host, IpNetwork, TargetAddr, show_ports};
 use super::choices::{Protocol, ProxyHeader};
-use super::environment::{Environment, KeyType};
+use super::environment::Environment;
 use super::healthchecks::{HealthCheck, HttpCheck};
 use super::settings::{Config, GroupConfig, GroupId, Peer};
 use super::sockets;
@@ -20,6 +20,7 @@ pub(super) fn check(top: &Table<'_>, config: &Config, env: &Environment) {
     networks(top, config);
     limits(top, config);
     first_message(top, config, env);
+    unused_settings(top, config);
     groups(top, config);
     elections(top, config);
     peers(top, config);
@@ -28,14 +29,21 @@ pub(super) fn check(top: &Table<'_>, config: &Config, env: &Environment) {
 /// `accept_proxy_from`, `allow` and `deny`.
 fn networks(top: &Table<'_>, config: &Config) {
     let is_denied = |network: &IpNetwork| config.deny.iter().any(|deny| deny.covers(network));
-    if let Some(entry) = top.get("accept_proxy_from") {
-        if config.accept_proxy_from.iter().any(is_everybody) {
+    for (key, networks) in [
+        ("accept_proxy_from", &config.accept_proxy_from),
+        (
+            "accept_proxy_optional_from",
+            &config.accept_proxy_optional_from,
+        ),
+    ] {
+        let Some(entry) = top.get(key) else { continue };
+        if networks.iter().any(is_everybody) {
             entry.warn(
                 "every client can claim any address in its header, and clients without a header are \
                  reset; list only the load balancers in front",
             );
         }
-        if let Some(network) = config.accept_proxy_from.iter().find(|from| is_denied(from)) {
+        if let Some(network) = networks.iter().find(|from| is_denied(from)) {
             entry.warn(format!(
                 "connections from {network} are reset, even with a valid header: deny covers it"
             ));
@@ -93,13 +101,34 @@ fn limits(top: &Table<'_>, config: &Config) {
     }
 }
 
+/// Settings that only change another one, which is not set.
+fn unused_settings(top: &Table<'_>, config: &Config) {
+    let has_optional = !config.accept_proxy_optional_from.is_empty();
+    for (key, needed, is_set) in [
+        (
+            "idle_timeout_scope",
+            "idle_timeout",
+            config.idle_timeout.is_some(),
+        ),
+        (
+            "accept_proxy_optional_timeout",
+            "accept_proxy_optional_from",
+            has_optional,
+        ),
+    ] {
+        if let Some(entry) = top.get(key).filter(|_| !is_set) {
+            entry.warn(format!("without effect: {needed} is not set"));
+        }
+    }
+}
+
 /// Settings of the key slice.
 fn first_message(top: &Table<'_>, config: &Config, env: &Environment) {
-    if env.key_type == KeyType::Ip {
+    if env.key_type.slice().is_none() {
         for name in ["first_message_timeout", "first_message_ports"] {
             if let Some(entry) = top.get(name) {
                 entry.warn(
-                    "without effect: TCPFFEE_KEY_TYPE is IP, so no slice of the first message is read",
+                    format!("without effect: TCPFFEE_KEY_TYPE is {}, so no slice of the first message is read", env.key_type.name())
                 );
             }
         }

@@ -265,6 +265,16 @@ pub(super) fn normalized(name: &str) -> String {
     name.to_lowercase().replace('-', "_")
 }
 
+choice!(
+    /// Whose silence `idle_timeout` measures.
+    IdleScope {
+        /// That of each connection by itself.
+        Connection = "connection",
+        /// That of all connections and UDP sessions of the client.
+        Client = "client",
+    }
+);
+
 #[cfg(test)]
 mod tests {
     use super::*;

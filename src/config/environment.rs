@@ -1,11 +1,13 @@
 //! Reads the environment variables, and `/etc/default/tcpffee` for commands to a running service.
 
 use std::ffi::OsString;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use super::addresses::MacAddress;
 use super::choices::nearest;
 use super::defaults_file::DefaultsFile;
+use super::key_type::KeyType;
 use super::problems::{Fault, Place, Problem, Problems, Severity};
 use super::text::OddCharacter;
 use super::unknown_names::unknown_variable;
@@ -33,24 +35,6 @@ const STATE_FILES: [Variable; 4] = [
     STICK_TABLE_SAVE_PATH,
     RAFT_PATH,
 ];
-
-const TYPE_IP: &str = "IP";
-const TYPE_SLICE: &str = "IP_WITH_FIRST_MESSAGE_SLICE";
-
-/// What identifies a client: `TCPFFEE_KEY_TYPE` with its bounds.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum KeyType {
-    /// `IP`
-    Ip,
-    /// `IP_WITH_FIRST_MESSAGE_SLICE`: bytes `start..end` of what the client sends first;
-    /// `start < end <= 4096`.
-    IpWithFirstMessageSlice {
-        /// First byte, from 0.
-        start: usize,
-        /// One past the last byte.
-        end: usize,
-    },
-}
 
 /// The checked environment, with defaults. A reload does not read it again.
 #[derive(Clone, Debug, PartialEq)]
@@ -294,41 +278,50 @@ impl Reader<'_> {
 
     fn key_type(&mut self) -> Option<KeyType> {
         let Some((text, place)) = self.text(&KEY_TYPE) else {
-            self.warn_of_unused_bounds();
+            self.warn_of_unused_bounds(KeyType::Ip);
             return Some(KeyType::Ip);
         };
-        match text.trim() {
-            ip if ip.eq_ignore_ascii_case(TYPE_IP) => {
-                self.warn_of_unused_bounds();
-                Some(KeyType::Ip)
-            }
-            slice if slice.eq_ignore_ascii_case(TYPE_SLICE) => self.slice(),
-            other => {
-                let guess = nearest(other, [TYPE_IP, TYPE_SLICE]);
-                let hint = guess.map_or(String::new(), |near| format!("; did you mean {near}?"));
-                let expected = format!("{TYPE_IP} or {TYPE_SLICE}{hint}");
-                self.reject(place, &KEY_TYPE, format!("{other:?}"), expected);
-                None
-            }
+        let (text, types) = (text.trim(), KeyType::all(0..0));
+        let names = types.map(KeyType::name);
+        let Some(at) = names
+            .iter()
+            .position(|name| name.eq_ignore_ascii_case(text))
+        else {
+            let guess = nearest(text, names);
+            let hint = guess.map_or(String::new(), |near| format!("; did you mean {near}?"));
+            let expected = format!("one of {}{hint}", names.join(", "));
+            self.reject(place, &KEY_TYPE, format!("{text:?}"), expected);
+            return None;
+        };
+        if types[at].slice().is_none() {
+            self.warn_of_unused_bounds(types[at]);
+            return Some(types[at]);
         }
+        Some(KeyType::all(self.slice(names[at])?)[at])
     }
 
-    fn slice(&mut self) -> Option<KeyType> {
-        let start = self.bound(&SLICE_START, 0, MAX_SLICE_END - 1);
-        let end = self.bound(&SLICE_END, 1, MAX_SLICE_END);
+    fn slice(&mut self, key_type: &str) -> Option<Range<usize>> {
+        let start = self.bound(&SLICE_START, 0, MAX_SLICE_END - 1, key_type);
+        let end = self.bound(&SLICE_END, 1, MAX_SLICE_END, key_type);
         let ((start, _), (end, end_place)) = (start?, end?);
         if end <= start {
             let expected = format!("more than the start, {start}");
             self.reject(end_place, &SLICE_END, end.to_string(), expected);
             return None;
         }
-        Some(KeyType::IpWithFirstMessageSlice { start, end })
+        Some(start..end)
     }
 
-    fn bound(&mut self, variable: &Variable, min: usize, max: usize) -> Option<(usize, Place)> {
+    fn bound(
+        &mut self,
+        variable: &Variable,
+        min: usize,
+        max: usize,
+        key_type: &str,
+    ) -> Option<(usize, Place)> {
         let expected = format!("an integer from {min} to {max}");
         let Some((text, place)) = self.text(variable) else {
-            let expected = format!("{expected}, because {} is {TYPE_SLICE}", KEY_TYPE.name);
+            let expected = format!("{expected}, because {} is {key_type}", KEY_TYPE.name);
             let fault = Fault::Missing { expected };
             self.problem(Severity::Error, Place::Environment, variable, fault);
             return None;
@@ -357,10 +350,10 @@ impl Reader<'_> {
         }
     }
 
-    fn warn_of_unused_bounds(&mut self) {
+    fn warn_of_unused_bounds(&mut self, key_type: KeyType) {
         for variable in [SLICE_START, SLICE_END] {
             if let Some((_, place)) = self.sources.get(&variable) {
-                let sentence = format!("without effect: {} is {TYPE_IP}", KEY_TYPE.name);
+                let sentence = format!("without effect: {} is {}", KEY_TYPE.name, key_type.name());
                 self.warn(place, &variable, sentence);
             }
         }

@@ -9,8 +9,9 @@ use std::path::Path;
 use toml::de::DeTable;
 
 use super::environment::Environment;
+use super::key_type::KeyType;
 use super::problems::{Fault, Problem, Problems, Report};
-use super::settings::Config;
+use super::settings::{Config, LONGEST_EXPIRATION};
 use super::sockets::OutgoingPorts;
 use super::table::Table;
 use super::text;
@@ -104,6 +105,10 @@ pub(super) fn load_with(
         report_unknown_keys(&top, "");
         let mut config = Config::read(&top)?;
         authorities::read_all(&top, &mut config);
+        if env.key_type == KeyType::None {
+            // Otherwise a quiet night would bring everybody back to the former server.
+            config.expiration = LONGEST_EXPIRATION;
+        }
         checks::check(&top, &config, env);
         if let Some(outgoing) = outgoing {
             outgoing.warn(&top, &config);

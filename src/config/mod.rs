@@ -21,6 +21,7 @@ pub mod environment; // environment variables
 mod groups; // [groups.N]
 mod healthchecks; // the settings of a health check
 mod key; // what is known of a key; the macro that declares settings
+mod key_type; // what identifies a client
 mod lists; // lists of ports and addresses
 mod load; // from a file to a Config
 mod portmap; // the targets of a group
@@ -41,12 +42,13 @@ pub use addresses::{
 };
 pub use authorities::Authorities;
 pub use choices::{
-    Balance, CheckHeader, FallAction, HttpMethod, NoQuorum, OnDisabled, Protocol, ProxyHeader,
-    StickTableFull,
+    Balance, CheckHeader, FallAction, HttpMethod, IdleScope, NoQuorum, OnDisabled, Protocol,
+    ProxyHeader, StickTableFull,
 };
 pub use diff::{Change, Changes, diff, shown_settings};
-pub use environment::{Environment, KeyType, MAX_SLICE_END};
+pub use environment::{Environment, MAX_SLICE_END};
 pub use healthchecks::{HealthCheck, HttpCheck};
+pub use key_type::KeyType;
 #[cfg(test)]
 pub use load::valid;
 pub use load::{Loaded, MAX_FILE_BYTES, load, read};

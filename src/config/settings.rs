@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use super::addresses::{Host, HostPattern, IpNetwork, IpRange, MacAddress, TargetAddr};
 use super::choices::{
-    Balance, NoQuorum, OnDisabled, Protocol, ProxyHeader, SEND_PROXY, StickTableFull,
+    Balance, IdleScope, NoQuorum, OnDisabled, Protocol, ProxyHeader, SEND_PROXY, StickTableFull,
 };
 use super::healthchecks::HealthCheck;
 use super::key::Absent::{Empty, Required, Toml, Unset};
@@ -72,7 +72,7 @@ settings! {
 
         // Stickiness
         /// How long a client stays with its group without activity. In a cluster at least 3
-        /// seconds.
+        /// seconds. With `TCPFFEE_KEY_TYPE=NONE` it is always a year.
         expiration: Duration = seconds(1, YEAR_MS), Required, "10", Live;
         /// How a new client gets its group; every policy respects `groups.N.weight`.
         balance: Balance = Choice(Balance::WORDS), Toml(r#""least-sticks""#), r#""hash""#, Live;
@@ -104,6 +104,10 @@ settings! {
         connect_timeout: Duration = seconds(1, HOUR_MS), Toml("5"), "2.5", NewConnections;
         /// A connection without data in either direction for this long is closed.
         idle_timeout: Option<Duration> = seconds(1, YEAR_MS), Unset("none"), "600", NewConnections;
+        /// Whose silence `idle_timeout` measures. With `"client"`, a connection stays open as long as
+        /// any connection or UDP session of its client moves data through this node.
+        idle_timeout_scope: IdleScope =
+            Choice(IdleScope::WORDS), Toml(r#""connection""#), r#""client""#, Live;
         /// A connection that one side has closed in its direction is closed after this long without
         /// data.
         half_closed_timeout: Duration = seconds(1, YEAR_MS), Toml("3600"), "60", NewConnections;
@@ -151,6 +155,15 @@ settings! {
         accept_proxy_from: Vec<IpNetwork> =
             list(256, r#"a network such as "10.0.0.0/8", or a list of them"#), Empty("[]", "none"),
             r#"["10.0.0.0/8", "2001:db8::/32"]"#, NewConnections;
+        /// Networks whose connections may begin with a PROXY protocol header, but need not, even if
+        /// they are in `accept_proxy_from` too. Every host there can claim to be any client. In a
+        /// cluster the list must be the same on all nodes.
+        accept_proxy_optional_from: Vec<IpNetwork> =
+            list(256, r#"a network such as "10.0.0.0/8", or a list of them"#), Empty("[]", "none"),
+            r#"["10.1.0.0/24"]"#, NewConnections;
+        /// How long to wait for an optional header to begin. A client that has none, and waits for
+        /// the server's greeting, is delayed by this time.
+        accept_proxy_optional_timeout: Duration = seconds(1, 5_000), Toml("0.5"), "0.25", NewConnections;
         /// Accept connections to addresses of other hosts that the packet filter hands over
         /// (nftables' `tproxy`), see docs/TRANSPARENT.md. Needs CAP_NET_ADMIN or CAP_NET_RAW.
         transparent_listen: bool = Bool, Toml("false"), "true", Live;
@@ -292,6 +305,9 @@ impl RaftSockets {
         local.map(|(key, _)| key).collect()
     }
 }
+
+/// The limit of `expiration`.
+pub(super) const LONGEST_EXPIRATION: Duration = Duration::from_millis(YEAR_MS);
 
 /// The id of a group, as in `[groups.N]`.
 #[derive(

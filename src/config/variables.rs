@@ -51,11 +51,12 @@ variables! {
     RAFT_PATH = "TCPFFEE_RAFT_PATH", "path", "/var/lib/tcpffee/raft";
     /// MAC address of this node, for containers and tests.
     MAC_ADDRESS = "TCPFFEE_MAC_ADDRESS", "MAC address", "found on the interfaces";
-    /// What identifies a client: its address, or its address and a slice of its first message.
-    KEY_TYPE = "TCPFFEE_KEY_TYPE", "`IP`, `IP_WITH_FIRST_MESSAGE_SLICE`", "IP";
-    /// First byte of the slice, from 0. Required for `IP_WITH_FIRST_MESSAGE_SLICE`.
+    /// What identifies a client: its address, its address and a slice of its first message,
+    /// the slice alone, or nothing, so that everybody is one client.
+    KEY_TYPE = "TCPFFEE_KEY_TYPE", "`IP`, `IP_WITH_FIRST_MESSAGE_SLICE`, `FIRST_MESSAGE_SLICE`, `NONE`", "IP";
+    /// First byte of the slice, from 0. Required for keys with a slice.
     SLICE_START = "TCPFFEE_KEY_FIRST_MESSAGE_SLICE_START", "0 to 4095", "none";
-    /// One past the last byte of the slice. Required for `IP_WITH_FIRST_MESSAGE_SLICE`.
+    /// One past the last byte of the slice. Required for keys with a slice.
     SLICE_END = "TCPFFEE_KEY_FIRST_MESSAGE_SLICE_END", "1 to 4096, greater than the start", "none";
     /// What is logged: levels by module, such as `info,tcpffee::session=info`.
     RUST_LOG = "RUST_LOG", "filter", "info,tcpffee::session=off";

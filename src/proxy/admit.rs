@@ -1,6 +1,7 @@
 //! Admit: who is the client, and may it connect?
 //!
 //! Load balancers in `accept_proxy_from` send a PROXY protocol header first, which names the client.
+//! From `accept_proxy_optional_from`, anything that does not begin like a header is data.
 //! As soon as the client is known it is checked against `allow`, `deny` and its limits, before any of
 //! its data is read. The configuration in force counts, whichever listener the client came to. If
 //! nothing is limited this costs a few comparisons and takes no lock.
@@ -13,7 +14,7 @@ use rustix::net::{RecvFlags, recv};
 use crate::net::proxy_protocol::{self, Addresses, Header, MAX_HEADER_BYTES};
 
 use super::End;
-use super::session::{Proxied, State};
+use super::session::{Proxied, Session, State};
 use super::sockets::stream::Watch;
 use super::worker::arena::SessionId;
 use super::worker::{Step, Worker};
@@ -31,8 +32,12 @@ impl Worker {
         if self.generation.access.denies(ip) {
             return Err(self.refuse_address(id));
         }
-        let deadline = self.now + HEADER_TIMEOUT;
         let session = &mut self.sessions[id];
+        let deadline = self.now
+            + match session.may_lack_header() {
+                true => session.generation.config.accept_proxy_optional_timeout,
+                false => HEADER_TIMEOUT,
+            };
         session.state = State::ProxyHeader { deadline };
         session.client.stream_mut().readable = true; // the header has usually arrived
         self.read_proxy_header(id)?;
@@ -51,6 +56,7 @@ impl Worker {
             let room = MAX_HEADER_BYTES.saturating_sub(received.len());
             let buffer = &mut self.buffer[..room];
             match recv(&session.client.stream().socket, buffer, RecvFlags::empty()) {
+                Ok((0, _)) if session.may_lack_header() => return self.after_header(id),
                 Ok((0, _)) if is_first => return Err(End::ClientLeft),
                 Ok((0, _)) => {
                     let why = ": the connection ended within the header";
@@ -71,11 +77,9 @@ impl Worker {
                 Ok(None) => {}
                 Ok(Some((header, length))) => {
                     session.to_target.take_front(length, &self.shared.buffered);
-                    // More input is reported once the socket is watched.
-                    session.client.stream_mut().readable =
-                        session.client.stream().watched != Watch::Nothing;
                     return self.take_header(id, header);
                 }
+                Err(_) if session.may_lack_header() => return self.after_header(id),
                 Err(malformed) => {
                     let why = format_args!(": {malformed}");
                     return Err(self.refuse_with(id, End::ProxyHeaderInvalid, &why));
@@ -101,6 +105,28 @@ impl Worker {
                 tlvs: header.tlvs,
             }));
         }
+        self.after_header(id)
+    }
+
+    /// The header, or the start of an optional one, has not come in time.
+    pub fn proxy_header_timeout(&mut self, id: SessionId) -> Step {
+        let session = &self.sessions[id];
+        let deadline = session.accepted + HEADER_TIMEOUT;
+        if session.may_lack_header() {
+            self.after_header(id)
+        } else if self.now < deadline {
+            self.wait_in(id, State::ProxyHeader { deadline })
+        } else {
+            Err(self.refuse(id, End::ProxyHeaderTimeout))
+        }
+    }
+
+    /// The client is known, and all that is buffered is its data.
+    fn after_header(&mut self, id: SessionId) -> Step {
+        let session = &mut self.sessions[id];
+        let client = session.client.stream_mut();
+        // More input is reported once the socket is watched.
+        client.readable = client.watched != Watch::Nothing;
         session.state = State::Running;
         self.admit_client(id)?;
         if !self.needs_first_message(id) {
@@ -157,5 +183,15 @@ impl Worker {
                 session.counted_client = Some(client);
             }
         }
+    }
+}
+
+impl Session {
+    /// Whether its header is optional, and none has begun.
+    fn may_lack_header(&self) -> bool {
+        self.generation
+            .optional_balancers
+            .contains(self.client_address.ip())
+            && !proxy_protocol::has_signature(self.to_target.buffered())
     }
 }

@@ -7,7 +7,6 @@ use std::time::Duration;
 use rustix::net::sockopt;
 
 use crate::logging::RateLimit;
-use crate::stick_table::KeyRef;
 use crate::util::clock::Millis;
 
 use super::End;
@@ -182,10 +181,7 @@ impl Session {
         if !log::log_enabled!(target: TARGET, log::Level::Info) {
             return;
         }
-        let key = KeyRef {
-            ip: self.client_ip(),
-            slice: self.slice(),
-        };
+        let key = self.key();
         let connect_ms = self
             .connected()
             .map(|at| at.since(self.accepted).as_millis());

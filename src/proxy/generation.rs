@@ -28,6 +28,8 @@ pub struct Generation {
     pub access: Access,
     /// Load balancers whose connections begin with a PROXY protocol header.
     pub balancers: Networks,
+    /// Those of them that may leave the header out.
+    pub optional_balancers: Networks,
     /// The source addresses of connections to targets.
     pub sources: SourceAddresses,
 }
@@ -80,7 +82,9 @@ impl Generation {
             bound.to_canonical().is_ipv4() == is_ipv4 || (bound.is_unspecified() && is_ipv4)
         };
         // A PROXY protocol header names clients of either family.
-        !config.accept_proxy_from.is_empty() || config.bind_addrs.iter().any(is_alike)
+        !config.accept_proxy_from.is_empty()
+            || !config.accept_proxy_optional_from.is_empty()
+            || config.bind_addrs.iter().any(is_alike)
     }
 }
 
@@ -129,7 +133,14 @@ impl Generation {
         Generation {
             number,
             access: Access::new(&config.allow, &config.deny),
-            balancers: Networks::new(&config.accept_proxy_from),
+            balancers: Networks::new(
+                &[
+                    &config.accept_proxy_from[..],
+                    &config.accept_proxy_optional_from,
+                ]
+                .concat(),
+            ),
+            optional_balancers: Networks::new(&config.accept_proxy_optional_from),
             sources: SourceAddresses::of(&config),
             config,
             groups,

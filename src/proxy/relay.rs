@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use rustix::net::{Shutdown, shutdown};
 
+use crate::config::IdleScope;
 use crate::util::clock::Millis;
 
 use super::End;
@@ -59,16 +60,19 @@ impl Worker {
         let State::Relaying(relay) = &mut session.state else {
             return Ok(());
         };
-        if has_moved {
-            relay.last_activity = self.now;
-        }
+        let is_newly_active =
+            has_moved && std::mem::replace(&mut relay.last_activity, self.now) != self.now;
         if is_reset {
             relay.reset_since.get_or_insert(self.now);
         }
         let has_ended = flows_before != (session.to_target.flow, session.to_client.flow);
+        let first_finished = relay.first_finished;
+        if is_newly_active {
+            self.share_activity(id, self.now);
+        }
         match outcome {
             Outcome::Finished => {
-                return Err(match relay.first_finished {
+                return Err(match first_finished {
                     Some(Side::Client) => End::ClientFinished,
                     Some(Side::Target) | None => End::TargetFinished,
                 });
@@ -109,8 +113,8 @@ impl Worker {
     /// The timer of a connected session has fired.
     pub fn relay_timer(&mut self, id: SessionId) -> Step {
         let now = self.now;
-        let session = &mut self.sessions[id];
-        if session.timeout().is_some_and(|(at, _)| at <= now) {
+        if self.timeout(id).is_some_and(|(at, _)| at <= now) {
+            let session = &mut self.sessions[id];
             // There may be bytes that no event has reported yet.
             session.client.stream_mut().expect_more();
             if let Some(target) = &mut session.target {
@@ -118,6 +122,7 @@ impl Worker {
             }
             self.relay(id)?;
         }
+        let timeout = self.timeout(id);
         let session = &mut self.sessions[id];
         let State::Relaying(relay) = &mut session.state else {
             return Ok(());
@@ -131,7 +136,7 @@ impl Worker {
             }
         }
         let patience = config.tcp_keepalive * 2;
-        if let Some((deadline, end)) = session.timeout()
+        if let Some((deadline, end)) = timeout
             && deadline <= now
         {
             return Err(end);
@@ -156,6 +161,48 @@ impl Worker {
         self.arm_by(id, next);
     }
 
+    /// When silence ends this connection, and for which reason.
+    fn timeout(&self, id: SessionId) -> Option<(Millis, End)> {
+        let session = &self.sessions[id];
+        let State::Relaying(relay) = &session.state else {
+            return None;
+        };
+        let config = &session.generation.config;
+        let since = relay.last_activity;
+        let reset = relay.reset_since.map(|reset| {
+            let survivor = match session.client.stream().is_reset {
+                true => Side::Target,
+                false => Side::Client,
+            };
+            (
+                since.max(reset) + RESET_PATIENCE,
+                session.reset_end(survivor),
+            )
+        });
+        let is_half_closed =
+            session.to_target.flow == Flow::Ended || session.to_client.flow == Flow::Ended;
+        let half_closed =
+            is_half_closed.then(|| (since + config.half_closed_timeout, End::HalfClosedTimeout));
+        let idle = config
+            .idle_timeout
+            .map(|idle| (self.share_activity(id, since) + idle, End::IdleTimeout));
+        [reset, half_closed, idle]
+            .into_iter()
+            .flatten()
+            .min_by_key(|(deadline, _)| *deadline)
+    }
+
+    /// Notes that a session moved data `at` that time. Returns the time from which `idle_timeout`
+    /// counts.
+    pub fn share_activity(&self, id: SessionId, at: Millis) -> Millis {
+        if self.generation.config.idle_timeout_scope == IdleScope::Client
+            && let Some(assignment) = self.sessions[id].assignment
+        {
+            return self.shared.sticks.share_activity(assignment.stick, at);
+        }
+        at
+    }
+
     /// Arms the timer for keep-alive or the next timeout.
     pub fn arm_relay_timer(&mut self, id: SessionId) {
         let session = &self.sessions[id];
@@ -163,7 +210,7 @@ impl Worker {
             return;
         };
         let keepalive = (!relay.has_keepalive).then(|| relay.keepalive_due());
-        let timeout = session.timeout().map(|(deadline, _)| deadline);
+        let timeout = self.timeout(id).map(|(deadline, _)| deadline);
         if let Some(next) = keepalive.into_iter().chain(timeout).min() {
             self.arm_by(id, next);
         }
@@ -250,33 +297,6 @@ impl Session {
         let target = self.target.as_mut();
         let target = target.map_or(PeerStatus::Settled, |target| target.judge_peer(patience));
         client.max(target)
-    }
-
-    /// When silence ends this connection, and for which reason.
-    fn timeout(&self) -> Option<(Millis, End)> {
-        let State::Relaying(relay) = &self.state else {
-            return None;
-        };
-        let config = &self.generation.config;
-        let since = relay.last_activity;
-        let reset = relay.reset_since.map(|reset| {
-            let survivor = match self.client.stream().is_reset {
-                true => Side::Target,
-                false => Side::Client,
-            };
-            (since.max(reset) + RESET_PATIENCE, self.reset_end(survivor))
-        });
-        let is_half_closed =
-            self.to_target.flow == Flow::Ended || self.to_client.flow == Flow::Ended;
-        let half_closed =
-            is_half_closed.then(|| (since + config.half_closed_timeout, End::HalfClosedTimeout));
-        let idle = config
-            .idle_timeout
-            .map(|idle| (since + idle, End::IdleTimeout));
-        [reset, half_closed, idle]
-            .into_iter()
-            .flatten()
-            .min_by_key(|(deadline, _)| *deadline)
     }
 }
 

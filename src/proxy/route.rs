@@ -4,12 +4,14 @@
 //! message. A standalone node's table answers at once. In a cluster the answer may come later, as a
 //! message to this worker; the session then waits as [`State::Routing`].
 
+use std::ops::Range;
+
 use rustix::io::Errno;
 use rustix::net::{RecvFlags, recv};
 
 use crate::config::KeyType;
 use crate::logging::RateLimit;
-use crate::stick_table::{Client, KeyRef, Refusal, Route, RouteRequest, Ticket};
+use crate::stick_table::{Client, Refusal, Route, RouteRequest, Ticket};
 use crate::util::clock::Millis;
 
 use super::End;
@@ -24,12 +26,14 @@ static SLICE_LATE: RateLimit = RateLimit::new();
 
 /// The key.
 impl Worker {
-    /// Whether the key has a slice of the client's first message. If only other ports have one, notes
-    /// that the client's latest entry decides.
+    /// Whether the key has a slice of the client's first message. If not, notes what decides instead.
     pub fn needs_first_message(&mut self, id: SessionId) -> bool {
-        let KeyType::IpWithFirstMessageSlice { .. } = self.shared.key_type else {
+        if self.shared.key_type == KeyType::None {
+            self.sessions[id].message_key = MessageKey::Everybody;
+        }
+        if self.shared.key_type.slice().is_none() {
             return false;
-        };
+        }
         let session = &mut self.sessions[id];
         let ports = &session.generation.config.first_message_ports;
         let is_needed = ports
@@ -48,7 +52,7 @@ impl Worker {
 
     /// Reads up to the end of the key's slice. Routes if it is complete or the stream has ended.
     pub fn read_first_message(&mut self, id: SessionId) -> Step {
-        let KeyType::IpWithFirstMessageSlice { end, .. } = self.shared.key_type else {
+        let Some(Range { end, .. }) = self.shared.key_type.slice() else {
             unreachable!("sessions wait for a message only if the key has a slice of it")
         };
         let session = &mut self.sessions[id];
@@ -80,10 +84,14 @@ impl Worker {
 
     /// The key's slice of a first message or datagram, as far as that goes.
     pub fn key_of_message(&self, message: &[u8]) -> MessageKey {
-        let KeyType::IpWithFirstMessageSlice { start, end } = self.shared.key_type else {
+        let Some(Range { start, end }) = self.shared.key_type.slice() else {
             return MessageKey::None;
         };
-        MessageKey::Slice(message[start.min(message.len())..end.min(message.len())].into())
+        let slice = message[start.min(message.len())..end.min(message.len())].into();
+        match self.shared.key_type {
+            KeyType::FirstMessageSlice { .. } => MessageKey::SliceAlone(slice),
+            _ => MessageKey::Slice(slice),
+        }
     }
 
     /// `first_message_timeout` has passed: the key is the address alone.
@@ -169,14 +177,9 @@ impl Worker {
 
 /// What a session asks the stick table.
 pub fn request(session: &Session, id: SessionId, worker: usize, now: Millis) -> RouteRequest<'_> {
-    let ip = session.client_ip();
-    let client = match &session.message_key {
-        MessageKey::None => Client::Key(KeyRef { ip, slice: None }),
-        MessageKey::Slice(slice) => Client::Key(KeyRef {
-            ip,
-            slice: Some(slice),
-        }),
-        MessageKey::Latest => Client::LatestOf(ip),
+    let client = match session.message_key {
+        MessageKey::Latest => Client::LatestOf(session.client_ip()),
+        _ => Client::Key(session.key()),
     };
     RouteRequest {
         client,

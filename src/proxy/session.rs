@@ -13,7 +13,7 @@ use crate::config::GroupId;
 use crate::groups::{AddressClaim, Group, GroupCounters};
 use crate::net::address::{Endpoint, Port};
 use crate::net::proxy_protocol::Tlvs;
-use crate::stick_table::{Assignment, ClientIp};
+use crate::stick_table::{Assignment, ClientIp, KeyRef};
 use crate::util::clock::Millis;
 
 use super::End;
@@ -219,6 +219,10 @@ pub enum MessageKey {
     Latest,
     /// A slice of the first message.
     Slice(Box<[u8]>),
+    /// The same, and the address does not count.
+    SliceAlone(Box<[u8]>),
+    /// Not even the address: everybody is one client.
+    Everybody,
 }
 
 /// The connects to one target, which may have several addresses.
@@ -396,11 +400,17 @@ impl Session {
         )
     }
 
-    /// The slice of the first message in the key, if there is one.
-    pub fn slice(&self) -> Option<&[u8]> {
+    /// Its key in the stick table, unless the client's latest entry decides.
+    pub fn key(&self) -> KeyRef<'_> {
+        let with_address = |slice| KeyRef {
+            ip: self.client_ip(),
+            slice,
+        };
         match &self.message_key {
-            MessageKey::Slice(slice) => Some(slice),
-            MessageKey::None | MessageKey::Latest => None,
+            MessageKey::None | MessageKey::Latest => with_address(None),
+            MessageKey::Slice(slice) => with_address(Some(slice)),
+            MessageKey::SliceAlone(slice) => KeyRef::without_address(Some(slice)),
+            MessageKey::Everybody => KeyRef::without_address(None),
         }
     }
 

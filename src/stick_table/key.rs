@@ -88,7 +88,37 @@ pub struct KeyRef<'a> {
     pub slice: Option<&'a [u8]>,
 }
 
-impl KeyRef<'_> {
+/// Stands for the address in a key that has none.
+const ANY_ADDRESS: &str = "*";
+
+impl<'a> KeyRef<'a> {
+    /// The key of a client at any address.
+    ///
+    /// Tables are divided by address, so it gets one: a hash of the slice, in the block that is
+    /// never routed (100::/64, RFC 6666). This is stored, and must never change.
+    pub fn without_address(slice: Option<&'a [u8]>) -> KeyRef<'a> {
+        let hash = super::rendezvous::key_hash(KeyRef {
+            ip: ClientIp::NONE,
+            slice,
+        });
+        KeyRef {
+            ip: ClientIp((0x100 << 112 | u128::from(hash)).to_be_bytes()),
+            slice,
+        }
+    }
+
+    fn has_address(self) -> bool {
+        self.ip != KeyRef::without_address(self.slice).ip
+    }
+
+    /// The address as people see it: `*` if the key has none.
+    pub fn address(&self) -> &dyn std::fmt::Display {
+        match self.has_address() {
+            true => &self.ip,
+            false => &ANY_ADDRESS,
+        }
+    }
+
     /// The key, owned.
     pub fn to_key(self) -> Key {
         Key {
@@ -118,6 +148,9 @@ impl Key {
 
     /// The key of the same client if only the first `ipv6_prefix` bits of an IPv6 address count.
     pub fn cut_to(self, ipv6_prefix: u8) -> Key {
+        if !self.as_ref().has_address() {
+            return self;
+        }
         let ip = ClientIp::new(self.ip.ip(), ipv6_prefix);
         Key { ip, ..self }
     }
@@ -131,6 +164,10 @@ impl Key {
             Some((address, slice)) => (address, Some(slice)),
             None => (text, None),
         };
+        if address == ANY_ADDRESS {
+            let slice = slice.map(parse_slice).transpose()?;
+            return Ok(KeyRef::without_address(slice.as_deref()).to_key());
+        }
         let ip: IpAddr = address
             .parse()
             .map_err(|_| KeyError::Address(shown(address)))?;
@@ -204,7 +241,7 @@ fn parse_slice(text: &str) -> Result<Vec<u8>, KeyError> {
 /// `\xNN`, and the backslash as `\\`. So a key is one word in a log line.
 impl std::fmt::Display for KeyRef<'_> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        self.ip.fmt(f)?;
+        self.address().fmt(f)?;
         let Some(slice) = self.slice else {
             return Ok(());
         };

@@ -221,6 +221,10 @@ pub trait StickTable: Send + Sync {
     /// An established connection has ended. Its last activity was now.
     fn closed(&self, entry: EntryRef, now: Millis);
 
+    /// Notes that a connection of the client moved data `at` that time. Returns the latest such time
+    /// of all its connections on this node (`idle_timeout_scope`).
+    fn share_activity(&self, entry: EntryRef, at: Millis) -> Millis;
+
     /// Describes a connection's entry for another process; `None` if the reference is stale.
     fn describe(&self, entry: EntryRef) -> Option<UsedEntry>;
 

@@ -153,7 +153,8 @@ impl Supervisor {
 
 /// Describes a change, with its consequence for a node of a cluster.
 fn describe_change(change: &Change, config: &Config) -> String {
-    match change.key == "accept_proxy_from" && !config.peers.is_empty() {
+    let is_shared = ["accept_proxy_from", "accept_proxy_optional_from"].contains(&&*change.key);
+    match is_shared && !config.peers.is_empty() {
         true => format!(
             "{change}; it must be the same on all nodes: until more than half of them have it, this \
              one serves no clients"

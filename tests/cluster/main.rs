@@ -25,6 +25,7 @@ mod guides;
 mod harness;
 mod health_votes;
 mod keepalived;
+mod key_types;
 mod many_entries;
 mod max_connections;
 mod membership;

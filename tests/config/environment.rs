@@ -140,8 +140,8 @@ fn every_problem_is_reported_at_once() {
         [
             "environment: TCPFFEE_MAC_ADDRESS: found \"02:00\", expected a MAC address such as \
              02:00:00:00:00:01",
-            "environment: TCPFFEE_KEY_TYPE: found \"IP_WITH_FIRST_MESAGE_SLICE\", expected IP or \
-             IP_WITH_FIRST_MESSAGE_SLICE; did you mean IP_WITH_FIRST_MESSAGE_SLICE?",
+            "environment: TCPFFEE_KEY_TYPE: found \"IP_WITH_FIRST_MESAGE_SLICE\", expected one of IP, \
+             IP_WITH_FIRST_MESSAGE_SLICE, FIRST_MESSAGE_SLICE, NONE; did you mean IP_WITH_FIRST_MESSAGE_SLICE?",
         ]
     );
 }
@@ -203,8 +203,8 @@ fn errors_in_the_defaults_file_have_their_line() {
         [
             format!("{file}:3:1: expected NAME=value"),
             format!(
-                "{file}:2:1: TCPFFEE_KEY_TYPE: found \"MAC\", expected IP or \
-                 IP_WITH_FIRST_MESSAGE_SLICE"
+                "{file}:2:1: TCPFFEE_KEY_TYPE: found \"MAC\", expected one of IP, \
+                 IP_WITH_FIRST_MESSAGE_SLICE, FIRST_MESSAGE_SLICE, NONE"
             ),
         ]
     );

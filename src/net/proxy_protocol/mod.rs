@@ -13,7 +13,7 @@ mod tests;
 
 use std::net::SocketAddr;
 
-pub use read::{Malformed, read};
+pub use read::{Malformed, has_signature, read};
 pub use write::{LOCAL_V2, v1, v2, v2_udp};
 
 /// Longest version 2 header, including its first 16 bytes. The specification considers 536 sufficient.

@@ -63,6 +63,11 @@ pub fn read(bytes: &[u8]) -> Result<Option<(Header, usize)>, Malformed> {
     Err(Malformed::NoHeader)
 }
 
+/// Whether the bytes begin with the whole signature of either version.
+pub fn has_signature(bytes: &[u8]) -> bool {
+    bytes.starts_with(&SIGNATURE) || bytes.starts_with(LINE_START)
+}
+
 /// Whether both are equal as far as they go.
 fn is_prefix(bytes: &[u8], start: &[u8]) -> bool {
     let common = bytes.len().min(start.len());

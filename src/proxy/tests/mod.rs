@@ -61,6 +61,9 @@ impl LateTable {
 }
 
 impl StickTable for LateTable {
+    fn share_activity(&self, _: EntryRef, at: Millis) -> Millis {
+        at
+    }
     fn describe(&self, _: EntryRef) -> Option<UsedEntry> {
         None
     }

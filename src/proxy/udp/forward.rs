@@ -172,6 +172,9 @@ impl Worker {
         session.count_bytes(before);
         datagrams.add(sent.datagrams);
         counters.datagrams_dropped.add(sent.dropped);
+        if sent.datagrams > 0 {
+            self.share_activity(id, self.now);
+        }
     }
 
     pub(super) fn count_dropped(&self, datagrams: usize) {

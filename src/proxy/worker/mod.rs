@@ -260,7 +260,7 @@ impl Worker {
             return Ok(());
         }
         match session.state {
-            State::ProxyHeader { .. } => Err(self.refuse(id, End::ProxyHeaderTimeout)),
+            State::ProxyHeader { .. } => self.proxy_header_timeout(id),
             State::FirstMessage { .. } => self.first_message_timeout(id),
             State::Routing { .. } => Err(End::Unanswered),
             State::Queued { .. } => Err(self.refuse(id, End::GroupFull)),

@@ -10,7 +10,6 @@ use utoipa::ToSchema;
 
 use super::process::Process;
 use super::{Statistics, seconds};
-use crate::config::KeyType;
 use crate::groups::Status;
 use crate::proxy::{End, Generation};
 use crate::stats::request::Request;
@@ -40,7 +39,7 @@ pub struct Overview {
     /// This node's id in its cluster, a MAC address; null for a standalone node.
     #[cfg_attr(test, schema(example = "02:00:00:00:00:01"))]
     pub node: Option<String>,
-    /// What makes a key: `IP` or `IP_WITH_FIRST_MESSAGE_SLICE`.
+    /// What makes a key: `IP`, `IP_WITH_FIRST_MESSAGE_SLICE`, `FIRST_MESSAGE_SLICE` or `NONE`.
     pub key_type: String,
     /// When the process started.
     #[cfg_attr(test, schema(value_type = String, format = DateTime))]
@@ -204,11 +203,7 @@ impl Statistics {
         Overview {
             version: env!("CARGO_PKG_VERSION").to_owned(),
             node: cluster.map(|cluster| cluster.id()),
-            key_type: match sources.key_type {
-                KeyType::Ip => "IP",
-                KeyType::IpWithFirstMessageSlice { .. } => "IP_WITH_FIRST_MESSAGE_SLICE",
-            }
-            .to_owned(),
+            key_type: sources.key_type.name().to_owned(),
             started: Timestamp(self.started),
             uptime_seconds: seconds(self.started_at.elapsed()),
             generation: generation.number,

@@ -93,7 +93,7 @@ pub struct Stick {
     /// The key: the address, followed by a slash and the slice if it has one.
     #[cfg_attr(test, schema(example = "192.0.2.77/LOGIN\\x00"))]
     pub key: String,
-    /// The client's address, or its network with `key_ipv6_prefix`.
+    /// The client's address, or its network with `key_ipv6_prefix`; `*` if the key has none.
     pub ip: String,
     /// The slice of the client's first message; null if the key is the address alone.
     pub slice: Option<String>,
@@ -175,7 +175,7 @@ fn shown(entry: &EntryView, groups: &Groups) -> Stick {
     // An address has no slash.
     let slice = key.split_once('/').map(|(_, slice)| slice.to_owned());
     Stick {
-        ip: entry.key.ip.to_string(),
+        ip: entry.key.as_ref().address().to_string(),
         slice,
         key,
         group: groups.id_for_stick_id(entry.group).0,

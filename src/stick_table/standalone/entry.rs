@@ -30,8 +30,8 @@ pub(in crate::stick_table) enum EntryState {
 pub(in crate::stick_table) struct Entry {
     pub ip: ClientIp,
     pub slice: Option<Box<SliceKey>>,
-    /// When a connection was last established or closed. For a provisional entry, when its group
-    /// was chosen.
+    /// When its last connection was closed; while some are open, when one was last established or
+    /// shared its activity. For a provisional entry, when its group was chosen.
     pub last_activity: Millis,
     /// Different for each creation and reassignment; 0 in a free slot.
     pub version: u64,

@@ -477,6 +477,19 @@ impl StickTable for Table {
         moved(self.move_on(request, assignment, tried, false))
     }
 
+    fn share_activity(&self, entry: EntryRef, at: Millis) -> Millis {
+        let latest = self.shard_of(entry).and_then(|mut shard| {
+            let slot = shard.current(entry)?;
+            let entry = &mut shard.store[slot];
+            // Only without connections is it on a list that this time orders.
+            if entry.open > 0 {
+                entry.last_activity = entry.last_activity.max(at);
+            }
+            Some(entry.last_activity)
+        });
+        latest.unwrap_or(at)
+    }
+
     fn describe(&self, entry: EntryRef) -> Option<UsedEntry> {
         self.describe_entry(entry)
     }

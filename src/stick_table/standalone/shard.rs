@@ -199,8 +199,8 @@ impl Shard {
             return;
         }
         entry.open -= 1;
-        entry.last_activity = now;
         if entry.open == 0 {
+            entry.last_activity = now;
             self.idle.push(&mut self.store, slot);
         }
     }

@@ -51,7 +51,7 @@ function endingView({ reason }) {
 function facts({ key_type: keyType, started, generation, sticks, reloads, saves, process }) {
   return [
     { title: "Started", text: `${clock(new Date(started))}, process ${process.pid}` },
-    { title: "Key", text: keyType === "IP" ? "client address" : "client address and slice of the first message" },
+    { title: "Key", text: KEY_TYPES[keyType] },
     { title: "Expiration", text: `${duration(sticks.expiration_seconds)} after the last activity` },
     { title: "Stick table", text: stickCounts(sticks) },
     { title: "Configuration", text: reloadsOf(generation, reloads), isTrouble: reloads.last_problems.length > 0 },
@@ -107,3 +107,10 @@ function factView({ title }) {
     },
   };
 }
+
+const KEY_TYPES = {
+  IP: "client address",
+  IP_WITH_FIRST_MESSAGE_SLICE: "client address and slice of the first message",
+  FIRST_MESSAGE_SLICE: "slice of the first message",
+  NONE: "none: everybody is one client",
+};

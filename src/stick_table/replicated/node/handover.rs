@@ -7,6 +7,7 @@ use tcpffee_raft::ids::{Index, LogTime};
 
 use super::{Node, lock};
 use crate::stick_table::{EntryRef, StickTable, UsedEntry};
+use crate::util::clock::Millis;
 
 impl Node {
     pub(super) fn describe_entry(&self, entry: EntryRef) -> Option<UsedEntry> {
@@ -21,7 +22,12 @@ impl Node {
         })
     }
 
-    pub(super) fn adopt_entry(&self, used: &UsedEntry, is_open: bool) -> Option<EntryRef> {
+    pub(super) fn adopt_entry(
+        &self,
+        used: &UsedEntry,
+        is_open: bool,
+        now: Millis,
+    ) -> Option<EntryRef> {
         let version = Index(used.version);
         let (mut shard, slot) = self.find_or_insert(used.key.as_ref());
         if shard.entry(slot).is_none_or(|it| it.version != version) {
@@ -37,6 +43,7 @@ impl Node {
             true => entry.open += 1,
             false => entry.connecting += 1,
         }
+        entry.active_at = now;
         let serial = entry.serial;
         shard.mark_due(slot);
         Some(shard.reference(slot, serial))

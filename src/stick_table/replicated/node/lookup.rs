@@ -107,7 +107,7 @@ impl StickTable for Node {
         }
     }
 
-    fn established(&self, entry: EntryRef, _: &Groups, _: Millis) -> Result<(), Stale> {
+    fn established(&self, entry: EntryRef, _: &Groups, at: Millis) -> Result<(), Stale> {
         let now = self.runtime.boot_time();
         let mut shard = self.shard_of(entry).ok_or(Stale)?;
         let (key, local) = shard.referenced(entry).ok_or(Stale)?;
@@ -121,6 +121,7 @@ impl StickTable for Node {
         let local = shard.referenced_mut(entry).ok_or(Stale)?;
         local.connecting = local.connecting.saturating_sub(1);
         local.open += 1;
+        local.active_at = local.active_at.max(at);
         local.note_activity(activity);
         local.is_provisional = false;
         let (serial, version, activity) = (local.serial, local.version, local.activity);
@@ -147,12 +148,22 @@ impl StickTable for Node {
         self.reassign(ask, answer, tried, false)
     }
 
+    fn share_activity(&self, entry: EntryRef, at: Millis) -> Millis {
+        let latest = self.shard_of(entry).and_then(|mut shard| {
+            let local = shard.referenced_mut(entry)?;
+            local.active_at = local.active_at.max(at);
+            Some(local.active_at)
+        });
+        latest.unwrap_or(at)
+    }
+
     fn describe(&self, entry: EntryRef) -> Option<UsedEntry> {
         self.describe_entry(entry)
     }
 
-    fn adopt(&self, used: &UsedEntry, is_open: bool, _: Millis) -> EntryRef {
-        self.adopt_entry(used, is_open).unwrap_or(EntryRef::STALE)
+    fn adopt(&self, used: &UsedEntry, is_open: bool, now: Millis) -> EntryRef {
+        self.adopt_entry(used, is_open, now)
+            .unwrap_or(EntryRef::STALE)
     }
 
     fn is_ready(&self) -> bool {

@@ -52,6 +52,8 @@ pub(super) struct LocalEntry {
     /// client's next record reports it again.
     pub is_return_reported: bool,
     pub hold: Hold,
+    /// When a connection was last established or shared its activity, by this node's clock.
+    pub active_at: Millis,
 }
 
 /// Whether the log holds an entry for this node, so that it does not expire.
@@ -291,6 +293,7 @@ impl Shard {
             is_provisional: false,
             is_return_reported: false,
             hold: Hold::No,
+            active_at: Millis(0),
         }))
     }
 

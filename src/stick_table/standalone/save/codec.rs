@@ -104,15 +104,14 @@ pub(super) struct SavedEntry {
 
 /// The first bytes of a file, including the header frame.
 pub(super) fn file_start(kind: FileKind, header: &Header) -> Vec<u8> {
-    let (key_type, start, end) = match header.shape.key_type {
-        KeyType::Ip => (0, 0, 0),
-        KeyType::IpWithFirstMessageSlice { start, end } => (1, start, end),
-    };
+    let slice = header.shape.key_type.slice().unwrap_or_default();
+    let mut types = KeyType::all(slice.clone()).into_iter();
+    let key_type = types.position(|it| it == header.shape.key_type);
     let mut bytes = kind.magic().to_vec();
     bytes.extend(VERSION.to_le_bytes());
     let frame = begin_frame(&mut bytes, HEADER);
-    bytes.push(key_type);
-    for bound in [start, end] {
+    bytes.push(key_type.expect("the list has every type") as u8);
+    for bound in [slice.start, slice.end] {
         let bound = u32::try_from(bound).expect("a slice bound is at most 4,096");
         bytes.extend(bound.to_le_bytes());
     }
@@ -200,11 +199,8 @@ fn header(reader: &mut Reader<'_>) -> Result<Header> {
     let start = reader.u32()? as usize;
     let end = reader.u32()? as usize;
     let ipv6_prefix = reader.u8()?;
-    let key_type = match key_type {
-        0 => KeyType::Ip,
-        1 => KeyType::IpWithFirstMessageSlice { start, end },
-        other => return Err(Malformed::UnknownKind(other)),
-    };
+    let known = KeyType::all(start..end).get(usize::from(key_type)).copied();
+    let key_type = known.ok_or(Malformed::UnknownKind(key_type))?;
     Ok(Header {
         shape: KeyShape {
             key_type,
@@ -237,7 +233,7 @@ fn entry(reader: &mut Reader<'_>, shape: KeyShape) -> Result<SavedEntry> {
     };
     let slice = if form & FORM_SLICE != 0 {
         let length = reader.u16()?;
-        if shape.key_type == KeyType::Ip || usize::from(length) > MAX_SLICE_END {
+        if shape.key_type.slice().is_none() || usize::from(length) > MAX_SLICE_END {
             return Err(Malformed::TooLong(length.into()));
         }
         Some(reader.take(length.into())?.into())

@@ -50,11 +50,9 @@ pub struct KeyShape {
 
 impl fmt::Display for KeyShape {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.key_type {
-            KeyType::Ip => f.write_str("IP")?,
-            KeyType::IpWithFirstMessageSlice { start, end } => {
-                write!(f, "IP_WITH_FIRST_MESSAGE_SLICE {start}..{end}")?;
-            }
+        f.write_str(self.key_type.name())?;
+        if let Some(slice) = self.key_type.slice() {
+            write!(f, " {}..{}", slice.start, slice.end)?;
         }
         write!(f, ", key_ipv6_prefix {}", self.ipv6_prefix)
     }
