@@ -13,6 +13,7 @@ use tcpffee_raft::driver::{
     self, Handle, MakeMachine, Network, ProposalLimits, SNAPSHOT_AFTER_BYTES, Seed, Status,
 };
 use tcpffee_raft::ids::{ClusterId, NodeId};
+use tcpffee_raft::lease::LeaseWriter;
 use tcpffee_raft::membership::Statement;
 use tcpffee_raft::settings::{MAX_HEARTBEAT_MS, Settings};
 use tcpffee_raft::store::files::SystemFiles;
@@ -22,7 +23,7 @@ use tcpffee_raft::wire::secrets::{SecretError, Secrets};
 use super::events::EventRecorder;
 use super::identity::node_id;
 use super::peers;
-use crate::config::{Config, Environment, KeyType, Peer};
+use crate::config::{Config, Environment, IpNetwork, KeyType, Peer};
 use crate::health::votes;
 use crate::net::resolve::Resolver;
 use crate::stick_table::replicated::command;
@@ -95,12 +96,13 @@ impl RaftGroup {
 pub struct RaftMember {
     pub(super) group: RaftGroup,
     pub(super) handle: Handle,
-    leader_changes: Arc<AtomicU64>,
+    pub(super) leader_changes: Arc<AtomicU64>,
 }
 
 impl RaftMember {
     pub(super) fn start(
         config: driver::Config,
+        lease: LeaseWriter,
         make_machine: MakeMachine,
         seed: Option<Seed>,
         recorder: EventRecorder,
@@ -109,7 +111,14 @@ impl RaftMember {
         let notify = Box::new(move |event| recorder.record(&event));
         Ok(RaftMember {
             group,
-            handle: driver::start(SystemFiles, config, make_machine, seed, notify)?,
+            handle: driver::start_with_lease(
+                SystemFiles,
+                config,
+                lease,
+                make_machine,
+                seed,
+                notify,
+            )?,
             leader_changes,
         })
     }
@@ -164,6 +173,11 @@ pub(super) fn driver_config(
     }
 }
 
+/// The lease of one Raft group, not granted yet.
+pub(super) fn lease(group: RaftGroup, config: &Config) -> LeaseWriter {
+    LeaseWriter::new(settings(group, config).hit_lease_ms)
+}
+
 fn settings(group: RaftGroup, config: &Config) -> Settings {
     let time_entry = match group {
         RaftGroup::StickTable => {
@@ -198,15 +212,18 @@ pub(super) fn shared_settings(config: &Config, key_type: KeyType) -> SharedSetti
         key_type,
         ipv6_prefix: config.key_ipv6_prefix,
     };
-    let networks = config.accept_proxy_from.iter();
-    let mut networks: Vec<String> = networks
-        .map(|network| format!("{}/{}", network.address, network.prefix))
-        .collect();
-    networks.sort_unstable();
-    let from = match networks.as_slice() {
-        [] => "nobody".to_owned(),
-        networks => networks.join(", "),
+    let list = |networks: &[IpNetwork]| {
+        let mut networks: Vec<String> = networks
+            .iter()
+            .map(|network| format!("{}/{}", network.address, network.prefix))
+            .collect();
+        networks.sort_unstable();
+        (!networks.is_empty()).then(|| networks.join(", "))
     };
+    let mut from = list(&config.accept_proxy_from).unwrap_or_else(|| "nobody".to_owned());
+    if let Some(optional) = list(&config.accept_proxy_optional_from) {
+        from += &format!(", optional from {optional}");
+    }
     // Part of the protocol: nodes compare the hash, so another wording would separate versions.
     let text = format!("keys by {shape}; PROXY protocol accepted from {from}");
     let hash = Sha256::digest(text.as_bytes());

@@ -1,11 +1,13 @@
 //! Reads the environment variables, and `/etc/default/tcpffee` for commands to a running service.
 
 use std::ffi::OsString;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use super::addresses::MacAddress;
 use super::choices::nearest;
 use super::defaults_file::DefaultsFile;
+use super::key_type::KeyType;
 use super::problems::{Fault, Place, Problem, Problems, Severity};
 use super::text::OddCharacter;
 use super::unknown_names::unknown_variable;
@@ -14,6 +16,7 @@ use super::variables::{
     RUST_LOG, SLICE_END, SLICE_START, STATE_DIR, STICK_TABLE_SAVE_PATH,
 };
 
+pub use super::state_dir::Instance;
 pub use super::variables::{VARIABLES, Variable};
 
 /// Last possible end of a key slice, in bytes.
@@ -32,24 +35,6 @@ const STATE_FILES: [Variable; 4] = [
     STICK_TABLE_SAVE_PATH,
     RAFT_PATH,
 ];
-
-const TYPE_IP: &str = "IP";
-const TYPE_SLICE: &str = "IP_WITH_FIRST_MESSAGE_SLICE";
-
-/// What identifies a client: `TCPFFEE_KEY_TYPE` with its bounds.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum KeyType {
-    /// `IP`
-    Ip,
-    /// `IP_WITH_FIRST_MESSAGE_SLICE`: bytes `start..end` of what the client sends first;
-    /// `start < end <= 4096`.
-    IpWithFirstMessageSlice {
-        /// First byte, from 0.
-        start: usize,
-        /// One past the last byte.
-        end: usize,
-    },
-}
 
 /// The checked environment, with defaults. A reload does not read it again.
 #[derive(Clone, Debug, PartialEq)]
@@ -86,8 +71,12 @@ impl Environment {
     /// # Errors
     /// Every bad value, and bounds of the slice that are missing or out of order.
     pub fn from_vars(vars: impl Fn(&str) -> Option<OsString>) -> Result<Environment, Problems> {
-        let own = |name: &str| Some((vars(name)?, Place::Environment));
-        Reader::new(&|variable| lookup(variable, own)).environment()
+        let sources = Sources {
+            vars: Box::new(vars),
+            file: None,
+            instance: None,
+        };
+        sources.environment()
     }
 
     /// The environment for commands to a running service: variables that `vars` does not have are
@@ -99,15 +88,12 @@ impl Environment {
         vars: impl Fn(&str) -> Option<OsString>,
         file: &Path,
     ) -> Result<Environment, Problems> {
-        let file = DefaultsFile::read(file);
-        let own = |name: &str| Some((vars(name)?, Place::Environment));
-        let lookup = |variable: &Variable| {
-            lookup(variable, own).or_else(|| lookup(variable, |name| file.get(name)))
+        let sources = Sources {
+            vars: Box::new(vars),
+            file: Some(DefaultsFile::read(file)),
+            instance: None,
         };
-        let mut reader = Reader::new(&lookup);
-        reader.problems.extend(file.problems.iter().cloned());
-        reader.problems.extend(file.unknown_variables());
-        reader.environment()
+        sources.environment()
     }
 
     /// Warns about unknown names that begin with `TCPFFEE_`: they are probably misspelled.
@@ -167,27 +153,62 @@ fn lookup<P>(
     })
 }
 
-type Lookup<'v> = &'v dyn Fn(&Variable) -> Option<(OsString, Place)>;
+type Vars<'v> = Box<dyn Fn(&str) -> Option<OsString> + 'v>;
+
+/// Where variables come from. The first source that has one counts.
+pub(super) struct Sources<'v> {
+    /// The environment of the process.
+    pub vars: Vars<'v>,
+    /// The variables of the service.
+    pub file: Option<DefaultsFile>,
+    /// An instance has its own defaults.
+    pub instance: Option<&'v Instance>,
+}
+
+impl Sources<'_> {
+    pub fn environment(&self) -> Result<Environment, Problems> {
+        let mut problems = Vec::new();
+        if let Some(file) = &self.file {
+            problems.extend(file.problems.iter().cloned());
+            problems.extend(file.unknown_variables());
+        }
+        let sources = self;
+        Reader { sources, problems }.environment()
+    }
+
+    pub fn path(&self, variable: &Variable) -> Option<PathBuf> {
+        self.get(variable).map(|(value, _)| value.into())
+    }
+
+    fn get(&self, variable: &Variable) -> Option<(OsString, Place)> {
+        let default =
+            |name: &str| Some((self.instance?.default_of(name)?.into(), Place::Environment));
+        lookup(variable, |name| self.in_process(name))
+            .or_else(|| lookup(variable, |name| self.in_file(name)))
+            .or_else(|| lookup(variable, default))
+    }
+
+    fn in_process(&self, name: &str) -> Option<(OsString, Place)> {
+        Some(((self.vars)(name)?, Place::Environment))
+    }
+
+    fn in_file(&self, name: &str) -> Option<(OsString, Place)> {
+        self.file.as_ref()?.get(name)
+    }
+}
 
 /// Reads variables and collects their problems.
 struct Reader<'v> {
-    lookup: Lookup<'v>,
+    sources: &'v Sources<'v>,
     problems: Vec<Problem>,
 }
 
-impl<'v> Reader<'v> {
-    fn new(lookup: Lookup<'v>) -> Reader<'v> {
-        Reader {
-            lookup,
-            problems: Vec::new(),
-        }
-    }
-
+impl Reader<'_> {
     fn environment(mut self) -> Result<Environment, Problems> {
         self.warn_of_odd_characters();
         let environment = Environment {
             config_path: self.path_or_default(&CONFIG_PATH),
-            pid_path: self.path(&PID_PATH),
+            pid_path: self.pid_path(),
             healthcheck_save_path: self.path_or_default(&HEALTHCHECK_SAVE_PATH),
             stick_table_save_path: self.path_or_default(&STICK_TABLE_SAVE_PATH),
             raft_path: self.path_or_default(&RAFT_PATH),
@@ -206,18 +227,32 @@ impl<'v> Reader<'v> {
         })
     }
 
-    fn path(&self, variable: &Variable) -> Option<PathBuf> {
-        (self.lookup)(variable).map(|(value, _)| value.into())
+    fn pid_path(&mut self) -> Option<PathBuf> {
+        let Some(instance) = self.sources.instance else {
+            return self.sources.path(&PID_PATH);
+        };
+        let path = instance.pid_path();
+        let set = self.sources.in_process(PID_PATH.name);
+        if let Some((value, place)) = set.or_else(|| self.sources.in_file(PID_PATH.name))
+            && !value.is_empty()
+        {
+            let sentence = format!(
+                "without effect: with --name {instance} the PID file is {}",
+                path.display()
+            );
+            self.warn(place, &PID_PATH, sentence);
+        }
+        Some(path)
     }
 
     fn path_or_default(&self, variable: &Variable) -> PathBuf {
-        let path = self.path(variable);
+        let path = self.sources.path(variable);
         path.unwrap_or_else(|| variable.default.into())
     }
 
     /// The text of a variable and its origin. Other encodings than UTF-8 are errors.
     fn text(&mut self, variable: &Variable) -> Option<(String, Place)> {
-        let (value, place) = (self.lookup)(variable)?;
+        let (value, place) = self.sources.get(variable)?;
         match value.into_string() {
             Ok(text) => Some((text, place)),
             Err(value) => {
@@ -243,41 +278,50 @@ impl<'v> Reader<'v> {
 
     fn key_type(&mut self) -> Option<KeyType> {
         let Some((text, place)) = self.text(&KEY_TYPE) else {
-            self.warn_of_unused_bounds();
+            self.warn_of_unused_bounds(KeyType::Ip);
             return Some(KeyType::Ip);
         };
-        match text.trim() {
-            ip if ip.eq_ignore_ascii_case(TYPE_IP) => {
-                self.warn_of_unused_bounds();
-                Some(KeyType::Ip)
-            }
-            slice if slice.eq_ignore_ascii_case(TYPE_SLICE) => self.slice(),
-            other => {
-                let guess = nearest(other, [TYPE_IP, TYPE_SLICE]);
-                let hint = guess.map_or(String::new(), |near| format!("; did you mean {near}?"));
-                let expected = format!("{TYPE_IP} or {TYPE_SLICE}{hint}");
-                self.reject(place, &KEY_TYPE, format!("{other:?}"), expected);
-                None
-            }
+        let (text, types) = (text.trim(), KeyType::all(0..0));
+        let names = types.map(KeyType::name);
+        let Some(at) = names
+            .iter()
+            .position(|name| name.eq_ignore_ascii_case(text))
+        else {
+            let guess = nearest(text, names);
+            let hint = guess.map_or(String::new(), |near| format!("; did you mean {near}?"));
+            let expected = format!("one of {}{hint}", names.join(", "));
+            self.reject(place, &KEY_TYPE, format!("{text:?}"), expected);
+            return None;
+        };
+        if types[at].slice().is_none() {
+            self.warn_of_unused_bounds(types[at]);
+            return Some(types[at]);
         }
+        Some(KeyType::all(self.slice(names[at])?)[at])
     }
 
-    fn slice(&mut self) -> Option<KeyType> {
-        let start = self.bound(&SLICE_START, 0, MAX_SLICE_END - 1);
-        let end = self.bound(&SLICE_END, 1, MAX_SLICE_END);
+    fn slice(&mut self, key_type: &str) -> Option<Range<usize>> {
+        let start = self.bound(&SLICE_START, 0, MAX_SLICE_END - 1, key_type);
+        let end = self.bound(&SLICE_END, 1, MAX_SLICE_END, key_type);
         let ((start, _), (end, end_place)) = (start?, end?);
         if end <= start {
             let expected = format!("more than the start, {start}");
             self.reject(end_place, &SLICE_END, end.to_string(), expected);
             return None;
         }
-        Some(KeyType::IpWithFirstMessageSlice { start, end })
+        Some(start..end)
     }
 
-    fn bound(&mut self, variable: &Variable, min: usize, max: usize) -> Option<(usize, Place)> {
+    fn bound(
+        &mut self,
+        variable: &Variable,
+        min: usize,
+        max: usize,
+        key_type: &str,
+    ) -> Option<(usize, Place)> {
         let expected = format!("an integer from {min} to {max}");
         let Some((text, place)) = self.text(variable) else {
-            let expected = format!("{expected}, because {} is {TYPE_SLICE}", KEY_TYPE.name);
+            let expected = format!("{expected}, because {} is {key_type}", KEY_TYPE.name);
             let fault = Fault::Missing { expected };
             self.problem(Severity::Error, Place::Environment, variable, fault);
             return None;
@@ -295,7 +339,7 @@ impl<'v> Reader<'v> {
     /// Typographic quotes and invisible characters come with text from web pages.
     fn warn_of_odd_characters(&mut self) {
         for variable in VARIABLES {
-            let Some((value, place)) = (self.lookup)(variable) else {
+            let Some((value, place)) = self.sources.get(variable) else {
                 continue;
             };
             let text = value.to_str().unwrap_or_default();
@@ -306,10 +350,10 @@ impl<'v> Reader<'v> {
         }
     }
 
-    fn warn_of_unused_bounds(&mut self) {
+    fn warn_of_unused_bounds(&mut self, key_type: KeyType) {
         for variable in [SLICE_START, SLICE_END] {
-            if let Some((_, place)) = (self.lookup)(&variable) {
-                let sentence = format!("without effect: {} is {TYPE_IP}", KEY_TYPE.name);
+            if let Some((_, place)) = self.sources.get(&variable) {
+                let sentence = format!("without effect: {} is {}", KEY_TYPE.name, key_type.name());
                 self.warn(place, &variable, sentence);
             }
         }

@@ -8,7 +8,9 @@ use rustix::net::AddressFamily;
 use crate::config::{Config, GroupConfig, TargetAddr, UnixPath, show_ports};
 
 /// A listened port. It is shown as in a portmap: `5060`, `udp/5060`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(
+    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, serde::Serialize, serde::Deserialize,
+)]
 pub enum Port {
     /// One of `ports`.
     Tcp(u16),

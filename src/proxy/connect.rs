@@ -23,7 +23,6 @@ use crate::util::clock::Millis;
 
 use super::End;
 use super::counters::CONNECT_BOUNDS_US;
-use super::failover::NO_PROBE;
 use super::session::{Affinity, AfterPause, Attempt, Proxied, Relay, State};
 use super::sockets::connector::{self, Progress, Source, Started};
 use super::sockets::direction::Flow;
@@ -75,6 +74,8 @@ impl Worker {
         match next {
             AfterPause::Connect => self.start_connect(id),
             AfterPause::Route => self.retry(id),
+            AfterPause::RouteAdopted => self.route(id),
+            AfterPause::ConnectAdopted { since } => self.continue_connect(id, since),
             AfterPause::ConnectUnix { since } => {
                 let session = &self.sessions[id];
                 let attempt = session.attempt.as_ref();
@@ -154,15 +155,21 @@ impl Worker {
             }
             Started::Pending(socket) => {
                 session.target = Some(Stream::target(socket));
-                let attempt = session.attempt.as_ref().expect("a connect has begun");
-                // Each address gets an equal share of the time that is left.
-                let left = attempt.deadline.since(self.now);
-                let addresses = u32::try_from(attempt.addresses_left).unwrap_or(u32::MAX);
-                let deadline = self.now + left / addresses.max(1);
-                self.wait_in(id, State::Connecting { deadline, started })?;
-                self.watch_target(id, Watch::Both)
+                self.await_connect(id, started)
             }
         }
+    }
+
+    /// Waits for the outcome of a connect that has begun.
+    pub fn await_connect(&mut self, id: SessionId, started: Instant) -> Step {
+        let attempt = self.sessions[id].attempt.as_ref();
+        let attempt = attempt.expect("a connect has begun");
+        // Each address gets an equal share of the time that is left.
+        let left = attempt.deadline.since(self.now);
+        let addresses = u32::try_from(attempt.addresses_left).unwrap_or(u32::MAX);
+        let deadline = self.now + left / addresses.max(1);
+        self.wait_in(id, State::Connecting { deadline, started })?;
+        self.watch_target(id, Watch::Both)
     }
 
     /// Opens a socket that connects to an address from the client's address of `bind_source`.
@@ -329,15 +336,7 @@ impl Worker {
             Affinity::Released(ip) => Some(ip),
             Affinity::None | Affinity::Bound | Affinity::Probing(_) => None,
         };
-        let port = if upstream.is_udp {
-            NO_PROBE
-        } else {
-            address.port()
-        };
-        let claimed = upstream
-            .target
-            .claim(client, SocketAddr::new(address.ip(), port), released);
-        match claimed.map_err(|elsewhere| SocketAddr::new(elsewhere.ip(), address.port())) {
+        match upstream.claim(client, address, released) {
             Ok(claim) => {
                 if !attempt.failed.is_empty() {
                     upstream.target.avoid(&attempt.failed);

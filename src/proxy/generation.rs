@@ -28,6 +28,8 @@ pub struct Generation {
     pub access: Access,
     /// Load balancers whose connections begin with a PROXY protocol header.
     pub balancers: Networks,
+    /// Those of them that may leave the header out.
+    pub optional_balancers: Networks,
     /// The source addresses of connections to targets.
     pub sources: SourceAddresses,
 }
@@ -80,7 +82,9 @@ impl Generation {
             bound.to_canonical().is_ipv4() == is_ipv4 || (bound.is_unspecified() && is_ipv4)
         };
         // A PROXY protocol header names clients of either family.
-        !config.accept_proxy_from.is_empty() || config.bind_addrs.iter().any(is_alike)
+        !config.accept_proxy_from.is_empty()
+            || !config.accept_proxy_optional_from.is_empty()
+            || config.bind_addrs.iter().any(is_alike)
     }
 }
 
@@ -129,11 +133,35 @@ impl Generation {
         Generation {
             number,
             access: Access::new(&config.allow, &config.deny),
-            balancers: Networks::new(&config.accept_proxy_from),
+            balancers: Networks::new(
+                &[
+                    &config.accept_proxy_from[..],
+                    &config.accept_proxy_optional_from,
+                ]
+                .concat(),
+            ),
+            optional_balancers: Networks::new(&config.accept_proxy_optional_from),
             sources: SourceAddresses::of(&config),
             config,
             groups,
         }
+    }
+
+    /// A generation with the same groups, which keep their health and their operators' orders.
+    pub fn rebuilt(
+        &self,
+        number: u64,
+        config: Config,
+        registry: &GroupRegistry,
+        lookup: Lookup<'_>,
+    ) -> Generation {
+        let health = |id| match self.groups.get(id) {
+            Some(group) => Arc::clone(&group.health),
+            None => Arc::new(SharedStatus::up()),
+        };
+        let mut generation = Generation::new(number, config, registry, &health, lookup);
+        generation.groups.keep_overrides_of(&self.groups);
+        generation
     }
 
     /// The id in this generation of the group that had `id` in `before`: a reload may renumber
@@ -164,6 +192,11 @@ impl Worker {
         let generation = Rc::new(LocalGeneration(Arc::clone(&in_force)));
         drop(in_force);
         self.generation = generation;
+        self.count_open_sessions();
+    }
+
+    /// Counts sessions for the limits that did not apply when they began.
+    pub fn count_open_sessions(&mut self) {
         if self.generation.config.max_connections_per_client.is_some() {
             self.count_open_clients();
         }

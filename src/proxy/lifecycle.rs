@@ -2,7 +2,8 @@
 //!
 //! A configuration comes into force as a [`Generation`]. First everything that may fail is tried, and
 //! new ports are opened. Then the generation is published by one pointer swap, and the workers are
-//! told to apply it. The start is no exception: it replaces a configuration without ports and groups.
+//! told to apply it. The start is no exception: it replaces a configuration without groups,
+//! which has no ports either, or those of the old process of an upgrade.
 
 use std::collections::HashSet;
 use std::io;
@@ -17,7 +18,7 @@ use crossbeam_channel::{Receiver, Sender};
 use mio::Poll;
 
 use crate::config::{Config, KeyType};
-use crate::groups::{GroupRegistry, SharedStatus, TargetState};
+use crate::groups::{GroupRegistry, TargetState};
 use crate::net::bind_source::{BindSourceError, SourceAddresses};
 use crate::stick_table::{Route, StickTable, Ticket};
 use crate::util::clock::Clock;
@@ -27,6 +28,7 @@ use crate::util::watched_loops::WatchedLoops;
 use super::End;
 use super::counters::{Cells, View, WorkerCounters};
 use super::generation::{Generation, HealthOf, Lookup};
+use super::handover::InheritedListeners;
 use super::limits::buffered_bytes::BufferedBytes;
 use super::limits::client_connections::ClientConnections;
 use super::limits::client_rates::ClientRates;
@@ -70,6 +72,8 @@ pub struct Parts {
     pub event_log: Arc<EventLog>,
     /// Watches the workers' loops.
     pub watched_loops: WatchedLoops,
+    /// The listeners that are open already.
+    pub inherited: InheritedListeners,
 }
 
 /// What the proxy needs from the health checks.
@@ -119,11 +123,11 @@ pub enum ApplyError {
 
 /// A running proxy.
 pub struct Proxy {
-    shared: Arc<Shared>,
+    pub(super) shared: Arc<Shared>,
     statuses: Arc<Statuses>,
     threads: Vec<JoinHandle<()>>,
     descriptors: Descriptors,
-    udp_ports: UdpPorts,
+    pub(super) udp_ports: UdpPorts,
 }
 
 /// Delivers late answers of the stick table to the connections that wait for them.
@@ -142,7 +146,7 @@ impl Completer {
 }
 
 impl Proxy {
-    /// Starts the workers, opens every port and accepts connections.
+    /// Starts the workers, and opens every port. Clients wait until [`Proxy::resume`].
     ///
     /// # Errors
     /// The configuration cannot be applied. Nothing is left running.
@@ -155,18 +159,20 @@ impl Proxy {
         let descriptors = Descriptors {
             limit: parts.descriptor_limit,
             statistics: parts.statistics_descriptors,
-            own: descriptors::open_now(),
+            own: descriptors::open_now().saturating_sub(parts.inherited.sockets()),
         };
         let listeners = listened_addresses(&config) * parts.workers;
         let budget = descriptors.budget(listeners, health.descriptors);
         let (mut workers, mut seats) = (Vec::new(), Vec::new());
         for _ in 0..parts.workers {
             let (worker, poll, tasks) = WorkerHandle::new()?;
+            worker.assign(WorkerTask::Pause);
             workers.push(worker);
             seats.push((poll, tasks));
         }
         let empty = Config {
-            ports: Vec::new(),
+            ports: parts.inherited.distinct(SocketAddr::port),
+            bind_addrs: parts.inherited.distinct(SocketAddr::ip),
             udp_ports: Vec::new(),
             groups: Vec::new(),
             bind_source: Vec::new(),
@@ -207,7 +213,10 @@ impl Proxy {
         let started = proxy
             .start_threads(seats, max_pipes, &parts.watched_loops)
             .map_err(ApplyError::from)
-            .and_then(|()| proxy.reload(config, health, lookup));
+            .and_then(|()| {
+                proxy.inherit(parts.inherited);
+                proxy.reload(config, health, lookup)
+            });
         if let Err(error) = started {
             proxy.quit();
             return Err(error);
@@ -315,14 +324,12 @@ impl Proxy {
     /// Applies the same configuration again, with new addresses of its host names.
     pub fn refresh_targets(&mut self, lookup: Lookup<'_>) {
         let old = self.generation();
-        let health = |id| match old.groups.get(id) {
-            Some(group) => Arc::clone(&group.health),
-            None => Arc::new(SharedStatus::up()),
-        };
-        let (number, config) = (old.number + 1, old.config.clone());
-        let registry = &self.shared.registry;
-        let mut generation = Generation::new(number, config, registry, &health, lookup);
-        generation.groups.keep_overrides_of(&old.groups);
+        let generation = old.rebuilt(
+            old.number + 1,
+            old.config.clone(),
+            &self.shared.registry,
+            lookup,
+        );
         self.publish(&old, generation);
     }
 
@@ -349,14 +356,22 @@ impl Proxy {
     /// Waits until closing listeners have left enough descriptors for new ones. Returns false if
     /// there will not be enough.
     fn await_room(&self, budget: &DescriptorBudget, sockets: usize) -> bool {
+        let room = || budget.room_for_listeners(self.connections());
+        self.await_closing(|| {
+            self.shared.listeners.open() + self.udp_ports.sockets() + sockets <= room()
+        })
+    }
+
+    /// Waits while listeners are closing, until `is_enough`. Returns false if it will not be.
+    pub(super) fn await_closing(&self, is_enough: impl Fn() -> bool) -> bool {
         let deadline = Instant::now() + CLOSE_PATIENCE;
         let listeners = &self.shared.listeners;
         loop {
-            let open = listeners.open() + self.udp_ports.sockets();
-            if open + sockets <= budget.room_for_listeners(self.connections()) {
+            let are_closed = listeners.closing().is_empty();
+            if is_enough() {
                 return true;
             }
-            if listeners.closing().is_empty() || Instant::now() >= deadline {
+            if are_closed || Instant::now() >= deadline {
                 return false;
             }
             std::thread::sleep(CLOSE_POLL);
@@ -406,7 +421,7 @@ impl Proxy {
     }
 
     /// Has the workers receive from these UDP ports. All others close when their sessions have ended.
-    fn set_udp_ports(&self, ports: Vec<Arc<UdpPort>>) {
+    pub(super) fn set_udp_ports(&self, ports: Vec<Arc<UdpPort>>) {
         self.udp_ports.keep_only(&ports);
         let ports: Arc<[_]> = ports.into();
         for worker in &self.shared.workers {

@@ -1,7 +1,7 @@
 //! One client connection: its states, and what is known of it.
 
 use std::net::{IpAddr, SocketAddr};
-use std::os::fd::OwnedFd;
+
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -13,7 +13,7 @@ use crate::config::GroupId;
 use crate::groups::{AddressClaim, Group, GroupCounters};
 use crate::net::address::{Endpoint, Port};
 use crate::net::proxy_protocol::Tlvs;
-use crate::stick_table::{Assignment, ClientIp};
+use crate::stick_table::{Assignment, ClientIp, KeyRef};
 use crate::util::clock::Millis;
 
 use super::End;
@@ -70,10 +70,14 @@ pub enum AfterPause {
     ConnectUnix { since: Instant },
     /// Asks the stick table again: the server refused, but the client has to stay with it.
     Route,
+    /// Asks the stick table: the old process of an upgrade had no answer yet.
+    RouteAdopted,
+    /// Goes on with the connect of that process; it has waited for the stick table since then.
+    ConnectAdopted { since: Millis },
 }
 
 /// A connected session.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, serde::Serialize, serde::Deserialize)]
 pub struct Relay {
     pub connected: Millis,
     /// When a byte last moved.
@@ -89,7 +93,7 @@ pub struct Relay {
 }
 
 /// Waiting for the kernel to deliver the last bytes before a reset.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, serde::Serialize, serde::Deserialize)]
 pub struct Flush {
     /// The side that is still there.
     pub survivor: Side,
@@ -102,7 +106,7 @@ pub struct Flush {
 }
 
 /// The two ends of a session.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub enum Side {
     Client,
     Target,
@@ -116,12 +120,6 @@ pub enum ClientSide {
 }
 
 const _: () = assert!(size_of::<ClientSide>() == size_of::<Stream>());
-
-impl From<OwnedFd> for ClientSide {
-    fn from(accepted: OwnedFd) -> ClientSide {
-        ClientSide::Tcp(Stream::client(accepted))
-    }
-}
 
 /// For the steps that only one protocol has.
 impl ClientSide {
@@ -204,7 +202,7 @@ pub struct Session {
 }
 
 /// What a PROXY protocol header said besides the client's address.
-#[derive(Debug)]
+#[derive(Clone, Debug, serde::Serialize, serde::Deserialize)]
 pub struct Proxied {
     /// Where the client connected to.
     pub destination: SocketAddr,
@@ -213,7 +211,7 @@ pub struct Proxied {
 }
 
 /// What makes a key besides the client's address.
-#[derive(Debug)]
+#[derive(Clone, Debug, serde::Serialize, serde::Deserialize)]
 pub enum MessageKey {
     /// Nothing.
     None,
@@ -221,6 +219,10 @@ pub enum MessageKey {
     Latest,
     /// A slice of the first message.
     Slice(Box<[u8]>),
+    /// The same, and the address does not count.
+    SliceAlone(Box<[u8]>),
+    /// Not even the address: everybody is one client.
+    Everybody,
 }
 
 /// The connects to one target, which may have several addresses.
@@ -309,7 +311,7 @@ impl State {
 impl Session {
     /// A connection that was accepted just now.
     pub fn new(
-        client: impl Into<ClientSide>,
+        client: ClientSide,
         client_address: SocketAddr,
         (port, port_cell): (u16, &'static PortCell),
         generation: Rc<LocalGeneration>,
@@ -318,7 +320,7 @@ impl Session {
         Session {
             state: State::Running,
             claim: None,
-            client: client.into(),
+            client,
             target: None,
             to_target: Direction::default(),
             to_client: Direction::default(),
@@ -398,11 +400,17 @@ impl Session {
         )
     }
 
-    /// The slice of the first message in the key, if there is one.
-    pub fn slice(&self) -> Option<&[u8]> {
+    /// Its key in the stick table, unless the client's latest entry decides.
+    pub fn key(&self) -> KeyRef<'_> {
+        let with_address = |slice| KeyRef {
+            ip: self.client_ip(),
+            slice,
+        };
         match &self.message_key {
-            MessageKey::Slice(slice) => Some(slice),
-            MessageKey::None | MessageKey::Latest => None,
+            MessageKey::None | MessageKey::Latest => with_address(None),
+            MessageKey::Slice(slice) => with_address(Some(slice)),
+            MessageKey::SliceAlone(slice) => KeyRef::without_address(Some(slice)),
+            MessageKey::Everybody => KeyRef::without_address(None),
         }
     }
 

@@ -3,11 +3,12 @@
 use std::net::{IpAddr, SocketAddr};
 
 use crate::groups::own_listeners::OwnListeners;
-use crate::groups::{Group, Target};
+use crate::groups::{AddressClaim, Group, Target};
 use crate::net::address::Endpoint;
 use crate::net::fault::Fault;
 use crate::util::clock::Millis;
 
+use super::failover::NO_PROBE;
 use super::generation::Generation;
 use super::session::{Affinity, Attempt, Session};
 use super::sockets::connector::{self, Source, Started};
@@ -103,6 +104,24 @@ impl<'g> Upstream<'g> {
     pub fn client_source(&self, target: SocketAddr) -> Result<Option<Source>, Fault> {
         let source = self.client.map(|client| client.source_towards(target));
         Ok(source.transpose()?.map(Source::Client))
+    }
+
+    /// [`Target::claim`] for a session of either protocol.
+    pub fn claim(
+        &self,
+        client: IpAddr,
+        address: SocketAddr,
+        released: Option<IpAddr>,
+    ) -> Result<Option<AddressClaim>, SocketAddr> {
+        let port = if self.is_udp {
+            NO_PROBE
+        } else {
+            address.port()
+        };
+        let claimed = self
+            .target
+            .claim(client, SocketAddr::new(address.ip(), port), released);
+        claimed.map_err(|elsewhere| SocketAddr::new(elsewhere.ip(), address.port()))
     }
 
     /// Opens a socket of the session's protocol, and starts its connect.

@@ -112,3 +112,22 @@ fn one_way_clients_keep_one_server_beyond_expiration_and_leave_no_entry() {
         cluster.node(1).entries() <= 1
     });
 }
+
+#[test]
+#[ignore = "takes long, needs root"]
+fn sessions_go_on_through_upgrades_of_all_nodes() {
+    let mut cluster = TestCluster::started_with(config(), 3).unwrap();
+    let servers = servers(&cluster);
+    let answered = ALL.map(|node| client(&cluster, 0, node));
+    let groups = answered.each_ref().map(UdpClient::ask);
+    let unanswered = ALL.map(|node| client(&cluster, 1, node));
+    unanswered.iter().for_each(|it| it.send(ONE_WAY));
+    for node in ALL {
+        cluster.node_mut(node).upgrade();
+    }
+    assert_eq!(answered.each_ref().map(UdpClient::ask), groups);
+    let group = cluster.group_of(1, 1).to_string();
+    assert!(unanswered.iter().all(|it| it.ask() == group));
+    let senders: usize = servers.iter().map(|it| it.senders().len()).sum();
+    assert_eq!(senders, 6);
+}

@@ -12,6 +12,7 @@ mod lifecycle;
 mod limits;
 mod real;
 mod sticks;
+mod upgrade;
 
 use support::udp::{ONE_WAY, UdpClient, UdpServer};
 use support::{Fleet, Proxy, Settings, eventually, http};

@@ -13,7 +13,7 @@ mod tests;
 
 use std::net::SocketAddr;
 
-pub use read::{Malformed, read};
+pub use read::{Malformed, has_signature, read};
 pub use write::{LOCAL_V2, v1, v2, v2_udp};
 
 /// Longest version 2 header, including its first 16 bytes. The specification considers 536 sufficient.
@@ -73,7 +73,7 @@ impl Addresses {
 
 /// TLVs to send on. Without padding (`NOOP`), the network namespace (`NETNS`), which means nothing on
 /// another host, and the checksum (`CRC32C`), which is computed again.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct Tlvs {
     bytes: Box<[u8]>,
     is_checksummed: bool,

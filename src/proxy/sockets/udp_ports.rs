@@ -38,6 +38,16 @@ pub struct UdpPort {
     pub is_closing: AtomicBool,
 }
 
+/// `address` and `v6only`: no two open ports have the same.
+pub type UdpPortKey = (SocketAddr, bool);
+pub type UdpPortsByKey = HashMap<UdpPortKey, Arc<UdpPort>>;
+
+impl UdpPort {
+    pub fn key(&self) -> UdpPortKey {
+        (self.address, self.v6only)
+    }
+}
+
 /// All UDP ports that are open, closing ones included.
 #[derive(Debug, Default)]
 pub struct UdpPorts(Vec<Weak<UdpPort>>);
@@ -68,27 +78,33 @@ impl UdpPorts {
         let open = |address: SocketAddr| {
             let v6only = address.is_ipv6() && config.is_v6only();
             let mut own = by_number.get(&address.port()).into_iter().flatten();
-            let is_same = |own: &&Arc<UdpPort>| (own.address, own.v6only) == (address, v6only);
+            let is_same = |own: &&Arc<UdpPort>| own.key() == (address, v6only);
             if let Some(port) = own.clone().find(is_same) {
                 return Ok(Arc::clone(port));
             }
             let is_new = !own.any(|own| overlap(own.address, address));
             let sockets = bind_all(address, workers, options, is_new);
-            let port = Arc::new(UdpPort {
-                address,
-                v6only,
-                sockets: sockets.map_err(|source| ListenError::of_udp(address, source))?,
-                sessions: AtomicUsize::new(0),
-                is_closing: AtomicBool::new(false),
-            });
-            self.0.push(Arc::downgrade(&port));
-            Ok(port)
+            let sockets = sockets.map_err(|source| ListenError::of_udp(address, source))?;
+            Ok(self.add((address, v6only), sockets))
         };
         config
             .udp_listen_addresses()
             .into_iter()
             .map(open)
             .collect()
+    }
+
+    /// Makes a port of sockets that are bound.
+    pub fn add(&mut self, (address, v6only): UdpPortKey, sockets: Vec<OwnedFd>) -> Arc<UdpPort> {
+        let port = Arc::new(UdpPort {
+            address,
+            v6only,
+            sockets,
+            sessions: AtomicUsize::new(0),
+            is_closing: AtomicBool::new(false),
+        });
+        self.0.push(Arc::downgrade(&port));
+        port
     }
 
     /// Marks all ports as closing, except these.

@@ -5,6 +5,7 @@
 use std::collections::{HashMap, VecDeque};
 use std::net::{IpAddr, SocketAddr};
 use std::os::fd::AsRawFd;
+use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -15,7 +16,7 @@ use mio::unix::SourceFd;
 use crate::net::address::Port;
 use crate::net::sys;
 use crate::proxy::accept::LISTENERS_PER_TURN;
-use crate::proxy::session::State;
+use crate::proxy::session::{ClientSide, Session, State};
 use crate::proxy::sockets::datagrams::{BATCH, Packet, Receiver};
 use crate::proxy::sockets::udp_ports::UdpPort;
 use crate::proxy::worker::arena::Subject;
@@ -112,7 +113,14 @@ impl Worker {
         let first = datagrams.next().unwrap_or_default();
         let mut client = UdpClient::new(port, local, self.now);
         client.queue.push(first, &self.shared.buffered);
-        let id = self.insert_udp(address, client);
+        let cell = self.cells.port(&self.shared.cells, Port::Udp(local.port()));
+        cell.accepted.add(1);
+        let (client, generation) = (
+            ClientSide::Udp(Box::new(client)),
+            Rc::clone(&self.generation),
+        );
+        let session = Session::new(client, address, (local.port(), cell), generation, self.now);
+        let id = self.insert_udp(session);
         self.step(id, |worker, id| {
             worker.admit_client(id)?;
             if worker.needs_first_message(id) {
@@ -161,6 +169,9 @@ impl Worker {
         let Some(port) = self.udp.listeners.pending.pop_front() else {
             return false;
         };
+        if port.is_closing.load(Ordering::SeqCst) {
+            self.udp.listeners.next_look = Some(self.now); // it comes from an upgrade
+        }
         let (address, socket) = (port.address, &port.sockets[self.index]);
         let fd = socket.as_raw_fd();
         let number = fd.unsigned_abs();
@@ -172,7 +183,9 @@ impl Worker {
                 .unwrap_or_else(|error| panic!("watching the UDP listener of {address}: {error}"));
             Listener {
                 port: Arc::clone(&port),
-                is_transparent: false,
+                is_transparent: socket2::SockRef::from(socket)
+                    .ip_transparent_v4()
+                    .unwrap_or(false),
                 is_ready: false,
             }
         });

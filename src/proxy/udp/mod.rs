@@ -12,6 +12,7 @@
 
 mod answer;
 mod forward;
+mod handover; // a session at an upgrade
 mod listeners;
 mod queue; // the first datagrams of a session
 mod room;
@@ -29,6 +30,7 @@ use super::sockets::datagrams::{Receiver, Sender};
 use super::sockets::udp_ports::UdpPort;
 use super::worker::arena::SessionId;
 
+pub use handover::HandedUdpClient;
 pub use room::UdpSessions;
 
 /// The client's side of a UDP session.

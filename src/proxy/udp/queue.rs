@@ -17,6 +17,25 @@ pub struct FirstDatagrams {
 }
 
 impl FirstDatagrams {
+    /// A queue from another process; the last `unsent` datagrams are still to be sent.
+    pub fn of(
+        datagrams: Vec<Box<[u8]>>,
+        unsent: usize,
+        buffered: &BufferedBytes,
+    ) -> FirstDatagrams {
+        let bytes = datagrams.iter().map(|it| it.len() as u32).sum();
+        buffered.resize(0, bytes);
+        FirstDatagrams {
+            sent: datagrams.len().saturating_sub(unsent),
+            datagrams,
+            bytes,
+        }
+    }
+
+    pub fn all(&self) -> impl Iterator<Item = &[u8]> {
+        self.datagrams.iter().map(|datagram| &**datagram)
+    }
+
     /// Adds a datagram. Returns false if there is no room; there always is for the first one.
     pub fn push(&mut self, datagram: &[u8], buffered: &BufferedBytes) -> bool {
         let bytes = self.bytes as usize + datagram.len();

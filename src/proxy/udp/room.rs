@@ -6,18 +6,13 @@
 //! - At either limit a new session displaces the unanswered one that has been silent longest. So a
 //!   flood displaces itself, and a real client only needs its answer before it is the oldest.
 
-use std::net::SocketAddr;
-use std::rc::Rc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use crate::logging::RateLimit;
-use crate::net::address::Port;
 use crate::proxy::End;
-use crate::proxy::session::{ClientSide, Session, State};
+use crate::proxy::session::{Session, State};
 use crate::proxy::worker::Worker;
 use crate::proxy::worker::arena::SessionId;
-
-use super::UdpClient;
 
 /// One in so many of `max_connections` is left to TCP, if there are TCP ports.
 const TCP_SHARE: usize = 4;
@@ -88,17 +83,16 @@ impl Worker {
     }
 
     /// Adds a session that is counted among `max_connections` already.
-    pub fn insert_udp(&mut self, address: SocketAddr, client: UdpClient) -> SessionId {
-        let (local, is_answered) = (client.local, client.last_answer.is_some());
+    pub fn insert_udp(&mut self, session: Session) -> SessionId {
+        let client = session.client.udp();
+        let (key, is_answered) = (
+            (session.client_address, client.local),
+            session.is_established(),
+        );
         client.port.sessions.fetch_add(1, Ordering::SeqCst);
         self.shared.udp.open.fetch_add(1, Ordering::Relaxed);
-        let cell = self.cells.port(&self.shared.cells, Port::Udp(local.port()));
-        cell.accepted.add(1);
-        let client = ClientSide::Udp(Box::new(client));
-        let generation = Rc::clone(&self.generation);
-        let session = Session::new(client, address, (local.port(), cell), generation, self.now);
         let id = self.sessions.insert(session);
-        self.udp.sessions.insert((address, local), id);
+        self.udp.sessions.insert(key, id);
         if !is_answered {
             self.rank_last(id);
         }

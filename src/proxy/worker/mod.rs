@@ -95,6 +95,7 @@ pub struct Worker {
     tasks: Receiver<WorkerTask>,
     /// There may be more tasks to carry out.
     has_tasks: bool,
+    is_paused: bool,
     quits: bool,
 }
 
@@ -125,6 +126,7 @@ impl Worker {
             next_drain_check: None,
             tasks,
             has_tasks: false,
+            is_paused: false,
             quits: false,
             shared,
         }
@@ -134,7 +136,7 @@ impl Worker {
     pub fn run(mut self, watched: &WatchedLoop) {
         let mut events = Events::with_capacity(BATCH);
         let mut due = Vec::new();
-        while !self.quits {
+        loop {
             self.wait(&mut events);
             self.now = self.shared.clock.now();
             let waiting = events.iter().count() + self.ready.len();
@@ -160,6 +162,10 @@ impl Worker {
             }
             if self.has_tasks {
                 self.run_tasks();
+                self.wait_while_paused(watched);
+                if self.quits {
+                    return;
+                }
             }
             self.serve_ready();
             self.timers.expire(&mut self.sessions, self.now, &mut due);
@@ -254,7 +260,7 @@ impl Worker {
             return Ok(());
         }
         match session.state {
-            State::ProxyHeader { .. } => Err(self.refuse(id, End::ProxyHeaderTimeout)),
+            State::ProxyHeader { .. } => self.proxy_header_timeout(id),
             State::FirstMessage { .. } => self.first_message_timeout(id),
             State::Routing { .. } => Err(End::Unanswered),
             State::Queued { .. } => Err(self.refuse(id, End::GroupFull)),
@@ -399,6 +405,9 @@ impl Worker {
     /// Carries out some of the tasks. One that concerns many listeners takes several turns.
     fn run_tasks(&mut self) {
         for _ in 0..LISTENERS_PER_TURN {
+            if self.is_paused {
+                return;
+            }
             if self.do_listener_task() || self.do_udp_listener_task() {
                 continue;
             }
@@ -409,6 +418,16 @@ impl Worker {
                     return;
                 }
             }
+        }
+    }
+
+    /// Carries out tasks, but leaves all changes of listeners for later.
+    fn wait_while_paused(&mut self, watched: &WatchedLoop) {
+        while self.is_paused && !self.quits {
+            let _idle = watched.busy(Duration::MAX); // the supervisor limits the pause
+            let task = self.tasks.recv().unwrap_or(WorkerTask::Quit);
+            self.now = self.shared.clock.now();
+            self.run_task(task);
         }
     }
 
@@ -423,6 +442,9 @@ impl Worker {
                     self.close(id, end);
                 }
             }
+            WorkerTask::Pause => self.is_paused = true,
+            WorkerTask::Resume => self.is_paused = false,
+            WorkerTask::Call(call) => call(self),
             WorkerTask::Quit => self.quits = true,
         }
     }
