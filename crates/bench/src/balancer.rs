@@ -28,6 +28,7 @@ pub struct Balancer {
     /// Its name.
     pub name: BalancerName,
     program: PathBuf,
+    workers: u16,
     nginx_stream_module: PathBuf,
 }
 
@@ -65,6 +66,7 @@ impl Balancer {
         Ok(Balancer {
             name,
             program,
+            workers: options.workers,
             nginx_stream_module: options.nginx_stream_module.clone(),
         })
     }
@@ -88,7 +90,7 @@ impl Balancer {
             .stdout(file.try_clone().context("share the balancer's log")?)
             .stderr(file);
         end_with_this_process(&mut command, Signal::TERM);
-        cores::pin(cores.proxy)?;
+        cores.pin_balancer(self.workers)?;
         let child = command.spawn();
         cores::pin(cores.load)?;
         let child = child.with_context(|| format!("start {}", self.program.display()))?;
@@ -108,15 +110,21 @@ impl Balancer {
         let text = match self.name {
             BalancerName::Tcpffee | BalancerName::Other => {
                 run_in(&mut command, dir, &path);
-                config::tcpffee(addresses, with_udp)
+                config::tcpffee(addresses, self.workers, with_udp)
             }
             BalancerName::Haproxy => {
                 command.arg("-db").arg("-f").arg(&path);
-                config::haproxy(addresses)
+                config::haproxy(addresses, self.workers)
             }
             BalancerName::Nginx => {
                 command.arg("-p").arg(dir).arg("-c").arg(&path);
-                config::nginx(addresses, dir, &self.nginx_stream_module, with_udp)
+                config::nginx(
+                    addresses,
+                    self.workers,
+                    dir,
+                    &self.nginx_stream_module,
+                    with_udp,
+                )
             }
             BalancerName::Bare => {
                 let listen: Vec<_> = addresses.listens().map(|a| a.to_string()).collect();

@@ -69,6 +69,9 @@ pub struct CompareOptions {
     /// nginx's stream module, if it is not built in.
     #[arg(long, default_value = "/usr/lib/nginx/modules/ngx_stream_module.so")]
     pub nginx_stream_module: PathBuf,
+    /// Workers of each balancer. They get as many cores; that of the load only if no other is left.
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=64))]
+    pub workers: u16,
     /// The core of the balancer [default: the first that this process may use].
     #[arg(long)]
     pub proxy_core: Option<usize>,
@@ -171,6 +174,10 @@ pub enum WorkloadName {
     Connect,
     /// 64-byte ping-pong on 64 connections.
     Pingpong,
+    /// The same on one connection: how long a round trip takes.
+    Latency,
+    /// The same on 100 connections among thousands of idle ones.
+    Sparse,
     /// Bulk transfer, in one direction and then in the other.
     Bulk,
     /// Idle connections.

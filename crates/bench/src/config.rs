@@ -1,4 +1,4 @@
-//! Equivalent sticky configurations: two groups, all listened ports, one worker each.
+//! Equivalent sticky configurations: two groups, all listened ports, as many workers.
 
 use std::fmt::Write as _;
 use std::path::Path;
@@ -6,7 +6,7 @@ use std::path::Path;
 use crate::addresses::Addresses;
 
 /// Connections that each balancer must allow.
-const MAX_CONNECTIONS: u32 = 9_000;
+const MAX_CONNECTIONS: u32 = 9_100;
 /// File descriptors for them: two each, and some for the process itself.
 const DESCRIPTORS: u32 = 2 * MAX_CONNECTIONS + 500;
 /// Pipes for HAProxy's splicing, two descriptors each. With HAProxy's default, the descriptors
@@ -16,21 +16,26 @@ const PIPES: u32 = 256;
 pub const STICK_SECONDS: u32 = 1800;
 
 /// tcpffee with its default balance, and statistics at another port.
-pub fn tcpffee(addresses: &Addresses, with_udp: bool) -> String {
+pub fn tcpffee(addresses: &Addresses, workers: u16, with_udp: bool) -> String {
     let (first, last) = addresses.ports();
     let udp = format!("udp_ports = [\"{first}-{last}\"]\n");
-    tcpffee_with(addresses, STICK_SECONDS, if with_udp { &udp } else { "" })
+    tcpffee_with(
+        addresses,
+        workers,
+        STICK_SECONDS,
+        if with_udp { &udp } else { "" },
+    )
 }
 
 /// [`tcpffee`] with another `expiration`, and with more settings.
-pub fn tcpffee_with(addresses: &Addresses, stick_seconds: u32, more: &str) -> String {
+pub fn tcpffee_with(addresses: &Addresses, workers: u16, stick_seconds: u32, more: &str) -> String {
     let (first, last) = addresses.ports();
     let mut text = format!(
         "bind_addr = \"{}\"\n\
          stats_bind_socket = \"{}:{}\"\n\
          ports = [\"{first}-{last}\"]\n\
          expiration = {stick_seconds}\n\
-         workers = 1\n\
+         workers = {workers}\n\
          {more}",
         addresses.proxy(),
         addresses.proxy(),
@@ -43,18 +48,18 @@ pub fn tcpffee_with(addresses: &Addresses, stick_seconds: u32, more: &str) -> St
 }
 
 /// HAProxy with a stick table by client address and automatic splicing.
-pub fn haproxy(addresses: &Addresses) -> String {
+pub fn haproxy(addresses: &Addresses, workers: u16) -> String {
     let table = format!("size 100k expire {STICK_SECONDS}s");
-    haproxy_with(addresses, &table, "")
+    haproxy_with(addresses, workers, &table, "")
 }
 
 /// [`haproxy`] with another stick table, and with more sections.
-pub fn haproxy_with(addresses: &Addresses, table: &str, more: &str) -> String {
+pub fn haproxy_with(addresses: &Addresses, workers: u16, table: &str, more: &str) -> String {
     let (first, last) = addresses.ports();
     let proxy = addresses.proxy();
     let mut text = format!(
         "global\n\
-         \x20   nbthread 1\n\
+         \x20   nbthread {workers}\n\
          \x20   maxconn {MAX_CONNECTIONS}\n\
          \x20   maxpipes {PIPES}\n\
          {more}\
@@ -79,7 +84,13 @@ pub fn haproxy_with(addresses: &Addresses, table: &str, more: &str) -> String {
 }
 
 /// nginx with a consistent hash of the client address, and one upstream per port.
-pub fn nginx(addresses: &Addresses, dir: &Path, stream_module: &Path, with_udp: bool) -> String {
+pub fn nginx(
+    addresses: &Addresses,
+    workers: u16,
+    dir: &Path,
+    stream_module: &Path,
+    with_udp: bool,
+) -> String {
     let mut text = String::new();
     if stream_module.exists() {
         let module = stream_module.display();
@@ -92,7 +103,7 @@ pub fn nginx(addresses: &Addresses, dir: &Path, stream_module: &Path, with_udp: 
     write!(
         text,
         "daemon off;\n\
-         worker_processes 1;\n\
+         worker_processes {workers};\n\
          worker_rlimit_nofile {DESCRIPTORS};\n\
          pid {dir}/nginx.pid;\n\
          error_log {dir}/nginx-error.log error;\n\
@@ -119,14 +130,14 @@ pub fn nginx(addresses: &Addresses, dir: &Path, stream_module: &Path, with_udp: 
         }
         writeln!(
             text,
-            "    }}\n    server {{ listen {listen} backlog=4096; proxy_pass u{port}; }}"
+            "    }}\n    server {{ listen {listen} backlog=4096 reuseport; proxy_pass u{port}; }}"
         )
         .expect("a string takes all");
         if with_udp {
             // The buffers that tcpffee asks for.
             writeln!(
                 text,
-                "    server {{ listen {listen} udp rcvbuf=4m sndbuf=4m; proxy_pass u{port}; }}"
+                "    server {{ listen {listen} udp reuseport rcvbuf=4m sndbuf=4m; proxy_pass u{port}; }}"
             )
             .expect("a string takes all");
         }

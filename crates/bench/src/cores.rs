@@ -10,14 +10,15 @@ pub struct Cores {
     pub proxy: usize,
     /// That of clients and servers.
     pub load: usize,
+    allowed: CpuSet,
 }
 
 impl Cores {
     /// The cores asked for; where none was, the first two that this process may use.
     pub fn choose(proxy: Option<usize>, load: Option<usize>) -> anyhow::Result<Cores> {
-        let allowed = sched_getaffinity(None).context("read this process's cores")?;
+        let set = sched_getaffinity(None).context("read this process's cores")?;
         let allowed: Vec<usize> = (0..CpuSet::MAX_CPU)
-            .filter(|&core| allowed.is_set(core))
+            .filter(|&core| set.is_set(core))
             .collect();
         for asked in proxy.iter().chain(&load) {
             ensure!(
@@ -30,6 +31,7 @@ impl Cores {
         let proxy = proxy.or_else(|| first_but(load)).or(load);
         let load = load.or_else(|| first_but(proxy)).or(proxy);
         let cores = Cores {
+            allowed: set,
             proxy: proxy.context("this process may use no core")?,
             load: load.context("this process may use no core")?,
         };
@@ -40,6 +42,20 @@ impl Cores {
             );
         }
         Ok(cores)
+    }
+
+    /// Pins the calling thread to the cores of a balancer with so many workers.
+    pub fn pin_balancer(self, workers: u16) -> anyhow::Result<()> {
+        let mut cores: Vec<usize> = (0..CpuSet::MAX_CPU)
+            .filter(|&core| self.allowed.is_set(core))
+            .collect();
+        cores.sort_by_key(|&core| (core != self.proxy, core == self.load));
+        let mut set = CpuSet::new();
+        cores
+            .iter()
+            .take(workers.into())
+            .for_each(|&core| set.set(core));
+        sched_setaffinity(None, &set).context("pin to the balancer's cores")
     }
 }
 

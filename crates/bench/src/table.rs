@@ -149,7 +149,6 @@ fn verdict(goal: Goal, own: Option<f64>, best: Option<f64>) -> String {
     let (goal, reached) = match goal {
         Goal::OfBest(part) => (format!("≤ {part:.2}"), ratio.map(|ratio| ratio <= part)),
         Goal::Zero => ("0".to_owned(), own.map(|own| own == 0.0)),
-        Goal::AtMost(most) => (format!("≤ {most:.0} B"), own.map(|own| own <= most)),
     };
     let ratio = ratio.map_or_else(|| "-".to_owned(), |ratio| format!("{ratio:.2}"));
     let word = match reached {
@@ -164,7 +163,10 @@ fn verdict(goal: Goal, own: Option<f64>, best: Option<f64>) -> String {
 pub fn cost_unit(workload: Workload) -> &'static str {
     match workload {
         Workload::Connect(_) => "CPU µs per connection",
-        Workload::Pingpong(_) | Workload::UdpPingpong(_) => "CPU µs per round trip",
+        Workload::Pingpong(_) | Workload::Sparse(..) | Workload::UdpPingpong(_) => {
+            "CPU µs per round trip"
+        }
+        Workload::Latency(_) => "elapsed µs per round trip",
         Workload::Bulk(..) | Workload::UdpBulk(..) => "CPU s per GB",
         Workload::Idle(_) => "private B per connection",
         Workload::UdpLoss(_) => "lost datagrams",
@@ -174,7 +176,10 @@ pub fn cost_unit(workload: Workload) -> &'static str {
 fn rate_unit(workload: Workload) -> &'static str {
     match workload {
         Workload::Connect(_) => "  connections/s",
-        Workload::Pingpong(_) | Workload::UdpPingpong(_) => "  round trips/s",
+        Workload::Pingpong(_)
+        | Workload::Sparse(..)
+        | Workload::Latency(_)
+        | Workload::UdpPingpong(_) => "  round trips/s",
         Workload::Bulk(..) | Workload::UdpBulk(..) => "  GB/s",
         Workload::Idle(_) => "  connections opened/s",
         Workload::UdpLoss(_) => "  datagrams/s",
@@ -184,7 +189,11 @@ fn rate_unit(workload: Workload) -> &'static str {
 /// A cost in the workload's unit.
 pub fn cost(workload: Workload, value: f64) -> String {
     match workload {
-        Workload::Connect(_) | Workload::Pingpong(_) | Workload::UdpPingpong(_) => {
+        Workload::Connect(_)
+        | Workload::Pingpong(_)
+        | Workload::Sparse(..)
+        | Workload::Latency(_)
+        | Workload::UdpPingpong(_) => {
             format!("{:.2}", value / 1e3)
         }
         Workload::Bulk(..) | Workload::UdpBulk(..) => format!("{:.3}", value / 1e9),
@@ -214,7 +223,7 @@ mod tests {
 
     #[test]
     fn an_absolute_goal_needs_no_other() {
-        assert!(verdict(Goal::AtMost(600.0), Some(500.0), None).contains("≤ 600 B reached"));
+        assert!(verdict(Goal::Zero, Some(0.0), None).contains("reached"));
     }
 
     #[test]

@@ -33,7 +33,7 @@ fn every_workload_runs_through_the_bare_relay_without_a_failed_connection() {
     ] {
         assert!(table.contains(workload), "{workload} is missing in {table}");
     }
-    assert_eq!(stderr.matches("errors 0").count(), 5, "{stderr}");
+    assert_eq!(stderr.matches("errors 0").count(), 7, "{stderr}");
 }
 
 #[test]

@@ -30,7 +30,7 @@ pub fn tcpffee(node_addresses: &NodeAddresses, node: usize, stick_seconds: u32) 
         )
         .expect("a string takes all");
     }
-    config::tcpffee_with(&node_addresses.addresses(node), stick_seconds, &more)
+    config::tcpffee_with(&node_addresses.addresses(node), 1, stick_seconds, &more)
 }
 
 /// A standalone tcpffee.
@@ -39,7 +39,7 @@ pub fn standalone_tcpffee(
     node: usize,
     stick_seconds: u32,
 ) -> String {
-    config::tcpffee_with(&node_addresses.addresses(node), stick_seconds, "")
+    config::tcpffee_with(&node_addresses.addresses(node), 1, stick_seconds, "")
 }
 
 /// haproxy with the other nodes as `peers`.
@@ -51,7 +51,7 @@ pub fn haproxy(node_addresses: &NodeAddresses, node: usize, stick_seconds: u32) 
         writeln!(peers, "    peer {} {host}:{port}", peer_name(peer)).expect("a string takes all");
     }
     let table = format!("size 1m expire {stick_seconds}s peers nodes");
-    config::haproxy_with(&node_addresses.addresses(node), &table, &peers)
+    config::haproxy_with(&node_addresses.addresses(node), 1, &table, &peers)
 }
 
 /// The name of a HAProxy node, for `-L`.

@@ -145,8 +145,8 @@ impl<'a> Exchange<'a> {
         self.run(|exchange| exchange.replies + exchange.errors >= settled)
     }
 
-    /// Does `total` round trips over the open connections.
-    pub fn ping_pong(&mut self, total: u64) -> anyhow::Result<()> {
+    /// Does `total` round trips over `active` of the open connections.
+    pub fn ping_pong(&mut self, total: u64, active: usize) -> anyhow::Result<()> {
         ensure!(
             !self.clients.is_empty(),
             "no connection is open for the ping-pong"
@@ -155,7 +155,7 @@ impl<'a> Exchange<'a> {
         self.to_send = total;
         let settled = self.replies + total;
         let held: Vec<usize> = self.clients.iter().map(|(index, _)| index).collect();
-        for index in held {
+        for &index in held.iter().step_by(held.len().div_ceil(active)) {
             self.send_next(index);
         }
         self.run(|exchange| exchange.replies >= settled || exchange.clients.is_empty())

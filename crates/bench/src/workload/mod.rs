@@ -20,6 +20,8 @@ use udp::{DATAGRAM_BYTES, Sending, Udp};
 pub const CONNECT_AT_ONCE: usize = 32;
 /// Connections of the ping-pong workload.
 const PINGPONG_CONNECTIONS: usize = 64;
+/// Active connections among the idle ones of the sparse workload.
+const SPARSE_ACTIVE: usize = 100;
 /// Connections before the idle ones, so that the balancer's one-time allocations are not counted.
 const IDLE_WARM_UP: u64 = 500;
 /// Bytes per unit of bulk transfer.
@@ -32,6 +34,10 @@ pub enum Workload {
     Connect(u64),
     /// This many round trips of 64 bytes.
     Pingpong(u64),
+    /// The same on one connection.
+    Latency(u64),
+    /// The same on [`SPARSE_ACTIVE`] of this many connections.
+    Sparse(u64, usize),
     /// This many bytes in one direction.
     Bulk(Direction, u64),
     /// This many idle connections.
@@ -49,8 +55,7 @@ pub enum Workload {
 pub enum Goal {
     /// At most this part of the cost of the best other balancer.
     OfBest(f64),
-    /// At most this cost.
-    AtMost(f64),
+
     /// Nothing is lost.
     Zero,
 }
@@ -63,6 +68,9 @@ impl Workload {
         let workloads = [
             Workload::Connect(whole(40_000.0)),
             Workload::Pingpong(whole(250_000.0)),
+            Workload::Latency(whole(20_000.0)),
+            // About the most that fit into 20,000 descriptors.
+            Workload::Sparse(whole(250_000.0), if options.quick { 1_000 } else { 9_000 }),
             Workload::Bulk(Direction::Download, whole(6e9)),
             Workload::Bulk(Direction::Upload, whole(6e9)),
             Workload::Idle(if options.quick { 2_000 } else { 8_000 }),
@@ -82,6 +90,8 @@ impl Workload {
         match self {
             Workload::Connect(_) => WorkloadName::Connect,
             Workload::Pingpong(_) => WorkloadName::Pingpong,
+            Workload::Latency(_) => WorkloadName::Latency,
+            Workload::Sparse(..) => WorkloadName::Sparse,
             Workload::Bulk(..) => WorkloadName::Bulk,
             Workload::Idle(_) => WorkloadName::Idle,
             Workload::UdpPingpong(_) | Workload::UdpBulk(..) | Workload::UdpLoss(_) => {
@@ -101,6 +111,8 @@ impl Workload {
         match self {
             Workload::Connect(_) => "connect, 64 B each way, close",
             Workload::Pingpong(_) => "64 B ping-pong, 64 connections",
+            Workload::Latency(_) => "64 B ping-pong, one connection",
+            Workload::Sparse(..) => "100 active among idle ones",
             Workload::Bulk(Direction::Download, _) => "bulk, server to client",
             Workload::Bulk(Direction::Upload, _) => "bulk, client to server",
             Workload::Idle(_) => "idle connections",
@@ -115,10 +127,11 @@ impl Workload {
     /// The goal for tcpffee.
     pub fn goal(self) -> Goal {
         match self {
-            Workload::Connect(_) => Goal::OfBest(0.9),
+            Workload::Connect(_) => Goal::OfBest(0.8),
             Workload::Pingpong(_) => Goal::OfBest(0.95),
-            Workload::Bulk(..) => Goal::OfBest(0.7),
-            Workload::Idle(_) => Goal::AtMost(600.0),
+            Workload::Bulk(..) => Goal::OfBest(0.4),
+            Workload::Idle(_) => Goal::OfBest(0.13),
+            Workload::Latency(_) | Workload::Sparse(..) => Goal::OfBest(1.0),
             Workload::UdpPingpong(_) => Goal::OfBest(0.8),
             Workload::UdpBulk(..) => Goal::OfBest(0.6),
             Workload::UdpLoss(_) => Goal::Zero,
@@ -142,6 +155,18 @@ impl Workload {
                     Ok(sample)
                 })
             };
+        let ping_pong = |total: u64, open: usize, active: usize| {
+            through_exchange(&|exchange, running| {
+                exchange.hold(open, active)?;
+                if open > active {
+                    exchange.rest()?; // until the timers of new connections have fired
+                }
+                exchange.ping_pong(total / 20, active)?;
+                let measurement = Measurement::start(running)?;
+                exchange.ping_pong(total, active)?;
+                measurement.end(total as f64, exchange.errors())
+            })
+        };
         match self {
             Workload::Connect(total) => through_exchange(&|exchange, running| {
                 exchange.connect_and_close(total / 10, CONNECT_AT_ONCE)?;
@@ -149,12 +174,13 @@ impl Workload {
                 exchange.connect_and_close(total, CONNECT_AT_ONCE)?;
                 measurement.end(total as f64, exchange.errors())
             }),
-            Workload::Pingpong(total) => through_exchange(&|exchange, running| {
-                exchange.hold(PINGPONG_CONNECTIONS, PINGPONG_CONNECTIONS)?;
-                exchange.ping_pong(total / 20)?;
-                let measurement = Measurement::start(running)?;
-                exchange.ping_pong(total)?;
-                measurement.end(total as f64, exchange.errors())
+            Workload::Pingpong(total) => {
+                ping_pong(total, PINGPONG_CONNECTIONS, PINGPONG_CONNECTIONS)
+            }
+            Workload::Sparse(total, open) => ping_pong(total, open, SPARSE_ACTIVE),
+            Workload::Latency(total) => ping_pong(total, 1, 1).map(|sample| Sample {
+                cost: 1e9 / sample.rate,
+                ..sample
             }),
             Workload::Idle(connections) => {
                 through_exchange(&|exchange, running| idle(exchange, running, connections))
