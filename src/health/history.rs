@@ -123,7 +123,7 @@ mod tests {
         let mut history = TargetHistory::default();
         for number in 1..=100 {
             let outcome = match number % 4 {
-                0 => Outcome::Failed(Failure::NotHttp("é".repeat(1_000))),
+                0 => Outcome::Failed(Failure::NotHttp("é".repeat(MAX_ERROR_CHARS))),
                 1 => Outcome::NotRun(NotRun::Request("no memory".to_owned())),
                 _ => Outcome::Passed,
             };

@@ -13,7 +13,9 @@ const PORT: u16 = 5060;
 
 fn only_udp(block: &AddressBlock) -> Settings {
     let settings = Settings::new(block).unset("ports");
-    settings.set("udp_ports", vec![u32::from(PORT)]).group(0, block.backend(0))
+    settings
+        .set("udp_ports", vec![u32::from(PORT)])
+        .group(0, block.backend(0))
 }
 
 fn check(proxy: &Proxy) -> Value {
@@ -33,7 +35,10 @@ fn a_default_check_follows_a_udp_server() {
     assert_eq!(changes(&proxy, 0), [""; 0]);
     drop(server);
     let line = wait_change(&proxy, 0, 0, "Up -> Draining");
-    assert!(line.contains("health check UDP at") && line.ends_with("refused"), "{line}");
+    assert!(
+        line.contains("health check UDP at") && line.ends_with("refused"),
+        "{line}"
+    );
     assert_eq!(check(&proxy)["kind"], "udp");
     let metrics = http::get(proxy.statistics(), "/metrics").text();
     assert!(metrics.contains("tcpffee_check_duration_seconds_count{kind=\"udp\"}"));
@@ -44,12 +49,16 @@ fn steps_are_added_by_a_reload_and_keep_their_state_over_a_restart() {
     let block = AddressBlock::claim();
     let server = UdpSocket::bind((block.backend(0), PORT)).unwrap();
     server.set_nonblocking(true).unwrap();
-    let keys = "interval = 0.2\nfall = 1\nrise = 1\nsteps = [{ send = 'ping' }, { expect = 'pong' }]";
+    let keys =
+        "interval = 0.2\nfall = 1\nrise = 1\nsteps = [{ send = 'ping' }, { expect = 'pong' }]";
     let settings = only_udp(&block).check(0, keys);
     let mut proxy = Proxy::start(&only_udp(&block));
     proxy.reload_ok(&settings);
     wait_change(&proxy, 0, 0, "Up -> Draining");
-    assert_eq!(check(&proxy)["steps"], json!(["send 4 bytes", "expect \"pong\""]));
+    assert_eq!(
+        check(&proxy)["steps"],
+        json!(["send 4 bytes", "expect \"pong\""])
+    );
     proxy.stop();
     let proxy = proxy.start_again(&settings);
     assert!(status_log(&proxy, 0)[0].contains("is Draining: health check UDP with 2 steps"));

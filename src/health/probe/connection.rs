@@ -20,7 +20,7 @@ use crate::net::fault::{Fault, is_connected_to_itself};
 use crate::net::proxy_protocol::Addresses;
 use crate::util::clock::Clock;
 
-use super::{Deadline, Failure, NotRun, Outcome};
+use super::{Deadline, Failure, MAX_ANSWER_BYTES, NotRun, Outcome};
 
 /// A connected stream or UDP socket. Each call has a deadline.
 #[derive(Debug)]
@@ -85,6 +85,17 @@ impl Connection {
     /// Ends the stream towards the server, unless the server has reset it.
     pub fn finish_sending(&self) {
         let _ = rustix::net::shutdown(&self.socket, Shutdown::Write);
+    }
+
+    /// Reads until the server closes, for a part of the time left. Closing with unread bytes would
+    /// reset the connection, which servers log as an error.
+    pub fn wait_for_close(&self, deadline: Deadline) {
+        let (deadline, mut buffer, mut total) = (deadline.halfway(), [0; 4096], 0);
+        while total < MAX_ANSWER_BYTES
+            && let Ok(count @ 1..) = self.receive(&mut buffer, deadline)
+        {
+            total += count;
+        }
     }
 
     /// The addresses of both ends. A Unix socket has none; this host's loopback address stands for

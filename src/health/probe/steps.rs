@@ -51,7 +51,7 @@ impl<'a> Exchange<'a> {
             result.map_err(|outcome| self.at_step(at + 1, step, outcome))?;
         }
         match self.connection.protocol {
-            Protocol::Tcp => self.close(),
+            Protocol::Tcp => self.close(steps.last()),
             Protocol::Udp if steps.iter().any(|step| matches!(step, Step::Expect(_))) => {}
             // Only an ICMP error can show that something is wrong.
             Protocol::Udp => match self
@@ -128,16 +128,11 @@ impl<'a> Exchange<'a> {
         })
     }
 
-    /// Ends this direction and reads the rest. Closing with unread bytes would reset the connection,
-    /// which servers log as an error.
-    fn close(&mut self) {
-        self.connection.finish_sending();
-        let deadline = self.deadline.halfway();
-        let mut room = &mut self.buffer[..];
-        while !room.is_empty()
-            && let Ok(count @ 1..) = self.connection.receive(room, deadline)
-        {
-            room = &mut room[count..];
+    fn close(&self, last: Option<&Step>) {
+        // A last `send` is usually a goodbye. OpenLDAP complains if the stream ends while it handles one.
+        if let Some(Step::Expect(_)) = last {
+            self.connection.finish_sending();
         }
+        self.connection.wait_for_close(self.deadline);
     }
 }

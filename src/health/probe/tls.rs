@@ -131,11 +131,14 @@ impl TlsSession {
         }
     }
 
-    /// Sends close_notify, so that the server logs no error.
+    /// Sends close_notify and reads the server's, so that the server logs no error.
     pub fn close(&mut self, connection: &Connection, deadline: Deadline) {
         let (client, mut socket) = self.over(connection, deadline);
         client.send_close_notify();
         while client.wants_write() && client.write_tls(&mut socket).is_ok() {}
+        if !client.is_handshaking() {
+            connection.wait_for_close(deadline);
+        }
     }
 
     fn over<'a>(
