@@ -71,3 +71,19 @@ fn a_client_that_keeps_sending_leaves_a_silent_server_that_fails_its_checks() {
     });
     assert_eq!(ended(&proxy, &client).end, "target_lost");
 }
+
+#[test]
+fn sessions_shorter_than_connect_timeout_free_their_client_from_such_a_server_too() {
+    let mut scene = Scene::new(2);
+    let settings = scene.settings().check(0, "interval = 1\nfall = 1");
+    let proxy = Proxy::start(&settings.set("connect_timeout", 30).set("udp_timeout", 1));
+    assert_eq!(scene.fleet.served_by(1, PORT), "g0");
+    scene.fleet.backends[0].stop_listening();
+    proxy
+        .log
+        .wait("the check fails", |line| line.contains("Up -> Draining"));
+    scene.client(1, PORT).send(ONE_WAY);
+    eventually("the other server gets the datagram", || {
+        !scene.servers[1].arrivals().is_empty()
+    });
+}

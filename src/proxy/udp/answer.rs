@@ -129,24 +129,25 @@ impl Worker {
             return Ok(());
         }
         let client = session.client.udp();
-        if client.last_datagram + timeout <= self.now {
-            return Err(End::UdpTimeout);
-        }
+        let is_idle = client.last_datagram + timeout <= self.now;
         // A client that keeps sending would stay with a dead server for ever. Silence alone proves
         // nothing, but together with the group's status it does.
         let group = session.assigned_group();
         let group = group.and_then(|group| self.generation.groups.by_stick_id(group.stick_id()));
         let fails_checks = |group: &Group| group.health.status() != Status::Up;
+        let is_late = client.connected + session.generation.config.connect_timeout <= self.now;
+        if client.last_answer.is_none() && (is_late || is_idle) && group.is_some_and(fails_checks) {
+            return self.target_refused(id, Errno::TIMEDOUT);
+        }
+        if is_idle {
+            return Err(End::UdpTimeout);
+        }
         if let Some(answered) = client.last_answer {
             let is_out = group.is_none_or(|it| fails_checks(it) || !it.status().is_usable());
             if is_out && answered + timeout <= self.now {
                 return Err(End::TargetLost);
             }
         } else {
-            let is_late = client.connected + session.generation.config.connect_timeout <= self.now;
-            if is_late && group.is_some_and(fails_checks) {
-                return self.target_refused(id, Errno::TIMEDOUT);
-            }
             // A refusal would have come by now: the server has got the first datagrams.
             let session = &mut self.sessions[id];
             session.client.udp_mut().queue.clear(&self.shared.buffered);

@@ -211,6 +211,8 @@ fn check() -> Check {
         id: "00000000000000ab".to_owned(),
         kind: CheckKind::Http,
         path: Some("/health".to_owned()),
+        steps: Vec::new(),
+        tls: None,
         interval_seconds: 5.0,
         timeout_seconds: 2.0,
         fall: 3,
