@@ -2,10 +2,14 @@
 
 #![allow(clippy::unwrap_used, reason = "in a test it is an assertion")]
 
+#[allow(dead_code, reason = "tests/browser.rs uses the rest")]
+#[path = "../support/browser.rs"]
+mod browser;
 #[path = "../support/mod.rs"]
 mod support;
 
 mod addresses;
+mod dashboard;
 mod datagrams;
 mod failover;
 mod lifecycle;
