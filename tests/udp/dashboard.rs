@@ -9,7 +9,7 @@ fn the_dashboard_shows_udp_sessions_and_targets() {
     let scene = Scene::new(1);
     let proxy = Proxy::start(&scene.settings());
     scene.client(1, PORT).ask();
-    let mut browser = Browser::start("chromium".as_ref());
+    let mut browser = Browser::start(&real::find("chromium", "chromium"));
     browser.go(&format!("http://{}/", proxy.statistics()));
     browser.wait_text("#tiles", "1 session, 0 dropped");
     browser.wait_text(".targets", "UDP 5280, 5290");

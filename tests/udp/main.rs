@@ -5,6 +5,8 @@
 #[allow(dead_code, reason = "tests/browser.rs uses the rest")]
 #[path = "../support/browser.rs"]
 mod browser;
+#[path = "../real/real.rs"]
+mod real;
 #[path = "../support/mod.rs"]
 mod support;
 
@@ -14,7 +16,7 @@ mod datagrams;
 mod failover;
 mod lifecycle;
 mod limits;
-mod real;
+mod programs;
 mod sticks;
 mod upgrade;
 
