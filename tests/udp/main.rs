@@ -2,15 +2,21 @@
 
 #![allow(clippy::unwrap_used, reason = "in a test it is an assertion")]
 
+#[allow(dead_code, reason = "tests/browser.rs uses the rest")]
+#[path = "../support/browser.rs"]
+mod browser;
+#[path = "../real/real.rs"]
+mod real;
 #[path = "../support/mod.rs"]
 mod support;
 
 mod addresses;
+mod dashboard;
 mod datagrams;
 mod failover;
 mod lifecycle;
 mod limits;
-mod real;
+mod programs;
 mod sticks;
 mod upgrade;
 
