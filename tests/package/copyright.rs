@@ -15,11 +15,12 @@ const BEGIN: &str =
 const END: &str = "# End of the crates.\n";
 
 /// The preferred licences of crates that offer several, in this order.
-const TERMS: [(&str, &str); 4] = [
+const TERMS: [(&str, &str); 5] = [
     ("MIT", "Expat"),
     ("BSD-3-Clause", "BSD-3-clause"),
     ("Zlib", "Zlib"),
     ("Apache-2.0", "Apache-2.0"),
+    ("ISC", "ISC"),
 ];
 
 /// The package's platform. Other platforms link other crates.
@@ -82,6 +83,9 @@ fn stanzas() -> String {
 fn terms(licences: &str) -> String {
     if licences == "(MIT OR Apache-2.0) AND Unicode-3.0" {
         return "Expat and Unicode-3.0".to_owned();
+    }
+    if licences == "Apache-2.0 AND ISC" {
+        return "Apache-2.0 and ISC".to_owned();
     }
     let offered: Vec<&str> = licences.split([' ', '/']).collect();
     let taken = TERMS.iter().find(|(name, _)| offered.contains(name));

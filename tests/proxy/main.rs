@@ -22,6 +22,7 @@ mod health_faults;
 mod health_restarts;
 mod health_sources;
 mod health_status;
+mod health_udp;
 mod health_unix;
 mod idle_clients;
 mod keepalive;

@@ -5,7 +5,7 @@ use serde::Serialize;
 use utoipa::ToSchema;
 
 use super::{Statistics, page_response, seconds};
-use crate::config::GroupId;
+use crate::config::{GroupId, Protocol};
 use crate::health::votes::Vote;
 use crate::health::{CheckResult, CheckState, CheckView, PastCheckView, TargetLimits, TargetView};
 use crate::stats::request::{Query, Request};
@@ -114,10 +114,14 @@ pub struct CheckVote {
 #[cfg_attr(test, derive(ToSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum CheckKind {
-    /// It connects.
+    /// It connects, and runs its `steps` if it has any.
     Tcp,
     /// It sends an HTTP request and checks the status of the response.
     Http,
+    /// The same over TLS.
+    Https,
+    /// It runs its `steps` over UDP, or sends an empty datagram.
+    Udp,
 }
 
 /// A target of a check. Counters begin at the start of the process, or when the target was added.
@@ -204,7 +208,9 @@ impl From<CheckView> for Check {
             group: check.group.0,
             id: check.id.to_string(),
             kind: match http {
+                Some(http) if http.tls => CheckKind::Https,
                 Some(_) => CheckKind::Http,
+                None if definition.protocol == Protocol::Udp => CheckKind::Udp,
                 None => CheckKind::Tcp,
             },
             path: http.map(|http| http.target.clone()),

@@ -42,6 +42,8 @@ pub const METRICS: &[Metric<Snapshot>] = &[
         |node, out| {
             out.durations(&[("kind", "tcp")], &node.check_durations.tcp);
             out.durations(&[("kind", "http")], &node.check_durations.http);
+            out.durations(&[("kind", "https")], &node.check_durations.https);
+            out.durations(&[("kind", "udp")], &node.check_durations.udp);
         },
     ),
 ];
@@ -84,6 +86,8 @@ fn labels(check: &Check) -> [String; 3] {
     let kind = match check.kind {
         CheckKind::Tcp => "tcp",
         CheckKind::Http => "http",
+        CheckKind::Https => "https",
+        CheckKind::Udp => "udp",
     };
     [check.group.to_string(), check.id.clone(), kind.to_owned()]
 }
