@@ -9,12 +9,13 @@ use std::time::Duration;
 
 use tcpffee::config::{Balance, GroupConfig, GroupId, OnDisabled, StickTableFull};
 use tcpffee::groups::{Group, GroupRegistry, Groups, SharedStatus, Target};
+use tcpffee::net::address::Port;
 use tcpffee::stick_table::{
     Client, ClientIp, KeyRef, Route, RouteRequest, Settings, StickTable, Table, Ticket,
 };
 use tcpffee::util::clock::Millis;
 
-const PORT: u16 = 5280;
+const PORT: Port = Port::Tcp(5280);
 
 /// Resident memory of this process, in bytes.
 fn resident_bytes() -> u64 {
@@ -28,6 +29,8 @@ fn resident_bytes() -> u64 {
 
 fn one_group(registry: &GroupRegistry) -> Groups {
     let config = GroupConfig {
+        udp_targets: BTreeMap::new(),
+        udp_timeout: None,
         id: GroupId(1),
         name: None,
         targets: BTreeMap::new(),

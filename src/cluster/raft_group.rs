@@ -91,6 +91,18 @@ impl RaftGroup {
     }
 }
 
+/// Adds the setting to change if a socket cannot be opened.
+pub(super) fn name_setting(error: driver::StartError, config: &Config) -> super::StartError {
+    use tcpffee_raft::transport::OpenError;
+    let mut sockets = config.raft_sockets.with_keys().into_iter();
+    if let driver::StartError::Network(OpenError::Listen { address, .. }) = &error
+        && let Some((key, _)) = sockets.find(|(_, socket)| socket == address)
+    {
+        return super::StartError::Listen(error, key);
+    }
+    error.into()
+}
+
 /// This node in one Raft group. Clones are the same.
 #[derive(Clone)]
 pub struct RaftMember {

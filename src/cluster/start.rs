@@ -44,6 +44,9 @@ pub enum StartError {
     /// The shared secret cannot be read.
     #[error(transparent)]
     Secret(#[from] SecretFileError),
+    /// A socket for Raft cannot be opened.
+    #[error("{0}; set another {1}")]
+    Listen(driver::StartError, &'static str),
     /// A Raft group does not start.
     #[error(transparent)]
     Raft(#[from] driver::StartError),
@@ -160,6 +163,7 @@ impl PreparedCluster {
                 secrets.clone(),
             );
             RaftMember::start(raft, lease, make_machine, seed, recorder)
+                .map_err(|error| raft_group::name_setting(error, config))
         };
 
         let sync = Arc::new(SyncHandle::default());

@@ -128,6 +128,7 @@ fn servers_and_health_checks_are_configured_as_printed() {
     run_page("docs/SERVERS.md");
     run_page("docs/HEALTH_CHECKS.md");
     run_page("docs/TRANSPARENT.md");
+    run_page("docs/UDP.md");
 }
 
 #[test]

@@ -8,6 +8,16 @@ use super::mdoc::Page;
 pub const ELSEWHERE: &[(&str, &str, &str)] = &[
     ("README.md", "cargo run -- demo", ".ci/newcomer"),
     ("README.md", "cargo install --locked cargo-deb", ".ci/long"),
+    (
+        "docs/OPERATING.md",
+        "tcpffee --name licences check",
+        "tests/package/instances.rs",
+    ),
+    (
+        "docs/OPERATING.md",
+        "# /etc/tcpffee/licences.toml",
+        "tests/package/instances.rs",
+    ),
     // The loop ends after the whole `expiration`.
     (
         "man/tcpffee.8",

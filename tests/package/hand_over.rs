@@ -262,3 +262,38 @@ fn a_process_that_cannot_hand_over_is_restarted_with_its_sticks() {
         assert_eq!(machine.ask(client, 5281).unwrap(), server);
     }
 }
+
+#[test]
+#[ignore = "needs the package and a bare Debian"]
+fn a_stop_during_an_upgrade_waits_for_open_connections() {
+    let Some(machine) = Machine::installed() else {
+        return;
+    };
+    let _servers = machine.servers();
+    let stream = connect(&machine, 5280);
+    // The new program starts only when systemd has begun to stop the old one.
+    machine.ok("mv /usr/bin/tcpffee /usr/bin/real");
+    let script = "#!/bin/sh\ntouch /run/tcpffee/begun\n\
+                  until [ -e /run/go ]; do sleep 0.05; done\nexec /usr/bin/real run\n";
+    machine.write("/usr/bin/tcpffee", script);
+    machine.ok("chmod +x /usr/bin/tcpffee; real upgrade >/dev/null 2>&1 &");
+    eventually("the upgrade has begun", || {
+        machine.path("/run/tcpffee/begun").exists()
+    });
+    machine.ok("systemctl --no-block stop tcpffee");
+    eventually("systemd stops it", || {
+        machine.service("SubState") == "stop-sigterm"
+    });
+    machine.write("/run/go", "");
+    eventually("the process waits for its connection", || {
+        client::exchange(&stream, b"no cut").unwrap();
+        machine.journal().contains("for 1 open connection")
+    });
+    client::exchange(&stream, b"still here").unwrap();
+    drop(stream);
+    eventually("the service has stopped", || {
+        machine.service("ActiveState") == "inactive"
+    });
+    let journal = machine.journal();
+    assert!(journal.contains("every connection had ended"), "{journal}");
+}

@@ -129,6 +129,39 @@ fn a_conflict_between_services_names_the_setting_to_change() {
     fails_with("set another stats_bind_socket; each tcpffee on a machine needs its own");
     machine.configure_instance("games", 5282);
     fails_with("change `ports` or `bind_addr`");
+    machine.configure_instance("games", 6000);
+    machine.write(
+        "/etc/default/tcpffee@games",
+        "TCPFFEE_MAC_ADDRESS=02:00:00:00:00:01\n",
+    );
+    let cluster = "raft_stick_table_logs_bind_socket = '127.0.0.1:2340'\n\
+                   [[peers]]\nhost = '127.0.0.1'\nmac_address = '02:00:00:00:00:01'\n[groups.0]";
+    machine.replace(file, "[groups.0]", cluster);
+    fails_with("set another raft_stick_table_logs_bind_socket");
     machine.start_instance("games", 6000);
     assert_eq!(machine.service_pid(), pid);
+}
+
+#[test]
+#[ignore = "needs the package and a bare Debian"]
+fn services_that_start_together_never_share_a_port() {
+    let Some(machine) = Machine::installed() else {
+        return;
+    };
+    for (name, port) in [("one", 6000), ("two", 6100)] {
+        machine.configure_instance(name, port);
+        let file = format!("/etc/tcpffee/{name}.toml");
+        machine.replace(&file, "ports = [", "ports = ['20000-20499', ");
+        machine.write(
+            &file,
+            &(machine.read(&file) + "[groups.2]\nportmap = '127.0.0.13'\n"),
+        );
+    }
+    let both = "tcpffee@one tcpffee@two";
+    for _ in 0..5 {
+        machine.run(&format!("systemctl start {both}"));
+        let states = machine.unit(both, "ActiveState");
+        assert_eq!(states.lines().filter(|state| *state == "active").count(), 1);
+        machine.ok(&format!("systemctl stop {both}"));
+    }
 }

@@ -184,9 +184,10 @@ fn commands_and_signals_during_an_upgrade_reach_the_new_process() {
     serving.proxy.signal(Signal::TERM);
     mediator.hold("Ready");
     mediator.finish();
-    serving.proxy.follow_upgrade();
     serving.open.clear();
+    // The old process stays until the new one has stopped.
     assert!(serving.proxy.wait_exit(PATIENCE).success());
+    assert_eq!(subcommand(serving.proxy.state(), &["status"]).code, 4);
 }
 
 #[test]

@@ -211,6 +211,7 @@ pub fn open(
         sockets.truncate(workers);
         Ok((address, sockets))
     };
+    let _lock = (!addresses.is_empty()).then(lock_opening);
     // All are bound before the first one listens: no client connects if another port is taken.
     let bound: BoundSockets = addresses.iter().map(bind).collect::<Result<_, _>>()?;
     let options = ListenOptions::of(config);
@@ -220,6 +221,25 @@ pub fn open(
         }
     }
     Ok(bound)
+}
+
+/// Makes other tcpffee processes wait with opening listeners until the result is dropped. A port counts
+/// as taken only once it listens, so two services that start together could otherwise both bind it, and
+/// share its clients. The lock is an abstract socket: like ports, it belongs to the network namespace.
+fn lock_opening() -> Option<Socket> {
+    /// After this time the listeners are opened without the lock: its holder may be stuck.
+    const TIMEOUT: Duration = Duration::from_secs(2);
+    const POLL: Duration = Duration::from_millis(2);
+    let name = socket2::SockAddr::unix("\0tcpffee-opens-listeners").ok()?;
+    let lock = Socket::new(Domain::UNIX, Type::STREAM, None).ok()?;
+    let begun = std::time::Instant::now();
+    while let Err(error) = lock.bind(&name) {
+        if error.kind() != io::ErrorKind::AddrInUse || begun.elapsed() > TIMEOUT {
+            return None;
+        }
+        std::thread::sleep(POLL);
+    }
+    Some(lock)
 }
 
 /// Binds a socket for each worker at an address.

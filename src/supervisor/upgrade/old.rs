@@ -16,6 +16,7 @@ use crate::control::{self, EXIT_FAILED, EXIT_NEEDS_RESTART, EXIT_UPGRADE_FAILED}
 use crate::control::{ControlSocket, Order, PendingOrder, Reply, ResponseKind};
 use crate::net::channel::{Channel, Outgoing, invalid, is_closed};
 use crate::proxy;
+use crate::supervisor::systemd::{STEP_TIMEOUT, ServiceManager};
 use crate::supervisor::{Ending, Supervisor, addresses_of, host_names};
 use crate::util::counted;
 use crate::util::event_log::EventKind;
@@ -224,6 +225,7 @@ impl Supervisor {
             paused_at_ms,
         } = upgrade;
 
+        let shutdown_grace = self.proxy.generation().config.shutdown_grace;
         // At once: a socket that the new process closes stays open while this one has a copy.
         self.proxy.quit();
         self.service_manager.hand_over(new.pid);
@@ -262,7 +264,9 @@ impl Supervisor {
                 EXIT_FAILED
             }
         };
-        forward_orders(&orders, &self.control, &new, pid_path);
+        if forward_orders(&orders, &self.control, &new, pid_path) {
+            await_stop(&new, &self.service_manager, shutdown_grace);
+        }
         exit
     }
 }
@@ -279,13 +283,24 @@ fn await_start(channel: &Channel, released: &FromOld) -> Result<u64, Failure> {
     }
 }
 
-/// Passes signals and commands that came during the upgrade on to the new process.
+/// Stays until the new process has stopped. While systemd stops a service, it accepts no other main
+/// process, and kills the new one as soon as this one ends.
+fn await_stop(new: &OtherProcess, service_manager: &ServiceManager, shutdown_grace: Duration) {
+    let limit = shutdown_grace + STEP_TIMEOUT;
+    service_manager.set_main(true);
+    let _extension = service_manager.extend_timeout(limit);
+    new.ends_within(limit);
+}
+
+/// Passes signals and commands that came during the upgrade on to the new process. Returns whether a
+/// signal stops it.
 fn forward_orders(
     orders: &Receiver<PendingOrder>,
     control: &ControlSocket,
     new: &OtherProcess,
     pid_path: PathBuf,
-) {
+) -> bool {
+    let mut is_stopping = false;
     let pid_paths = [pid_path];
     let mut deadline = Instant::now() + LAST_ORDERS_TIMEOUT;
     while !orders.is_empty() || (control.has_clients() && Instant::now() < deadline) {
@@ -293,6 +308,7 @@ fn forward_orders(
             continue;
         };
         if reply.is_from_signal() {
+            is_stopping |= order == Order::Stop;
             new.signal(if order == Order::Stop {
                 Signal::TERM
             } else {
@@ -312,6 +328,7 @@ fn forward_orders(
         }
         deadline = Instant::now() + LAST_ORDERS_TIMEOUT;
     }
+    is_stopping
 }
 
 /// The answer to what was sent. A new process that gives up stops reading, but leaves its reasons.
