@@ -32,8 +32,7 @@ pub struct PeerState {
     pub silent: Duration,
 }
 
-/// Reads the state of a TCP connection's peer.
-pub fn peer_state(socket: impl AsFd) -> io::Result<PeerState> {
+fn tcp_info(socket: impl AsFd) -> io::Result<libc::tcp_info> {
     // SAFETY: it holds numbers only, for which zero is a value.
     let mut info: libc::tcp_info = unsafe { std::mem::zeroed() };
     let mut length = size_of_val(&info) as libc::socklen_t;
@@ -52,6 +51,17 @@ pub fn peer_state(socket: impl AsFd) -> io::Result<PeerState> {
     if result < 0 {
         return Err(io::Error::last_os_error());
     }
+    Ok(info)
+}
+
+/// How many connections wait in a listener's queue; 0 also if the kernel does not report it.
+pub fn queued_connections(listener: impl AsFd) -> usize {
+    tcp_info(listener).map_or(0, |info| info.tcpi_unacked as usize)
+}
+
+/// Reads the state of a TCP connection's peer.
+pub fn peer_state(socket: impl AsFd) -> io::Result<PeerState> {
+    let info = tcp_info(socket)?;
     let silent_ms = info.tcpi_last_ack_recv.min(info.tcpi_last_data_recv);
     Ok(PeerState {
         has_unacknowledged: info.tcpi_unacked > 0 || info.tcpi_notsent_bytes > 0,

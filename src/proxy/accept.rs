@@ -19,6 +19,7 @@ use rustix::net::{RecvFlags, SocketFlags, acceptfrom_with, recv};
 use crate::config::canonical;
 use crate::logging::RateLimit;
 use crate::net::address::Port;
+use crate::net::sys;
 use crate::util::clock::Millis;
 
 use super::generation::LocalGeneration;
@@ -148,7 +149,17 @@ impl Worker {
     /// Accepts within the budget of one turn. Returns whether the budget was used up, so that there
     /// may be more clients.
     fn accept_some(&mut self, index: u32) -> bool {
-        for _ in 0..TURN_ACCEPTS {
+        // An accept that finds nobody costs as much as any other: the kernel makes the socket first.
+        // Clients that come after this count bring a new event, which a closing listener cannot await.
+        let listener = self
+            .listeners
+            .get_mut(index)
+            .filter(|it| it.closes_at.is_none());
+        let queued = listener.map_or(0, |it| sys::queued_connections(&it.socket));
+        for accepted in 0..TURN_ACCEPTS {
+            if accepted == queued && queued > 0 {
+                return self.accept_failed(index, Errno::AGAIN);
+            }
             if self.listeners.paused_until.is_some() {
                 self.listeners.has_left_queued = true;
                 return false;

@@ -46,7 +46,7 @@ impl Worker {
             progress: self.now,
             pause_ms: FLUSH_PAUSE_MS.0,
         };
-        session.state = State::Flushing(relay, flush);
+        session.state = State::Flushing(relay, Box::new(flush));
         self.flush(id)
     }
 
@@ -186,20 +186,20 @@ impl Session {
             .connected()
             .map(|at| at.since(self.accepted).as_millis());
         log::info!(
-                    target: TARGET,
-                    "client={} key={key} port={} group={} target={} in={} out={} queued_ms={} \
-                     connect_ms={} duration_ms={} end={end}{}",
-                    self.client_address,
-                    self.port,
-                    OrDash(self.group()),
-                    OrDash(self.attempt.as_ref().map(|attempt| &attempt.endpoint)),
-                    self.to_target.bytes,
-                    self.to_client.bytes,
-                    self.queued.as_millis(),
-                    OrDash(connect_ms),
-                    now.since(self.accepted).as_millis(),
-        if self.is_udp() { " protocol=udp" } else { "" },
-                );
+            target: TARGET,
+            "client={} key={key} port={} group={} target={} in={} out={} queued_ms={} \
+             connect_ms={} duration_ms={} end={end}{}",
+            self.client_address,
+            self.port,
+            OrDash(self.group()),
+            OrDash(self.endpoint()),
+            self.to_target.bytes,
+            self.to_client.bytes,
+            self.queued_ms,
+            OrDash(connect_ms),
+            now.since(self.accepted).as_millis(),
+            if self.is_udp() { " protocol=udp" } else { "" },
+        );
     }
 }
 

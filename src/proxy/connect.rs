@@ -104,11 +104,13 @@ impl Worker {
             _ => self.now + generation.config.connect_timeout,
         };
         if let Some(Endpoint::Unix(path)) = upstream.target.endpoint() {
-            session.attempt = Some(Attempt::new(Endpoint::Unix(path.clone()), 1, deadline));
+            session.attempt = Some(Attempt::new(Endpoint::Unix(path.clone()), 1, deadline).into());
             return self.connect_to_unix(id, &upstream, &path, Instant::now());
         }
-        session.attempt = upstream.first_attempt(session.client_ip().ip(), deadline);
-        match session.attempt.as_ref().and_then(Attempt::address) {
+        session.attempt = upstream
+            .first_attempt(session.client_ip().ip(), deadline)
+            .map(Box::new);
+        match session.attempt.as_deref().and_then(Attempt::address) {
             Some(address) => self.connect_to(id, &upstream, address),
             None => self.not_transparent(id, upstream.target.addresses()),
         }
@@ -237,7 +239,7 @@ impl Worker {
         };
         let generation = Rc::clone(&session.generation);
         let upstream = Upstream::of(session, &generation).ok_or(End::NoTarget)?;
-        let address = session.attempt.as_ref().and_then(Attempt::address);
+        let address = session.attempt.as_deref().and_then(Attempt::address);
         let (Some(target), Some(address)) = (&mut session.target, address) else {
             return Ok(());
         };
@@ -312,6 +314,7 @@ impl Worker {
             // A Unix socket needs none.
             has_keepalive: session.target.as_ref().is_some_and(|target| target.is_unix),
         });
+        session.end_attempt();
         let proxied = session.proxied.take();
         if let Some(version) = upstream.group.send_proxy {
             self.send_proxy_header(id, version, proxied)?;
@@ -330,7 +333,7 @@ impl Worker {
     fn claim_address(&mut self, id: SessionId, upstream: &Upstream<'_>) -> Option<SocketAddr> {
         let session = &mut self.sessions[id];
         let client = session.client_ip().ip();
-        let attempt = session.attempt.as_mut()?;
+        let attempt = session.attempt.as_deref_mut()?;
         let address = attempt.address()?;
         let released = match attempt.affinity {
             Affinity::Released(ip) => Some(ip),

@@ -230,7 +230,8 @@ impl Worker {
     pub fn not_transparent(&mut self, id: SessionId, addresses: &[SocketAddr]) -> Step {
         let end = End::NotTransparent;
         let first = addresses.first().copied().map(Endpoint::Ip);
-        self.sessions[id].attempt = first.map(|endpoint| Attempt::new(endpoint, 0, self.now));
+        self.sessions[id].attempt =
+            first.map(|endpoint| Attempt::new(endpoint, 0, self.now).into());
         if self.change_group(id, end)? {
             return Ok(());
         }
@@ -313,7 +314,7 @@ impl Worker {
             .assignment
             .take()
             .expect("only an assigned session connects");
-        session.tried.push(failed.group);
+        session.tried = [&session.tried[..], &[failed.group]].concat().into();
         // The table would prefer the group of which the session has a slot: the one that failed.
         let slot = session.slot.take();
         let sticks = &self.shared.sticks;
@@ -401,7 +402,7 @@ impl Worker {
         if session.has_left() {
             return Err(End::ClientLeft);
         }
-        session.tried.clear();
+        session.tried = Box::default();
         self.route(id)
     }
 }

@@ -185,7 +185,7 @@ pub fn request(session: &Session, id: SessionId, worker: usize, now: Millis) -> 
         client,
         port: session.listened(),
         groups: &session.generation.groups,
-        slot_in: session.slot.as_ref().map(|(group, _)| *group),
+        slot_in: session.slot.as_deref().map(|(group, _)| *group),
         ticket: Ticket {
             worker: worker as u32,
             token: id.to_u64(),

@@ -56,7 +56,7 @@ pub enum State {
     /// Bytes flow (`relay`).
     Relaying(Relay),
     /// One side was reset and is gone. The other gets what is left, and then its reset (`close`).
-    Flushing(Relay, Flush),
+    Flushing(Relay, Box<Flush>),
     /// Datagrams flow (`udp`). Until the server has answered, earlier states may follow again.
     Forwarding,
 }
@@ -180,17 +180,19 @@ pub struct Session {
     /// The client among whose connections it counts, if those are limited.
     pub counted_client: Option<ClientIp>,
     /// The group of which it has a slot, if the group's connections are limited.
-    pub slot: Option<(GroupId, Arc<GroupCounters>)>,
+    pub slot: Option<Box<(GroupId, Arc<GroupCounters>)>>,
     /// How long it has waited for slots so far. The present wait is added when it ends.
-    pub queued: Duration,
+    pub queued_ms: u32,
     /// What the key has besides the client's address.
     pub message_key: MessageKey,
     /// The group that the stick table has chosen, as long as this session counts in the entry.
     pub assignment: Option<Assignment>,
-    /// The current connect, or the last one.
-    pub attempt: Option<Attempt>,
+    /// The current connect, or the last one, until a TCP connection relays.
+    pub attempt: Option<Box<Attempt>>,
+    /// All that is kept of it from then on.
+    pub connected_to: Option<Endpoint>,
     /// Groups that could not be reached, in order.
-    pub tried: Vec<GroupId>,
+    pub tried: Box<[GroupId]>,
     /// Set while a server that refuses is tried again.
     pub retry: Option<Box<Retry>>,
     /// How often the table's answer was outdated before the target was connected.
@@ -200,6 +202,9 @@ pub struct Session {
     pub accepted: Millis,
     pub timer: Link,
 }
+
+// This is nearly all that an idle connection costs. What few sessions need belongs in a box.
+const _: () = assert!(size_of::<Session>() <= 416);
 
 /// What a PROXY protocol header said besides the client's address.
 #[derive(Clone, Debug, serde::Serialize, serde::Deserialize)]
@@ -332,11 +337,12 @@ impl Session {
             group_cell: None,
             counted_client: None,
             slot: None,
-            queued: Duration::ZERO,
+            queued_ms: 0,
             message_key: MessageKey::None,
             assignment: None,
             attempt: None,
-            tried: Vec::new(),
+            connected_to: None,
+            tried: Box::default(),
             retry: None,
             reroutes: 0,
             is_ready: false,
@@ -363,6 +369,22 @@ impl Session {
             ClientSide::Tcp(_) => self.connected().is_some(),
             ClientSide::Udp(client) => client.last_answer.is_some(),
         }
+    }
+
+    /// How long it has waited for slots, without the present wait.
+    pub fn queued(&self) -> Duration {
+        Duration::from_millis(self.queued_ms.into())
+    }
+
+    /// Where it is connected, or last tried to connect.
+    pub fn endpoint(&self) -> Option<&Endpoint> {
+        let attempted = self.attempt.as_ref().map(|attempt| &attempt.endpoint);
+        attempted.or(self.connected_to.as_ref())
+    }
+
+    /// The connection relays, and will not connect again.
+    pub fn end_attempt(&mut self) {
+        self.connected_to = self.attempt.take().map(|attempt| attempt.endpoint);
     }
 
     /// When the target was connected.

@@ -87,7 +87,7 @@ impl Worker {
         let generation = Rc::clone(&session.generation);
         let group = generation.groups.get(assignment.group);
         // Compared by the counters: the group's number may have changed since.
-        if let (Some((_, taken)), Some(group)) = (&session.slot, group)
+        if let (Some((_, taken)), Some(group)) = (session.slot.as_deref(), group)
             && Arc::ptr_eq(taken, &group.counters)
         {
             return Ok(true);
@@ -115,14 +115,14 @@ impl Worker {
         match result {
             SlotResult::NotNeeded => Ok(true),
             SlotResult::Taken => {
-                session.slot = Some((group.id, Arc::clone(&group.counters)));
+                session.slot = Some(Box::new((group.id, Arc::clone(&group.counters))));
                 Ok(true)
             }
             SlotResult::Queued => {
                 let since = self.now;
                 // All waits of a session together are no longer than `queue_timeout`.
                 let timeout = generation.config.queue_timeout;
-                let deadline = since + timeout.saturating_sub(session.queued);
+                let deadline = since + timeout.saturating_sub(session.queued());
                 self.wait_for_slot(id, since, deadline)?;
                 Ok(false)
             }
@@ -140,7 +140,7 @@ impl Worker {
 
     /// Releases a session's slot, or its place in the queue.
     pub fn release_slot(&mut self, id: SessionId) {
-        if let Some((_, group)) = self.sessions[id].slot.take() {
+        if let Some((_, group)) = self.sessions[id].slot.take().map(|slot| *slot) {
             return self.release_slot_of(&group);
         }
         if !self.leave_queue(id) {
@@ -164,7 +164,8 @@ impl Worker {
         let State::Queued { since, .. } = session.state else {
             return false;
         };
-        session.queued += self.now.since(since);
+        let waited = session.queued() + self.now.since(since);
+        session.queued_ms = u32::try_from(waited.as_millis()).unwrap_or(u32::MAX);
         session.state = State::Running;
         self.queue.sessions.remove(&id);
         true
@@ -202,7 +203,7 @@ impl Worker {
         // A generation that was published while it waited applies to it too.
         let generation = self.generation_for(port, Rc::clone(&last));
         let number = generation.number_of(assignment.group, &last);
-        self.sessions[id].slot = Some((number, Arc::clone(&counters)));
+        self.sessions[id].slot = Some(Box::new((number, Arc::clone(&counters))));
         let groups = &generation.groups;
         // The answer's number may be another group's now.
         let group = groups.get(assignment.group);
@@ -270,7 +271,7 @@ impl Worker {
                 && let Some(assignment) = session.assignment
                 && self.shared.sticks.is_movable(assignment)
             {
-                let waited = session.queued + self.now.since(since);
+                let waited = session.queued() + self.now.since(since);
                 waiting.push((Reverse(waited), number, id));
             }
         }
@@ -310,7 +311,7 @@ impl Worker {
             worker.release_slot(id);
             let session = &mut worker.sessions[id];
             session.assignment = None;
-            session.tried = tried;
+            session.tried = tried.into();
             session.generation = generation;
             let request = request(session, id, worker.index, worker.now);
             let sticks = &worker.shared.sticks;
@@ -343,7 +344,7 @@ impl Worker {
                 && is_limited(&group)
             {
                 group.counters.slots.count_existing();
-                session.slot = Some((group.id, Arc::clone(&group.counters)));
+                session.slot = Some(Box::new((group.id, Arc::clone(&group.counters))));
             }
         }
     }

@@ -31,6 +31,14 @@ impl Results {
         wanted.map(|(_, _, sample)| of(sample)).collect()
     }
 
+    /// The cost of tcpffee to that of another balancer: the median of the rounds' ratios, because the
+    /// machine's speed changes less within a round than between rounds.
+    fn ratio(&self, workload: Workload, other: BalancerName) -> f64 {
+        let [own, other] =
+            [BalancerName::Tcpffee, other].map(|name| self.values(workload, name, |s| s.cost));
+        median(own.iter().zip(other).map(|(own, other)| own / other))
+    }
+
     fn median(&self, workload: Workload, name: BalancerName, of: fn(&Sample) -> f64) -> f64 {
         median(self.values(workload, name, of))
     }
@@ -85,13 +93,14 @@ fn cost_rows(text: &mut String, workload: Workload, names: &[BalancerName], resu
     let own = names
         .contains(&BalancerName::Tcpffee)
         .then(|| of_cost(BalancerName::Tcpffee));
-    let best = names
+    let others = names
         .iter()
-        .filter(|name| matches!(name, BalancerName::Haproxy | BalancerName::Nginx))
-        .filter(|&&name| workload.suits(name))
-        .map(|&name| of_cost(name))
-        .min_by(f64::total_cmp);
-    writeln!(text, "   {}", verdict(workload.goal(), own, best)).expect("a string takes all");
+        .filter(|name| matches!(name, BalancerName::Haproxy | BalancerName::Nginx));
+    let ratios = others.map(|&name| results.ratio(workload, name));
+    let to_best = ratios
+        .filter(|ratio| ratio.is_finite())
+        .max_by(f64::total_cmp);
+    writeln!(text, "   {}", verdict(workload.goal(), own, to_best)).expect("a string takes all");
     row(text, "    lowest to highest", workload, names, |name| {
         let values = results.values(workload, name, |s| s.cost);
         let lowest = values.iter().copied().fold(f64::INFINITY, f64::min);
@@ -114,10 +123,8 @@ fn cost_rows(text: &mut String, workload: Workload, names: &[BalancerName], resu
         );
         text.push('\n');
     }
-    if names.contains(&BalancerName::Other)
-        && let Some(own) = own
-    {
-        let ratio = own / of_cost(BalancerName::Other);
+    if names.contains(&BalancerName::Other) && own.is_some() {
+        let ratio = results.ratio(workload, BalancerName::Other);
         writeln!(text, "  tcpffee to other: {ratio:.3}").expect("a string takes all");
     }
 }
@@ -141,11 +148,7 @@ fn row(
 }
 
 /// The ratio of tcpffee to the best other, the goal, and whether it is reached.
-fn verdict(goal: Goal, own: Option<f64>, best: Option<f64>) -> String {
-    let ratio = own
-        .zip(best)
-        .map(|(own, best)| own / best)
-        .filter(|ratio| ratio.is_finite());
+fn verdict(goal: Goal, own: Option<f64>, ratio: Option<f64>) -> String {
     let (goal, reached) = match goal {
         Goal::OfBest(part) => (format!("≤ {part:.2}"), ratio.map(|ratio| ratio <= part)),
         Goal::Zero => ("0".to_owned(), own.map(|own| own == 0.0)),
@@ -217,8 +220,8 @@ mod tests {
     #[test]
     fn a_goal_beside_the_best_other_is_judged_by_the_ratio() {
         let goal = Goal::OfBest(0.9);
-        assert!(verdict(goal, Some(80.0), Some(100.0)).contains("0.80  ≤ 0.90 reached"));
-        assert!(verdict(goal, Some(95.0), Some(100.0)).contains("0.95  ≤ 0.90 missed"));
+        assert!(verdict(goal, Some(80.0), Some(0.8)).contains("0.80  ≤ 0.90 reached"));
+        assert!(verdict(goal, Some(95.0), Some(0.95)).contains("0.95  ≤ 0.90 missed"));
     }
 
     #[test]
@@ -228,7 +231,7 @@ mod tests {
 
     #[test]
     fn without_tcpffee_no_goal_is_judged() {
-        let text = verdict(Goal::OfBest(0.9), None, Some(1.0));
+        let text = verdict(Goal::OfBest(0.9), None, None);
         assert!(text.ends_with("≤ 0.90"));
     }
 }

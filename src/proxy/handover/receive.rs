@@ -147,7 +147,7 @@ impl Worker {
         let mut session = Session {
             state: match handed.stage {
                 Stage::Relaying(relay) => State::Relaying(relay),
-                Stage::Flushing(relay, flush) => State::Flushing(relay, flush),
+                Stage::Flushing(relay, flush) => State::Flushing(relay, Box::new(flush)),
                 Stage::Forwarding => State::Forwarding,
                 _ => State::Running,
             },
@@ -155,7 +155,7 @@ impl Worker {
             to_client: Direction::take_over(handed.to_client, attached, pipes, buffered)?,
             proxied: handed.proxied,
             message_key: handed.message_key,
-            queued: Duration::from_millis(handed.queued_ms),
+            queued_ms: handed.queued_ms,
             ..Session::new(
                 client,
                 handed.client_address,
@@ -175,7 +175,7 @@ impl Worker {
             .and_then(|id| self.generation.groups.by_stick_id(id))
         {
             group.counters.slots.count_existing();
-            session.slot = Some((group.id, Arc::clone(&group.counters)));
+            session.slot = Some(Box::new((group.id, Arc::clone(&group.counters))));
         }
         self.shared.connections.count_existing();
         let id = match session.is_udp() {
@@ -250,6 +250,7 @@ impl Worker {
                 self.pause(id, self.now, AfterPause::RouteAdopted)?;
             }
             (Stage::Relaying(_) | Stage::Flushing(..), _) => {
+                self.sessions[id].end_attempt();
                 self.watch_client(id)?;
                 self.arm_relay_timer(id);
                 self.arm_peer_check(id);
@@ -298,7 +299,7 @@ impl Session {
                 self.claim = claimed.ok().flatten().map(Box::new);
             }
         }
-        self.attempt = Some(attempt);
+        self.attempt = Some(Box::new(attempt));
         self.target = Some(Stream::take_over(handed.stream, attached)?);
         Ok(())
     }

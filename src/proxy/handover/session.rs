@@ -34,7 +34,7 @@ pub struct HandedSession {
     /// The stick id of the group of which it has a slot.
     pub slot: Option<GroupId>,
     pub accepted: Millis,
-    pub queued_ms: u64,
+    pub queued_ms: u32,
     pub timeouts: Timeouts,
 }
 
@@ -141,23 +141,24 @@ impl Worker {
             State::Connecting { .. } | State::Paused { .. } => Stage::Connect,
             State::Forwarding => Stage::Forwarding,
             State::Relaying(relay) => Stage::Relaying(relay),
-            State::Flushing(relay, flush) => Stage::Flushing(relay, flush),
+            State::Flushing(relay, ref flush) => Stage::Flushing(relay, **flush),
         };
         // A probe goes to another port, and must not be taken for the connection itself.
         let target = session
             .target
             .as_ref()
             .filter(|_| self.probed_for(id).is_none());
+        let attempt = session.attempt.as_ref();
         let target = target
-            .zip(session.attempt.as_ref())
-            .map(|(stream, attempt)| HandedTarget {
+            .zip(session.endpoint())
+            .map(|(stream, endpoint)| HandedTarget {
                 stream: stream.hand_over(attached),
-                endpoint: attempt.endpoint.to_string(),
-                addresses_left: attempt.addresses_left,
-                deadline: attempt.deadline,
+                endpoint: endpoint.to_string(),
+                addresses_left: attempt.map_or(0, |it| it.addresses_left),
+                deadline: attempt.map_or(Millis(0), |it| it.deadline),
                 binds_client: match session.connected() {
                     Some(_) => session.claim.is_some(),
-                    None => attempt.affinity == Affinity::Bound,
+                    None => attempt.is_some_and(|it| it.affinity == Affinity::Bound),
                 },
             });
         HandedSession {
@@ -180,10 +181,10 @@ impl Worker {
             }),
             slot: session
                 .slot
-                .as_ref()
+                .as_deref()
                 .and_then(|(_, group)| group.stick_id()),
             accepted: session.accepted,
-            queued_ms: in_ms(session.queued),
+            queued_ms: session.queued_ms,
             timeouts: Timeouts::of(&session.generation.config),
         }
     }

@@ -256,7 +256,7 @@ impl Direction {
         let size = match &self.buffer {
             Buffer::Empty => 0,
             Buffer::Bytes(buffer) => buffer.bytes.len() - buffer.at,
-            Buffer::Piped(pipe) => pipe.len,
+            Buffer::Piped(pipe) => pipe.len as usize,
         } as u32;
         total.resize(self.counted, size);
         self.counted = size;
@@ -282,8 +282,8 @@ impl Direction {
                 }
                 Buffer::Piped(pipe) => {
                     let flags = SpliceFlags::MOVE | SpliceFlags::NONBLOCK;
-                    let sent = splice(&pipe.read, None, &to.socket, None, pipe.len, flags);
-                    pipe.len -= *sent.as_ref().unwrap_or(&0);
+                    let sent = splice(&pipe.read, None, &to.socket, None, pipe.len as usize, flags);
+                    pipe.len -= *sent.as_ref().unwrap_or(&0) as u32;
                     sent
                 }
             };
@@ -328,7 +328,7 @@ impl Direction {
             return false;
         };
         let flags = SpliceFlags::MOVE | SpliceFlags::NONBLOCK;
-        let len = pipe.capacity.min((*budget).max(1));
+        let len = (pipe.capacity as usize).min((*budget).max(1));
         match splice(&from.socket, None, &pipe.write, None, len, flags) {
             Ok(moved) if moved > 0 => {
                 *thin_splices = if moved < THIN_BYTES {
@@ -339,7 +339,7 @@ impl Direction {
                 if *thin_splices >= THIN_SPLICES {
                     self.mode = Mode::Copy { heavy_reads: 0 };
                 }
-                pipe.len = moved;
+                pipe.len = moved as u32;
                 self.buffer = Buffer::Piped(pipe);
                 *budget = budget.saturating_sub(moved);
                 true

@@ -25,8 +25,8 @@ enum HandedBuffer {
     Piped {
         read: Descriptor,
         write: Descriptor,
-        len: usize,
-        capacity: usize,
+        len: u32,
+        capacity: u32,
     },
 }
 

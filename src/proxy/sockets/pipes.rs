@@ -26,8 +26,8 @@ pub struct Pipe {
     pub read: OwnedFd,
     pub write: OwnedFd,
     /// Bytes in it.
-    pub len: usize,
-    pub capacity: usize,
+    pub len: u32,
+    pub capacity: u32,
 }
 
 /// The pipes of one worker.
@@ -83,7 +83,7 @@ impl PipePool {
     pub fn give_back(&mut self, pipe: Pipe) {
         if pipe.len > 0 {
             self.open -= 1;
-        } else if pipe.capacity == PIPE_BYTES {
+        } else if pipe.capacity as usize == PIPE_BYTES {
             self.idle.push_back(pipe);
         } else {
             self.idle.push_front(pipe);
@@ -100,7 +100,7 @@ fn make() -> Option<Pipe> {
         read,
         write,
         len: 0,
-        capacity,
+        capacity: u32::try_from(capacity).ok()?,
     })
 }
 
@@ -134,8 +134,8 @@ mod tests {
             let mut pool = PipePool::new(many);
             let in_use: Vec<Pipe> = std::iter::from_fn(|| pool.take()).collect();
             assert!(in_use.len() < many, "the system limits them");
-            assert!(in_use.iter().all(|pipe| pipe.capacity >= SIZES[2]));
-            let sum: usize = in_use.iter().map(|pipe| pipe.capacity).sum();
+            assert!(in_use.iter().all(|pipe| pipe.capacity as usize >= SIZES[2]));
+            let sum: usize = in_use.iter().map(|pipe| pipe.capacity as usize).sum();
             assert!(sum > bytes / 2, "{sum} of {bytes} bytes are used");
             // A returned pipe is used again at once; new ones are tried later.
             let again = in_use.into_iter().next().expect("the first");

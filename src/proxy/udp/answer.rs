@@ -151,7 +151,7 @@ impl Worker {
             // A refusal would have come by now: the server has got the first datagrams.
             let session = &mut self.sessions[id];
             session.client.udp_mut().queue.clear(&self.shared.buffered);
-            session.tried.clear();
+            session.tried = Box::default();
             session.retry = None;
             if !self.confirm_entry(id)? {
                 return Ok(());
