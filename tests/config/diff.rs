@@ -58,7 +58,7 @@ fn table_of(pattern: &'static str) -> (&'static str, &'static str) {
 fn file(pattern: &'static str, value: Option<&str>) -> String {
     let mut settings = vec![
         ("ports", "[5280, 5281]"),
-        ("expiration", "30"),
+        ("expiration", "idle_timeout_scope", "30"),
         ("groups.N.portmap", "\"127.0.0.11\""),
         ("udp_ports", "[53]"),
         ("groups.N.healthchecks[].timeout", "0.25"),

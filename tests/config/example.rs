@@ -49,8 +49,11 @@ fn every_line_of_the_example_works_without_its_comment_sign() {
     assert_eq!(config.peers.len(), 2);
     assert_eq!(config.groups[2].healthchecks.len(), 2);
     let warnings = lines(&warnings);
-    let is_expected =
-        |line: &String| line.contains("cannot reach") || line.contains("http_tls is false");
+    let is_expected = |line: &String| {
+        line.contains("cannot reach")
+            || line.contains("http_tls is false")
+            || line.contains("accept_proxy_optional_from is not set")
+    };
     assert!(warnings.iter().all(is_expected), "{warnings:#?}");
 }
 
