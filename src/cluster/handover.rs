@@ -4,13 +4,16 @@
 //! in the new one, after the connections have moved. For the other nodes this is a quick restart of
 //! a follower.
 
+use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
 use tcpffee_raft::driver::boot_time;
 
-use super::{Cluster, ClusterView};
+use super::identity::node_id;
+use super::{Cluster, ClusterView, raft_group};
+use crate::config::{Config, KeyType};
 use crate::stick_table::replicated::node::NodeCounts;
 use crate::util::histogram::Buckets;
 
@@ -27,7 +30,48 @@ pub struct ClusterCounts {
     leader_changes: [u64; 2],
 }
 
+/// What the new process must have in its configuration, or it could not work with the other nodes.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Requirements {
+    members: BTreeSet<String>,
+    shared_settings: String,
+}
+
+impl Requirements {
+    /// Checks the configuration of the new process.
+    ///
+    /// # Errors
+    /// What differs, and what to do.
+    pub fn check(&self, config: &Config, key_type: KeyType) -> Result<(), String> {
+        if raft_group::shared_settings(config, key_type).text != self.shared_settings {
+            return Err("the file has other networks for the PROXY protocol than the cluster; reload all nodes first".to_owned());
+        }
+        let peers = config
+            .peers
+            .iter()
+            .map(|peer| node_id(peer.mac_address).to_string());
+        match self.members.difference(&peers.collect()).next() {
+            Some(id) => Err(format!(
+                "{id} is a member of the cluster, but not in [[peers]]; finish that change first"
+            )),
+            None => Ok(()),
+        }
+    }
+}
+
 impl Cluster {
+    /// For the new process.
+    pub fn requirements(&self) -> Requirements {
+        let statuses = [&self.stick_table, &self.healthchecks].map(|it| it.status());
+        let members = statuses
+            .iter()
+            .flat_map(|it| it.voters.iter().chain(&it.learners));
+        Requirements {
+            members: members.map(ToString::to_string).collect(),
+            shared_settings: self.shared_settings.text.clone(),
+        }
+    }
+
     /// Moves leadership to another node, if there is one.
     ///
     /// # Errors
@@ -42,25 +86,27 @@ impl Cluster {
         let led = members.into_iter().filter(|it| it.handle.step_down());
         let led: Vec<_> = led.collect();
         // If this fails, the stop of Raft tries again.
-        settles(|| {
+        settles(SETTLE_TIMEOUT, || {
             led.iter()
                 .all(|it| it.status().leader.is_some_and(|id| id != self.own))
         });
-        match self.await_leases() {
+        match self.await_leases(SETTLE_TIMEOUT) {
             true => Ok(()),
             false => Err("no leader of the cluster answers; try again when one does".to_owned()),
         }
     }
 
-    /// Waits a moment until this node answers clients. Returns whether it does.
-    pub fn await_leases(&self) -> bool {
+    /// Waits until this node answers clients. Returns whether it does.
+    pub fn await_leases(&self, timeout: Duration) -> bool {
         let checks = self.checks_lease();
-        settles(|| self.node.is_settled() && checks.until(boot_time()).is_some())
+        settles(timeout, || {
+            self.node.is_settled() && checks.until(boot_time()).is_some()
+        })
     }
 }
 
-fn settles(condition: impl Fn() -> bool) -> bool {
-    let deadline = Instant::now() + SETTLE_TIMEOUT;
+fn settles(timeout: Duration, condition: impl Fn() -> bool) -> bool {
+    let deadline = Instant::now() + timeout;
     while !condition() {
         if Instant::now() >= deadline {
             return false;

@@ -47,7 +47,7 @@ use runtime::NodeRuntime;
 use sync::{ClusterSync, HealthStatuses, SyncHandle};
 
 pub use form_command::{FormTarget, form};
-pub use handover::ClusterCounts;
+pub use handover::{ClusterCounts, Requirements};
 pub use peers::{hosts_by_id, names_to_resolve};
 pub use raft_group::{RaftMember, SecretFileError};
 pub use start::{Parts, PreparedCluster, StartError};

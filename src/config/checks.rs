@@ -38,10 +38,14 @@ fn networks(top: &Table<'_>, config: &Config) {
     ] {
         let Some(entry) = top.get(key) else { continue };
         if networks.iter().any(is_everybody) {
-            entry.warn(
-                "every client can claim any address in its header, and clients without a header are \
-                 reset; list only the load balancers in front",
-            );
+            let others = match key {
+                "accept_proxy_from" => ", and clients without a header are reset",
+                _ => "",
+            };
+            entry.warn(format!(
+                "every client can claim any address in its header{others}; list only the load \
+                 balancers in front"
+            ));
         }
         if let Some(network) = networks.iter().find(|from| is_denied(from)) {
             entry.warn(format!(

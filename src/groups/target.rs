@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use super::addresses::{AddressClaim, NameAddresses, in_common_order};
 use crate::config::{GroupId, TargetAddr, UnixPath};
 use crate::net::address::Endpoint;
+use crate::util::clock::Millis;
 
 /// One target of a group, with the address that it has in this generation. When a name gets another
 /// address, a new generation begins.
@@ -171,6 +172,8 @@ pub struct TargetState {
     /// The target, as written in the portmap.
     pub configured: TargetAddr,
     failed_connects: AtomicU64,
+    /// In [`Millis`]; zero: never.
+    failed_at_ms: AtomicU64,
     is_reported: AtomicBool,
     /// The addresses of its host name, shared by all ports.
     name: Option<Arc<NameAddresses>>,
@@ -187,6 +190,7 @@ impl TargetState {
             group,
             configured,
             failed_connects: AtomicU64::new(0),
+            failed_at_ms: AtomicU64::new(0),
             is_reported: AtomicBool::new(false),
             name,
         }
@@ -194,7 +198,8 @@ impl TargetState {
 
     /// Counts a failed connect. True: report the target to the health checks. False: it is reported
     /// already, and has not been checked since.
-    pub fn note_failed_connect(&self) -> bool {
+    pub fn note_failed_connect(&self, now: Millis) -> bool {
+        self.failed_at_ms.store(now.0, Ordering::Relaxed);
         self.failed_connects.fetch_add(1, Ordering::Relaxed);
         self.note_doubt()
     }
@@ -203,6 +208,11 @@ impl TargetState {
     /// [`TargetState::note_failed_connect`].
     pub fn note_doubt(&self) -> bool {
         !self.is_reported.swap(true, Ordering::AcqRel)
+    }
+
+    /// Whether a connect has failed after this time.
+    pub fn has_failed_since(&self, time: Millis) -> bool {
+        self.failed_at_ms.load(Ordering::Relaxed) > time.0
     }
 
     /// Reports the next failed connect again.
@@ -229,10 +239,10 @@ mod tests {
     fn every_failed_connect_is_counted_but_reported_once_until_the_next_check() {
         let address = "127.0.0.1:80".parse().expect("it is an address");
         let target = TargetState::new(GroupId(1), TargetAddr::Socket(address), None);
-        assert!(target.note_failed_connect());
-        assert!(!target.note_failed_connect());
+        assert!(target.note_failed_connect(Millis(1)));
+        assert!(!target.note_failed_connect(Millis(1)));
         target.forget_report();
-        assert!(target.note_failed_connect());
+        assert!(target.note_failed_connect(Millis(1)));
         assert_eq!(target.failed_connects(), 3);
     }
 

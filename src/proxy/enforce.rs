@@ -42,6 +42,7 @@ impl Worker {
     fn enforce(&mut self) {
         self.next_drain_check = None;
         self.reroute_queued();
+        self.arm_udp_timers();
         let generation = Rc::clone(&self.generation);
         let concerned: HashMap<GroupId, &Group> = generation
             .groups

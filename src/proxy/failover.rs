@@ -214,7 +214,7 @@ impl Worker {
     pub fn target_failed(&self, upstream: &Upstream<'_>, endpoint: &Endpoint, error: Errno) {
         self.counters().connect_failures.add(1);
         let target = &upstream.target.state;
-        self.report(target, target.note_failed_connect());
+        self.report(target, target.note_failed_connect(self.now));
         if let Some(left_out) = TARGET_FAILED.admit(self.now) {
             let why = match (endpoint, error) {
                 (Endpoint::Unix(_), Errno::TIMEDOUT) => "its backlog is full".to_owned(),

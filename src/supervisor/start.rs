@@ -186,12 +186,15 @@ impl Supervisor {
         let lookup = |host: &str| addresses_of(&names, host);
         let proxy = Proxy::start(config.clone(), parts, checks, &lookup)?;
 
-        let mut counted_before = None;
+        let start_watchdog =
+            || Watchdog::start(&service_manager, &watched_loops).map_err(StartError::Watchdog);
+        let (mut counted_before, mut watchdog) = (None, None);
         if let Some(old) = &old {
             old.take_connections(&proxy, mode.table(), &event_log, &names)?;
             pid_file.take_over();
             let (checks, statistics) = old.await_release().unzip();
             service_manager.set_main(true);
+            watchdog = Some(start_watchdog()?); // the service is being watched already
             prepared.restore(checks_path, checks)?;
             counted_before = statistics;
         }
@@ -235,11 +238,8 @@ impl Supervisor {
         if let Some(old) = &old {
             ready += &format!("; upgraded from {}", old.version());
             // Until then the node would report itself as unhealthy, and lose its traffic.
-            if mode
-                .cluster()
-                .is_some_and(|cluster| !cluster.await_leases())
-            {
-                log::warn!("no leader of the cluster has answered since the upgrade; clients wait");
+            if let Some(cluster) = mode.cluster() {
+                old.await_cluster(cluster);
             }
             control.take_over(&pid_file);
         }
@@ -254,8 +254,7 @@ impl Supervisor {
         )
         .map_err(StartError::StatisticsThread)?;
         let (watched, wakeups) = watched_loops.register_channel("supervisor");
-        let watchdog =
-            Watchdog::start(&service_manager, &watched_loops).map_err(StartError::Watchdog)?;
+        let watchdog = watchdog.map_or_else(start_watchdog, Ok)?;
         drop(progress);
         log::info!("{ready}");
         event_log.note(EventKind::Process, false, &*ready);

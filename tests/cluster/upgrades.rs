@@ -92,3 +92,31 @@ fn a_node_without_a_leader_is_not_upgraded() {
     assert!(answer.text.contains("no leader"), "{}", answer.text);
     client::exchange(&open, b"still here").unwrap();
 }
+
+#[test]
+#[ignore = "takes long, needs root"]
+fn a_node_that_could_not_rejoin_is_not_upgraded() {
+    let config = ClusterConfig::new(&ALL, 4);
+    let mut cluster = TestCluster::new(3, 4, config.clone()).unwrap();
+    cluster.node(1).use_small_disk(256 * 1024 * 1024);
+    cluster.start(&ALL);
+    let ((_, open), node) = (cluster.open(0, 1), cluster.node(1));
+    let expect_failure = |config: ClusterConfig, reason| {
+        std::fs::write(node.path("tcpffee.toml"), config.for_node(1).text()).unwrap();
+        let answer = node.subcommand(&["upgrade"]);
+        assert!(
+            answer.code == 6 && answer.text.contains(reason),
+            "{answer:?}"
+        );
+        client::exchange(&open, b"still here").unwrap();
+    };
+    expect_failure(config.clone().peers(&[1, 2]), "not in [[peers]]");
+    expect_failure(
+        config
+            .clone()
+            .set("accept_proxy_optional_from", "192.0.2.1"),
+        "reload all nodes",
+    );
+    node.fill_disk();
+    expect_failure(config, "No space left");
+}

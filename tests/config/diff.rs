@@ -21,6 +21,7 @@ const NEW_CONNECTIONS: &[&str] = &[
     "first_message_ports",
     "groups.N.send_proxy",
     "accept_proxy_from",
+    "accept_proxy_optional_",
     "bind_source",
     "groups.N.transparent",
     "groups.N.portmap",
@@ -30,6 +31,7 @@ fn takes_effect(pattern: &str) -> TakesEffect {
     let among = |list: &[&str]| list.iter().any(|start| pattern.starts_with(start));
     match () {
         () if among(RESTART) => TakesEffect::Restart,
+        () if pattern == "idle_timeout_scope" => TakesEffect::Live,
         () if among(NEW_CONNECTIONS) => TakesEffect::NewConnections,
         () => TakesEffect::Live,
     }
@@ -58,7 +60,7 @@ fn table_of(pattern: &'static str) -> (&'static str, &'static str) {
 fn file(pattern: &'static str, value: Option<&str>) -> String {
     let mut settings = vec![
         ("ports", "[5280, 5281]"),
-        ("expiration", "idle_timeout_scope", "30"),
+        ("expiration", "30"),
         ("groups.N.portmap", "\"127.0.0.11\""),
         ("udp_ports", "[53]"),
         ("groups.N.healthchecks[].timeout", "0.25"),

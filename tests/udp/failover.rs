@@ -87,3 +87,16 @@ fn sessions_shorter_than_connect_timeout_free_their_client_from_such_a_server_to
         !scene.servers[1].arrivals().is_empty()
     });
 }
+
+#[test]
+fn an_idle_session_does_not_tie_its_client_to_a_dead_server() {
+    let mut scene = Scene::new(2);
+    let settings = scene.settings().check(0, "interval = 1\nfall = 1");
+    let proxy = Proxy::start(&settings.set("connect_timeout", 30));
+    let idle = scene.client(1, PORT);
+    assert_eq!(idle.ask(), "g0");
+    scene.stop_first();
+    scene.fleet.backends[0].stop_listening();
+    assert_eq!(scene.fleet.served_by(1, PORT), "g1");
+    assert_eq!(ended(&proxy, &idle).end, "target_lost");
+}

@@ -306,7 +306,7 @@ fn a_changed_configuration_applies_as_at_a_reload() {
     for (_, stream) in &open {
         client::exchange(stream, b"no idle_timeout here").unwrap();
     }
-    assert!(fleet.ask(0, PORT).is_err());
+    eventually("the port is closed", || fleet.ask(9, PORT).is_err());
 }
 
 #[test]

@@ -162,3 +162,12 @@ fn process_one_of_a_container_refuses() {
     );
     assert_eq!(fleet.served_by(0, PORT), "g0");
 }
+
+#[test]
+fn a_state_folder_that_cannot_be_used_is_noticed_in_time() {
+    let serving = Serving::start();
+    let lock = serving.proxy.state().path("stick_table.lock");
+    std::fs::remove_file(&lock).unwrap();
+    std::fs::create_dir(&lock).unwrap();
+    serving.expect_failure(6, "stick_table.lock");
+}

@@ -215,3 +215,14 @@ fn the_service_manager_follows_to_the_new_process() {
     manager.wait_after(manager.mark() + 1, "the watchdog", |it| it.has("WATCHDOG"));
     assert!(!manager.notifications().iter().any(|it| it.has("STOPPING")));
 }
+
+#[test]
+fn a_group_that_comes_back_counts_its_open_connections() {
+    let mut serving = Serving::start();
+    let all = serving.fleet.settings.clone();
+    for settings in [all.clone().without_group(2), all] {
+        serving.proxy.write_config(&settings.text());
+        serving.proxy.upgrade();
+    }
+    assert_eq!(api(&serving.proxy, "groups", "/2/connections"), 10);
+}

@@ -11,7 +11,7 @@ use super::session::{
     HandedAssignment, HandedClient, HandedSession, HandedTarget, Stage, Timeouts,
 };
 use super::{HandedSessions, result_of};
-use crate::config::{GroupId, UnixPath};
+use crate::config::UnixPath;
 use crate::groups::{GroupCounters, SlotResult, Waiter};
 use crate::net::address::Endpoint;
 use crate::net::channel::{Incoming, invalid};
@@ -187,8 +187,7 @@ impl Worker {
     }
 
     fn adopt_assignment(&mut self, session: &mut Session, handed: HandedAssignment) {
-        let stick_id = handed.stick_id.unwrap_or(GroupId(u32::MAX));
-        let group = session.generation.groups.id_for_stick_id(stick_id);
+        let group = session.generation.groups.id_for_stick_id(handed.stick_id);
         let stick = match &handed.entry {
             Some(entry) => self
                 .shared

@@ -80,8 +80,7 @@ pub struct HandedTarget {
 
 #[derive(Debug, Serialize, Deserialize)]
 pub struct HandedAssignment {
-    /// `None`: the group is not configured any more.
-    pub stick_id: Option<GroupId>,
+    pub stick_id: GroupId,
     pub entry: Option<UsedEntry>,
     pub created: bool,
 }
@@ -175,7 +174,7 @@ impl Worker {
             port: session.listened(),
             message_key: session.message_key.clone(),
             assignment: session.assignment.map(|assignment| HandedAssignment {
-                stick_id: group.map(|group| group.stick_id()),
+                stick_id: group.map_or(assignment.group, |group| group.stick_id()),
                 entry: self.shared.sticks.describe(assignment.stick),
                 created: assignment.created,
             }),

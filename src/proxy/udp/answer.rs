@@ -25,6 +25,8 @@ use super::forward::is_refusal;
 
 /// How often an unanswered session has its entry confirmed within `expiration`, at least.
 const CHECKS_PER_EXPIRATION: u32 = 6;
+/// How long a server may be silent if it fails its checks and refuses others on the same port.
+const DEAD_SERVER_PATIENCE: Duration = Duration::from_secs(1);
 /// The longest `udp_timeout` while the process stops. No client says that it has finished, so every
 /// stop would take the whole timeout.
 const TIMEOUT_AT_STOP: Duration = Duration::from_secs(2);
@@ -132,9 +134,7 @@ impl Worker {
         let is_idle = client.last_datagram + timeout <= self.now;
         // A client that keeps sending would stay with a dead server for ever. Silence alone proves
         // nothing, but together with the group's status it does.
-        let group = session.assigned_group();
-        let group = group.and_then(|group| self.generation.groups.by_stick_id(group.stick_id()));
-        let fails_checks = |group: &Group| group.health.status() != Status::Up;
+        let group = self.group_in_force(session);
         let is_late = client.connected + session.generation.config.connect_timeout <= self.now;
         if client.last_answer.is_none() && (is_late || is_idle) && group.is_some_and(fails_checks) {
             return self.target_refused(id, Errno::TIMEDOUT);
@@ -144,7 +144,16 @@ impl Worker {
         }
         if let Some(answered) = client.last_answer {
             let is_out = group.is_none_or(|it| fails_checks(it) || !it.status().is_usable());
-            if is_out && answered + timeout <= self.now {
+            // An idle session gets no refusal of its own, and would tie its client to the dead server.
+            let upstream = Upstream::of(session, &session.generation);
+            let is_dead = group.is_some_and(fails_checks)
+                && upstream.is_some_and(|it| it.target.state.has_failed_since(answered));
+            let patience = if is_dead {
+                DEAD_SERVER_PATIENCE.min(timeout)
+            } else {
+                timeout
+            };
+            if is_out && answered + patience <= self.now {
                 return Err(End::TargetLost);
             }
         } else {
@@ -170,11 +179,34 @@ impl Worker {
             .connect_timeout
             .min(config.expiration / CHECKS_PER_EXPIRATION);
         let check = match client.last_answer {
+            Some(_) if self.group_in_force(session).is_some_and(fails_checks) => {
+                self.now + DEAD_SERVER_PATIENCE
+            }
             Some(answered) if answered + timeout > self.now => answered + timeout,
             _ => self.now + pause,
         };
         let next = check.min(client.last_datagram + timeout);
         self.timers.arm(&mut self.sessions, id.index, next);
+    }
+
+    /// Brings the timers of forwarding sessions forward, if their deadlines have changed.
+    pub fn arm_udp_timers(&mut self) {
+        let ids: Vec<SessionId> = self.udp.sessions.values().copied().collect();
+        for id in ids {
+            if matches!(self.sessions[id].state, State::Forwarding) {
+                let before = self.sessions[id].timer.deadline();
+                self.arm_udp_timer(id);
+                if let Some(earlier) = before.min(self.sessions[id].timer.deadline()) {
+                    self.timers.arm(&mut self.sessions, id.index, earlier);
+                }
+            }
+        }
+    }
+
+    fn group_in_force(&self, session: &Session) -> Option<&Group> {
+        self.generation
+            .groups
+            .by_stick_id(session.assigned_group()?.stick_id())
     }
 
     fn udp_timeout(&self, session: &Session) -> Duration {
@@ -185,4 +217,8 @@ impl Worker {
             false => timeout.min(TIMEOUT_AT_STOP),
         }
     }
+}
+
+fn fails_checks(group: &Group) -> bool {
+    group.health.status() != Status::Up
 }

@@ -16,7 +16,7 @@ use mio::unix::SourceFd;
 use crate::net::address::Port;
 use crate::net::sys;
 use crate::proxy::accept::LISTENERS_PER_TURN;
-use crate::proxy::session::{ClientSide, Session, State};
+use crate::proxy::session::{ClientSide, Session};
 use crate::proxy::sockets::datagrams::{BATCH, Packet, Receiver};
 use crate::proxy::sockets::udp_ports::UdpPort;
 use crate::proxy::worker::arena::Subject;
@@ -156,11 +156,7 @@ impl Worker {
         self.udp.listeners.next_look = Some(self.now);
         if !self.shared.is_accepting.load(Ordering::Relaxed) {
             // Their timeout is shorter from now on.
-            for id in self.sessions.ids() {
-                if matches!(self.sessions[id].state, State::Forwarding) {
-                    self.arm_udp_timer(id);
-                }
-            }
+            self.arm_udp_timers();
         }
     }
 

@@ -92,6 +92,7 @@ pub struct Process {
     workers: usize,
     open_descriptors: usize,
     fixed_settings: FixedSettings,
+    cluster: Option<crate::cluster::Requirements>,
     /// The host names that have an address.
     resolved: BTreeSet<String>,
     pid_file: Descriptor,

@@ -1,11 +1,12 @@
 //! The new process of an upgrade. [`Supervisor::start`](crate::supervisor::Supervisor::start) calls
 //! these steps in the place of opening ports and reading saved state.
 
+use std::fs::{self, File};
 use std::io;
 use std::net::TcpListener;
 use std::os::fd::AsFd;
 use std::os::unix::net::UnixStream;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use rustix::process::Signal;
@@ -13,6 +14,7 @@ use tcpffee_raft::driver::boot_time;
 
 use super::program::{CHANNEL_VARIABLE, OtherProcess};
 use super::{ANSWER_TIMEOUT, FORMAT, Failure, FromNew, FromOld, Process, VERSION, fixed_settings};
+use crate::cluster::Cluster;
 use crate::config::{Config, Environment};
 use crate::control::pid_file::PidFile;
 use crate::health::HandedChecks;
@@ -24,9 +26,12 @@ use crate::stick_table::{Table, TableCopy};
 use crate::supervisor::{addresses_of, host_names};
 use crate::util::clock::Clock;
 use crate::util::event_log::EventLog;
+use crate::util::state_file::lock_file_path;
 
 /// How long to wait for the old process before the commit. It may have to wait for its cluster.
 const PREPARE_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long a node may take to find its leader and apply the log.
+const REJOIN_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long the kernel may take to end the old process, with all its sockets.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -42,6 +47,12 @@ pub enum TakeOverError {
     /// Clients would lose a server that the old process can still reach.
     #[error("{0} cannot be looked up now; try again when the name server answers")]
     Unresolved(String),
+    /// The node would lose its cluster.
+    #[error("{0}")]
+    Cluster(String),
+    /// The start would fail after the commit.
+    #[error("cannot write {0}: {1}; the new process could not start")]
+    Unwritable(PathBuf, io::Error),
     /// The connections would not fit.
     #[error(
         "the running process has {open} descriptors open, but the new one may open only {limit}; \
@@ -139,6 +150,12 @@ impl OldProcess {
         if !changes.is_empty() {
             return Err(TakeOverError::NeedsRestart(changes.join("; ")));
         }
+        if let Some(cluster) = &self.about.cluster {
+            cluster
+                .check(config, environment.key_type)
+                .map_err(TakeOverError::Cluster)?;
+        }
+        check_writable(environment, self.about.cluster.is_some())?;
         let mut needed = (&host_names(config) & &self.about.resolved).into_iter();
         if let Some(host) = needed.find(|host| addresses_of(names, host).is_empty()) {
             return Err(TakeOverError::Unresolved(host));
@@ -255,11 +272,38 @@ impl OldProcess {
         None
     }
 
+    /// Waits until the node answers clients again. If it does not, the command fails, so that nobody
+    /// goes on to the next node; this process keeps its connections, and keeps trying.
+    pub(in crate::supervisor) fn await_cluster(&self, cluster: &Cluster) {
+        if !cluster.await_leases(REJOIN_TIMEOUT) {
+            let reason = "no leader of the cluster has answered since the upgrade";
+            log::error!("{reason}");
+            self.report(Failure::because(reason));
+        }
+    }
+
     /// Tells the old process that the upgrade is complete.
     pub(in crate::supervisor) fn dismiss(&self) {
         // It may have ended.
         let _ = self.channel.send(&FromNew::Started);
     }
+}
+
+/// Tries the writes that the rest of the start cannot do without.
+fn check_writable(environment: &Environment, is_clustered: bool) -> Result<(), TakeOverError> {
+    /// More than Raft writes at its start.
+    const PROBE_BYTES: usize = 1 << 20;
+    let lock = lock_file_path(&environment.stick_table_save_path);
+    let opened = File::options().append(true).create(true).open(&lock);
+    opened.map_err(|error| TakeOverError::Unwritable(lock, error))?;
+    if !is_clustered {
+        return Ok(());
+    }
+    let probe = environment.raft_path.join("upgrade-probe");
+    let written = fs::write(&probe, vec![0; PROBE_BYTES]);
+    written
+        .and(fs::remove_file(&probe))
+        .map_err(|error| TakeOverError::Unwritable(probe, error))
 }
 
 fn out_of_order() -> TakeOverError {

@@ -39,7 +39,7 @@ pub(in crate::supervisor) struct Committed {
 }
 
 impl Failure {
-    fn because(reason: impl Into<String>) -> Failure {
+    pub(super) fn because(reason: impl Into<String>) -> Failure {
         Failure {
             reasons: vec![reason.into()],
             needs_restart: false,
@@ -173,6 +173,7 @@ impl Supervisor {
             workers,
             open_descriptors: proxy::open_descriptors(),
             fixed_settings: fixed_settings(config, &self.environment, workers, node),
+            cluster: self.mode.cluster().map(|cluster| cluster.requirements()),
             resolved,
             pid_file: attached.descriptor(&self.pid_file),
             statistics_listener: attached.descriptor(&self.statistics_listener),
@@ -258,7 +259,8 @@ impl Supervisor {
                 0
             }
             Err(Failure { reasons, .. }) => {
-                let text = "the new process has taken over the connections, but did not finish its start; if it has ended, start tcpffee again";
+                let text = "the new process has taken over the connections, but does not serve; see \
+                            `tcpffee status`, and if it has ended, start tcpffee again";
                 log::error!("{text}: {}", reasons.join("; "));
                 reply.failed(text, reasons);
                 EXIT_FAILED
