@@ -28,6 +28,8 @@ pub struct Addresses {
     first_port: u16,
     /// Which of several balancers with the same ports.
     balancer: u8,
+    /// Added to the last byte of the addresses of balancers and servers.
+    shift: u8,
 }
 
 impl Addresses {
@@ -40,6 +42,7 @@ impl Addresses {
                 network,
                 first_port,
                 balancer: 0,
+                shift: 0,
             };
             if addresses.are_free() {
                 return Ok(addresses);
@@ -51,6 +54,7 @@ impl Addresses {
                 network,
                 first_port: FIRST_PORT,
                 balancer: 0,
+                shift: 0,
             }
             .proxy()
         )
@@ -69,9 +73,17 @@ impl Addresses {
         Addresses { balancer, ..self }
     }
 
+    /// The same with another balancer, below 10, that has its own servers too.
+    pub fn apart(self, nth: u8) -> Addresses {
+        Addresses {
+            shift: 20 * nth,
+            ..self
+        }
+    }
+
     /// The balancer's address.
     pub fn proxy(&self) -> Ipv4Addr {
-        Ipv4Addr::new(127, self.network, 0, 1 + self.balancer)
+        Ipv4Addr::new(127, self.network, 0, self.shift + 1 + self.balancer)
     }
 
     /// First and last listened port.
@@ -99,8 +111,8 @@ impl Addresses {
 
     /// The host of each group.
     pub fn groups(&self) -> impl Iterator<Item = Ipv4Addr> + use<> {
-        let network = self.network;
-        (0..GROUPS).map(move |group| Ipv4Addr::new(127, network, 0, 11 + group))
+        let (network, first) = (self.network, self.shift + 11);
+        (0..GROUPS).map(move |group| Ipv4Addr::new(127, network, 0, first + group))
     }
 
     /// Every target of every group.

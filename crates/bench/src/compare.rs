@@ -1,6 +1,6 @@
 //! `compare`: measures all balancers with all workloads, in alternating rounds.
 
-use anyhow::ensure;
+use anyhow::{Context, ensure};
 
 use crate::addresses::Addresses;
 use crate::balancer::Balancer;
@@ -9,7 +9,7 @@ use crate::cores::{self, Cores};
 use crate::process;
 use crate::sample::Sample;
 use crate::table::{self, Results};
-use crate::workload::Workload;
+use crate::workload::{Trial, Workload};
 
 const ROUNDS: u32 = 5;
 const QUICK_ROUNDS: u32 = 2;
@@ -36,14 +36,19 @@ pub fn run(options: &CompareOptions) -> anyhow::Result<()> {
     for round in 0..rounds {
         for &workload in &workloads {
             // Each round starts with another balancer.
-            for at in 0..balancers.len() {
-                let balancer = &balancers[(at + round as usize) % balancers.len()];
-                if !workload.suits(balancer.name) {
-                    continue;
+            let mut order: Vec<_> = balancers
+                .iter()
+                .filter(|it| workload.suits(it.name))
+                .collect();
+            let count = order.len().max(1);
+            order.rotate_left(round as usize % count);
+            let at_once = if workload.turns() > 1 { count } else { 1 };
+            for together in order.chunks(at_once) {
+                let samples = measure(workload, together, addresses, cores)?;
+                for (balancer, sample) in together.iter().zip(samples) {
+                    print_sample(round, rounds, workload, balancer.name, &sample);
+                    results.add(workload, balancer.name, sample);
                 }
-                let sample = workload.measure(balancer, &addresses, cores)?;
-                print_sample(round, rounds, workload, balancer.name, &sample);
-                results.add(workload, balancer.name, sample);
             }
         }
     }
@@ -52,6 +57,33 @@ pub fn run(options: &CompareOptions) -> anyhow::Result<()> {
     let errors = results.errors();
     ensure!(errors == 0, "{errors} connections failed");
     Ok(())
+}
+
+/// Runs the balancers side by side, and gives them the work in turns.
+fn measure(
+    workload: Workload,
+    balancers: &[&Balancer],
+    addresses: Addresses,
+    cores: Cores,
+) -> anyhow::Result<Vec<Sample>> {
+    let count = balancers.len();
+    let what = |at: usize| {
+        format!(
+            "{} through {}",
+            workload.title(),
+            balancers[at].name.as_str()
+        )
+    };
+    let addresses: Vec<_> = (0..count).map(|at| addresses.apart(at as u8)).collect();
+    let start = |at: usize| Trial::start(workload, balancers[at], &addresses[at], cores);
+    let trials = (0..count).map(|at| start(at).with_context(|| what(at)));
+    let mut trials: Vec<_> = trials.collect::<Result<_, _>>()?;
+    for _ in 0..workload.turns() {
+        for (at, trial) in trials.iter_mut().enumerate() {
+            trial.take_turn().with_context(|| what(at))?;
+        }
+    }
+    trials.into_iter().map(Trial::finish).collect()
 }
 
 fn balancers(options: &CompareOptions) -> anyhow::Result<Vec<Balancer>> {

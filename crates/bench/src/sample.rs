@@ -26,6 +26,21 @@ pub struct Sample {
     pub errors: u64,
 }
 
+impl Sample {
+    /// The result of equal turns. Memory and errors are totals, so those of the last turn count.
+    pub fn of_turns(turns: &[Sample]) -> Sample {
+        let mean = |of: fn(&Sample) -> f64| turns.iter().map(of).sum::<f64>() / turns.len() as f64;
+        Sample {
+            cost: mean(|turn| turn.cost),
+            rate: mean(|turn| turn.rate.recip()).recip(),
+            system_share: mean(|turn| turn.system_share),
+            proxy_busy: mean(|turn| turn.proxy_busy),
+            load_busy: mean(|turn| turn.load_busy),
+            ..*turns.last().expect("every workload has a turn")
+        }
+    }
+}
+
 /// A measurement in progress.
 #[derive(Debug)]
 pub struct Measurement {

@@ -167,12 +167,6 @@ impl<'a> Exchange<'a> {
         self.run(|_| Instant::now() >= end)
     }
 
-    /// Closes all connections. Returns when the servers have seen the last one close.
-    pub fn release(&mut self) -> anyhow::Result<()> {
-        self.clients.clear();
-        self.run(|exchange| exchange.served.is_empty())
-    }
-
     fn open_all(&mut self, total: u64, at_once: usize) {
         self.to_open = total;
         for _ in 0..at_once {
