@@ -1,6 +1,14 @@
 //! Starts a node of a cluster, in two steps. The first touches neither the logs nor the ports of
 //! Raft, which the old process of an upgrade still uses.
 
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use tcpffee_raft::driver;
+use tcpffee_raft::ids::NodeId;
+use tcpffee_raft::lease::LeaseWriter;
+use tcpffee_raft::wire::secrets::Secrets;
+
 use super::events::EventRecorder;
 use super::identity::{LocalMacs, NodeIdError, node_id, own_peer};
 use super::peers::{NodeNames, PeerAddresses};
@@ -17,12 +25,6 @@ use crate::stick_table::replicated::node::{Identity, Node};
 use crate::stick_table::replicated::{Replica, machine};
 use crate::util::event_log::EventLog;
 use crate::util::watched_loops::WatchedLoops;
-use std::path::PathBuf;
-use std::sync::Arc;
-use tcpffee_raft::driver;
-use tcpffee_raft::ids::NodeId;
-use tcpffee_raft::lease::LeaseWriter;
-use tcpffee_raft::wire::secrets::Secrets;
 
 /// Why a node of a cluster does not start.
 #[derive(Debug, thiserror::Error)]

@@ -1,11 +1,13 @@
 //! One direction over real sockets, without an event loop: both sockets count as ready.
 
-use super::*;
-use crate::proxy::sockets::pipes::PIPE_BYTES;
-use rustix::net::sockopt;
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::time::{Duration, Instant};
+
+use rustix::net::sockopt;
+
+use super::*;
+use crate::proxy::sockets::pipes::PIPE_BYTES;
 
 /// A connection: the far end, and the near end as the relay has it.
 fn pair() -> (TcpStream, Stream) {
@@ -228,10 +230,11 @@ fn unix_pair() -> (std::os::unix::net::UnixStream, Stream) {
 /// Where descriptors were sent along, a read ends there: short, although there is more.
 #[test]
 fn reading_goes_on_after_a_short_read_of_a_unix_socket() {
-    use rustix::net::{SendAncillaryBuffer, SendAncillaryMessage, sendmsg};
     use std::io::IoSlice;
     use std::mem::MaybeUninit;
     use std::os::fd::AsFd;
+
+    use rustix::net::{SendAncillaryBuffer, SendAncillaryMessage, sendmsg};
 
     for (mode, max_buffered) in [(MODES[0], 1 << 20), (MODES[1], 1 << 20), (MODES[0], 0)] {
         let mut rig = Rig::new(mode, max_buffered);

@@ -1,10 +1,10 @@
 //! What statistics see of connections, while they are open and after.
 
-use crate::net::address::Port;
 use std::collections::BTreeMap;
 use std::io::{Read, Write};
 
 use super::*;
+use crate::net::address::Port;
 
 #[test]
 fn open_connections_and_their_bytes_are_counted() {
