@@ -44,7 +44,11 @@ impl Requirements {
     /// What differs, and what to do.
     pub fn check(&self, config: &Config, key_type: KeyType) -> Result<(), String> {
         if raft_group::shared_settings(config, key_type).text != self.shared_settings {
-            return Err("the file has other networks for the PROXY protocol than the cluster; reload all nodes first".to_owned());
+            return Err(
+                "the file has other networks for the PROXY protocol than the cluster; \
+                        reload all nodes first"
+                    .to_owned(),
+            );
         }
         let peers = config
             .peers

@@ -1,4 +1,6 @@
 //! Finds slots by the hash of their key.
+//!
+//! A search here costs one cache miss. In `hashbrown` it costs two, which is slower with a million entries.
 
 /// Cells in a cache line.
 const LINE_CELLS: usize = 8;

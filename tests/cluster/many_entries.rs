@@ -1,4 +1,4 @@
-//! A large stick table: a wiped node gets it by snapshot while new keys are assigned.
+//! A large stick table: a wiped node gets it by snapshot, and an upgraded one reads it from its disk.
 
 use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};
@@ -30,26 +30,35 @@ fn longest<'a>(answers: impl Iterator<Item = &'a ConnectionResult>) -> Duration 
     waits.max().unwrap_or_default()
 }
 
-#[test]
-#[ignore = "takes long, needs root"]
-fn a_wiped_node_gets_many_entries_by_snapshot_while_keys_are_assigned() {
-    let count = scaled(100_000, 1_000_000);
-    let config = ClusterConfig::new(&ALL, GROUPS)
+fn started_with_entries(config: ClusterConfig, count: u32) -> Option<TestCluster> {
+    let config = config
         .set("expiration", 3_600)
         .set("stick_table_max_entries", 2_000_000);
-    let Some(mut cluster) = TestCluster::new(3, GROUPS, config) else {
-        return;
-    };
+    let mut cluster = TestCluster::new(3, GROUPS, config)?;
     let begin = Instant::now();
     let left = Duration::from_secs(3_600);
     saved_table::write(&cluster.node(1).path("stick_table"), &entries(count), left);
     cluster.start(&ALL);
-    let has_all =
-        |cluster: &TestCluster, node: usize| cluster.node(node).entries() >= u64::from(count);
     for node in ALL {
-        eventually(&format!("node {node} has them"), || has_all(&cluster, node));
+        wait_entries(&cluster, node, count);
     }
     println!("{count} entries on three nodes after {:?}", begin.elapsed());
+    Some(cluster)
+}
+
+fn wait_entries(cluster: &TestCluster, node: usize, count: u32) {
+    eventually(&format!("node {node} has the entries"), || {
+        cluster.node(node).entries() >= u64::from(count)
+    });
+}
+
+#[test]
+#[ignore = "takes long, needs root"]
+fn a_wiped_node_gets_many_entries_by_snapshot_while_keys_are_assigned() {
+    let count = scaled(100_000, 1_000_000);
+    let Some(mut cluster) = started_with_entries(ClusterConfig::new(&ALL, GROUPS), count) else {
+        return;
+    };
     for key in 0..30 {
         let group = cluster.group_of(key, ALL[key as usize % 3]);
         assert_eq!(group, key % GROUPS, "key {key}");
@@ -68,7 +77,7 @@ fn a_wiped_node_gets_many_entries_by_snapshot_while_keys_are_assigned() {
     let from = cluster.timeline.now();
     cluster.start(&[wiped]);
     cluster.wait_all_voters();
-    eventually("it has them again", || has_all(&cluster, wiped));
+    wait_entries(&cluster, wiped, count);
     let until = cluster.timeline.now();
     cluster.wait_served();
     let history = cluster.history();
@@ -113,4 +122,33 @@ fn a_wiped_node_gets_many_entries_by_snapshot_while_keys_are_assigned() {
         assert_eq!(group, key % GROUPS, "key {key} at node {wiped}");
     }
     cluster.assert_one_group_per_key();
+}
+
+#[test]
+#[ignore = "takes long, needs root"]
+fn known_clients_keep_their_servers_while_an_upgraded_node_reads_many_entries() {
+    // The fallback must not choose for clients whose entries are not read yet.
+    let config = ClusterConfig::new(&ALL, GROUPS)
+        .with(|settings| settings.unset("no_quorum"))
+        .set("no_quorum_after", 0.1)
+        .set("connect_timeout", 20);
+    let count = scaled(50_000, 1_000_000);
+    let mut cluster = started_with_entries(config, count).unwrap();
+    let mut load = ClientLoad::new(KNOWN, &ALL);
+    load.timeout = Duration::from_secs(20);
+    cluster.start_clients(load);
+    for node in ALL {
+        cluster.wait_served();
+        cluster.node_mut(node).upgrade();
+        assert_eq!(cluster.node(node).entries(), u64::from(count));
+    }
+    cluster.wait_served();
+    cluster.assert_one_group_per_key();
+    let results = cluster.history().results;
+    let unserved: Vec<_> = results.iter().filter(|it| !it.is_served()).collect();
+    assert!(unserved.is_empty(), "{unserved:?}");
+    println!(
+        "{count} entries: the longest wait is {:?}",
+        longest(results.iter())
+    );
 }

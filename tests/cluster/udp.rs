@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use crate::cluster::{ClusterConfig, TestCluster, network};
+use crate::cluster::{ClusterConfig, TestCluster, api, network};
 use crate::support::eventually;
 use crate::support::udp::{ONE_WAY, UdpClient, UdpServer, WHO};
 
@@ -130,4 +130,36 @@ fn sessions_go_on_through_upgrades_of_all_nodes() {
     assert!(unanswered.iter().all(|it| it.ask() == group));
     let senders: usize = servers.iter().map(|it| it.senders().len()).sum();
     assert_eq!(senders, 6);
+}
+
+#[test]
+#[ignore = "takes long, needs root"]
+fn a_check_with_steps_on_a_mapped_range_keeps_its_verdict_through_upgrades() {
+    let check = "protocol = 'udp'\ninterval = 0.5\nsteps = [{ send = 'who' }, { expect = 'good' }]";
+    let ip = network::server(0);
+    let portmap = format!("'5280-5281' = '{ip}'\n'udp/500-501' = '{ip}:600-601'");
+    let config = ClusterConfig::new(&ALL, 1)
+        .group_set(0, "portmap", portmap.parse::<toml::Table>().unwrap())
+        .with(|settings| settings.udp_ports(&[500, 501]).check(0, check));
+    let mut cluster = TestCluster::new(3, 1, config).unwrap();
+    let serve = |cluster: &TestCluster, name: &'static str| {
+        cluster
+            .network
+            .servers
+            .run(move || UdpServer::start(name, ip, &[600, 601]))
+    };
+    let good = serve(&cluster, "good");
+    cluster.start(&ALL);
+    drop(good);
+    let wrong = serve(&cluster, "wrong");
+    cluster.wait_status(&ALL, 0, "Draining");
+    for node in ALL {
+        cluster.node_mut(node).upgrade();
+        let status = api::group_status(cluster.network.node(node), node, 0);
+        assert_eq!(status.as_deref(), Some("Draining"));
+    }
+    drop(wrong);
+    let _good = serve(&cluster, "good");
+    cluster.wait_status(&ALL, 0, "Up");
+    assert_eq!(client(&cluster, 0, 2).ask(), "good");
 }

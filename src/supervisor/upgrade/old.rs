@@ -120,7 +120,8 @@ impl Supervisor {
         };
         if !formats.contains(&FORMAT) {
             return Err(Failure::needs_restart(format!(
-                "tcpffee {version} cannot read the state of {VERSION}: it reads the formats {formats:?}, not {FORMAT}"
+                "tcpffee {version} cannot read the state of {VERSION}: it reads the formats \
+                 {formats:?}, not {FORMAT}"
             )));
         }
         // Not the started process, if the program is a script.
