@@ -137,7 +137,7 @@ fn sessions_go_on_through_upgrades_of_all_nodes() {
 fn a_check_with_steps_on_a_mapped_range_keeps_its_verdict_through_upgrades() {
     let check = "protocol = 'udp'\ninterval = 0.5\nsteps = [{ send = 'who' }, { expect = 'good' }]";
     let ip = network::server(0);
-    let portmap = format!("'5280-5281' = '{ip}'\n'udp/500-501' = '{ip}:600-601'");
+    let portmap = format!("'5280-5281' = '{ip}:5280-5281'\n'udp/500-501' = '{ip}:600-601'");
     let config = ClusterConfig::new(&ALL, 1)
         .group_set(0, "portmap", portmap.parse::<toml::Table>().unwrap())
         .with(|settings| settings.udp_ports(&[500, 501]).check(0, check));
