@@ -123,7 +123,7 @@ fn cost_rows(text: &mut String, workload: Workload, names: &[BalancerName], resu
         );
         text.push('\n');
     }
-    if names.contains(&BalancerName::Other) && own.is_some() {
+    if names.contains(&BalancerName::Other) && own.is_some() && workload.goal() != Goal::Zero {
         let ratio = results.ratio(workload, BalancerName::Other);
         writeln!(text, "  tcpffee to other: {ratio:.3}").expect("a string takes all");
     }

@@ -37,7 +37,8 @@ pub struct Exchange<'a> {
     addresses: &'a Addresses,
     epoll: OwnedFd,
     listeners: Vec<TcpListener>,
-    served: Slab<OwnedFd>,
+    /// The servers' sockets, and whether each has carried data.
+    served: Slab<(OwnedFd, bool)>,
     clients: Slab<Client>,
     after_reply: AfterReply,
     /// Connections still to open.
@@ -268,20 +269,26 @@ impl<'a> Exchange<'a> {
             let entry = self.served.vacant_entry();
             let token = Token::Served(entry.key()).pack();
             epoll::add(&self.epoll, &socket, token, EventFlags::IN).context("watch a server")?;
-            entry.insert(socket);
+            entry.insert((socket, false));
         }
         Ok(())
     }
 
     /// Sends received bytes back, and closes the connection if the client has closed it.
     fn echo(&mut self, index: usize) {
-        let socket = self.served[index].as_fd();
+        let (socket, is_used) = &mut self.served[index];
+        let socket = (*socket).as_fd();
         let mut buffer = [0_u8; 4 * MESSAGE_BYTES];
         match recv(socket, &mut buffer, RecvFlags::empty()) {
             Ok((0, _)) => {
                 self.served.remove(index);
             }
+            // HAProxy may reset the empty connections by which its start was awaited.
+            Err(Errno::CONNRESET) if !*is_used => {
+                self.served.remove(index);
+            }
             Ok((length, _)) => {
+                *is_used = true;
                 let sent = send(socket, &buffer[..length], SendFlags::NOSIGNAL);
                 if sent != Ok(length) {
                     self.served.remove(index);
