@@ -171,6 +171,7 @@ impl Worker {
         direction.bytes += sent.bytes;
         session.count_bytes(before);
         datagrams.add(sent.datagrams);
+        self.udp.coalescing.note_batch(sent.datagrams);
         counters.datagrams_dropped.add(sent.dropped);
         if sent.datagrams > 0 {
             self.share_activity(id, self.now);

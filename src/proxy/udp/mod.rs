@@ -11,6 +11,7 @@
 //!   connection, an ICMP error for a refused one, and silence for the end.
 
 mod answer;
+mod coalescing; // larger batches for fast streams
 mod forward;
 mod handover; // a session at an upgrade
 mod listeners;
@@ -90,4 +91,5 @@ pub struct Udp {
     /// The session and the index of each of those packets.
     arrivals: Vec<(SessionId, usize)>,
     sender: Sender,
+    pub coalescing: coalescing::Coalescing,
 }

@@ -179,6 +179,11 @@ impl Worker {
             self.check_draining();
             self.look_for_room();
             self.sessions.recycle();
+            if let Some(delay) = self.udp.coalescing.end_turn(waiting, self.now)
+                && self.ready.is_empty()
+            {
+                std::thread::sleep(delay);
+            }
         }
     }
 
