@@ -168,10 +168,12 @@ fn serve_one(mut stream: &TcpStream) -> anyhow::Result<()> {
     stream.set_nonblocking(false).context("make it blocking")?;
     bound_waiting(stream).context("set time-outs")?;
     let mut request = [0; 9];
-    match stream.read(&mut request).context("read a request")? {
-        0 => return Ok(()),
-        length => stream
-            .read_exact(&mut request[length..])
+    match stream.read(&mut request) {
+        // The empty connections by which the balancer's start was awaited.
+        Ok(0) => return Ok(()),
+        Err(error) if error.kind() == std::io::ErrorKind::ConnectionReset => return Ok(()),
+        read => read
+            .and_then(|length| stream.read_exact(&mut request[length..]))
             .context("read a request")?,
     }
     let (kind, length) = request.split_first().context("a request has nine bytes")?;
