@@ -76,7 +76,26 @@ fn parse(text: &str) -> Option<SocketAddr> {
 mod tests {
     use std::net::{TcpListener, TcpStream};
 
+    use socket2::{Domain, Socket, Type};
+
     use super::*;
+
+    /// Connects from a port that no other socket has. connect(2) alone may choose a shared one.
+    fn connect_from_own_port(server: SocketAddr) -> TcpStream {
+        let bound = |address: SocketAddr| {
+            let socket = Socket::new(Domain::for_address(address), Type::STREAM, None).ok()?;
+            socket.bind(&address.into()).ok().map(|()| socket)
+        };
+        let client = (0..100).find_map(|_| {
+            let free = bound((Ipv6Addr::UNSPECIFIED, 0).into())?
+                .local_addr()
+                .ok()?;
+            bound((server.ip(), free.as_socket()?.port()).into())
+        });
+        let client = client.expect("a free port");
+        client.connect(&server.into()).expect("connect");
+        client.into()
+    }
 
     #[test]
     fn outgoing_connections_are_found_and_listeners_are_not() {
@@ -86,7 +105,7 @@ mod tests {
         ] {
             let listener = TcpListener::bind((ip, 0)).expect("bind");
             let server = listener.local_addr().expect("address");
-            let client = TcpStream::connect(server).expect("connect");
+            let client = connect_from_own_port(server);
             let port = client.local_addr().expect("address").port();
             assert_eq!(outgoing_connection(SocketAddr::new(ip, port)), Some(server));
             let any = match ip {
