@@ -236,7 +236,7 @@ impl Worker {
             return Ok(());
         }
         let shown: Vec<_> = addresses.iter().map(SocketAddr::to_string).collect();
-        let shown = format_args!(": {}", shown.join(" and "));
+        let shown = format!(": {}", shown.join(" and "));
         Err(self.refuse_with(id, end, &shown))
     }
 
