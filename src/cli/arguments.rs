@@ -6,13 +6,18 @@ use std::path::{Path, PathBuf};
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Args, CommandFactory, Parser, Subcommand, ValueHint};
 
+use super::exit;
 use super::sticks::SticksFilter;
 use crate::config::StateDir;
 use crate::config::environment::Instance;
 use crate::control::Order;
 
 /// Shown at the end of `--help`.
-const AFTER_HELP: &str = "\
+fn after_help() -> String {
+    [EXAMPLES, &exit::help(), MORE_HELP].join("\n\n")
+}
+
+const EXAMPLES: &str = "\
 Examples:
   tcpffee demo                        try it: the proxy in front of three small servers
   tcpffee check new.toml              check a configuration file before you use it
@@ -26,19 +31,9 @@ Examples:
   tcpffee sticks --ip 192.0.2.0/24    show which client belongs to which group
   tcpffee sticks remove 192.0.2.7     assign a client to a group again when it connects next
   tcpffee cluster form                show what forming a cluster by hand would do, and what is lost
-  tcpffee --name licences status      ask the service tcpffee@licences, one of several
+  tcpffee --name licences status      ask the service tcpffee@licences, one of several";
 
-Exit codes:
-  0  success
-  1  the configuration has errors, a request was refused, or `status`: the node is unhealthy
-  2  wrong usage of the command line
-  3  could not start: a port is taken, another process uses the PID file or the state, ...
-  4  no running process was found, or it did not answer
-  5  stopped, and open connections were cut
-  6  the upgrade failed; the old process continues
-  7  the upgrade needs a restart; the old process continues
-  101  internal error: a thread panicked
-
+const MORE_HELP: &str = "\
 Environment:
   TCPFFEE_CONFIG_PATH, TCPFFEE_STATE_DIR, TCPFFEE_KEY_TYPE, RUST_LOG and more: see
   `man tcpffee`. All commands except `run` and `demo` also read /etc/default/tcpffee, for
@@ -59,12 +54,12 @@ const STICKS_HELP: &str = "\
 Examples:
   tcpffee sticks                                   the whole table
   tcpffee sticks --group birch --limit 20          some clients of a group
-  tcpffee sticks --ip 192.0.2.7                    every key of an address
-  tcpffee sticks --ip 192.0.2.0/24 --json          the keys of a network, for programs";
+  tcpffee sticks --ip 192.0.2.7                    every stick of an address
+  tcpffee sticks --ip 192.0.2.0/24 --json          the sticks of a network, for programs";
 
 /// A sticky TCP load balancer: one client, one server group, on every port.
 #[derive(Debug, Parser)]
-#[command(name = "tcpffee", version, after_help = AFTER_HELP)]
+#[command(name = "tcpffee", version, after_help = after_help())]
 pub struct Arguments {
     /// Configuration file, instead of TCPFFEE_CONFIG_PATH or /etc/tcpffee/tcpffee.toml
     #[arg(long, short, value_name = "PATH", global = true, value_hint = ValueHint::FilePath)]
@@ -111,7 +106,7 @@ pub enum Task {
     /// Show the stick table: which client belongs to which group
     #[command(args_conflicts_with_subcommands = true, after_help = STICKS_HELP)]
     Sticks {
-        /// Which entries, and how.
+        /// Which sticks, and how.
         #[command(flatten)]
         filter: SticksFilter,
         /// Something else than showing them.
@@ -136,10 +131,10 @@ pub struct ConfigFile {
 /// Changes to the stick table.
 #[derive(Clone, Debug, PartialEq, Eq, Subcommand)]
 pub enum SticksTask {
-    /// Remove an entry: the client gets a group anew when it connects next; open connections stay
+    /// Remove a stick: the client gets a group anew when it connects next; open connections stay
     ///
-    /// Exits with 1 if there is no such entry. If the process crashes before it saves the table
-    /// again (stick_table_save_interval), the entry may come back.
+    /// Exits with 1 if there is no such stick. If the process crashes before it saves the table
+    /// again (stick_table_save_interval), the stick may come back.
     #[command(after_help = "\
 Examples:
   tcpffee sticks remove 192.0.2.7
@@ -304,7 +299,7 @@ mod tests {
     fn the_help_has_every_exit_code() {
         for exit in Exit::ALL {
             let line = format!("\n  {}  ", exit as u8);
-            assert!(AFTER_HELP.contains(&line), "{exit:?}");
+            assert!(after_help().contains(&line), "{exit:?}");
         }
     }
 }

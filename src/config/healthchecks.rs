@@ -21,16 +21,21 @@ use crate::util::counted;
 settings! {
     /// One `[[groups.N.healthchecks]]`.
     pub struct HealthCheck in "groups.N.healthchecks[].", read(table, portmap: &Portmap) {
-        /// Failures in a row after which the check counts as failing.
+        /// Failures in a row until the check is failing.
         fall: u32 = integer(1, 1000), Toml("3"), "2", Live;
-        /// Successes in a row after which it counts as passing again.
+        /// Successes in a row until it is passing again.
+        ///
+        /// A server that comes back too early does more harm than one that is late.
         rise: u32 = integer(1, 1000), Toml("5"), "2", Live;
-        /// Status of the whole group while the check is failing; `Up` only watches.
+        /// Status of the group while the check is failing; `"Up"` only watches.
+        ///
+        /// `"Draining"` suits servers that recover and hold their clients' state, `"Disabled"`
+        /// those that can replace each other.
         fall_action: FallAction =
             Choice(FallAction::WORDS), Toml(r#""Draining""#), r#""Disabled""#, Live;
-        /// Time between two runs of the check.
+        /// Time between two runs.
         interval: Duration = seconds(10, DAY_MS), Toml("5"), "1", Live;
-        /// Time after which a run without an answer counts as a failure; at most `interval`.
+        /// Time until a run without an answer fails; at most `interval`.
         timeout: Duration =
             seconds(1, DAY_MS), Unset("half of `interval`"), "0.5", Live,
             by timeout(table, interval);
@@ -42,15 +47,15 @@ settings! {
         send_proxy: CheckHeader =
             Choice(SEND_PROXY), Unset("that of the group; off if `port` is set"), r#""v1""#,
             Live;
-        /// Whether the check asks the group's TCP or UDP targets. A UDP check without `steps` sends an
-        /// empty datagram, and fails only if an ICMP error comes back.
+        /// Whether the TCP or the UDP targets are checked.
+        ///
+        /// Without `steps`, a UDP check fails only at an ICMP error, so it misses a host that is
+        /// switched off.
         protocol: Protocol =
             Choice(Protocol::WORDS),
             Unset("tcp; udp if the group has only UDP targets, unless the check has an `http_` key or another `port`"),
             r#""udp""#, Live, by protocol(table, port.flatten(), portmap);
-        /// What the check sends and expects, in this order, all within `timeout`. `expect` searches
-        /// the answer for a text, `expect_regex` for a regular expression, each in at most 64 KiB after
-        /// the previous match. Not together with `http_` keys.
+        /// What to send and expect, in order, all within `timeout`. Not with `http_` keys.
         steps: Vec<Step> =
             other("array", "up to 32 tables, each with one of the keys send, expect and expect_regex"),
             Empty("[]", "none"), r#"[{ send = "ping" }, { expect = "pong" }]"#, Live;
@@ -111,7 +116,9 @@ fn timeout(check: &Table<'_>, interval: Option<Duration>) -> Duration {
 settings! {
     /// The `http_` keys of a health check.
     pub struct HttpCheck in "groups.N.healthchecks[].", read(table) {
-        /// Path to request. Any `http_` key makes the check an HTTP check.
+        /// Path to request. Any `http_` key makes an HTTP check.
+        ///
+        /// Choose a fast page that tests what the server depends on.
         target as "http_target": String =
             text(r#"a path that begins with "/", with a query or not, other characters percent-encoded as in a URL"#,
                 is_request_target),
@@ -120,26 +127,33 @@ settings! {
         method as "http_method": HttpMethod =
             Choice(HttpMethod::WORDS), Toml(r#""GET""#), r#""POST""#, Live;
         /// Headers of the request.
+        ///
+        /// The default Host is the target, or `localhost` at a Unix socket.
         headers as "http_headers": BTreeMap<String, String> =
             other("table", r#"a table of header name = "value""#), Empty("{}", "none"),
             r#"{ Content-Type = "text/plain" }"#, Live;
         /// Body of the request.
         body as "http_body": Option<String> = text("a string", |_| true), Unset("none"), r#""ping""#, Live;
-        /// Status of a healthy server's answer, or of one that precedes it (100 to 199).
+        /// Status of a healthy server's answer, or of an interim one (1xx).
+        ///
+        /// Redirections are not followed.
         status as "http_status": u16 = integer(100, 599), Toml("200"), "204", Live;
-        /// Send the request over TLS 1.2 or 1.3 (HTTPS).
+        /// Use HTTPS, with TLS 1.2 or 1.3.
         tls as "http_tls": bool = Bool, Toml("false"), "true", Live;
-        /// Name that is sent to the server (SNI), and that its certificate must have. It is also the
-        /// default of the Host header.
+        /// Name for SNI, the certificate, and the default Host header.
         tls_name as "http_tls_name": Option<String> =
             text("a host name or an IP address", is_host),
             Unset("that of the Host header, else of the target"), r#""app.example.net""#, Live;
-        /// PEM file with the only certificate authorities to trust, or with the self-signed
-        /// certificates of the servers. Read again at each reload.
+        /// PEM file with the only authorities, or self-signed certificates, to trust. Read at each
+        /// reload.
+        ///
+        /// Use an absolute path that the service can read.
         tls_ca_file as "http_tls_ca_file": Option<PathBuf> =
             text("the path of a file", is_path), Unset("the system's authorities"),
             r#""/etc/tcpffee/ca.pem""#, Live;
-        /// Verify the authority, name and dates of the certificate; `false` accepts any certificate.
+        /// Verify the certificate's authority, name and dates.
+        ///
+        /// A certificate that all servers share takes all groups out when it expires.
         tls_verify as "http_tls_verify": bool = Bool, Toml("true"), "false", Live;
     }
     and {

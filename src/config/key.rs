@@ -21,7 +21,7 @@ pub struct Key {
     pub example: &'static str,
     /// When a reload applies a change.
     pub takes_effect: TakesEffect,
-    /// What it does.
+    /// What it does and, after an empty line, advice. In Markdown.
     pub about: &'static str,
 }
 
@@ -240,10 +240,11 @@ pub(super) fn thousandths(number: u64) -> String {
 /// workers: Option<usize> = integer(1, 1024), Unset("one for each CPU"), "4", Restart;
 /// ```
 ///
-/// The comment is the description for users. After `=` come the values that the key takes, its
-/// default, an example, and when a reload applies a change. `as "name"` names a key that is not
-/// called like its field. `by EXPRESSION` reads one that its type alone cannot read; it may use the
-/// parameters of `read` and the fields above. Fields under `and` are not keys.
+/// The comment is the manual's text: its first paragraph goes to `docs/CONFIGURATION.md`, and all of
+/// it to tcpffee.toml(5). After `=` come the values that the key takes, its default, an example, and
+/// when a reload applies a change. `as "name"` names a key that is not called like its field.
+/// `by EXPRESSION` reads one that its type alone cannot read; it may use the parameters of `read` and
+/// the fields above. Fields under `and` are not keys.
 macro_rules! settings {
     (
         $(#[$attribute:meta])*
@@ -277,8 +278,7 @@ macro_rules! settings {
                 default: $default,
                 example: $example,
                 takes_effect: TakesEffect::$takes_effect,
-                // Each line of a comment begins with a space.
-                about: concat!($($about),+).split_at(1).1,
+                about: concat!($($about, "\n"),+).trim_ascii(),
             }),+];
 
             /// Reads the table. A bad value is reported and replaced by the default; `None` if a

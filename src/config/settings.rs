@@ -1,7 +1,7 @@
 //! Every setting of the configuration file, declared once; those of checks are in `healthchecks`.
 //!
-//! To add one, add it here and use its field: [`settings!`](super::key) explains a declaration. The
-//! tests ask for its line in `tcpffee.toml` and its text in `man/tcpffee.toml.5`. The limits in
+//! To add one, add it here and use its field: [`settings!`](super::key) explains a declaration. A
+//! test asks for its line in `tcpffee.toml`, and `UPDATE_DOCS=1` writes the manual. The limits in
 //! `seconds(…)` are milliseconds: `seconds(100, HOUR_MS)` takes 0.1 s to an hour.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -44,169 +44,220 @@ settings! {
     /// A checked configuration: what the file says, and defaults for the rest.
     pub struct Config in "", read(table) {
         // Listening
-        /// Addresses to listen on. IPv6 listeners accept only IPv6 if the list also has an IPv4
-        /// address.
+        /// Addresses to listen on.
+        ///
+        /// `"0.0.0.0"` is every IPv4 address. `"::"` is every IPv6 address, and every IPv4 address
+        /// too unless the list has one.
         bind_addrs as "bind_addr": Vec<IpAddr> =
             list(64, "an IP address, or a list of different ones"), Toml(r#""0.0.0.0""#),
             r#"["192.0.2.10", "2001:db8::10"]"#, Live;
-        /// Bind addresses that this host does not hold yet, such as a virtual IP address on a
-        /// standby.
+        /// Bind addresses that this host does not hold yet, such as a virtual IP address.
+        ///
+        /// Without it a missing address is an error, which finds typing mistakes.
         freebind: bool = Bool, Toml("false"), "true", Live;
         /// TCP ports to listen on.
+        ///
+        /// List every port that one session may use, such as FTP's passive ports. Each worker needs
+        /// a file descriptor for each port and address.
         ports: Vec<u16> =
             PORTS, Unset("required unless there are `udp_ports`"), r#"[5280, "6000-6099"]"#, Live,
             by lists::tcp_ports(table);
-        /// UDP ports to listen on. A client has the same group on all TCP and UDP ports.
+        /// UDP ports to listen on, see docs/UDP.md.
+        ///
+        /// A port may be in both lists.
         udp_ports: Vec<u16> = PORTS, Empty("[]", "none"), r#"[5060, "10000-10099"]"#, Live;
-        /// Connections that may wait at each listener; the kernel's `net.core.somaxconn` limits it
-        /// too.
+        /// Connections that may wait at each listener, up to `net.core.somaxconn`.
+        ///
+        /// Raise both for bursts of thousands.
         listen_backlog: u32 = integer(1, 1_000_000), Toml("4096"), "1024", Live;
         /// Event-loop threads.
+        ///
+        /// Lower it only to leave CPUs to other programs.
         workers: Option<usize> = integer(1, 1024), Unset("one for each CPU"), "4", Restart;
-        /// Connections at once, all workers together; those beyond it wait in the backlog.
+        /// Connections at once, of all workers; further ones wait in the backlog.
+        ///
+        /// Each takes two file descriptors, and four more during large transfers. The first lines
+        /// of the log show how many are possible.
         max_connections: Option<usize> =
             integer(1, 10_000_000), Unset("from the descriptor limit"), "20000", Live;
-        /// Limit on bytes buffered for slow receivers, over all connections; when it is reached,
-        /// reading pauses. First messages and PROXY protocol headers count too, but never pause.
+        /// Bytes buffered for all slow receivers together; at the limit, reading pauses.
+        ///
+        /// First messages and PROXY protocol headers count too, but never pause.
         max_buffered_bytes: u64 = integer(65_536, 1 << 50), Toml("268435456"), "1073741824", Live;
 
         // Stickiness
-        /// How long a client stays with its group without activity. In a cluster at least 3
-        /// seconds. With `TCPFFEE_KEY_TYPE=NONE` it is always a year.
+        /// How long a stick outlasts its client's last byte and last connection. In a cluster at
+        /// least 3.
+        ///
+        /// Choose more than the longest pause within a session. With `TCPFFEE_KEY_TYPE=NONE` it is
+        /// always a year.
         expiration: Duration = seconds(1, YEAR_MS), Required, "10", Live;
-        /// How a new client gets its group; every policy respects `groups.N.weight`.
+        /// How a new client gets its group; every policy respects `weight`.
+        ///
+        /// The group with the fewest sticks, the one with the fewest open connections, each in
+        /// turn, or by a hash of the key, which is the same on machines that do not know each
+        /// other. Known clients are never balanced.
         balance: Balance = Choice(Balance::WORDS), Toml(r#""least-sticks""#), r#""hash""#, Live;
-        /// Bits of an IPv6 client address that make its key. The same on all nodes of a cluster.
+        /// Bits of an IPv6 address that identify a client. The same on all nodes.
+        ///
+        /// With 64 a subnet is one client, which suits hosts with privacy extensions.
         key_ipv6_prefix: u8 = integer(1, 128), Toml("128"), "64", Restart;
-        /// How long to wait for the slice of the first message; then the key is the IP address
+        /// How long to wait for a key's slice (`TCPFFEE_KEY_TYPE`); then the key is the address
         /// alone.
+        ///
+        /// If the server speaks first, every connection waits this long: leave such ports out of
+        /// `first_message_ports`.
         first_message_timeout: Duration = seconds(1, HOUR_MS), Toml("5"), "2", NewConnections;
-        /// Ports on which the slice is read. On the others a client gets the group of the newest entry with a slice that its
-        /// address has, else that of the address alone.
+        /// Ports on which the slice is read; for the others see docs/SERVERS.md.
         first_message_ports: Option<Vec<u16>> =
             other("array", r#"a list of listened ports and ranges such as "6000-6099", each port once"#),
             Unset("all ports"), "[5280]", NewConnections;
-        /// Entries that the stick table may hold.
+        /// Sticks that the table may hold.
+        ///
+        /// A million take at most 100 MB. `tcpffee status` warns before the table is full.
         stick_table_max_entries: usize = integer(1, 1_000_000_000), Toml("1000000"), "200000", Live;
-        /// What a full table does with a new client. `evict`: an entry without open connections is
-        /// removed, first one of a client that came only once, then the one that expires next.
-        /// `refuse`: the new client is reset.
+        /// Whether a full table resets a new client, or evicts a stick without open connections.
+        ///
+        /// Clients that came only once are evicted first, then those that expire next. They may get
+        /// another group when they come back.
         stick_table_full: StickTableFull =
             Choice(StickTableFull::WORDS), Toml(r#""evict""#), r#""refuse""#, Live;
-        /// Time between full saves of the stick table; new entries are journalled in between.
+        /// Time between full saves; new sticks are journalled in between.
+        ///
+        /// A longer one loses nothing, but the journal grows, and expired sticks may come back
+        /// after a crash.
         stick_table_save_interval: Duration = seconds(100, DAY_MS), Toml("10"), "60", Live;
 
         // Timeouts
-        /// Time to connect to a target, counted from the choice of a group, or from the end of the
-        /// wait for a free place in it (`groups.N.max_connections`). While the server of a known
-        /// client refuses connections, as it does during a restart, tcpffee tries again until this
-        /// time is over.
+        /// Time to connect to a target, once the connection has a slot in its group.
+        ///
+        /// If the server of a known client refuses, as during a restart, it is tried again for this
+        /// long.
         connect_timeout: Duration = seconds(1, HOUR_MS), Toml("5"), "2.5", NewConnections;
-        /// A connection without data in either direction for this long is closed.
+        /// Close a connection after this long without data in either direction.
+        ///
+        /// Only for clients that forget to close: `tcp_keepalive` finds dead hosts.
         idle_timeout: Option<Duration> = seconds(1, YEAR_MS), Unset("none"), "600", NewConnections;
-        /// Whose silence `idle_timeout` measures. With `"client"`, a connection stays open as long as
-        /// any connection or UDP session of its client moves data through this node.
+        /// With `"client"`, data on any connection or UDP session of the client through this node
+        /// restarts `idle_timeout`.
+        ///
+        /// An FTP control connection then outlasts a long transfer. A new connection counts as
+        /// data, and so does an upgrade.
         idle_timeout_scope: IdleScope =
             Choice(IdleScope::WORDS), Toml(r#""connection""#), r#""client""#, Live;
-        /// A connection that one side has closed in its direction is closed after this long without
-        /// data.
+        /// Close a connection after this long without data, once one side has ended its direction.
         half_closed_timeout: Duration = seconds(1, YEAR_MS), Toml("3600"), "60", NewConnections;
-        /// A UDP session, which is one address and port of a client on one listened port, ends
-        /// after this long without a datagram in either direction.
+        /// End a UDP session after this long without a datagram in either direction.
+        ///
+        /// Choose a few seconds for DNS, and more than the keep-alive interval for tunnels and
+        /// telephony.
         udp_timeout: Duration = seconds(1, YEAR_MS), Toml("30"), "120", NewConnections;
-        /// Seconds without data after which a side gets a keep-alive probe; more follow at a quarter
-        /// of that time. The connection is closed if a side answers none of three probes. If data is
-        /// waiting for that side, the connection is closed after twice this time without an answer.
-        /// A side that answers but accepts no data keeps its connection.
+        /// Silence after which a side gets a keep-alive probe.
+        ///
+        /// More follow at a quarter of this time, and three unanswered ones close the connection.
+        /// So does data that is unanswered for twice this time. A side that answers but accepts no
+        /// data keeps its connection.
         tcp_keepalive: Duration =
             ValueType::WholeSeconds { min: 1, max: 32_767 }, Toml("60"), "20", NewConnections;
-        /// Time that open connections get at a stop before they are cut; 0 cuts them at once.
+        /// Time that open connections get at a stop or restart before they are cut.
+        ///
+        /// No client is accepted meanwhile. For sessions that last hours set hours, or drain the
+        /// node first.
         shutdown_grace: Duration = seconds(0, DAY_MS), Toml("30"), "300", Live;
 
         // Limits
-        /// Networks whose clients are accepted; if the list is empty, all are. New connections of
-        /// other clients are reset; open ones stay.
+        /// Networks or addresses whose clients are accepted; if empty, all are.
+        ///
+        /// A network matches only its own IP family; `::ffff:192.0.2.0/120` counts as IPv4.
         allow: Vec<IpNetwork> =
             CLIENT_NETWORKS, Empty("[]", "everybody"), r#"["192.0.2.0/24", "2001:db8::/32"]"#, Live;
-        /// Networks whose new connections are reset, whatever `allow` says; open ones stay. Load
-        /// balancers in these networks are rejected too, even if they send a valid PROXY protocol
+        /// Networks whose clients are rejected, even if `allow` has them.
+        ///
+        /// It applies to a load balancer's own address, and to the one in its PROXY protocol
         /// header.
         deny: Vec<IpNetwork> = CLIENT_NETWORKS, Empty("[]", "nobody"), r#""198.51.100.0/24""#, Live;
-        /// Connections that one client may have at once; further ones are reset. A client is an
-        /// address, for IPv6 the first `key_ipv6_prefix` bits of it. A lower limit cuts no open
-        /// connection.
+        /// Connections that one address (see `key_ipv6_prefix`) may have at once.
         max_connections_per_client: Option<u32> =
             integer(1, 10_000_000), Unset("none"), "100", Live;
-        /// New connections that one client may make per second. As many, but at least one, may come
-        /// in one burst; further ones are reset and do not count.
+        /// New connections per second of one address.
+        ///
+        /// As many, but at least one, may come in a burst; rejected ones do not count. Beyond
+        /// 65,536 addresses, those closest to a full allowance are forgotten.
         max_new_connections_per_second_per_client: Option<PerSecond> =
             ValueType::PerSecond { min_thousandths: 1, max_thousandths: 1_000_000_000 },
             Unset("none"), "20", Live;
-        /// How long a connection waits for a free place in its group (`groups.N.max_connections`)
-        /// before it is reset.
+        /// How long a connection may wait, in total, for a slot in full groups.
+        ///
+        /// In a cluster keep it below `expiration`: a client whose stick expires while it waits may
+        /// lose a Draining group.
         queue_timeout: Duration = seconds(1, HOUR_MS), Toml("5"), "2", NewConnections;
 
         // The client's address
-        /// Networks of load balancers whose connections begin with a PROXY protocol header, version
-        /// 1 or 2, which names the client. Without a valid header within 5 seconds, the connection
-        /// is reset. Headers from anywhere else are not read: they pass as data. In a cluster the
-        /// list must be the same on all nodes: a node whose list differs from that of most nodes
-        /// serves no clients (`end=barred`).
+        /// Load balancers that must send a PROXY protocol header, version 1 or 2. They can claim to
+        /// be any client. The same on all nodes.
         accept_proxy_from: Vec<IpNetwork> =
             list(256, r#"a network such as "10.0.0.0/8", or a list of them"#), Empty("[]", "none"),
             r#"["10.0.0.0/8", "2001:db8::/32"]"#, NewConnections;
-        /// Networks whose connections may begin with a PROXY protocol header, but need not, even if
-        /// they are in `accept_proxy_from` too. Every host there can claim to be any client. In a
-        /// cluster the list must be the same on all nodes.
+        /// Like `accept_proxy_from`, but the header is optional; this list takes precedence.
+        ///
+        /// If a load balancer there sends no header, its clients can claim any address too.
         accept_proxy_optional_from: Vec<IpNetwork> =
             list(256, r#"a network such as "10.0.0.0/8", or a list of them"#), Empty("[]", "none"),
             r#"["10.1.0.0/24"]"#, NewConnections;
-        /// How long to wait for an optional header to begin. A client that has none, and waits for
-        /// the server's greeting, is delayed by this time.
+        /// How long to wait for an optional header to begin.
+        ///
+        /// A client without one that waits for the server's greeting is delayed by this time.
         accept_proxy_optional_timeout: Duration = seconds(1, 5_000), Toml("0.5"), "0.25", NewConnections;
-        /// Accept connections to addresses of other hosts that the packet filter hands over
-        /// (nftables' `tproxy`), see docs/TRANSPARENT.md. Needs CAP_NET_ADMIN or CAP_NET_RAW.
+        /// Accept connections to other hosts that the packet filter hands over. Needs a capability,
+        /// see docs/TRANSPARENT.md.
         transparent_listen: bool = Bool, Toml("false"), "true", Live;
-        /// Addresses of this host that connections to the targets and health checks come from. All
-        /// connections of one client come from the same address; clients are spread over all of
-        /// them. Each address has its own ports towards every target. Without an address of a
-        /// target's IP family, the kernel chooses.
+        /// Addresses of this host that connections to targets and health checks come from. Each
+        /// client keeps one.
+        ///
+        /// Add some if connections end with `no_port`.
         bind_source: Vec<IpRange> =
             other("string or array", r#"an IP address or a range such as "10.0.0.2-10.0.0.9", or a list of them (at most 64 addresses, each once)"#),
             Empty("[]", "the kernel's choice"), r#""10.0.0.2-10.0.0.9""#, NewConnections;
 
         // Statistics
-        /// Where the statistics server listens. Anyone who can reach it can read the whole stick
+        /// Where dashboard, API and metrics are served. Anyone who can reach it can read the stick
         /// table.
         stats_bind_socket: SocketAddr =
             SOCKET, Toml(r#""127.0.0.1:2340""#), r#""127.0.0.1:9100""#, Restart;
-        /// Names under which browsers and programs may ask the statistics server, with any port. IP
-        /// addresses, names without a dot or below a private domain such as `lan`, and this host's
-        /// own full name are always accepted. A request for any other name is answered with 421, so
-        /// that no web page can read statistics under a name of its own (DNS rebinding).
+        /// Further public names under which statistics may be requested, see docs/STATISTICS.md.
         stats_hosts: Vec<HostPattern> =
             list(64, r#"a host name, or "*." and a domain for all names below it, or a list of them"#),
             Empty("[]", "none"), r#"["metrics.example.net", "*.proxies.example.net"]"#, Live;
 
         // Cluster
-        /// Time between the heartbeats of a leader; at most 0.15 seconds, even if a larger value is
-        /// set.
+        /// Time between a leader's heartbeats; values above 0.15 count as 0.15.
+        ///
+        /// Heartbeats renew the leases, so distant nodes need no larger value.
         raft_heartbeat: Duration = seconds(1, 10_000), Toml("0.05"), "0.1", Restart;
-        /// Time without a message from the leader after which a node stands for election, chosen at
-        /// random between the two each time. The shortest must be at least twice `raft_heartbeat`.
+        /// Silence of the leader after which a node stands for election, at random within these
+        /// bounds. At least twice `raft_heartbeat`.
+        ///
+        /// New clients wait about this long when the leader is lost. Raise it for distant nodes,
+        /// but stay below `no_quorum_after`.
         raft_election_timeout: (Duration, Duration) =
             other("array", "the shortest and the longest time in seconds, such as [0.3, 0.6], each from 0.01 to 60"),
             Toml("[0.3, 0.6]"), "[0.5, 1]", Restart;
-        /// File with the shared secret that authenticates and encrypts everything between peers, on
-        /// a line of its own. With two lines both are accepted, and the first is used first, so the
-        /// secret can be replaced while the cluster runs. Read again at each reload.
+        /// The shared secret that authenticates and encrypts everything between nodes. Read at each
+        /// reload.
+        ///
+        /// Without it, anyone who can reach the four sockets can pretend to be a node. A secret on
+        /// a second line is accepted too, for replacing the first.
         peer_secret_file: Option<PathBuf> =
             text("the path of a file", is_path), Unset("none"), r#""/etc/tcpffee/peer_secret""#, Live;
-        /// What a node does with clients while no leader answers: `assign` gives new ones a group
-        /// by rendezvous hash, `refuse` resets them all.
+        /// Whether a node without a leader still serves clients, and assigns new ones by a hash, or
+        /// resets them all.
+        ///
+        /// With `"assign"`, a client that reaches both sides of a divided network may get two
+        /// groups. A node that has had no leader since its start always refuses.
         no_quorum: NoQuorum = Choice(NoQuorum::WORDS), Toml(r#""assign""#), r#""refuse""#, Live;
-        /// How long no leader may answer before `no_quorum` applies. Time in which this process was
-        /// paused does not count.
+        /// Time without a leader until `no_quorum` applies.
+        ///
+        /// Keep it longer than an election takes.
         no_quorum_after: Duration = seconds(100, HOUR_MS), Toml("3"), "5", Live;
     }
     and {
@@ -271,7 +322,10 @@ settings! {
     /// The sockets between peers.
     #[derive(Copy, Eq)]
     pub struct RaftSockets in "", read(table) {
-        /// Raft messages of the health checks. All peers must be able to reach it, and only they.
+        /// Raft messages of the health checks.
+        ///
+        /// All peers, and only they, must reach this socket and the next three. Loopback is an
+        /// error if a peer is on another machine.
         healthchecks_logs as "raft_healthchecks_logs_bind_socket": SocketAddr =
             SOCKET, Toml(r#""127.0.0.1:2341""#), r#""192.0.2.10:2341""#, Restart;
         /// Raft messages of the stick table.
@@ -324,53 +378,56 @@ impl std::fmt::Display for GroupId {
 settings! {
     /// One `[groups.N]`.
     pub struct GroupConfig in "groups.N.", read(table, id: GroupId, portmap: Portmap, checks: Vec<HealthCheck>) {
-        /// Where the group's server is: one host or Unix socket for every listened port, or a
-        /// target for each port or range. A range leads to one port or to a range of the same
-        /// length. An entry applies to TCP and UDP; one such as `"udp/5060"` or `"tcp/6000-6099"`
-        /// overrides it for that protocol. Unix sockets serve only TCP ports.
-        /// A host name may have several addresses: all ports of the group use
-        /// the same one, and if it does not take a connection, the next one is tried.
+        /// One host or Unix socket for all ports, or a target for each port or range, see
+        /// docs/SERVERS.md.
+        ///
+        /// A single host serves each port under the same number. In a table, a range leads to one
+        /// port or to a range of the same length: `30000-30099 = "192.0.2.20:40000-40099"`.
+        /// `"udp/5060"` or `"tcp/6000-6099"` overrides a line for one protocol. Ports that are left
+        /// out are not served, with a warning.
         targets as "portmap": BTreeMap<u16, TargetAddr> =
             other("string or table", r#"an IP address, a host name or "unix:/path", or a table of listened port = "address:port" or "unix:/path""#),
             Required, r#""192.0.2.20""#, NewConnections, by portmap.tcp;
-        /// Name of the group in logs, commands and pages.
+        /// Name in logs, commands and statistics.
         name: Option<String> =
             text("a name of 1 to 64 characters without control characters", is_group_name), Unset("none"),
             r#""alder""#, Live;
-        /// The group's share of new clients, relative to the other groups.
+        /// Share of new clients, relative to the other groups.
         weight: u32 = integer(1, 1_000_000), Toml("1"), "3", Live;
         /// Keep the group's clients, but give it no new ones.
         drain: bool = Bool, Toml("false"), "true", Live;
-        /// Serve no clients; those of the group get another one when they connect next.
+        /// Serve no clients; they get another group when they connect next.
         disabled: bool = Bool, Toml("false"), "true", Live;
-        /// Give the group new clients only while no other group is Up.
+        /// Take new clients only while no other group is Up.
+        ///
+        /// They stay until their sticks expire, even if the others are back.
         backup: bool = Bool, Toml("false"), "true", Live;
-        /// Time over which the group's share of new clients rises from almost nothing to its
-        /// `weight`, with every `balance`, after the group has come back or has been added by a
-        /// reload; not at the start of the program.
+        /// Time over which the share of new clients rises to `weight`, after the group came back or
+        /// a reload added it.
+        ///
+        /// It rises evenly from a hundredth, with every `balance`. In a cluster each node counts
+        /// from when it saw the group Up. A node that has just started, or has no leader, gives the
+        /// full share.
         slow_start: Option<Duration> = seconds(1, DAY_MS), Unset("none"), "60", Live;
         /// What happens to open connections when the group becomes Disabled.
+        ///
+        /// Choose `"reset"` if a broken server may keep them open.
         on_disabled: OnDisabled = Choice(OnDisabled::WORDS), Toml(r#""keep""#), r#""reset""#, Live;
         /// Time after which a Draining group's connections are closed.
         drain_timeout: Option<Duration> = seconds(1, YEAR_MS), Unset("none"), "3600", Live;
-        /// Replaces the general `udp_timeout` for the UDP sessions of this group.
+        /// For the UDP sessions of this group.
         udp_timeout: Option<Duration> =
             seconds(1, YEAR_MS), Unset("the general `udp_timeout`"), "300", NewConnections;
-        /// Connections that the group may have at once through this node, including those that are
-        /// being made. New clients prefer groups with free places; clients of a full group wait in
-        /// its queue, at most 1,024 at a time, for up to `queue_timeout`. A lower limit cuts no
-        /// open connection. Connections are counted, not clients: leave room for all connections of
-        /// the sessions that you want to serve at once.
+        /// Connections at once through this node; up to 1,024 more wait for `queue_timeout`.
+        ///
+        /// Leave room for all connections of each session, see docs/SERVERS.md.
         max_connections: Option<u64> = integer(1, 10_000_000), Unset("none"), "500", Live;
-        /// PROXY protocol header before every connection to the targets, including health checks,
-        /// except those with a `port` of their own. A group with UDP targets cannot use `v1`.
+        /// PROXY protocol header that tells the targets the client's address. UDP targets cannot
+        /// use `"v1"`.
         send_proxy: Option<ProxyHeader> =
             Choice(SEND_PROXY), Toml(r#""off""#), r#""v2""#, NewConnections;
-        /// Connect to the targets from the client's own address, see docs/TRANSPARENT.md. Needs
-        /// CAP_NET_ADMIN or CAP_NET_RAW, and routes that bring the targets' answers back. If no
-        /// address of the target can answer the client, a new client gets another group, and a
-        /// known one is reset. Not for Unix sockets. Health checks come from this host's address,
-        /// or from `bind_source`.
+        /// Connect from the client's own address. Needs a capability and routes, see
+        /// docs/TRANSPARENT.md.
         transparent: bool = Bool, Toml("false"), "true", NewConnections;
     }
     and {
@@ -401,11 +458,12 @@ settings! {
     /// One `[[peers]]`.
     #[derive(Eq)]
     pub struct Peer in "peers[].", read(table) {
-        /// Where the other nodes reach this one. The list has every node, including this one. A
-        /// standalone node that joins a cluster, and a node that leaves one, must be restarted.
+        /// Where the other nodes reach this one: not the virtual address.
         host: String =
             text("an IP address or a host name", is_host), Required, r#""proxy-a.example""#, Live;
-        /// MAC address of one of the peer's interfaces: its node id.
+        /// The node's id: the MAC address of one of its interfaces, or its `TCPFFEE_MAC_ADDRESS`.
+        ///
+        /// It must never change.
         mac_address: MacAddress =
             other("string", r#"a MAC address such as "02:00:00:00:00:01""#), Required,
             r#""02:00:00:00:00:01""#, Live;
@@ -420,13 +478,13 @@ settings! {
     /// One `[peers.ports]`.
     #[derive(Copy, Default, Eq)]
     pub struct PeerPorts in "peers[].ports.", read(table) {
-        /// The peer's port of `raft_healthchecks_logs_bind_socket`, if it differs.
+        /// The peer's port of `raft_healthchecks_logs_bind_socket`.
         healthchecks_logs: Option<u16> = PORT, Unset("this node's own"), "12341", Live;
-        /// The peer's port of `raft_stick_table_logs_bind_socket`, if it differs.
+        /// The peer's port of `raft_stick_table_logs_bind_socket`.
         stick_table_logs: Option<u16> = PORT, Unset("this node's own"), "12342", Live;
-        /// The peer's port of `raft_healthchecks_proposals_bind_socket`, if it differs.
+        /// The peer's port of `raft_healthchecks_proposals_bind_socket`.
         healthchecks_proposals: Option<u16> = PORT, Unset("this node's own"), "12343", Live;
-        /// The peer's port of `raft_stick_table_proposals_bind_socket`, if it differs.
+        /// The peer's port of `raft_stick_table_proposals_bind_socket`.
         stick_table_proposals: Option<u16> = PORT, Unset("this node's own"), "12344", Live;
     }
 }

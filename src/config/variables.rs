@@ -1,7 +1,7 @@
 //! Every environment variable, declared once.
 //!
-//! To add one, declare it here and read it in [`Environment`](super::Environment). The tests ask for
-//! its line in `packaging/debian/tcpffee.default` and its text in `man/tcpffee.8`.
+//! To add one, declare it here and read it in [`Environment`](super::Environment). A test asks for
+//! its line in `packaging/debian/tcpffee.default`, and `UPDATE_DOCS=1` writes the manual.
 
 /// One environment variable.
 #[derive(Clone, Copy, Debug)]
@@ -12,7 +12,7 @@ pub struct Variable {
     pub values: &'static str,
     /// What applies if it is unset or empty.
     pub default: &'static str,
-    /// What it does.
+    /// What it does and, after an empty line, advice. In Markdown.
     pub about: &'static str,
 }
 
@@ -25,8 +25,7 @@ macro_rules! variables {
             name: $name,
             values: $values,
             default: $default,
-            // Each line of a comment begins with a space.
-            about: concat!($($about),+).split_at(1).1,
+            about: concat!($($about, "\n"),+).trim_ascii(),
         };)+
 
         /// Every environment variable.
@@ -37,27 +36,30 @@ macro_rules! variables {
 variables! {
     /// The configuration file; `--config` takes precedence.
     CONFIG_PATH = "TCPFFEE_CONFIG_PATH", "path", "/etc/tcpffee/tcpffee.toml";
-    /// One folder for all files that the process writes, created if it is missing; `--state` takes
-    /// precedence over it, and the four variables below over both.
+    /// One folder for all files that the process writes. `--state` takes precedence, and the next
+    /// four variables over both.
     STATE_DIR = "TCPFFEE_STATE_DIR", "path", "none";
-    /// File with the process's id; the control socket lies beside it. If it is unset, commands to a
-    /// running process look at `/run/tcpffee/tcpffee.pid` first.
+    /// The PID file. If unset, commands first try the service's, `/run/tcpffee/tcpffee.pid`.
     PID_PATH = "TCPFFEE_PID_PATH", "path", "/run/tcpffee.pid";
-    /// Where the state of the health checks is saved.
+    /// Where the states of health checks are saved.
     HEALTHCHECK_SAVE_PATH = "TCPFFEE_HEALTHCHECK_SAVE_PATH", "path", "/var/lib/tcpffee/healthcheck_state";
     /// Where a standalone node saves its stick table.
     STICK_TABLE_SAVE_PATH = "TCPFFEE_STICK_TABLE_SAVE_PATH", "path", "/var/lib/tcpffee/stick_table";
     /// Directory of the cluster's logs.
     RAFT_PATH = "TCPFFEE_RAFT_PATH", "path", "/var/lib/tcpffee/raft";
-    /// MAC address of this node, for containers and tests.
+    /// This node's id among the `[[peers]]`, for containers and addresses that may change.
     MAC_ADDRESS = "TCPFFEE_MAC_ADDRESS", "MAC address", "found on the interfaces";
-    /// What identifies a client: its address, its address and a slice of its first message,
-    /// the slice alone, or nothing, so that everybody is one client.
+    /// What identifies a client, see docs/SERVERS.md. The same on all nodes.
+    ///
+    /// A slice of the first message tells users behind one address apart. With `NONE` everybody is
+    /// one client, so one server is active.
     KEY_TYPE = "TCPFFEE_KEY_TYPE", "`IP`, `IP_WITH_FIRST_MESSAGE_SLICE`, `FIRST_MESSAGE_SLICE`, `NONE`", "IP";
     /// First byte of the slice, from 0. Required for keys with a slice.
     SLICE_START = "TCPFFEE_KEY_FIRST_MESSAGE_SLICE_START", "0 to 4095", "none";
     /// One past the last byte of the slice. Required for keys with a slice.
     SLICE_END = "TCPFFEE_KEY_FIRST_MESSAGE_SLICE_END", "1 to 4096, greater than the start", "none";
-    /// What is logged: levels by module, such as `info,tcpffee::session=info`.
+    /// Log levels by module, see docs/LOG.md.
+    ///
+    /// `info` adds a line for each connection.
     RUST_LOG = "RUST_LOG", "filter", "info,tcpffee::session=off";
 }

@@ -2,7 +2,6 @@
 //! work.
 
 mod examples; // their configurations and commands work
-mod keys; // tcpffee.toml(5) agrees with the reference
 mod mdoc; // parses the pages
 mod program; // tcpffee(8) agrees with the command line, the variables and the log
 mod rendering; // mandoc and man show them well

@@ -1,14 +1,22 @@
-//! `docs/CONFIGURATION.md` is made from the declarations of settings and variables.
+//! Writes the parts of the manual that follow from declarations: keys, variables and exit codes.
 //!
-//! Update it with `UPDATE_DOCS=1 cargo test --test config reference`.
+//! A part stands between the comments `generated: SOURCE` and `end`. With `UPDATE_DOCS=1` these tests
+//! write it; without, they compare it.
 
-use std::fmt::Write;
+mod markdown; // tables for docs/
+mod roff; // lists for man/
+
 use std::path::Path;
 
-use tcpffee::config::environment::VARIABLES;
+use clap::CommandFactory;
+use tcpffee::cli::Arguments;
 use tcpffee::config::reference::{Absent, KEYS, Key};
 
-/// Sections of the page: the first key, the title, and a remark.
+const SETTINGS: &str = "src/config/settings.rs";
+const VARIABLES: &str = "src/config/variables.rs";
+const EXIT_CODES: &str = "src/cli/exit.rs";
+
+/// The first key of each section, its title, and a remark.
 const SECTIONS: &[(&str, &str, &str)] = &[
     ("bind_addr", "Listening", ""),
     ("expiration", "Stickiness", ""),
@@ -16,122 +24,106 @@ const SECTIONS: &[(&str, &str, &str)] = &[
     (
         "allow",
         "Limits",
-        "Which clients are accepted, and how much one client may use; see also `max_connections`. \
-         Connections beyond a limit are reset; the reason is in the log, the metrics and the API.",
+        "New connections beyond a limit are reset; open ones stay.",
     ),
     (
         "accept_proxy_from",
         "The client's address",
-        "See also `groups.N.send_proxy` and `groups.N.transparent`.",
+        "See docs/SERVERS.md, `groups.N.send_proxy` and `groups.N.transparent`.",
     ),
     (
         "groups.N.portmap",
         "Groups",
-        "One table `[groups.N]` for each group, at least one and at most 4,096. N is an integer from \
-         0 to 4294967295; keep it as long as the group exists. All groups and ports together may have at \
-         most 1,000,000 targets.",
+        "1 to 4,096 tables `[groups.N]`, with at most 1,000,000 targets together. N is 0 to \
+         4294967295. Do not change or reuse it: in a cluster, sticks belong to the number.",
     ),
     (
         "groups.N.healthchecks[].fall",
         "Health checks",
-        "Up to 64 tables `[[groups.N.healthchecks]]` for each group.",
+        "Up to 64 tables `[[groups.N.healthchecks]]` for each group, see docs/HEALTH_CHECKS.md. An \
+         empty one connects every five seconds. Without any, a dead server keeps its clients.",
     ),
     ("stats_bind_socket", "Statistics", ""),
     (
         "raft_healthchecks_logs_bind_socket",
         "Cluster",
-        "One table `[[peers]]` for each node of the cluster, including this one, at most 64. Without \
-         any, the proxy runs alone.",
+        "Up to 64 tables `[[peers]]`, one for each node including this one, see docs/CLUSTER.md. \
+         Without any, the node is standalone; changing that needs a restart.",
     ),
 ];
 
-const INTRODUCTION: &str = "\
-# Configuration
-
-<!-- Written by `UPDATE_DOCS=1 cargo test --test config reference`, from src/config/settings.rs and
-src/config/variables.rs. -->
-
-The configuration is one TOML file of at most 4 MiB, in UTF-8, or in UTF-16 with a byte-order mark.
-`tcpffee check` reports all errors at once, each with line, column, key, the value found and what was
-expected. Unknown keys are errors. Times are in seconds, with or without a fraction. Fixed choices, such
-as `\"Draining\"`, may have any letter case. `tcpffee.toml` is an example with every key; the man page
-tcpffee.toml(5) has advice on each key.
-
-A reload (`tcpffee reload`, SIGUSR1 or SIGHUP) applies a changed file without cutting a connection.
-The column \"change\" shows when a change takes effect:
-
-- **live**: at once.
-- **new connections**: for connections accepted from then on.
-- **restart**: at the next start. A reload that changes such a key is refused and changes nothing.
-";
-
-fn cell(text: &str) -> String {
-    text.replace('|', "\\|")
+/// Title, remark and keys of each section.
+fn sections() -> impl Iterator<Item = (&'static str, &'static str, &'static [Key])> {
+    let section_of = |key: &Key| SECTIONS.iter().find(|(first, ..)| *first == key.pattern);
+    let chunks = KEYS.chunk_by(move |_, next| section_of(next).is_none());
+    chunks.map(move |keys| {
+        let (_, title, remark) = section_of(&keys[0]).expect("the first key begins a section");
+        (*title, *remark, keys)
+    })
 }
 
-fn row(page: &mut String, key: &Key) {
-    let default = match key.default {
+fn values(key: &Key) -> String {
+    format!("{}: {}", key.takes.name(), key.takes.range())
+}
+
+fn default(key: &Key) -> String {
+    match key.default {
         Absent::Required => "required".to_owned(),
         Absent::Toml(value) | Absent::Empty(value, _) => format!("`{value}`"),
         Absent::Unset(meaning) => meaning.to_owned(),
-    };
-    writeln!(
-        page,
-        "| `{}` | {} | {} | {default} | `{}` | {} | {} |",
-        key.pattern,
-        key.takes.name(),
-        cell(&key.takes.range()),
-        cell(key.example),
-        key.takes_effect,
-        cell(key.about),
-    )
-    .expect("writing to a string cannot fail");
+    }
 }
 
-fn page() -> String {
-    let mut page = INTRODUCTION.to_owned();
-    for key in KEYS.iter() {
-        let section = SECTIONS.iter().find(|(first, _, _)| *first == key.pattern);
-        if let Some((_, title, remark)) = section {
-            writeln!(page, "\n## {title}\n").expect("writing to a string cannot fail");
-            if !remark.is_empty() {
-                writeln!(page, "{remark}\n").expect("writing to a string cannot fail");
-            }
-            page += "| key | type | range | default | example | change | meaning |\n";
-            page += "| --- | --- | --- | --- | --- | --- | --- |\n";
+/// Each exit code with its meaning, as `--help` lists them.
+fn exit_codes() -> Vec<(String, String)> {
+    let command = Arguments::command();
+    let help = command.get_after_help().expect("it is set").to_string();
+    let (_, list) = help.split_once("Exit codes:\n").expect("they are listed");
+    let rows = list.lines().map_while(|line| line.trim().split_once("  "));
+    rows.map(|(code, meaning)| (code.to_owned(), meaning.to_owned()))
+        .collect()
+}
+
+/// Compares the part of a page that is generated from `source`, or writes it.
+fn check_part(page: &str, source: &str, expected: &str) {
+    let comment = |text: &str| {
+        if page.ends_with(".md") {
+            format!("<!-- {text} -->\n")
+        } else {
+            format!(".\\\" {text}\n")
         }
-        row(&mut page, key);
+    };
+    let (begin, end) = (comment(&format!("generated: {source}")), comment("end"));
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(page);
+    let text = std::fs::read_to_string(&path).expect("the page can be read");
+    let (before, rest) = text.split_once(&begin).expect("the part begins");
+    let (found, after) = rest.split_once(&end).expect("the part ends");
+    if found != expected {
+        assert!(
+            std::env::var_os("UPDATE_DOCS").is_some(),
+            "{page} differs from {source}; run this test with UPDATE_DOCS=1"
+        );
+        let text = [before, &begin, expected, &end, after].concat();
+        std::fs::write(&path, text).expect("the page can be written");
     }
-    page += "\n## Environment variables\n\n";
-    page += "Read at start; a reload does not read them again. A variable that is empty counts as \
-             unset.\nSubcommands that deal with a running process also read \
-             `/etc/default/tcpffee` where their environment\nis silent.\n\n";
-    page += "| variable | value | default | meaning |\n| --- | --- | --- | --- |\n";
-    for variable in VARIABLES {
-        let (name, values, default) = (variable.name, variable.values, variable.default);
-        writeln!(
-            page,
-            "| `{name}` | {values} | {default} | {} |",
-            variable.about
-        )
-        .expect("writing to a string cannot fail");
-    }
-    page
 }
 
 #[test]
 fn the_configuration_page_is_up_to_date() {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/CONFIGURATION.md");
-    let page = page();
-    if std::env::var_os("UPDATE_DOCS").is_some() {
-        std::fs::write(&path, &page).expect("the file can be written");
-    }
-    let written = std::fs::read_to_string(&path).unwrap_or_default();
-    assert!(
-        written == page,
-        "docs/CONFIGURATION.md differs from the reference; run UPDATE_DOCS=1 cargo test --test \
-         config reference"
-    );
+    check_part("docs/CONFIGURATION.md", SETTINGS, &markdown::keys());
+    check_part("docs/CONFIGURATION.md", VARIABLES, &markdown::variables());
+}
+
+#[test]
+fn the_operating_page_is_up_to_date() {
+    check_part("docs/OPERATING.md", EXIT_CODES, &markdown::exit_codes());
+}
+
+#[test]
+fn the_man_pages_are_up_to_date() {
+    check_part("man/tcpffee.toml.5", SETTINGS, &roff::keys());
+    check_part("man/tcpffee.8", VARIABLES, &roff::variables());
+    check_part("man/tcpffee.8", EXIT_CODES, &roff::exit_codes());
 }
 
 #[test]

@@ -16,6 +16,7 @@ mod support;
 mod cluster;
 mod console;
 mod guides;
+mod links;
 mod manuals;
 mod page;
 mod stage;

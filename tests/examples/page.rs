@@ -124,7 +124,6 @@ fn all_examples(page: &str) -> Vec<Example> {
 fn of_manual(text: &str) -> Vec<Example> {
     let kind = |text: &str| match text {
         _ if text.starts_with("# /etc/tcpffee/tcpffee.toml\n") => "toml",
-        _ if text.starts_with("client=") => "text",
         // tests/config/man compares what the program says about it.
         _ if text.starts_with("# tcpffee.toml with mistakes\n") => "text",
         _ => "sh",
@@ -161,7 +160,7 @@ fn of_markdown(text: &str) -> Vec<Example> {
 }
 
 /// The README, the pages in docs/ and the man pages.
-fn pages() -> Vec<String> {
+pub fn pages() -> Vec<String> {
     let mut pages = vec!["README.md".to_owned()];
     for folder in ["docs", "man"] {
         let files = std::fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join(folder)).unwrap();

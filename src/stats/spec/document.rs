@@ -1,10 +1,7 @@
-//! Writes the OpenAPI document from the API's types and functions, and the tables in
-//! `docs/STATISTICS.md` from the OpenAPI document.
+//! Writes the OpenAPI document from the API's types and functions.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt::Write;
 
-use serde_json::Value;
 use utoipa::openapi::response::Response;
 use utoipa::openapi::{ContentBuilder, Ref, RefOr, ResponseBuilder};
 use utoipa::{IntoResponses, OpenApi};
@@ -94,22 +91,17 @@ fn problems(problems: &[(&str, &str)]) -> BTreeMap<String, RefOr<Response>> {
     problems.iter().map(problem).collect()
 }
 
-/// Compares a file with what it should contain, or writes it with `UPDATE_DOCS`.
-fn check_file(path: &str, expected: &str) {
-    let path = format!("{}/{path}", env!("CARGO_MANIFEST_DIR"));
-    if std::env::var_os("UPDATE_DOCS").is_some() {
-        std::fs::write(&path, expected).unwrap();
-    }
-    assert!(
-        std::fs::read_to_string(&path).unwrap() == expected,
-        "{path} is out of date; run UPDATE_DOCS=1 cargo test --lib stats::spec"
-    );
-}
-
 #[test]
 fn the_openapi_document_is_up_to_date() {
-    let document = Document::openapi().to_pretty_json().unwrap();
-    check_file("src/stats/spec/openapi.json", &format!("{document}\n"));
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/src/stats/spec/openapi.json");
+    let document = Document::openapi().to_pretty_json().unwrap() + "\n";
+    if std::env::var_os("UPDATE_DOCS").is_some() {
+        std::fs::write(path, &document).unwrap();
+    }
+    assert!(
+        std::fs::read_to_string(path).unwrap() == document,
+        "{path} is out of date; run UPDATE_DOCS=1 cargo test --lib stats::spec"
+    );
 }
 
 #[test]
@@ -123,115 +115,5 @@ fn every_path_is_documented_and_nothing_else() {
     assert_eq!(documented, routed);
     for (path, item) in paths {
         assert!(item["get"]["summary"].is_string(), "{path} has no summary");
-    }
-}
-
-/// In `docs/STATISTICS.md`, everything from this line on is written by the test below.
-const TABLES_START: &str =
-    "<!-- From here on written by `UPDATE_DOCS=1 cargo test --lib stats::spec`. -->";
-
-#[test]
-fn the_documentation_has_a_table_for_each_type() {
-    let path = "docs/STATISTICS.md";
-    let page = std::fs::read_to_string(format!("{}/{path}", env!("CARGO_MANIFEST_DIR"))).unwrap();
-    let (written_by_hand, _) = page.split_once(TABLES_START).unwrap();
-    let mut page = format!("{written_by_hand}{TABLES_START}\n\n");
-    let document = serde_json::to_value(Document::openapi()).unwrap();
-    let schemas = &document["components"]["schemas"];
-    for name in types_in_order(&document) {
-        write_table(&mut page, &name, schemas);
-    }
-    check_file(path, &format!("{}\n", page.trim_end()));
-}
-
-/// The types in the order in which a reader meets them: those of each path, followed by the types of
-/// their fields.
-fn types_in_order(document: &Value) -> Vec<String> {
-    let mut types = Vec::new();
-    for route in ROUTES {
-        let response = &document["paths"][route.path]["get"]["responses"]["200"];
-        add_types(&response["content"], document, &mut types);
-    }
-    add_types(&document["paths"], document, &mut types);
-    types
-}
-
-fn add_types(value: &Value, document: &Value, types: &mut Vec<String>) {
-    match value {
-        Value::Object(fields) => {
-            if let Some(name) = type_name(value)
-                && !types.contains(&name)
-            {
-                types.push(name.clone());
-                add_types(&document["components"]["schemas"][&name], document, types);
-            }
-            fields
-                .values()
-                .for_each(|field| add_types(field, document, types));
-        }
-        Value::Array(items) => items
-            .iter()
-            .for_each(|item| add_types(item, document, types)),
-        _ => {}
-    }
-}
-
-/// The type that a schema refers to.
-fn type_name(schema: &Value) -> Option<String> {
-    let name = schema["$ref"].as_str()?;
-    Some(name.trim_start_matches("#/components/schemas/").to_owned())
-}
-
-fn write_table(page: &mut String, name: &str, schemas: &Value) {
-    let schema = &schemas[name];
-    let Some(fields) = schema["properties"].as_object() else {
-        return; // an enum: the fields of this type list its values
-    };
-    writeln!(page, "### {name}\n\n{}\n", description(schema)).unwrap();
-    page.push_str("| field | type | meaning |\n| --- | --- | --- |\n");
-    for (name, field) in fields {
-        let (kind, meaning) = (type_of(field, schemas), description(field));
-        writeln!(page, "| `{name}` | {kind} | {meaning} |").unwrap();
-    }
-    page.push('\n');
-}
-
-fn description(schema: &Value) -> String {
-    // That of an optional object stands beside the reference to its type.
-    let text = schema["description"].as_str();
-    let text = text.or(schema["oneOf"][0]["description"].as_str());
-    // Line breaks of a doc comment have no meaning.
-    let words = text.unwrap_or_default().split_whitespace();
-    words.collect::<Vec<&str>>().join(" ")
-}
-
-fn type_of(schema: &Value, schemas: &Value) -> String {
-    if let Some(name) = type_name(schema) {
-        return match schemas[&name]["enum"].as_array() {
-            Some(values) => one_of(values.iter().map(|value| format!("`{value}`"))),
-            None => format!("[{name}](#{})", name.to_lowercase()),
-        };
-    }
-    if let Some(alternatives) = schema["oneOf"].as_array() {
-        return one_of(alternatives.iter().map(|one| type_of(one, schemas)));
-    }
-    match &schema["type"] {
-        Value::String(kind) if kind == "array" => {
-            format!("array of {}", type_of(&schema["items"], schemas))
-        }
-        Value::String(kind) => kind.clone(),
-        kinds => {
-            let kinds = kinds.as_array().into_iter().flatten();
-            one_of(kinds.filter_map(Value::as_str).map(str::to_owned))
-        }
-    }
-}
-
-/// `a, b or c`.
-fn one_of(items: impl Iterator<Item = String>) -> String {
-    let items: Vec<String> = items.collect();
-    match items.split_last() {
-        Some((last, others)) if !others.is_empty() => format!("{} or {last}", others.join(", ")),
-        _ => items.concat(),
     }
 }

@@ -2,7 +2,7 @@
 //! writes it.
 
 #[cfg(test)]
-pub(super) mod document; // writes it, and the tables of docs/STATISTICS.md
+pub(super) mod document; // writes it
 
 use super::request::Request;
 use super::response::{JSON, Response};

@@ -33,7 +33,7 @@ fn commands_with(section: &str, part: &str) -> String {
 fn every_configuration_is_valid_without_warnings() {
     // A new namespace has the kernel's default range for outgoing connections.
     netns::in_new_namespace(|| {
-        let pages = [(program_page(), 4), (file_page(), 4)];
+        let pages = [(program_page(), 3), (file_page(), 3)];
         for (page, count) in pages {
             let configurations = page.configurations();
             assert_eq!(configurations.len(), count);

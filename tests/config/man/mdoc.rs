@@ -124,7 +124,7 @@ pub fn text(lines: &[String]) -> String {
     let mut text = String::new();
     for line in lines {
         let visible = match macro_of(line) {
-            Some(("Bl" | "El" | "Pp" | "Bd" | "Ed", _)) => continue,
+            Some(("Bl" | "El" | "Pp" | "br" | "Bd" | "Ed", _)) => continue,
             Some((name, rest)) => words(&format!("{name} {rest}")),
             None => plain(line),
         };
@@ -146,6 +146,9 @@ pub fn macro_of(line: &str) -> Option<(&str, &str)> {
 pub fn plain(text: &str) -> String {
     let pairs = [
         ("\\%", ""),
+        ("\\fB", ""),
+        ("\\fI", ""),
+        ("\\fR", ""),
         ("\\(aq", "'"),
         ("\\(ga", "`"),
         ("\\(ti", "~"),

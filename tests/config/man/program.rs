@@ -1,5 +1,5 @@
-//! tcpffee(8) has the same commands, options, variables, exit codes, reasons why connections end and
-//! log messages as the program.
+//! tcpffee(8) has the same commands, options, variables, exit codes and log messages as the program,
+//! and the page that it names has the reasons why connections end.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -163,16 +163,9 @@ fn every_variable_is_described_with_its_values_and_default() {
     let names: Vec<&str> = VARIABLES.iter().map(|variable| variable.name).collect();
     assert_eq!(heads(&described), names);
     for (item, variable) in described.iter().zip(VARIABLES) {
-        let rows: Vec<(String, String)> = items(&item.body)
-            .iter()
-            .map(|row| (row.head.clone(), text(&row.body)))
-            .collect();
-        let row = |name: &str, words: &str| (name.to_owned(), words.replace('`', ""));
-        let expected = [
-            row("Takes", variable.values),
-            row("Default", variable.default),
-        ];
-        assert_eq!(rows, expected, "{}", variable.name);
+        let rows = format!("Takes {} Default: {}", variable.values, variable.default);
+        let found = text(&item.body);
+        assert!(found.ends_with(&rows.replace('`', "")), "{found}");
     }
 }
 
@@ -186,11 +179,17 @@ fn every_exit_code_is_described() {
 
 #[test]
 fn every_end_of_a_connection_is_described() {
-    let described = items(&program_page().section("Lines of connections"));
+    let page = include_str!("../../../docs/LOG.md");
+    let (_, table) = page.split_once("| `end` | meaning |").expect("it is there");
+    let mut described = Vec::new();
+    for row in table.lines().filter(|row| row.starts_with("| `")) {
+        let cells: Vec<&str> = row.split('|').map(str::trim).collect();
+        assert!(!cells[2].is_empty(), "{row}");
+        described.extend(cells[1].split(", ").map(|name| name.trim_matches('`')));
+    }
     let expected: BTreeSet<&str> = End::ALL.iter().map(|end| end.as_str()).collect();
     assert_eq!(described.len(), expected.len());
-    assert_eq!(BTreeSet::from_iter(heads(&described)), expected);
-    assert!(described.iter().all(|item| !text(&item.body).is_empty()));
+    assert_eq!(BTreeSet::from_iter(described), expected);
 }
 
 /// The source of the program in one piece. Strings that continue on the next line are joined.

@@ -1,0 +1,54 @@
+//! Links between the pages lead somewhere.
+
+use std::path::Path;
+
+use super::page::{pages, read};
+
+/// The anchors of a page's headings, as GitHub makes them.
+fn anchors(text: &str) -> Vec<String> {
+    let anchor = |heading: &str| {
+        let mut title = heading.trim_start_matches('#').trim().to_lowercase();
+        title.retain(|letter| letter.is_alphanumeric() || " -_".contains(letter));
+        title.replace(' ', "-")
+    };
+    let prose = text.split("```").step_by(2).flat_map(str::lines);
+    let headings = prose.filter(|line| line.starts_with('#'));
+    headings.map(anchor).collect()
+}
+
+fn exists(page: &str, link: &str) -> bool {
+    let (file, anchor) = link.split_once('#').unwrap_or((link, ""));
+    let mut path = Path::new(env!("CARGO_MANIFEST_DIR")).join(page);
+    if !file.is_empty() {
+        path.set_file_name(file);
+    }
+    if anchor.is_empty() {
+        return path.exists();
+    }
+    std::fs::read_to_string(path).is_ok_and(|text| anchors(&text).contains(&anchor.to_owned()))
+}
+
+#[test]
+fn every_link_leads_to_a_file_and_a_heading() {
+    let mut broken = Vec::new();
+    for page in pages().into_iter().chain(["CHANGELOG.md".to_owned()]) {
+        for rest in read(&page).split("](").skip(1) {
+            let (link, _) = rest.split_once(')').unwrap();
+            if !link.contains("://") && !exists(&page, link) {
+                broken.push(format!("{page}: {link}"));
+            }
+        }
+    }
+    assert!(broken.is_empty(), "{broken:#?}");
+}
+
+#[test]
+fn the_man_pages_name_only_pages_that_exist() {
+    let pages = pages();
+    for page in pages.iter().filter(|page| page.starts_with("man/")) {
+        for rest in read(page).split("docs/").skip(1) {
+            let (name, _) = rest.split_once(".md").unwrap();
+            assert!(pages.contains(&format!("docs/{name}.md")), "{page}: {name}");
+        }
+    }
+}
