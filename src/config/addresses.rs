@@ -533,5 +533,4 @@ impl fmt::Display for MacAddress {
 }
 
 #[cfg(test)]
-#[path = "addresses_tests.rs"]
 mod tests;

@@ -251,5 +251,4 @@ fn run_jobs(messages: &Receiver<Message>, results: &Sender<JobResult>) {
 }
 
 #[cfg(test)]
-#[path = "pool_tests.rs"]
 mod tests;

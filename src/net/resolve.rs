@@ -409,5 +409,4 @@ fn shown(ips: &[IpAddr]) -> String {
 }
 
 #[cfg(test)]
-#[path = "resolve_tests.rs"]
 mod tests;

@@ -9,7 +9,7 @@
 //! and add a row to [`metrics`] if Prometheus should have it too.
 //!
 //! Tests write the OpenAPI document and the tables of the documentation from these types and rows:
-//! `UPDATE_DOCS=1 cargo test --lib stats::spec` and `UPDATE_DOCS=1 cargo test --test stats metrics`.
+//! `UPDATE_DOCS=1 cargo test --lib stats::spec` and `UPDATE_DOCS=1 cargo test --test integration stats::metrics`.
 
 pub mod api; // the JSON API: one file per path
 mod control_socket; // the same for `tcpffee status` and `tcpffee sticks`

@@ -499,5 +499,4 @@ impl TableReader {
 }
 
 #[cfg(test)]
-#[path = "listing_tests.rs"]
 mod tests;

@@ -1,18 +1,14 @@
 //! One node's wall clock is an hour off.
 
-use crate::cluster::{ClientLoad, TestCluster, wall_clock};
+use crate::support::cluster::{ClientLoad, TestCluster, wall_clock};
 
 const ALL: [usize; 3] = [1, 2, 3];
 
 #[test]
 #[ignore = "takes long, needs root"]
 fn a_node_whose_clock_is_an_hour_off_sends_no_key_to_another_group() {
-    if !wall_clock::can_be_shifted() {
-        return;
-    }
-    let Some(mut cluster) = TestCluster::started(3) else {
-        return;
-    };
+    wall_clock::require_faketime();
+    let mut cluster = TestCluster::started(3);
     cluster.start_clients(ClientLoad::new(400, &ALL));
     cluster.wait_rounds(0);
     let shifted = cluster.leader();

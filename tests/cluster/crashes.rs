@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::cluster::{ClientLoad, ClusterConfig, TestCluster};
+use crate::support::cluster::{ClientLoad, ClusterConfig, TestCluster};
 use crate::support::scaled;
 
 const ALL: [usize; 3] = [1, 2, 3];
@@ -10,9 +10,7 @@ const ALL: [usize; 3] = [1, 2, 3];
 #[test]
 #[ignore = "takes long, needs root"]
 fn a_killed_leader_sends_no_key_to_another_group() {
-    let Some(mut cluster) = TestCluster::started(3) else {
-        return;
-    };
+    let mut cluster = TestCluster::started(3);
     cluster.start_clients(ClientLoad::new(1_000, &ALL));
     cluster.wait_rounds(0);
     for _ in 0..2 {
@@ -28,9 +26,7 @@ fn a_killed_leader_sends_no_key_to_another_group() {
 #[test]
 #[ignore = "takes long, needs root"]
 fn killed_followers_send_no_key_to_another_group() {
-    let Some(mut cluster) = TestCluster::started(3) else {
-        return;
-    };
+    let mut cluster = TestCluster::started(3);
     cluster.start_clients(ClientLoad::new(800, &ALL));
     for _ in 0..3 {
         let follower = cluster.follower();
@@ -46,9 +42,7 @@ fn killed_followers_send_no_key_to_another_group() {
 #[ignore = "takes long, needs root"]
 fn killing_two_of_five_nodes_sends_no_key_to_another_group() {
     let all = [1, 2, 3, 4, 5];
-    let Some(mut cluster) = TestCluster::started(5) else {
-        return;
-    };
+    let mut cluster = TestCluster::started(5);
     cluster.start_clients(ClientLoad::new(600, &all));
     cluster.wait_rounds(0);
     let leader = cluster.leader();
@@ -63,11 +57,8 @@ fn killing_two_of_five_nodes_sends_no_key_to_another_group() {
 #[test]
 #[ignore = "takes long, needs root"]
 fn all_keys_survive_a_kill_of_all_nodes() {
-    let Some(mut cluster) =
-        TestCluster::started_with(ClusterConfig::new(&ALL, 4).set("expiration", 120), 3)
-    else {
-        return;
-    };
+    let mut cluster =
+        TestCluster::started_with(ClusterConfig::new(&ALL, 4).set("expiration", 120), 3);
     let keys = scaled(500, 2_000);
     cluster.start_clients(ClientLoad::new(keys, &ALL));
     cluster.wait_rounds(0);
@@ -87,9 +78,7 @@ fn all_keys_survive_a_kill_of_all_nodes() {
 #[test]
 #[ignore = "takes long, needs root"]
 fn a_rolling_restart_sends_no_key_to_another_group() {
-    let Some(mut cluster) = TestCluster::started(3) else {
-        return;
-    };
+    let mut cluster = TestCluster::started(3);
     cluster.start_clients(ClientLoad::new(500, &ALL));
     cluster.wait_rounds(0);
     for node in ALL {
@@ -104,9 +93,7 @@ fn a_rolling_restart_sends_no_key_to_another_group() {
 #[test]
 #[ignore = "takes long, needs root"]
 fn without_a_majority_no_key_is_sent_to_another_group() {
-    let Some(mut cluster) = TestCluster::started(3) else {
-        return;
-    };
+    let mut cluster = TestCluster::started(3);
     let mut load = ClientLoad::new(300, &ALL);
     load.timeout = Duration::from_secs(2);
     cluster.start_clients(load);

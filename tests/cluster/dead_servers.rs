@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use crate::cluster::{ClusterConfig, ConnectionResult, TestCluster};
+use crate::support::cluster::{ClusterConfig, ConnectionResult, TestCluster};
 use crate::support::{client, eventually};
 
 const ALL: [usize; 3] = [1, 2, 3];
@@ -12,17 +12,17 @@ const DIES: u32 = 2;
 const TIMEOUT: Duration = Duration::from_secs(15);
 
 /// A cluster with a health check for [`DIES`], and some clients of that group.
-fn cluster_with_clients(count: usize) -> Option<(TestCluster, Vec<u32>)> {
+fn cluster_with_clients(count: usize) -> (TestCluster, Vec<u32>) {
     let check = "port = 5280\ninterval = 0.5\ntimeout = 0.5\nfall = 2\nrise = 2";
     let config = ClusterConfig::new(&ALL, 3)
         .set("expiration", 3_600)
         .set("connect_timeout", 2)
         .with(|settings| settings.check(DIES, check));
-    let mut cluster = TestCluster::new(3, 3, config)?;
+    let mut cluster = TestCluster::new(3, 3, config);
     cluster.start(&ALL);
     cluster.wait_all_voters();
     let clients = cluster.clients_of(DIES, count);
-    Some((cluster, clients))
+    (cluster, clients)
 }
 
 /// The one group that all connections got.
@@ -39,9 +39,7 @@ fn only_group(results: &[ConnectionResult]) -> u32 {
 #[test]
 #[ignore = "needs root"]
 fn clients_of_a_dead_server_get_one_other_group_on_all_nodes_at_once() {
-    let Some((mut cluster, clients)) = cluster_with_clients(4) else {
-        return;
-    };
+    let (mut cluster, clients) = cluster_with_clients(4);
     cluster.stop_server(DIES);
     for (turn, key) in clients.into_iter().enumerate() {
         // An FTP client opens its second connection at once, mostly through the same node.
@@ -60,9 +58,7 @@ fn clients_of_a_dead_server_get_one_other_group_on_all_nodes_at_once() {
 #[test]
 #[ignore = "needs root"]
 fn a_client_with_a_working_connection_stays_with_its_dead_server() {
-    let Some((mut cluster, clients)) = cluster_with_clients(2) else {
-        return;
-    };
+    let (mut cluster, clients) = cluster_with_clients(2);
     let [connected, idle] = clients[..] else {
         panic!("{clients:?}");
     };

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::cluster::{ClientLoad, ClusterConfig, TestCluster};
+use crate::support::cluster::{ClientLoad, ClusterConfig, TestCluster};
 use crate::support::wait::holds_within;
 
 const ALL: [usize; 3] = [1, 2, 3];
@@ -10,9 +10,7 @@ const ALL: [usize; 3] = [1, 2, 3];
 #[test]
 #[ignore = "takes long, needs root"]
 fn a_wiped_node_comes_back_and_sends_no_key_to_another_group() {
-    let Some(mut cluster) = TestCluster::started(3) else {
-        return;
-    };
+    let mut cluster = TestCluster::started(3);
     cluster.start_clients(ClientLoad::new(500, &ALL));
     cluster.wait_rounds(0);
     for _ in 0..2 {
@@ -31,9 +29,7 @@ fn a_wiped_node_comes_back_and_sends_no_key_to_another_group() {
 #[test]
 #[ignore = "takes long, needs root"]
 fn a_full_disk_on_one_node_sends_no_key_to_another_group() {
-    let Some(mut cluster) = TestCluster::new(3, 4, ClusterConfig::new(&ALL, 4)) else {
-        return;
-    };
+    let mut cluster = TestCluster::new(3, 4, ClusterConfig::new(&ALL, 4));
     let small = 2;
     cluster.node(small).use_small_disk(256 * 1024 * 1024);
     cluster.start(&ALL);

@@ -3,7 +3,9 @@
 
 use std::time::Duration;
 
-use crate::cluster::{ClientLoad, ClusterConfig, ConnectionResult, TestCluster, api, network};
+use crate::support::cluster::{
+    ClientLoad, ClusterConfig, ConnectionResult, TestCluster, api, network,
+};
 use crate::support::eventually;
 
 const ALL: [usize; 3] = [1, 2, 3];
@@ -46,9 +48,7 @@ fn assert_in_time(length: Duration) {
 #[test]
 #[ignore = "takes long, needs root"]
 fn an_entry_expires_on_all_nodes_after_its_last_activity_on_any_node() {
-    let Some(mut cluster) = TestCluster::started_with(config(), 3) else {
-        return;
-    };
+    let mut cluster = TestCluster::started_with(config(), 3);
     cluster.group_of(1, 1);
     cluster.sleep(EXPIRATION / 2);
     let last = cluster.ask(1, &[2], EXPIRATION)[0];
@@ -66,9 +66,7 @@ fn an_entry_expires_on_all_nodes_after_its_last_activity_on_any_node() {
 #[test]
 #[ignore = "takes long, needs root"]
 fn activity_on_any_node_renews_an_entry() {
-    let Some(mut cluster) = TestCluster::started_with(config(), 3) else {
-        return;
-    };
+    let mut cluster = TestCluster::started_with(config(), 3);
     let mut last: Vec<ConnectionResult> = (0..20)
         .map(|key| cluster.ask(key, &[1], EXPIRATION)[0])
         .collect();
@@ -93,9 +91,7 @@ fn activity_on_any_node_renews_an_entry() {
 #[test]
 #[ignore = "takes long, needs root"]
 fn keys_that_return_when_their_entry_expires_have_one_group_at_a_time() {
-    let Some(mut cluster) = TestCluster::started_with(config().set("expiration", 3), 3) else {
-        return;
-    };
+    let mut cluster = TestCluster::started_with(config().set("expiration", 3), 3);
     // Few threads and long pauses: each key returns after 3 s or a little later.
     let mut load = ClientLoad::new(600, &ALL);
     load.pause = Duration::from_millis(40);

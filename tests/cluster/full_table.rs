@@ -1,6 +1,6 @@
 //! A full stick table with `stick_table_full = "evict"`.
 
-use crate::cluster::{ClusterConfig, TestCluster};
+use crate::support::cluster::{ClusterConfig, TestCluster};
 use crate::support::{client, eventually};
 
 const ALL: [usize; 3] = [1, 2, 3];
@@ -14,9 +14,7 @@ fn a_full_table_evicts_neither_returning_clients_nor_open_connections() {
         .set("expiration", 3_600)
         .set("stick_table_full", "evict")
         .set("stick_table_max_entries", 20);
-    let Some(mut cluster) = TestCluster::started_with(config, 3) else {
-        return;
-    };
+    let mut cluster = TestCluster::started_with(config, 3);
     cluster.wait_all_voters();
     let known: Vec<u32> = KNOWN.map(|key| cluster.group_of(key, 1)).collect();
     for node in ALL {

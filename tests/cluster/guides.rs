@@ -7,26 +7,25 @@ use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::cluster::{ClusterConfig, TestCluster};
 use crate::support::Log;
+use crate::support::cluster::{ClusterConfig, TestCluster};
 use crate::support::guide::block;
 use crate::support::host::{Host, WITH_ITS_PARENT};
 use crate::support::wait::holds_within;
 
 /// The cluster whose configuration is the block of a guide that begins with this line. Nothing runs
-/// yet. None if a program is missing, or hosts cannot be created.
-pub fn cluster(guide: &str, first_line: &str, programs: &[&str]) -> Option<TestCluster> {
+/// yet. The test fails if a program is missing, or hosts cannot be created.
+pub fn cluster(guide: &str, first_line: &str, programs: &[&str]) -> TestCluster {
     if let Some(program) = programs.iter().find(|program| find(program).is_none()) {
         crate::support::cannot_run(format_args!("{program} is missing: apt install {program}"));
-        return None;
     }
     let config = ClusterConfig::from_file(&block(guide, first_line));
-    let mut cluster = TestCluster::new(3, 3, config)?;
+    let mut cluster = TestCluster::new(3, 3, config);
     let secret = cluster.node(1).path("secret");
     std::fs::write(&secret, "the secret of the guide's nodes\n").unwrap();
     let secret = secret.to_str().unwrap().to_owned();
     cluster.config = cluster.config.clone().set("peer_secret_file", secret);
-    Some(cluster)
+    cluster
 }
 
 /// The path of an installed program.

@@ -5,7 +5,7 @@ use std::net::{SocketAddr, UdpSocket};
 use std::sync::mpsc::channel;
 use std::time::Duration;
 
-use crate::cluster::{
+use crate::support::cluster::{
     ClientLoad, ClusterConfig, Network, Outcome, TestCluster, network, wall_clock,
 };
 use crate::support::eventually;
@@ -36,9 +36,7 @@ fn arrives(network: &Network, from: usize, to: usize) -> bool {
 #[test]
 #[ignore = "takes long, needs root"]
 fn a_cut_works_in_one_direction_until_it_is_healed() {
-    let Some(network) = Network::new(3) else {
-        return;
-    };
+    let network = Network::new(3);
     assert!(arrives(&network, 1, 2) && arrives(&network, 2, 1));
     network.cut(1, 2);
     assert!(!arrives(&network, 1, 2), "from 1 to 2 is cut");
@@ -54,9 +52,7 @@ fn a_cut_works_in_one_direction_until_it_is_healed() {
 #[test]
 #[ignore = "takes long, needs root"]
 fn a_standalone_node_serves_clients_by_their_addresses() {
-    let Some(mut cluster) = TestCluster::new(1, 3, ClusterConfig::standalone(3)) else {
-        return;
-    };
+    let mut cluster = TestCluster::new(1, 3, ClusterConfig::standalone(3));
     cluster.start(&[1]);
     let groups: Vec<u32> = (0..30).map(|key| cluster.group_of(key, 1)).collect();
     for group in 0..3 {
@@ -71,9 +67,7 @@ fn a_standalone_node_serves_clients_by_their_addresses() {
 #[test]
 #[ignore = "takes long, needs root"]
 fn a_killed_node_refuses_and_a_paused_one_does_not_answer() {
-    let Some(mut cluster) = TestCluster::new(2, 1, ClusterConfig::standalone(1)) else {
-        return;
-    };
+    let mut cluster = TestCluster::new(2, 1, ClusterConfig::standalone(1));
     cluster.start(&[1, 2]);
     cluster.kill(&[1]);
     cluster.node(2).pause();
@@ -87,9 +81,7 @@ fn a_killed_node_refuses_and_a_paused_one_does_not_answer() {
 #[test]
 #[ignore = "takes long, needs root"]
 fn a_small_disk_is_filled_and_freed() {
-    let Some(cluster) = TestCluster::new(1, 1, ClusterConfig::standalone(1)) else {
-        return;
-    };
+    let cluster = TestCluster::new(1, 1, ClusterConfig::standalone(1));
     let node = cluster.node(1);
     node.use_small_disk(1024 * 1024);
     let file = node.raft_path().join("file");
@@ -108,9 +100,7 @@ fn a_small_disk_is_filled_and_freed() {
 #[test]
 #[ignore = "takes long, needs root"]
 fn no_process_outlives_its_cluster() {
-    let Some(mut cluster) = TestCluster::new(1, 1, ClusterConfig::standalone(1)) else {
-        return;
-    };
+    let mut cluster = TestCluster::new(1, 1, ClusterConfig::standalone(1));
     cluster.start(&[1]);
     let pid = cluster.node(1).process().pid();
     drop(cluster);
@@ -122,12 +112,8 @@ fn no_process_outlives_its_cluster() {
 #[test]
 #[ignore = "takes long, needs root"]
 fn a_wall_clock_is_shifted_for_one_node_only() {
-    if !wall_clock::can_be_shifted() {
-        return;
-    }
-    let Some(mut cluster) = TestCluster::new(2, 1, ClusterConfig::standalone(1)) else {
-        return;
-    };
+    wall_clock::require_faketime();
+    let mut cluster = TestCluster::new(2, 1, ClusterConfig::standalone(1));
     wall_clock::shift(cluster.node_mut(2), "+86400s");
     cluster.start(&[1, 2]);
     let day = |node: usize| {
@@ -142,9 +128,7 @@ fn a_wall_clock_is_shifted_for_one_node_only() {
 #[test]
 #[ignore = "takes long, needs root"]
 fn the_check_finds_violations_of_nodes_that_do_not_form_a_cluster() {
-    let Some(mut cluster) = TestCluster::new(3, 4, ClusterConfig::standalone(4)) else {
-        return;
-    };
+    let mut cluster = TestCluster::new(3, 4, ClusterConfig::standalone(4));
     cluster.start(&[1, 2, 3]);
     cluster.ask_all_keys(ClientLoad::new(1_000, &[1, 2, 3]));
     let report = cluster.check();
@@ -157,9 +141,7 @@ fn the_check_finds_violations_of_nodes_that_do_not_form_a_cluster() {
 #[test]
 #[ignore = "takes long, needs root"]
 fn the_check_accepts_a_single_node_and_moves_from_a_disabled_group() {
-    let Some(mut cluster) = TestCluster::new(1, 4, ClusterConfig::standalone(4)) else {
-        return;
-    };
+    let mut cluster = TestCluster::new(1, 4, ClusterConfig::standalone(4));
     cluster.start(&[1]);
     cluster.start_clients(ClientLoad::new(600, &[1]));
     cluster.wait_rounds(1);

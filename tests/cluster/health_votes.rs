@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use crate::cluster::{ClusterConfig, TestCluster, api};
+use crate::support::cluster::{ClusterConfig, TestCluster, api};
 use crate::support::eventually;
 
 const ALL: [usize; 3] = [1, 2, 3];
@@ -80,9 +80,7 @@ fn a_server_is_out_if_and_only_if_most_nodes_cannot_reach_it() {
         let settings = settings.check(DRAINS, &check("Draining"));
         settings.check(DISABLES, &check("Disabled"))
     });
-    let Some(mut cluster) = TestCluster::started_with(config, 3) else {
-        return;
-    };
+    let mut cluster = TestCluster::started_with(config, 3);
     let cut = |cluster: &TestCluster, node| {
         for group in [DRAINS, DISABLES] {
             cluster.network.cut_from_server(node, group);

@@ -4,9 +4,9 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use crate::cluster::config::PORTS;
-use crate::cluster::{TestCluster, network};
-use crate::guides::{self, Program};
+use crate::cluster::guides::{self, Program};
+use crate::support::cluster::config::PORTS;
+use crate::support::cluster::{TestCluster, network};
 use crate::support::guide::block;
 use crate::support::wait::{eventually_some, holds_within};
 use crate::support::{client, eventually, process};
@@ -19,7 +19,7 @@ const CLIENTS: u32 = 40;
 /// Long enough for keepalived to run its script, and to move the address.
 const A_WHILE: Duration = Duration::from_secs(6);
 
-fn cluster() -> Option<TestCluster> {
+fn cluster() -> TestCluster {
     guides::cluster(
         GUIDE,
         "# /etc/tcpffee/tcpffee.toml",
@@ -91,9 +91,7 @@ fn servers(cluster: &TestCluster) -> Vec<String> {
 #[test]
 #[ignore = "takes long, needs root"]
 fn the_virtual_ip_leaves_a_killed_node_and_clients_keep_their_servers() {
-    let Some(mut cluster) = cluster() else {
-        return;
-    };
+    let mut cluster = cluster();
     let keepalived = start_keepalived(&cluster);
     assert!(
         !holds_within(A_WHILE, || !holders(&cluster).is_empty()),
@@ -136,9 +134,7 @@ fn the_virtual_ip_leaves_a_killed_node_and_clients_keep_their_servers() {
 #[test]
 #[ignore = "takes long, needs root"]
 fn an_unhealthy_node_does_not_keep_the_virtual_ip() {
-    let Some(mut cluster) = cluster() else {
-        return;
-    };
+    let mut cluster = cluster();
     cluster.start(&ALL);
     let keepalived = start_keepalived(&cluster);
     let first = wait_holder(&cluster, &[]);

@@ -2,13 +2,13 @@
 
 use std::io::Write;
 
-use crate::cluster::{ClusterConfig, TestCluster, network};
+use crate::support::cluster::{ClusterConfig, TestCluster, network};
 use crate::support::{Traffic, client, eventually};
 
 const ALL: [usize; 3] = [1, 2, 3];
 
 fn started(key_type: &str, config: ClusterConfig) -> TestCluster {
-    let mut cluster = TestCluster::new(3, 4, config).unwrap();
+    let mut cluster = TestCluster::new(3, 4, config);
     for node in ALL {
         let node = cluster.node_mut(node);
         node.env("TCPFFEE_KEY_TYPE", key_type);

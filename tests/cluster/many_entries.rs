@@ -3,7 +3,7 @@
 use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};
 
-use crate::cluster::{
+use crate::support::cluster::{
     ClientLoad, ClusterConfig, ConnectionResult, TestCluster, network, saved_table,
 };
 use crate::support::{eventually, process, scaled};
@@ -30,11 +30,11 @@ fn longest<'a>(answers: impl Iterator<Item = &'a ConnectionResult>) -> Duration 
     waits.max().unwrap_or_default()
 }
 
-fn started_with_entries(config: ClusterConfig, count: u32) -> Option<TestCluster> {
+fn started_with_entries(config: ClusterConfig, count: u32) -> TestCluster {
     let config = config
         .set("expiration", 3_600)
         .set("stick_table_max_entries", 2_000_000);
-    let mut cluster = TestCluster::new(3, GROUPS, config)?;
+    let mut cluster = TestCluster::new(3, GROUPS, config);
     let begin = Instant::now();
     let left = Duration::from_secs(3_600);
     saved_table::write(&cluster.node(1).path("stick_table"), &entries(count), left);
@@ -43,7 +43,7 @@ fn started_with_entries(config: ClusterConfig, count: u32) -> Option<TestCluster
         wait_entries(&cluster, node, count);
     }
     println!("{count} entries on three nodes after {:?}", begin.elapsed());
-    Some(cluster)
+    cluster
 }
 
 fn wait_entries(cluster: &TestCluster, node: usize, count: u32) {
@@ -56,9 +56,7 @@ fn wait_entries(cluster: &TestCluster, node: usize, count: u32) {
 #[ignore = "takes long, needs root"]
 fn a_wiped_node_gets_many_entries_by_snapshot_while_keys_are_assigned() {
     let count = scaled(100_000, 1_000_000);
-    let Some(mut cluster) = started_with_entries(ClusterConfig::new(&ALL, GROUPS), count) else {
-        return;
-    };
+    let mut cluster = started_with_entries(ClusterConfig::new(&ALL, GROUPS), count);
     for key in 0..30 {
         let group = cluster.group_of(key, ALL[key as usize % 3]);
         assert_eq!(group, key % GROUPS, "key {key}");
@@ -133,7 +131,7 @@ fn known_clients_keep_their_servers_while_an_upgraded_node_reads_many_entries() 
         .set("no_quorum_after", 0.1)
         .set("connect_timeout", 20);
     let count = scaled(50_000, 1_000_000);
-    let mut cluster = started_with_entries(config, count).unwrap();
+    let mut cluster = started_with_entries(config, count);
     let mut load = ClientLoad::new(KNOWN, &ALL);
     load.timeout = Duration::from_secs(20);
     cluster.start_clients(load);

@@ -4,7 +4,7 @@
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
-use crate::cluster::{ClusterConfig, TestCluster, api};
+use crate::support::cluster::{ClusterConfig, TestCluster, api};
 use crate::support::wait::eventually_some;
 use crate::support::{client, eventually, scaled};
 
@@ -22,11 +22,11 @@ fn config(groups: u32) -> ClusterConfig {
     })
 }
 
-fn started(groups: u32) -> Option<TestCluster> {
-    let mut cluster = TestCluster::new(3, groups, config(groups))?;
+fn started(groups: u32) -> TestCluster {
+    let mut cluster = TestCluster::new(3, groups, config(groups));
     cluster.start(&ALL);
     cluster.wait_all_voters();
-    Some(cluster)
+    cluster
 }
 
 /// A number that a node reports about a group.
@@ -86,9 +86,7 @@ fn awaited_group(cluster: &TestCluster, node: usize) -> u32 {
 #[test]
 #[ignore = "takes long, needs root"]
 fn clients_that_wait_longer_than_half_of_expiration_are_served_in_turn() {
-    let Some(mut cluster) = started(1) else {
-        return;
-    };
+    let mut cluster = started(1);
     for node in [cluster.leader(), cluster.follower()] {
         let (_, mut served) = cluster.open(1, node);
         let queue = queue_up(&cluster, node, scaled(3, 5));
@@ -112,9 +110,7 @@ fn clients_that_wait_longer_than_half_of_expiration_are_served_in_turn() {
 #[test]
 #[ignore = "takes long, needs root"]
 fn a_client_that_waits_longer_than_expiration_is_served_by_the_group_it_waited_for() {
-    let Some(mut cluster) = started(2) else {
-        return;
-    };
+    let mut cluster = started(2);
     let node = cluster.follower();
     let mut open = fill_both(&cluster, node);
     let waits = cluster.connect(10, node);
@@ -133,9 +129,7 @@ fn a_client_that_waits_longer_than_expiration_is_served_by_the_group_it_waited_f
 #[test]
 #[ignore = "takes long, needs root"]
 fn clients_that_wait_while_the_leader_is_killed_are_served_in_turn() {
-    let Some(mut cluster) = started(1) else {
-        return;
-    };
+    let mut cluster = started(1);
     let (leader, node) = (cluster.leader(), cluster.follower());
     let (_, first) = cluster.open(1, node);
     let queue = queue_up(&cluster, node, 3);
@@ -154,9 +148,7 @@ fn clients_that_wait_while_the_leader_is_killed_are_served_in_turn() {
 #[test]
 #[ignore = "takes long, needs root"]
 fn all_waits_of_a_client_together_last_at_most_queue_timeout() {
-    let Some(mut cluster) = TestCluster::new(3, 1, config(1).set("queue_timeout", 5)) else {
-        return;
-    };
+    let mut cluster = TestCluster::new(3, 1, config(1).set("queue_timeout", 5));
     cluster.start(&ALL);
     let node = cluster.follower();
     let (_, first) = cluster.open(1, node);
@@ -175,9 +167,7 @@ fn all_waits_of_a_client_together_last_at_most_queue_timeout() {
 #[test]
 #[ignore = "takes long, needs root"]
 fn a_new_client_that_waits_gets_the_first_group_with_room_on_all_nodes() {
-    let Some(mut cluster) = started(2) else {
-        return;
-    };
+    let mut cluster = started(2);
     for (key, node) in [(10, cluster.leader()), (11, cluster.follower())] {
         let mut open = fill_both(&cluster, node);
         let waits = cluster.connect(key, node);
@@ -201,9 +191,7 @@ fn a_new_client_that_waits_gets_the_first_group_with_room_on_all_nodes() {
 #[test]
 #[ignore = "takes long, needs root"]
 fn a_client_that_is_served_through_another_node_waits_only_for_its_group() {
-    let Some(mut cluster) = started(2) else {
-        return;
-    };
+    let mut cluster = started(2);
     let (node, elsewhere) = (cluster.follower(), cluster.leader());
     let mut open = fill_both(&cluster, node);
     let waits = cluster.connect(10, node);
@@ -227,9 +215,7 @@ fn without_a_leader_a_client_waits_only_for_its_group() {
     let config = config(2)
         .set("no_quorum", "assign")
         .set("no_quorum_after", 1);
-    let Some(mut cluster) = TestCluster::new(3, 2, config) else {
-        return;
-    };
+    let mut cluster = TestCluster::new(3, 2, config);
     cluster.start(&ALL);
     let node = cluster.follower();
     let mut open = fill_both(&cluster, node);

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use crate::cluster::{ClientLoad, ClusterConfig, TestCluster};
+use crate::support::cluster::{ClientLoad, ClusterConfig, TestCluster};
 
 /// Sets these peers on all nodes: running ones are reloaded one after the other, the others are
 /// started.
@@ -27,9 +27,7 @@ fn change_peers(cluster: &mut TestCluster, nodes: &[usize]) {
 #[test]
 #[ignore = "takes long, needs root"]
 fn a_cluster_grows_from_one_node_to_five_and_shrinks_to_three() {
-    let Some(mut cluster) = TestCluster::new(5, 4, ClusterConfig::new(&[1], 4)) else {
-        return;
-    };
+    let mut cluster = TestCluster::new(5, 4, ClusterConfig::new(&[1], 4));
     cluster.start(&[1]);
     cluster.ask_all_keys(ClientLoad::new(300, &[1]));
     cluster.start_clients(ClientLoad::new(300, &[1]));
@@ -54,9 +52,7 @@ fn a_cluster_grows_from_one_node_to_five_and_shrinks_to_three() {
 #[test]
 #[ignore = "takes long, needs root"]
 fn a_dead_node_is_replaced_by_another_machine() {
-    let Some(mut cluster) = TestCluster::new(4, 4, ClusterConfig::new(&[1, 2, 3], 4)) else {
-        return;
-    };
+    let mut cluster = TestCluster::new(4, 4, ClusterConfig::new(&[1, 2, 3], 4));
     cluster.start(&[1, 2, 3]);
     cluster.ask_all_keys(ClientLoad::new(300, &[1, 2, 3]));
     cluster.start_clients(ClientLoad::new(300, &[1, 2]));
@@ -79,9 +75,7 @@ fn a_dead_node_is_replaced_by_another_machine() {
 #[ignore = "takes long, needs root"]
 fn a_peer_that_only_one_node_has_removed_stays_a_member() {
     let all = [1, 2, 3];
-    let Some(mut cluster) = TestCluster::started(3) else {
-        return;
-    };
+    let mut cluster = TestCluster::started(3);
     let leader = cluster.leader();
     let left_out = all.into_iter().find(|&node| node != leader);
     let left_out = left_out.expect("there are three");
@@ -108,11 +102,7 @@ fn a_peer_that_only_one_node_has_removed_stays_a_member() {
 #[ignore = "takes long, needs root"]
 fn a_standalone_node_that_joins_a_cluster_brings_its_stick_table() {
     let all = [1, 2, 3];
-    let Some(mut cluster) =
-        TestCluster::new(3, 4, ClusterConfig::standalone(4).set("expiration", 120))
-    else {
-        return;
-    };
+    let mut cluster = TestCluster::new(3, 4, ClusterConfig::standalone(4).set("expiration", 120));
     cluster.start(&[1]);
     let groups: Vec<u32> = (0..300).map(|key| cluster.group_of(key, 1)).collect();
     cluster.node_mut(1).stop();
@@ -135,9 +125,7 @@ fn a_node_finds_its_peer_entry_by_an_environment_variable() {
     const OWN: &str = "02:aa:00:00:00:03";
     let all = [1, 2, 3];
     let config = ClusterConfig::new(&all, 4).mac(3, OWN);
-    let Some(mut cluster) = TestCluster::new(3, 4, config) else {
-        return;
-    };
+    let mut cluster = TestCluster::new(3, 4, config);
     cluster.node_mut(3).env("TCPFFEE_MAC_ADDRESS", OWN);
     cluster.start(&all);
     cluster.ask_all_keys(ClientLoad::new(200, &all));

@@ -6,9 +6,9 @@ use std::net::{IpAddr, Shutdown};
 use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
 
-use crate::cluster::config::PORTS;
-use crate::cluster::{TestCluster, network};
-use crate::guides::{self, Program};
+use crate::cluster::guides::{self, Program};
+use crate::support::cluster::config::PORTS;
+use crate::support::cluster::{TestCluster, network};
 use crate::support::guide::{block, changed};
 use crate::support::{client, eventually, process};
 
@@ -20,7 +20,7 @@ const CLIENTS: u32 = 12;
 /// The first of the clients that have never connected.
 const NEW_CLIENTS: u32 = 1_000;
 
-fn cluster() -> Option<TestCluster> {
+fn cluster() -> TestCluster {
     guides::cluster(GUIDE, AFTER, &["haproxy"])
 }
 
@@ -93,9 +93,7 @@ fn servers(cluster: &TestCluster, node: usize) -> Vec<String> {
 #[test]
 #[ignore = "takes long, needs root"]
 fn haproxy_nodes_share_entries_until_they_cannot_reach_each_other() {
-    let Some(cluster) = cluster() else {
-        return;
-    };
+    let cluster = cluster();
     let nodes = ALL.map(|node| Haproxy::start(&cluster, node));
     let through_first = servers(&cluster, 1);
     eventually("the others have the entries", || {
@@ -123,9 +121,7 @@ fn haproxy_nodes_share_entries_until_they_cannot_reach_each_other() {
 #[test]
 #[ignore = "takes long, needs root"]
 fn tcpffee_nodes_share_entries_and_no_client_gets_two_servers() {
-    let Some(mut cluster) = cluster() else {
-        return;
-    };
+    let mut cluster = cluster();
     cluster.start(&ALL);
     let answer = cluster.node(1).subcommand(&["check"]);
     assert_eq!(answer.code, 0, "{}", answer.text);

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::cluster::{ClusterConfig, TestCluster, api};
+use crate::support::cluster::{ClusterConfig, TestCluster, api};
 use crate::support::eventually;
 
 const TIMEOUT: Duration = Duration::from_secs(15);
@@ -14,9 +14,7 @@ fn nodes_without_a_leader_assign_a_new_key_to_the_same_group() {
     let config = ClusterConfig::new(&all, 4)
         .set("no_quorum", "assign")
         .set("no_quorum_after", 1);
-    let Some(mut cluster) = TestCluster::started_with(config, 5) else {
-        return;
-    };
+    let mut cluster = TestCluster::started_with(config, 5);
     let known: Vec<u32> = (0..50).map(|key| cluster.group_of(key, 1)).collect();
     let minority = [4, 5];
     for node in minority {

@@ -2,14 +2,14 @@
 
 use std::time::{Duration, Instant};
 
-use crate::cluster::{ClientLoad, ClusterConfig, Outcome, TestCluster};
+use crate::support::cluster::{ClientLoad, ClusterConfig, Outcome, TestCluster};
 
 const ALL: [usize; 3] = [1, 2, 3];
 
 /// Longer than a lease and than `no_quorum_after`, so that nodes without a leader notice.
 const LONG: Duration = Duration::from_millis(2_500);
 
-fn started(nodes: &[usize]) -> Option<TestCluster> {
+fn started(nodes: &[usize]) -> TestCluster {
     let config = ClusterConfig::new(nodes, 4).set("no_quorum_after", 1);
     TestCluster::started_with(config, nodes.len())
 }
@@ -23,9 +23,7 @@ fn load(keys: u32, nodes: &[usize]) -> ClientLoad {
 #[test]
 #[ignore = "takes long, needs root"]
 fn a_leader_that_is_cut_off_sends_no_key_to_another_group() {
-    let Some(mut cluster) = started(&ALL) else {
-        return;
-    };
+    let mut cluster = started(&ALL);
     cluster.start_clients(load(500, &ALL));
     cluster.wait_rounds(0);
     for _ in 0..2 {
@@ -42,9 +40,7 @@ fn a_leader_that_is_cut_off_sends_no_key_to_another_group() {
 #[test]
 #[ignore = "takes long, needs root"]
 fn a_node_that_is_cut_off_becomes_unhealthy_and_refuses_clients() {
-    let Some(mut cluster) = started(&ALL) else {
-        return;
-    };
+    let mut cluster = started(&ALL);
     let group = cluster.group_of(1, 2);
     let follower = cluster.follower();
     cluster.cut_off(&[follower]);
@@ -69,9 +65,7 @@ fn a_node_that_is_cut_off_becomes_unhealthy_and_refuses_clients() {
 #[test]
 #[ignore = "takes long, needs root"]
 fn one_way_cuts_send_no_key_to_another_group() {
-    let Some(mut cluster) = started(&ALL) else {
-        return;
-    };
+    let mut cluster = started(&ALL);
     cluster.start_clients(load(500, &ALL));
     cluster.wait_rounds(0);
     let (leader, follower) = (cluster.leader(), cluster.follower());
@@ -105,9 +99,7 @@ fn one_way_cuts_send_no_key_to_another_group() {
 #[ignore = "takes long, needs root"]
 fn five_nodes_in_two_parts_send_no_key_to_another_group() {
     let all = [1, 2, 3, 4, 5];
-    let Some(mut cluster) = started(&all) else {
-        return;
-    };
+    let mut cluster = started(&all);
     cluster.start_clients(load(500, &all));
     cluster.wait_rounds(0);
     let (leader, follower) = (cluster.leader(), cluster.follower());

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use crate::cluster::{ClientLoad, ClusterConfig, TestCluster, api};
+use crate::support::cluster::{ClientLoad, ClusterConfig, TestCluster, api};
 use crate::support::stopped_thread::StoppedThread;
 use crate::support::{cannot_run, process, scaled};
 
@@ -22,9 +22,7 @@ const APPLIER: &str = "raft apply stic";
 #[test]
 #[ignore = "takes long, needs root"]
 fn a_leader_that_wakes_from_a_pause_sends_no_key_to_another_group() {
-    let Some(mut cluster) = TestCluster::started(3) else {
-        return;
-    };
+    let mut cluster = TestCluster::started(3);
     cluster.start_clients(ClientLoad::new(500, &ALL));
     cluster.wait_rounds(0);
     for _ in 0..2 {
@@ -39,9 +37,7 @@ fn a_leader_that_wakes_from_a_pause_sends_no_key_to_another_group() {
 #[test]
 #[ignore = "takes long, needs root"]
 fn a_follower_that_wakes_does_not_use_a_group_that_was_disabled_meanwhile() {
-    let Some(mut cluster) = TestCluster::started(3) else {
-        return;
-    };
+    let mut cluster = TestCluster::started(3);
     cluster.start_clients(ClientLoad::new(500, &ALL));
     cluster.wait_rounds(0);
     let follower = cluster.follower();
@@ -81,9 +77,7 @@ fn assigns_nothing_after_pauses(pick: fn(&mut TestCluster) -> usize) {
     let config = ClusterConfig::new(&ALL, 4)
         .set("no_quorum", "assign")
         .set("expiration", 300);
-    let Some(mut cluster) = TestCluster::started_with(config, 3) else {
-        return;
-    };
+    let mut cluster = TestCluster::started_with(config, 3);
     // New clients come all the time: there are more than can connect during the test. In the end
     // each thread waits in the paused node's accept queue.
     let mut load = ClientLoad::new(scaled(15_000, 60_000), &ALL);
@@ -109,9 +103,7 @@ fn assigns_nothing_after_pauses(pick: fn(&mut TestCluster) -> usize) {
 #[ignore = "needs root"]
 fn a_node_that_cannot_apply_the_log_does_not_delay_clients_of_the_others() {
     const DISABLED: u32 = 1;
-    let Some(mut cluster) = TestCluster::started(3) else {
-        return;
-    };
+    let mut cluster = TestCluster::started(3);
     let clients = cluster.clients_of(DISABLED, 3);
     let stuck = cluster.follower();
     let threads = process::threads(cluster.node(stuck).process().pid());
@@ -120,7 +112,7 @@ fn a_node_that_cannot_apply_the_log_does_not_delay_clients_of_the_others() {
     cluster.timeline.fault_begins(stuck);
     let frozen = match StoppedThread::stop(*thread) {
         Ok(frozen) => frozen,
-        Err(error) => return cannot_run(format_args!("threads cannot be traced here: {error}")),
+        Err(error) => cannot_run(format_args!("threads cannot be traced here: {error}")),
     };
     let others = others(stuck);
     cluster.timeline.outage_begins(DISABLED);

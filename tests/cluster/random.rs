@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::cluster::{ClientLoad, ClusterConfig, TestCluster};
+use crate::support::cluster::{ClientLoad, ClusterConfig, TestCluster};
 
 /// What can happen.
 #[derive(Clone, Copy, Debug)]
@@ -123,9 +123,7 @@ fn length(everyday: u64) -> Duration {
 fn random_faults(nodes: usize, keys: u32, expiration: u32, everyday: u64) {
     let numbers: Vec<usize> = (1..=nodes).collect();
     let config = ClusterConfig::new(&numbers, 4).set("expiration", expiration);
-    let Some(mut cluster) = TestCluster::started_with(config, nodes) else {
-        return;
-    };
+    let mut cluster = TestCluster::started_with(config, nodes);
     let mut load = ClientLoad::new(keys, &numbers);
     load.timeout = Duration::from_secs(5);
     cluster.start_clients(load);

@@ -1,6 +1,6 @@
 //! Configurations that change while clients connect, and differ between nodes for a while.
 
-use crate::cluster::{ClientLoad, Outcome, TestCluster, api, network};
+use crate::support::cluster::{ClientLoad, Outcome, TestCluster, api, network};
 use crate::support::eventually;
 
 const ALL: [usize; 3] = [1, 2, 3];
@@ -8,9 +8,7 @@ const ALL: [usize; 3] = [1, 2, 3];
 #[test]
 #[ignore = "takes long, needs root"]
 fn keys_of_a_disabled_group_move_once() {
-    let Some(mut cluster) = TestCluster::started(3) else {
-        return;
-    };
+    let mut cluster = TestCluster::started(3);
     cluster.start_clients(ClientLoad::new(500, &ALL));
     cluster.wait_rounds(0);
     cluster.drain(0, true);
@@ -35,9 +33,7 @@ fn keys_of_a_disabled_group_move_once() {
 #[test]
 #[ignore = "takes long, needs root"]
 fn a_group_disabled_on_one_node_is_disabled_on_all() {
-    let Some(mut cluster) = TestCluster::started(3) else {
-        return;
-    };
+    let mut cluster = TestCluster::started(3);
     cluster.start_clients(ClientLoad::new(500, &ALL));
     cluster.wait_rounds(0);
     cluster.timeline.outage_begins(3);
@@ -57,9 +53,7 @@ fn a_group_disabled_on_one_node_is_disabled_on_all() {
 #[test]
 #[ignore = "takes long, needs root"]
 fn a_new_group_gets_keys_when_all_nodes_have_it() {
-    let Some(mut cluster) = TestCluster::started(3) else {
-        return;
-    };
+    let mut cluster = TestCluster::started(3);
     let fewer = cluster
         .config
         .clone()
@@ -107,9 +101,7 @@ fn a_new_group_gets_keys_when_all_nodes_have_it() {
 #[test]
 #[ignore = "takes long, needs root"]
 fn expiration_may_differ_between_nodes_for_a_while() {
-    let Some(mut cluster) = TestCluster::started(3) else {
-        return;
-    };
+    let mut cluster = TestCluster::started(3);
     cluster.note_expiration(std::time::Duration::from_secs(20));
     cluster.start_clients(ClientLoad::new(500, &ALL));
     cluster.wait_rounds(0);
@@ -124,9 +116,7 @@ fn expiration_may_differ_between_nodes_for_a_while() {
 #[test]
 #[ignore = "takes long, needs root"]
 fn a_node_that_starts_reports_no_difference_of_the_past() {
-    let Some(mut cluster) = TestCluster::started(3) else {
-        return;
-    };
+    let mut cluster = TestCluster::started(3);
     let usual = cluster.config.clone();
     let heavier = usual.clone().group_set(0, "weight", 7);
     let follower = cluster.follower();
@@ -156,9 +146,7 @@ fn a_node_that_starts_reports_no_difference_of_the_past() {
 #[test]
 #[ignore = "takes long, needs root"]
 fn a_node_that_makes_other_keys_than_the_majority_serves_no_clients() {
-    let Some(mut cluster) = TestCluster::started(3) else {
-        return;
-    };
+    let mut cluster = TestCluster::started(3);
     let odd = cluster.follower();
     let mut others = ALL.to_vec();
     others.retain(|node| *node != odd);

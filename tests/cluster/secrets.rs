@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use crate::cluster::{ClientLoad, ClusterConfig, TestCluster};
+use crate::support::cluster::{ClientLoad, ClusterConfig, TestCluster};
 
 const ALL: [usize; 3] = [1, 2, 3];
 
@@ -27,9 +27,7 @@ fn write(cluster: &TestCluster, node: usize, secrets: &[&str]) {
 #[test]
 #[ignore = "takes long, needs root"]
 fn the_secret_can_be_changed_while_clients_are_served() {
-    let Some(mut cluster) = TestCluster::new(3, 4, ClusterConfig::new(&ALL, 4)) else {
-        return;
-    };
+    let mut cluster = TestCluster::new(3, 4, ClusterConfig::new(&ALL, 4));
     for node in ALL {
         write(&cluster, node, &[OLD]);
         let config = config(&cluster, node);

@@ -10,7 +10,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use crate::cluster::{ClientLoad, ClusterConfig, ConnectionResult, TestCluster, api};
+use crate::support::cluster::{ClientLoad, ClusterConfig, ConnectionResult, TestCluster, api};
 use crate::support::{eventually, scaled};
 
 const ALL: [usize; 3] = [1, 2, 3];
@@ -42,15 +42,15 @@ struct SlowStart {
 }
 
 impl SlowStart {
-    fn begin(over: Duration) -> Option<SlowStart> {
-        let mut cluster = TestCluster::new(3, 3, config(over))?;
+    fn begin(over: Duration) -> SlowStart {
+        let mut cluster = TestCluster::new(3, 3, config(over));
         cluster.start(&ALL);
-        Some(SlowStart {
+        SlowStart {
             cluster,
             over,
             next_key: 0,
             returned: None,
-        })
+        }
     }
 
     /// The slow start has ended already: only because this machine is slow.
@@ -189,9 +189,7 @@ fn divergence(seen: f64, due: f64) -> f64 {
 #[ignore = "takes long, needs root"]
 fn the_share_rises_on_every_node_even_if_the_leader_is_killed() {
     let over = Duration::from_secs(scaled(20, 40));
-    let Some(mut test) = SlowStart::begin(over) else {
-        return;
-    };
+    let mut test = SlowStart::begin(over);
     for node in ALL {
         assert_eq!(test.left(node), None, "not at the start");
         test.expect_whole(KEYS, &[node]);
@@ -240,9 +238,7 @@ fn the_share_rises_on_every_node_even_if_the_leader_is_killed() {
 #[test]
 #[ignore = "takes long, needs root"]
 fn a_node_that_starts_does_not_repeat_slow_starts_of_the_past() {
-    let Some(mut test) = SlowStart::begin(FOREVER) else {
-        return;
-    };
+    let mut test = SlowStart::begin(FOREVER);
     // The log gets long enough to take a moment at the next start.
     for _ in 0..3 {
         test.drain(1);
@@ -287,9 +283,7 @@ fn a_node_that_starts_does_not_repeat_slow_starts_of_the_past() {
 #[test]
 #[ignore = "takes long, needs root"]
 fn a_group_starts_slowly_on_every_node_whatever_the_reason_it_was_out() {
-    let Some(mut test) = SlowStart::begin(FOREVER) else {
-        return;
-    };
+    let mut test = SlowStart::begin(FOREVER);
     // Drained in one node's file.
     let usual = test.cluster.config.clone();
     let follower = test.cluster.follower();

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use crate::cluster::{ClusterConfig, TestCluster, api, network};
+use crate::support::cluster::{ClusterConfig, TestCluster, api, network};
 use crate::support::eventually;
 use crate::support::udp::{ONE_WAY, UdpClient, UdpServer, WHO};
 
@@ -34,9 +34,7 @@ fn client(cluster: &TestCluster, key: u32, node: usize) -> UdpClient {
 #[test]
 #[ignore = "takes long, needs root"]
 fn first_datagrams_at_all_nodes_reach_one_server_and_sessions_outlive_the_leader() {
-    let Some(mut cluster) = TestCluster::started_with(config(), 3) else {
-        return;
-    };
+    let mut cluster = TestCluster::started_with(config(), 3);
     let mut running = servers(&cluster);
     let mut open = Vec::new();
     for key in 0..30 {
@@ -70,9 +68,7 @@ fn first_datagrams_at_all_nodes_reach_one_server_and_sessions_outlive_the_leader
 #[ignore = "takes long, needs root"]
 fn one_way_clients_keep_one_server_beyond_expiration_and_leave_no_entry() {
     let config = config().set("expiration", 3).set("udp_timeout", 2);
-    let Some(cluster) = TestCluster::started_with(config, 3) else {
-        return;
-    };
+    let cluster = TestCluster::started_with(config, 3);
     let servers = servers(&cluster);
     let datagram = |key: u32| [ONE_WAY, &key.to_be_bytes()].concat();
     let (mut sessions, mut sent) = (Vec::new(), 0);
@@ -116,7 +112,7 @@ fn one_way_clients_keep_one_server_beyond_expiration_and_leave_no_entry() {
 #[test]
 #[ignore = "takes long, needs root"]
 fn sessions_go_on_through_upgrades_of_all_nodes() {
-    let mut cluster = TestCluster::started_with(config(), 3).unwrap();
+    let mut cluster = TestCluster::started_with(config(), 3);
     let servers = servers(&cluster);
     let answered = ALL.map(|node| client(&cluster, 0, node));
     let groups = answered.each_ref().map(UdpClient::ask);
@@ -141,7 +137,7 @@ fn a_check_with_steps_on_a_mapped_range_keeps_its_verdict_through_upgrades() {
     let config = ClusterConfig::new(&ALL, 1)
         .group_set(0, "portmap", portmap.parse::<toml::Table>().unwrap())
         .with(|settings| settings.udp_ports(&[500, 501]).check(0, check));
-    let mut cluster = TestCluster::new(3, 1, config).unwrap();
+    let mut cluster = TestCluster::new(3, 1, config);
     let serve = |cluster: &TestCluster, name: &'static str| {
         cluster
             .network

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::cluster::{ClientLoad, ClusterConfig, TestCluster};
+use crate::support::cluster::{ClientLoad, ClusterConfig, TestCluster};
 use crate::support::{Traffic, client, eventually, scaled};
 
 const ALL: [usize; 3] = [1, 2, 3];
@@ -11,7 +11,7 @@ const ALL: [usize; 3] = [1, 2, 3];
 #[ignore = "takes long, needs root"]
 fn rolling_upgrades_under_load_refuse_nobody_and_cut_nothing() {
     let config = ClusterConfig::new(&ALL, 4).set("expiration", 120);
-    let mut cluster = TestCluster::started_with(config, 3).unwrap();
+    let mut cluster = TestCluster::started_with(config, 3);
     let mut traffic = Traffic::new();
     let idle = ALL.map(|node| cluster.open(1_000, node).1);
     for node in ALL {
@@ -50,7 +50,7 @@ fn the_leader_steps_down_and_keeps_its_orders_and_the_entries_of_its_connections
         ClusterConfig::new(&ALL, 4)
             .set("expiration", 3)
             .group_set(0, "on_disabled", "reset");
-    let mut cluster = TestCluster::started_with(config, 3).unwrap();
+    let mut cluster = TestCluster::started_with(config, 3);
     let leader = cluster.leader();
     // The new process goes through this part of the log again.
     cluster.disable(0);
@@ -83,7 +83,7 @@ fn the_leader_steps_down_and_keeps_its_orders_and_the_entries_of_its_connections
 #[test]
 #[ignore = "takes long, needs root"]
 fn a_node_without_a_leader_is_not_upgraded() {
-    let mut cluster = TestCluster::started(3).unwrap();
+    let mut cluster = TestCluster::started(3);
     let (_, open) = cluster.open(0, 1);
     cluster.kill(&[2, 3]);
     eventually("it has no lease", || !cluster.node(1).is_healthy());
@@ -97,7 +97,7 @@ fn a_node_without_a_leader_is_not_upgraded() {
 #[ignore = "takes long, needs root"]
 fn a_node_that_could_not_rejoin_is_not_upgraded() {
     let config = ClusterConfig::new(&ALL, 4);
-    let mut cluster = TestCluster::new(3, 4, config.clone()).unwrap();
+    let mut cluster = TestCluster::new(3, 4, config.clone());
     cluster.node(1).use_small_disk(256 * 1024 * 1024);
     cluster.start(&ALL);
     let ((_, open), node) = (cluster.open(0, 1), cluster.node(1));

@@ -3,7 +3,7 @@
 use tcpffee::config::reference::{KEYS, Key, TakesEffect};
 use tcpffee::config::{self, Changes};
 
-use crate::fixtures::valid;
+use crate::config::fixtures::valid;
 
 /// Keys whose changes need a restart.
 const RESTART: &[&str] = &["workers", "key_ipv6_prefix", "stats_bind_socket", "raft_"];

@@ -6,7 +6,7 @@ use std::path::Path;
 use tcpffee::config::environment::running_pid_paths_from;
 use tcpffee::config::{self, Environment, FallAction, KeyType, Loaded, Problems};
 
-use crate::fixtures::{file, problems, valid, with_slice};
+use crate::config::fixtures::{file, problems, valid, with_slice};
 
 const TEXT: &str = "# Größe\r\nports = [5280]\r\nexpiration = 10\r\n[groups.0]\r\n\
                     name = \"größer 🎨\"\r\nportmap = \"192.0.2.1\"\r\n";

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use tcpffee::config::environment::running_pid_paths_from;
 use tcpffee::config::{Environment, KeyType, MacAddress, Problems};
 
-use crate::fixtures::lines;
+use crate::config::fixtures::lines;
 
 type Vars<'v> = &'v [(&'v str, &'v str)];
 

@@ -3,7 +3,7 @@
 use tcpffee::config::reference::{KEYS, Key};
 use tcpffee::config::{Config, Problem, TargetAddr};
 
-use crate::fixtures::{lines, load_in, with_slice};
+use crate::config::fixtures::{lines, load_in, with_slice};
 
 const EXAMPLE: &str = include_str!("../../tcpffee.toml");
 

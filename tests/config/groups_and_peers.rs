@@ -1,6 +1,6 @@
 //! Groups, health checks and peers: accepted values, and errors about others.
 
-use crate::fixtures::*;
+use crate::config::fixtures::*;
 
 #[test]
 fn a_portmap_is_a_host_or_a_table_of_targets() {

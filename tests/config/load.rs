@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tcpffee::config::{FallAction, GroupId, HttpMethod, Loaded, MacAddress};
 
-use crate::fixtures::{lines, load, load_in, valid, with_slice};
+use crate::config::fixtures::{lines, load, load_in, valid, with_slice};
 
 /// The keys and values of the original project's example.
 const ORIGINAL: &str = r#"

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use proptest::prelude::*;
 use tcpffee::config::{self, Environment, Place};
 
-use crate::fixtures::load;
+use crate::config::fixtures::load;
 
 const EXAMPLE: &str = include_str!("../../tcpffee.toml");
 

@@ -2,7 +2,7 @@
 //! work.
 
 mod examples; // their configurations and commands work
-mod mdoc; // parses the pages
+pub mod mdoc; // parses the pages
 mod program; // tcpffee(8) agrees with the command line, the variables and the log
 mod rendering; // mandoc and man show them well
 

@@ -2,7 +2,7 @@
 
 use tcpffee::config::{self, Protocol, Step};
 
-use crate::fixtures::*;
+use crate::config::fixtures::*;
 
 const BOTH: &str = "udp_ports = [53]";
 const ONLY_UDP: &str = "ports = []\nudp_ports = [53]";

@@ -4,7 +4,7 @@ use std::net::TcpListener;
 
 use tcpffee::config::{self, Protocol, show_ranges};
 
-use crate::fixtures::*;
+use crate::config::fixtures::*;
 use crate::support::{AddressBlock, Proxy, Settings, client, eventually};
 
 const PORTS: &str = "ports = ['100-109']\nudp_ports = [53, '100-109']";

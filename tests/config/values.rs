@@ -1,6 +1,6 @@
 //! Settings at the top of a file: accepted values, and errors about others.
 
-use crate::fixtures::*;
+use crate::config::fixtures::*;
 
 #[test]
 fn times_are_positive_finite_and_bounded() {

@@ -1,6 +1,6 @@
 //! Warnings about configurations that are valid and probably not meant.
 
-use crate::fixtures::{assert_refused, assert_warned, file, valid};
+use crate::config::fixtures::{assert_refused, assert_warned, file, valid};
 use crate::support::netns;
 use crate::support::proxy::{ProxyFiles, subcommand};
 

@@ -3,7 +3,7 @@
 use super::console;
 use super::page::{Example, examples};
 use super::stage::Machine;
-use super::support::{cannot_run, eventually, netns};
+use crate::support::{cannot_run, eventually, netns};
 
 const PAGE: &str = "docs/CLUSTER.md";
 

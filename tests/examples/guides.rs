@@ -5,7 +5,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use super::console;
 use super::page::{Example, examples, read};
 use super::stage::Machine;
-use super::support::{Backend, cannot_run, eventually};
+use crate::support::{Backend, cannot_run, eventually};
 
 const PROXY: Ipv4Addr = Ipv4Addr::LOCALHOST;
 const PORTS: &[u16] = &[5280, 5281, 5282];
@@ -78,7 +78,6 @@ fn is_valid(machine: &Machine, text: &str) {
 fn is_valid_for_prometheus(machine: &Machine, text: &str) {
     if !machine.shell("command -v promtool").is_success {
         cannot_run("promtool is not installed");
-        return;
     }
     let check = format!(
         "cat >/run/prometheus.yml <<'END'\n{text}END\npromtool check config /run/prometheus.yml"

@@ -2,7 +2,7 @@
 
 use super::page::examples;
 use super::stage::Machine;
-use super::support::eventually;
+use crate::support::eventually;
 
 /// A machine with the servers that the quick start names. No systemd runs there: its commands do
 /// nothing (tests/package has the service under a real one).

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use super::mdoc::Page;
+use crate::config::man::mdoc::Page;
 
 /// Examples that other tests run: the page, how the example begins, and the file that runs it.
 pub const ELSEWHERE: &[(&str, &str, &str)] = &[

@@ -4,12 +4,11 @@ use std::fs::Permissions;
 use std::io::{Read, Seek};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::os::unix::fs::PermissionsExt;
-use std::path::Path;
 use std::process::{Command, Stdio};
 
-use super::support::host::WITH_ITS_PARENT;
-use super::support::proxy::BINARY;
-use super::support::{Backend, client, eventually, host::Host};
+use crate::support::host::WITH_ITS_PARENT;
+use crate::support::proxy::binary;
+use crate::support::{Backend, client, eventually, host::Host};
 
 /// The path of the configuration in the package.
 pub const CONFIG: &str = "/etc/tcpffee/tcpffee.toml";
@@ -42,7 +41,7 @@ impl Machine {
         let machine = Machine {
             host: Host::new().expect("this test needs root and network namespaces"),
         };
-        let directory = Path::new(BINARY).parent().unwrap().display().to_string();
+        let directory = binary().parent().unwrap().display().to_string();
         let example = format!("{}/tcpffee.toml", env!("CARGO_MANIFEST_DIR"));
         let done = machine.shell(&format!(
             "set -e

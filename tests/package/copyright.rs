@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::deb::succeed;
+use crate::package::deb::succeed;
 
 const BEGIN: &str =
     "# Crates that are linked into the binary, written by tests/package/copyright.rs.\n";
@@ -42,8 +42,8 @@ fn the_copyright_file_names_every_crate_that_is_linked() {
     }
     assert!(
         file == expected || std::env::var_os("UPDATE_DOCS").is_some(),
-        "{} differs from the crates that are linked; run UPDATE_DOCS=1 cargo test --test package \
-         copyright",
+        "{} differs from the crates that are linked; run UPDATE_DOCS=1 cargo test --test integration \
+         package::copyright",
         path.display()
     );
     // The file has the full text of each licence.

@@ -4,28 +4,27 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 /// The package file.
-pub fn package() -> Option<PathBuf> {
+pub fn package() -> PathBuf {
     named_by("TESTS_PACKAGE", "packaging/deb --profile quick", |path| {
         path.is_file()
     })
 }
 
 /// The directory of the minimal Debian.
-pub fn base() -> Option<PathBuf> {
+pub fn base() -> PathBuf {
     named_by("TESTS_DEBIAN", ".ci/debian-root DIRECTORY", |path| {
         path.join("lib/systemd/systemd").exists()
     })
 }
 
-fn named_by(variable: &str, remedy: &str, is_there: impl Fn(&Path) -> bool) -> Option<PathBuf> {
+fn named_by(variable: &str, remedy: &str, is_there: impl Fn(&Path) -> bool) -> PathBuf {
     let Some(path) = std::env::var_os(variable).map(PathBuf::from) else {
         crate::support::cannot_run(format_args!(
             "{variable} is not set: make it by `{remedy}`, and name it there"
         ));
-        return None;
     };
     assert!(is_there(&path), "{variable}={}: not there", path.display());
-    Some(path)
+    path
 }
 
 /// An unpacked package, to be changed and packed again.

@@ -7,13 +7,13 @@ use std::os::unix::net::UnixListener;
 
 use tcpffee::control::{Response, UNKNOWN_COMMAND};
 
-use crate::deb;
-use crate::machine::{Machine, client_address, proxy};
+use crate::package::deb;
+use crate::package::machine::{Machine, client_address, proxy};
 use crate::support::client;
 use crate::support::wait::eventually;
 
 fn upgrade(machine: &Machine) -> String {
-    machine.install(&deb::package().unwrap())
+    machine.install(&deb::package())
 }
 
 fn connect(machine: &Machine, port: u16) -> TcpStream {
@@ -40,9 +40,7 @@ fn sandbox(machine: &Machine, unit: &str) -> String {
 #[test]
 #[ignore = "needs the package and a bare Debian"]
 fn open_connections_of_all_services_survive_two_upgrades() {
-    let Some(machine) = Machine::installed() else {
-        return;
-    };
+    let machine = Machine::installed();
     let _servers = machine.servers();
     machine.start_instance("games", 6000);
     // One runs without being enabled, and one is enabled but stopped.
@@ -113,9 +111,7 @@ fn open_connections_of_all_services_survive_two_upgrades() {
 #[test]
 #[ignore = "needs the package and a bare Debian"]
 fn the_watchdog_follows_the_new_process() {
-    let Some(machine) = Machine::installed() else {
-        return;
-    };
+    let machine = Machine::installed();
     machine.write(
         "/etc/systemd/system/tcpffee.service.d/impatient.conf",
         "[Service]\nWatchdogSec=8\n",
@@ -138,9 +134,7 @@ fn the_watchdog_follows_the_new_process() {
 #[test]
 #[ignore = "needs the package and a bare Debian"]
 fn a_unit_with_changed_settings_asks_for_a_restart() {
-    let Some(machine) = Machine::installed() else {
-        return;
-    };
+    let machine = Machine::installed();
     let _servers = machine.servers();
     machine.start_instance("games", 6000);
     let stream = connect(&machine, 6000);
@@ -169,9 +163,7 @@ fn a_unit_with_changed_settings_asks_for_a_restart() {
 #[test]
 #[ignore = "needs the package and a bare Debian"]
 fn a_service_that_must_not_or_cannot_be_upgraded_does_not_hold_up_the_others() {
-    let Some(machine) = Machine::installed() else {
-        return;
-    };
+    let machine = Machine::installed();
     machine.start_instance("broken", 6000);
     machine.start_instance("games", 6100);
     machine.replace("/etc/tcpffee/broken.toml", "expiration", "expiratoin");
@@ -198,9 +190,7 @@ fn a_service_that_must_not_or_cannot_be_upgraded_does_not_hold_up_the_others() {
 #[test]
 #[ignore = "needs the package and a bare Debian"]
 fn a_process_with_its_pid_file_elsewhere_is_found() {
-    let Some(machine) = Machine::installed() else {
-        return;
-    };
+    let machine = Machine::installed();
     machine.write(
         "/etc/default/tcpffee",
         "TCPFFEE_PID_PATH=/run/tcpffee/other.pid\n",
@@ -234,9 +224,7 @@ fn answer_as_an_old_version(machine: &Machine) {
 #[test]
 #[ignore = "needs the package and a bare Debian"]
 fn a_process_that_cannot_hand_over_is_restarted_with_its_sticks() {
-    let Some(machine) = Machine::installed() else {
-        return;
-    };
+    let machine = Machine::installed();
     let _servers = machine.servers();
     let file = "/etc/tcpffee/tcpffee.toml";
     machine.replace(file, "expiration = 10", "expiration = 3600");
@@ -266,9 +254,7 @@ fn a_process_that_cannot_hand_over_is_restarted_with_its_sticks() {
 #[test]
 #[ignore = "needs the package and a bare Debian"]
 fn a_stop_during_an_upgrade_waits_for_open_connections() {
-    let Some(machine) = Machine::installed() else {
-        return;
-    };
+    let machine = Machine::installed();
     let _servers = machine.servers();
     let stream = connect(&machine, 5280);
     // The new program starts only when systemd has begun to stop the old one.

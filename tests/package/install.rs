@@ -2,8 +2,8 @@
 
 use std::process::Command;
 
-use crate::deb::{self, Unpacked, succeed};
-use crate::machine::Machine;
+use crate::package::deb::{self, Unpacked, succeed};
+use crate::package::machine::Machine;
 use crate::support::wait::eventually;
 
 /// Owner, group, mode and path of each file that the package installs or creates.
@@ -41,9 +41,7 @@ tcpffee tcpffee 660 /run/tcpffee/tcpffee.sock
 #[test]
 #[ignore = "needs the package and a bare Debian"]
 fn installation_puts_every_file_in_place_and_starts_the_service() {
-    let (Some(package), Some(machine)) = (deb::package(), Machine::booted()) else {
-        return;
-    };
+    let (package, machine) = (deb::package(), Machine::booted());
     let output = machine.install(&package);
     assert!(!output.contains("tcpffee: "), "{output}");
     machine.await_active();
@@ -93,9 +91,7 @@ fn installation_puts_every_file_in_place_and_starts_the_service() {
 #[test]
 #[ignore = "needs the package and a bare Debian"]
 fn without_systemd_the_service_is_started_by_hand_as_in_the_manual() {
-    let (Some(package), Some(machine)) = (deb::package(), Machine::bare()) else {
-        return;
-    };
+    let (package, machine) = (deb::package(), Machine::bare());
     machine.install(&package);
     machine.ok("tcpffee check");
     let libraries = machine.ok("ldd /usr/bin/tcpffee");
@@ -124,9 +120,7 @@ fn without_systemd_the_service_is_started_by_hand_as_in_the_manual() {
 #[test]
 #[ignore = "needs the package and a bare Debian"]
 fn the_program_is_in_the_path_of_users_and_at_its_old_path() {
-    let (Some(package), Some(machine)) = (deb::package(), Machine::bare()) else {
-        return;
-    };
+    let (package, machine) = (deb::package(), Machine::bare());
     machine.install(&package);
     let found = machine.ok("PATH=/usr/local/bin:/usr/bin:/bin:/usr/games; command -v tcpffee");
     assert_eq!(found.trim(), "/usr/bin/tcpffee");
@@ -146,9 +140,7 @@ fn the_program_is_in_the_path_of_users_and_at_its_old_path() {
 #[test]
 #[ignore = "needs the package and a bare Debian"]
 fn completions_are_where_shells_look_for_them() {
-    let (Some(package), Some(machine)) = (deb::package(), Machine::bare()) else {
-        return;
-    };
+    let (package, machine) = (deb::package(), Machine::bare());
     machine.install(&package);
     let word = machine.ok("bash -c '. /usr/share/bash-completion/completions/tcpffee
          COMP_WORDS=(tcpffee rel) COMP_CWORD=1 COMP_LINE=\"tcpffee rel\" COMP_POINT=11
@@ -160,9 +152,7 @@ fn completions_are_where_shells_look_for_them() {
 #[test]
 #[ignore = "needs the package and a bare Debian"]
 fn the_kernel_settings_of_the_example_can_be_set() {
-    let (Some(package), Some(machine)) = (deb::package(), Machine::bare()) else {
-        return;
-    };
+    let (package, machine) = (deb::package(), Machine::bare());
     machine.install(&package);
     let file = machine.path("/usr/share/doc/tcpffee/examples/tcpffee-sysctl.conf");
     // The settings apply to the network namespace of this machine only.
@@ -179,9 +169,7 @@ fn the_kernel_settings_of_the_example_can_be_set() {
 #[test]
 #[ignore = "needs the package and a bare Debian"]
 fn debug_symbols_are_in_a_separate_package() {
-    let Some(package) = deb::package() else {
-        return;
-    };
+    let package = deb::package();
     let parts = Unpacked::new(&package);
     let mut readelf = Command::new("readelf");
     readelf.args(["--sections", "--wide"]);

@@ -1,6 +1,6 @@
 //! Several services on one machine: `tcpffee@NAME` and `--name`.
 
-use crate::machine::Machine;
+use crate::package::machine::Machine;
 
 /// The example in docs/OPERATING.md that begins so.
 fn example(begins: &str) -> &'static str {
@@ -25,9 +25,7 @@ fn the_template_differs_from_the_main_unit_only_by_the_name() {
 #[test]
 #[ignore = "needs the package and a bare Debian"]
 fn each_service_has_its_own_configuration_state_and_commands() {
-    let Some(machine) = Machine::installed() else {
-        return;
-    };
+    let machine = Machine::installed();
     let _servers = machine.servers();
     machine.write(
         "/etc/tcpffee/licences.toml",
@@ -86,9 +84,7 @@ fn each_service_has_its_own_configuration_state_and_commands() {
 #[test]
 #[ignore = "needs the package and a bare Debian"]
 fn an_instance_has_its_own_variables() {
-    let Some(machine) = Machine::installed() else {
-        return;
-    };
+    let machine = Machine::installed();
     machine.write("/etc/default/tcpffee", "TCPFFEE_KEY_TYPE=wrong\n");
     machine.configure_instance("elsewhere", 6000);
     machine.write(
@@ -112,9 +108,7 @@ fn an_instance_has_its_own_variables() {
 #[test]
 #[ignore = "needs the package and a bare Debian"]
 fn a_conflict_between_services_names_the_setting_to_change() {
-    let Some(machine) = Machine::installed() else {
-        return;
-    };
+    let machine = Machine::installed();
     let pid = machine.service_pid();
     let fails_with = |words: &str| {
         assert_eq!(machine.run("systemctl start tcpffee@games").code, Some(1));
@@ -145,9 +139,7 @@ fn a_conflict_between_services_names_the_setting_to_change() {
 #[test]
 #[ignore = "needs the package and a bare Debian"]
 fn services_that_start_together_never_share_a_port() {
-    let Some(machine) = Machine::installed() else {
-        return;
-    };
+    let machine = Machine::installed();
     for (name, port) in [("one", 6000), ("two", 6100)] {
         machine.configure_instance(name, port);
         let file = format!("/etc/tcpffee/{name}.toml");

@@ -2,16 +2,14 @@
 
 use std::process::Command;
 
-use crate::deb;
+use crate::package::deb;
 
 #[test]
 #[ignore = "needs the package and a bare Debian"]
 fn lintian_reports_nothing() {
-    let Some(package) = deb::package() else {
-        return;
-    };
+    let package = deb::package();
     if Command::new("lintian").arg("--version").output().is_err() {
-        return crate::support::cannot_run("lintian is missing: install the package lintian");
+        crate::support::cannot_run("lintian is missing: install the package lintian");
     }
     let mut command = Command::new("lintian");
     command.args(["--allow-root", "--display-level", ">=warning"]);

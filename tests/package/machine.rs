@@ -7,7 +7,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
-use crate::deb;
+use crate::package::deb;
 use crate::support::host::{Host, WITH_ITS_PARENT};
 use crate::support::wait::{PATIENCE, eventually, eventually_some, holds_within};
 use crate::support::{Backend, client};
@@ -50,37 +50,36 @@ impl Outcome {
 
 impl Machine {
     /// Starts a system with systemd, on which the service of the package runs.
-    pub fn installed() -> Option<Machine> {
-        let (package, machine) = (deb::package()?, Machine::booted()?);
+    pub fn installed() -> Machine {
+        let (package, machine) = (deb::package(), Machine::booted());
         machine.install(&package);
         machine.await_active();
-        Some(machine)
+        machine
     }
 
     /// Starts a system with systemd, and waits until it has booted. Fails the test if this process
     /// may not do so.
-    pub fn booted() -> Option<Machine> {
-        let machine = Machine::start("init")?;
+    pub fn booted() -> Machine {
+        let machine = Machine::start("init");
         let states = ["running", "degraded"];
         eventually("systemd has started everything", || {
             let state = machine.run("systemctl is-system-running").output;
             states.contains(&state.trim())
         });
-        Some(machine)
+        machine
     }
 
     /// Starts a system without systemd.
-    pub fn bare() -> Option<Machine> {
+    pub fn bare() -> Machine {
         Machine::start("bare")
     }
 
-    fn start(kind: &str) -> Option<Machine> {
-        let base = deb::base()?;
+    fn start(kind: &str) -> Machine {
+        let base = deb::base();
         let host = match Host::new() {
             Ok(host) => host,
             Err(reason) => {
                 crate::support::cannot_run(format_args!("no namespaces for this test: {reason}"));
-                return None;
             }
         };
         let place = tempfile::Builder::new()
@@ -121,10 +120,9 @@ impl Machine {
                 crate::support::cannot_run(format_args!(
                     "no Debian system for this test: {errors}"
                 ));
-                return None;
             }
         }
-        Some(machine)
+        machine
     }
 
     /// Runs a command line in the system's shell.

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use crate::deb;
-use crate::machine::Machine;
+use crate::package::deb;
+use crate::package::machine::Machine;
 
 /// All files, except those of the package manager, of systemd and logs; and all accounts.
 fn everything(machine: &Machine) -> BTreeSet<String> {
@@ -18,9 +18,7 @@ fn everything(machine: &Machine) -> BTreeSet<String> {
 #[test]
 #[ignore = "needs the package and a bare Debian"]
 fn remove_keeps_configuration_and_state_and_purge_leaves_nothing() {
-    let (Some(package), Some(machine)) = (deb::package(), Machine::booted()) else {
-        return;
-    };
+    let (package, machine) = (deb::package(), Machine::booted());
     let before = everything(&machine);
     machine.install(&package);
     machine.await_active();
@@ -69,9 +67,7 @@ fn remove_keeps_configuration_and_state_and_purge_leaves_nothing() {
 #[test]
 #[ignore = "needs the package and a bare Debian"]
 fn purge_without_remove_leaves_nothing() {
-    let (Some(package), Some(machine)) = (deb::package(), Machine::bare()) else {
-        return;
-    };
+    let (package, machine) = (deb::package(), Machine::bare());
     let before = everything(&machine);
     machine.install(&package);
     machine.ok("dpkg --purge tcpffee");

@@ -7,16 +7,14 @@ use std::os::unix::fs::PermissionsExt;
 use std::os::unix::net::UnixListener;
 use std::time::{Duration, Instant};
 
-use crate::machine::{Machine, client_address, proxy};
+use crate::package::machine::{Machine, client_address, proxy};
 use crate::support::wait::eventually;
 use crate::support::{Backend, Transfer, client};
 
 #[test]
 #[ignore = "needs the package and a bare Debian"]
 fn the_unit_is_valid_and_its_sandbox_strict() {
-    let Some(machine) = Machine::installed() else {
-        return;
-    };
+    let machine = Machine::installed();
     let verified = machine.ok("systemd-analyze verify /lib/systemd/system/tcpffee.service");
     assert_eq!(verified, "");
     machine.ok(
@@ -49,9 +47,7 @@ fn the_unit_is_valid_and_its_sandbox_strict() {
 #[test]
 #[ignore = "needs the package and a bare Debian"]
 fn systemctl_reload_applies_a_changed_file_or_fails() {
-    let Some(machine) = Machine::installed() else {
-        return;
-    };
+    let machine = Machine::installed();
     let pid = machine.service_pid();
     let file = "/etc/tcpffee/tcpffee.toml";
     machine.replace(file, "ports = [5280, 5281, 5282]", "ports = [80, 5280]");
@@ -84,9 +80,7 @@ fn systemctl_reload_applies_a_changed_file_or_fails() {
 #[test]
 #[ignore = "needs the package and a bare Debian"]
 fn the_service_reaches_a_unix_socket_that_its_user_may_write_to() {
-    let Some(machine) = Machine::installed() else {
-        return;
-    };
+    let machine = Machine::installed();
     let path = machine.path("/run/server.sock");
     let listener = UnixListener::bind(&path).unwrap();
     std::thread::spawn(move || {
@@ -114,9 +108,7 @@ fn the_service_reaches_a_unix_socket_that_its_user_may_write_to() {
 #[test]
 #[ignore = "needs the package and a bare Debian"]
 fn a_stop_waits_for_open_connections_longer_than_the_timeout_of_systemd() {
-    let Some(machine) = Machine::installed() else {
-        return;
-    };
+    let machine = Machine::installed();
     let _servers = machine.servers();
     machine.write(
         "/etc/systemd/system/tcpffee.service.d/impatient.conf",
@@ -153,9 +145,7 @@ fn a_stop_waits_for_open_connections_longer_than_the_timeout_of_systemd() {
 #[test]
 #[ignore = "needs the package and a bare Debian"]
 fn a_stop_that_cuts_connections_is_no_failure() {
-    let Some(machine) = Machine::installed() else {
-        return;
-    };
+    let machine = Machine::installed();
     let _servers = machine.servers();
     machine.replace(
         "/etc/tcpffee/tcpffee.toml",
@@ -175,9 +165,7 @@ fn a_stop_that_cuts_connections_is_no_failure() {
 #[test]
 #[ignore = "needs the package and a bare Debian"]
 fn a_process_that_hangs_or_dies_is_restarted() {
-    let Some(machine) = Machine::installed() else {
-        return;
-    };
+    let machine = Machine::installed();
     machine.write(
         "/etc/systemd/system/tcpffee.service.d/impatient.conf",
         "[Service]\nWatchdogSec=8\n",
@@ -208,9 +196,7 @@ fn a_process_that_hangs_or_dies_is_restarted() {
 #[test]
 #[ignore = "needs the package and a bare Debian"]
 fn a_start_with_errors_in_the_configuration_fails_once_with_the_reason() {
-    let Some(machine) = Machine::installed() else {
-        return;
-    };
+    let machine = Machine::installed();
     machine.replace(
         "/etc/tcpffee/tcpffee.toml",
         "expiration = 10",
@@ -233,9 +219,7 @@ fn a_start_with_errors_in_the_configuration_fails_once_with_the_reason() {
 #[test]
 #[ignore = "needs the package and a bare Debian"]
 fn variables_of_etc_default_reach_the_service_and_the_commands() {
-    let Some(machine) = Machine::installed() else {
-        return;
-    };
+    let machine = Machine::installed();
     let mut file = std::fs::File::options()
         .append(true)
         .open(machine.path("/etc/default/tcpffee"))
@@ -261,9 +245,7 @@ fn variables_of_etc_default_reach_the_service_and_the_commands() {
 #[test]
 #[ignore = "needs the package and a bare Debian"]
 fn the_drop_in_for_transparent_proxying_adds_one_capability() {
-    let Some(machine) = Machine::installed() else {
-        return;
-    };
+    let machine = Machine::installed();
     let file = "/etc/tcpffee/tcpffee.toml";
     machine.replace(file, "#transparent = false", "transparent = true");
     assert_ne!(machine.run("systemctl reload tcpffee").code, Some(0));
@@ -298,9 +280,7 @@ fn the_drop_in_for_transparent_proxying_adds_one_capability() {
 #[test]
 #[ignore = "needs the package and a bare Debian"]
 fn the_sandbox_does_not_hinder_a_cluster_node_with_checks_and_traffic() {
-    let Some(machine) = Machine::installed() else {
-        return;
-    };
+    let machine = Machine::installed();
     machine.link("link add tcpffee0 address 02:00:00:00:00:01 type veth peer name tcpffee1");
     let mut text = machine.read("/etc/tcpffee/tcpffee.toml");
     text.push_str(
@@ -348,9 +328,7 @@ fn the_sandbox_does_not_hinder_a_cluster_node_with_checks_and_traffic() {
 #[test]
 #[ignore = "needs the package and a bare Debian"]
 fn root_cannot_run_with_the_state_of_the_service() {
-    let Some(machine) = Machine::installed() else {
-        return;
-    };
+    let machine = Machine::installed();
     machine.ok("systemctl stop tcpffee");
     let refused = machine.run("timeout 20 tcpffee");
     assert_eq!(refused.code, Some(3), "{}", refused.output);

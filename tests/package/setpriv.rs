@@ -9,17 +9,15 @@ use std::os::unix::net::UnixDatagram;
 use std::os::unix::process::CommandExt;
 use std::time::Duration;
 
-use crate::deb;
-use crate::machine::Machine;
+use crate::package::deb;
+use crate::package::machine::Machine;
 use crate::support::Backend;
 use crate::support::wait::eventually;
 
 #[test]
 #[ignore = "needs the package and a bare Debian"]
 fn port_80_needs_no_more_than_the_unit_grants() {
-    let (Some(package), Some(machine)) = (deb::package(), Machine::bare()) else {
-        return;
-    };
+    let (package, machine) = (deb::package(), Machine::bare());
     machine.install(&package);
     let unit = Unit::of(&machine.read("/lib/systemd/system/tcpffee.service"));
     let directory = format!("/run/{}", unit.one("RuntimeDirectory"));

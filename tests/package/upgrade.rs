@@ -2,14 +2,14 @@
 
 use std::path::PathBuf;
 
-use crate::deb::{self, Unpacked};
-use crate::machine::{Machine, client_address, proxy};
+use crate::package::deb::{self, Unpacked};
+use crate::package::machine::{Machine, client_address, proxy};
 use crate::support::client;
 use crate::support::wait::eventually;
 
 /// A version before the tested one, with a slightly different configuration file.
-fn previous() -> Option<(Unpacked, PathBuf)> {
-    let parts = Unpacked::new(&deb::package()?);
+fn previous() -> (Unpacked, PathBuf) {
+    let parts = Unpacked::new(&deb::package());
     parts.version("0.0.9-1");
     parts.replace(
         "etc/tcpffee/tcpffee.toml",
@@ -17,14 +17,14 @@ fn previous() -> Option<(Unpacked, PathBuf)> {
         "# The configuration of tcpffee.",
     );
     let deb = parts.build();
-    Some((parts, deb))
+    (parts, deb)
 }
 
 /// A machine on which the previous version runs with an edited configuration, and the package to
 /// upgrade to.
-fn running_previous() -> Option<(Machine, PathBuf)> {
-    let (package, machine) = (deb::package()?, Machine::booted()?);
-    let (_parts, old) = previous()?;
+fn running_previous() -> (Machine, PathBuf) {
+    let (package, machine) = (deb::package(), Machine::booted());
+    let (_parts, old) = previous();
     machine.install(&old);
     machine.await_active();
     machine.replace(
@@ -33,15 +33,13 @@ fn running_previous() -> Option<(Machine, PathBuf)> {
         "expiration = 3600",
     );
     machine.ok("systemctl reload tcpffee");
-    Some((machine, package))
+    (machine, package)
 }
 
 #[test]
 #[ignore = "needs the package and a bare Debian"]
 fn an_upgrade_keeps_the_edited_configuration_and_every_client() {
-    let Some((machine, package)) = running_previous() else {
-        return;
-    };
+    let (machine, package) = running_previous();
     let _servers = machine.servers();
     let clients = 1..=30;
     let before: Vec<String> = clients
@@ -71,9 +69,7 @@ fn an_upgrade_keeps_the_edited_configuration_and_every_client() {
 #[test]
 #[ignore = "needs the package and a bare Debian"]
 fn the_old_process_continues_if_the_new_version_refuses_the_configuration() {
-    let Some((machine, package)) = running_previous() else {
-        return;
-    };
+    let (machine, package) = running_previous();
     let _servers = machine.servers();
     let before = machine.ask(1, 5280).unwrap();
     let (_, stream) = machine
@@ -117,9 +113,7 @@ fn the_old_process_continues_if_the_new_version_refuses_the_configuration() {
 #[test]
 #[ignore = "needs the package and a bare Debian"]
 fn a_drop_in_with_the_old_path_still_works() {
-    let (Some(package), Some(machine)) = (deb::package(), Machine::booted()) else {
-        return;
-    };
+    let (package, machine) = (deb::package(), Machine::booted());
     let parts = Unpacked::new(&package);
     parts.version("0.0.9-1");
     std::fs::create_dir_all(parts.path("usr/sbin")).unwrap();
@@ -149,9 +143,7 @@ fn a_drop_in_with_the_old_path_still_works() {
 #[test]
 #[ignore = "needs the package and a bare Debian"]
 fn an_upgrade_does_not_start_a_disabled_service() {
-    let Some((machine, package)) = running_previous() else {
-        return;
-    };
+    let (machine, package) = running_previous();
     machine.ok("systemctl disable --now tcpffee");
     machine.install(&package);
     assert_eq!(machine.service("ActiveState"), "inactive");
@@ -161,9 +153,7 @@ fn an_upgrade_does_not_start_a_disabled_service() {
 #[test]
 #[ignore = "needs the package and a bare Debian"]
 fn a_failed_upgrade_does_not_touch_the_process() {
-    let Some((machine, package)) = running_previous() else {
-        return;
-    };
+    let (machine, package) = running_previous();
     let pid = machine.service_pid();
     let parts = Unpacked::new(&package);
     parts.version("0.2.0-1");
@@ -186,9 +176,7 @@ fn a_failed_upgrade_does_not_touch_the_process() {
 #[test]
 #[ignore = "needs the package and a bare Debian"]
 fn a_failed_removal_starts_the_service_again() {
-    let Some((machine, _)) = running_previous() else {
-        return;
-    };
+    let (machine, _) = running_previous();
     machine.start_instance("games", 6000);
     machine.ok("/var/lib/dpkg/info/tcpffee.prerm remove");
     assert_eq!(machine.service("ActiveState"), "inactive");
@@ -200,9 +188,7 @@ fn a_failed_removal_starts_the_service_again() {
 #[test]
 #[ignore = "needs the package and a bare Debian"]
 fn an_upgrade_starts_a_failed_service_once_the_configuration_is_valid() {
-    let Some((machine, package)) = running_previous() else {
-        return;
-    };
+    let (machine, package) = running_previous();
     machine.replace(
         "/etc/tcpffee/tcpffee.toml",
         "expiration = 3600",
@@ -228,9 +214,7 @@ fn an_upgrade_starts_a_failed_service_once_the_configuration_is_valid() {
 #[test]
 #[ignore = "needs the package and a bare Debian"]
 fn an_upgrade_checks_the_file_that_the_service_reads() {
-    let Some((machine, package)) = running_previous() else {
-        return;
-    };
+    let (machine, package) = running_previous();
     machine.write(
         "/etc/systemd/system/tcpffee.service.d/elsewhere.conf",
         "[Service]\nEnvironment=\"TCPFFEE_CONFIG_PATH=/etc/tcpffee/else where.toml\"\n",

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::process::{Command, Output};
 
 use crate::support;
-use support::proxy::{BINARY, ProxyFiles, without_port_range};
+use support::proxy::{ProxyFiles, binary, without_port_range};
 
 struct Checked {
     code: i32,
@@ -18,7 +18,7 @@ fn check_with(text: &str, variables: &[(&str, &str)]) -> Checked {
     let state = ProxyFiles::new();
     std::fs::write(state.config_path(), text).unwrap();
     checked(
-        Command::new(BINARY)
+        Command::new(binary())
             .args(["check", "--config"])
             .arg(state.config_path())
             .env_remove("RUST_LOG")
@@ -99,7 +99,7 @@ fn a_valid_file_is_summarized_on_a_page() {
 #[test]
 fn the_annotated_example_is_valid() {
     let file = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tcpffee.toml");
-    let command = Command::new(BINARY)
+    let command = Command::new(binary())
         .arg("check")
         .env("TCPFFEE_CONFIG_PATH", &file)
         .output();
@@ -114,7 +114,7 @@ fn the_file_may_be_an_argument() {
     std::fs::write(state.config_path(), SOUND).unwrap();
     let file = state.config_path();
     let named = |arguments: &[&str]| {
-        let mut command = Command::new(BINARY);
+        let mut command = Command::new(binary());
         command.arg("check").arg(&file).args(arguments);
         checked(command.output().unwrap())
     };

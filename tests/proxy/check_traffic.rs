@@ -88,7 +88,7 @@ fn a_server_on_another_host_does_not_see_checks() {
     let hosts = Host::new().and_then(|near| Ok((near, Host::new()?)));
     let (near, far) = match hosts {
         Ok(hosts) => hosts,
-        Err(reason) => return support::cannot_run(format_args!("no hosts: {reason}")),
+        Err(reason) => support::cannot_run(format_args!("no hosts: {reason}")),
     };
     let namespace = far.namespace();
     near.ip(format!(

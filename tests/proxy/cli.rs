@@ -12,11 +12,11 @@ use std::process::{Command, Output, Stdio};
 
 use crate::support;
 use rustix::process::{Pid, Signal, kill_process};
-use support::proxy::BINARY;
+use support::proxy::binary;
 use support::{AddressBlock, Log, Proxy, Settings, client, eventually, netns};
 
 fn tcpffee(arguments: &[&str]) -> Output {
-    Command::new(BINARY)
+    Command::new(binary())
         .args(arguments)
         .env("TCPFFEE_PID_PATH", "/nonexistent/tcpffee.pid")
         .stdin(Stdio::null())
@@ -104,7 +104,7 @@ fn wrong_usage_ends_with_2() {
 
 #[test]
 fn check_reads_the_file_of_an_instance_even_if_a_variable_is_wrong() {
-    let output = Command::new(BINARY)
+    let output = Command::new(binary())
         .args(["--name", "nonexistent", "check"])
         .env("TCPFFEE_KEY_TYPE", "wrong")
         .output()
@@ -137,7 +137,7 @@ impl OrdinaryUser {
         let open = |path: &Path| {
             std::fs::set_permissions(path, Permissions::from_mode(0o777)).unwrap();
         };
-        std::fs::copy(BINARY, user.path("tcpffee")).unwrap();
+        std::fs::copy(binary(), user.path("tcpffee")).unwrap();
         std::fs::write(user.path("my.toml"), settings.text()).unwrap();
         for path in [user.path("."), user.path("tcpffee"), user.path("my.toml")] {
             open(&path);
@@ -324,7 +324,7 @@ fn no_running_process_ends_with_4() {
 
 #[test]
 fn output_may_be_closed_before_its_end() {
-    let mut child = Command::new(BINARY)
+    let mut child = Command::new(binary())
         .args(["check", "--config", "tcpffee.toml"])
         .stdin(Stdio::null())
         .stdout(Stdio::piped())
@@ -341,7 +341,7 @@ fn output_may_be_closed_before_its_end() {
 fn the_demo_shows_stickiness_and_leaves_nothing_behind() {
     netns::in_new_namespace(|| {
         let temporary = tempfile::tempdir().unwrap();
-        let mut demo = Command::new(BINARY)
+        let mut demo = Command::new(binary())
             .arg("demo")
             .env("TMPDIR", temporary.path())
             .env_remove("RUST_LOG")
@@ -411,7 +411,7 @@ fn drain_birch_and_reload(printed: &Log) {
     let drained = text.replace("name = \"birch\"", "name = \"birch\"\ndrain = true");
     assert_ne!(text, drained);
     std::fs::write(&file, drained).unwrap();
-    let output = Command::new(BINARY)
+    let output = Command::new(binary())
         .arg("reload")
         .env("TCPFFEE_PID_PATH", pid_path)
         .output()
@@ -430,7 +430,7 @@ fn a_second_demo_says_that_one_is_running() {
     netns::in_new_namespace(|| {
         let temporary = tempfile::tempdir().unwrap();
         let taken = std::net::TcpListener::bind("127.0.0.12:5281").unwrap();
-        let output = Command::new(BINARY)
+        let output = Command::new(binary())
             .arg("demo")
             .env("TMPDIR", temporary.path())
             .output()

@@ -12,7 +12,7 @@ use crate::support;
 use support::host::Host;
 use support::{Backend, Fleet, client};
 
-/// Runs `body` on a host of its own; skips the test if this process may not make one.
+/// Runs `body` on a host of its own; fails the test if this process may not make one.
 pub fn on_a_host(body: impl FnOnce() + Send + 'static) {
     match Host::new() {
         Ok(host) => host.run(body),

@@ -209,7 +209,7 @@ fn a_process_killed_during_a_stop_is_reported() {
     let arguments = (proxy.state().clone(), proxy.pid());
     std::thread::scope(|scope| {
         let stop = scope.spawn(move || {
-            let output = std::process::Command::new(support::proxy::BINARY)
+            let output = std::process::Command::new(support::proxy::binary())
                 .arg("stop")
                 .env("TCPFFEE_PID_PATH", arguments.0.pid_path())
                 .output()

@@ -27,7 +27,7 @@ fn a_test_without_the_rights_it_needs_fails_and_says_so() {
         ])
         .arg(std::env::current_exe().unwrap())
         .args(["--include-ignored", "--exact", "--nocapture"])
-        .arg("admission::an_ipv6_client_is_a_network_of_key_ipv6_prefix");
+        .arg("proxy::admission::an_ipv6_client_is_a_network_of_key_ipv6_prefix");
     let output = command.output().unwrap();
     let said = String::from_utf8_lossy(&output.stdout) + String::from_utf8_lossy(&output.stderr);
     assert!(!output.status.success(), "{said}");

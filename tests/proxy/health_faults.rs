@@ -395,7 +395,6 @@ fn a_clock_set_back_changes_nothing() {
         support::cannot_run(format_args!(
             "{LIBRARY} is missing: apt install libfaketime"
         ));
-        return;
     }
     let fleet = Fleet::on_ports(1, &[PORT]);
     let ward = HealthServer::start(fleet.block.backend(0));

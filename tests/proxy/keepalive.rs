@@ -91,9 +91,7 @@ fn a_server_that_stops_reading_for_a_while_gets_everything() {
 #[ignore = "takes long"]
 fn a_client_that_vanishes_with_a_closed_window_is_noticed() {
     netns::in_new_namespace(|| {
-        let Some((fleet, proxy, stream)) = vanishing_client(1) else {
-            return;
-        };
+        let (fleet, proxy, stream) = vanishing_client(1);
         // The echo is larger than the client's window.
         let mut writer = stream.try_clone().unwrap();
         writer
@@ -129,12 +127,11 @@ fn keep_alive_is_set_on_both_sides_of_a_connection() {
 
 /// A client connected from 10.9.0.2. Once that address is removed, packets to it vanish: they go to a
 /// pair of interfaces whose other end nobody reads.
-fn vanishing_client(keepalive: u32) -> Option<(Fleet, Proxy, TcpStream)> {
+fn vanishing_client(keepalive: u32) -> (Fleet, Proxy, TcpStream) {
     netns::sysctl("net.ipv6.conf.all.disable_ipv6", "1"); // its packets would be counted
     netns::sysctl("net.ipv6.conf.default.disable_ipv6", "1");
     if let Err(reason) = netns::ip("link add void0 type veth peer name void1") {
         support::cannot_run(reason);
-        return None;
     }
     for words in [
         "address add 10.9.0.1/24 dev void0",
@@ -155,16 +152,14 @@ fn vanishing_client(keepalive: u32) -> Option<(Fleet, Proxy, TcpStream)> {
     let from = "10.9.0.2".parse().unwrap();
     let listener = SocketAddr::new("10.9.0.1".parse().unwrap(), PORT);
     let (_, stream) = client::greet(from, listener).unwrap();
-    Some((fleet, proxy, stream))
+    (fleet, proxy, stream)
 }
 
 #[test]
 #[ignore = "takes long"]
 fn a_client_that_vanishes_is_noticed_by_three_keep_alive_probes() {
     netns::in_new_namespace(|| {
-        let Some((fleet, proxy, stream)) = vanishing_client(2) else {
-            return;
-        };
+        let (fleet, proxy, stream) = vanishing_client(2);
         netns::ip("address del 10.9.0.2/24 dev void0").unwrap();
         let before = packets_into_the_void();
         let session = proxy.log.wait_session("the vanished one", |_| true);
@@ -191,9 +186,7 @@ fn packets_into_the_void() -> u64 {
 #[ignore = "needs root"]
 fn a_client_that_vanishes_with_unacknowledged_bytes_is_noticed() {
     netns::in_new_namespace(|| {
-        let Some((fleet, proxy, stream)) = vanishing_client(1) else {
-            return;
-        };
+        let (fleet, proxy, stream) = vanishing_client(1);
         // The client is gone when the echo arrives, and never acknowledges it.
         let target = fleet.backends[0].arrivals()[0].0;
         (&stream).write_all(b"last words").unwrap();
@@ -212,9 +205,7 @@ fn a_client_that_vanishes_with_unacknowledged_bytes_is_noticed() {
 fn a_client_that_vanishes_is_noticed_by_a_proxy_that_stalls_repeatedly() {
     const STALL: Duration = Duration::from_millis(600);
     netns::in_new_namespace(|| {
-        let Some((_fleet, proxy, stream)) = vanishing_client(1) else {
-            return;
-        };
+        let (_fleet, proxy, stream) = vanishing_client(1);
         // The echo is sent when the client is gone.
         proxy.signal(Signal::STOP);
         (&stream).write_all(b"last words").unwrap();

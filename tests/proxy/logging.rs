@@ -27,7 +27,7 @@ fn apart(test: &str, body: fn()) -> Child {
     }
     Command::new(std::env::current_exe().unwrap())
         .args(["--include-ignored", "--exact", "--nocapture"])
-        .arg(format!("logging::{test}"))
+        .arg(format!("proxy::logging::{test}"))
         .env(IS_APART, "1")
         .env_remove("RUST_LOG")
         .env_remove("RUST_BACKTRACE")
@@ -122,7 +122,8 @@ fn dropped_lines_are_reported_and_the_others_are_complete() {
             }
             None => {
                 assert!(
-                    line.ends_with("xxxx") && line.contains("[INFO ] proxy::logging: line"),
+                    line.ends_with("xxxx")
+                        && line.contains("[INFO ] integration::proxy::logging: line"),
                     "{line}"
                 );
                 said += 1;

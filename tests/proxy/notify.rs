@@ -265,7 +265,6 @@ fn each_must_turn(manager: &ServiceManager, proxy: &Proxy, seconds: u64, loops: 
         let frozen = match StoppedThread::stop(*tid) {
             Err(error) if may_not_be(&error) => {
                 support::cannot_run(format_args!("threads cannot be traced here: {error}"));
-                return;
             }
             frozen => frozen.unwrap(),
         };

@@ -13,7 +13,7 @@ use crate::support;
 use serde_json::Value;
 use support::client::{self, StreamEnd};
 use support::health::{changes, http, status_log, wait_change};
-use support::proxy::{BINARY, CommandOutput, ProxyFiles, subcommand};
+use support::proxy::{CommandOutput, ProxyFiles, binary, subcommand};
 use support::{Fleet, HealthServer, Log, PATIENCE, Proxy, eventually, parallel};
 use tcpffee::control::pid_file::PidFile;
 use tcpffee::control::socket_path;
@@ -581,7 +581,7 @@ fn a_stopping_process_still_reports_its_status() {
 
 /// `tcpffee status --watch` and what it prints.
 fn watch(state: &ProxyFiles, more: &[&str]) -> (std::process::Child, std::process::ChildStdout) {
-    let mut child = Command::new(BINARY)
+    let mut child = Command::new(binary())
         .args(["status", "--watch"])
         .args(more)
         .env("TCPFFEE_PID_PATH", state.pid_path())

@@ -22,8 +22,8 @@ const WITHOUT_CAPABILITIES: [&str; 4] = [
     "--inh-caps=-net_admin,-net_raw",
 ];
 
-/// Whether this process may have transparent sockets. If not, the tests are skipped.
-fn is_able() -> bool {
+/// Fails the test unless this process may have transparent sockets.
+fn require_capability() {
     let mine = capabilities(None).is_ok_and(|sets| {
         let either = CapabilitySet::NET_ADMIN | CapabilitySet::NET_RAW;
         sets.effective.intersects(either)
@@ -31,7 +31,6 @@ fn is_able() -> bool {
     if !mine {
         support::cannot_run("no capability for transparent proxying");
     }
-    mine
 }
 
 fn transparent(fleet: &Fleet) -> Settings {
@@ -50,9 +49,7 @@ fn seen(backend: &Backend) -> Vec<IpAddr> {
 #[test]
 #[ignore = "needs root"]
 fn the_server_sees_the_clients_address_and_a_port_chosen_by_the_kernel() {
-    if !is_able() {
-        return;
-    }
+    require_capability();
     let fleet = Fleet::new(1);
     let proxy = Proxy::start(&transparent(&fleet));
     let mut expected = Vec::new();
@@ -82,9 +79,7 @@ fn the_server_sees_the_clients_address_and_a_port_chosen_by_the_kernel() {
 #[test]
 #[ignore = "needs root"]
 fn a_reload_changes_the_source_of_new_connections_only() {
-    if !is_able() {
-        return;
-    }
+    require_capability();
     let fleet = Fleet::new(1);
     let mut proxy = Proxy::start(&fleet.settings);
     let local = IpAddr::from(Ipv4Addr::LOCALHOST);
@@ -101,9 +96,7 @@ fn a_reload_changes_the_source_of_new_connections_only() {
 #[test]
 #[ignore = "needs root"]
 fn only_transparent_groups_see_clients_and_checks_are_never_transparent() {
-    if !is_able() {
-        return;
-    }
+    require_capability();
     let fleet = Fleet::new(2);
     let settings = transparent(&fleet)
         .set("balance", "round-robin")
@@ -132,9 +125,7 @@ fn only_transparent_groups_see_clients_and_checks_are_never_transparent() {
 #[test]
 #[ignore = "needs root"]
 fn a_link_local_client_keeps_its_interface() {
-    if !is_able() {
-        return;
-    }
+    require_capability();
     netns::in_new_namespace(|| {
         for last in [1, 5, 12] {
             netns::ip(&format!("address add fe80::{last:x}/64 dev lo nodad")).unwrap();
@@ -166,9 +157,7 @@ fn a_link_local_client_keeps_its_interface() {
 #[test]
 #[ignore = "needs root"]
 fn a_client_of_another_ip_family_is_reset_counted_and_logged() {
-    if !is_able() {
-        return;
-    }
+    require_capability();
     let fleet = Fleet::new(1);
     let port = fleet.block.port(0);
     let v6: IpAddr = "::1".parse().unwrap();
@@ -352,9 +341,7 @@ fn without_a_free_port_no_target_fails_and_the_log_names_the_client() {
 #[test]
 #[ignore = "needs root"]
 fn without_the_capability_the_start_fails_and_names_setting_and_remedy() {
-    if !is_able() {
-        return;
-    }
+    require_capability();
     let fleet = Fleet::new(1);
     for (settings, named) in [
         (transparent(&fleet), "groups.0.transparent = true needs"),
@@ -375,9 +362,7 @@ fn without_the_capability_the_start_fails_and_names_setting_and_remedy() {
 #[test]
 #[ignore = "needs root"]
 fn without_the_capability_a_reload_is_refused() {
-    if !is_able() {
-        return;
-    }
+    require_capability();
     let fleet = Fleet::new(1);
     let mut proxy = Proxy::builder(&fleet.settings)
         .wrapped(&WITHOUT_CAPABILITIES)

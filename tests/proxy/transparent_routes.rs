@@ -47,15 +47,13 @@ struct Network {
 }
 
 impl Network {
-    /// The connected hosts, with the guide's routes on the server. `None` if this process may not make
-    /// hosts; the test is skipped then.
-    fn new() -> Option<Network> {
+    /// The connected hosts, with the guide's routes on the server.
+    fn new() -> Network {
         let hosts = || Ok::<_, String>([Host::new()?, Host::new()?, Host::new()?]);
         let [client, proxy, server] = match hosts() {
             Ok(hosts) => hosts,
             Err(reason) => {
                 support::cannot_run(format_args!("no hosts: {reason}"));
-                return None;
             }
         };
         // For a second or two an interface resolves no neighbour for other hosts' addresses: its own
@@ -94,7 +92,7 @@ impl Network {
             server,
         };
         shell(&network.server, guide::block(GUIDE, "# on the server"));
-        Some(network)
+        network
     }
 
     /// The guide's commands on the proxy's host that let answers arrive.
@@ -174,9 +172,7 @@ fn last(backend: &Backend) -> IpAddr {
 #[test]
 #[ignore = "needs root"]
 fn the_guides_rules_let_the_server_answer_the_client() {
-    let Some(network) = Network::new() else {
-        return;
-    };
+    let network = Network::new();
     let block = AddressBlock::claim();
     let backends = network.serve(PORT);
     let [v4, v6] = servers().map(|ip| SocketAddr::new(ip, PORT).to_string());
@@ -217,9 +213,7 @@ fn the_guides_rules_let_the_server_answer_the_client() {
 #[test]
 #[ignore = "needs root"]
 fn clients_with_local_addresses_are_reset_or_get_a_group_that_is_not_transparent() {
-    let Some(network) = Network::new() else {
-        return;
-    };
+    let network = Network::new();
     network.answers_arrive();
     for address in ["fe80::c", "fe80::d"] {
         network
@@ -309,9 +303,7 @@ fn clients_with_local_addresses_are_reset_or_get_a_group_that_is_not_transparent
 #[test]
 #[ignore = "needs root"]
 fn transparent_listen_accepts_connections_to_the_servers_address() {
-    let Some(network) = Network::new() else {
-        return;
-    };
+    let network = Network::new();
     network.answers_arrive();
     network.connections_are_handed_over();
     let block = AddressBlock::claim();
@@ -350,9 +342,7 @@ fn transparent_listen_accepts_connections_to_the_servers_address() {
 #[test]
 #[ignore = "needs root"]
 fn a_reload_switches_transparent_listen_on_and_off() {
-    let Some(network) = Network::new() else {
-        return;
-    };
+    let network = Network::new();
     network.answers_arrive();
     network.connections_are_handed_over();
     let block = AddressBlock::claim();
@@ -385,9 +375,7 @@ fn a_reload_switches_transparent_listen_on_and_off() {
 #[test]
 #[ignore = "needs root"]
 fn transparent_listen_does_not_replace_freebind() {
-    let Some(network) = Network::new() else {
-        return;
-    };
+    let network = Network::new();
     let block = AddressBlock::claim();
     let settings = Settings::new(&block)
         .bind(&["203.0.113.77".parse().unwrap()])

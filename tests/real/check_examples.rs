@@ -10,11 +10,11 @@ use std::process::Command;
 use rustix::process::Signal;
 use tempfile::TempDir;
 
-use crate::postgres::Postgres;
-use crate::real::{self, Server, User};
-use crate::redis::{self, Redis};
+use crate::real::postgres::Postgres;
+use crate::real::redis::{self, Redis};
+use crate::real::vsftpd::Ftp;
+use crate::support::real::{self, Server, User};
 use crate::support::{AddressBlock, Proxy, Settings, client, eventually, guide};
-use crate::vsftpd::Ftp;
 
 const PORT: u16 = 5280;
 const PASSES: u64 = 5;
@@ -177,7 +177,7 @@ fn ftp() {
         &block,
         "SMTP and FTP",
         &ftp.server,
-        crate::vsftpd::CONTROL_PORT,
+        crate::real::vsftpd::CONTROL_PORT,
     );
     let log = fs::read_to_string(ftp.directory.path().join("log")).unwrap();
     assert!(

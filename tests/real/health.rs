@@ -5,8 +5,8 @@
 use std::fs;
 use std::net::SocketAddr;
 
-use crate::real;
 use crate::support;
+use crate::support::real;
 use real::{Server, User};
 use support::health::{changes, status_log, wait_change};
 use support::{AddressBlock, Proxy, Settings, eventually};
@@ -152,9 +152,7 @@ const PROGRAMS: &[(&str, &str)] = &[("nginx", "nginx"), ("curl", "curl")];
 #[test]
 #[ignore = "needs nginx"]
 fn a_server_stopped_for_work_loses_its_clients_and_gets_new_ones_when_it_is_back() {
-    if !real::has_all(PROGRAMS) {
-        return;
-    }
+    real::require(PROGRAMS);
     let block = AddressBlock::claim();
     let mut servers = [0, 1, 2].map(|number| Nginx::start(&block, number));
     let settings = settings(&block);

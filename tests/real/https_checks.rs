@@ -7,8 +7,8 @@ use std::net::SocketAddr;
 
 use tempfile::TempDir;
 
-use crate::real::{self, Server, User};
 use crate::support::health::{status_log, wait_change};
+use crate::support::real::{self, Server, User};
 use crate::support::{AddressBlock, Proxy, Settings, http};
 
 /// The port, the options of `listen`, the certificate and the TLS version of each server.

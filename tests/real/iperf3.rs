@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
-use crate::real;
 use crate::support;
+use crate::support::real;
 use real::{Server, User};
 use support::{AddressBlock, Proxy, Settings};
 use tempfile::TempDir;
@@ -62,9 +62,7 @@ const PROGRAMS: &[(&str, &str)] = &[("iperf3", "iperf3")];
 #[test]
 #[ignore = "needs iperf3"]
 fn control_and_data_connections_meet_the_same_server() {
-    if !real::has_all(PROGRAMS) {
-        return;
-    }
+    real::require(PROGRAMS);
     let block = AddressBlock::claim();
     let _servers = [0, 1].map(|number| server(&block, number));
     let settings = Settings::new(&block)

@@ -15,9 +15,9 @@ mod original;
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpStream};
 
-use crate::real;
 use crate::support::netns::{in_new_namespace, ip};
 use crate::support::proxy::ProxyFiles;
+use crate::support::real;
 use crate::support::wait::{eventually_some, holds_within};
 use crate::support::{Backend, Proxy, client, eventually, guide, http};
 
@@ -46,9 +46,7 @@ fn place(server: &str) -> Ipv4Addr {
 
 /// Runs `body` where the guide's addresses are, once these programs are there.
 fn in_guide(programs: &[(&str, &str)], body: impl FnOnce() + Send) {
-    if !real::has_all(programs) {
-        return;
-    }
+    real::require(programs);
     in_new_namespace(|| {
         let own = std::iter::once(BALANCER).chain(SERVERS.map(place));
         for address in own {

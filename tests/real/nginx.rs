@@ -9,9 +9,10 @@ use std::path::PathBuf;
 use std::process::Stdio;
 use std::thread;
 
-use crate::real;
+use super::two_servers::TwoServers;
 use crate::support;
-use real::{Server, TwoServers, User};
+use crate::support::real;
+use real::{Server, User};
 use support::{AddressBlock, bulk};
 use tempfile::TempDir;
 
@@ -137,9 +138,7 @@ const PROGRAMS: &[(&str, &str)] = &[("nginx", "nginx"), ("curl", "curl")];
 #[test]
 #[ignore = "needs nginx"]
 fn large_downloads_arrive_whole_from_the_clients_own_server() {
-    if !real::has_all(PROGRAMS) {
-        return;
-    }
+    real::require(PROGRAMS);
     let setting = start();
     assert_ne!(setting.servers[0].hash, setting.servers[1].hash);
     thread::scope(|scope| {
@@ -168,9 +167,7 @@ fn large_downloads_arrive_whole_from_the_clients_own_server() {
 #[test]
 #[ignore = "needs nginx"]
 fn large_uploads_arrive_whole_at_the_clients_own_server() {
-    if !real::has_all(PROGRAMS) {
-        return;
-    }
+    real::require(PROGRAMS);
     let setting = start();
     let files = real::directory();
     thread::scope(|scope| {

@@ -5,8 +5,8 @@
 use std::fs;
 use std::net::SocketAddr;
 
-use crate::real;
 use crate::support;
+use crate::support::real;
 use real::{Server, User};
 use rustix::process::Signal;
 use support::{AddressBlock, Proxy, Settings};
@@ -109,9 +109,7 @@ const PROGRAMS: &[(&str, &str)] = &[
 #[test]
 #[ignore = "takes long"]
 fn pgbench_runs_whole_against_one_server_and_its_books_balance() {
-    if !real::has_all(PROGRAMS) {
-        return;
-    }
+    real::require(PROGRAMS);
     let block = AddressBlock::claim();
     let servers = [0, 1].map(|number| Postgres::start(&block, number, "trust"));
     let mut settings = Settings::new(&block).ports(&[PORT]);

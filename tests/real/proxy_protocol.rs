@@ -10,8 +10,8 @@ use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpStream};
 
 use tempfile::TempDir;
 
-use crate::real;
 use crate::support;
+use crate::support::real;
 use real::{Server, User};
 use support::{AddressBlock, Fleet, Proxy, Settings, client, eventually};
 
@@ -104,9 +104,7 @@ fn ask(stream: &TcpStream) -> String {
 #[test]
 #[ignore = "needs haproxy"]
 fn haproxy_and_nginx_in_front_name_clients_that_each_have_one_group() {
-    if !real::has_all(&[HAPROXY, NGINX[0], NGINX[1]]) {
-        return;
-    }
+    real::require(&[HAPROXY, NGINX[0], NGINX[1]]);
     let fleet = Fleet::new(3);
     let block = &fleet.block;
     let front = block.address(2, 1);
@@ -216,25 +214,21 @@ fn is_understood(start: impl FnOnce(SocketAddr) -> Peer) {
 #[test]
 #[ignore = "needs nginx"]
 fn nginx_behind_understands_both_versions_and_its_log_is_quiet() {
-    if real::has_all(&NGINX) {
-        is_understood(|place| Peer::nginx(&nginx_says_who(place), &[place]));
-    }
+    real::require(&NGINX);
+    is_understood(|place| Peer::nginx(&nginx_says_who(place), &[place]));
 }
 
 #[test]
 #[ignore = "needs haproxy"]
 fn haproxy_behind_understands_both_versions_and_its_log_is_quiet() {
-    if real::has_all(&[HAPROXY]) {
-        is_understood(|place| Peer::haproxy(&haproxy_says_who(place), &[place]));
-    }
+    real::require(&[HAPROXY]);
+    is_understood(|place| Peer::haproxy(&haproxy_says_who(place), &[place]));
 }
 
 #[test]
 #[ignore = "needs haproxy"]
 fn between_two_haproxies_the_clients_address_and_unique_id_arrive() {
-    if !real::has_all(&[HAPROXY]) {
-        return;
-    }
+    real::require(&[HAPROXY]);
     let block = AddressBlock::claim();
     let front = block.address(2, 1);
     let entrance = SocketAddr::new(Ipv4Addr::into(front), 1001);
@@ -261,9 +255,7 @@ fn between_two_haproxies_the_clients_address_and_unique_id_arrive() {
 #[test]
 #[ignore = "needs nginx"]
 fn nginx_at_a_unix_socket_knows_the_client() {
-    if !real::has_all(&NGINX) {
-        return;
-    }
+    real::require(&NGINX);
     let block = AddressBlock::claim();
     let place = real::directory();
     let socket = format!("unix:{}", place.path().join("nginx.sock").display());

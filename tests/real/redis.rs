@@ -5,8 +5,8 @@
 use std::io::Write;
 use std::net::{IpAddr, SocketAddr};
 
-use crate::real;
 use crate::support;
+use crate::support::real;
 use real::Server;
 use support::{AddressBlock, Proxy, Settings, client};
 use tempfile::TempDir;
@@ -107,9 +107,7 @@ const PROGRAMS: &[(&str, &str)] = &[
 #[test]
 #[ignore = "needs redis-server"]
 fn redis_benchmark_runs_whole_against_one_server() {
-    if !real::has_all(PROGRAMS) {
-        return;
-    }
+    real::require(PROGRAMS);
     let setting = start();
     let requests = support::scaled("5000", "200000");
     let tests = "set,get,incr,lpush,rpop,mset";
@@ -149,9 +147,7 @@ fn redis_benchmark_runs_whole_against_one_server() {
 #[test]
 #[ignore = "needs redis-server"]
 fn each_client_finds_its_value_again_on_either_port() {
-    if !real::has_all(PROGRAMS) {
-        return;
-    }
+    real::require(PROGRAMS);
     let setting = start();
     for number in 1..=40 {
         let from = setting.block.client(number);
@@ -181,9 +177,7 @@ fn each_client_finds_its_value_again_on_either_port() {
 #[test]
 #[ignore = "needs redis-server"]
 fn redis_benchmark_runs_whole_over_unix_sockets() {
-    if !real::has_all(PROGRAMS) {
-        return;
-    }
+    real::require(PROGRAMS);
     let block = AddressBlock::claim();
     let mut settings = Settings::new(&block).ports(&PORTS);
     let mut servers = Vec::new();

@@ -9,8 +9,9 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 use std::thread;
 
-use crate::real::{self, Server, TwoServers, User};
+use super::two_servers::TwoServers;
 use crate::support::AddressBlock;
+use crate::support::real::{self, Server, User};
 use tempfile::TempDir;
 
 pub const CONTROL_PORT: u16 = 2121;
@@ -116,9 +117,7 @@ const PROGRAMS: &[(&str, &str)] = &[("vsftpd", "vsftpd"), ("curl", "curl")];
 #[test]
 #[ignore = "needs vsftpd"]
 fn passive_transfers_meet_the_server_of_the_control_connection() {
-    if !real::has_all(PROGRAMS) {
-        return;
-    }
+    real::require(PROGRAMS);
     let setting = start();
     // EPSV names a port; PASV names an address too, the proxy's, where curl is told to heed it.
     let pasv = ["--disable-epsv", "--no-ftp-skip-pasv-ip"];
@@ -144,9 +143,7 @@ fn passive_transfers_meet_the_server_of_the_control_connection() {
 #[test]
 #[ignore = "needs vsftpd"]
 fn uploads_and_listings_meet_the_server_of_the_control_connection() {
-    if !real::has_all(PROGRAMS) {
-        return;
-    }
+    real::require(PROGRAMS);
     let setting = start();
     let files = real::directory();
     for client in 0..CLIENTS {

@@ -1,6 +1,6 @@
 //! `/metrics`: the format, the values, the documentation, Grafana's dashboard and the alerts.
 //!
-//! `docs/METRICS.md` is rewritten with `UPDATE_DOCS=1 cargo test --test stats metrics`.
+//! `docs/METRICS.md` is rewritten with `UPDATE_DOCS=1 cargo test --test integration stats::metrics`.
 
 mod exposition;
 mod monitoring;
@@ -14,7 +14,7 @@ use std::net::{SocketAddr, TcpStream};
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use crate::real;
+use crate::support::real;
 use crate::support::{Fleet, Proxy, client, eventually};
 use exposition::Exposition;
 use snapshot::snapshot;
@@ -201,9 +201,7 @@ fn scrape(address: SocketAddr) -> Exposition {
 #[test]
 #[ignore = "needs promtool"]
 fn promtool_accepts_the_metrics() {
-    if !real::has_all(&[PROMTOOL]) {
-        return;
-    }
+    real::require(&[PROMTOOL]);
     let mut promtool = Command::new(real::find(PROMTOOL.0, PROMTOOL.1))
         .args(["check", "metrics"])
         .stdin(Stdio::piped())
@@ -224,7 +222,7 @@ fn promtool_accepts_the_metrics() {
 const HEAD: &str = "\
 # Metrics
 
-<!-- Written by `UPDATE_DOCS=1 cargo test --test stats metrics`, from the metrics themselves. -->
+<!-- Written by `UPDATE_DOCS=1 cargo test --test integration stats::metrics`, from the metrics themselves. -->
 
 `GET /metrics` on `stats_bind_socket` answers in Prometheus' text format 0.0.4:
 
@@ -287,6 +285,6 @@ fn the_documentation_lists_every_metric() {
     let found = std::fs::read_to_string(&path).unwrap_or_default();
     assert!(
         found == page,
-        "docs/METRICS.md is out of date: UPDATE_DOCS=1 cargo test --test stats metrics"
+        "docs/METRICS.md is out of date: UPDATE_DOCS=1 cargo test --test integration stats::metrics"
     );
 }

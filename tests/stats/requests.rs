@@ -18,9 +18,9 @@ fn status(server: SocketAddr, path: &str, host: &str) -> u16 {
     ask(server, &format!("GET {path} HTTP/1.1\nHost: {host}")).status
 }
 
-/// A command that runs another one in namespaces of its own, after this script. `None` if this process may
-/// not create any; then the test is skipped.
-fn isolated(script: &str) -> Option<Vec<String>> {
+/// A command that runs another one in namespaces of its own, after this script. The test fails
+/// if this process may not create any.
+fn isolated(script: &str) -> Vec<String> {
     let isolate = ["unshare", "--mount", "--uts"];
     let can = Command::new(isolate[0])
         .args(&isolate[1..])
@@ -28,11 +28,10 @@ fn isolated(script: &str) -> Option<Vec<String>> {
         .output();
     if !can.is_ok_and(|output| output.status.success()) {
         cannot_run("no mount namespace: unshare refuses it");
-        return None;
     }
     let script = format!("mount --make-rprivate / && {script} && exec \"$@\"");
     let words = isolate.into_iter().chain(["sh", "-ec", &script, "sh"]);
-    Some(words.map(str::to_owned).collect())
+    words.map(str::to_owned).collect()
 }
 
 #[test]
@@ -80,9 +79,7 @@ fn this_hosts_full_name_is_accepted() {
     // Debian's installer writes /etc/hosts so. The kernel knows only the first part of the name.
     let script = "printf '127.0.0.1 localhost\\n127.0.1.1 lb1.example.net lb1\\n' > \"$HOSTS\" \
                   && mount --bind \"$HOSTS\" /etc/hosts && echo lb1 > /proc/sys/kernel/hostname";
-    let Some(words) = isolated(script) else {
-        return;
-    };
+    let words = isolated(script);
     let words: Vec<&str> = words.iter().map(String::as_str).collect();
     let fleet = Fleet::on_ports(1, &[PORT]);
     let builder = Proxy::builder(&fleet.settings);
@@ -184,9 +181,7 @@ fn every_response_has_a_date() {
 #[test]
 #[ignore = "needs root"]
 fn statistics_work_without_proc() {
-    let Some(words) = isolated("mount -t tmpfs none /proc") else {
-        return;
-    };
+    let words = isolated("mount -t tmpfs none /proc");
     let words: Vec<&str> = words.iter().map(String::as_str).collect();
     let fleet = Fleet::on_ports(1, &[PORT]);
     let mut proxy = Proxy::builder(&fleet.settings).wrapped(&words).start();

@@ -5,7 +5,7 @@ use std::path::Path;
 /// The only block of a page that begins with this line.
 pub fn block(guide: &str, first_line: &str) -> String {
     let path = Path::new(env!("CARGO_MANIFEST_DIR"))
-        .join("docs")
+        .join("../../docs")
         .join(guide);
     let text = std::fs::read_to_string(&path)
         .unwrap_or_else(|error| panic!("{}: {error}", path.display()));

@@ -1,7 +1,7 @@
 //! A server for HTTP health checks, and the log lines about the status of groups.
 
 use std::io::{Read, Write};
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::Ipv4Addr;
 use std::sync::{Arc, Mutex};
 use std::time::Instant;
 

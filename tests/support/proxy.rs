@@ -1,24 +1,35 @@
 //! Runs the real binary with its own configuration and state.
 
+use std::fs::{File, TryLockError};
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
 use std::process::{ChildStderr, Command, ExitStatus, Stdio};
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 
 use rustix::process::{
     Pid, Signal, WaitOptions, getpid, kill_process, set_child_subreaper, waitpid,
 };
-use tcpffee::control::pid_file::{self, Holder};
 use tempfile::TempDir;
 
 use super::wait::{PATIENCE, eventually, eventually_some, holds_within};
 use super::{Log, Settings, process};
 
-/// The program under test.
-pub const BINARY: &str = env!("CARGO_BIN_EXE_tcpffee");
+/// The program under test. Cargo builds it for the integration tests of its package.
+pub fn binary() -> &'static Path {
+    static PATH: LazyLock<PathBuf> = LazyLock::new(|| {
+        // Older versions of cargo name it only while they compile a test.
+        if let Some(path) = std::env::var_os("CARGO_BIN_EXE_tcpffee") {
+            return path.into();
+        }
+        let test = std::env::current_exe().expect("a test knows its own path");
+        let deps = test.parent().expect("tests are in target/PROFILE/deps");
+        deps.with_file_name("tcpffee")
+    });
+    &PATH
+}
 
 /// The files of a proxy: configuration, PID file, saved state. They outlive the process.
 #[derive(Clone, Debug)]
@@ -126,7 +137,7 @@ impl Builder {
 
     /// Starts it by a path at which [`ProxyFiles::install`] can put another program.
     pub fn installed(mut self) -> Builder {
-        self.program = self.state.install(Path::new(BINARY));
+        self.program = self.state.install(binary());
         self
     }
 
@@ -297,7 +308,7 @@ pub fn without_port_range(text: &str) -> String {
 
 /// Runs the binary with these arguments and the files of a state.
 pub fn subcommand(state: &ProxyFiles, arguments: &[&str]) -> CommandOutput {
-    let mut command = Command::new(BINARY);
+    let mut command = Command::new(binary());
     command.args(arguments).stdin(Stdio::null());
     environment(&mut command, state);
     let output = command.output().expect("the binary can be started");
@@ -339,7 +350,7 @@ impl Proxy {
     /// Prepares a proxy with any text as its configuration.
     pub fn builder_from_text(text: impl Into<String>) -> Builder {
         Builder {
-            program: BINARY.into(),
+            program: binary().into(),
             text: text.into(),
             state: ProxyFiles::new(),
             env: Vec::new(),
@@ -481,10 +492,10 @@ impl Proxy {
     }
 
     fn successor(&self) -> Option<u32> {
-        match pid_file::look(&self.state.pid_path()) {
-            Ok(Holder::Running { pid }) => pid.filter(|&pid| pid != self.pid),
-            _ => None,
-        }
+        let file = File::open(self.state.pid_path()).ok()?;
+        let is_running = matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock));
+        let pid = io::read_to_string(file).ok()?.trim().parse().ok()?;
+        (is_running && pid != self.pid).then_some(pid)
     }
 
     /// The exit status if it has ended.

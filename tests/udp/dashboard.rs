@@ -1,7 +1,8 @@
 //! UDP on the dashboard, in a real browser.
 
-use crate::browser::Browser;
-use crate::*;
+use crate::browser::chromium::Browser;
+use crate::support::real;
+use crate::udp::*;
 
 #[test]
 #[ignore = "needs chromium"]

@@ -5,7 +5,7 @@ use std::net::Ipv6Addr;
 use rustix::process::Signal;
 
 use crate::support::{netns, process};
-use crate::*;
+use crate::udp::*;
 
 fn numbered(number: usize, length: usize) -> Vec<u8> {
     (0..length).map(|at| ((at + number) % 251) as u8).collect()

@@ -1,7 +1,7 @@
 //! Servers that refuse datagrams, or are silent.
 
 use crate::support::udp::WHO;
-use crate::*;
+use crate::udp::*;
 
 #[test]
 fn a_new_client_takes_its_first_datagrams_to_the_next_group() {

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
 
-use crate::*;
+use crate::udp::*;
 
 #[test]
 fn datagrams_of_either_side_keep_a_session_until_its_groups_timeout() {

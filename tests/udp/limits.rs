@@ -2,7 +2,7 @@
 
 use crate::support::udp::WHO;
 use crate::support::{client, netns};
-use crate::*;
+use crate::udp::*;
 
 #[test]
 fn many_unanswered_sources_cost_no_real_client_its_entry() {

@@ -3,7 +3,7 @@
 use std::process::{Child, Command, Stdio};
 
 use crate::support::process;
-use crate::*;
+use crate::udp::*;
 
 /// A server's process, which is killed at drop.
 struct Daemon(Child);

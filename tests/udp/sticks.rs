@@ -3,7 +3,7 @@
 use std::thread::sleep;
 use std::time::Duration;
 
-use crate::*;
+use crate::udp::*;
 
 #[test]
 fn a_client_has_one_server_on_all_tcp_and_udp_ports() {

@@ -1,7 +1,7 @@
 //! UDP sessions go on through `tcpffee upgrade`.
 
 use crate::support::{Proxy, Traffic};
-use crate::{OTHER, PORT, Scene, await_closed, await_number, ended, number};
+use crate::udp::{OTHER, PORT, Scene, await_closed, await_number, ended, number};
 
 #[test]
 fn sessions_lose_no_datagram_and_keep_their_port_towards_the_server() {

@@ -3,7 +3,6 @@
 use std::io::{Read, Write};
 use std::net::{IpAddr, Ipv6Addr, Shutdown, SocketAddr, TcpStream};
 use std::os::unix::net::UnixListener;
-use std::path::Path;
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -12,11 +11,11 @@ use socket2::{Domain, Socket, Type};
 
 use crate::support::bulk::{self, Pattern};
 use crate::support::client::{self, StreamEnd};
-use crate::support::proxy::BINARY;
+use crate::support::proxy::binary;
 use crate::support::{
     AddressBlock, Backend, Fleet, Proxy, Settings, Traffic, Transfer, eventually, netns,
 };
-use crate::{PORT, api, wait_connections};
+use crate::upgrade::{PORT, api, wait_connections};
 
 /// Sends a pattern to an echo server until `is_over`, and checks every byte that comes back.
 fn stream_until(stream: &TcpStream, seed: u64, is_over: &AtomicBool) {
@@ -54,7 +53,7 @@ fn twenty_upgrades_under_load_lose_no_byte_and_move_no_client() {
     let other_build = proxy.state().path("other");
     assert!(
         Command::new("cp")
-            .arg(BINARY)
+            .arg(binary())
             .arg(&other_build)
             .status()
             .unwrap()
@@ -99,7 +98,7 @@ fn twenty_upgrades_under_load_lose_no_byte_and_move_no_client() {
         });
     }
 
-    for program in [&*other_build, Path::new(BINARY)].repeat(10) {
+    for program in [&*other_build, binary()].repeat(10) {
         let before = traffic.exchanges();
         eventually("clients are served", || traffic.exchanges() > before + 100);
         proxy.state().install(program);
@@ -126,7 +125,7 @@ fn twenty_upgrades_under_load_lose_no_byte_and_move_no_client() {
         ["client_finished", "target_finished"].map(|end| totals["ended"][end].as_u64().unwrap());
     assert_eq!(totals["accepted"], finished[0] + finished[1], "{totals}");
     let metrics = crate::support::http::get(proxy.statistics(), "/metrics").text();
-    assert!(metrics.contains(crate::NOTHING_BUFFERED));
+    assert!(metrics.contains(crate::upgrade::NOTHING_BUFFERED));
     assert_eq!(proxy.stop(), 0);
     assert!(!proxy.state().pid_path().exists() && !proxy.state().path("tcpffee.sock").exists());
 }

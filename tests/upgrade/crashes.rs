@@ -2,9 +2,9 @@
 
 use rustix::process::Signal;
 
-use crate::failures::Serving;
-use crate::mediator::Mediator;
 use crate::support::{PATIENCE, Proxy, client, eventually, http, parallel};
+use crate::upgrade::failures::Serving;
+use crate::upgrade::mediator::Mediator;
 
 pub const STEPS: [&str; 14] = [
     "Hello",

@@ -3,10 +3,10 @@
 use std::net::{TcpListener, TcpStream};
 use std::path::Path;
 
-use crate::mediator::{Mediator, install_script};
-use crate::support::proxy::{BINARY, CommandOutput};
+use crate::support::proxy::{CommandOutput, binary};
 use crate::support::{Fleet, Proxy, client, eventually};
-use crate::{PORT, api};
+use crate::upgrade::mediator::{Mediator, install_script};
+use crate::upgrade::{PORT, api};
 
 /// A proxy with some open connections.
 pub struct Serving {
@@ -101,7 +101,7 @@ fn a_program_that_is_missing_or_crashes_or_lacks_resources_changes_nothing() {
     ] {
         install_script(
             &serving.proxy,
-            &format!("{commands}; exec {BINARY:?} \"$@\""),
+            &format!("{commands}; exec {:?} \"$@\"", binary()),
         );
         serving.expect_failure(6, reason);
     }

@@ -15,10 +15,10 @@ use tcpffee::stick_table::{Key, Settings, Table, TableCopy};
 use tcpffee::supervisor::upgrade::{FromNew, FromOld};
 use tcpffee::util::clock::Millis;
 
-use crate::mediator::{Mediator, name_of};
 use crate::support::udp::UdpClient;
 use crate::support::{Backend, Fleet, Proxy, Transfer, client, eventually, http};
-use crate::{PORT, wait_connections};
+use crate::upgrade::mediator::{Mediator, name_of};
+use crate::upgrade::{PORT, wait_connections};
 
 fn sample_path(format: &Value) -> PathBuf {
     format!(
@@ -109,7 +109,7 @@ fn the_present_format_has_a_sample() {
     eventually("bytes wait in the proxy", || {
         !http::get(proxy.statistics(), "/metrics")
             .text()
-            .contains(crate::NOTHING_BUFFERED)
+            .contains(crate::upgrade::NOTHING_BUFFERED)
             && client::data_segments(&download) > 0
     });
     let _waiting = [send(&(header(8) + "8")), send(&header(9)), send("PROXY ")];

@@ -5,7 +5,6 @@
 
 use std::os::fd::OwnedFd;
 use std::os::unix::net::{UnixListener, UnixStream};
-use std::path::Path;
 use std::process::{Command, Stdio};
 use std::thread::JoinHandle;
 
@@ -14,7 +13,7 @@ use serde_json::Value;
 use tcpffee::net::channel::{Channel, Incoming, Outgoing};
 use tcpffee::supervisor::upgrade::CHANNEL_VARIABLE;
 
-use crate::support::proxy::{BINARY, CommandOutput, subcommand};
+use crate::support::proxy::{CommandOutput, binary, subcommand};
 use crate::support::wait::eventually_some;
 use crate::support::{Log, PATIENCE, Proxy};
 
@@ -66,7 +65,7 @@ impl Mediator {
         std::fs::remove_file(socket).unwrap();
 
         let (ours, theirs) = UnixStream::pair().unwrap();
-        let mut program = Command::new(proxy.state().install(Path::new(BINARY)));
+        let mut program = Command::new(proxy.state().install(binary()));
         proxy.pass_environment(&mut program);
         program
             .arg("run")
@@ -168,11 +167,11 @@ fn messages_come_in_the_documented_order() {
             .send_with(&attached.descriptor(&stdin), &attached)
             .unwrap();
     }
-    let mut serving = crate::failures::Serving::start();
+    let mut serving = crate::upgrade::failures::Serving::start();
     let passed = Mediator::start(&serving.proxy).finish();
     assert!(serving.proxy.follow_upgrade().success());
     serving.assert_undisturbed();
     let mut names: Vec<&str> = passed.iter().map(|(message, _)| name_of(message)).collect();
     names.dedup();
-    assert_eq!(names, crate::crashes::STEPS);
+    assert_eq!(names, crate::upgrade::crashes::STEPS);
 }

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
-use crate::PORT;
 use crate::support::{Fleet, Proxy, Traffic, client};
+use crate::upgrade::PORT;
 
 #[test]
 #[ignore = "a measurement; needs --release"]

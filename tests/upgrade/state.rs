@@ -5,12 +5,12 @@ use std::io::Write;
 
 use rustix::process::Signal;
 
-use crate::failures::Serving;
-use crate::mediator::Mediator;
 use crate::support::proxy::subcommand;
 use crate::support::service_manager::ServiceManager;
 use crate::support::{Fleet, PATIENCE, Proxy, Traffic, client, eventually, http};
-use crate::{PORT, api, wait_connections};
+use crate::upgrade::failures::Serving;
+use crate::upgrade::mediator::Mediator;
+use crate::upgrade::{PORT, api, wait_connections};
 
 /// All counters and histograms of tcpffee's own.
 pub fn counters(proxy: &Proxy) -> BTreeMap<String, f64> {

@@ -58,7 +58,7 @@
 //! - `tests/simulation` runs whole clusters from a seed, with faults of network, disk and clock.
 //!   `RAFT_SEED=n` repeats a run.
 //! - `tests/model_check` explores all orders of events for three cores, to a limited depth.
-//! - `tests/mutations.rs` puts faults into the core, and names the test that finds each.
+//! - `tests/simulation/mutations.rs` puts faults into the core, and names the test that finds each.
 //! - `tests/linearizability` runs and kills real processes.
 //!
 //! # Limits

@@ -1,4 +1,4 @@
-//! Deliberate faults in the core. `tests/mutations.rs` checks that the tests find each of them.
+//! Deliberate faults in the core. `tests/simulation/mutations.rs` checks that the tests find each of them.
 //!
 //! They exist only with the feature `mutations`. Without it, `mutated!` is `false`.
 

@@ -253,5 +253,4 @@ impl<K: Copy + Ord, C: Default> CellMap<K, C> {
 }
 
 #[cfg(test)]
-#[path = "cells_tests.rs"]
 mod tests;

@@ -17,7 +17,6 @@ use crate::proxy::limits::buffered_bytes::BufferedBytes;
 use super::pipes::{Pipe, PipePool};
 use super::stream::Stream;
 
-#[path = "direction_handover.rs"]
 mod handover;
 pub use handover::HandedDirection;
 
@@ -495,5 +494,4 @@ fn is_last_read(from: &Stream, len: usize, buffer_len: usize) -> bool {
 }
 
 #[cfg(test)]
-#[path = "direction_tests.rs"]
 mod tests;

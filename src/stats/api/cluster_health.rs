@@ -109,5 +109,4 @@ fn missing_leader(node: &ClusterNode, group: &RaftGroup) -> Option<String> {
 }
 
 #[cfg(test)]
-#[path = "cluster_health_tests.rs"]
 mod tests;

@@ -215,5 +215,4 @@ impl AgreedState {
 }
 
 #[cfg(test)]
-#[path = "cluster_node_tests.rs"]
 pub(super) mod tests;

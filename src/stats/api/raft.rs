@@ -469,5 +469,4 @@ fn in_seconds(milliseconds: u64) -> f64 {
 }
 
 #[cfg(test)]
-#[path = "raft_tests.rs"]
 pub(super) mod tests;

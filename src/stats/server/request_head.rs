@@ -275,5 +275,4 @@ fn header_values<'a>(
 }
 
 #[cfg(test)]
-#[path = "request_head_tests.rs"]
 mod tests;

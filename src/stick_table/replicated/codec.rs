@@ -425,5 +425,4 @@ fn get_list<T>(
 }
 
 #[cfg(test)]
-#[path = "codec_tests.rs"]
 mod tests;

@@ -149,5 +149,4 @@ impl StateMachine for Machine {
 }
 
 #[cfg(test)]
-#[path = "machine_tests.rs"]
 mod tests;

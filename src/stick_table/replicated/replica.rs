@@ -223,5 +223,4 @@ impl Replica {
 }
 
 #[cfg(test)]
-#[path = "replica_tests.rs"]
 mod tests;

@@ -189,5 +189,4 @@ impl Rounds {
 }
 
 #[cfg(test)]
-#[path = "watchdog_tests.rs"]
 mod tests;

@@ -6,7 +6,7 @@ use std::process::{Command, Stdio};
 
 use super::mdoc::{Page, items, text};
 use super::{file_page, program_page};
-use crate::support::proxy::{BINARY, ProxyFiles, subcommand};
+use crate::support::proxy::{ProxyFiles, binary, subcommand};
 use crate::support::{Backend, Proxy, client, eventually, netns};
 
 const CLIENT: IpAddr = IpAddr::V4(std::net::Ipv4Addr::LOCALHOST);
@@ -61,7 +61,7 @@ fn errors_are_reported_as_the_page_shows() {
     let state = ProxyFiles::new();
     std::fs::write(state.path("tcpffee.toml"), &displays[0]).expect("the file can be written");
     let directory = state.config_path();
-    let output = Command::new(BINARY)
+    let output = Command::new(binary())
         .args(["check", "--config", "tcpffee.toml"])
         .current_dir(directory.parent().expect("a file is in a directory"))
         .output()
@@ -81,9 +81,7 @@ fn errors_are_reported_as_the_page_shows() {
 
 /// Runs the commands of an example, with the program under test as `tcpffee`.
 fn run(proxy: &Proxy, commands: &str) -> (bool, String) {
-    let directory = std::path::Path::new(BINARY)
-        .parent()
-        .expect("a file is in a directory");
+    let directory = binary().parent().expect("a file is in a directory");
     let path = std::env::var("PATH").unwrap_or_default();
     let output = Command::new("sh")
         .args(["-ec", commands])

@@ -8,21 +8,17 @@ use super::{file_page, program_page};
 const PAGES: [&str; 2] = ["man/tcpffee.8", "man/tcpffee.toml.5"];
 
 /// Runs a program on a page.
-fn run(program: &str, arguments: &[&str], width: u32, page: &str) -> Option<Output> {
+fn run(program: &str, arguments: &[&str], width: u32, page: &str) -> Output {
     let output = Command::new(program)
         .args(arguments)
         .arg(Path::new(env!("CARGO_MANIFEST_DIR")).join(page))
         .env("MANWIDTH", width.to_string())
         .env("LC_ALL", "C.UTF-8")
         .output();
-    match output {
-        Ok(output) => Some(output),
-        Err(error) => {
-            let missing = format!("{program} cannot be run: {error}; see .ci/packages");
-            crate::support::cannot_run(missing);
-            None
-        }
-    }
+    output.unwrap_or_else(|error| {
+        let missing = format!("{program} cannot be run: {error}; see .ci/packages");
+        crate::support::cannot_run(missing)
+    })
 }
 
 fn is_silent(output: &Output, page: &str) {
@@ -34,8 +30,8 @@ fn is_silent(output: &Output, page: &str) {
 }
 
 /// A page as a terminal of that width shows it.
-fn shown(page: &str, width: u32) -> Option<String> {
-    let output = run("man", &["-l", "-E", "UTF-8", "-Tutf8"], width, page)?;
+fn shown(page: &str, width: u32) -> String {
+    let output = run("man", &["-l", "-E", "UTF-8", "-Tutf8"], width, page);
     is_silent(&output, page);
     let mut text = String::new();
     for c in String::from_utf8_lossy(&output.stdout).chars() {
@@ -45,7 +41,7 @@ fn shown(page: &str, width: u32) -> Option<String> {
             _ => text.push(c),
         }
     }
-    Some(without_colours(&text))
+    without_colours(&text)
 }
 
 /// The text without what sets a terminal's colours and weights.
@@ -62,11 +58,10 @@ fn without_colours(text: &str) -> String {
 #[ignore = "needs man and mandoc"]
 fn mandoc_has_no_warnings() {
     for page in PAGES {
-        if let Some(output) = run("mandoc", &["-Tlint", "-Wwarning"], 80, page) {
-            let messages = String::from_utf8_lossy(&output.stdout);
-            assert!(messages.is_empty(), "{messages}");
-            is_silent(&output, page);
-        }
+        let output = run("mandoc", &["-Tlint", "-Wwarning"], 80, page);
+        let messages = String::from_utf8_lossy(&output.stdout);
+        assert!(messages.is_empty(), "{messages}");
+        is_silent(&output, page);
     }
 }
 
@@ -75,9 +70,8 @@ fn mandoc_has_no_warnings() {
 fn man_has_no_warnings() {
     for page in PAGES {
         let arguments = ["--warnings", "-E", "UTF-8", "-l", "-Tutf8", "-Z"];
-        if let Some(output) = run("man", &arguments, 80, page) {
-            is_silent(&output, page);
-        }
+        let output = run("man", &arguments, 80, page);
+        is_silent(&output, page);
     }
 }
 
@@ -85,9 +79,7 @@ fn man_has_no_warnings() {
 #[ignore = "needs man and mandoc"]
 fn examples_can_be_copied_from_the_terminal() {
     for (page, source) in PAGES.iter().zip([program_page(), file_page()]) {
-        let Some(shown) = shown(page, 80) else {
-            return;
-        };
+        let shown = shown(page, 80);
         let trimmed = |text: &str| -> Vec<String> {
             text.lines().map(|line| line.trim().to_owned()).collect()
         };
@@ -124,9 +116,7 @@ fn examples_have_no_typographic_characters() {
 fn no_name_is_hyphenated() {
     for page in PAGES {
         for width in [72, 80, 100, 120] {
-            let Some(shown) = shown(page, width) else {
-                return;
-            };
+            let shown = shown(page, width);
             for line in shown.lines().filter(|line| line.ends_with('\u{2010}')) {
                 let word = line.rsplit(' ').next().unwrap_or(line);
                 let is_name = word.contains(['_', '"', '/', '.', '=']);

@@ -11,8 +11,8 @@ use rustix::process::Signal;
 use tempfile::TempDir;
 
 use super::{BALANCER, eventually, real};
-use crate::real::{Server, User};
 use crate::support::process::listens;
+use crate::support::real::{Server, User};
 use crate::support::wait::PATIENCE;
 
 /// Programs and their packages.

@@ -4,7 +4,7 @@ use std::process::Command;
 
 use serde_json::Value;
 
-use crate::api::{PORT, keys, three_groups};
+use crate::stats::api::{PORT, keys, three_groups};
 use crate::support::http::{self, HttpResponse};
 use crate::support::{Proxy, client, eventually, long, scaled};
 
@@ -82,7 +82,6 @@ fn schemathesis_finds_nothing() {
     if !program.is_file() {
         let missing = format!("{} is missing: .ci/packages installs it", program.display());
         crate::support::cannot_run(missing);
-        return;
     }
     let (fleet, _ward, settings) = three_groups();
     let proxy = Proxy::start(&settings);

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 
 use serde_json::{Value, json};
 
-use crate::api::{PORT, list, three_groups};
+use crate::stats::api::{PORT, list, three_groups};
 use crate::support::http;
 use crate::support::{Fleet, Proxy, client, eventually};
 

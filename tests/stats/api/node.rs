@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
 
-use crate::api::{PORT, list, three_groups};
+use crate::stats::api::{PORT, list, three_groups};
 use crate::support::http;
 use crate::support::{Fleet, PATIENCE, Proxy, client, eventually};
 use tcpffee::proxy::End;

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use serde_json::json;
 
-use crate::api::{PORT, three_groups};
+use crate::stats::api::{PORT, three_groups};
 use crate::support::http::{self, HttpResponse};
 use crate::support::{Fleet, Proxy, client, eventually, netns};
 

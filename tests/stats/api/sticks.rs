@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 
 use serde_json::{Value, json};
 
-use crate::api::{PORT, list};
+use crate::stats::api::{PORT, list};
 use crate::support::http;
 use crate::support::{Fleet, Proxy, Traffic, client, eventually};
 

@@ -9,14 +9,12 @@ use serde_json::Value;
 use super::PROMTOOL;
 use super::exposition::Exposition;
 use super::snapshot::snapshot;
-use crate::real;
+use crate::support::real;
 
 #[test]
 #[ignore = "needs promtool"]
 fn promtool_accepts_the_alerts_and_every_query_of_the_dashboard() {
-    if !real::has_all(&[PROMTOOL]) {
-        return;
-    }
+    real::require(&[PROMTOOL]);
     check_rules(&monitoring("alerts.yml"));
     let rules: Vec<Value> = queries()
         .iter()
@@ -34,9 +32,7 @@ fn promtool_accepts_the_alerts_and_every_query_of_the_dashboard() {
 #[test]
 #[ignore = "needs promtool"]
 fn each_alert_fires_only_for_its_condition() {
-    if !real::has_all(&[PROMTOOL]) {
-        return;
-    }
+    real::require(&[PROMTOOL]);
     let mut command = Command::new(real::find(PROMTOOL.0, PROMTOOL.1));
     command
         .args(["test", "rules", "tests/stats/metrics/alerts_test.yml"])

@@ -8,8 +8,8 @@ use serde_json::Value;
 
 use super::config::STATISTICS;
 use super::network;
-use crate::support::host::Host;
-use crate::support::{client, http};
+use crate::host::Host;
+use crate::{client, http};
 
 /// A paused process accepts connections and never answers.
 const TIMEOUT: Duration = Duration::from_secs(2);

@@ -9,7 +9,7 @@ use std::time::Duration;
 use super::burst::{Connection, burst};
 use super::config::PORTS;
 use super::{ConnectionResult, Random, Timeline, network};
-use crate::support::host::Host;
+use crate::host::Host;
 
 /// What the clients do.
 #[derive(Clone, Debug)]

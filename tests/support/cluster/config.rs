@@ -6,7 +6,7 @@ use std::net::Ipv4Addr;
 use toml::{Table, Value};
 
 use super::network;
-use crate::support::Settings;
+use crate::Settings;
 
 /// The ports that nodes listen on.
 pub const PORTS: [u16; 2] = [5280, 5281];

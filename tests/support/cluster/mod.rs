@@ -9,24 +9,21 @@
 pub mod api; // what a node reports
 pub mod burst; // several connections of one client at once
 pub mod checker; // checks the record
-mod checker_tests;
 pub mod clients; // clients in the background
 pub mod config; // the nodes' configuration
 pub mod history; // the record
 pub mod network; // hosts, addresses, cuts
 pub mod node; // one node
-#[path = "../../../crates/raft/tests/linearizability/random.rs"]
-pub mod random;
 pub mod saved_table; // a standalone node's saved stick table
 pub mod test_cluster; // everything together
 pub mod timeline; // the clock, and when which fault was there
 pub mod wall_clock; // another time of day for one node
 
+pub use crate::random::Random;
 pub use clients::{ClientLoad, Clients};
 pub use config::ClusterConfig;
 pub use history::{ConnectionResult, History, Outcome};
 pub use network::Network;
 pub use node::Node;
-pub use random::Random;
 pub use test_cluster::TestCluster;
 pub use timeline::Timeline;

@@ -12,7 +12,7 @@
 
 use std::net::Ipv4Addr;
 
-use crate::support::host::Host;
+use crate::host::Host;
 
 /// The MAC address of a node.
 pub fn mac(node: usize) -> String {
@@ -51,20 +51,15 @@ pub struct Network {
 }
 
 impl Network {
-    /// Hosts for so many nodes. None if this process may not create hosts; the test fails then.
-    pub fn new(nodes: usize) -> Option<Network> {
-        match Network::try_new(nodes) {
-            Ok(network) => Some(network),
-            Err(reason) => {
-                crate::support::cannot_run(format_args!("no hosts: {reason}"));
-                None
-            }
-        }
+    /// Hosts for so many nodes. The test fails if this process may not create hosts.
+    pub fn new(nodes: usize) -> Network {
+        Network::try_new(nodes)
+            .unwrap_or_else(|reason| crate::cannot_run(format_args!("no hosts: {reason}")))
     }
 
     fn try_new(count: usize) -> Result<Network, String> {
         let switch = Host::new()?;
-        switch.run(|| crate::support::netns::ip("link add switch type bridge"))?;
+        switch.run(|| crate::netns::ip("link add switch type bridge"))?;
         switch.ip("link set switch up");
         let mut nodes = Vec::new();
         for node in 1..=count {

@@ -10,9 +10,9 @@ use rustix::process::Signal;
 use super::api::{self, RaftStatus};
 use super::config::ClusterConfig;
 use super::network::Network;
-use crate::support::Proxy;
-use crate::support::host::{Host, WITH_ITS_PARENT};
-use crate::support::proxy::{CommandOutput, ProxyFiles, subcommand};
+use crate::Proxy;
+use crate::host::{Host, WITH_ITS_PARENT};
+use crate::proxy::{CommandOutput, ProxyFiles, subcommand};
 
 /// One node.
 #[derive(Debug)]

@@ -11,8 +11,8 @@ use super::{
     ClientLoad, Clients, ClusterConfig, ConnectionResult, History, Network, Node, Outcome, Random,
     Timeline, api, network,
 };
-use crate::support::wait::{eventually_some, eventually_within, holds_within};
-use crate::support::{Backend, client, eventually};
+use crate::wait::{eventually_some, eventually_within, holds_within};
+use crate::{Backend, client, eventually};
 
 /// The most clusters that run at the same time. They are heavy, and mostly wait.
 const MAX_RUNNING: usize = 3;
@@ -45,10 +45,9 @@ pub struct TestCluster {
 
 impl TestCluster {
     /// Hosts for so many nodes, and a running server for each of so many groups. No node runs yet.
-    /// None if this process may not create hosts.
-    pub fn new(nodes: usize, groups: u32, config: ClusterConfig) -> Option<TestCluster> {
+    pub fn new(nodes: usize, groups: u32, config: ClusterConfig) -> TestCluster {
         let permit = Permit::wait();
-        let network = Arc::new(Network::new(nodes)?);
+        let network = Arc::new(Network::new(nodes));
         let servers = network.servers.run(move || {
             let start =
                 |group: u32| Backend::echo(&group.to_string(), network::server(group), &PORTS);
@@ -56,7 +55,7 @@ impl TestCluster {
         });
         let seed = seed();
         println!("CLUSTER_SEED={seed}");
-        Some(TestCluster {
+        TestCluster {
             nodes: (1..=nodes).map(|node| Node::new(&network, node)).collect(),
             expiration: Duration::from_secs_f64(config.expiration_seconds()),
             network,
@@ -68,21 +67,21 @@ impl TestCluster {
             clients: None,
             results: Vec::new(),
             _permit: permit,
-        })
+        }
     }
 
     /// A running cluster of so many nodes, with 4 groups.
-    pub fn started(nodes: usize) -> Option<TestCluster> {
+    pub fn started(nodes: usize) -> TestCluster {
         let numbers: Vec<usize> = (1..=nodes).collect();
         TestCluster::started_with(ClusterConfig::new(&numbers, 4), nodes)
     }
 
     /// The same with another configuration.
-    pub fn started_with(config: ClusterConfig, nodes: usize) -> Option<TestCluster> {
-        let mut cluster = TestCluster::new(nodes, 4, config)?;
+    pub fn started_with(config: ClusterConfig, nodes: usize) -> TestCluster {
+        let mut cluster = TestCluster::new(nodes, 4, config);
         let numbers: Vec<usize> = (1..=nodes).collect();
         cluster.start(&numbers);
-        Some(cluster)
+        cluster
     }
 
     pub fn node(&self, node: usize) -> &Node {

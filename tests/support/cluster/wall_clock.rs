@@ -9,15 +9,13 @@ const LIBRARY: &str = "/usr/lib/x86_64-linux-gnu/faketime/libfaketimeMT.so.1";
 #[cfg(not(target_arch = "x86_64"))]
 const LIBRARY: &str = "/usr/lib/aarch64-linux-gnu/faketime/libfaketimeMT.so.1";
 
-/// Whether libfaketime is installed. If not, the test fails.
-pub fn can_be_shifted() -> bool {
-    let installed = Path::new(LIBRARY).exists();
-    if !installed {
-        crate::support::cannot_run(format_args!(
+/// Fails the test unless libfaketime is installed.
+pub fn require_faketime() {
+    if !Path::new(LIBRARY).exists() {
+        crate::cannot_run(format_args!(
             "{LIBRARY} is missing: apt install libfaketime"
         ));
     }
-    installed
 }
 
 /// Shifts the clock of a node's next processes by `by`, such as `+3600s`.

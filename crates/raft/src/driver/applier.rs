@@ -314,5 +314,4 @@ impl SnapshotContent {
 }
 
 #[cfg(test)]
-#[path = "applier_tests.rs"]
 mod tests;

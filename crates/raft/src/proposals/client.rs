@@ -559,9 +559,7 @@ impl Client {
 }
 
 #[cfg(test)]
-#[path = "client_tests.rs"]
 mod tests;
 
 #[cfg(test)]
-#[path = "exactly_once_tests.rs"]
 mod exactly_once_tests; // with sessions, over an unreliable network

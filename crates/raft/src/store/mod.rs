@@ -47,7 +47,6 @@ mod snapshots; // writes, receives and reads snapshots
 
 #[cfg(any(test, feature = "testing"))]
 pub mod fuzz; // opens damaged stores
-#[cfg(any(test, feature = "testing"))]
 pub mod memory_disk; // a simulated disk that fails and loses data
 #[cfg(test)]
 mod tests;

@@ -33,6 +33,10 @@ pub mod frame; // length, version, type, body
 pub mod message; // Raft messages as frames
 pub mod proposal; // commands for the leader, and its replies
 
+// Other crates' tests use it. Behind a feature, `cargo test` would compile those crates twice.
+#[doc(hidden)]
+pub mod source; // values made from bytes
+
 #[cfg(any(test, feature = "testing"))]
 pub mod fuzz; // what fuzz targets and property tests run
 #[cfg(test)]

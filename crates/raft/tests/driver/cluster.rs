@@ -16,7 +16,7 @@ use tempfile::TempDir;
 use crate::config::config;
 use crate::disk::{Disk, DiskFaults};
 use crate::register::{Register, VERSION};
-use crate::wait::{eventually, eventually_some};
+use tcpffee_test_support::wait::{eventually, eventually_some};
 
 pub struct Cluster {
     folder: TempDir,

@@ -13,7 +13,7 @@ use tcpffee_raft::proposals::ProposalError;
 
 use crate::cluster::{Cluster, copy_folder};
 use crate::register::VERSION;
-use crate::wait::eventually;
+use tcpffee_test_support::wait::eventually;
 
 #[test]
 fn a_stopped_leader_is_replaced_and_catches_up_after_its_restart() {

@@ -13,7 +13,7 @@ use tcpffee_raft::wire::hello::SharedSettings;
 
 use crate::cluster::{Cluster, copy_folder};
 use crate::register::VERSION;
-use crate::wait::eventually;
+use tcpffee_test_support::wait::eventually;
 
 /// A cluster with short logs, so that a wiped node needs a snapshot.
 fn cluster_with_short_logs() -> Cluster {

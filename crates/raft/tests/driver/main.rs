@@ -10,6 +10,4 @@ mod identity;
 mod register;
 mod secrets;
 mod service;
-#[path = "../../../../tests/support/wait.rs"]
-mod wait;
 mod warnings;

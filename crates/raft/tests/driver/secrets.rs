@@ -5,7 +5,7 @@ use tcpffee_raft::ids::NodeId;
 use tcpffee_raft::wire::secrets::Secrets;
 
 use crate::cluster::Cluster;
-use crate::wait::eventually;
+use tcpffee_test_support::wait::eventually;
 
 const SECRET: &[u8] = b"a secret of many bytes";
 const OTHER: &[u8] = b"another one of many bytes";

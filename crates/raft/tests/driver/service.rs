@@ -16,7 +16,7 @@ use tcpffee_raft::store::{Limits, Store};
 
 use crate::cluster::Cluster;
 use crate::register::VERSION;
-use crate::wait::eventually;
+use tcpffee_test_support::wait::eventually;
 
 /// What a node's state machine was told about leadership.
 fn leader_calls(cluster: &Cluster, number: usize) -> Vec<Option<Term>> {

@@ -3,7 +3,7 @@
 use tcpffee_raft::driver::Trouble;
 
 use crate::cluster::{Cluster, has_warned};
-use crate::wait::eventually;
+use tcpffee_test_support::wait::eventually;
 
 #[test]
 #[ignore = "takes long"]

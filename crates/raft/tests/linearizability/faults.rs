@@ -3,9 +3,9 @@
 use std::time::{Duration, Instant};
 
 use crate::process::{Cluster, NODES};
-use crate::random::Random;
-use crate::wait::eventually;
 use crate::workload::Workload;
+use tcpffee_test_support::random::Random;
+use tcpffee_test_support::wait::eventually;
 
 /// Longer than the longest election timeout, so that another node leads when a paused one resumes.
 const PAUSE: Duration = Duration::from_millis(900);

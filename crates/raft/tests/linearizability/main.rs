@@ -4,18 +4,12 @@
 //! read and write registers, and record every result in one history, which `checker` checks.
 //! `LONG_TESTS=1` runs for minutes instead of seconds; `SEED=n` repeats the order of the faults.
 
-#[path = "../../../../tests/support/block.rs"]
-#[expect(dead_code, reason = "shared with the tests of the whole program")]
-mod block;
 mod checker;
 mod checker_tests;
 mod client;
 mod faults;
 mod history;
 mod process;
-mod random;
-#[path = "../../../../tests/support/wait.rs"]
-mod wait;
 mod workload;
 
 use std::time::{Duration, Instant};
@@ -25,8 +19,9 @@ use crate::client::{Connection, Response};
 use crate::faults::cause_faults;
 use crate::history::{Call, Operation, Outcome};
 use crate::process::{Cluster, NODES, Reads};
-use crate::random::Random;
 use crate::workload::Workload;
+use tcpffee_test_support::random::Random;
+use tcpffee_test_support::wait::eventually;
 
 const CLIENTS: usize = 6;
 
@@ -99,7 +94,7 @@ fn the_checker_detects_one_changed_result_in_a_real_history() {
     let cluster = Cluster::start(Reads::Agreed);
     let addresses: Vec<_> = (0..NODES).map(|node| cluster.clients(node)).collect();
     let workload = Workload::start(&addresses, CLIENTS, 1);
-    wait::eventually("clients have results", || workload.answered() >= 500);
+    eventually("clients have results", || workload.answered() >= 500);
     let mut history = workload.end();
     assert_linearizable(&cluster, &history);
     history.sort_by_key(|op| op.started_ns);

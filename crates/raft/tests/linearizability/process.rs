@@ -9,9 +9,9 @@ use std::time::Duration;
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 
-use crate::block::AddressBlock;
 use crate::client::{Connection, Status};
-use crate::wait::{eventually, eventually_some};
+use tcpffee_test_support::block::AddressBlock;
+use tcpffee_test_support::wait::{eventually, eventually_some};
 
 /// Nodes of the cluster.
 pub const NODES: usize = 3;

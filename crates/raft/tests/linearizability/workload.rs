@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use crate::client::{Connection, Response};
 use crate::history::{Call, Operation, Outcome, Value};
-use crate::random::Random;
+use tcpffee_test_support::random::Random;
 
 /// Registers in use at a time.
 const REGISTERS: u64 = 4;

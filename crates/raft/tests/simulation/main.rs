@@ -5,6 +5,8 @@
 //!
 //! `RAFT_SEED=n cargo test -p tcpffee-raft --test simulation replay -- --nocapture`
 
+#[cfg(feature = "mutations")]
+mod mutations;
 mod world;
 
 use world::Checks;

@@ -3,7 +3,7 @@
 
 use tcpffee_raft::ids::{Index, NodeId};
 use tcpffee_raft::membership::{Member, Membership, Role};
-use tcpffee_raft::wire::fuzz::Source;
+use tcpffee_raft::wire::source::Source;
 
 use crate::config::GroupId;
 use crate::health::check_id::{CheckId, CheckKey};

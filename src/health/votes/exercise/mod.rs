@@ -6,7 +6,7 @@ pub(super) mod replicas; // equal logs lead to equal states, by the rules
 #[cfg(test)]
 mod tests;
 
-use tcpffee_raft::wire::fuzz::Source;
+use tcpffee_raft::wire::source::Source;
 
 use super::codec::{
     decode_command, decode_reply, decode_state, encode_command, encode_reply, encode_state,

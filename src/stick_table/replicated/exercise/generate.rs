@@ -6,7 +6,7 @@ use std::collections::VecDeque;
 use tcpffee_raft::codec::MAX_NUMBER;
 use tcpffee_raft::ids::{Index, LogTime, NodeId};
 use tcpffee_raft::membership::{Member, Membership, Role};
-use tcpffee_raft::wire::fuzz::Source;
+use tcpffee_raft::wire::source::Source;
 
 use crate::config::GroupId;
 use crate::groups::Status;

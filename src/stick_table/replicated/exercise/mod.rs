@@ -7,7 +7,7 @@ mod replicas; // equal logs lead to equal states
 mod tests;
 
 use bytes::{BufMut, Bytes};
-use tcpffee_raft::wire::fuzz::Source;
+use tcpffee_raft::wire::source::Source;
 
 use super::codec::{MAX_GROUPS, MAX_OPS, encode};
 use super::command::{Batch, BatchResult, MAX_REASON_BYTES};

@@ -8,7 +8,7 @@ use bytes::{BufMut, Bytes};
 use tcpffee_raft::ids::{Index, LogTime, NodeId};
 use tcpffee_raft::machine::{Applied, Event, SnapshotSource, StateMachine};
 use tcpffee_raft::membership::Membership;
-use tcpffee_raft::wire::fuzz::Source;
+use tcpffee_raft::wire::source::Source;
 
 use super::generate::Generator;
 use crate::groups::GroupRegistry;

@@ -3,9 +3,6 @@
 mod automatic;
 mod encoding;
 mod manual;
-#[path = "../../../tests/linearizability/random.rs"]
-#[expect(dead_code, reason = "shared with another test")]
-mod random;
 mod simulation;
 mod world;
 

@@ -6,8 +6,8 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use super::random::Random;
 use super::*;
+use tcpffee_test_support::random::Random;
 
 /// What survives a crash.
 #[derive(Clone)]

@@ -7,7 +7,6 @@ pub mod endpoint; // two ends of a connection without a network
 mod generate; // any message of the protocol, made from bytes
 mod handshake; // two nodes connect while a byte is changed
 mod round_trip; // messages are encoded, damaged and decoded
-mod source; // values made from bytes
 
 use bytes::Bytes;
 
@@ -19,7 +18,7 @@ use super::{Purpose, message, noise, proposal};
 use crate::bootstrap;
 use endpoint::{Endpoint, OTHER_SECRET, SECRET, local_node, secrets};
 
-pub use source::{Damage, Source};
+pub use super::source::{Damage, Source};
 
 /// If the first byte of an input is at least this, the other bytes are not received as they are:
 /// the test generates its messages or nodes from them.

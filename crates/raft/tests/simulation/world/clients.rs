@@ -9,8 +9,8 @@ use super::coverage::Situation;
 use super::history::{Checked, ensure};
 use super::machine::{Effect, REGISTERS, body};
 use super::queue::{CommandReply, Event};
-use super::rng::Rng;
 use super::{VERSION, World};
+use tcpffee_test_support::rng::Rng;
 
 /// When a client repeats its request.
 const TIMEOUT_US: u64 = 700_000;

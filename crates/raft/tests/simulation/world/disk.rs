@@ -14,8 +14,8 @@ use tcpffee_raft::membership::Membership;
 use tcpffee_raft::message::SnapshotMeta;
 use tcpffee_raft::store::{Limits, Store, StoreError, set_aside};
 
-use super::memory::{DiskImage, Fault, MemoryDisk};
-use super::rng::Rng;
+use tcpffee_raft::store::memory_disk::{DiskImage, Fault, MemoryDisk};
+use tcpffee_test_support::rng::Rng;
 
 const FOLDER: &str = "/raft";
 

@@ -5,7 +5,6 @@
 
 pub mod coverage; // which situations have occurred
 pub mod plan; // the parameters and faults of a seed
-pub mod rng; // random numbers
 pub mod runs; // runs many seeds
 pub mod trace; // a record of the run
 
@@ -31,9 +30,6 @@ mod membership; // membership changes
 mod recovery; // the cluster recovers after the faults
 
 mod format; // short descriptions for the trace
-#[path = "../../../src/store/memory_disk/mod.rs"]
-#[allow(dead_code, reason = "the store's own tests use more of it")]
-mod memory;
 
 use std::collections::BTreeMap;
 
@@ -41,7 +37,6 @@ use tcpffee_raft::durable::HardState;
 use tcpffee_raft::entry::{Entry, Payload};
 use tcpffee_raft::ids::{Index, LogTime, NodeId, StoreId, Term};
 use tcpffee_raft::membership::{Member, Membership, RecordedIncarnation, Role, Statement};
-use tcpffee_raft::store::files; // beside `memory`, as in the store
 
 use clients::Client;
 use coverage::{Coverage, Situation};
@@ -51,7 +46,7 @@ use network::Network;
 use node::{Clock, Node};
 use plan::Plan;
 use queue::{Event, Queue};
-use rng::Rng;
+use tcpffee_test_support::rng::Rng;
 use trace::Trace;
 
 /// Which invariants are checked.

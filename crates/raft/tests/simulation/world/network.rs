@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::plan::Plan;
-use super::rng::Rng;
+use tcpffee_test_support::rng::Rng;
 
 /// Links that are cut together.
 pub type Links = Vec<(usize, usize)>;

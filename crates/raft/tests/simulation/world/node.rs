@@ -14,7 +14,7 @@ use super::disk::{Disk, Image};
 use super::expected_log::ExpectedLog;
 use super::machine::Machine;
 use super::queue::Event;
-use super::rng::Rng;
+use tcpffee_test_support::rng::Rng;
 
 /// A clock that is slightly wrong.
 #[derive(Clone, Debug)]

@@ -5,7 +5,7 @@
 
 use tcpffee_raft::settings::Settings;
 
-use super::rng::Rng;
+use tcpffee_test_support::rng::Rng;
 
 /// A fault, or an operation by an operator.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]

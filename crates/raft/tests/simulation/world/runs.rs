@@ -8,9 +8,9 @@ use std::sync::{Arc, Mutex};
 use super::coverage::Coverage;
 use super::history::Violation;
 use super::plan::Plan;
-use super::rng::Rng;
 use super::trace::Trace;
 use super::{Checks, World};
+use tcpffee_test_support::rng::Rng;
 
 thread_local! {
     static PANIC: RefCell<Option<String>> = const { RefCell::new(None) };

@@ -4,9 +4,6 @@ mod clients; // what clients do
 mod history; // what they got, and whether it was right
 mod host; // one node
 pub(super) mod mutation; // faults injected on purpose
-#[path = "../../../../../crates/raft/tests/simulation/world/rng.rs"]
-#[allow(dead_code, reason = "the Raft simulation uses more of it")]
-mod rng;
 mod world; // the cluster: log, leader, faults
 
 use crate::config::NoQuorum;

@@ -18,13 +18,13 @@ use tcpffee_raft::proposals::{ProposalError, ReplyCallback};
 use super::clients::Connection;
 use super::history::History;
 use super::host::Host;
-use super::rng::Rng;
 use crate::config::{GroupId, NoQuorum};
 use crate::groups::Status;
 use crate::stick_table::replicated::command::{Batch, HealthStatus, Op, VERSION};
 use crate::stick_table::replicated::node::{LeaderDuties, leader_duties};
 use crate::stick_table::tests::fixtures::{ip, key};
 use crate::util::clock::LONGEST_STEP;
+use tcpffee_test_support::rng::Rng;
 
 /// How long an entry outlives its last activity, in milliseconds.
 pub const EXPIRATION_MS: u64 = 3_000;

@@ -1,8 +1,5 @@
 //! The configuration file, the environment, and the pages and files that describe them.
 
-#[path = "../support/mod.rs"]
-mod support;
-
 mod completions;
 mod defaults_file;
 mod diff;
@@ -13,7 +10,7 @@ mod fixtures;
 mod groups_and_peers;
 mod load;
 mod malformed;
-mod man;
+pub mod man;
 mod protocol_checks;
 mod reference;
 mod udp_and_ranges;

@@ -1,10 +1,5 @@
 //! `tcpffee upgrade` with the real binary. Clusters are in `tests/cluster`, systemd in `tests/package`.
 
-#![allow(clippy::unwrap_used, reason = "in a test it is an assertion")]
-
-#[path = "../support/mod.rs"]
-mod support;
-
 mod mediator; // stands between the two processes
 
 mod connections; // connections in every state go on
@@ -13,6 +8,8 @@ mod failures; // the new program cannot take over
 mod format; // what released versions send
 mod speed; // how long connections stand still
 mod state; // sticks, orders, limits and statistics stay
+
+use crate::support;
 
 const PORT: u16 = 5280;
 const NOTHING_BUFFERED: &str = "\ntcpffee_held_bytes 0\n";

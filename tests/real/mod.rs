@@ -1,8 +1,5 @@
 //! Real programs behind the proxy and in front of it, one file each.
 
-#[path = "../support/mod.rs"]
-mod support;
-
 mod check_examples;
 mod health;
 mod https_checks;
@@ -11,6 +8,6 @@ mod migrating;
 mod nginx;
 mod postgres;
 mod proxy_protocol;
-mod real;
 mod redis;
+mod two_servers;
 mod vsftpd;

@@ -1,15 +1,17 @@
-//! Helpers of the integration tests. Each test binary uses some of them.
+//! Helpers of the integration tests. The tests of Raft use some of them too.
 //!
 //! A test claims an [`AddressBlock`] of loopback addresses, writes [`Settings`], starts
 //! [`Backend`]s and the real binary as a [`Proxy`], and connects with [`client`]. Every wait has a
 //! deadline, and a message that says what it waited for.
 
-#![allow(dead_code, unused_imports, clippy::unwrap_used)]
+#![allow(missing_docs, reason = "many names say it all")]
+#![allow(clippy::unwrap_used, reason = "in a test it is an assertion")]
 
 pub mod backend; // servers behind the proxy
 pub mod block; // loopback addresses for one test
 pub mod bulk; // large streams with known contents
 pub mod client; // clients with an address of their choice
+pub mod cluster; // whole clusters in network namespaces
 pub mod fleet; // the usual setup: groups with echo servers
 pub mod guide; // examples in docs/
 pub mod health; // servers for health checks
@@ -19,6 +21,9 @@ pub mod log; // the log of a process
 pub mod netns; // network namespaces
 pub mod process; // what /proc says about a process
 pub mod proxy; // the program under test
+pub mod random; // random numbers from a seed
+pub mod real; // other programs in front of and behind the proxy
+pub mod rng; // the random choices of simulations
 pub mod service_manager; // in the place of systemd
 pub mod settings; // the configuration of a test
 pub mod stopped_thread; // stops one thread of a process
@@ -44,7 +49,7 @@ pub fn long() -> bool {
 
 /// Fails the test because this machine lacks something that it needs. Such tests are marked
 /// `#[ignore]`, so they only run on request.
-pub fn cannot_run(reason: impl std::fmt::Display) {
+pub fn cannot_run(reason: impl std::fmt::Display) -> ! {
     panic!("this test cannot run here: {reason}");
 }
 

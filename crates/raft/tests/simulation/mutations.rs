@@ -1,16 +1,13 @@
 //! Puts faults into the core, and checks that the tests find each of them.
 //!
-//! `cargo test -p tcpffee-raft --features mutations --test mutations`
-
-#[path = "simulation/world/mod.rs"]
-#[allow(dead_code, reason = "the simulation uses more of it")]
-mod world;
+//! `cargo test -p tcpffee-raft --features mutations --test simulation mutations::`
 
 use std::process::Command;
 use std::sync::Arc;
 
 use tcpffee_raft::mutation::{Mutation, set};
-use world::runs::{Runs, quiet_panics};
+
+use crate::world::runs::{Runs, quiet_panics};
 
 /// The test that finds a fault.
 enum FoundBy {

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use super::checker::check_history;
-use super::history::{ConnectionResult, Fault, History, NEVER, Outage, Outcome};
+use crate::support::cluster::checker::check_history;
+use crate::support::cluster::history::{ConnectionResult, Fault, History, NEVER, Outage, Outcome};
 
 fn seconds(seconds: f64) -> Duration {
     Duration::from_secs_f64(seconds)

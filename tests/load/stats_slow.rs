@@ -1,21 +1,14 @@
 //! Slow, silent and hostile clients of the statistics server don't disturb others.
 
-#![allow(clippy::unwrap_used, reason = "in a test it is an assertion")]
-
-mod support;
-
 use std::io::{ErrorKind, Read, Write};
 use std::net::{IpAddr, SocketAddr, TcpStream};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use crate::support::{Fleet, Proxy, client, eventually, http, parallel, process, scaled, traffic};
 use socket2::{Domain, Protocol, Socket, Type};
-use support::{Fleet, Proxy, client, eventually, http, parallel, process, scaled, traffic};
 
 const PORT: u16 = 5280;
-/// Locked by each test with many clients, so that they don't run at the same time.
-static CROWD: Mutex<()> = Mutex::new(());
 /// Most descriptors of the server, with some reserve.
 const MAX_DESCRIPTORS: usize = 256 + 32;
 
@@ -157,7 +150,7 @@ fn measure_health(server: SocketAddr, from: IpAddr, lasting: Duration) -> (Vec<D
 #[test]
 #[ignore = "takes long"]
 fn two_thousand_slow_clients_do_not_delay_others_or_the_proxy() {
-    let _alone = CROWD.lock().unwrap_or_else(PoisonError::into_inner);
+    let _turn = crate::wait_for_turn();
     let fleet = Fleet::on_ports(1, &[PORT]);
     let proxy = Proxy::start(&fleet.settings);
     let (server, to) = (proxy.statistics(), fleet.listener(PORT));
@@ -318,7 +311,7 @@ fn five_responses(server: SocketAddr, from: IpAddr) -> (u32, u32) {
 #[test]
 #[ignore = "takes long"]
 fn hundreds_of_clients_at_once_are_answered_even_with_few_descriptors() {
-    let _alone = CROWD.lock().unwrap_or_else(PoisonError::into_inner);
+    let _turn = crate::wait_for_turn();
     for (limit, clients) in [(8_192, 240), (512, 40)] {
         let fleet = Fleet::on_ports(1, &[PORT]);
         let proxy = Proxy::builder(&fleet.settings).descriptors(limit).start();
@@ -375,7 +368,7 @@ fn mutated(number: u32) -> Vec<u8> {
 
 #[test]
 fn hundreds_of_malformed_requests_disturb_nobody() {
-    let _alone = CROWD.lock().unwrap_or_else(PoisonError::into_inner);
+    let _turn = crate::wait_for_turn();
     let fleet = Fleet::on_ports(1, &[PORT]);
     let proxy = Proxy::start(&fleet.settings);
     let server = proxy.statistics();

@@ -4,11 +4,6 @@
 //! `TESTS_PACKAGE` is the path of the package (built by `packaging/deb`), `TESTS_DEBIAN` that of
 //! the minimal Debian (made by `.ci/debian-root`).
 
-#![allow(clippy::unwrap_used, reason = "in a test it is an assertion")]
-
-#[path = "../support/mod.rs"]
-mod support;
-
 mod copyright;
 mod deb;
 mod hand_over;

@@ -1,8 +1,4 @@
-//! The real binary on loopback addresses: one file for each promise or surface, all in one program,
-//! which is built in a fraction of the time that many take.
-
-#[path = "../support/mod.rs"]
-mod support;
+//! The real binary on loopback addresses: one file for each promise or surface.
 
 mod common;
 

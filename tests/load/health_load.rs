@@ -1,17 +1,13 @@
 //! A thousand checks per second.
 
-#![allow(clippy::unwrap_used, reason = "in a test it is an assertion")]
-
-mod support;
-
 use std::collections::HashMap;
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use support::wakeup_delay::WakeupDelay;
-use support::{AddressBlock, Backend, Proxy, Settings, eventually, process};
+use crate::support::wakeup_delay::WakeupDelay;
+use crate::support::{AddressBlock, Backend, Proxy, Settings, eventually, process};
 
 const PORT: u16 = 5280;
 const SERVERS: usize = 4;
@@ -137,6 +133,7 @@ fn read_request(mut stream: &TcpStream) {
 #[test]
 #[ignore = "takes long"]
 fn checks_by_the_thousand_keep_their_pace_with_few_threads() {
+    let _turn = crate::wait_for_turn();
     // This process also holds the servers' listeners.
     tcpffee::proxy::raise_limit();
     // With a header, as a server never sees a TCP check without one.

@@ -1,15 +1,5 @@
 //! UDP through the real program, on loopback addresses. `tests/cluster/udp.rs` has it on three nodes.
 
-#![allow(clippy::unwrap_used, reason = "in a test it is an assertion")]
-
-#[allow(dead_code, reason = "tests/browser.rs uses the rest")]
-#[path = "../support/browser.rs"]
-mod browser;
-#[path = "../real/real.rs"]
-mod real;
-#[path = "../support/mod.rs"]
-mod support;
-
 mod addresses;
 mod dashboard;
 mod datagrams;
@@ -20,8 +10,8 @@ mod programs;
 mod sticks;
 mod upgrade;
 
-use support::udp::{ONE_WAY, UdpClient, UdpServer};
-use support::{Fleet, Proxy, Settings, eventually, http};
+use crate::support::udp::{ONE_WAY, UdpClient, UdpServer};
+use crate::support::{self, Fleet, Proxy, Settings, eventually, http};
 
 /// Listened for TCP and UDP.
 const PORT: u16 = 5280;

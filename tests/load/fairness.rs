@@ -1,16 +1,12 @@
 //! Heavy clients do not starve light ones, even on one worker.
 
-#![allow(clippy::unwrap_used, reason = "in a test it is an assertion")]
-
-mod support;
-
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use support::bulk;
-use support::client;
-use support::traffic::round_trips;
-use support::{AddressBlock, Backend, Fleet, Proxy, Settings, scaled};
+use crate::support::bulk;
+use crate::support::client;
+use crate::support::traffic::round_trips;
+use crate::support::{AddressBlock, Backend, Fleet, Proxy, Settings, scaled};
 
 const MIB: u64 = 1024 * 1024;
 
@@ -30,6 +26,7 @@ fn assert_prompt(times: &[Duration]) {
 
 #[test]
 fn short_messages_stay_prompt_beside_eight_bulk_flows_on_one_worker() {
+    let _turn = crate::wait_for_turn();
     let block = AddressBlock::claim();
     let _light = Backend::echo("light", block.backend(0), &[5280]);
     let _heavy = Backend::start("heavy", block.backend(1), &[5281], |conn| {
@@ -65,6 +62,7 @@ fn short_messages_stay_prompt_beside_eight_bulk_flows_on_one_worker() {
 
 #[test]
 fn established_traffic_stays_prompt_during_an_accept_storm() {
+    let _turn = crate::wait_for_turn();
     let fleet = Fleet::new(1);
     let _proxy = Proxy::start(&fleet.settings.clone().set("workers", 1));
     let left = AtomicUsize::new(scaled(4_000, 8_000));

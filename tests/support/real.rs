@@ -1,9 +1,7 @@
 //! Real programs that the tests put in front of and behind the proxy.
 //!
-//! They come from the distribution's packages. Where a program is missing its tests are skipped and
-//! name the package; `.ci/run` installs them all and lets none be skipped.
-
-#![allow(dead_code, clippy::unwrap_used)]
+//! They come from the distribution's packages. If a program is missing, its tests fail and name
+//! the package; `.ci/packages` installs them all.
 
 use std::fs::File;
 use std::io::Read;
@@ -15,31 +13,28 @@ use std::time::Duration;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
-use crate::support::process::listens;
-use crate::support::wait::{PATIENCE, holds_within};
-use crate::support::{AddressBlock, Proxy, Settings, http, scaled};
+use crate::process::listens;
+use crate::wait::{PATIENCE, holds_within};
+use crate::{Proxy, http, scaled};
 
 /// How long a client program may run.
 pub fn run_limit() -> Duration {
     Duration::from_secs(scaled(180, 3600))
 }
 
-/// Whether all these programs, each with its package, are there. Where one is not, the test fails.
-pub fn has_all(programs: &[(&str, &str)]) -> bool {
+/// Fails the test unless all these programs, each with its package, are installed.
+pub fn require(programs: &[(&str, &str)]) {
     for (program, package) in programs {
-        if look_for(program).is_none() {
-            let missing = format!("{program} is missing: install the package {package}");
-            crate::support::cannot_run(missing);
-            return false;
-        }
+        find(program, package);
     }
-    true
 }
 
 /// A program of a package.
 pub fn find(program: &str, package: &str) -> PathBuf {
     look_for(program).unwrap_or_else(|| {
-        panic!("{program} is missing: install the package {package} (as .ci/run does)")
+        crate::cannot_run(format_args!(
+            "{program} is missing: install the package {package}"
+        ))
     })
 }
 
@@ -179,42 +174,6 @@ impl Drop for Server {
         if std::thread::panicking() {
             eprintln!("--- output of a server ---\n{}", self.output());
         }
-    }
-}
-
-/// Two servers behind the proxy, each in a group of its own.
-#[derive(Debug)]
-pub struct TwoServers<S> {
-    /// The addresses of the test.
-    pub block: AddressBlock,
-    /// The servers, by group.
-    pub servers: [S; 2],
-    /// The proxy.
-    pub proxy: Proxy,
-}
-
-impl<S> TwoServers<S> {
-    /// The proxy listens on `ports`, and connects to the same ports of the servers.
-    pub fn start(ports: &[u16], server: impl Fn(&AddressBlock, u8) -> S) -> TwoServers<S> {
-        let block = AddressBlock::claim();
-        let servers = [0, 1].map(|number| server(&block, number));
-        let mut settings = Settings::new(&block).ports(ports);
-        for number in [0, 1] {
-            settings = settings.group(u32::from(number), block.backend(number));
-        }
-        let proxy = Proxy::start(&settings);
-        TwoServers {
-            block,
-            servers,
-            proxy,
-        }
-    }
-
-    /// `curl` as the `client`th client.
-    pub fn curl(&self, client: u32, url: &str, arguments: &[&str]) -> Command {
-        let mut command = curl(self.block.client(client), url);
-        command.args(arguments);
-        command
     }
 }
 

@@ -2,27 +2,18 @@
 //! No page may cause an error on the console, violate its policy, or request anything from another
 //! host.
 
-#![allow(clippy::unwrap_used, reason = "in a test it is an assertion")]
-
-#[path = "support/browser.rs"]
-mod browser;
-#[path = "real/real.rs"]
-mod real;
-mod support;
+pub mod chromium; // drives the browser
 
 use std::io::Write;
 use std::net::SocketAddr;
 
-use browser::Browser;
+use crate::support::{Fleet, HealthServer, Proxy, client, health, real};
+use chromium::Browser;
 use serde_json::json;
-use support::{Fleet, HealthServer, Proxy, client, health};
 
-/// Starts a browser. If none is installed, the test is skipped and says so.
-fn open() -> Option<Browser> {
-    if !real::has_all(&[("chromium", "chromium")]) {
-        return None;
-    }
-    Some(Browser::start(&real::find("chromium", "chromium")))
+/// Starts a browser. If none is installed, the test fails and says so.
+fn open() -> Browser {
+    Browser::start(&real::find("chromium", "chromium"))
 }
 
 /// The address of the statistics server.
@@ -49,7 +40,7 @@ fn open_dashboard(browser: &mut Browser, fleet: &Fleet) {
 #[test]
 #[ignore = "needs chromium"]
 fn the_dashboard_shows_status_and_traffic() {
-    let Some(mut browser) = open() else { return };
+    let mut browser = open();
     let fleet = Fleet::new(2);
     let _proxy = Proxy::start(&fleet.settings);
     let (name, _held) = client::greet(fleet.block.client(0), fleet.listener(5280)).unwrap();
@@ -90,7 +81,7 @@ const OVERLAPS: &str = "performance.getEntriesByType('resource')
 #[test]
 #[ignore = "needs chromium"]
 fn the_dashboard_shows_what_is_left_of_a_draining_group_and_no_negative_rates() {
-    let Some(mut browser) = open() else { return };
+    let mut browser = open();
     let fleet = Fleet::new(1);
     let _proxy = Proxy::start(&fleet.settings);
     open_dashboard(&mut browser, &fleet);
@@ -126,7 +117,7 @@ fn the_dashboard_shows_what_is_left_of_a_draining_group_and_no_negative_rates() 
 #[test]
 #[ignore = "needs chromium"]
 fn the_dashboard_updates_itself_when_a_group_drains() {
-    let Some(mut browser) = open() else { return };
+    let mut browser = open();
     let fleet = Fleet::new(2);
     let mut proxy = Proxy::start(&fleet.settings);
     open_dashboard(&mut browser, &fleet);
@@ -155,7 +146,7 @@ fn the_dashboard_updates_itself_when_a_group_drains() {
 #[test]
 #[ignore = "needs chromium"]
 fn a_disabled_group_is_shown_even_if_it_is_on_a_later_page_of_the_api() {
-    let Some(mut browser) = open() else { return };
+    let mut browser = open();
     let fleet = Fleet::new(1);
     let host = fleet.block.backend(0);
     // Targets of health checks make pages shorter: two such groups fill a page.
@@ -188,7 +179,7 @@ fn a_disabled_group_is_shown_even_if_it_is_on_a_later_page_of_the_api() {
 #[test]
 #[ignore = "needs chromium"]
 fn a_search_finds_a_client_and_shows_markup_as_text() {
-    let Some(mut browser) = open() else { return };
+    let mut browser = open();
     let fleet = Fleet::new(2);
     let markup = b"<script>document.title='taken'</script><img/src=x>";
     let _proxy = Proxy::builder(&fleet.settings)
@@ -225,7 +216,7 @@ fn a_search_finds_a_client_and_shows_markup_as_text() {
 #[test]
 #[ignore = "needs chromium"]
 fn a_failing_check_is_shown_with_its_target_and_last_results() {
-    let Some(mut browser) = open() else { return };
+    let mut browser = open();
     let fleet = Fleet::new(1);
     let ward = HealthServer::start(fleet.block.backend(0));
     let keys = "interval = 1\ntimeout = 1\nfall = 2\nrise = 2\nfall_action = \"Disabled\"";
@@ -264,7 +255,7 @@ fn a_failing_check_is_shown_with_its_target_and_last_results() {
 #[test]
 #[ignore = "needs chromium"]
 fn the_nodes_of_a_cluster_are_shown_with_their_state() {
-    let Some(mut browser) = open() else { return };
+    let mut browser = open();
     let fleet = Fleet::new(1);
     let _proxy = Proxy::start(&fleet.settings);
     open_dashboard(&mut browser, &fleet);
@@ -367,7 +358,7 @@ fn sample_of_a_cluster() -> serde_json::Value {
 #[test]
 #[ignore = "needs chromium"]
 fn the_dashboard_shows_that_the_proxy_is_gone_and_recovers() {
-    let Some(mut browser) = open() else { return };
+    let mut browser = open();
     let fleet = Fleet::new(2);
     let mut proxy = Proxy::start(&fleet.settings);
     for client in 0..20 {
@@ -395,7 +386,7 @@ fn the_dashboard_shows_that_the_proxy_is_gone_and_recovers() {
 #[test]
 #[ignore = "needs chromium"]
 fn the_dashboard_fits_a_phone_in_both_themes() {
-    let Some(mut browser) = open() else { return };
+    let mut browser = open();
     let fleet = Fleet::new(3);
     let settings = fleet.settings.clone().group_set(2, "disabled", true);
     let _proxy = Proxy::start(&settings);
@@ -415,7 +406,7 @@ fn the_dashboard_fits_a_phone_in_both_themes() {
 #[test]
 #[ignore = "needs chromium"]
 fn the_explorer_lists_the_paths_and_sends_requests() {
-    let Some(mut browser) = open() else { return };
+    let mut browser = open();
     let fleet = Fleet::new(2);
     let _proxy = Proxy::start(&fleet.settings);
     browser.go(&format!("http://{}/ui/v1/", server(&fleet)));

@@ -5,14 +5,6 @@
 //! differ, and `…` stands for anything. Examples that need another environment are run by the tests
 //! in [`page::ELSEWHERE`].
 
-#![allow(clippy::unwrap_used, reason = "in a test it is an assertion")]
-
-#[path = "../config/man/mdoc.rs"]
-#[allow(dead_code, reason = "the tests of the man pages use the rest")]
-mod mdoc;
-#[path = "../support/mod.rs"]
-mod support;
-
 mod cluster;
 mod console;
 mod guides;

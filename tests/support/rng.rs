@@ -1,21 +1,21 @@
 //! The random numbers of a simulated world.
 
-use tcpffee_raft::random::SplitMix64;
+use crate::random::Random;
 
 /// Random numbers from a seed. Nothing else in a world is random.
 #[derive(Clone, Debug)]
-pub struct Rng(SplitMix64);
+pub struct Rng(Random);
 
 impl Rng {
     /// Starts with a seed. Neighbouring seeds give unrelated numbers.
     pub fn new(seed: u64) -> Rng {
         let seed = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ 0x5851_f42d_4c95_7f2d;
-        Rng(SplitMix64::new(seed))
+        Rng(Random::new(seed))
     }
 
     /// 64 random bits.
     pub fn bits(&mut self) -> u64 {
-        self.0.bits()
+        self.0.any()
     }
 
     /// 128 random bits.

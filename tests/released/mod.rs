@@ -13,19 +13,14 @@
 //! `expected.json` in each folder has the server of each client. A release with new formats adds an
 //! archive of the same structure to [`RELEASES`].
 
-#![allow(clippy::unwrap_used, reason = "in a test it is an assertion")]
-
-#[path = "../support/mod.rs"]
-mod support;
-
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use crate::support::{Backend, Proxy, client, eventually, http, netns};
 use serde_json::Value;
-use support::{Backend, Proxy, client, eventually, http, netns};
 use tempfile::TempDir;
 
 /// The versions whose state is kept here.

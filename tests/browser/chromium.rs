@@ -58,7 +58,7 @@ impl Browser {
             .prefix("tcpffee-browser-")
             .tempdir();
         let profile = profile.expect("a temporary directory can be made");
-        let mut command = crate::real::command(program, crate::real::User::Same);
+        let mut command = crate::support::real::command(program, crate::support::real::User::Same);
         let mut child = command
             .args(FLAGS)
             .arg(format!("--user-data-dir={}", profile.path().display()))

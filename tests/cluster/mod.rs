@@ -5,16 +5,10 @@
 //! prints its seed and what its clients got. To run random faults for longer, or again:
 //!
 //! ```sh
-//! CLUSTER_SECONDS=3600 CLUSTER_SEED=42 cargo test --test cluster -- --ignored --nocapture random
+//! CLUSTER_SECONDS=3600 CLUSTER_SEED=42 cargo test --test integration cluster::random -- --ignored --nocapture
 //! ```
 
-#![allow(clippy::unwrap_used, reason = "in a test it is an assertion")]
-
-#[path = "../support/cluster/mod.rs"]
-mod cluster;
-#[path = "../support/mod.rs"]
-mod support;
-
+mod checker;
 mod clocks;
 mod crashes;
 mod dead_servers;

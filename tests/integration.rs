@@ -1,0 +1,20 @@
+//! The integration tests, one folder for each subject. They are one program, because every program
+//! is compiled, linked and waited for by itself.
+//!
+//! `cargo test --test integration proxy::reload` runs the tests in `proxy/reload.rs`.
+
+#![allow(clippy::unwrap_used, reason = "in a test it is an assertion")]
+
+mod browser;
+mod cluster;
+mod config;
+mod examples;
+mod package;
+mod proxy;
+mod real;
+mod released;
+mod stats;
+mod udp;
+mod upgrade;
+
+use tcpffee_test_support as support;
