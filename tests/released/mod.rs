@@ -8,10 +8,14 @@
 //! | --- | --- |
 //! | `stopped` | a standalone node after a stop: a complete save |
 //! | `killed` | a standalone node that was killed: a journal |
-//! | `cluster/0` to `cluster/2` | the nodes of a cluster: their Raft logs |
+//! | `cluster/0` to `cluster/2` | the nodes of a cluster: their Raft logs and snapshots |
 //!
-//! `expected.json` in each folder has the server of each client. A release with new formats adds an
-//! archive of the same structure to [`RELEASES`].
+//! `expected.json` in each folder has the server of each client. `statuses.json` has the status of
+//! each group, as lasting orders and health checks left it; the oldest archive has none.
+//!
+//! `record.py` makes the archive of a release; add it to [`RELEASES`]. An archive never changes.
+
+mod live; // upgrades of a running release
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -24,10 +28,13 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 /// The versions whose state is kept here.
-const RELEASES: &[&str] = &["ee38d18"];
+const RELEASES: &[&str] = &["ee38d18", "43fe733"];
 
 /// The address of all servers in the samples.
 const SERVERS: Ipv4Addr = Ipv4Addr::LOCALHOST;
+
+/// The port of the health check of group 2.
+const CHECKED: u16 = 20_499;
 
 /// The unpacked state of a release.
 struct Sample {
@@ -56,6 +63,18 @@ impl Sample {
     fn expected(&self, folder: &str) -> Value {
         let file = std::fs::read(self.path(folder).join("expected.json"));
         serde_json::from_slice(&file.unwrap()).unwrap()
+    }
+
+    /// The checked port answers again, so only saved state can keep a group out.
+    fn assert_statuses(&self, folder: &str, proxy: &Proxy) {
+        let statuses: Vec<String> = match std::fs::read(self.path(folder).join("statuses.json")) {
+            Ok(file) => serde_json::from_slice(&file).unwrap(),
+            Err(_) => vec!["Up".to_owned(); 2],
+        };
+        for (number, status) in statuses.iter().enumerate() {
+            let group = http::json(proxy.statistics(), &format!("/api/v1/groups/{number}"));
+            assert_eq!(group["status"], *status, "group {number} of {folder}");
+        }
     }
 
     /// Starts the version under test with the state in `folder`.
@@ -115,13 +134,14 @@ fn assert_node_keeps_all(sample: &Sample, folder: &str) {
         ("g0", 20_401),
         ("g1", 20_402),
         ("g2", 20_403),
-        ("check", 20_499),
+        ("check", CHECKED),
     ]
     .map(|(name, port)| Backend::echo(name, SERVERS, &[port]));
     let mut proxy = sample.launch(folder, "02:00:00:00:00:01");
     proxy.wait_ready();
     let group = http::json(proxy.statistics(), "/api/v1/groups/2");
     assert_eq!(group["status"], "Draining");
+    sample.assert_statuses(folder, &proxy);
     assert_kept(&proxy, 20_400, &expected);
     assert_eq!(proxy.stop(), 0);
 }
@@ -170,6 +190,7 @@ fn a_cluster_keeps_its_clients() {
             let port = |value: &Value| u16::try_from(value.as_u64().unwrap()).unwrap();
             let ports = expected["bports"].as_array().unwrap().iter().map(port);
             let _servers: Vec<Backend> = ports
+                .chain([CHECKED])
                 .map(|port| Backend::echo(&port.to_string(), SERVERS, &[port]))
                 .collect();
             let launch = |node: usize| {
@@ -187,6 +208,7 @@ fn a_cluster_keeps_its_clients() {
             }
             for proxy in &proxies {
                 assert_kept(proxy, port(&expected["pt"]), &clients);
+                sample.assert_statuses("cluster", proxy);
             }
         }
     });

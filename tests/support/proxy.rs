@@ -141,6 +141,12 @@ impl Builder {
         self
     }
 
+    /// Starts another program than the one under test.
+    pub fn program(mut self, program: &Path) -> Builder {
+        self.program = program.to_owned();
+        self
+    }
+
     /// Standard error is a pipe that nobody reads.
     pub fn unread_stderr(mut self) -> Builder {
         self.unread_stderr = true;

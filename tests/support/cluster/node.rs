@@ -1,7 +1,7 @@
 //! One node: the real binary on a host, with files that outlive its processes.
 
 use std::fs;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use super::config::ClusterConfig;
 use super::network::Network;
 use crate::Proxy;
 use crate::host::{Host, WITH_ITS_PARENT};
-use crate::proxy::{CommandOutput, ProxyFiles, subcommand};
+use crate::proxy::{CommandOutput, ProxyFiles, binary, subcommand};
 
 /// One node.
 #[derive(Debug)]
@@ -21,6 +21,7 @@ pub struct Node {
     pub number: usize,
     network: Arc<Network>,
     state: ProxyFiles,
+    program: PathBuf,
     env: Vec<(String, String)>,
     process: Option<Proxy>,
 }
@@ -32,6 +33,7 @@ impl Node {
             number,
             network: Arc::clone(network),
             state: ProxyFiles::new(),
+            program: binary().into(),
             env: Vec::new(),
             process: None,
         }
@@ -46,6 +48,12 @@ impl Node {
     pub fn env(&mut self, name: &str, value: &str) {
         self.env.retain(|(known, _)| known != name);
         self.env.push((name.to_owned(), value.to_owned()));
+    }
+
+    /// Installs the program for its next start. A process that was started so can be upgraded to the
+    /// program that is installed next.
+    pub fn install(&mut self, program: &Path) {
+        self.program = self.state.install(program);
     }
 
     /// The folder of its Raft logs.
@@ -68,6 +76,7 @@ impl Node {
             .fold(builder, |builder, (name, value)| builder.env(name, value));
         let builder = builder
             .env("RUST_LOG", "info,tcpffee::session=off")
+            .program(&self.program)
             .wrapped(&WITH_ITS_PARENT);
         self.process = Some(self.host().run(|| builder.launch()));
     }
