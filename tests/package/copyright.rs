@@ -1,7 +1,7 @@
 //! `packaging/debian/copyright`: the authors and licences of all linked crates.
 //!
 //! The middle part of the file is generated from cargo's data by `UPDATE_DOCS=1 cargo test --test
-//! package copyright`. This uses only crates that the build has downloaded, so it works without a
+//! integration package::copyright`. This uses only crates that the build has downloaded, so it works without a
 //! network.
 
 use std::collections::BTreeMap;

@@ -422,10 +422,16 @@ fn a_clock_set_back_changes_nothing() {
     ward.set_well(true);
     wait_change(&proxy, mark, 0, "Draining -> Up");
     fs::write(&offset, "+3650d\n").unwrap();
+    let mark = proxy.log.mark();
     ward.set_well(false);
-    wait_change(&proxy, proxy.log.mark(), 0, "Up -> Draining");
+    wait_change(&proxy, mark, 0, "Up -> Draining");
     assert!(begun.elapsed() < Duration::from_secs(30));
-    let count = ward.count();
-    ward.wait_asked(5);
-    assert!(ward.count() >= count + 5);
+    // The checks of ten years are not made up for: ten checks take about ten intervals.
+    let begun = Instant::now();
+    ward.wait_asked(10);
+    let took = begun.elapsed();
+    assert!(
+        (1..10).contains(&took.as_secs()),
+        "ten checks took {took:?}"
+    );
 }

@@ -7,11 +7,14 @@ use std::time::{Duration, Instant};
 
 use crate::support;
 use support::client;
-use support::{Fleet, Proxy, Settings, parallel};
+use support::{Fleet, Proxy, Settings, http, parallel};
 
 const PORT: u16 = 5280;
 
-/// `kill -9` may lose the entries of the last 100 ms, and some more on a busy machine.
+/// `kill -9` may lose the entries of this last span of time.
+const MAY_BE_LOST: Duration = Duration::from_millis(100);
+
+/// After this time an entry is in the journal, even on a busy machine.
 const JOURNAL_DELAY: Duration = Duration::from_millis(1000);
 
 /// Round-robin shows a lost entry, since a new process starts at group 0.
@@ -25,8 +28,29 @@ fn patient(settings: &Settings) -> Settings {
 }
 
 #[test]
+fn kill_9_loses_only_the_entries_of_the_last_100_ms() {
+    let fleet = Fleet::new(1);
+    let settings = patient(&fleet.settings).set("stick_table_save_interval", 1000);
+    let keeps_all = |round: u32| {
+        let mut proxy = Proxy::start(&settings);
+        // Each round meets the journal's timer at another point.
+        for client in 0..=round {
+            fleet.served_by(client, PORT);
+            std::thread::sleep(MAY_BE_LOST);
+        }
+        proxy.kill9();
+        let proxy = proxy.start_again(&settings);
+        http::json(proxy.statistics(), "/api/v1/stick_table")["total"] == round + 1
+    };
+    // A busy machine may hold up the journal now and then, but not every time.
+    for round in 0..3 {
+        assert!((0..5).any(|_| keeps_all(round)), "round {round}");
+    }
+}
+
+#[test]
 #[ignore = "takes long"]
-fn kill_9_loses_no_entry_older_than_a_moment() {
+fn kill_9_loses_no_entry_older_than_a_second() {
     let fleet = Fleet::new(3);
     let mut proxy = Proxy::start(&fleet.settings);
     for round in 0..3 {
@@ -123,7 +147,15 @@ fn after_kill_9_every_entry_lasts_a_full_expiration() {
     std::thread::sleep(JOURNAL_DELAY);
     proxy.kill9();
     std::thread::sleep(Duration::from_secs(4));
-    let _proxy = proxy.start_again(&patient(&settings));
+    let restarted = Instant::now();
+    let proxy = proxy.start_again(&patient(&settings));
+    let table = http::json(proxy.statistics(), "/api/v1/stick_table");
+    let full = 299.9 - restarted.elapsed().as_secs_f64()..=300.0;
+    assert_eq!(table["total"], 2);
+    for entry in table["entries"].as_array().unwrap() {
+        let left = entry["expires_in_seconds"].as_f64().unwrap();
+        assert!(full.contains(&left), "{left} s are not in {full:?}");
+    }
     assert_eq!(fleet.served_by(1, PORT), "g1");
 }
 

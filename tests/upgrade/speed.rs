@@ -5,12 +5,15 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
-use crate::support::{Fleet, Proxy, Traffic, client};
+use crate::support::{Fleet, Proxy, Traffic, cannot_run, client};
 use crate::upgrade::PORT;
 
 #[test]
 #[ignore = "a measurement; needs --release"]
 fn connections_stand_still_only_for_a_moment() {
+    if cfg!(debug_assertions) {
+        cannot_run("its limits are for an optimised build: add --release");
+    }
     tcpffee::proxy::raise_limit();
     for (count, limit_ms) in [(1_000, 100), (8_000, 500)] {
         let fleet = Fleet::on_ports(1, &[PORT]);
@@ -39,6 +42,6 @@ fn connections_stand_still_only_for_a_moment() {
         traffic.finish();
         waits.sort_unstable();
         println!("{count} connections: the longest round trips took {waits:?} ms");
-        assert!(cfg!(debug_assertions) || waits[5] < limit_ms);
+        assert!(waits[5] < limit_ms, "the median is not below {limit_ms} ms");
     }
 }

@@ -135,13 +135,11 @@ fn a_seed_always_gives_the_same_run() {
     }
 }
 
+/// Runs one seed and prints every step: `RAFT_SEED`, or else seed 0.
 #[test]
 fn replay() {
-    let Ok(seed) = std::env::var("RAFT_SEED") else {
-        return;
-    };
     quiet_panics();
-    let seed = seed.parse().expect("a number");
+    let seed = number("RAFT_SEED", 0);
     match Runs::default().seed(seed, &Trace::verbose(true)) {
         Ok(outcome) => println!("seed {seed} holds: digest {:016x}", outcome.digest),
         Err(failure) => {
