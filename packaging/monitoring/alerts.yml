@@ -9,8 +9,17 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "{{ $labels.instance }} must not get traffic"
+          summary: "{{ $labels.instance }} is unhealthy"
           description: "/api/v1/health on the instance gives the reasons."
+
+      - alert: TcpffeeNotReady
+        expr: tcpffee_ready == 0
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} should not get the traffic"
+          description: "/api/v1/ready on the instance gives the reasons."
 
       - alert: TcpffeeNoGroupUp
         expr: sum without (group, name, status) (tcpffee_group_status{status="Up"}) == 0

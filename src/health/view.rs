@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::config::{GroupId, HealthCheck, TargetAddr};
+use crate::config::{FallAction, GroupId, HealthCheck, TargetAddr};
 use crate::groups::Status;
 use crate::util::clock::Clock;
 
@@ -12,7 +12,10 @@ use super::check_id::CheckId;
 use super::checks::{Check, CheckedTarget, SharedChecks};
 use super::history::{CheckResult, Durations, PastCheck};
 use super::streak::{CheckState, Streak};
-use super::votes::{SharedVotes, Vote};
+use super::votes::{Offer, Offers, SharedVotes, Vote};
+
+/// How long a result may take to become an offer in the log.
+const REPORT_LAG: Duration = Duration::from_secs(2);
 
 /// Reads the checks from any thread, even after they have stopped. Reloads don't delay it. It locks
 /// the checks for one group at a time.
@@ -103,7 +106,8 @@ impl HealthView {
     }
 
     /// In a cluster: the checks whose verdict this node has contradicted for longer than
-    /// `(fall + rise) × interval`, while another live node agrees with the verdict.
+    /// `(fall + rise) × interval`, while another live node agrees with the verdict. Checks that only
+    /// watch are left out.
     pub fn disagreements(&self) -> Vec<String> {
         let Some(votes) = &self.votes else {
             return Vec::new();
@@ -113,12 +117,37 @@ impl HealthView {
         while let Some(group) = self.next_checked_group(last) {
             let checks = self.checks.read();
             let now = self.clock.now();
-            found.extend(checks.checks_of(group).iter().filter_map(|check| {
+            found.extend(acting(checks.checks_of(group)).filter_map(|check| {
                 votes.disagreement(check.key(group), &check.definition, check.state(), now)
             }));
             last = Some(group);
         }
         found
+    }
+
+    /// If a check of the group is failing here and passing on a live node: how long that may last
+    /// although both nodes see the same server. Checks that only watch are left out.
+    pub(crate) fn failing_here(&self, group: GroupId) -> Option<Duration> {
+        let state = self.votes.as_ref()?.state();
+        let passes = |vote: Vote| vote.counts && vote.state == CheckState::Passing;
+        acting(self.checks.read().checks_of(group))
+            .filter(|check| check.state() == CheckState::Failing)
+            .filter(|check| state.votes(check.key(group)).any(passes))
+            .map(|check| longest_lag(&check.definition))
+            .min()
+    }
+
+    /// The offers of the cluster's live nodes to take the traffic.
+    pub(crate) fn offers(&self) -> Offers {
+        let votes = self.votes.as_ref();
+        votes.map_or_else(Offers::new, |votes| votes.state().offers())
+    }
+
+    /// Reports this node's offer to the cluster, if there is one.
+    pub(crate) fn set_offer(&self, offer: Offer) {
+        if let Some(votes) = &self.votes {
+            votes.set_offer(offer);
+        }
     }
 
     /// All checks by group and id, with all targets but without their latest results.
@@ -207,6 +236,20 @@ impl HealthView {
             },
         }
     }
+}
+
+/// The checks that do more than watch.
+fn acting(checks: &[Check]) -> impl Iterator<Item = &Check> {
+    let checks = checks.iter();
+    checks.filter(|check| check.definition.fall_action != FallAction::Up)
+}
+
+/// How long two nodes may disagree about one server. A node with clients notices an outage at once.
+/// If it ends just before the other node has counted `fall` failures, the first still has to `rise`.
+fn longest_lag(check: &HealthCheck) -> Duration {
+    // A run that takes the whole interval makes the scheduler skip the next one.
+    let intervals_per_failure = if check.timeout < check.interval { 1 } else { 2 };
+    check.interval * (check.fall * intervals_per_failure + check.rise) + REPORT_LAG
 }
 
 #[cfg(test)]
@@ -300,6 +343,17 @@ mod tests {
             assert_eq!(limited.targets.len() + left_out, 1, "{limits:?}");
         }
         assert_eq!(view.checks_of(GroupId(3), ALL), []);
+    }
+
+    #[test]
+    fn nodes_may_disagree_until_a_check_has_fallen_and_risen() {
+        for (timeout, expected) in [(2, 42), (5, 57)] {
+            let check = HealthCheck {
+                interval: Duration::from_secs(5),
+                ..crate::health::test_support::tcp_check(Duration::from_secs(timeout))
+            };
+            assert_eq!(longest_lag(&check), Duration::from_secs(expected));
+        }
     }
 
     #[test]

@@ -171,6 +171,13 @@ impl SourceAddresses {
         Ok(())
     }
 
+    /// Whether addresses are configured, and this host holds none of them.
+    pub(crate) fn are_all_gone(&self) -> bool {
+        let is_gone = |error: io::Error| error.kind() == io::ErrorKind::AddrNotAvailable;
+        let mut all = self.v4.iter().chain(&self.v6).peekable();
+        all.peek().is_some() && all.all(|&source| try_bind(source).is_err_and(is_gone))
+    }
+
     /// Whether no source address has the IP family of this target, although some are configured.
     pub fn leave_out(&self, target: SocketAddr) -> bool {
         self.towards(target).is_empty() && !(self.v4.is_empty() && self.v6.is_empty())

@@ -9,15 +9,22 @@ use super::api::Statistics;
 use super::response::Response;
 use crate::util::bytes::hex_digit;
 
-/// Whether this node may get traffic. Load balancers ask for it under any host name, also by OPTIONS.
+/// Whether this node is healthy.
 pub const HEALTH_PATH: &str = "/api/v1/health";
+/// Whether this node should get the traffic.
+pub const READY_PATH: &str = "/api/v1/ready";
+
+/// Whether a target is one that load balancers ask for: under any host name, also by OPTIONS.
+pub fn is_probe(target: &str) -> bool {
+    matches!(target.split('?').next(), Some(HEALTH_PATH | READY_PATH))
+}
 
 /// What a request may see, by its `Host` header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Access {
     /// Everything: it names this server.
     Full,
-    /// Only whether this node is healthy. The `Host` header names another server, so a web page may
+    /// Only the status of a probe. The `Host` header names another server, so a web page may
     /// have sent the request (DNS rebinding).
     StatusOnly,
 }

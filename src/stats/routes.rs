@@ -3,9 +3,10 @@
 //! The server has checked the method and the `Host` header already.
 
 use super::api::{
-    Statistics, config, events, groups, health, healthchecks, overview, peers, raft, stick_table,
+    Statistics, config, events, groups, health, healthchecks, overview, peers, raft, ready,
+    stick_table,
 };
-use super::request::{Access, HEALTH_PATH, Plus, Request, percent_decoded, quoted};
+use super::request::{Access, HEALTH_PATH, Plus, READY_PATH, Request, percent_decoded, quoted};
 use super::response::Response;
 use super::server::Handler;
 use super::{metrics, spec, ui};
@@ -37,6 +38,7 @@ pub static ROUTES: &[Route] = &[
     route("/api/v1/config", config::configuration),
     route("/api/v1/events", events::events),
     route(HEALTH_PATH, health::health),
+    route(READY_PATH, ready::ready),
     route("/metrics", metrics::metrics),
     route("/spec/v1/", spec::specification),
 ];
@@ -54,6 +56,7 @@ impl Handler for Statistics {
 
     fn tick(&self) {
         self.note_recent_problems();
+        self.decide_ready();
     }
 }
 

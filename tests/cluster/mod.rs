@@ -8,6 +8,7 @@
 //! CLUSTER_SECONDS=3600 CLUSTER_SEED=42 cargo test --test integration cluster::random -- --ignored --nocapture
 //! ```
 
+mod bgp;
 mod checker;
 mod clocks;
 mod crashes;
@@ -28,6 +29,7 @@ mod no_quorum;
 mod partitions;
 mod pauses;
 mod random;
+mod ready;
 mod reloads;
 mod secrets;
 mod slow_start;

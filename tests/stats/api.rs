@@ -4,6 +4,7 @@ mod document;
 mod groups;
 mod node;
 mod protocol;
+mod ready;
 mod sticks;
 
 use std::collections::BTreeSet;

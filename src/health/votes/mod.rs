@@ -21,6 +21,7 @@ mod command; // what nodes write to the log
 pub mod exercise; // tests with random bytes, also for the fuzzer
 mod machine; // applies the log
 mod node; // pure decisions of one node: what to report
+mod offer; // whether a node can take the traffic, written as votes
 mod proposal; // one pending proposal at a time
 mod shared; // what a node's threads share
 mod state; // the rules of the votes
@@ -35,4 +36,5 @@ pub use shared::SharedVotes;
 pub use state::{Vote, VoteState};
 pub use voter::HealthVotes;
 
+pub(crate) use offer::{Offer, Offers};
 pub(super) use voter::VoteThread;

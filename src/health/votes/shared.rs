@@ -14,6 +14,7 @@ use crate::health::streak::CheckState;
 use crate::util::clock::Millis;
 
 use super::node::Disagreements;
+use super::offer::Offer;
 use super::state::VoteState;
 
 /// What the threads of a node share about the votes: written by the state machine and the vote
@@ -30,6 +31,7 @@ struct Shared {
     /// The term in which this node leads; 0 if it does not.
     leader_term: AtomicU64,
     disagreements: Mutex<Disagreements>,
+    offer: ArcSwap<Offer>,
     /// Holds one message while the vote thread has something to do.
     wake: Sender<()>,
     woken: Receiver<()>,
@@ -45,6 +47,7 @@ impl SharedVotes {
             applied: ArcSwapOption::empty(),
             leader_term: AtomicU64::new(0),
             disagreements: Mutex::default(),
+            offer: ArcSwap::default(),
             wake,
             woken,
         }))
@@ -87,6 +90,17 @@ impl SharedVotes {
         let term = term.map_or(0, |term| term.0);
         self.0.leader_term.store(term, Ordering::Release);
         self.wake();
+    }
+
+    pub(super) fn offer(&self) -> Arc<Offer> {
+        self.0.offer.load_full()
+    }
+
+    pub(in crate::health) fn set_offer(&self, offer: Offer) {
+        if *self.offer() != offer {
+            self.0.offer.store(Arc::new(offer));
+            self.wake();
+        }
     }
 
     /// Wakes the vote thread, because a check has changed on this node or in the log.

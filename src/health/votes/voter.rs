@@ -11,6 +11,7 @@ use crossbeam_channel::{Receiver, Sender, bounded, select};
 use tcpffee_raft::driver::{Handle, boot_time};
 use tcpffee_raft::ids::Term;
 use tcpffee_raft::lease::LeaseReader;
+use tcpffee_raft::transport::LinkState;
 
 use crate::health::Dependencies;
 use crate::health::checks::{OnChange, SharedChecks};
@@ -166,7 +167,7 @@ impl Voter {
     /// Proposes the votes that the log lacks.
     fn report_votes(&mut self) {
         let now = Instant::now();
-        let own = self.checks.read().states();
+        let mut own = self.checks.read().states();
         let state = self.shared.state();
         let mut disagreements = self.shared.disagreements();
         disagreements.update(&state, &own, self.clock.now());
@@ -174,7 +175,9 @@ impl Voter {
         if !self.votes.is_ready(&state, now) {
             return;
         }
-        if let Some(command) = pending_votes(&state, self.shared.node(), self.boot, &own) {
+        let node = self.shared.node();
+        self.shared.offer().add_to(&mut own, &state, node);
+        if let Some(command) = pending_votes(&state, node, self.boot, &own) {
             self.votes.send(&self.handle, &command);
         }
     }
@@ -198,7 +201,14 @@ impl Voter {
         let Some((_, liveness)) = &mut self.leads else {
             return;
         };
-        let status = self.handle.status();
+        let mut status = self.handle.status();
+        // A node that cannot propose counts as silent: it could not take back its votes and its offer.
+        for peer in &status.peers {
+            let [_, proposals] = &peer.incoming;
+            if !matches!(proposals.state, LinkState::Connected { .. }) {
+                status.members.retain(|member| member.id != peer.id);
+            }
+        }
         liveness.update(self.clock.now(), &state.members, &status);
         let nodes = live_members(&state, self.shared.node(), liveness);
         if nodes != state.alive {

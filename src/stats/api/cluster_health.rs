@@ -11,7 +11,7 @@ const MAX_DIFFERENCES: usize = 20;
 const STICK_TABLE: &str = "Raft of the stick table";
 const HEALTH_CHECKS: &str = "Raft of the health checks";
 
-/// Why this node must not get traffic.
+/// Why this node is unhealthy.
 pub(super) fn reasons(raft: &Raft) -> Vec<String> {
     let mut reasons = Vec::new();
     let stick_table = raft.stick_table.as_ref();

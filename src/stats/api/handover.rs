@@ -5,6 +5,7 @@ use std::time::SystemTime;
 use serde::{Deserialize, Serialize};
 
 use super::Statistics;
+use super::ready::HandedReadiness;
 use crate::cluster::{ClusterCounts, ClusterView};
 use crate::stick_table::save::{SaveCounts, SaveStatus};
 use crate::stick_table::{Counts, TableReader};
@@ -19,6 +20,8 @@ pub struct HandedStatistics {
     sticks: Counts,
     saves: Option<SaveCounts>,
     cluster: Option<ClusterCounts>,
+    #[serde(default)]
+    readiness: HandedReadiness,
 }
 
 impl Statistics {
@@ -32,6 +35,7 @@ impl Statistics {
             sticks: sources.table.counts(),
             saves: sources.saves.as_ref().map(SaveStatus::counts),
             cluster: sources.cluster.as_ref().map(ClusterView::counts),
+            readiness: self.readiness().hand_over(),
         }
     }
 
@@ -52,6 +56,7 @@ impl Statistics {
         if let (Some(cluster), Some(before)) = (&self.sources.cluster, &handed.cluster) {
             cluster.continue_counts(before);
         }
+        self.readiness().take_over(&handed.readiness);
         self.dismiss_past_problems();
     }
 }

@@ -1,4 +1,4 @@
-//! `/api/v1/health`: whether this node may get traffic, why not, and what needs attention.
+//! `/api/v1/health`: whether this node is healthy, why not, and what needs attention.
 
 use std::collections::BTreeSet;
 use std::sync::{MutexGuard, PoisonError};
@@ -28,68 +28,66 @@ const NEARLY_FULL_PERCENT: u64 = 95;
 /// How long a problem that is only counted stays a warning.
 const RECENT: Duration = Duration::from_secs(60);
 
-/// Whether this node may get traffic
+/// Whether this node is healthy
 ///
-/// For keepalived, BGP speakers, load balancers and Kubernetes. It also answers OPTIONS, even at `/`,
-/// HAProxy's default check. If the `Host` header names another server, the response has only the
-/// status.
+/// For monitoring. All nodes can be unhealthy at once and still serve clients, so route traffic by
+/// `/api/v1/ready`. It also answers OPTIONS, even at `/`, HAProxy's default check. If the `Host`
+/// header names another server, the response has only the status.
 #[cfg_attr(test, utoipa::path(get, path = "/api/v1/health", tag = "node",
     responses(
-        (status = 200, description = "It may get traffic", body = Health),
-        (status = 503, description = "It must not get traffic. As a problem document: the server is overloaded",
+        (status = 200, description = "It is healthy", body = Health),
+        (status = 503, description = "It is unhealthy. As a problem document: the server is overloaded",
             content((Health = "application/json"), (Problem = "application/problem+json"))),
         Refused)))]
 pub fn health(request: &Request<'_>) -> Result<Response, Response> {
     request.expect_no_query()?;
     let mut health = request.statistics.health();
     if request.access == Access::StatusOnly {
-        health.remove_details();
+        health.warnings.clear();
+        hide_reasons(&mut health.reasons);
     }
-    let status = match health.status {
-        HealthStatus::Ok => 200,
-        HealthStatus::Unhealthy => 503,
-    };
-    let response = Response::json(&health).with_status(status);
-    Ok(response.with_header("Allow", "GET, HEAD, OPTIONS"))
+    Ok(probe_response(&health, health.status == HealthStatus::Ok))
 }
 
-/// Whether this node may get traffic.
+/// 200 or 503, for programs that read only the status.
+pub(super) fn probe_response(body: &impl Serialize, is_ok: bool) -> Response {
+    let response = Response::json(body).with_status(if is_ok { 200 } else { 503 });
+    response.with_header("Allow", "GET, HEAD, OPTIONS")
+}
+
+/// For [`Access::StatusOnly`].
+pub(super) fn hide_reasons(reasons: &mut Vec<String>) {
+    if !reasons.is_empty() {
+        let text = "not shown, because the Host header names another server (see stats_hosts)";
+        *reasons = vec![text.to_owned()];
+    }
+}
+
+/// Whether this node is healthy.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[cfg_attr(test, derive(ToSchema))]
 pub struct Health {
     /// `ok` with HTTP status 200, `unhealthy` with 503.
     pub status: HealthStatus,
-    /// Why it must not get traffic; empty if it may.
+    /// Why it is unhealthy; empty if it is healthy.
     pub reasons: Vec<String>,
     /// What needs attention. Warnings do not change the status.
     pub warnings: Vec<String>,
 }
 
-/// Whether a node may get traffic.
+/// Whether a node is healthy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[cfg_attr(test, derive(ToSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum HealthStatus {
-    /// It may get traffic.
+    /// It is healthy.
     Ok,
-    /// It must not get traffic.
+    /// It is unhealthy.
     Unhealthy,
 }
 
-impl Health {
-    fn remove_details(&mut self) {
-        self.warnings.clear();
-        if !self.reasons.is_empty() {
-            self.reasons = vec![
-                "not shown, because the Host header names another server (see stats_hosts)"
-                    .to_owned(),
-            ];
-        }
-    }
-}
-
 impl Statistics {
-    /// Whether this node may get traffic, why not, and what needs attention.
+    /// Whether this node is healthy, why not, and what needs attention.
     pub fn health(&self) -> Health {
         let generation = self.sources.proxy.generation();
         let raft = self.raft();
@@ -102,9 +100,10 @@ impl Statistics {
         let disagreements = self.sources.health.disagreements();
         reasons.extend(limited(disagreements, |line| line, "health checks"));
         Health {
-            status: match reasons.is_empty() {
-                true => HealthStatus::Ok,
-                false => HealthStatus::Unhealthy,
+            status: if reasons.is_empty() {
+                HealthStatus::Ok
+            } else {
+                HealthStatus::Unhealthy
             },
             reasons,
             warnings: self.warnings(&generation, &raft),
@@ -259,7 +258,7 @@ fn full_groups(generation: &Generation) -> Vec<String> {
 }
 
 /// A line for each of the first [`MAX_LINES`] items, and one that says how many `more` there are.
-fn limited<T>(
+pub(super) fn limited<T>(
     items: impl IntoIterator<Item = T>,
     line: impl Fn(T) -> String,
     more: &str,

@@ -20,6 +20,7 @@ pub mod overview; // /api/v1/
 pub mod peers; // /api/v1/peers
 pub mod process; // /api/v1/: what the kernel knows about this process
 pub mod raft; // /api/v1/raft
+pub(crate) mod ready; // /api/v1/ready
 pub mod stick_table; // /api/v1/stick_table
 
 use std::path::PathBuf;
@@ -38,6 +39,7 @@ use crate::{cluster, proxy};
 use groups::LastStickExpiries;
 use health::RecentProblems;
 use overview::Reloads;
+use ready::Readiness;
 
 /// The parts of the process that statistics read.
 pub struct Sources {
@@ -69,6 +71,7 @@ pub struct Statistics {
     started_at: Instant,
     reloads: Mutex<Reloads>,
     recent_problems: Mutex<RecentProblems>,
+    readiness: Mutex<Readiness>,
     last_stick_expiries: Mutex<LastStickExpiries>,
 }
 
@@ -82,6 +85,7 @@ impl Statistics {
             started_at: Instant::now(),
             reloads: Mutex::new(Reloads::none_since(Timestamp(started))),
             recent_problems: Mutex::default(),
+            readiness: Mutex::default(),
             last_stick_expiries: Mutex::default(),
         }
     }

@@ -334,6 +334,7 @@ fn links() -> BTreeMap<String, String> {
         ("config", "/api/v1/config"),
         ("events", "/api/v1/events"),
         ("health", "/api/v1/health"),
+        ("ready", "/api/v1/ready"),
     ];
     let owned = |(name, path): (&str, &str)| (name.to_owned(), path.to_owned());
     links.into_iter().map(owned).collect()

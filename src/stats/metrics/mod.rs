@@ -36,7 +36,8 @@ pub use format::MAX_SERIES;
         Refused, Busy)))]
 pub(super) fn metrics(request: &Request<'_>) -> Result<Response, Response> {
     request.expect_no_query()?;
-    let text = Snapshot::take(request.statistics).to_text();
+    let is_ready = request.statistics.decide_ready().ready;
+    let text = Snapshot::take(request.statistics).text(is_ready);
     let content_type = "text/plain; version=0.0.4; charset=utf-8";
     Ok(Response::ok(content_type, text.into_bytes()))
 }
@@ -82,9 +83,15 @@ impl Snapshot {
         }
     }
 
-    /// The metrics in Prometheus' text format.
+    /// The metrics in Prometheus' text format. Readiness is no part of a snapshot, as it depends on
+    /// the past: here a healthy node counts as ready.
     pub fn to_text(&self) -> String {
+        self.text(self.is_healthy)
+    }
+
+    fn text(&self, is_ready: bool) -> String {
         let mut text = Text::default();
+        text.write(node::READY, &[(&[], &is_ready)]);
         text.write(node::METRICS, &[(&[], self)]);
         groups::write(self, &mut text);
         text.write(checks::METRICS, &[(&[], self)]);

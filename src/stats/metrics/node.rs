@@ -7,6 +7,12 @@ use super::format::{MAX_SERIES, Metric, Series, counter, gauge};
 use crate::proxy::{OTHER_PORT, PortTraffic};
 use crate::util::event_log::Timestamp;
 
+pub const READY: &[Metric<bool>] = &[gauge(
+    "tcpffee_ready",
+    "Whether this node should get the traffic, as /api/v1/ready says.",
+    |is_ready, out| out.value(*is_ready),
+)];
+
 pub const METRICS: &[Metric<Snapshot>] = &[
     gauge(
         "tcpffee_build_info",
@@ -15,7 +21,7 @@ pub const METRICS: &[Metric<Snapshot>] = &[
     ),
     gauge(
         "tcpffee_healthy",
-        "Whether this node may get traffic, as /api/v1/health says.",
+        "Whether this node is healthy, as /api/v1/health says.",
         |node, out| out.value(node.is_healthy),
     ),
     gauge(

@@ -4,7 +4,7 @@ use std::borrow::Cow;
 
 use super::host::HostHeader;
 use crate::config::HostPattern;
-use crate::stats::request::{Access, HEALTH_PATH};
+use crate::stats::request::{Access, HEALTH_PATH, is_probe};
 use crate::stats::response::{Response, accepts_gzip};
 
 /// The largest head.
@@ -106,7 +106,7 @@ fn check(
         ("OPTIONS", "/" | "*") => HEALTH_PATH,
         _ => target,
     };
-    let is_health = target.split('?').next() == Some(HEALTH_PATH);
+    let is_health = is_probe(target);
     let host = authority.or(single_header(request, "Host")?);
     let access = match check_host(host, is_http_1_0, is_own)? {
         Ok(()) => Access::Full,
@@ -157,7 +157,7 @@ fn split_target(target: &str) -> (Option<&str>, &str) {
 }
 
 /// Checks that the request names this server. The inner error is the refusal for another server's
-/// name, which `/api/v1/health` ignores.
+/// name, which `/api/v1/health` and `/api/v1/ready` ignore.
 ///
 /// # Errors
 /// The header is missing, which HTTP/1.1 does not permit.

@@ -6,7 +6,7 @@ use std::net::IpAddr;
 
 use super::client::ClientId;
 use super::request_head::RequestHead;
-use crate::stats::request::HEALTH_PATH;
+use crate::stats::request::is_probe;
 
 /// A request that waits.
 pub struct QueuedRequest {
@@ -23,7 +23,7 @@ pub struct QueuedRequest {
 pub enum Priority {
     /// In the order of arrival.
     Normal,
-    /// Before all others. `/api/v1/health` decides about this node's traffic, so an overload of other
+    /// Before all others. `/api/v1/ready` decides about this node's traffic, so an overload of other
     /// requests must not make the node look unhealthy.
     High,
 }
@@ -43,10 +43,10 @@ impl RequestQueue {
 
     /// Adds a request.
     pub fn push(&mut self, request: QueuedRequest) {
-        let path = request.head.target.split('?').next();
-        match path == Some(HEALTH_PATH) {
-            true => self.high.push_back(request),
-            false => self.normal.push_back(request),
+        if is_probe(&request.head.target) {
+            self.high.push_back(request);
+        } else {
+            self.normal.push_back(request);
         }
     }
 

@@ -160,7 +160,7 @@ fn a_lost_backend_is_replaced_and_waiting_clients_are_told() {
 fn health_is_answered_before_all_other_requests() {
     let server = TestServer::start(64);
     let waiting: Vec<TcpStream> = (0..60).map(|_| server.send("/late")).collect();
-    for target in ["/api/v1/health", "/api/v1/health?probe=1"] {
+    for target in ["/api/v1/health", "/api/v1/health?probe=1", "/api/v1/ready"] {
         assert!(server.get(target).ends_with("well"), "{target}");
     }
     server.handler.release();

@@ -7,7 +7,7 @@ use utoipa::openapi::{ContentBuilder, Ref, RefOr, ResponseBuilder};
 use utoipa::{IntoResponses, OpenApi};
 
 use crate::stats::api::{
-    config, events, groups, health, healthchecks, overview, peers, raft, stick_table,
+    config, events, groups, health, healthchecks, overview, peers, raft, ready, stick_table,
 };
 use crate::stats::response::{PROBLEM, Problem};
 use crate::stats::routes::ROUTES;
@@ -33,6 +33,7 @@ use crate::stats::{metrics, spec};
         config::configuration,
         events::events,
         health::health,
+        ready::ready,
         metrics::metrics,
         spec::specification,
     ),
@@ -58,7 +59,7 @@ impl IntoResponses for Refused {
             ),
             (
                 "405",
-                "The method is not GET or HEAD (for health also OPTIONS)",
+                "The method is not GET or HEAD (for health and ready also OPTIONS)",
             ),
             ("413", "The request has a body"),
             ("414", "The request line is too long"),

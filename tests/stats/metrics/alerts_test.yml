@@ -15,8 +15,22 @@ tests:
         exp_alerts:
           - exp_labels: { severity: critical, instance: a }
             exp_annotations:
-              summary: "a must not get traffic"
+              summary: "a is unhealthy"
               description: "/api/v1/health on the instance gives the reasons."
+  - interval: 1m
+    input_series:
+      - series: 'tcpffee_ready{instance="a"}'
+        values: '0+0x20'
+      - series: 'tcpffee_ready{instance="b"}'
+        values: '1+0x20'
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: TcpffeeNotReady
+        exp_alerts:
+          - exp_labels: { severity: warning, instance: a }
+            exp_annotations:
+              summary: "a should not get the traffic"
+              description: "/api/v1/ready on the instance gives the reasons."
   - interval: 1m
     input_series:
       - series: 'tcpffee_group_status{instance="a",group="1",name="x",status="Up"}'

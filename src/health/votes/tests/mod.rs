@@ -1,6 +1,7 @@
 mod cluster; // votes in a real cluster
 mod codec; // commands, replies and snapshots as bytes
 mod node; // what a node reports, and when
+mod offer; // offers to take the traffic
 mod rules; // the rules of the votes, one by one
 mod test_cluster; // a real cluster in one process
 

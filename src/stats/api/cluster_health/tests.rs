@@ -31,7 +31,7 @@ fn raft(status: Status, node: NodeStats, differences: &[&str]) -> Raft {
 }
 
 #[test]
-fn a_node_with_a_lease_may_get_traffic() {
+fn a_node_with_a_lease_is_healthy() {
     let raft = raft(sound(), serving_node(), &[]);
     assert!(reasons(&raft).is_empty() && warnings(&raft).is_empty());
 }

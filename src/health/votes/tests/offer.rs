@@ -1,0 +1,51 @@
+//! Offers in the log.
+
+use std::collections::BTreeMap;
+
+use super::*;
+use crate::health::votes::node::pending_votes;
+use crate::health::votes::{Offer, Offers};
+
+fn report(votes: &mut Votes, node: u64, boot: u64, offer: &Offer) {
+    let mut own = BTreeMap::from([(check(1), Passing)]);
+    offer.add_to(&mut own, &votes.0, NodeId(node));
+    let command = pending_votes(&votes.0, NodeId(node), boot, &own);
+    let status = votes.0.apply(command.expect("the log lacks it"));
+    assert_eq!(status, ReplyStatus::Done);
+}
+
+/// Three nodes vote, but only node 1 makes an offer: the others run an older version.
+fn one_offer() -> (Votes, Offers) {
+    let mut votes = Votes::all_passing(3);
+    let unreachable = BTreeSet::from([GroupId(1), GroupId(u32::MAX)]);
+    let offers = Offers::from([(NodeId(1), unreachable.clone())]);
+    report(&mut votes, 1, BOOT, &Offer::Serves { unreachable });
+    (votes, offers)
+}
+
+#[test]
+fn an_offer_changes_no_verdict_and_can_be_withdrawn() {
+    let (mut votes, offers) = one_offer();
+    assert_eq!(votes.0.offers(), offers);
+    assert_eq!(votes.verdict(check(1)), Some(Passing));
+    report(&mut votes, 1, BOOT, &Offer::Withdrawn);
+    assert_eq!(votes.0, Votes::all_passing(3).0);
+}
+
+#[test]
+fn the_offer_of_a_silent_node_does_not_count_until_it_is_repeated() {
+    let (mut votes, _) = one_offer();
+    for alive in [&[2, 3][..], &[1, 2, 3]] {
+        votes.set_alive(alive);
+        assert_eq!(votes.0.offers(), Offers::new());
+    }
+}
+
+#[test]
+fn a_new_process_keeps_the_offer_unless_its_version_makes_none() {
+    let (mut votes, offers) = one_offer();
+    report(&mut votes, 1, BOOT + 1, &Offer::Undecided);
+    assert_eq!(votes.0.offers(), offers);
+    votes.register(1, &[(check(1), Passing)]);
+    assert_eq!(votes.0.offers(), Offers::new());
+}

@@ -1,0 +1,97 @@
+//! Reads the facts for the decision from the running process.
+
+use std::time::Duration;
+
+use tcpffee_raft::driver::{Status as RaftStatus, Trouble, boot_time};
+use tcpffee_raft::transport::{LinkState, PeerStatus};
+
+use super::decision::{ClusterFacts, Facts, GroupFacts, Source, Table};
+use crate::cluster::ClusterView;
+use crate::config::NoQuorum;
+use crate::groups::{Group, Status, Target};
+use crate::health::HealthView;
+use crate::proxy::Generation;
+use crate::stats::Sources;
+use crate::stick_table::replicated::node::NodeStats;
+
+/// How much later than another node this one may get the first address of a name: two lookups.
+const LOOKUP_LAG: Duration = Duration::from_secs(10);
+
+pub(super) fn read(sources: &Sources) -> Facts {
+    let generation = sources.proxy.generation();
+    let cluster = sources.cluster.as_ref();
+    Facts {
+        is_stopping: !sources.proxy.is_accepting(),
+        source: source(&generation),
+        cluster: cluster.map(|cluster| of_cluster(cluster, &generation, &sources.health)),
+    }
+}
+
+fn source(generation: &Generation) -> Source {
+    let sources = &generation.sources;
+    let needs_none = |target: &Target| {
+        let is_unix = target.port().is_none();
+        is_unix || target.addresses().iter().any(|&to| sources.leave_out(to))
+    };
+    let works_without = |it: &Group| it.transparent || it.targets().values().any(needs_none);
+    if !sources.are_all_gone() {
+        Source::Held
+    } else if generation.config.freebind || generation.groups.iter().any(works_without) {
+        Source::Awaited
+    } else {
+        Source::Lost
+    }
+}
+
+fn of_cluster(cluster: &ClusterView, generation: &Generation, health: &HealthView) -> ClusterFacts {
+    let (node, raft) = (cluster.node.stats(), cluster.stick_table.status());
+    let groups = generation.groups.iter().map(|group| {
+        let has_addresses = group.targets().values().all(Target::has_endpoint);
+        let unresolved = (!has_addresses).then_some(LOOKUP_LAG);
+        GroupFacts {
+            id: group.id,
+            status: group.status(),
+            is_out_by_checks: group.health.status() != Status::Up,
+            is_backup: group.is_backup(),
+            has_sticks: group.counters.sticks() > 0,
+            unreachable: unresolved.or_else(|| health.failing_here(group.id)),
+        }
+    });
+    let lease_until = cluster.healthchecks.status().lease_until;
+    ClusterFacts {
+        node: raft.node,
+        table: table(&node, &raft),
+        no_quorum_after: Duration::from_millis(node.policy.no_quorum_after_ms),
+        groups: groups.collect(),
+        are_offers_current: lease_until.is_some_and(|until| until > boot_time()),
+        offers: health.offers(),
+    }
+}
+
+pub(super) fn table(node: &NodeStats, raft: &RaftStatus) -> Table {
+    let no_quorum = node.has_lost_quorum.then_some(node.policy.no_quorum);
+    match no_quorum {
+        _ if node.rejected.is_some() => Table::Refusing,
+        None if node.has_lease && node.is_stated => Table::Leased,
+        Some(NoQuorum::Assign) => Table::Assigning,
+        _ if has_no_leader_anywhere(raft) => Table::NoLeaderAnywhere,
+        Some(NoQuorum::Refuse) => Table::Refusing,
+        None => Table::Waiting,
+    }
+}
+
+/// Whether this node has no leader although it would hear any, as when the storage of all nodes hangs.
+fn has_no_leader_anywhere(raft: &RaftStatus) -> bool {
+    let is_connected = |peer: &PeerStatus| {
+        let mut links = peer.incoming.iter().chain(&peer.outgoing);
+        links.all(|link| matches!(link.state, LinkState::Connected { .. }))
+    };
+    let mut others = raft.voters.iter().filter(|&&id| id != raft.node);
+    let listens = matches!(
+        raft.trouble,
+        None | Some(Trouble::DiskHangs | Trouble::Snapshot(_))
+    );
+    listens
+        && raft.leader.is_none()
+        && others.all(|&id| raft.peers.iter().any(|it| it.id == id && is_connected(it)))
+}

@@ -1,0 +1,153 @@
+//! `/api/v1/ready`: whether this node should get the traffic.
+//!
+//! ```text
+//! facts ──▶ decision ──▶ 200 or 503
+//!   ▲          │ this node's offer
+//!   └── log of the health checks ◀── offers of the other nodes
+//! ```
+
+mod decision; // the rules, without clock or sockets
+mod facts; // what they need of the running process
+#[cfg(test)]
+mod tests;
+
+use std::sync::{MutexGuard, PoisonError};
+
+use serde::Serialize;
+use tcpffee_raft::ids::NodeId;
+#[cfg(test)]
+use utoipa::ToSchema;
+
+use super::health::{hide_reasons, limited, probe_response};
+use super::{Statistics, cluster_health};
+use crate::cluster::hosts_by_id;
+use crate::config::GroupId;
+use crate::groups::Group;
+use crate::stats::request::{Access, Request};
+#[cfg(test)]
+use crate::stats::response::Problem;
+use crate::stats::response::Response;
+#[cfg(test)]
+use crate::stats::spec::document::Refused;
+use crate::util::clock::Millis;
+use decision::{History, NotReady};
+
+/// Whether this node should get the traffic
+///
+/// For keepalived, BGP speakers, load balancers and Kubernetes. It is 503 only if the node is stopping,
+/// turns every client away for a reason of its own, or another live node of the cluster reaches more
+/// servers. Trouble that all nodes share, such as drained groups or dead servers, leaves it 200. It
+/// also answers OPTIONS. If the `Host` header names another server, the response has only the status.
+#[cfg_attr(test, utoipa::path(get, path = "/api/v1/ready", tag = "node",
+    responses(
+        (status = 200, description = "It should get the traffic", body = Ready),
+        (status = 503, description = "It should not. As a problem document: the server is overloaded",
+            content((Ready = "application/json"), (Problem = "application/problem+json"))),
+        Refused)))]
+pub(crate) fn ready(request: &Request<'_>) -> Result<Response, Response> {
+    request.expect_no_query()?;
+    let mut ready = request.statistics.decide_ready();
+    if request.access == Access::StatusOnly {
+        hide_reasons(&mut ready.reasons);
+    }
+    Ok(probe_response(&ready, ready.ready))
+}
+
+/// Whether this node should get the traffic.
+#[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(ToSchema))]
+pub(crate) struct Ready {
+    /// True with HTTP status 200, false with 503.
+    pub ready: bool,
+    /// Why it should not; empty if it should.
+    pub reasons: Vec<String>,
+}
+
+/// What is kept from one decision to the next.
+#[derive(Default)]
+pub(super) struct Readiness {
+    history: History,
+    /// The last answer; `None` until the node is ready for the first time.
+    was_ready: Option<bool>,
+}
+
+/// For an upgrade: since when a better node has reached a group that this node cannot reach.
+pub(super) type HandedReadiness = Vec<(u64, GroupId, Millis)>;
+
+impl Readiness {
+    pub fn hand_over(&self) -> HandedReadiness {
+        let all = self.history.behind_since.iter();
+        all.map(|(&(node, group), &since)| (node.0, group, since))
+            .collect()
+    }
+
+    pub fn take_over(&mut self, handed: &HandedReadiness) {
+        let behind_since = &mut self.history.behind_since;
+        for &(node, group, since) in handed {
+            behind_since.insert((NodeId(node), group), since);
+        }
+    }
+
+    fn log_change(&mut self, ready: &Ready) {
+        match (self.was_ready, ready.ready) {
+            (None, false) => return,
+            (Some(true), false) => log::warn!(
+                "this node should not get the traffic: {}",
+                ready.reasons.join("; ")
+            ),
+            (Some(false), true) => log::info!("this node should get the traffic again"),
+            _ => {}
+        }
+        self.was_ready = Some(ready.ready);
+    }
+}
+
+impl Statistics {
+    /// Decides whether this node should get the traffic, and updates its offer to the other nodes.
+    /// Must be called at least once a second.
+    pub(in crate::stats) fn decide_ready(&self) -> Ready {
+        // Locked first, so that facts are judged in the order of their times.
+        let mut readiness = self.readiness();
+        let facts = facts::read(&self.sources);
+        let (not_ready, offer) = readiness.history.decide(&facts, self.sources.clock.now());
+        self.sources.health.set_offer(offer);
+        let ready = Ready {
+            ready: not_ready.is_none(),
+            reasons: not_ready.map_or_else(Vec::new, |why| self.explain(why)),
+        };
+        if !facts.is_stopping {
+            readiness.log_change(&ready);
+        }
+        ready
+    }
+
+    pub(super) fn readiness(&self) -> MutexGuard<'_, Readiness> {
+        let readiness = self.readiness.lock();
+        readiness.unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn explain(&self, why: NotReady) -> Vec<String> {
+        match why {
+            NotReady::Stopping => vec!["the process is stopping".to_owned()],
+            NotReady::NoSource => vec!["this host holds no address of bind_source".to_owned()],
+            NotReady::NoTable => {
+                let mut raft = self.raft();
+                raft.healthchecks = None; // clients are served without it
+                let mut reasons = vec!["the stick table of this node answers no client".to_owned()];
+                reasons.extend(cluster_health::reasons(&raft));
+                reasons
+            }
+            NotReady::Better(node, groups) => {
+                let generation = self.sources.proxy.generation();
+                let host = hosts_by_id(&generation.config.peers).remove(&node);
+                let node = host.unwrap_or_else(|| node.to_string());
+                let line = |id| {
+                    let title = generation.groups.get(id).map(Group::title);
+                    let title = title.unwrap_or_else(|| format!("group {id}"));
+                    format!("this node cannot reach {title}, but node {node} can")
+                };
+                limited(groups, line, "groups cannot be reached")
+            }
+        }
+    }
+}

@@ -1,0 +1,178 @@
+//! `/api/v1/ready`: which nodes should get the traffic.
+
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use rustix::process::Signal;
+
+use crate::support::cluster::{ClusterConfig, TestCluster, api};
+use crate::support::stopped_thread::StoppedThread;
+use crate::support::{eventually, process};
+
+const ALL: [usize; 3] = [1, 2, 3];
+const CHECK: &str = "interval = 0.3\ntimeout = 0.25\nfall = 2\nrise = 1";
+/// Longer than a node with [`CHECK`] needs to leave the traffic to another.
+const A_WHILE: Duration = Duration::from_secs(6);
+
+/// Three groups with [`CHECK`], and a fourth whose check only watches.
+fn start(nodes: &[usize], no_quorum: &str) -> TestCluster {
+    let config = ClusterConfig::new(nodes, 4).with(|settings| {
+        (0..3)
+            .fold(settings, |settings, group| settings.check(group, CHECK))
+            .check(3, &format!("{CHECK}\nfall_action = \"Up\""))
+            .set("no_quorum", no_quorum)
+            .set("no_quorum_after", 2)
+            .set("shutdown_grace", 600)
+    });
+    let cluster = TestCluster::started_with(config, nodes.len());
+    wait_ready(&cluster, nodes);
+    cluster
+}
+
+fn is_ready(cluster: &TestCluster, node: usize) -> bool {
+    let answer = api::get(cluster.node(node).host(), node, "/api/v1/ready");
+    matches!(answer, Some((200, _)))
+}
+
+fn ready_nodes(cluster: &TestCluster) -> Vec<usize> {
+    let running = cluster.running_nodes().into_iter();
+    running.filter(|&node| is_ready(cluster, node)).collect()
+}
+
+fn wait_ready(cluster: &TestCluster, nodes: &[usize]) {
+    eventually(&format!("exactly the nodes {nodes:?} are ready"), || {
+        ready_nodes(cluster) == nodes
+    });
+}
+
+#[track_caller]
+fn assert_stay_ready(cluster: &TestCluster, nodes: &[usize], time: Duration) {
+    let begin = Instant::now();
+    while begin.elapsed() < time {
+        assert_eq!(ready_nodes(cluster), nodes, "after {:?}", begin.elapsed());
+        std::thread::sleep(Duration::from_millis(50));
+    }
+}
+
+#[test]
+#[ignore = "takes long, needs root"]
+fn only_a_node_that_misses_more_servers_than_another_is_not_ready() {
+    let cluster = start(&ALL, "refuse");
+    for (node, group) in [(1, 0), (2, 1), (3, 2), (1, 3)] {
+        cluster.network.cut_from_server(node, group);
+    }
+    assert_stay_ready(&cluster, &ALL, A_WHILE);
+    assert!(ALL.iter().all(|&node| !cluster.node(node).is_healthy()));
+
+    cluster.network.heal_to_server(1, 0);
+    wait_ready(&cluster, &[1]);
+    assert!(
+        cluster.node(1).is_healthy(),
+        "its failing check only watches"
+    );
+    let (_, body) = api::get(cluster.node(2).host(), 2, "/api/v1/ready").unwrap();
+    let reason = "this node cannot reach group 1, but node 10.77.0.1 can";
+    assert_eq!(body["reasons"][0], reason);
+
+    // Most nodes miss group 1 now, so it is out for all.
+    cluster.network.cut_from_server(3, 1);
+    wait_ready(&cluster, &[1, 2]);
+}
+
+#[test]
+#[ignore = "takes long, needs root"]
+fn the_traffic_is_left_to_a_node_that_upgrades_but_not_to_one_that_is_paused_or_stops() {
+    let mut cluster = start(&ALL, "refuse");
+    cluster.network.cut_from_server(1, 0);
+    cluster.network.cut_from_server(2, 1);
+    wait_ready(&cluster, &[3]);
+    for node in [1, 3] {
+        cluster.node_mut(node).upgrade();
+        assert_stay_ready(&cluster, &[3], Duration::from_secs(1));
+    }
+    cluster.node(3).pause();
+    eventually("node 1 is ready", || is_ready(&cluster, 1));
+    cluster.node(3).resume();
+    wait_ready(&cluster, &[3]);
+
+    let _open = cluster.open(0, 3);
+    cluster.node(3).process().signal(Signal::TERM);
+    wait_ready(&cluster, &[1, 2]);
+    cluster.node_mut(3).assert_alive();
+    cluster.kill(&[3]);
+}
+
+#[test]
+#[ignore = "takes long, needs root"]
+fn the_traffic_is_not_left_to_a_node_that_could_not_take_its_offer_back() {
+    let cluster = start(&[1, 2], "refuse");
+    let (_, raft) = api::get(cluster.node(1).host(), 1, "/api/v1/raft").unwrap();
+    let first_leads = raft["healthchecks"]["role"] == "leader";
+    let (leader, follower) = if first_leads { (1, 2) } else { (2, 1) };
+    cluster.network.cut_from_server(leader, 0);
+    wait_ready(&cluster, &[follower]);
+    let rules = "add table ip cut; add chain ip cut in { type filter hook input priority 0; }; \
+                 add rule ip cut in tcp dport 2343 drop";
+    let nft = move || Command::new("nft").arg(rules).status().unwrap();
+    assert!(cluster.node(leader).host().run(nft).success());
+    wait_ready(&cluster, &[1, 2]);
+}
+
+#[test]
+#[ignore = "takes long, needs root"]
+fn with_assign_the_last_node_stays_ready_until_it_restarts() {
+    let mut cluster = start(&[1, 2], "assign");
+    cluster.kill(&[2]);
+    assert_stay_ready(&cluster, &[1], Duration::from_secs(8));
+    assert!(!cluster.node(1).is_healthy());
+    cluster.group_of(0, 1);
+
+    cluster.kill(&[1]);
+    let config = cluster.config.clone();
+    cluster.node_mut(1).launch(&config);
+    cluster.node_mut(1).wait_ready();
+    assert_stay_ready(&cluster, &[], Duration::from_secs(1));
+    cluster.start(&[2]);
+    wait_ready(&cluster, &[1, 2]);
+}
+
+#[test]
+#[ignore = "takes long, needs root"]
+fn with_refuse_a_node_is_ready_during_an_election_but_not_without_a_majority() {
+    let mut cluster = start(&ALL, "refuse");
+    cluster.kill(&[cluster.leader()]);
+    assert_stay_ready(&cluster, &cluster.running_nodes(), Duration::from_secs(3));
+    cluster.kill(&[cluster.leader()]);
+    wait_ready(&cluster, &[]);
+}
+
+#[test]
+#[ignore = "takes long, needs root"]
+fn a_rejected_node_is_not_ready() {
+    let mut cluster = start(&ALL, "assign");
+    let other = cluster
+        .config
+        .clone()
+        .set("accept_proxy_from", vec!["192.0.2.1"]);
+    cluster.reload(&other, &[3]);
+    wait_ready(&cluster, &[1, 2]);
+}
+
+#[test]
+#[ignore = "takes long, needs root"]
+fn nodes_stay_ready_while_all_disks_hang_but_not_one_whose_disk_hangs_alone() {
+    let cluster = start(&ALL, "refuse");
+    let hang = |node| -> Vec<StoppedThread> {
+        let threads = process::threads(cluster.node(node).process().pid()).into_iter();
+        let writers = threads.filter(|(_, name)| name.starts_with("raft log"));
+        writers
+            .map(|(id, _)| StoppedThread::stop(id).unwrap())
+            .collect()
+    };
+    let [first, second, _third] = ALL.map(hang);
+    let _waiting = cluster.connect(0, 1);
+    assert_stay_ready(&cluster, &ALL, Duration::from_secs(10));
+    assert!(ALL.iter().all(|&node| !cluster.node(node).is_healthy()));
+    drop((first, second));
+    wait_ready(&cluster, &[1, 2]);
+}
