@@ -54,7 +54,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "the stick table of {{ $labels.instance }} is nearly full: {{ printf \"%.0f\" $value }} entries"
+          summary: "the stick table of {{ $labels.instance }} is nearly full: {{ printf \"%.0f\" $value }} sticks"
           description: "At stick_table_max_entries new clients take the place of others, or are refused (stick_table_full)."
 
       - alert: TcpffeeReloadRefused
@@ -71,7 +71,7 @@ groups:
           severity: critical
         annotations:
           summary: "{{ $labels.instance }} cannot save its stick table"
-          description: "A crash now would lose entries. The log and /api/v1/ give the error."
+          description: "A crash now would lose sticks. The log and /api/v1/ give the error."
 
       - alert: TcpffeeAcceptPauses
         expr: increase(tcpffee_accept_pauses_total[5m]) > 0

@@ -8,7 +8,7 @@ use super::api::stick_table::StickSelection;
 use crate::control::{Response, ResponseKind, StatusSource, SticksQuery};
 use crate::stick_table::{AddressFilter, Cursor};
 
-/// Stick entries in one response.
+/// Sticks in one response.
 const STICKS_PER_PAGE: usize = 1_000;
 /// Groups that are read at once.
 const GROUPS_PER_PAGE: usize = 100;

@@ -1,5 +1,5 @@
 //! `node` of `/api/v1/raft`: how this node serves clients in the cluster, and what the cluster has
-//! agreed on besides the stick entries.
+//! agreed on besides the sticks.
 
 use std::time::Duration;
 
@@ -39,9 +39,9 @@ pub struct ClusterNode {
     pub operations_waiting: u64,
     /// Proposed batches of operations without an answer yet.
     pub batches_out: u64,
-    /// Keys for which this node has newer information than its stick table.
+    /// Sticks for which this node has newer information than its stick table.
     pub records: u64,
-    /// Memory for old versions of changed entries, which a snapshot in progress still needs.
+    /// Memory for old versions of changed sticks, which a snapshot in progress still needs.
     pub snapshot_held_bytes: u64,
     /// Counters since the start.
     pub counts: NodeCounts,
@@ -69,29 +69,29 @@ pub struct Latency {
     pub histogram: Histogram,
 }
 
-/// What the cluster has agreed on, besides the stick entries.
+/// What the cluster has agreed on, besides the sticks.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 #[cfg_attr(test, derive(ToSchema), schema(as = Agreed))]
 pub struct AgreedState {
     /// The log index of the last change.
     pub index: u64,
-    /// How long an entry is kept after its last activity; 0 before a node has set it.
+    /// How long a stick is kept after its last activity; 0 before a node has set it.
     pub expiration_seconds: f64,
-    /// Most entries; 0 before a node has set it.
+    /// Most sticks; 0 before a node has set it.
     pub max_entries: u64,
-    /// What happens to a new key if the table is full: `refuse` or `evict`.
+    /// What happens to a new client if the table is full: `refuse` or `evict`.
     pub full: String,
     /// Number of groups.
     pub groups_total: u64,
-    /// Number of groups that take new keys.
+    /// Number of groups that take new clients.
     pub groups_taking_new: u64,
-    /// The groups by id. Of more than 200, those that take no new keys come first.
+    /// The groups by id. Of more than 200, those that take no new clients come first.
     pub groups: Vec<AgreedGroup>,
     /// How many further groups there are.
     pub groups_left_out: u64,
     /// The nodes that have reported their configuration.
     pub members: Vec<AgreedMember>,
-    /// Changes that all nodes must know before the keys concerned get a new group.
+    /// Changes that all nodes must know before the clients concerned get a new group.
     pub fences: u64,
 }
 
@@ -103,11 +103,11 @@ pub struct AgreedGroup {
     pub id: u32,
     /// Which clients it serves: all (`Up`), known ones (`Draining`) or none (`Disabled`).
     pub status: Status,
-    /// Whether it takes new keys: it is Up, and all present nodes have it in their configuration.
+    /// Whether it takes new clients: it is Up, and all present nodes have it in their configuration.
     pub takes_new: bool,
-    /// Its share of new keys, compared to other groups.
+    /// Its share of new clients, compared to other groups.
     pub weight: u32,
-    /// Whether it gets new keys only if no other group is Up.
+    /// Whether it gets new clients only if no other group is Up.
     pub backup: bool,
     /// Why it has this status; empty if it is Up.
     pub reason: String,
@@ -125,7 +125,7 @@ pub struct AgreedMember {
     pub boot: String,
     /// Whether its reports count for the status of groups.
     pub present: bool,
-    /// Whether it may keep entries for its open connections.
+    /// Whether it may keep sticks for its open connections.
     pub has_session: bool,
     /// The log index at which its session last ended; null if it never did.
     pub session_ended_at: Option<u64>,

@@ -24,9 +24,9 @@ use crate::stats::spec::document::{Busy, Refused};
 const TARGETS_PER_PAGE: usize = 8_192;
 /// Most targets that are listed of one group.
 const MAX_TARGETS: usize = 1_000;
-/// How long the result of a search for the last stick entries is used.
+/// How long the result of a search for the last sticks is used.
 const EXPIRIES_LIFETIME: Duration = Duration::from_secs(1);
-/// Most slots of the stick table that such a search reads. In a larger table the last entry is assumed
+/// Most slots of the stick table that such a search reads. In a larger table the last stick is assumed
 /// to be new.
 const MAX_SEARCHED_SLOTS: usize = 4 << 20;
 
@@ -89,17 +89,17 @@ pub struct Group {
     pub status: Status,
     /// Why it has this status; empty if it is Up.
     pub reason: String,
-    /// Its share of new keys, compared to other groups.
+    /// Its share of new clients, compared to other groups.
     pub weight: u32,
-    /// How long its share of new keys still grows (`slow_start`); null once it has its full share.
+    /// How long its share of new clients still grows (`slow_start`); null once it has its full share.
     pub slow_start_seconds_left: Option<f64>,
-    /// Whether it gets new keys only if no other group is Up.
+    /// Whether it gets new clients only if no other group is Up.
     pub backup: bool,
     /// Its targets by listened port, at most 1,000.
     pub targets: Vec<Target>,
     /// How many further targets there are.
     pub targets_left_out: u64,
-    /// Stick entries of this group.
+    /// Sticks of this group.
     pub sticks: u64,
     /// Open connections.
     pub connections: u64,
@@ -118,14 +118,14 @@ pub struct Group {
     pub bytes_out: u64,
     /// Its ended connections by reason; only reasons that occurred.
     pub ended: BTreeMap<String, u64>,
-    /// Whether it is out of service with no entries and connections left: its server may be switched
+    /// Whether it is out of service with no sticks and connections left: its server may be switched
     /// off.
     pub drained: bool,
     /// How far it has drained; null unless it is Draining.
     pub draining: Option<Draining>,
     /// Its health checks.
     pub healthchecks: Vec<Check>,
-    /// Seconds until it has its full share of new keys: 0 from then on; null without `slow_start`.
+    /// Seconds until it has its full share of new clients: 0 from then on; null without `slow_start`.
     #[serde(skip)]
     pub slow_start_seconds: Option<u64>,
     /// Failed connects by distinct target. Only filled for metrics.
@@ -142,7 +142,7 @@ pub struct Group {
 pub struct Draining {
     /// Seconds since it began to drain.
     pub for_seconds: f64,
-    /// Stick entries that are left.
+    /// Sticks that are left.
     pub sticks: u64,
     /// Connections that are left.
     pub connections: u64,
@@ -304,7 +304,7 @@ impl Statistics {
         })
     }
 
-    /// When the last stick entry of a group without connections expires. The table is searched at most
+    /// When the last stick of a group without connections expires. The table is searched at most
     /// once a second, for all such groups at once. The age of the result is not subtracted: a client
     /// may have come back meanwhile, and the API says "at most".
     fn last_stick_expiry(&self, id: GroupId, generation: &Generation) -> Duration {
@@ -328,7 +328,7 @@ impl Statistics {
     }
 }
 
-/// When the last stick entries of Draining groups expire, and when that was found out.
+/// When the last sticks of Draining groups expire, and when that was found out.
 #[derive(Default)]
 pub(super) struct LastStickExpiries(Option<(Instant, BTreeMap<GroupId, Duration>)>);
 

@@ -229,14 +229,14 @@ fn table_limit(entries: u64, most: u64) -> Option<String> {
     }
     if entries >= most {
         return Some(format!(
-            "the stick table is full ({most} entries): new clients are refused or replace others \
+            "the stick table is full ({most} sticks): new clients are refused or replace others \
              (stick_table_full); raise stick_table_max_entries"
         ));
     }
     let is_nearly_full = entries.saturating_mul(100) >= most.saturating_mul(NEARLY_FULL_PERCENT);
     is_nearly_full.then(|| {
         format!(
-            "the stick table is nearly full: {entries} of {most} entries; raise \
+            "the stick table is nearly full: {entries} of {most} sticks; raise \
              stick_table_max_entries"
         )
     })

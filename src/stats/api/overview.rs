@@ -132,24 +132,24 @@ pub struct Udp {
 #[derive(Clone, Debug, PartialEq, Serialize)]
 #[cfg_attr(test, derive(ToSchema))]
 pub struct Sticks {
-    /// Entries, including expired ones that are not removed yet.
+    /// Sticks, including expired ones that are not removed yet.
     pub entries: u64,
-    /// Most entries (`stick_table_max_entries`).
+    /// Most sticks (`stick_table_max_entries`).
     pub max_entries: u64,
-    /// How long an entry is kept after its last activity (`expiration`).
+    /// How long a stick is kept after its last activity (`expiration`).
     pub expiration_seconds: f64,
-    /// Keys without a valid entry that were assigned to a group.
+    /// Clients without a valid stick that were assigned to a group.
     pub assignments: u64,
-    /// Connections whose key had a valid entry.
+    /// Connections whose client had a valid stick.
     pub hits: u64,
-    /// Valid entries moved to another group because theirs was Disabled, removed or unreachable.
+    /// Valid sticks moved to another group because theirs was Disabled, removed or unreachable.
     pub reassignments: u64,
-    /// New entries moved to another group because the first one was full, could not be connected, or
+    /// New sticks moved to another group because the first one was full, could not be connected, or
     /// cannot serve this client (`transparent`).
     pub moves: u64,
-    /// Expired entries.
+    /// Expired sticks.
     pub expiries: u64,
-    /// Entries removed from a full table to make room for a new key.
+    /// Sticks removed from a full table to make room for a new client.
     pub evictions: u64,
     /// Connections that got no group.
     pub refusals: u64,

@@ -55,7 +55,7 @@ pub struct Peer {
     pub conflict: Option<String>,
     /// Whether its reports count for the status of groups: it has sent one and was not silent for long.
     pub present: bool,
-    /// Whether it may keep entries of the stick table for its open connections.
+    /// Whether it may keep sticks for its open connections.
     pub has_session: bool,
     /// The node in the Raft group of the stick table.
     pub stick_table: Member,

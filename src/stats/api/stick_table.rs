@@ -23,19 +23,19 @@ const SLOTS_PER_PAGE: usize = 131_072;
 
 /// The stick table
 ///
-/// Which key belongs to which group, in pages: pass `next` of a page as `after` of the following one.
-/// While entries come and go, an entry that stays is listed exactly once. With `group` or `ip`, a page
+/// Which client belongs to which group, in pages: pass `next` of a page as `after` of the following one.
+/// While sticks come and go, a stick that stays is listed exactly once. With `group` or `ip`, a page
 /// may be short or empty although more follow.
 #[cfg_attr(test, utoipa::path(get, path = "/api/v1/stick_table", tag = "stick table",
     params(
         ("limit" = Option<u32>, Query, minimum = 1, maximum = 1000,
-            description = "Most entries on the page; 100 by default. Long slices make a page shorter."),
+            description = "Most sticks on the page; 100 by default. Long slices make a page shorter."),
         ("after" = Option<String>, Query, pattern = "^[0-9]{1,19}$",
             description = "`next` of the previous page"),
         ("group" = Option<u64>, Query, minimum = 0, maximum = 4294967295_u64,
-            description = "Only entries of this group"),
+            description = "Only sticks of this group"),
         ("ip" = Option<String>, Query, example = "192.0.2.77",
-            description = "Only entries of this address or network (`192.0.2.0/24`)"),
+            description = "Only sticks of this address or network (`192.0.2.0/24`)"),
     ),
     responses((status = 200, description = "A page of the table", body = StickPage), Refused, Busy)))]
 pub fn stick_table(request: &Request<'_>) -> Result<Response, Response> {
@@ -52,13 +52,13 @@ pub fn stick_table(request: &Request<'_>) -> Result<Response, Response> {
     Ok(Response::json(&request.statistics.sticks_page(&selection)))
 }
 
-/// One entry of the stick table
+/// One stick
 #[cfg_attr(test, utoipa::path(get, path = "/api/v1/stick_table/{key}", tag = "stick table",
     params(("key" = String, Path, example = "192.0.2.77",
         description = "The key as in `Stick.key`, percent-encoded: an address, or an address, a slash and a slice")),
     responses(
-        (status = 200, description = "The entry", body = Stick),
-        (status = 404, description = "The key has no entry",
+        (status = 200, description = "The stick", body = Stick),
+        (status = 404, description = "The key has no stick",
             body = Problem, content_type = "application/problem+json"),
         Refused, Busy)))]
 pub fn stick(request: &Request<'_>) -> Result<Response, Response> {
@@ -68,7 +68,7 @@ pub fn stick(request: &Request<'_>) -> Result<Response, Response> {
     match request.statistics.stick(key) {
         Some(stick) => Ok(Response::json(&stick)),
         None => {
-            let detail = format!("{} has no entry", quoted(request.path_parameter));
+            let detail = format!("{} has no stick", quoted(request.path_parameter));
             Err(Response::problem(404, detail))
         }
     }
@@ -78,15 +78,15 @@ pub fn stick(request: &Request<'_>) -> Result<Response, Response> {
 #[derive(Clone, Debug, PartialEq, Serialize)]
 #[cfg_attr(test, derive(ToSchema))]
 pub struct StickPage {
-    /// The entries, at most `limit`. A page may be short or empty although more follow.
+    /// The sticks, at most `limit`. A page may be short or empty although more follow.
     pub entries: Vec<Stick>,
-    /// Entries in the whole table.
+    /// Sticks in the whole table.
     pub total: u64,
     /// `after` for the next page; null on the last page.
     pub next: Option<String>,
 }
 
-/// An entry of the stick table.
+/// A stick: a remembered client with its group.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 #[cfg_attr(test, derive(ToSchema))]
 pub struct Stick {
@@ -99,7 +99,7 @@ pub struct Stick {
     pub slice: Option<String>,
     /// The client's group.
     pub group: u32,
-    /// When the entry expires; null while the client has a connection, 0 if it has expired and is not
+    /// When the stick expires; null while the client has a connection, 0 if it has expired and is not
     /// removed yet.
     pub expires_in_seconds: Option<f64>,
     /// The client's open connections; in a cluster, the number of nodes that have some.
@@ -108,16 +108,16 @@ pub struct Stick {
     pub provisional: bool,
 }
 
-/// Which entries a page shows.
+/// Which sticks a page shows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StickSelection {
-    /// Most entries.
+    /// Most sticks.
     pub limit: usize,
     /// Where the page begins; `None` for the first page.
     pub after: Option<Cursor>,
-    /// Only entries of this group.
+    /// Only sticks of this group.
     pub group: Option<u32>,
-    /// Only entries of these addresses.
+    /// Only sticks of these addresses.
     pub address: Option<AddressFilter>,
 }
 
@@ -160,7 +160,7 @@ impl Statistics {
         }
     }
 
-    /// The entry of a key. With `key_ipv6_prefix`, any address of the client's network finds it.
+    /// The stick of a key. With `key_ipv6_prefix`, any address of the client's network finds it.
     pub fn stick(&self, key: Key) -> Option<Stick> {
         let generation = self.sources.proxy.generation();
         let key = key.cut_to(generation.config.key_ipv6_prefix);

@@ -200,12 +200,12 @@ const NODE: &[Metric<ClusterNode>] = &[
     ),
     gauge(
         "tcpffee_cluster_records",
-        "Keys for which this node has newer information than its stick table.",
+        "Sticks for which this node has newer information than its stick table.",
         |node, out| out.value(node.records),
     ),
     gauge(
         "tcpffee_cluster_snapshot_held_bytes",
-        "Memory for old versions of changed entries, which a snapshot in progress still needs.",
+        "Memory for old versions of changed sticks, which a snapshot in progress still needs.",
         |node, out| out.value(node.snapshot_held_bytes),
     ),
     gauge(
@@ -215,12 +215,12 @@ const NODE: &[Metric<ClusterNode>] = &[
     ),
     gauge(
         "tcpffee_cluster_groups_taking_new",
-        "Groups that take new keys.",
+        "Groups that take new clients.",
         |node, out| out.value(node.agreed.groups_taking_new),
     ),
     gauge(
         "tcpffee_cluster_fences",
-        "Changes that all nodes must know before the keys concerned get a new group.",
+        "Changes that all nodes must know before the clients concerned get a new group.",
         |node, out| out.value(node.agreed.fences),
     ),
     counter(
@@ -230,37 +230,37 @@ const NODE: &[Metric<ClusterNode>] = &[
     ),
     counter(
         "tcpffee_cluster_asks_total",
-        "Keys for which this node asked the cluster for a group.",
+        "Clients for which this node asked the cluster for a group.",
         |node, out| out.value(node.counts.asks),
     ),
     counter(
         "tcpffee_cluster_alone_assignments_total",
-        "Keys assigned to a group without a leader (no_quorum).",
+        "Clients assigned to a group without a leader (no_quorum).",
         |node, out| out.value(node.counts.alone),
     ),
     counter(
         "tcpffee_cluster_alone_yielded_total",
-        "Keys assigned without a leader that later got the group that the cluster had chosen.",
+        "Clients assigned without a leader that later got the group that the cluster had chosen.",
         |node, out| out.value(node.counts.yielded),
     ),
     counter(
         "tcpffee_cluster_renewals_total",
-        "Entries renewed after activity, acknowledged by the cluster.",
+        "Sticks renewed after activity, acknowledged by the cluster.",
         |node, out| out.value(node.counts.renewals),
     ),
     counter(
         "tcpffee_cluster_holds_total",
-        "Entries kept for open connections, acknowledged by the cluster.",
+        "Sticks kept for open connections, acknowledged by the cluster.",
         |node, out| out.value(node.counts.holds),
     ),
     counter(
         "tcpffee_cluster_releases_total",
-        "Entries released after the last connection ended, acknowledged by the cluster.",
+        "Sticks released after the last connection ended, acknowledged by the cluster.",
         |node, out| out.value(node.counts.releases),
     ),
     counter(
         "tcpffee_cluster_entries_lost_total",
-        "Entries that the cluster did not have any more when this node reported activity.",
+        "Sticks that the cluster did not have any more when this node reported activity.",
         |node, out| out.value(node.counts.lost),
     ),
     counter(

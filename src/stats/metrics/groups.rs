@@ -28,7 +28,7 @@ const GROUPS: &[Metric<Snapshot>] = &[
     ),
     gauge(
         "tcpffee_group_sticks",
-        "Stick entries of a group.",
+        "Sticks of a group.",
         |node, out| by_group(node, out, |group| Some(group.sticks)),
     ),
     gauge(
@@ -53,7 +53,7 @@ const GROUPS: &[Metric<Snapshot>] = &[
     ),
     gauge(
         "tcpffee_group_slow_start_seconds",
-        "Seconds until a group has its full share of new keys; only with slow_start.",
+        "Seconds until a group has its full share of new clients; only with slow_start.",
         |node, out| by_group(node, out, |group| group.slow_start_seconds),
     ),
     counter(

@@ -138,42 +138,42 @@ pub const METRICS: &[Metric<Snapshot>] = &[
     ),
     gauge(
         "tcpffee_stick_entries",
-        "Entries of the stick table, including expired ones that are not removed yet.",
+        "Sticks, including expired ones that are not removed yet.",
         |node, out| out.value(node.overview.sticks.entries),
     ),
     gauge(
         "tcpffee_stick_max_entries",
-        "Most entries of the stick table (stick_table_max_entries).",
+        "Most sticks (stick_table_max_entries).",
         |node, out| out.value(node.overview.sticks.max_entries),
     ),
     counter(
         "tcpffee_stick_assignments_total",
-        "Keys without a valid entry that were assigned to a group.",
+        "Clients without a valid stick that were assigned to a group.",
         |node, out| out.value(node.overview.sticks.assignments),
     ),
     counter(
         "tcpffee_stick_hits_total",
-        "Connections whose key had a valid entry.",
+        "Connections whose client had a valid stick.",
         |node, out| out.value(node.overview.sticks.hits),
     ),
     counter(
         "tcpffee_stick_reassignments_total",
-        "Valid entries moved to another group because theirs was Disabled, removed or unreachable.",
+        "Valid sticks moved to another group because theirs was Disabled, removed or unreachable.",
         |node, out| out.value(node.overview.sticks.reassignments),
     ),
     counter(
         "tcpffee_stick_moves_total",
-        "New entries moved to another group because the first one was full, could not be connected, or cannot serve the client (transparent).",
+        "New sticks moved to another group because the first one was full, could not be connected, or cannot serve the client (transparent).",
         |node, out| out.value(node.overview.sticks.moves),
     ),
     counter(
         "tcpffee_stick_expiries_total",
-        "Expired entries.",
+        "Expired sticks.",
         |node, out| out.value(node.overview.sticks.expiries),
     ),
     counter(
         "tcpffee_stick_evictions_total",
-        "Entries removed from a full stick table to make room for a new key.",
+        "Sticks removed from a full stick table to make room for a new client.",
         |node, out| out.value(node.overview.sticks.evictions),
     ),
     counter(

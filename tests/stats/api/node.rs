@@ -136,7 +136,7 @@ fn health_has_the_reasons_why_the_node_must_not_get_traffic() {
         body["warnings"][0]
             .as_str()
             .unwrap()
-            .contains("is full (10 entries)"),
+            .contains("is full (10 sticks)"),
         "{body}"
     );
     assert_eq!(status, 200);

@@ -91,7 +91,7 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning, instance: a }
             exp_annotations:
-              summary: "the stick table of a is nearly full: 95 entries"
+              summary: "the stick table of a is nearly full: 95 sticks"
               description: "At stick_table_max_entries new clients take the place of others, or are refused (stick_table_full)."
   - interval: 1m
     input_series:
@@ -122,7 +122,7 @@ tests:
           - exp_labels: { severity: critical, instance: a, outcome: failed }
             exp_annotations:
               summary: "a cannot save its stick table"
-              description: "A crash now would lose entries. The log and /api/v1/ give the error."
+              description: "A crash now would lose sticks. The log and /api/v1/ give the error."
   - interval: 1m
     input_series:
       - series: 'tcpffee_accept_pauses_total{instance="a"}'

@@ -51,9 +51,9 @@ counters! {
     asks,
     /// Connections refused, for whatever reason.
     refusals,
-    /// Keys assigned without a leader.
+    /// Clients assigned without a leader.
     alone,
-    /// Keys assigned without a leader that later got the group that the cluster had chosen.
+    /// Clients assigned without a leader that later got the group that the cluster had chosen.
     yielded,
     /// Renewals acknowledged by the log.
     renewals,
@@ -61,7 +61,7 @@ counters! {
     holds,
     /// Releases acknowledged by the log.
     releases,
-    /// Reports about entries that the log did not have any more.
+    /// Reports about sticks that the log did not have any more.
     lost,
     /// Batches proposed.
     batches,
@@ -128,9 +128,9 @@ pub struct NodeStats {
     pub operations_waiting: u64,
     /// Batches without an answer.
     pub batches_out: u64,
-    /// Keys about which it knows more than its replica.
+    /// Clients about which it knows more than its replica.
     pub records: u64,
-    /// Memory for entries that have changed since a snapshot began that is still being read.
+    /// Memory for sticks that have changed since a snapshot began that is still being read.
     pub snapshot_held_bytes: u64,
     /// Counts since the start.
     pub counts: NodeCounts,
