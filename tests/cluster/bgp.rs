@@ -37,6 +37,6 @@ fn the_route_stays_while_all_groups_drain_and_goes_when_the_node_refuses_clients
     assert!(!holds_within(Duration::from_secs(4), || !has_route()));
     cluster.cut_off(&[1]);
     eventually("the route is withdrawn", || !has_route());
-    cluster.heal();
+    cluster.network.heal_all();
     eventually("the route is back", has_route);
 }
