@@ -133,12 +133,17 @@ fn the_virtual_ip_leaves_a_killed_node_and_clients_keep_their_servers() {
 
 #[test]
 #[ignore = "takes long, needs root"]
-fn an_unhealthy_node_does_not_keep_the_virtual_ip() {
+fn the_virtual_ip_stays_while_all_groups_drain_and_leaves_a_node_that_refuses_clients() {
     let mut cluster = cluster();
     cluster.start(&ALL);
     let keepalived = start_keepalived(&cluster);
     let first = wait_holder(&cluster, &[]);
     let before = servers(&cluster);
+
+    (0..3).for_each(|group| cluster.drain(group, true));
+    assert!(!holds_within(A_WHILE, || holders(&cluster) != [first]));
+    assert_eq!(servers(&cluster), before);
+    (0..3).for_each(|group| cluster.drain(group, false));
 
     // The process runs and can be reached, but has no leader.
     cluster.cut_off(&[first]);
@@ -152,7 +157,7 @@ fn an_unhealthy_node_does_not_keep_the_virtual_ip() {
     cluster.heal();
     assert_eq!(wait_holder(&cluster, &[]), second);
 
-    // Without a majority no node is healthy.
+    // Without a majority all nodes refuse clients.
     let others: Vec<usize> = ALL.into_iter().filter(|node| *node != second).collect();
     cluster.kill(&others);
     eventually("no node has the address", || holders(&cluster).is_empty());

@@ -26,11 +26,9 @@ const GROUPS: &[Metric<Snapshot>] = &[
             }
         },
     ),
-    gauge(
-        "tcpffee_group_sticks",
-        "Sticks of a group.",
-        |node, out| by_group(node, out, |group| Some(group.sticks)),
-    ),
+    gauge("tcpffee_group_sticks", "Sticks of a group.", |node, out| {
+        by_group(node, out, |group| Some(group.sticks))
+    }),
     gauge(
         "tcpffee_group_connections",
         "Open connections of a group.",
