@@ -13,20 +13,20 @@ use crate::config::StateDir;
 use crate::control::{Command, SticksQuery};
 use crate::stick_table::AddressFilter;
 
-/// Which entries to print, and how.
+/// Which sticks to print, and how.
 #[derive(Clone, Debug, PartialEq, Eq, clap::Args)]
 pub struct SticksFilter {
-    /// Only entries of this group
+    /// Only sticks of this group
     #[arg(long, value_name = "GROUP", value_hint = clap::ValueHint::Other)]
     pub group: Option<String>,
-    /// Only entries of this address or network
+    /// Only sticks of this address or network
     #[arg(long, value_name = "ADDRESS[/BITS]", value_parser = address_or_network,
           value_hint = clap::ValueHint::Other)]
     pub ip: Option<String>,
     /// Print one JSON object per line, with the fields of /api/v1/stick_table
     #[arg(long)]
     pub json: bool,
-    /// Print at most this many entries
+    /// Print at most this many sticks
     #[arg(long, value_name = "N", value_hint = clap::ValueHint::Other)]
     pub limit: Option<u64>,
 }
@@ -38,7 +38,7 @@ fn address_or_network(text: &str) -> Result<String, String> {
     }
 }
 
-/// Prints the entries page by page, so that neither process holds the whole table.
+/// Prints the sticks page by page, so that neither process holds the whole table.
 pub fn sticks(state: &StateDir, filter: SticksFilter) -> ExitCode {
     match print_entries(&RunningProcess::new(state), filter) {
         Ok(()) => Exit::Done.into(),
@@ -79,7 +79,7 @@ fn print_entries(process: &RunningProcess, filter: SticksFilter) -> Result<(), F
             return Ok(()); // nobody reads it any more (`| head`)
         }
         if is_cut || (left == 0 && page.next.is_some()) {
-            print_error("there may be more entries than --limit allows");
+            print_error("there may be more sticks than --limit allows");
             return Ok(());
         }
         if page.next.is_none() {

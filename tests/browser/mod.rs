@@ -94,11 +94,11 @@ fn the_dashboard_shows_what_is_left_of_a_draining_group_and_no_negative_rates() 
     };
     assert_eq!(
         sentence(3, 1, "41.3"),
-        "3 clients, 1 connection left, drained in at most 42 s"
+        "3 sticks, 1 connection left, drained in at most 42 s"
     );
     assert_eq!(
         sentence(1, 2, "null"),
-        "1 client, 2 connections left, no time limit while connections stay open"
+        "1 stick, 2 connections left, no time limit while connections stay open"
     );
     assert_eq!(sentence(0, 0, "0"), "nothing left");
     let rates = browser.evaluate(
@@ -198,7 +198,7 @@ fn a_search_finds_a_client_and_shows_markup_as_text() {
     browser.evaluate("document.getElementById('search-ip').focus()");
     browser.type_text(&wanted.to_string());
     browser.press_enter();
-    browser.wait_text("#search-state", &format!("1 key of {wanted}"));
+    browser.wait_text("#search-state", &format!("1 stick of {wanted}"));
     let key = browser.text("#search-rows td");
     assert_eq!(key, format!("{wanted}/{}", String::from_utf8_lossy(markup)));
     browser.wait_text("#search-rows", "held by a connection");
@@ -308,7 +308,7 @@ fn the_nodes_of_a_cluster_are_shown_with_their_state() {
     );
     browser.wait_text(
         "#cluster-serving",
-        "This node has a lease; commits take 2 ms, p99 20 ms; 2 of 3 groups take new clients; 4 keys \
+        "This node has a lease; commits take 2 ms, p99 20 ms; 2 of 3 groups take new clients; 4 sticks \
          assigned without a leader, 1 corrected later",
     );
     browser.wait_text(

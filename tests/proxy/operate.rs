@@ -487,7 +487,7 @@ fn sticks_shows_ten_thousand_entries_each_once() {
         2_502,
         "a head, and a word about the rest"
     );
-    assert!(limited.contains("there may be more entries than --limit allows"));
+    assert!(limited.contains("there may be more sticks than --limit allows"));
     let of = |group: &str| keys(&done(&proxy, &["sticks", "--json", "--group", group]));
     let (alder, birch) = (of("alder"), of("1"));
     assert_eq!(alder.len() + birch.len(), expected.len());
@@ -539,11 +539,11 @@ fn status_shows_the_node_and_its_groups_and_exits_by_its_health() {
     assert!(text.contains("connections  1 of "), "{text}");
     let birch = text
         .lines()
-        .find(|line| line.contains("birch") && line.contains("client"))
+        .find(|line| line.contains("birch") && line.contains("stick"))
         .unwrap();
     assert!(birch.contains("Draining"), "{birch}");
     assert!(
-        birch.ends_with("drained by an operator (tcpffee drain); 1 client, 1 connection left"),
+        birch.ends_with("drained by an operator (tcpffee drain); 1 stick, 1 connection left"),
         "{birch}"
     );
     let whole = &objects(&done(&proxy, &["status", "--json"]))[0];

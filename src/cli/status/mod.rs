@@ -315,7 +315,7 @@ impl Group {
             };
             parts.push(format!(
                 "{}, {} left{end}",
-                counted(self.sticks, "client"),
+                counted(self.sticks, "stick"),
                 counted(self.connections, "connection"),
             ));
         }
@@ -404,7 +404,7 @@ mod tests {
              \n\
              GROUP  NAME         STATUS    STICKS  CONNECTIONS  REASON\n    \
                  0  alder        Up             2            2  3 connections waiting for one of its 2 places\n   \
-                12  b\\u{1b}irch  Draining       3            1  drain = true; 3 clients, 1 connection left, drained in at most 42 s\n   \
+                12  b\\u{1b}irch  Draining       3            1  drain = true; 3 sticks, 1 connection left, drained in at most 42 s\n   \
                 13               Disabled       0            0  disabled = true; drained"
         );
     }

@@ -51,7 +51,7 @@ function servingSentence({ has_lease: hasLease, stated, counts, commit_latency: 
   }
   words.push(`${count(agreed.groups_taking_new)} of ${counted(agreed.groups_total, "group")} take new clients`);
   if (counts.alone > 0) {
-    words.push(`${counted(counts.alone, "key")} assigned without a leader, ${count(counts.yielded)} corrected later`);
+    words.push(`${counted(counts.alone, "stick")} assigned without a leader, ${count(counts.yielded)} corrected later`);
   }
   return `This node ${words.join("; ")}`;
 }

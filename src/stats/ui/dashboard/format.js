@@ -5,7 +5,7 @@ const grouped = new Intl.NumberFormat("en", { maximumFractionDigits: 0 });
 /** A count in full: 12,345. */
 export const count = (value) => grouped.format(value);
 
-/** A count with its noun: "1 key", "3 keys". */
+/** A count with its noun: "1 stick", "3 sticks". */
 export function counted(value, noun, plural = `${noun}s`) {
   return `${count(value)} ${value === 1 ? noun : plural}`;
 }
@@ -84,7 +84,7 @@ export function change(value) {
 
 /** What is left of a draining group. */
 export function drainingSentence(draining) {
-  const left = `${counted(draining.sticks, "client")}, ${counted(draining.connections, "connection")} left`;
+  const left = `${counted(draining.sticks, "stick")}, ${counted(draining.connections, "connection")} left`;
   const limit = draining.drained_in_at_most_seconds;
   if (draining.sticks === 0 && draining.connections === 0) {
     return "nothing left";

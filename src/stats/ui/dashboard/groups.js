@@ -59,7 +59,7 @@ function parts(group) {
   const progress = el("p", { class: "progress" });
   const figures = ["sticks", "connections", "in", "out"].map(() => el("dd"));
   const trends = figures.map(() => el("dd", { class: "trend" }));
-  const titles = ["Keys", "Connections", "In", "Out"];
+  const titles = ["Sticks", "Connections", "In", "Out"];
   const list = el("dl", { class: "figures" });
   titles.forEach((title, at) => list.append(el("div", {}, el("dt", {}, title), figures[at], trends[at])));
   const chart = new Chart("Connections");
@@ -112,7 +112,7 @@ function progressOf({ status, draining, drained, sticks, connections }) {
     return "";
   }
   const open = `${counted(connections, "connection")} still open`;
-  return `${open}; ${counted(sticks, "key")} will get another group at the next connection`;
+  return `${open}; ${counted(sticks, "stick")} will get another group at the next connection`;
 }
 
 function showFigures({ figures, trends, ended }, series, group) {

@@ -1,11 +1,11 @@
-// The search for a client's entry in the stick table.
+// The search for a client's stick.
 
 import { RequestError, request } from "./api.js";
 import { byId, el, syncChildren, setText, show } from "./dom.js";
 import { clock, count, counted, duration } from "./format.js";
 
 const PAGE = 50;
-/** Most entries that are shown. The API has all. */
+/** Most sticks that are shown. The API has all. */
 const MAX_SHOWN = 500;
 /** Most pages of one search step. A page may be empty although more follow. */
 const PAGES_AT_ONCE = 20;
@@ -83,7 +83,7 @@ function showFound({ ip, entries, next }) {
   show(byId("search-found"), shown.length > 0);
   const isFull = entries.length >= MAX_SHOWN;
   show(byId("search-more"), next !== null && !isFull);
-  const found = entries.length === 0 ? "No key" : counted(entries.length, "key");
+  const found = entries.length === 0 ? "No stick" : counted(entries.length, "stick");
   const where = ip === "" ? "in the table" : `of ${ip}`;
   const more = next === null ? "" : isFull ? "; more are in the API" : " so far";
   setText(byId("search-state"), `${found} ${where}${more}, as of ${clock(new Date())}`);

@@ -20,7 +20,7 @@ const tiles = {
   connections: tile("Connections"),
   accepted: tile("New connections"),
   traffic: tile("Throughput", 2),
-  sticks: tile("Stick entries"),
+  sticks: tile("Sticks"),
   failures: tile("Failed or refused"),
 };
 
