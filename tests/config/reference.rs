@@ -63,7 +63,7 @@ fn sections() -> impl Iterator<Item = (&'static str, &'static str, &'static [Key
 }
 
 fn values(key: &Key) -> String {
-    format!("{}: {}", key.takes.name(), key.takes.range())
+    format!("{}; {}", key.takes.name(), key.takes.range())
 }
 
 fn default(key: &Key) -> String {

@@ -163,7 +163,7 @@ fn every_variable_is_described_with_its_values_and_default() {
     let names: Vec<&str> = VARIABLES.iter().map(|variable| variable.name).collect();
     assert_eq!(heads(&described), names);
     for (item, variable) in described.iter().zip(VARIABLES) {
-        let rows = format!("Takes {} Default: {}", variable.values, variable.default);
+        let rows = format!("Takes: {} Default: {}", variable.values, variable.default);
         let found = text(&item.body);
         assert!(found.ends_with(&rows.replace('`', "")), "{found}");
     }

@@ -11,9 +11,9 @@ pub fn keys() -> String {
         text += &list(keys.iter().map(|key| {
             let rows = [
                 ("Takes", values(key)),
-                ("Default:", default(key)),
-                ("Change:", key.takes_effect.to_string()),
-                ("Example:", format!("`{} = {}`", key.name(), key.example)),
+                ("Default", default(key)),
+                ("Change", key.takes_effect.to_string()),
+                ("Example", format!("`{} = {}`", key.name(), key.example)),
             ];
             item(&format!("Ic {}", key.pattern), key.about, &rows)
         }));
@@ -25,7 +25,7 @@ pub fn variables() -> String {
     list(VARIABLES.iter().map(|variable| {
         let rows = [
             ("Takes", variable.values.to_owned()),
-            ("Default:", variable.default.to_owned()),
+            ("Default", variable.default.to_owned()),
         ];
         item(&format!("Ev {}", variable.name), variable.about, &rows)
     }))
@@ -44,7 +44,7 @@ fn item(head: &str, about: &str, rows: &[(&str, String)]) -> String {
     let mut text = format!(".It {head}\n{}", prose(about));
     for (at, (name, value)) in rows.iter().enumerate() {
         let gap = if at == 0 { ".Pp" } else { ".br" };
-        text += &format!("{gap}\n\\fI{name}\\fR {}", prose(value));
+        text += &format!("{gap}\n\\fI{name}:\\fR {}", prose(value));
     }
     text
 }
