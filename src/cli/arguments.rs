@@ -91,7 +91,7 @@ pub enum Task {
     Order(Order),
     /// Show health, groups, clients and connections of the running process
     ///
-    /// Exits with 0 if the node may get traffic and with 1 if not, like /api/v1/health. Warnings do not
+    /// Exits with 0 if the node is healthy and with 1 if not, like /api/v1/health. Warnings do not
     /// count.
     #[command(after_help = STATUS_HELP)]
     Status {

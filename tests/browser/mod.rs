@@ -126,10 +126,7 @@ fn the_dashboard_updates_itself_when_a_group_drains() {
     proxy.reload_ok(&fleet.settings.clone().group_set(1, "drain", true));
     browser.wait_text("[data-group=\"1\"] .status", "Draining");
     browser.wait_text("[data-group=\"1\"] .progress", "rain");
-    browser.wait_text(
-        "#verdict-headline",
-        "This node may get traffic, with 1 warning",
-    );
+    browser.wait_text("#verdict-headline", "This node is healthy, with 1 warning");
     let colour = "getComputedStyle(document.querySelector('[data-group=\"1\"] .badge')).color";
     assert_eq!(browser.evaluate(colour), json!("rgb(138, 82, 0)"), "amber");
     // Groups that are not Up come first.

@@ -25,12 +25,12 @@ export function showHealth(health, overview) {
 function judge({ status, reasons, warnings }) {
   if (status !== "ok") {
     const headline = reasons.length > 1
-      ? `This node must not get traffic (${count(reasons.length)} reasons)`
-      : "This node must not get traffic";
+      ? `This node is unhealthy (${count(reasons.length)} reasons)`
+      : "This node is unhealthy";
     return { level: "bad", headline, word: "UNHEALTHY" };
   }
   if (warnings.length > 0) {
-    const headline = `This node may get traffic, with ${counted(warnings.length, "warning")}`;
+    const headline = `This node is healthy, with ${counted(warnings.length, "warning")}`;
     return { level: "warning", headline, word: counted(warnings.length, "warning") };
   }
   return { level: "good", headline: "All is well", word: "ok" };
