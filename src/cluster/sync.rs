@@ -20,6 +20,7 @@ use super::peers::{NodeNames, PeerAddresses};
 use crate::config::GroupId;
 use crate::groups;
 use crate::proxy::{Generation, Statuses, View};
+use crate::stick_table::StickTable;
 use crate::stick_table::replicated::command::{HealthStatus, MemberConfig, MemberGroup};
 use crate::stick_table::replicated::node::{LeaderDuties, Node, RegistrationSync, leader_duties};
 use crate::stick_table::replicated::{Agreed, Listener};
@@ -117,6 +118,8 @@ pub(super) struct SyncState {
     /// The log has the configuration of this process. Everything before that is old: each start goes
     /// through the log again, and must not report it as news.
     has_caught_up: bool,
+    /// The last change, and the last time cut off, after which open connections were reviewed.
+    reviewed: (Index, Option<Millis>),
     addresses_at: Option<Instant>,
     /// While this node leads.
     leading: Option<Leading>,
@@ -138,6 +141,7 @@ impl ClusterSync {
             let agreed = self.node.replica().agreed();
             let status = self.raft.status();
             self.apply(&agreed);
+            self.review_connections(&agreed);
             self.node.set_rejection(rejection(&status));
             self.record_members(&status);
             let wanted = member_config(&self.view.generation());
@@ -187,6 +191,16 @@ impl ClusterSync {
         if is_new && self.state.has_caught_up {
             self.record_differences(agreed);
             self.state.compared = Some(Arc::clone(agreed));
+        }
+    }
+
+    /// Has the workers review their connections, even if all statuses look as before: they may have
+    /// changed and changed back.
+    fn review_connections(&mut self, agreed: &Agreed) {
+        let now = (agreed.index, self.node.cut_off_at());
+        if self.state.reviewed != now && self.node.is_ready() && !self.node.has_lost_quorum() {
+            self.state.reviewed = now;
+            self.statuses.enforce();
         }
     }
 

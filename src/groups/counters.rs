@@ -34,6 +34,9 @@ pub struct GroupCounters {
     draining_since_ms: AtomicU64,
     /// In [`Millis`]; zero: it was Up from the start, or is not Up.
     up_since_ms: AtomicU64,
+    disables: AtomicU32,
+    /// In [`Millis`]; zero: never.
+    reached_at_ms: AtomicU64,
     connections: Box<[CachePadded<AtomicI64>]>,
 }
 
@@ -50,6 +53,8 @@ impl GroupCounters {
             cluster_backup: AtomicBool::new(false),
             draining_since_ms: AtomicU64::new(0),
             up_since_ms: AtomicU64::new(0),
+            disables: AtomicU32::new(0),
+            reached_at_ms: AtomicU64::new(0),
             connections: (0..workers)
                 .map(|_| CachePadded::new(AtomicI64::new(0)))
                 .collect(),
@@ -102,6 +107,24 @@ impl GroupCounters {
             .store(draining_since.unwrap_or_default().0, Ordering::Relaxed);
         self.up_since_ms
             .store(up_since.unwrap_or_default().0, Ordering::Relaxed);
+    }
+
+    /// How often the group has become Disabled, however briefly.
+    pub(crate) fn disables(&self) -> u32 {
+        self.disables.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn note_disabled(&self) {
+        self.disables.fetch_add(1, Ordering::Relaxed);
+    }
+
+    pub(super) fn reached_at(&self) -> Millis {
+        Millis(self.reached_at_ms.load(Ordering::Relaxed))
+    }
+
+    /// The server has accepted a connection although its checks do not reach it.
+    pub(crate) fn note_reached(&self, now: Millis) {
+        self.reached_at_ms.store(now.0, Ordering::Relaxed);
     }
 
     /// Notes a new status.

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Group, Groups, SharedStatus, Status};
+use super::{FirstCheck, Group, Groups, SharedStatus, Status};
 use crate::config::{GroupId, TargetAddr};
 use crate::util::clock::Millis;
 
@@ -15,6 +15,8 @@ pub struct HandedGroup {
     stick_id: GroupId,
     order: Option<Status>,
     health: (Status, String),
+    #[serde(default)]
+    first_check: FirstCheck,
     cluster: (Status, String),
     draining_since: Option<Millis>,
     up_since: Option<Millis>,
@@ -61,6 +63,7 @@ impl Group {
             stick_id: self.stick_id(),
             order: self.status_override.get(),
             health: status(&self.health),
+            first_check: self.health.first_check(),
             cluster: status(&self.counters.cluster_status),
             draining_since: self.counters.draining_since(),
             up_since: self.counters.up_since(),
@@ -73,6 +76,7 @@ impl Group {
         let counters = &self.counters;
         self.status_override.set(handed.order);
         self.health.set(handed.health.0, &handed.health.1);
+        self.health.set_first_check(handed.first_check);
         counters
             .cluster_status
             .set(handed.cluster.0, &handed.cluster.1);

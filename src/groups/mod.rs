@@ -27,6 +27,7 @@ pub use addresses::AddressClaim;
 pub use counters::{GroupCounters, GroupRegistry};
 pub use handover::HandedGroup;
 pub use slots::{MAX_QUEUED, SlotResult, Waiter};
+pub(crate) use status::FirstCheck;
 pub use status::{SharedStatus, Status, StatusOverride, override_reason};
 pub use target::{Target, TargetState};
 
@@ -235,6 +236,18 @@ impl Group {
         self.intended_status()
             .max(self.health.status())
             .max(self.counters.cluster_status.status())
+    }
+
+    /// Whether health checks have taken it out.
+    pub(crate) fn fails_checks(&self) -> bool {
+        self.health.status() != Status::Up
+    }
+
+    /// If it fails its checks: since when neither they nor a client's connect have reached its host.
+    pub(crate) fn unreachable_since(&self) -> Option<Millis> {
+        let since = self.health.unreachable_since();
+        let since = since.filter(|_| self.fails_checks())?;
+        Some(since.max(self.counters.reached_at()))
     }
 
     /// The status by configuration and operators, without health checks: the more severe one,

@@ -1,7 +1,9 @@
 //! Whether a group takes clients, and who decides that.
 
-use std::sync::atomic::{AtomicU8, Ordering};
+use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use crate::util::clock::Millis;
 
 /// Which clients a group serves.
 // From least to most severe.
@@ -44,6 +46,42 @@ impl std::fmt::Display for Status {
     }
 }
 
+/// Whether a server has passed its checks since they, or its address, were new.
+// Of several checks, the last in this order counts.
+#[derive(
+    Clone,
+    Copy,
+    Debug,
+    Default,
+    PartialEq,
+    Eq,
+    PartialOrd,
+    Ord,
+    serde::Serialize,
+    serde::Deserialize,
+)]
+#[repr(u8)]
+pub(crate) enum FirstCheck {
+    /// It has passed once, or has no check.
+    #[default]
+    Passed,
+    /// The first result is expected in a moment.
+    Running,
+    /// The first result takes longer.
+    Slow,
+    /// It has results, and has never passed.
+    Failed,
+}
+
+impl FirstCheck {
+    const ALL: [FirstCheck; 4] = [Self::Passed, Self::Running, Self::Slow, Self::Failed];
+
+    /// Whether there is no result yet.
+    pub fn is_pending(self) -> bool {
+        matches!(self, FirstCheck::Running | FirstCheck::Slow)
+    }
+}
+
 /// A status with its reason, set by the health checks or the cluster. Every worker reads the status
 /// for each connection, without a lock.
 #[derive(Debug)]
@@ -51,6 +89,9 @@ pub struct SharedStatus {
     /// A copy of the status in `with_reason`.
     status: AtomicU8,
     with_reason: Mutex<(Status, Arc<str>)>,
+    first_check: AtomicU8,
+    /// In [`Millis`]; zero: the host answers.
+    unreachable_since_ms: AtomicU64,
 }
 
 impl SharedStatus {
@@ -59,6 +100,8 @@ impl SharedStatus {
         SharedStatus {
             status: AtomicU8::new(status as u8),
             with_reason: Mutex::new((status, Arc::from(reason))),
+            first_check: AtomicU8::new(FirstCheck::Passed as u8),
+            unreachable_since_ms: AtomicU64::new(0),
         }
     }
 
@@ -82,6 +125,26 @@ impl SharedStatus {
         let mut with_reason = self.lock();
         *with_reason = (status, Arc::from(reason));
         self.status.store(status as u8, Ordering::Release);
+    }
+
+    /// By this node's own checks.
+    pub(crate) fn first_check(&self) -> FirstCheck {
+        FirstCheck::ALL[usize::from(self.first_check.load(Ordering::Acquire))]
+    }
+
+    pub(crate) fn set_first_check(&self, first: FirstCheck) {
+        self.first_check.store(first as u8, Ordering::Release);
+    }
+
+    /// Since when a check has had no sign of the server's host, not even a refusal.
+    pub(crate) fn unreachable_since(&self) -> Option<Millis> {
+        let since = self.unreachable_since_ms.load(Ordering::Relaxed);
+        (since != 0).then_some(Millis(since))
+    }
+
+    pub(crate) fn set_unreachable_since(&self, since: Option<Millis>) {
+        let since = since.unwrap_or_default().0;
+        self.unreachable_since_ms.store(since, Ordering::Relaxed);
     }
 
     fn lock(&self) -> MutexGuard<'_, (Status, Arc<str>)> {

@@ -30,6 +30,7 @@ pub mod votes; // how the nodes of a cluster agree on the state of a check
 mod test_support;
 
 use std::io;
+use std::net::IpAddr;
 use std::path::Path;
 use std::sync::Arc;
 use std::thread::JoinHandle;
@@ -45,7 +46,7 @@ use crate::util::watched_loops::WatchedLoops;
 use checks::{Checks, SaveMode, SharedChecks, Writer};
 use pool::MAX_THREADS;
 use save::Saver;
-use scheduler::Reloaded;
+use scheduler::{Change, Reloaded};
 use votes::{HealthVotes, VoteThread};
 
 pub use checks::{HandedChecks, OnChange};
@@ -95,7 +96,8 @@ pub struct Health {
     clock: Clock,
     saver: Arc<Saver>,
     /// The scheduler stops when this is dropped.
-    reloads: Sender<Reloaded>,
+    reloads: Sender<Change>,
+    names: Arc<Resolver>,
     scheduler: JoinHandle<()>,
     votes: Option<VoteThread>,
     descriptor_limit: usize,
@@ -184,6 +186,8 @@ impl Prepared {
         let (clock, descriptor_limit) = (dependencies.clock, dependencies.descriptor_limit);
         let votes = dependencies.votes.take();
         let mut checks = self.checks;
+        let names = Arc::clone(&dependencies.names);
+        checks.follow_names(|host| addresses_of(&names, host));
         if votes.is_some() {
             checks.follow_votes();
         }
@@ -207,6 +211,7 @@ impl Prepared {
             clock,
             saver,
             reloads,
+            names,
             scheduler,
             votes,
             descriptor_limit,
@@ -222,6 +227,7 @@ impl Health {
         let plan = plan.into();
         let writer = self.checks.write();
         let mut next = writer.checks().for_plan(&plan);
+        next.follow_names(|host| addresses_of(&self.names, host));
         // The cluster may have voted already on checks that are new on this node.
         if let Some(votes) = &self.votes
             && let Some(applied) = votes.shared.applied()
@@ -234,6 +240,14 @@ impl Health {
             next,
             plan,
         }
+    }
+
+    /// Checks the new addresses of host names at once. Call it before clients are sent there.
+    pub(crate) fn follow_names(&self) {
+        let lookup = |host: &str| addresses_of(&self.names, host);
+        self.checks.write().checks().follow_names(lookup);
+        // Cannot fail: the scheduler runs until `Health` is dropped.
+        let _ = self.reloads.send(Change::Names);
     }
 
     /// Stops the checks without waiting for those that are running, and saves their states.
@@ -281,10 +295,10 @@ impl Reload<'_> {
             votes.shared.wake();
         }
         // Cannot fail: the scheduler runs until `Health` is dropped.
-        let _ = self.health.reloads.send(Reloaded {
+        let _ = self.health.reloads.send(Change::Reload(Reloaded {
             connect: self.plan.connect,
             max_threads,
-        });
+        }));
     }
 }
 
@@ -292,4 +306,9 @@ impl Reload<'_> {
 pub fn descriptors(plan: &Plan, limit: usize) -> usize {
     let most = MAX_THREADS.min(limit / DESCRIPTOR_SHARE);
     plan.target_count().min(most)
+}
+
+fn addresses_of(names: &Resolver, host: &str) -> Vec<IpAddr> {
+    let name = names.get(host).ok();
+    name.map(|name| name.addresses()).unwrap_or_default()
 }

@@ -32,6 +32,9 @@ use super::votes::SharedVotes;
 const SPREAD_PER_TARGET: Duration = Duration::from_millis(1);
 /// ... and over at most this time in total.
 const MAX_SPREAD: Duration = Duration::from_secs(1);
+/// For this long, new clients wait for the first results of all groups. Otherwise the group that
+/// answers a moment before the others would get all clients that have waited for the start.
+const FIRST_RESULTS_GRACE: Duration = Duration::from_millis(250);
 /// How often a name without checks may be reported by failed connections.
 const REPORT_GAP: Duration = Duration::from_secs(1);
 /// Checks are late if they start this part of their interval after they were due ...
@@ -51,6 +54,14 @@ pub(super) struct Reloaded {
     pub max_threads: usize,
 }
 
+/// Why there are other targets to check.
+#[derive(Debug)]
+pub(super) enum Change {
+    Reload(Reloaded),
+    /// Host names have other addresses.
+    Names,
+}
+
 struct Scheduler {
     checks: Arc<SharedChecks>,
     saver: Arc<Saver>,
@@ -67,7 +78,9 @@ struct Scheduler {
     results: Receiver<JobResult>,
     /// Targets that a client's connection has failed to reach.
     failed_targets: Receiver<Arc<TargetState>>,
-    reloads: Receiver<Reloaded>,
+    reloads: Receiver<Change>,
+    /// When first results that are still missing count as slow.
+    grace_ends: Option<Instant>,
     timetable: Timetable,
     /// Failed targets whose next check has not started yet, with the keys of their checks. Until
     /// then they are not reported again. Those without a key have no check; they wait for a reload.
@@ -88,7 +101,7 @@ pub(super) fn start(
     votes: Option<SharedVotes>,
     initial: Reloaded,
     dependencies: Dependencies,
-) -> io::Result<(Sender<Reloaded>, JoinHandle<()>)> {
+) -> io::Result<(Sender<Change>, JoinHandle<()>)> {
     let (sender, reloads) = unbounded();
     let (pool, results) = Pool::new(initial.max_threads, Instant::now());
     let (watched, watchdog) = dependencies.watched_loops.register_channel("health");
@@ -106,6 +119,7 @@ pub(super) fn start(
         results,
         failed_targets: dependencies.failed_targets,
         reloads,
+        grace_ends: None,
         timetable: Timetable::default(),
         reported: Vec::new(),
         unchecked_names: VecDeque::new(),
@@ -133,7 +147,8 @@ impl Scheduler {
                     Err(_) => self.failed_targets = never(),
                 },
                 recv(self.reloads) -> reload => match reload {
-                    Ok(Reloaded { connect, max_threads }) => {
+                    Ok(Change::Names) => self.update_timetable(),
+                    Ok(Change::Reload(Reloaded { connect, max_threads })) => {
                         self.connect = connect;
                         self.pool.set_max_threads(max_threads);
                         self.update_timetable();
@@ -143,6 +158,13 @@ impl Scheduler {
                 default(self.time_to_next()) => {}
             }
             self.start_due(!waited.paused().is_zero());
+            if self
+                .grace_ends
+                .take_if(|at| *at <= Instant::now())
+                .is_some()
+            {
+                self.checks.write().checks().note_slow();
+            }
             self.expire_unchecked_names();
             self.save();
             if let Err(error) = self.pool.adjust(Instant::now())
@@ -164,6 +186,7 @@ impl Scheduler {
             self.timetable.next(),
             self.pool.next_adjustment(),
             unchecked,
+            self.grace_ends,
         ];
         let next = moments.into_iter().flatten().min();
         next.map_or(IDLE, |next| next.saturating_duration_since(Instant::now()))
@@ -178,6 +201,9 @@ impl Scheduler {
             .filter(|(_, _, target)| !self.timetable.has(target.key))
             .map(|(_, definition, target)| (target.key, definition.interval))
             .collect();
+        if !new.is_empty() {
+            self.grace_ends = Some(now + FIRST_RESULTS_GRACE);
+        }
         let count = u32::try_from(new.len()).unwrap_or(u32::MAX);
         let spread = SPREAD_PER_TARGET.saturating_mul(count).min(MAX_SPREAD);
         for (key, interval) in new {
@@ -241,8 +267,7 @@ impl Scheduler {
             TargetAddr::Socket(address) => vec![*address],
             TargetAddr::Unix(path) => return Ok(vec![Endpoint::Unix(path.clone())]),
             TargetAddr::Name { host, port } => {
-                let name = self.names.get(host).ok();
-                let ips = name.map(|name| name.addresses()).unwrap_or_default();
+                let ips = super::addresses_of(&self.names, host);
                 let with_port = |ip| SocketAddr::new(ip, *port);
                 ips.into_iter().map(with_port).collect()
             }

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 
 use crate::config::{Balance, GroupId};
-use crate::groups::{Group, Groups, Status};
+use crate::groups::{FirstCheck, Group, Groups, Status};
 use crate::net::address::Port;
 use crate::util::clock::Millis;
 
@@ -177,14 +177,51 @@ impl Balancer {
 /// The groups that take a new client on a listening port, except those in `tried`, ascending. They
 /// may be full.
 pub fn candidates<'g>(groups: &'g Groups, port: Port, tried: &[GroupId]) -> Vec<&'g Group> {
-    let takes_new = |group: &&Group| group.status() == Status::Up && group.serves(port);
-    let mut candidates: Vec<&Group> = groups.iter().filter(takes_new).collect();
+    let mut candidates: Vec<&Group> = up_on(groups, port).collect();
+    keep_trusted(&mut candidates);
     let ordinary = candidates.iter().any(|group| !group.is_backup());
     let mut tried = tried.to_vec();
     tried.sort_unstable();
     candidates
         .retain(|group| group.is_backup() != ordinary && tried.binary_search(&group.id).is_err());
     candidates
+}
+
+fn up_on(groups: &Groups, port: Port) -> impl Iterator<Item = &Group> {
+    let groups = groups.iter();
+    groups.filter(move |group| group.status() == Status::Up && group.serves(port))
+}
+
+/// Whether new clients of a port have to wait for the first results of health checks.
+pub(crate) fn awaits_first_checks(groups: &Groups, port: Port) -> bool {
+    trusted(up_on(groups, port)).is_none()
+}
+
+/// Keeps the groups that have passed their checks once; all, if every one has failed; none while new
+/// clients have to wait.
+pub(super) fn keep_trusted(groups: &mut Vec<&Group>) {
+    let wanted = trusted(groups.iter().copied());
+    groups.retain(|group| Some(group.health.first_check()) == wanted);
+}
+
+/// Which of these groups get new clients; `None`: it is too early to say. Backups count only when
+/// all ordinary groups have failed, so none wins because its check answers first.
+fn trusted<'g>(groups: impl Iterator<Item = &'g Group>) -> Option<FirstCheck> {
+    // For ordinary groups and for backups: one bit for each result that some group has.
+    let mut found = [0_u8; 2];
+    for group in groups {
+        found[usize::from(group.is_backup())] |= 1 << group.health.first_check() as u8;
+    }
+    for found in found {
+        let has = |first: FirstCheck| found & 1 << first as u8 != 0;
+        if has(FirstCheck::Passed) && !has(FirstCheck::Running) {
+            return Some(FirstCheck::Passed);
+        }
+        if has(FirstCheck::Running) || has(FirstCheck::Slow) {
+            return None;
+        }
+    }
+    Some(FirstCheck::Failed)
 }
 
 fn least<'g>(

@@ -20,6 +20,7 @@ mod store; // keeps entries, in shards and slots
 
 mod balance; // which group a new client gets
 mod counts; // entries and decisions, in total and per group
+mod open; // what open connections ask and report
 mod rendezvous; // a hash by which all nodes choose the same group
 
 pub mod replicated; // the table of a cluster
@@ -28,15 +29,20 @@ mod standalone; // the table of a standalone node, and its save files
 #[cfg(test)]
 mod tests;
 
+use std::time::Duration;
+
 use crate::config::GroupId;
 use crate::groups::Groups;
 use crate::net::address::Port;
 use crate::util::clock::Millis;
 
+pub(crate) use balance::awaits_first_checks;
 pub use balance::candidates;
 pub use counts::Counts;
 pub use key::{ClientIp, Key, KeyError, KeyRef};
 pub use listing::{AddressFilter, Cursor, EntryView, PageLimits, TableReader};
+pub(crate) use open::Permit;
+pub use open::{GroupPast, Position, Silence, Standing};
 pub use standalone::{Remaining, RestoredEntry, Settings, Table, TableCopy, save};
 
 /// A connection asks for its group.
@@ -234,5 +240,29 @@ pub trait StickTable: Send + Sync {
     /// Whether the table can tell yet if an adopted entry still holds.
     fn is_ready(&self) -> bool {
         true
+    }
+
+    /// Whether the client of an open connection, with this key, still belongs to this group.
+    fn standing(&self, _entry: EntryRef, _key: KeyRef<'_>, _group: GroupId) -> Standing {
+        Standing::Valid
+    }
+
+    /// The server of an established connection is silent, or answers again.
+    fn note_silence(&self, _entry: EntryRef, _silence: Silence, _now: Millis) {}
+
+    /// How far this node has followed the cluster.
+    fn position(&self) -> Position {
+        Position::default()
+    }
+
+    /// What the cluster has decided about a group after a position, for a connection of this age.
+    fn past_of(&self, _group: GroupId, _after: Position, _age: Duration) -> GroupPast {
+        GroupPast::default()
+    }
+
+    /// The last time at which the cluster may have decided without this node. Entries of older
+    /// connections may have changed. `None`: the table is not part of a cluster.
+    fn cut_off_at(&self) -> Option<Millis> {
+        None
     }
 }

@@ -162,6 +162,7 @@ impl Supervisor {
 
     /// Connects to the new addresses of host names.
     fn refresh_targets(&mut self) {
+        self.health.follow_names();
         let names = Arc::clone(&self.names);
         self.proxy
             .refresh_targets(&|host| addresses_of(&names, host));

@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Check, Checks};
 use crate::config::GroupId;
+use crate::groups::FirstCheck;
 use crate::health::history::TargetHistory;
 use crate::health::streak::{CheckState, Streak};
 use crate::util::histogram::Buckets;
@@ -34,6 +35,8 @@ struct HandedTarget {
     against: u32,
     reason: String,
     history: TargetHistory,
+    #[serde(default)]
+    first: FirstCheck,
 }
 
 impl Checks {
@@ -84,6 +87,7 @@ impl Check {
                 against: target.streak.against,
                 reason: target.reason.clone(),
                 history: target.history.clone(),
+                first: target.first,
             };
             (target.target.to_string(), handed)
         });
@@ -102,6 +106,7 @@ impl Check {
             if let Some(handed) = handed.targets.remove(&target.target.to_string()) {
                 target.streak = Streak::restored(handed.state, handed.against, &self.definition);
                 (target.reason, target.history) = (handed.reason, handed.history);
+                target.first = handed.first;
             }
         }
     }

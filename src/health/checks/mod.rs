@@ -9,6 +9,7 @@
 //! group: the same on a standalone node, the cluster's vote otherwise. No threads and no clock are
 //! involved; [`SharedChecks`] adds the locks.
 
+mod first_results; // a server is not trusted before it has passed once
 mod handover; // their state at an upgrade
 mod reload; // the checks of a new configuration, with the state of those before
 mod shared; // locks for changing and for reading
@@ -16,6 +17,7 @@ mod shared; // locks for changing and for reading
 mod tests;
 
 use std::collections::{BTreeMap, HashMap};
+use std::net::IpAddr;
 use std::ops::Bound;
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,7 +25,7 @@ use std::time::Duration;
 use log::Level;
 
 use crate::config::{FallAction, GroupId, HealthCheck, TargetAddr};
-use crate::groups::{SharedStatus, Status};
+use crate::groups::{FirstCheck, SharedStatus, Status};
 use crate::util::clock::Millis;
 
 use super::check_id::{CheckId, CheckKey};
@@ -102,6 +104,11 @@ pub(super) struct CheckedTarget {
     pub probe: Arc<Probe>,
     pub streak: Streak,
     pub history: TargetHistory,
+    first: FirstCheck,
+    /// The addresses of its host name that `first` is about; `None` until they are known.
+    addresses: Option<Vec<IpAddr>>,
+    /// Since when its host has not answered.
+    unreachable_since: Option<Millis>,
     /// Why it has its state; empty if it was never failing.
     reason: String,
 }
@@ -154,6 +161,9 @@ impl Checks {
     ) -> Option<StateChange> {
         let position = *self.positions.get(&key)?;
         let group = self.groups.get_mut(&position.group)?;
+        if group.checks[position.check].targets[position.target].observe(outcome, now - took) {
+            group.update_observations();
+        }
         let check = &mut group.checks[position.check];
         let target = &mut check.targets[position.target];
         target.history.note(outcome, took, now);
@@ -336,6 +346,17 @@ impl CheckedGroup {
         let reason = worst.1.map(Check::reason).unwrap_or_default();
         self.status.set(worst.0, &reason);
     }
+
+    /// Publishes what this node's own checks have seen, except those that only watch.
+    fn update_observations(&self) {
+        let checks = self.checks.iter();
+        let deciding = checks.filter(|check| check.definition.fall_action != FallAction::Up);
+        let targets = deciding.flat_map(|check| &check.targets);
+        let first = targets.clone().map(|target| target.first).max();
+        self.status.set_first_check(first.unwrap_or_default());
+        let unreachable = targets.filter_map(|target| target.unreachable_since);
+        self.status.set_unreachable_since(unreachable.min());
+    }
 }
 
 impl Check {
@@ -373,6 +394,18 @@ impl Check {
 }
 
 impl CheckedTarget {
+    /// Notes what a result shows apart from rise and fall. Returns whether that is new.
+    fn observe(&mut self, outcome: &Outcome, started: Millis) -> bool {
+        let before = (self.first, self.unreachable_since);
+        self.first = first_results::after(self.first, outcome);
+        self.unreachable_since = match outcome {
+            Outcome::Failed(why) if why.is_unreachable() => before.1.or(Some(started)),
+            Outcome::Failed(_) | Outcome::Passed => None,
+            Outcome::NotRun(_) => before.1,
+        };
+        before != (self.first, self.unreachable_since)
+    }
+
     /// The name of the check and its target in the log.
     pub fn title(&self, check: &HealthCheck) -> String {
         format!("health check {} at {}", check.title(), self.target)

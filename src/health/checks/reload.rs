@@ -5,6 +5,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use crate::config::{GroupId, TargetAddr};
+use crate::groups::FirstCheck;
 use crate::health::check_id::ProbeId;
 use crate::health::plan::{Plan, PlannedCheck, PlannedTarget};
 use crate::health::probe::Probe;
@@ -104,6 +105,9 @@ impl Checks {
             probe,
             streak,
             history: known.map(|known| known.history.clone()).unwrap_or_default(),
+            first: known.map_or(FirstCheck::Running, |known| known.first),
+            addresses: known.and_then(|known| known.addresses.clone()),
+            unreachable_since: known.and_then(|known| known.unreachable_since),
             reason: known.map(|known| known.reason.clone()).unwrap_or_default(),
         }
     }
@@ -113,7 +117,7 @@ impl Checks {
         TargetKey(self.last_key)
     }
 
-    fn all_positions(&self) -> HashMap<TargetKey, Position> {
+    pub(super) fn all_positions(&self) -> HashMap<TargetKey, Position> {
         let mut positions = HashMap::new();
         for (&group, checked) in &self.groups {
             for (check, checked) in checked.checks.iter().enumerate() {
@@ -170,6 +174,7 @@ impl Checks {
                     check.verdict = check.state();
                 }
             }
+            group.update_observations();
             group.update_status();
         }
     }

@@ -228,7 +228,7 @@ fn a_new_bind_source_keeps_the_streaks() {
     running.reload(&with("\"192.0.2.7\""));
     let target = "192.0.2.1:1000".parse().unwrap();
     let sources = running.plan.connect.sources.towards(target);
-    assert_eq!(sources, ["192.0.2.7".parse::<std::net::IpAddr>().unwrap()]);
+    assert_eq!(sources, ["192.0.2.7".parse::<IpAddr>().unwrap()]);
     assert_eq!(running.keys(1), keys);
     running.note_all(1, "-");
     assert_eq!(running.status(1), Status::Draining, "the streak continued");
@@ -476,4 +476,35 @@ fn checks_take_a_small_part_of_the_descriptors() {
         Status::Up,
         "no such group"
     );
+}
+
+#[test]
+fn a_server_is_trusted_from_its_first_pass_until_its_check_or_address_changes() {
+    let config = |keys: &str| {
+        let top = "ports = [1000]\nexpiration = 10\n[groups.0]\nportmap = \"a.test\"";
+        valid(&format!("{top}\n{}", check(0, keys)))
+    };
+    let first = |running: &Running| running.plan.status(GroupId(0)).first_check();
+    let at = |running: &mut Running, hosts: &[u8]| {
+        let addresses = hosts.iter().map(|&host| [192, 0, 2, host].into());
+        running.checks.follow_names(|_| addresses.clone().collect());
+        first(running)
+    };
+    let mut running = Running::start(&config(""));
+    assert_eq!(at(&mut running, &[2]), FirstCheck::Running);
+    running.note_all(0, "-");
+    assert_eq!(first(&running), FirstCheck::Failed);
+    running.note_all(0, "+-");
+    running.reload(&config("rise = 9"));
+    assert_eq!(at(&mut running, &[1, 2]), FirstCheck::Passed);
+    let of_old_address = running.keys(0)[0];
+    assert_eq!(at(&mut running, &[1]), FirstCheck::Running);
+    running.note(of_old_address, true);
+    running.checks.note_slow();
+    assert_eq!(first(&running), FirstCheck::Slow);
+    running.note_all(0, "+");
+    running.reload(&config("port = 9"));
+    assert_eq!(first(&running), FirstCheck::Running);
+    running.reload(&config("port = 8\nfall_action = \"Up\""));
+    assert_eq!(first(&running), FirstCheck::Passed, "it only watches");
 }

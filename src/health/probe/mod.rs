@@ -123,6 +123,14 @@ pub enum Failure {
 }
 
 impl Failure {
+    /// Whether the target's host has not answered at all, as after a loss of power.
+    pub(super) fn is_unreachable(&self) -> bool {
+        matches!(
+            self,
+            Failure::NoConnection(_) | Failure::Connect(Errno::HOSTUNREACH | Errno::NETUNREACH)
+        )
+    }
+
     /// Whether the failure counts even if this process was paused during the check. A closed port
     /// is closed. Other failures may be due to the pause: servers give up on clients that stop
     /// halfway.

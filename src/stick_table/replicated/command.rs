@@ -14,11 +14,15 @@ pub use crate::config::StickTableFull;
 
 /// The newest version of commands that this build understands. Each node tells it to the others.
 /// Commands are proposed in the version that [`Replica::version`](super::Replica::version) gives.
-pub const VERSION: u16 = 2;
+pub const VERSION: u16 = 3;
 
 /// Since this version the log can ask nodes which entries are idle. Older commands can't have
 /// [`Op::Returned`], [`Op::Unreached`] and [`Op::Checked`].
 pub const IDLE_CHECKS: u16 = 2;
+
+/// Since this version the state keeps the past statuses of groups, and [`Op::Unreached`] applies to
+/// provisional entries too.
+pub(super) const STATUS_HISTORY: u16 = 3;
 
 /// Operations of one node, applied one after the other at one index of the log.
 #[derive(Clone, Debug, PartialEq)]

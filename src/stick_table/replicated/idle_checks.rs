@@ -24,7 +24,7 @@ use tcpffee_raft::ids::{Index, LogTime, NodeId};
 
 #[cfg(doc)]
 use super::command::Op;
-use super::command::Outcome;
+use super::command::{Outcome, STATUS_HISTORY};
 use super::entry::{Entry, EntryState};
 use super::replica::Replica;
 use super::state::entries::ExpiryKey;
@@ -215,13 +215,16 @@ impl TableState {
         self.with_entry(key, |state, shard, at, slot| {
             let entry = shard.entry(slot);
             let is_same = entry.version == version && sender.is_current && !entry.is_removed();
-            let is_in_use = entry.is_provisional() || entry.is_held();
+            // Connects that overlap would keep a new client's entry at the dead server for ever.
+            let is_in_use =
+                entry.is_held() || (entry.is_provisional() && state.rules < STATUS_HISTORY);
             let is_dead = state.agreement.agreed.is_out_by_checks(entry.group);
             if !is_same || is_in_use || !is_dead {
                 return Outcome::Stale;
             }
             if entry.state != EntryState::Stranded {
                 state.entries.change(shard, at, slot, |entry| {
+                    entry.activate();
                     entry.ask_about(EntryState::Stranded, now.index);
                 });
             }

@@ -19,6 +19,7 @@ mod state; // what commands do
 
 mod agreed; // settings, groups and members
 mod entry; // one entry
+mod history; // past statuses, for nodes that have missed them
 mod idle_checks; // which entries no node uses
 mod replica; // what workers read
 mod shard; // entries, and copies for a snapshot

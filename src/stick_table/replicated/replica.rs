@@ -1,6 +1,7 @@
 //! This node's copy of the cluster's table. Workers read it at each connection, while the thread
 //! that applies the log changes it.
 
+use std::collections::BTreeMap;
 use std::ops::DerefMut;
 use std::sync::atomic::{AtomicU16, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -13,6 +14,7 @@ use tcpffee_raft::membership::MAX_MEMBERS;
 
 use super::agreed::Agreed;
 use super::entry::Entry;
+use super::history::StatusHistory;
 use super::idle_checks::IdleChecks;
 use super::shard::Shard;
 use crate::config::GroupId;
@@ -31,6 +33,8 @@ pub struct Replica {
     pub(super) group_counts: GroupCounts,
     members: MemberSlots,
     agreed: ArcSwap<Agreed>,
+    /// Replaced before `agreed`, so it is never the older one.
+    pub(super) histories: ArcSwap<BTreeMap<GroupId, StatusHistory>>,
     applied: AtomicU64,
     time_ms: AtomicU64,
     counts: Mutex<Counts>,
@@ -102,6 +106,7 @@ impl Replica {
             group_counts: GroupCounts::new(registry),
             members: std::array::from_fn(|_| AtomicU64::new(0)),
             agreed: ArcSwap::default(),
+            histories: ArcSwap::default(),
             applied: AtomicU64::new(0),
             time_ms: AtomicU64::new(0),
             counts: Mutex::default(),

@@ -32,13 +32,13 @@ use crate::config::{Balance, GroupId, StickTableFull};
 use crate::groups::{Group, GroupRegistry, Groups, Status};
 use crate::util::clock::Millis;
 
-use super::balance::Balancer;
+use super::balance::{Balancer, awaits_first_checks};
 use super::counts::{Counts, GroupCounts};
 use super::listing::{EntryView, ListedEntry, Moment, Shard as _, Sharded};
 use super::store::{KeyHasher, SHARDS, StoredEntry, shard_of};
 use super::{
-    Assignment, Client, EntryRef, KeyRef, Refusal, Route, RouteRequest, Stale, StickTable,
-    UsedEntry,
+    Assignment, Client, EntryRef, KeyRef, Refusal, Route, RouteRequest, Silence, Stale, Standing,
+    StickTable, UsedEntry,
 };
 use entry::EntryState;
 pub use handover::TableCopy;
@@ -280,7 +280,7 @@ impl Table {
         }
         let key = entry.key();
         let Some(group) = self.choose(shard, request, key, now) else {
-            return refuse(shard, Refusal::NoGroup);
+            return no_group(shard, request);
         };
         self.reassign(shard, slot, group, now);
         shard.note_routed(slot);
@@ -387,7 +387,7 @@ impl StickTable for Table {
             return self.route_known(&mut shard, slot, request, now);
         }
         let Some(group) = self.choose(&shard, request, key, now) else {
-            return refuse(&mut shard, Refusal::NoGroup);
+            return no_group(&mut shard, request);
         };
         if !self.reserve(shard.settings.max_entries) {
             let settings = shard.settings;
@@ -490,6 +490,26 @@ impl StickTable for Table {
         latest.unwrap_or(at)
     }
 
+    fn standing(&self, entry: EntryRef, key: KeyRef<'_>, group: GroupId) -> Standing {
+        let ip_hash = self.hasher.ip(key.ip);
+        let at = shard_of(ip_hash);
+        let shard = self.shards[at].lock();
+        match shard.store.find(ip_hash, key) {
+            _ if entry.shard as usize == at && shard.current(entry).is_some() => Standing::Valid,
+            Some(slot) if shard.store[slot].group != group => Standing::Moved,
+            _ => Standing::Lost,
+        }
+    }
+
+    fn note_silence(&self, entry: EntryRef, silence: Silence, now: Millis) {
+        if let Some(mut shard) = self.shard_of(entry)
+            && let Some(slot) = shard.current(entry)
+        {
+            let now = shard.advance(now);
+            shard.note_silence(slot, silence, now);
+        }
+    }
+
     fn describe(&self, entry: EntryRef) -> Option<UsedEntry> {
         self.describe_entry(entry)
     }
@@ -530,9 +550,9 @@ fn usable(groups: &Groups, id: GroupId) -> Option<&Group> {
 /// Whether failing health checks alone keep the group from getting new clients: neither the
 /// configuration nor an operator drains or disables it.
 fn is_out_by_checks(groups: &Groups, id: GroupId) -> bool {
-    groups.get(id).is_some_and(|group| {
-        group.intended_status() == Status::Up && group.health.status() != Status::Up
-    })
+    groups
+        .get(id)
+        .is_some_and(|group| group.intended_status() == Status::Up && group.fails_checks())
 }
 
 fn assignment(shard: &Shard, slot: u32, group: &Group, created: bool) -> Assignment {
@@ -546,6 +566,12 @@ fn assignment(shard: &Shard, slot: u32, group: &Group, created: bool) -> Assignm
 /// The answer to a connection that could not use its group.
 fn moved(to: Option<Assignment>) -> Route {
     to.map_or(Route::Refuse(Refusal::ConnectFailed), Route::Group)
+}
+
+/// A connection that will wait for first checks does not count as refused.
+fn no_group(shard: &mut Shard, request: &RouteRequest<'_>) -> Route {
+    shard.counts.refusals += u64::from(!awaits_first_checks(request.groups, request.port));
+    Route::Refuse(Refusal::NoGroup)
 }
 
 fn refuse(shard: &mut Shard, reason: Refusal) -> Route {

@@ -5,6 +5,7 @@
 use std::collections::{HashSet, VecDeque};
 
 use crate::config::GroupId;
+use crate::stick_table::Silence;
 use crate::stick_table::counts::ShardCounts;
 use crate::stick_table::listing::{self, ListedEntry};
 use crate::stick_table::store::{KeyHasher, NO_SLOT, SHARDS, SLOTS_PER_LOCK, Store, StoredEntry};
@@ -187,6 +188,18 @@ impl Shard {
         }
         if entry.is_idle() {
             self.idle.push(&mut self.store, slot);
+        }
+    }
+
+    /// While its server is silent, an established connection counts as one that is being made.
+    pub fn note_silence(&mut self, slot: u32, silence: Silence, now: Millis) {
+        match silence {
+            Silence::Begins => {
+                self.store[slot].connecting += 1;
+                self.close(slot, now);
+            }
+            Silence::Lasts => self.prolong(slot, now),
+            Silence::Ends => self.open(slot, now),
         }
     }
 

@@ -285,3 +285,30 @@ fn slow_start_moves_hash_keys_only_to_the_starting_group() {
     assert!(early.iter().all(|number| later.contains(number)));
     assert!(later.iter().all(|number| whole.contains(number)));
 }
+
+#[test]
+fn new_clients_go_to_groups_that_have_passed_or_wait_for_first_results() {
+    use crate::groups::FirstCheck::{Failed, Passed, Running, Slow};
+    use crate::stick_table::{awaits_first_checks, candidates};
+    let groups = Cluster::new().groups([up(0), up(1), up(2).backup()]);
+    for (results, expected) in [
+        ([Passed, Passed, Running], &[0, 1][..]),
+        ([Running, Passed, Passed], &[]),
+        ([Slow, Passed, Passed], &[1]),
+        ([Failed, Passed, Slow], &[1]),
+        ([Failed, Slow, Passed], &[]),
+        ([Failed, Failed, Slow], &[]),
+        ([Failed, Failed, Passed], &[2]),
+        ([Failed, Failed, Failed], &[0, 1]),
+    ] {
+        for (group, result) in groups.iter().zip(results) {
+            group.health.set_first_check(result);
+        }
+        let found: Vec<u32> = candidates(&groups, PORT, &[])
+            .iter()
+            .map(|it| it.id.0)
+            .collect();
+        assert_eq!(found, expected, "{results:?}");
+        assert_eq!(awaits_first_checks(&groups, PORT), expected.is_empty());
+    }
+}

@@ -8,9 +8,10 @@
 use tcpffee_raft::ids::LogTime;
 
 use crate::config::{GroupId, NoQuorum};
-use crate::groups::{Groups, Status};
+use crate::groups::{Group, Groups, Status};
 use crate::logging::RateLimit;
 use crate::net::address::Port;
+use crate::stick_table::balance::keep_trusted;
 use crate::stick_table::replicated::command::{ClientKey, Op, Outcome};
 use crate::stick_table::{
     Assignment, Client, EntryRef, Key, KeyRef, Refusal, Route, RouteRequest, rendezvous,
@@ -109,19 +110,18 @@ impl Node {
     ) -> Option<GroupId> {
         let agreed = self.replica.agreed_ref();
         let hash = rendezvous::key_hash(key);
-        let candidates = groups.iter().filter_map(|group| {
-            let (takes_new, weight, backup) = match agreed.groups.get(&group.id) {
-                Some(known) => (known.takes_new, known.weight, known.backup),
-                None if agreed.groups.is_empty() => {
-                    (group.status() == Status::Up, group.weight, group.backup)
-                }
-                None => (false, 0, false),
-            };
-            let is_candidate = takes_new && group.serves(port) && !tried.contains(&group.id);
-            is_candidate.then(|| {
-                let score = rendezvous::score(hash, group.id, f64::from(weight));
-                (backup, score, group.id)
-            })
+        let terms = |group: &Group| match agreed.groups.get(&group.id) {
+            Some(known) => known.takes_new.then_some((known.weight, known.backup)),
+            None => (agreed.groups.is_empty() && group.status() == Status::Up)
+                .then_some((group.weight, group.backup)),
+        };
+        let takes_new = |group: &&Group| terms(group).is_some() && group.serves(port);
+        let mut candidates: Vec<&Group> = groups.iter().filter(takes_new).collect();
+        keep_trusted(&mut candidates);
+        let candidates = candidates.into_iter().filter_map(|group| {
+            let (weight, backup) = terms(group).filter(|_| !tried.contains(&group.id))?;
+            let score = rendezvous::score(hash, group.id, f64::from(weight));
+            Some((backup, score, group.id))
         });
         // Ordinary groups come before backups.
         let best = candidates.max_by(|one, other| {
@@ -169,7 +169,7 @@ impl Node {
                 },
             };
             let route = answer.map_or_else(Route::Refuse, Route::Group);
-            self.complete(waiter.ticket, route);
+            self.complete(waiter, route);
         }
     }
 

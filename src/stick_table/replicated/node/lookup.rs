@@ -2,6 +2,7 @@
 //! asked. If no leader answers, `no_quorum` decides.
 
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use tcpffee_raft::ids::{Index, LogTime, NodeTime};
 
@@ -11,8 +12,8 @@ use crate::stick_table::replicated::Agreed;
 use crate::stick_table::replicated::command::{AssignedEntry, Op};
 use crate::stick_table::replicated::replica::{HELD, ReplicaEntry};
 use crate::stick_table::{
-    Assignment, Client, EntryRef, KeyRef, Refusal, Route, RouteRequest, Stale, StickTable,
-    UsedEntry,
+    Assignment, Client, EntryRef, GroupPast, KeyRef, Position, Refusal, Route, RouteRequest,
+    Silence, Stale, Standing, StickTable, UsedEntry,
 };
 use crate::util::clock::Millis;
 
@@ -73,7 +74,7 @@ impl StickTable for Node {
         match assigned {
             Ok(assignment) => Route::Group(assignment),
             Err(refusal) => {
-                count(&self.counters.refusals);
+                self.count_refusal(refusal, request.port);
                 Route::Refuse(refusal)
             }
         }
@@ -168,6 +169,26 @@ impl StickTable for Node {
 
     fn is_ready(&self) -> bool {
         self.has_lease() && self.registration.is_stated()
+    }
+
+    fn standing(&self, entry: EntryRef, key: KeyRef<'_>, group: GroupId) -> Standing {
+        self.standing_of(entry, key, group)
+    }
+
+    fn note_silence(&self, entry: EntryRef, silence: Silence, _: Millis) {
+        self.count_silence(entry, silence);
+    }
+
+    fn position(&self) -> Position {
+        Position(self.replica.agreed_ref().index.0)
+    }
+
+    fn past_of(&self, group: GroupId, after: Position, age: Duration) -> GroupPast {
+        self.group_past(group, Index(after.0), age)
+    }
+
+    fn cut_off_at(&self) -> Option<Millis> {
+        Some(Millis(self.cut_off_at_ms.load(Ordering::Acquire)))
     }
 
     fn abandoned(&self, entry: EntryRef, _: Millis) {
@@ -337,7 +358,7 @@ impl Node {
 
     /// Whether the log counts on this process to report its connections. After a pause it may not,
     /// until this node has stated its configuration again.
-    fn is_registered(&self, agreed: &Agreed) -> bool {
+    pub(super) fn is_registered(&self, agreed: &Agreed) -> bool {
         let index = agreed.index.0;
         if self.registration.seen_at.load(Ordering::Relaxed) == index {
             return true;
@@ -359,6 +380,14 @@ impl Node {
         if entry.is_fallback() {
             return false;
         }
+        let seen = self.newest_view(key, entry);
+        seen.is_some_and(|seen| self.is_valid(&seen, now))
+    }
+
+    /// A record's entry by the replica and by the log's answers; `None` if it was replaced or is gone.
+    pub(super) fn newest_view(&self, key: KeyRef<'_>, entry: &LocalEntry) -> Option<ReplicaEntry> {
+        // Read before the entry: what is applied in between may be missing from the entry.
+        let applied = self.replica.applied();
         match self.replica.entry(key) {
             Some(mut seen) if seen.version == entry.version => {
                 // The log's answer to this node may be newer than the replica. But that the entry
@@ -371,16 +400,19 @@ impl Node {
                 if seen.asked_at < entry.known_at {
                     seen.asked_at = Index(0);
                 }
-                self.is_valid(&seen, now)
+                Some(seen)
             }
-            Some(seen) if seen.version > entry.version => false,
+            Some(seen) if seen.version > entry.version => None,
             // The replica does not have the entry yet: it is as the log's answer said.
-            _ if self.replica.applied() < entry.version => {
-                let agreed = self.replica.agreed_ref();
-                agreed.is_usable(entry.group)
-                    && self.lease.may_hit(now, entry.expires, agreed.expiration_ms)
-            }
-            _ => false,
+            _ => (applied < entry.version).then_some(ReplicaEntry {
+                group: entry.group,
+                version: entry.version,
+                expires: entry.expires,
+                made_by: None,
+                removed: false,
+                asked_at: Index(0),
+                returned: false,
+            }),
         }
     }
 }

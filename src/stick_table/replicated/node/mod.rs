@@ -40,6 +40,7 @@ mod fallback; // assigns groups without a leader
 mod handover; // connections that move to the new process of an upgrade
 mod leader_duties; // what the leader writes into the log
 mod lookup; // answers connections
+mod open; // whether the entry of an open connection still holds
 mod pending; // lookups that wait for the log
 mod proposals; // sends operations to the log
 mod quorum; // whether a leader answers
@@ -53,6 +54,7 @@ mod tick; // what is due regularly
 #[cfg(test)]
 mod tests;
 
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use arc_swap::{ArcSwap, ArcSwapOption};
@@ -64,9 +66,10 @@ use tcpffee_raft::proposals::ReplyCallback;
 
 use crate::config::{Balance, NoQuorum};
 use crate::groups::{GroupRegistry, Groups};
-use crate::stick_table::balance::Balancer;
+use crate::net::address::Port;
+use crate::stick_table::balance::{Balancer, awaits_first_checks};
 use crate::stick_table::store::{KeyHasher, SHARDS, shard_of};
-use crate::stick_table::{EntryRef, Key, KeyRef, Route, Ticket};
+use crate::stick_table::{EntryRef, Key, KeyRef, Refusal, Route, Ticket};
 use crate::util::clock::Millis;
 
 use super::replica::Replica;
@@ -78,7 +81,7 @@ pub use tick::{TICK_MS, TickState};
 
 use proposals::ProposalQueue;
 use quorum::{Moment, Quorum};
-use records::Shard;
+use records::{Shard, Waiter};
 use registration::Registration;
 use stats::{Latency, count};
 
@@ -143,6 +146,8 @@ pub struct Node {
     rejection: ArcSwapOption<String>,
     /// Keys assigned without a leader, to be offered to the next one.
     fallback_keys: Mutex<Vec<Key>>,
+    /// In [`Millis`]: when this process last had no lease, no quorum or no registration.
+    cut_off_at_ms: AtomicU64,
     counters: Counters,
     latency: Latency,
 }
@@ -176,6 +181,7 @@ impl Node {
             registration: Registration::new(),
             rejection: ArcSwapOption::empty(),
             fallback_keys: Mutex::default(),
+            cut_off_at_ms: AtomicU64::new(now.running.0),
             counters: Counters::default(),
             latency: Latency::default(),
         })
@@ -241,11 +247,20 @@ impl Node {
         (shard, slot)
     }
 
-    fn complete(&self, ticket: Ticket, route: Route) {
-        if let Route::Refuse(_) = route {
+    fn complete(&self, waiter: Waiter, route: Route) {
+        if let Route::Refuse(refusal) = route {
+            self.count_refusal(refusal, waiter.port);
+        }
+        self.runtime.complete(waiter.ticket, route);
+    }
+
+    /// A connection that will wait for first checks does not count as refused.
+    fn count_refusal(&self, refusal: Refusal, port: Port) {
+        let waits = refusal == Refusal::NoGroup
+            && self.with_groups(|groups| awaits_first_checks(groups, port)) == Some(true);
+        if !waits {
             count(&self.counters.refusals);
         }
-        self.runtime.complete(ticket, route);
     }
 
     fn with_groups<T>(&self, look: impl FnOnce(&Groups) -> T) -> Option<T> {

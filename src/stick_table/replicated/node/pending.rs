@@ -135,7 +135,7 @@ impl Node {
         };
         if let Some(lookup) = self.take_lookup(asked, kind) {
             for waiter in lookup.waiters {
-                self.complete(waiter.ticket, Route::Refuse(refusal));
+                self.complete(waiter, Route::Refuse(refusal));
             }
         }
     }
@@ -184,11 +184,11 @@ impl Node {
         }
         let waiters = lookup.waiters.iter();
         let answers: Vec<_> = waiters
-            .filter_map(|waiter| Some((waiter.ticket, shard.answer(slot, created)?)))
+            .filter_map(|waiter| Some((*waiter, shard.answer(slot, created)?)))
             .collect();
         drop(shard);
-        for (ticket, answer) in answers {
-            self.complete(ticket, Route::Group(answer));
+        for (waiter, answer) in answers {
+            self.complete(waiter, Route::Group(answer));
         }
     }
 
@@ -266,7 +266,7 @@ impl Node {
         let proposed = chosen.flatten();
         if proposed.is_none() && !self.may_have_entry(key) {
             for waiter in lookup.waiters {
-                self.complete(waiter.ticket, Route::Refuse(Refusal::NoGroup));
+                self.complete(waiter, Route::Refuse(Refusal::NoGroup));
             }
             return;
         }

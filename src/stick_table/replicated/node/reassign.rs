@@ -8,8 +8,8 @@
 use tcpffee_raft::ids::{Index, LogTime};
 
 use crate::config::GroupId;
-use crate::stick_table::replicated::command::{AssignedEntry, IDLE_CHECKS, Op};
-use crate::stick_table::replicated::replica::HELD;
+use crate::stick_table::replicated::command::{AssignedEntry, IDLE_CHECKS, Op, STATUS_HISTORY};
+use crate::stick_table::replicated::replica::{HELD, ReplicaEntry};
 use crate::stick_table::{
     Assignment, Client, EntryRef, Key, KeyRef, Refusal, Route, RouteRequest, candidates,
 };
@@ -54,11 +54,18 @@ impl Node {
         let Some(to) = next.flatten().map(|group| group.id) else {
             let has_lost_server = refused && self.has_lost_server(entry, key.as_ref(), ask, tried);
             let version = entry.version;
+            // Another node may have found the server dead first.
+            let seen = self.replica.entry(key.as_ref());
+            let has_left =
+                seen.is_some_and(|it| it.version > version && !tried.contains(&it.group));
             self.leave(&mut shard, answer.stick);
             drop(shard);
-            return match has_lost_server {
-                true => self.ask_for_another(ask, &key, version),
-                false => keeps_group,
+            return if has_lost_server {
+                self.ask_for_another(ask, &key, version)
+            } else if refused && has_left && self.is_dead(answer.group) {
+                self.ask_log(ask)
+            } else {
+                keeps_group
             };
         };
         let (version, serial) = (entry.version, entry.serial);
@@ -95,9 +102,12 @@ impl Node {
     ) -> bool {
         let is_idle = entry.open == 0 && entry.hold == Hold::No && !entry.is_fallback();
         let seen = self.replica.entry(key);
+        let is_settled = |seen: &ReplicaEntry| {
+            seen.made_by.is_none() || self.replica.version() >= STATUS_HISTORY
+        };
         is_idle
             && !self.uses_fallback()
-            && seen.is_some_and(|seen| seen.made_by.is_none() && seen.expires != HELD)
+            && seen.is_some_and(|seen| is_settled(&seen) && seen.expires != HELD)
             && self.is_dead(entry.group)
             && !candidates(ask.groups, ask.port, tried).is_empty()
     }
@@ -142,7 +152,7 @@ impl Node {
         let answer = shard.answer(slot, true);
         drop(shard);
         if let Some(answer) = answer {
-            self.complete(waiter.ticket, Route::Group(answer));
+            self.complete(waiter, Route::Group(answer));
         }
     }
 
@@ -156,7 +166,7 @@ impl Node {
             let stick = shard.reference(slot, serial);
             self.leave(&mut shard, stick);
         }
-        self.complete(waiter.ticket, Route::Refuse(Refusal::ConnectFailed));
+        self.complete(waiter, Route::Refuse(Refusal::ConnectFailed));
     }
 
     /// A connection that was given an entry ends before it was connected. If it was the last one

@@ -89,6 +89,7 @@ impl Node {
         {
             return;
         }
+        self.note_cut_off();
         for shard in &self.shards {
             for_each_slot(shard, |shard, slot| {
                 let entry = shard.entry_mut(slot);

@@ -50,6 +50,9 @@ impl Node {
         }
         self.watch_quorum(state, now);
         let is_lost = self.has_lost_quorum();
+        if is_lost || !self.has_lease() {
+            self.note_cut_off();
+        }
         // Without a lease the answers could not be used. Without a quorum all records are searched,
         // so not at each tick either.
         let has_changed = state.retried_after != agreed.index;

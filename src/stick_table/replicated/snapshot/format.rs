@@ -14,8 +14,9 @@ use crate::stick_table::replicated::codec::{
     get_full, get_group_id, get_health_statuses, get_index, get_key, get_member_config, get_status,
     get_time, put_full, put_health_statuses, put_key, put_member_config,
 };
-use crate::stick_table::replicated::command::IDLE_CHECKS;
+use crate::stick_table::replicated::command::{IDLE_CHECKS, STATUS_HISTORY};
 use crate::stick_table::replicated::entry::{Entry, EntryState};
+use crate::stick_table::replicated::history::{Drain, MAX_DRAINS, StatusHistory};
 use crate::stick_table::replicated::idle_checks::LaggingNodes;
 use crate::stick_table::replicated::state::TableState;
 use crate::stick_table::replicated::state::agreement::{
@@ -31,7 +32,10 @@ type Result<T> = std::result::Result<T, Malformed>;
 pub(in super::super) const FORMAT: u8 = 1;
 
 /// The format of a state with idle checks. Written only when every member understands them.
-pub(super) const FORMAT_WITH_CHECKS: u8 = 2;
+const FORMAT_WITH_CHECKS: u8 = 2;
+
+/// The same for a state with the past statuses of groups. This is the newest format.
+pub(super) const FORMAT_WITH_HISTORY: u8 = 3;
 
 /// Most bytes of a header.
 pub(in super::super) const MAX_HEADER_BYTES: u32 = 64 * 1024 * 1024;
@@ -61,9 +65,10 @@ pub(super) struct Header {
 
 /// The format in which a state is written.
 pub(super) fn of(state: &TableState) -> u8 {
-    match state.rules >= IDLE_CHECKS {
-        true => FORMAT_WITH_CHECKS,
-        false => FORMAT,
+    match state.rules {
+        STATUS_HISTORY.. => FORMAT_WITH_HISTORY,
+        IDLE_CHECKS => FORMAT_WITH_CHECKS,
+        _ => FORMAT,
     }
 }
 
@@ -74,14 +79,22 @@ pub(super) fn put_header(out: &mut Vec<u8>, state: &TableState) {
         (state.time, state.index),
         &state.entries.counts,
         &state.agreement,
-        (of(state) == FORMAT_WITH_CHECKS).then_some(&state.lagging),
+        &state.lagging,
+        of(state),
     );
 }
 
 /// Appends the header of the state before the log's first entry.
 pub(in super::super) fn put_first_header(out: &mut Vec<u8>) {
     let at = (LogTime(0), Index(0));
-    put_header_parts(out, at, &Counts::default(), &Agreement::default(), None);
+    put_header_parts(
+        out,
+        at,
+        &Counts::default(),
+        &Agreement::default(),
+        &LaggingNodes::default(),
+        FORMAT,
+    );
 }
 
 fn put_header_parts(
@@ -89,7 +102,8 @@ fn put_header_parts(
     (time, index): (LogTime, Index),
     counts: &Counts,
     agreement: &Agreement,
-    lagging: Option<&LaggingNodes>,
+    lagging: &LaggingNodes,
+    format: u8,
 ) {
     put_framed(out, |out| {
         put_varint(out, time.0);
@@ -97,8 +111,13 @@ fn put_header_parts(
         put_varint(out, agreement.agreed.index.0);
         put_counts(out, counts);
         put_agreement(out, agreement);
-        if let Some(lagging) = lagging {
+        if format >= FORMAT_WITH_CHECKS {
             put_checks(out, lagging, agreement);
+        }
+        if format >= FORMAT_WITH_HISTORY {
+            for group in agreement.groups.values() {
+                put_history(out, &group.history);
+            }
         }
     });
 }
@@ -115,12 +134,45 @@ pub(super) fn get_header(bytes: &[u8], format: u8) -> Result<Header> {
         rules: 1,
         lagging: LaggingNodes::default(),
     };
-    if format == FORMAT_WITH_CHECKS {
+    if format >= FORMAT_WITH_CHECKS {
         header.rules = IDLE_CHECKS;
         header.lagging = get_checks(&mut reader, &mut header.agreement)?;
     }
+    if format >= FORMAT_WITH_HISTORY {
+        header.rules = STATUS_HISTORY;
+        for group in header.agreement.groups.values_mut() {
+            group.history = get_history(&mut reader)?;
+        }
+    }
     reader.finish()?;
     Ok(header)
+}
+
+fn put_history(out: &mut Vec<u8>, history: &StatusHistory) {
+    put_varint(out, history.disabled_at.0);
+    put_option(out, history.draining_since.map(|time| time.0), put_varint);
+    put_varint(out, history.drains.len() as u64);
+    for drain in &history.drains {
+        put_varint(out, drain.from.0);
+        put_varint(out, drain.to.0);
+        put_varint(out, drain.ended_at.0);
+    }
+}
+
+fn get_history(reader: &mut Reader<'_>) -> Result<StatusHistory> {
+    let mut history = StatusHistory {
+        disabled_at: get_index(reader)?,
+        draining_since: reader.option(get_time)?,
+        drains: Vec::new(),
+    };
+    for _ in 0..reader.varint_count(MAX_DRAINS)? {
+        history.drains.push(Drain {
+            from: get_time(reader)?,
+            to: get_time(reader)?,
+            ended_at: get_index(reader)?,
+        });
+    }
+    Ok(history)
 }
 
 fn put_checks(out: &mut Vec<u8>, lagging: &LaggingNodes, agreement: &Agreement) {
@@ -286,7 +338,11 @@ fn get_group(reader: &mut Reader<'_>) -> Result<Group> {
     if agreed.status.is_usable() != unusable.is_none() {
         return Err(Malformed::Disorder);
     }
-    Ok(Group { agreed, unusable })
+    Ok(Group {
+        agreed,
+        unusable,
+        history: StatusHistory::default(),
+    })
 }
 
 /// With the state of an entry: its client has connected only once.

@@ -275,3 +275,32 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn a_snapshot_tells_what_a_node_has_missed_once_all_members_can_read_that() {
+    use crate::groups::Status;
+    let mut log = TestLog::new();
+    for (version, is_known) in [(1, false), (IDLE_CHECKS, false), (STATUS_HISTORY, true)] {
+        log.state.use_version(version);
+        let (before, connected) = (log.state.index, log.state.time);
+        log.found(&[1], Status::Disabled);
+        log.found(&[1], Status::Draining);
+        log.pass(7_000);
+        log.found(&[], Status::Up);
+        let bytes = try_read(&mut *log.state.snapshot()).unwrap();
+        assert_eq!(u16::from(bytes[0]), version);
+        // The next version goes on from this snapshot.
+        log.state = TestLog::empty().state;
+        log.state.restore(&mut &bytes[..]).unwrap();
+        let histories = log.state.entries.replica.histories.load();
+        let past = |group| histories[&GroupId(group)].past(before, connected, log.state.time);
+        assert_eq!(
+            (past(1).was_disabled, past(2).was_disabled),
+            (is_known, false)
+        );
+        assert_eq!(
+            past(1).drained_for.map(|it| it.as_secs()),
+            is_known.then_some(7)
+        );
+    }
+}

@@ -11,6 +11,7 @@ use crate::config::GroupId;
 use crate::groups::Status;
 use crate::stick_table::replicated::agreed::{Agreed, AgreedGroup, AgreedMember, MAX_FENCES};
 use crate::stick_table::replicated::command::{HealthStatus, MemberConfig, StickTableFull};
+use crate::stick_table::replicated::history::StatusHistory;
 
 /// One member of the cluster.
 #[derive(Clone, Debug)]
@@ -37,6 +38,7 @@ pub(in super::super) struct Group {
     pub agreed: AgreedGroup,
     /// Set while the group does not serve its clients.
     pub unusable: Option<Unusable>,
+    pub history: StatusHistory,
 }
 
 /// A group does not serve its clients.
@@ -202,6 +204,7 @@ impl Agreement {
                 let group = self.groups.entry(id).or_insert_with(|| Group {
                     agreed: agreed.clone(),
                     unusable: None,
+                    history: StatusHistory::default(),
                 });
                 group.unusable = match (agreed.status.is_usable(), group.unusable) {
                     (true, _) => None,

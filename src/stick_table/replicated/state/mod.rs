@@ -18,7 +18,7 @@ use tcpffee_raft::membership::Membership;
 use self::agreement::Agreement;
 use self::entries::Entries;
 use super::agreed::Agreed;
-use super::command::{Batch, BatchResult, IDLE_CHECKS, Op, Outcome, VERSION};
+use super::command::{Batch, BatchResult, IDLE_CHECKS, Op, Outcome, STATUS_HISTORY, VERSION};
 use super::idle_checks::LaggingNodes;
 use super::replica::Replica;
 
@@ -195,6 +195,9 @@ impl TableState {
     /// Shows workers what is agreed on.
     pub fn publish(&self) {
         let replica = &self.entries.replica;
+        let groups = self.agreement.groups.iter();
+        let histories = groups.map(|(&id, group)| (id, group.history.clone()));
+        replica.histories.store(Arc::new(histories.collect()));
         replica.publish(Arc::clone(&self.agreement.agreed));
     }
 
@@ -209,6 +212,11 @@ impl TableState {
     fn update_agreement(&mut self, now: Now) -> Outcome {
         self.entries.fences_changed = false;
         if self.agreement.update(now.index, &self.entries) {
+            if self.rules >= STATUS_HISTORY {
+                for group in self.agreement.groups.values_mut() {
+                    group.history.note(group.agreed.status, now.index, now.time);
+                }
+            }
             self.publish();
         }
         Outcome::Done

@@ -1,6 +1,7 @@
 //! Clients of a simulated cluster: they connect, wait, retry, stay and leave, as the proxy handles
 //! them.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::history::Visit;
@@ -8,7 +9,9 @@ use super::world::{EXPIRATION_MS, World};
 use crate::config::GroupId;
 use crate::groups::Groups;
 use crate::stick_table::tests::fixtures::{PORT, key};
-use crate::stick_table::{Assignment, Client, Route, RouteRequest, StickTable, Ticket};
+use crate::stick_table::{
+    Assignment, Client, Permit, Route, RouteRequest, Standing, StickTable, Ticket,
+};
 use crate::util::clock::Millis;
 
 /// As in the proxy.
@@ -40,6 +43,8 @@ pub enum Connection {
         answer: Assignment,
         until: u64,
         visit: usize,
+        key: u32,
+        permit: Permit,
     },
 }
 
@@ -114,6 +119,40 @@ impl World {
             let due: Vec<u64> = due.map(|(&token, _)| token).collect();
             for token in due {
                 self.next_step(number, token);
+            }
+        }
+    }
+
+    /// Every open connection moves bytes if it has a permit. One whose entry is lost is reset.
+    pub(super) fn relay(&mut self) {
+        let mut flows = BTreeMap::new();
+        for number in 0..self.hosts.len() {
+            if !self.is_up(number) {
+                continue;
+            }
+            let host = &mut self.hosts[number];
+            let (node, now) = (&*host.node, Millis(self.now - host.paused_ms));
+            for connection in host.connections.values_mut() {
+                let Connection::Open {
+                    answer,
+                    until,
+                    key: client,
+                    permit,
+                    ..
+                } = connection
+                else {
+                    continue;
+                };
+                let standing = || node.standing(answer.stick, key(*client), answer.group);
+                match permit.check(node, now, standing) {
+                    Standing::Valid => {
+                        let flow = (number, answer.group);
+                        let first = *flows.entry(*client).or_insert(flow);
+                        self.history.flowed(*client, [first, flow], self.now);
+                    }
+                    Standing::Unknown => self.history.halted_steps += 1,
+                    Standing::Lost | Standing::Moved => *until = self.now,
+                }
             }
         }
     }
@@ -296,6 +335,8 @@ impl World {
             answer,
             until: self.now + lasts,
             visit,
+            key: attempt.key,
+            permit: Permit::default(),
         };
         self.hosts[number].connections.insert(token, open);
     }

@@ -27,7 +27,7 @@ pub struct Visit {
 }
 
 /// A key that was sent to two groups.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Violation {
     pub key: u32,
     /// When the second connection was established.
@@ -42,6 +42,11 @@ pub struct History {
     disabled: BTreeMap<GroupId, Vec<(u64, u64)>>,
     /// When a node was cut off or down: node, from, to.
     losses: Vec<(usize, u64, u64)>,
+    /// The first time that bytes of one client flowed to two groups at once.
+    two_flows: Option<Violation>,
+    /// Steps of open connections with a permit, and without one.
+    pub flowing_steps: u64,
+    pub halted_steps: u64,
     pub refused: u64,
     /// Connections that gave up because their entry kept changing.
     pub unsettled: u64,
@@ -75,6 +80,15 @@ impl History {
         self.losses.push((node, from, to));
     }
 
+    /// Bytes of a client flow through these nodes to these groups. Nothing excuses two groups.
+    pub fn flowed(&mut self, key: u32, flows: [(usize, GroupId); 2], at: u64) {
+        self.flowing_steps += 1;
+        if flows[0].1 != flows[1].1 {
+            let text = format!("bytes of key {key} flow to two groups at {at}: {flows:?}");
+            self.two_flows.get_or_insert(Violation { key, at, text });
+        }
+    }
+
     pub fn visits(&self) -> usize {
         self.visits.len()
     }
@@ -85,7 +99,7 @@ impl History {
         for visit in &self.visits {
             by_key.entry(visit.key).or_default().push(visit);
         }
-        let mut found = Vec::new();
+        let mut found = Vec::from_iter(self.two_flows.clone());
         for (key, visits) in by_key {
             for (at, first) in visits.iter().enumerate() {
                 let valid_until = self.valid_until(first);

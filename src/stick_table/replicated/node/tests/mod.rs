@@ -32,6 +32,7 @@ const STORMY: Odds = Odds {
     queues_percent: 15,
     room: 0,
     dies: 0,
+    resets: false,
 };
 
 /// No node is without a leader for long, so `assign` does not excuse a second group.
@@ -50,6 +51,15 @@ const CROWDED: Odds = Odds {
     room: 8,
     dies: 200,
     status: 0,
+    ..STORMY
+};
+
+/// Groups are often disabled and enabled again, and servers die, among all other faults.
+const SWITCHES: Odds = Odds {
+    resets: true,
+    status: 3_000,
+    pause: 200,
+    dies: 100,
     ..STORMY
 };
 
@@ -127,6 +137,29 @@ fn only_entries_without_connections_are_evicted_or_leave_dead_servers() {
         "{evictions}, {moved}"
     );
     assert!(visits > 500 * seeds().count(), "{visits} connections only");
+}
+
+#[test]
+#[ignore = "takes long"]
+fn bytes_of_one_client_never_flow_to_two_groups_at_once() {
+    let (mut flowing, mut halted, mut moved) = (0, 0, 0);
+    for seed in seeds() {
+        let world = run(seed, SWITCHES);
+        assert_no_violation(seed, &world);
+        flowing += world.history.flowing_steps;
+        halted += world.history.halted_steps;
+        moved += world.changes().1;
+    }
+    println!("{flowing} steps with a permit, {halted} without, {moved} clients moved");
+    assert!(flowing > halted && moved > seeds().count() as u64);
+}
+
+#[test]
+fn without_faults_no_connection_waits_for_its_permit() {
+    let mut world = World::new(0, 3, 12, SWITCHES.without_faults());
+    world.run(10_000);
+    assert!(world.history.flowing_steps > 1_000);
+    assert_eq!(world.history.halted_steps, 0);
 }
 
 fn assert_no_violation(seed: u64, world: &World) {
@@ -222,10 +255,13 @@ fn the_simulation_finds_every_mutation() {
         (Mutation::HoldsNothing, 0),
         (Mutation::CountsPauses, 0),
         (Mutation::ChecksNothing, 0),
+        (Mutation::RelaysWithoutLease, 0),
+        (Mutation::RelaysByLostEntries, 0),
     ] {
         let mut odds = match fault {
             Mutation::CountsPauses => PAUSES,
             Mutation::ChecksNothing => CROWDED,
+            Mutation::RelaysWithoutLease | Mutation::RelaysByLostEntries => SWITCHES,
             _ => STORMY,
         };
         if fault == Mutation::HitsWhileMoving {

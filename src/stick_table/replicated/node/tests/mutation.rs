@@ -23,6 +23,10 @@ pub(in super::super) enum Mutation {
     ChecksNothing,
     /// Never reports open connections.
     HoldsNothing,
+    /// Goes on relaying open connections without a lease.
+    RelaysWithoutLease,
+    /// Goes on relaying open connections whose entries were replaced.
+    RelaysByLostEntries,
 }
 
 thread_local! {

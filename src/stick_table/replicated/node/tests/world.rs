@@ -64,6 +64,8 @@ pub struct Odds {
     /// A server refuses new connections for a while, which the health checks notice. Its open
     /// connections continue.
     pub dies: u32,
+    /// Groups have `on_disabled = "reset"`: open connections relay only with a permit.
+    pub resets: bool,
 }
 
 impl Odds {
@@ -192,6 +194,9 @@ impl World {
         self.deliver_answers();
         self.tick_nodes();
         self.connections();
+        if self.odds.resets {
+            self.relay();
+        }
         self.arrivals();
     }
 

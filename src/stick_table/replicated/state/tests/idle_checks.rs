@@ -261,3 +261,17 @@ fn a_snapshot_contains_the_idle_checks() {
     }
     assert_eq!(digest(&other.state), digest(&log.state));
 }
+
+#[test]
+fn a_new_client_with_several_connects_leaves_a_dead_server() {
+    let mut log = TestLog::with_idle_checks(&config_of(&[1, 2, 3]));
+    log.given(A, &key(1), 1);
+    log.given(B, &key(1), 1);
+    log.found(&[1], Status::Draining);
+    assert_eq!(unreached(&mut log, &key(1)), Outcome::Stale, "older rules");
+    log.state.use_version(STATUS_HISTORY);
+    assert_eq!(unreached(&mut log, &key(1)), Outcome::Done);
+    assert_eq!(log.assign(B, &key(1), 2), Outcome::Fenced);
+    log.all_checked();
+    assert_eq!(log.given(B, &key(1), 2).group, GroupId(2));
+}
