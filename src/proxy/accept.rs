@@ -14,7 +14,7 @@ use std::time::Duration;
 use mio::Interest;
 use mio::unix::SourceFd;
 use rustix::io::Errno;
-use rustix::net::{RecvFlags, SocketFlags, acceptfrom_with, recv};
+use rustix::net::{SocketFlags, acceptfrom_with};
 
 use crate::config::canonical;
 use crate::logging::RateLimit;
@@ -24,12 +24,10 @@ use crate::util::clock::Millis;
 
 use super::generation::LocalGeneration;
 use super::handover::Listening;
-use super::session::{ClientSide, Session};
-use super::sockets::direction::Flow;
+use super::session::{AnySession, Session};
 use super::sockets::listener::{self, ListenOptions};
-use super::sockets::stream::Stream;
-use super::worker::arena::{SessionId, Subject};
-use super::worker::{Ready, Worker};
+use super::worker::arena::Subject;
+use super::worker::{Context, Ready, Sessions};
 
 /// Connections accepted from one listener in one turn.
 const TURN_ACCEPTS: usize = 64;
@@ -116,67 +114,63 @@ impl Listeners {
 }
 
 /// Accepting.
-impl Worker {
-    pub fn listener_event(&mut self, index: u32) {
-        if let Some(listener) = self.listeners.get_mut(index) {
+impl Listeners {
+    pub fn event(&mut self, sessions: &mut Sessions, cx: &mut Context, index: u32) {
+        if let Some(listener) = self.get_mut(index) {
             listener.is_readable = true;
-            self.listener_turn(index);
+            self.turn(sessions, cx, index);
         }
     }
 
     /// A listener on the ready list gets its turn.
-    pub fn ready_listener(&mut self, index: u32) {
-        if let Some(listener) = self.listeners.get_mut(index) {
+    pub fn take_turn(&mut self, sessions: &mut Sessions, cx: &mut Context, index: u32) {
+        if let Some(listener) = self.get_mut(index) {
             listener.is_ready = false;
-            self.listener_turn(index);
+            self.turn(sessions, cx, index);
         }
     }
 
-    fn listener_turn(&mut self, index: u32) {
-        if self.accept_some(index) {
-            self.give_listener_turn(index);
+    fn turn(&mut self, sessions: &mut Sessions, cx: &mut Context, index: u32) {
+        if self.accept_some(sessions, cx, index) {
+            self.give_turn(cx, index);
         }
     }
 
-    fn give_listener_turn(&mut self, index: u32) {
-        if let Some(listener) = self.listeners.get_mut(index)
+    fn give_turn(&mut self, cx: &mut Context, index: u32) {
+        if let Some(listener) = self.get_mut(index)
             && !std::mem::replace(&mut listener.is_ready, true)
         {
-            self.ready.push_back(Ready::Listener(index));
+            cx.reactor.push_ready(Ready::Listener(index));
         }
     }
 
     /// Accepts within the budget of one turn. Returns whether the budget was used up, so that there
     /// may be more clients.
-    fn accept_some(&mut self, index: u32) -> bool {
+    fn accept_some(&mut self, sessions: &mut Sessions, cx: &mut Context, index: u32) -> bool {
         // An accept that finds nobody costs as much as any other: the kernel makes the socket first.
         // Clients that come after this count bring a new event, which a closing listener cannot await.
-        let listener = self
-            .listeners
-            .get_mut(index)
-            .filter(|it| it.closes_at.is_none());
+        let listener = self.get_mut(index).filter(|it| it.closes_at.is_none());
         let queued = listener.map_or(0, |it| sys::queued_connections(&it.socket));
         for accepted in 0..TURN_ACCEPTS {
             if accepted == queued && queued > 0 {
-                return self.accept_failed(index, Errno::AGAIN);
+                return self.accept_failed(cx, index, Errno::AGAIN);
             }
-            if self.listeners.paused_until.is_some() {
-                self.listeners.has_left_queued = true;
+            if self.paused_until.is_some() {
+                self.has_left_queued = true;
                 return false;
             }
-            if !self.shared.connections.enter(self.index) {
-                self.log_at_max();
-                self.listeners.has_left_queued = true;
+            if !cx.shared.connections.enter(cx.index) {
+                Self::log_at_max(cx);
+                self.has_left_queued = true;
                 return false;
             }
-            let Some(listener) = self.listeners.get_mut(index) else {
+            let Some(listener) = self.get_mut(index) else {
                 return false;
             };
             let flags = SocketFlags::NONBLOCK | SocketFlags::CLOEXEC;
             match acceptfrom_with(&listener.socket, flags) {
                 Ok((socket, Some(peer))) => {
-                    let port = listener.address.port();
-                    let generation = Rc::clone(&listener.generation);
+                    let port = Port::Tcp(listener.address.port());
                     let reads_early = listener.early.is_expected();
                     let peer = SocketAddr::try_from(peer).expect("TCP peers have IP addresses");
                     if listener.closes_at.is_some()
@@ -185,18 +179,17 @@ impl Worker {
                         let address = listener.address;
                         log::warn!("accepting a last client on {address}, which closes: {error}");
                     }
-                    let has_sent =
-                        self.start_session(socket, canonical(peer), port, generation, reads_early);
-                    if let Some(has_sent) = has_sent
-                        && let Some(listener) = self.listeners.get_mut(index)
-                    {
-                        listener.early.learn(has_sent);
-                    }
+                    let (id, peer) = (sessions.next_id(cx), canonical(peer));
+                    let connection =
+                        Session::accepted(cx, id, socket, peer, port, &listener.generation);
+                    sessions.insert(AnySession::Tcp(connection));
+                    let early = reads_early.then_some(|has_sent| listener.early.learn(has_sent));
+                    sessions.step_tcp(cx, id, |connection, cx| connection.begin(cx, early));
                 }
-                Ok((_, None)) => self.shared.connections.leave(),
+                Ok((_, None)) => cx.shared.connections.leave(),
                 Err(error) => {
-                    self.shared.connections.leave();
-                    if !self.accept_failed(index, error) {
+                    cx.shared.connections.leave();
+                    if !self.accept_failed(cx, index, error) {
                         return false;
                     }
                 }
@@ -206,24 +199,24 @@ impl Worker {
     }
 
     /// Returns whether the next accept may succeed.
-    fn accept_failed(&mut self, index: u32, error: Errno) -> bool {
+    fn accept_failed(&mut self, cx: &Context, index: u32, error: Errno) -> bool {
         match error {
             Errno::AGAIN => {
-                if let Some(listener) = self.listeners.get_mut(index) {
+                if let Some(listener) = self.get_mut(index) {
                     listener.is_readable = false;
                     if listener.closes_at.is_some()
                         && !std::mem::replace(&mut listener.is_closing, true)
                     {
-                        self.listeners.closing.push_back(index);
+                        self.closing.push_back(index);
                     }
                 }
                 false
             }
             Errno::MFILE | Errno::NFILE | Errno::NOBUFS | Errno::NOMEM => {
-                self.listeners.paused_until = Some(self.now + PAUSE);
-                self.listeners.has_left_queued = true;
-                self.counters().accept_pauses.add(1);
-                if let Some(left_out) = PAUSED.admit(self.now) {
+                self.paused_until = Some(cx.now + PAUSE);
+                self.has_left_queued = true;
+                cx.counters().accept_pauses.add(1);
+                if let Some(left_out) = PAUSED.admit(cx.now) {
                     log::error!(
                         "accepting pauses for {} ms: {error}; new clients wait in the \
                          backlog{left_out}",
@@ -235,7 +228,7 @@ impl Worker {
             // The client is gone, or the network reports an error of its own (accept(2) lists them).
             // Nothing is wrong with the listener.
             _ => {
-                if let Some(left_out) = ACCEPT_FAILED.admit(self.now) {
+                if let Some(left_out) = ACCEPT_FAILED.admit(cx.now) {
                     log::debug!("a client left before it was accepted: {error}{left_out}");
                 }
                 true
@@ -243,104 +236,41 @@ impl Worker {
         }
     }
 
-    fn log_at_max(&self) {
-        if let Some(left_out) = AT_MAX.admit(self.now) {
+    fn log_at_max(cx: &Context) {
+        if let Some(left_out) = AT_MAX.admit(cx.now) {
             log::warn!(
                 "max_connections ({}) reached; new clients wait in the backlog{left_out}",
-                self.shared.connections.max()
+                cx.shared.connections.max()
             );
         }
     }
 
     /// There may be room again: every listener with queued clients gets a turn.
-    pub fn resume_accepting(&mut self) {
-        let listeners = &mut self.listeners;
-        if listeners.paused_until.is_some() || !std::mem::take(&mut listeners.has_left_queued) {
+    pub fn resume_accepting(&mut self, cx: &mut Context) {
+        if self.paused_until.is_some() || !std::mem::take(&mut self.has_left_queued) {
             return;
         }
-        for index in 0..self.listeners.list.len() as u32 {
-            let listener = self.listeners.get_mut(index);
+        for index in 0..self.list.len() as u32 {
+            let listener = self.get_mut(index);
             if listener.is_some_and(|listener| listener.is_readable) {
-                self.give_listener_turn(index);
-            }
-        }
-    }
-}
-
-/// From the accepted socket to the session.
-impl Worker {
-    /// Starts the session of a client that a listener of `generation` has accepted. Returns whether
-    /// the client's first bytes had arrived; `None` if that was not checked (`reads_early`).
-    fn start_session(
-        &mut self,
-        socket: OwnedFd,
-        peer: SocketAddr,
-        port: u16,
-        generation: Rc<LocalGeneration>,
-        reads_early: bool,
-    ) -> Option<bool> {
-        let generation = self.generation_for(Port::Tcp(port), generation);
-        let has_header = generation.balancers.contains(peer.ip());
-        let cell = self.cells.port(&self.shared.cells, Port::Tcp(port));
-        cell.accepted.add(1);
-        let client = ClientSide::Tcp(Stream::client(socket));
-        let session = Session::new(client, peer, (port, cell), generation, self.now);
-        let id = self.sessions.insert(session);
-        let mut has_sent = None;
-        self.step(id, |worker, id| {
-            if has_header {
-                return worker.expect_proxy_header(id);
-            }
-            worker.admit_client(id)?;
-            if worker.needs_first_message(id) {
-                return worker.expect_first_message(id);
-            }
-            has_sent = reads_early.then(|| worker.read_early(id));
-            worker.route(id)
-        });
-        has_sent
-    }
-
-    /// Reads what the client has sent so far. Returns whether there was anything.
-    pub fn read_early(&mut self, id: SessionId) -> bool {
-        let session = &mut self.sessions[id];
-        if self.shared.buffered.is_full() {
-            return false;
-        }
-        let client = session.client.stream_mut();
-        match recv(&client.socket, &mut self.buffer[..], RecvFlags::empty()) {
-            Ok((len, _)) if len > 0 => {
-                let bytes = &self.buffer[..len];
-                session.to_target.buffer(bytes, &self.shared.buffered);
-                true
-            }
-            // The relay will read the end of stream, or the error, again.
-            Ok(_) => true,
-            Err(Errno::AGAIN) => {
-                client.readable = false;
-                false
-            }
-            Err(_) => {
-                client.is_reset = true;
-                session.to_target.flow = Flow::Resetting;
-                true
+                self.give_turn(cx, index);
             }
         }
     }
 }
 
 /// Opening, changing and closing listeners.
-impl Worker {
-    pub fn add_listeners(&mut self, sockets: Vec<(SocketAddr, OwnedFd)>, options: ListenOptions) {
+impl Listeners {
+    pub fn add_later(&mut self, sockets: Vec<(SocketAddr, OwnedFd)>, options: ListenOptions) {
         let add = |(address, socket)| ListenerTask::Add(address, socket, options);
-        self.listeners.tasks.extend(sockets.into_iter().map(add));
+        self.tasks.extend(sockets.into_iter().map(add));
     }
 
     /// Applies a new generation to the listeners that stay.
-    pub fn update_listeners(&mut self) {
-        let generation = &self.generation;
+    pub fn apply_generation(&mut self, cx: &Context) {
+        let generation = &cx.generation;
         let options = ListenOptions::of(&generation.config);
-        for (index, listener) in (0..).zip(&mut self.listeners.list) {
+        for (index, listener) in (0..).zip(&mut self.list) {
             let Some(listener) = listener else { continue };
             if listener.closes_at.is_some() {
                 continue;
@@ -349,48 +279,53 @@ impl Worker {
                 listener.generation = Rc::clone(generation);
             }
             if listener.options != options {
-                self.listeners.tasks.push_back(ListenerTask::Update(index));
+                self.tasks.push_back(ListenerTask::Update(index));
             }
         }
     }
 
-    pub fn close_listeners(&mut self, addresses: &HashSet<SocketAddr>) {
-        for (index, listener) in (0..).zip(&self.listeners.list) {
+    pub fn close_later(&mut self, addresses: &HashSet<SocketAddr>) {
+        for (index, listener) in (0..).zip(&self.list) {
             if let Some(listener) = listener
                 && listener.closes_at.is_none()
                 && addresses.contains(&listener.address)
             {
-                self.listeners.tasks.push_back(ListenerTask::Close(index));
+                self.tasks.push_back(ListenerTask::Close(index));
             }
         }
     }
 
     /// Does one of the listeners' tasks. Returns false if there is none.
-    pub fn do_listener_task(&mut self) -> bool {
-        match self.listeners.tasks.pop_front() {
+    pub fn do_task(&mut self, cx: &Context) -> bool {
+        match self.tasks.pop_front() {
             Some(ListenerTask::Add(address, socket, options)) => {
-                self.add_listener(address, socket, options);
+                self.add(cx, address, socket, options);
             }
-            Some(ListenerTask::Update(index)) => self.update_listener(index),
-            Some(ListenerTask::Close(index)) => self.start_closing(index),
+            Some(ListenerTask::Update(index)) => self.update(cx, index),
+            Some(ListenerTask::Close(index)) => self.start_closing(cx, index),
             None => return false,
         }
         true
     }
 
-    pub fn add_listener(&mut self, address: SocketAddr, socket: OwnedFd, options: ListenOptions) {
-        self.refresh_generation();
-        let index = self.listeners.free.pop().unwrap_or_else(|| {
-            self.listeners.list.push(None);
-            (self.listeners.list.len() - 1) as u32
+    pub fn add(
+        &mut self,
+        cx: &Context,
+        address: SocketAddr,
+        socket: OwnedFd,
+        options: ListenOptions,
+    ) {
+        let index = self.free.pop().unwrap_or_else(|| {
+            self.list.push(None);
+            (self.list.len() - 1) as u32
         });
         let fd = socket.as_raw_fd();
-        let registry = self.poll.registry();
+        let registry = cx.reactor.poll().registry();
         let token = Subject::Listener(index).token();
         registry
             .register(&mut SourceFd(&fd), token, Interest::READABLE)
             .unwrap_or_else(|error| panic!("watching the listener of {address}: {error}"));
-        self.listeners.list[index as usize] = Some(Listener {
+        self.list[index as usize] = Some(Listener {
             socket,
             address,
             options,
@@ -399,13 +334,13 @@ impl Worker {
             early: EarlyData::new(),
             closes_at: None,
             is_closing: false,
-            generation: Rc::clone(&self.generation),
+            generation: Rc::clone(&cx.generation),
         });
     }
 
-    fn update_listener(&mut self, index: u32) {
-        let options = ListenOptions::of(&self.generation.config);
-        if let Some(listener) = self.listeners.get_mut(index) {
+    fn update(&mut self, cx: &Context, index: u32) {
+        let options = ListenOptions::of(&cx.generation.config);
+        if let Some(listener) = self.get_mut(index) {
             let before = Some(listener.options);
             match options.apply(&listener.socket, listener.address, before) {
                 Ok(()) => listener.options = options,
@@ -414,9 +349,9 @@ impl Worker {
         }
     }
 
-    fn start_closing(&mut self, index: u32) {
-        let closes_at = self.now + CLOSE_DELAY;
-        let Some(listener) = self.listeners.get_mut(index) else {
+    fn start_closing(&mut self, cx: &Context, index: u32) {
+        let closes_at = cx.now + CLOSE_DELAY;
+        let Some(listener) = self.get_mut(index) else {
             return;
         };
         if let Err(error) = listener::refuse_new_handshakes(&listener.socket) {
@@ -425,51 +360,51 @@ impl Worker {
         listener.closes_at = Some(closes_at);
         if !listener.is_readable {
             listener.is_closing = true;
-            self.listeners.closing.push_back(index);
+            self.closing.push_back(index);
         }
     }
 
     /// Ends pauses, and closes listeners that are due.
-    pub fn tend_listeners(&mut self) {
-        let paused_until = self.listeners.paused_until;
-        if paused_until.is_some_and(|until| until <= self.now) {
-            self.listeners.paused_until = None;
-            self.resume_accepting();
+    pub fn tend(&mut self, sessions: &mut Sessions, cx: &mut Context) {
+        let paused_until = self.paused_until;
+        if paused_until.is_some_and(|until| until <= cx.now) {
+            self.paused_until = None;
+            self.resume_accepting(cx);
         }
         for _ in 0..LISTENERS_PER_TURN {
-            let Some(&index) = self.listeners.closing.front() else {
+            let Some(&index) = self.closing.front() else {
                 return;
             };
-            let listener = self.listeners.list[index as usize].as_mut();
+            let listener = self.list[index as usize].as_mut();
             let listener = listener.expect("it leaves this list before it is closed");
-            if listener.closes_at.is_some_and(|at| at > self.now) {
+            if listener.closes_at.is_some_and(|at| at > cx.now) {
                 return;
             }
-            self.listeners.closing.pop_front();
+            self.closing.pop_front();
             match listener.is_readable {
                 // It comes back to this list when its queue is empty.
                 true => listener.is_closing = false,
-                false => self.close_listener(index),
+                false => self.close(sessions, cx, index),
             }
         }
     }
 
     /// Closes a listener, after a last look at its queue.
-    fn close_listener(&mut self, index: u32) {
-        let has_more = self.accept_some(index) || self.listeners.paused_until.is_some();
-        let Some(listener) = self.listeners.get_mut(index) else {
+    fn close(&mut self, sessions: &mut Sessions, cx: &mut Context, index: u32) {
+        let has_more = self.accept_some(sessions, cx, index) || self.paused_until.is_some();
+        let Some(listener) = self.get_mut(index) else {
             return;
         };
         if has_more {
             listener.is_closing = false;
             listener.is_readable = true;
-            return self.give_listener_turn(index);
+            return self.give_turn(cx, index);
         }
         let address = listener.address;
         log::debug!("listener of {address} closed");
-        self.listeners.list[index as usize] = None;
-        self.listeners.free.push(index);
-        self.shared.listeners.closed(address);
+        self.list[index as usize] = None;
+        self.free.push(index);
+        cx.shared.listeners.closed(address);
     }
 }
 

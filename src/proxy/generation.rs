@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
-use std::rc::Rc;
 use std::sync::Arc;
 
 use crate::config::{Config, GroupConfig, GroupId, TargetAddr};
@@ -12,8 +11,6 @@ use crate::net::address::Port;
 use crate::net::bind_source::SourceAddresses;
 
 use super::limits::networks::{Access, Networks};
-use super::worker::Worker;
-use super::worker::arena::SessionId;
 
 /// One configuration in force. A connection keeps the generation by which it was routed.
 #[derive(Debug)]
@@ -179,44 +176,6 @@ impl Generation {
             Port::Tcp(port) => self.config.ports.binary_search(&port).is_ok(),
             Port::Udp(port) => self.config.udp_ports.binary_search(&port).is_ok(),
         }
-    }
-}
-
-impl Worker {
-    /// Takes over the generation in force, if it is a new one.
-    pub fn refresh_generation(&mut self) {
-        let in_force = self.shared.generation.load();
-        if in_force.number == self.generation.number {
-            return;
-        }
-        let generation = Rc::new(LocalGeneration(Arc::clone(&in_force)));
-        drop(in_force);
-        self.generation = generation;
-        self.count_open_sessions();
-    }
-
-    /// Counts sessions for the limits that did not apply when they began.
-    pub fn count_open_sessions(&mut self) {
-        if self.generation.config.max_connections_per_client.is_some() {
-            self.count_open_clients();
-        }
-        self.count_open_slots();
-    }
-
-    /// The generation that routes a client of `port`: the one in force, or `last`, the last one with
-    /// targets for the port, if the port has been closed.
-    pub fn generation_for(&mut self, port: Port, last: Rc<LocalGeneration>) -> Rc<LocalGeneration> {
-        self.refresh_generation();
-        match self.generation.listens_on(port) {
-            true => Rc::clone(&self.generation),
-            false => last,
-        }
-    }
-
-    /// The same for a session.
-    pub fn generation_of(&mut self, id: SessionId) -> Rc<LocalGeneration> {
-        let session = &self.sessions[id];
-        self.generation_for(session.listened(), Rc::clone(&session.generation))
     }
 }
 

@@ -2,7 +2,7 @@
 //!
 //! Each worker is a thread with its own listeners, its own sessions and an event loop, which
 //! dispatches every event (`worker`). A connection stays with the worker that accepted it. Its
-//! `session` is in one `State` at a time, and each state has its file:
+//! `session` is in one `State` at a time, and each step after `accept` has its file there:
 //!
 //! ```text
 //! accept → admit → route → slots → connect → relay → close
@@ -17,31 +17,24 @@
 //!    the session waits.
 //! 5. `connect`: the group's target for the port is connected. If that fails, `failover` decides on
 //!    another address, another group, or another try.
-//! 6. `relay`: bytes flow both ways.
+//! 6. `relay`: bytes flow both ways, as long as `guard` allows it.
 //! 7. `close`: everything is given back, and counted and logged with its reason ([`End`]).
 //!
 //! Most sessions get as far as `connect` within one event. There they wait for the server's
 //! handshake, unless the server is on this host.
 //!
-//! A UDP session takes the same way, with the files of `udp` in place of `accept` and `relay`.
+//! A UDP session takes the same way, with `udp` in place of `accept` and `session::udp` of `relay`.
 
 mod worker; // the event loop: where to start reading
 
-mod session; // a connection and its states
+mod accept; // TCP listeners
+mod session; // a connection or UDP session, and its steps
+mod udp; // UDP listeners, and room for their sessions
 
-mod accept;
-mod admit;
-mod close;
-mod connect;
+mod decide; // the rules of failover, without sockets
 mod end; // the reasons for the end of a connection
-mod failover;
-mod relay;
-mod route;
-mod slots;
-mod udp; // what a UDP session does differently
 mod upstream; // the target of a session and its addresses
 
-mod enforce; // what reloads and statuses do to open connections
 mod generation; // a configuration in force
 mod handover; // listeners and sessions move to the new process of an upgrade
 mod lifecycle; // start, reload, stop

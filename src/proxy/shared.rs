@@ -10,7 +10,7 @@ use arc_swap::ArcSwap;
 use crossbeam_channel::Sender;
 
 use crate::config::KeyType;
-use crate::groups::{GroupRegistry, TargetState};
+use crate::groups::{Group, GroupCounters, GroupRegistry, TargetState, Waiter};
 use crate::stick_table::StickTable;
 use crate::util::clock::Clock;
 
@@ -21,7 +21,8 @@ use super::limits::client_connections::ClientConnections;
 use super::limits::client_rates::ClientRates;
 use super::limits::connections::Connections;
 use super::udp::UdpSessions;
-use super::worker::inbox::WorkerHandle;
+use super::worker::arena::SessionId;
+use super::worker::inbox::{Message, WorkerHandle};
 
 pub struct Shared {
     /// The configuration in force.
@@ -47,6 +48,49 @@ pub struct Shared {
     pub is_accepting: AtomicBool,
     /// All connections are being reset, for good.
     pub is_resetting_all: AtomicBool,
+}
+
+/// The slots of groups.
+impl Shared {
+    /// Applies the limits of a generation's groups. Call it before the generation is published: a
+    /// worker that applies the generation counts the connections that it has, and from then on takes
+    /// a slot for every connect.
+    pub fn set_slot_limits(&self, generation: &Generation) {
+        let limited = generation.groups.iter();
+        for group in limited.filter(|group| group.max_connections.is_some()) {
+            self.set_slots(&group.counters, group.max_connections);
+        }
+    }
+
+    /// Lifts the limits that only the groups of the generation `before` had. Call it after this one
+    /// is published: sessions that wait for a group that is gone have to find that out.
+    pub fn lift_slot_limits(&self, generation: &Generation, before: &Generation) {
+        let is_limited = |group: &&Group| {
+            let group = generation.groups.by_stick_id(group.stick_id());
+            group.is_some_and(|group| group.max_connections.is_some())
+        };
+        for group in before.groups.iter().filter(|group| !is_limited(group)) {
+            self.set_slots(&group.counters, None);
+        }
+    }
+
+    fn set_slots(&self, counters: &Arc<GroupCounters>, max: Option<u64>) {
+        for waiter in counters.slots.set_max(max) {
+            self.pass_slot(waiter, counters);
+        }
+    }
+
+    pub fn pass_slot(&self, waiter: Waiter, group: &Arc<GroupCounters>) {
+        let id = SessionId::from_u64(waiter.token);
+        self.workers[waiter.worker].send(Message::Slot(id, Arc::clone(group)));
+    }
+
+    /// Releases a slot, to the first session that waits for one.
+    pub fn release_slot(&self, group: &Arc<GroupCounters>) {
+        if let Some(next) = group.slots.release() {
+            self.pass_slot(next, group);
+        }
+    }
 }
 
 /// The listening sockets of all workers.

@@ -108,6 +108,9 @@ impl Statuses {
         if before == status {
             return false;
         }
+        if status == Status::Disabled {
+            group.counters.note_disabled();
+        }
         let why = match (cause, reason.as_str()) {
             (Some(cause), "") => cause.to_owned(),
             (Some(cause), reason) if cause == reason => cause.to_owned(),

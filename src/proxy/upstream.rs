@@ -2,15 +2,15 @@
 
 use std::net::{IpAddr, SocketAddr};
 
+use crate::config::GroupId;
 use crate::groups::own_listeners::OwnListeners;
 use crate::groups::{AddressClaim, Group, Target};
-use crate::net::address::Endpoint;
+use crate::net::address::{Endpoint, Port};
 use crate::net::fault::Fault;
 use crate::util::clock::Millis;
 
-use super::failover::NO_PROBE;
+use super::decide::failover::{Affinity, Attempt, NO_PROBE};
 use super::generation::Generation;
-use super::session::{Affinity, Attempt, Session};
 use super::sockets::connector::{self, Source, Started};
 use super::sockets::transparent::TransparentClient;
 
@@ -26,18 +26,19 @@ pub struct Upstream<'g> {
 }
 
 impl<'g> Upstream<'g> {
-    /// By the stick table's answer; `None` if the generation has no such target.
-    pub fn of(session: &Session, generation: &'g Generation) -> Option<Upstream<'g>> {
-        let group = generation.groups.get(session.assignment?.group)?;
-        let client = TransparentClient {
-            address: session.client_address,
-            is_from_header: session.proxied.is_some(),
-        };
+    /// `None` if the generation has no such target.
+    pub fn new(
+        generation: &'g Generation,
+        group: GroupId,
+        port: Port,
+        client: TransparentClient,
+    ) -> Option<Upstream<'g>> {
+        let group = generation.groups.get(group)?;
         Some(Upstream {
             generation,
             group,
-            target: group.targets().get(&session.listened())?,
-            is_udp: session.is_udp(),
+            target: group.targets().get(&port)?,
+            is_udp: port.is_udp(),
             client: group.transparent.then_some(client),
         })
     }

@@ -13,6 +13,7 @@ mod close;
 mod connecting;
 mod control;
 mod failed_servers;
+mod first_checks;
 mod harness;
 mod health_faults;
 mod health_restarts;

@@ -157,3 +157,14 @@ pub fn expect_reset(from: IpAddr, to: SocketAddr) {
         Err(error) => assert!(is_reset(&error), "{error}"),
     }
 }
+
+/// Asserts that the connection stays open for 0.4 s, and that nothing arrives.
+pub fn expect_silence(stream: &TcpStream) {
+    let usual = stream.read_timeout().unwrap();
+    stream
+        .set_read_timeout(Some(Duration::from_millis(400)))
+        .unwrap();
+    let arrived = stream.peek(&mut [0]).map_err(|error| error.kind());
+    assert_eq!(arrived, Err(ErrorKind::WouldBlock));
+    stream.set_read_timeout(usual).unwrap();
+}

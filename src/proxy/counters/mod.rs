@@ -14,7 +14,6 @@ use std::time::Duration;
 use crate::util::histogram::{Histogram, bucket, in_us};
 
 use super::End;
-use super::session::Session;
 
 pub use cells::{Cells, GroupTraffic, OTHER_PORT, PortTraffic, WorkerCells};
 pub use handover::HandedCounters;
@@ -147,28 +146,6 @@ impl<const BUCKETS: usize> Times<BUCKETS> {
 
     fn add_to(&self, sum: &mut Histogram) {
         sum.add(self.counts.iter().map(Count::get), self.sum_us.get());
-    }
-}
-
-impl Session {
-    /// The session was given to a group.
-    pub fn count_in(&mut self, cell: &'static GroupCell) {
-        let before = self.group_cell.replace(cell);
-        // One that asks again and gets the same group is no further connection.
-        if before.is_none_or(|before| !std::ptr::eq(before, cell)) {
-            cell.connections.add(1);
-        }
-    }
-
-    /// Counts what has moved since the directions had moved `before`. Returns whether anything has.
-    pub fn count_bytes(&self, before: (u64, u64)) -> bool {
-        let bytes_in = self.to_target.bytes - before.0;
-        let bytes_out = self.to_client.bytes - before.1;
-        if let Some(cell) = self.group_cell {
-            cell.bytes_in.add(bytes_in);
-            cell.bytes_out.add(bytes_out);
-        }
-        bytes_in + bytes_out > 0
     }
 }
 

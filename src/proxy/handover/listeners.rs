@@ -109,7 +109,7 @@ impl Proxy {
         }
         for worker in 0..self.workers() {
             for from in (0..).step_by(LISTENERS_PER_MESSAGE) {
-                let copy = move |it: &mut Worker| it.listeners.copy(from, LISTENERS_PER_MESSAGE);
+                let copy = move |it: &mut Worker| it.listeners().copy(from, LISTENERS_PER_MESSAGE);
                 let copies = result_of(&self.on_worker(worker, copy))?;
                 if copies.is_empty() {
                     break;

@@ -7,7 +7,6 @@
 
 mod listeners; // copies the listeners
 mod receive; // builds sessions from their descriptions
-mod session; // describes a session
 
 use std::io;
 use std::sync::Arc;
@@ -18,6 +17,7 @@ use serde::{Deserialize, Serialize};
 use super::Proxy;
 use super::counters::HandedCounters;
 use super::limits::client_rates::HandedRates;
+use super::session::HandedSession;
 use super::worker::Worker;
 use super::worker::inbox::WorkerTask;
 use crate::groups::HandedGroup;
@@ -25,7 +25,6 @@ use crate::net::channel::{MAX_DESCRIPTORS, Outgoing};
 
 pub use listeners::{HandedListeners, InheritedListeners, Listening};
 pub use receive::Adoption;
-use session::HandedSession;
 
 /// A session has at most two sockets, and two pipes with two ends each.
 const SESSIONS_PER_MESSAGE: usize = MAX_DESCRIPTORS / 6;
@@ -110,12 +109,10 @@ impl Proxy {
         (0..self.workers()).try_for_each(|index| {
             let send = Arc::clone(&send);
             result_of(&self.on_worker(index, move |worker| {
-                let mut ids = worker.sessions.ids();
-                // A client's first connection to a host name stands for its session there.
-                ids.sort_by_cached_key(|&id| worker.sessions[id].accepted);
-                ids.chunks(SESSIONS_PER_MESSAGE).try_for_each(|ids| {
+                let (all, cx) = worker.sessions_by_age();
+                all.chunks(SESSIONS_PER_MESSAGE).try_for_each(|some| {
                     let mut attached = Outgoing::default();
-                    let sessions = ids.iter().map(|&id| worker.describe(id, &mut attached));
+                    let sessions = some.iter().map(|it| it.hand_over(cx, &mut attached));
                     let sessions = sessions.collect();
                     send(
                         HandedSessions {

@@ -205,7 +205,7 @@ impl Stream {
 
 /// A stream as the new process of an upgrade gets it. The event loop there reports anew whether it
 /// is ready; an error is reported only once.
-#[derive(Debug, serde::Serialize, serde::Deserialize)]
+#[derive(Clone, Copy, Debug, serde::Serialize, serde::Deserialize)]
 pub struct HandedStream {
     socket: Descriptor,
     nagle: Nagle,

@@ -5,7 +5,6 @@
 use std::collections::{HashMap, VecDeque};
 use std::net::{IpAddr, SocketAddr};
 use std::os::fd::AsRawFd;
-use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -16,14 +15,14 @@ use mio::unix::SourceFd;
 use crate::net::address::Port;
 use crate::net::sys;
 use crate::proxy::accept::LISTENERS_PER_TURN;
-use crate::proxy::session::{ClientSide, Session};
+use crate::proxy::session::{AnySession, Session};
 use crate::proxy::sockets::datagrams::{BATCH, Packet, Receiver};
 use crate::proxy::sockets::udp_ports::UdpPort;
-use crate::proxy::worker::arena::Subject;
-use crate::proxy::worker::{Ready, Worker};
+use crate::proxy::worker::arena::{SessionId, Subject};
+use crate::proxy::worker::{Context, Ready, Sessions};
 use crate::util::clock::Millis;
 
-use super::UdpClient;
+use super::room::make_room;
 
 /// How often closing ports are checked for sessions, which may be those of other workers.
 const CLOSE_POLL: Duration = Duration::from_millis(100);
@@ -36,7 +35,9 @@ pub struct Listeners {
     /// Ports that are still to be watched or updated, a few in each turn.
     pending: VecDeque<Arc<UdpPort>>,
     /// When closing ports are checked next.
-    pub next_look: Option<Millis>,
+    next_look: Option<Millis>,
+    /// The session and the index of each packet of one batch.
+    arrivals: Vec<(SessionId, usize)>,
 }
 
 #[derive(Debug)]
@@ -49,131 +50,140 @@ struct Listener {
 }
 
 /// Receiving.
-impl Worker {
+impl Listeners {
     /// A listener on the ready list gets its turn.
-    pub fn ready_udp_listener(&mut self, number: u32) {
-        if let Some(listener) = self.udp.listeners.open.get_mut(&number) {
+    pub fn take_turn(&mut self, sessions: &mut Sessions, cx: &mut Context, number: u32) {
+        if let Some(listener) = self.open.get_mut(&number) {
             listener.is_ready = false;
-            self.udp_listener_turn(number);
+            self.event(sessions, cx, number);
         }
     }
 
     /// Receives one batch, and passes it on.
-    pub fn udp_listener_turn(&mut self, number: u32) {
-        let Some(listener) = self.udp.listeners.open.get_mut(&number) else {
+    pub fn event(&mut self, sessions: &mut Sessions, cx: &mut Context, number: u32) {
+        let Some(listener) = self.open.get_mut(&number) else {
             return;
         };
-        let mut receiver = self.udp.receiver.take().unwrap_or_else(Receiver::new);
+        let mut receiver = cx.buffers.receiver.take().unwrap_or_else(Receiver::new);
         // The network reports no errors to a socket that is not connected.
         let count = receiver
-            .receive(&listener.port.sockets[self.index])
+            .receive(&listener.port.sockets[cx.index])
             .unwrap_or(0);
         if count == BATCH && !std::mem::replace(&mut listener.is_ready, true) {
-            self.ready.push_back(Ready::UdpListener(number));
+            cx.reactor.push_ready(Ready::UdpListener(number));
         }
         let port = listener.port.address.port();
-        let mut arrivals = std::mem::take(&mut self.udp.arrivals);
+        let mut arrivals = std::mem::take(&mut self.arrivals);
         for at in 0..count {
             let (client, packet) = (receiver.sender(at), receiver.packet(at));
             // Every worker gets a copy of a broadcast, and no answer can come from its address.
             let Some(local) = packet.local.map(|ip| SocketAddr::new(ip, port)) else {
                 continue;
             };
-            match self.udp.sessions.get(&(client, local)) {
-                Some(&id) => arrivals.push((id, at)),
-                None => self.start_udp_session(number, client, local, packet),
+            match cx.udp_table.find((client, local)) {
+                Some(id) => arrivals.push((id, at)),
+                None => self.start_session(sessions, cx, number, client, local, packet),
             }
         }
         // The datagrams of a session leave together, in their order.
         arrivals.sort_unstable_by_key(|&(id, at)| (id.index, at));
         for run in arrivals.chunk_by(|one, other| one.0 == other.0) {
             let packets = run.iter().map(|&(_, at)| receiver.packet(at));
-            self.client_datagrams(run[0].0, packets.flat_map(Packet::datagrams));
+            deliver(sessions, cx, run[0].0, packets.flat_map(Packet::datagrams));
         }
         arrivals.clear();
-        self.udp.arrivals = arrivals;
-        self.udp.receiver = Some(receiver);
+        self.arrivals = arrivals;
+        cx.buffers.receiver = Some(receiver);
     }
 
-    fn start_udp_session(
+    fn start_session(
         &mut self,
+        sessions: &mut Sessions,
+        cx: &mut Context,
         listener: u32,
         address: SocketAddr,
         local: SocketAddr,
         packet: Packet<'_>,
     ) {
-        self.refresh_generation();
-        let port = Arc::clone(&self.udp.listeners.open[&listener].port);
+        sessions.refresh_generation(cx);
+        let port = Arc::clone(&self.open[&listener].port);
         // The answers to this proxy's own listener would go round for ever.
         let is_loop = address == local;
         let mut datagrams = packet.datagrams().peekable();
-        if is_loop || !self.takes_sessions(&port, local) || !self.make_udp_room() {
-            return self.count_dropped(datagrams.count());
+        if is_loop || !Self::takes_sessions(cx, &port, local) || !make_room(sessions, cx) {
+            return cx.count_dropped(datagrams.count());
         }
         let first = datagrams.next().unwrap_or_default();
-        let mut client = UdpClient::new(port, local, self.now);
-        client.queue.push(first, &self.shared.buffered);
-        let cell = self.cells.port(&self.shared.cells, Port::Udp(local.port()));
-        cell.accepted.add(1);
-        let (client, generation) = (
-            ClientSide::Udp(Box::new(client)),
-            Rc::clone(&self.generation),
-        );
-        let session = Session::new(client, address, (local.port(), cell), generation, self.now);
-        let id = self.insert_udp(session);
-        self.step(id, |worker, id| {
-            worker.admit_client(id)?;
-            if worker.needs_first_message(id) {
-                worker.sessions[id].message_key = worker.key_of_message(first);
-            }
-            worker.route(id)
-        });
+        let id = sessions.next_id(cx);
+        sessions.insert(AnySession::Udp(Session::received(
+            cx, id, port, address, local,
+        )));
+        sessions.step_udp(cx, id, |session, cx| session.begin(cx, first));
         if datagrams.peek().is_some() {
-            self.client_datagrams(id, datagrams);
+            deliver(sessions, cx, id, datagrams);
         }
     }
 
     /// Whether new clients are served at an address. After a change of `bind_addr`, a closing socket
     /// may still get the datagrams that are meant for its successor.
-    fn takes_sessions(&self, port: &UdpPort, local: SocketAddr) -> bool {
-        let config = &self.generation.config;
+    fn takes_sessions(cx: &Context, port: &UdpPort, local: SocketAddr) -> bool {
+        let config = &cx.generation.config;
         let covers = |bound: &IpAddr| match (bound.is_unspecified(), bound) {
             (false, _) => bound.to_canonical() == local.ip(),
             (true, IpAddr::V4(_)) => local.is_ipv4(),
             (true, IpAddr::V6(_)) => local.is_ipv6() || !config.is_v6only(),
         };
-        self.shared.is_accepting.load(Ordering::Relaxed)
-            && self.generation.listens_on(Port::Udp(local.port()))
+        cx.shared.is_accepting.load(Ordering::Relaxed)
+            && cx.generation.listens_on(Port::Udp(local.port()))
             && (!port.is_closing.load(Ordering::SeqCst) || config.bind_addrs.iter().any(covers))
     }
 }
 
+fn deliver<'d>(
+    sessions: &mut Sessions,
+    cx: &mut Context,
+    id: SessionId,
+    datagrams: impl Iterator<Item = &'d [u8]> + Clone,
+) {
+    let sent = sessions.step_udp(cx, id, |session, cx| {
+        session.client_datagrams(cx, datagrams.clone())
+    });
+    if sent.is_none() {
+        cx.count_dropped(datagrams.count());
+    }
+}
+
 /// Opening, changing and closing listeners.
-impl Worker {
+impl Listeners {
+    /// When there is something to do without an event.
+    pub fn next_moment(&self) -> Option<Millis> {
+        self.next_look
+    }
+
     /// These ports are configured from now on; all others are closing.
-    pub fn set_udp_ports(&mut self, ports: &[Arc<UdpPort>]) {
-        self.udp.listeners.pending.extend(ports.iter().cloned());
-        self.udp.listeners.next_look = Some(self.now);
-        if !self.shared.is_accepting.load(Ordering::Relaxed) {
-            // Their timeout is shorter from now on.
-            self.arm_udp_timers();
+    pub fn set_ports(&mut self, cx: &mut Context, ports: &[Arc<UdpPort>]) {
+        self.pending.extend(ports.iter().cloned());
+        self.next_look = Some(cx.now);
+        if !cx.shared.is_accepting.load(Ordering::Relaxed) {
+            // The timeout of sessions is shorter from now on.
+            cx.review_by(cx.now);
         }
     }
 
     /// Watches or updates one port. Returns false if none is pending.
-    pub fn do_udp_listener_task(&mut self) -> bool {
-        let Some(port) = self.udp.listeners.pending.pop_front() else {
+    pub fn do_task(&mut self, cx: &Context) -> bool {
+        let Some(port) = self.pending.pop_front() else {
             return false;
         };
         if port.is_closing.load(Ordering::SeqCst) {
-            self.udp.listeners.next_look = Some(self.now); // it comes from an upgrade
+            self.next_look = Some(cx.now); // it comes from an upgrade
         }
-        let (address, socket) = (port.address, &port.sockets[self.index]);
+        let (address, socket) = (port.address, &port.sockets[cx.index]);
         let fd = socket.as_raw_fd();
         let number = fd.unsigned_abs();
-        let listener = self.udp.listeners.open.entry(number).or_insert_with(|| {
+        let listener = self.open.entry(number).or_insert_with(|| {
             let token = Subject::UdpListener(number).token();
-            let registry = self.poll.registry();
+            let registry = cx.reactor.poll().registry();
             registry
                 .register(&mut SourceFd(&fd), token, Interest::READABLE)
                 .unwrap_or_else(|error| panic!("watching the UDP listener of {address}: {error}"));
@@ -185,7 +195,7 @@ impl Worker {
                 is_ready: false,
             }
         });
-        let wanted = self.generation.config.transparent_listen;
+        let wanted = cx.generation.config.transparent_listen;
         if listener.is_transparent != wanted {
             match sys::set_transparent(socket, address.is_ipv6(), wanted) {
                 Ok(()) => listener.is_transparent = wanted,
@@ -196,27 +206,26 @@ impl Worker {
     }
 
     /// Lets go of closing ports that have no sessions left.
-    pub fn tend_udp_listeners(&mut self) {
-        let listeners = &mut self.udp.listeners;
-        if listeners.next_look.take_if(|at| *at <= self.now).is_none() {
+    pub fn tend(&mut self, cx: &Context) {
+        if self.next_look.take_if(|at| *at <= cx.now).is_none() {
             return;
         }
         let mut closed = 0;
-        listeners.open.retain(|_, Listener { port, .. }| {
+        self.open.retain(|_, Listener { port, .. }| {
             if closed == LISTENERS_PER_TURN {
-                listeners.next_look = Some(self.now);
+                self.next_look = Some(cx.now);
                 return true;
             }
             if !port.is_closing.load(Ordering::SeqCst) {
                 return true;
             }
             if port.sessions.load(Ordering::SeqCst) > 0 {
-                listeners.next_look = Some(self.now + CLOSE_POLL);
+                self.next_look = Some(cx.now + CLOSE_POLL);
                 return true;
             }
-            let fd = port.sockets[self.index].as_raw_fd();
+            let fd = port.sockets[cx.index].as_raw_fd();
             // It fails only for a socket that is not watched.
-            let _ = self.poll.registry().deregister(&mut SourceFd(&fd));
+            let _ = cx.reactor.poll().registry().deregister(&mut SourceFd(&fd));
             log::debug!("UDP listener of {} closed", port.address);
             closed += 1;
             false

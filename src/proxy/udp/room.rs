@@ -6,13 +6,16 @@
 //! - At either limit a new session displaces the unanswered one that has been silent longest. So a
 //!   flood displaces itself, and a real client only needs its answer before it is the oldest.
 
+use std::collections::{BTreeMap, HashMap};
+use std::net::SocketAddr;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use foldhash::quality::RandomState;
+
 use crate::logging::RateLimit;
-use crate::proxy::End;
-use crate::proxy::session::{Session, State};
-use crate::proxy::worker::Worker;
+use crate::proxy::session::{AnySession, Session};
 use crate::proxy::worker::arena::SessionId;
+use crate::proxy::worker::{Context, Sessions};
 
 /// One in so many of `max_connections` is left to TCP, if there are TCP ports.
 const TCP_SHARE: usize = 4;
@@ -40,97 +43,92 @@ impl UdpSessions {
     }
 }
 
-impl Worker {
-    /// Counts a new session among `max_connections`. Returns false if there is no room for it.
-    pub(super) fn make_udp_room(&mut self) -> bool {
-        let share = self.generation.config.stick_table_max_entries / ENTRIES_PER_UNANSWERED;
-        // A worker can displace only its own sessions, so each may have one.
-        let is_crowded = !self.udp.unanswered.is_empty()
-            && self.shared.udp.unanswered() >= share.clamp(UNANSWERED.0, UNANSWERED.1);
-        if (!is_crowded && self.enter_udp()) || (self.displace() && self.enter_udp()) {
-            return true;
-        }
-        if let Some(left_out) = NO_ROOM.admit(self.now) {
-            let why = match is_crowded {
-                true => "too many wait for the stick table",
-                false => "their share of max_connections is in use",
-            };
-            log::warn!("datagrams of new UDP sessions are dropped: {why}{left_out}");
-        }
-        false
+/// The client's address, and the one that it writes to.
+type Addresses = (SocketAddr, SocketAddr);
+
+/// The UDP sessions of one worker.
+#[derive(Debug, Default)]
+pub struct Table {
+    by_addresses: HashMap<Addresses, SessionId, RandomState>,
+    /// Sessions whose server has not answered, by rank; the first has been silent longest.
+    unanswered: BTreeMap<u64, SessionId>,
+}
+
+impl Table {
+    pub fn find(&self, addresses: Addresses) -> Option<SessionId> {
+        self.by_addresses.get(&addresses).copied()
     }
 
-    fn enter_udp(&self) -> bool {
-        let max = self.shared.connections.max();
-        let for_tcp = match self.generation.config.ports.is_empty() {
-            true => 0,
-            false => max / TCP_SHARE,
-        };
-        self.shared.udp.open() < max - for_tcp && self.shared.connections.enter(self.index)
+    pub fn insert(&mut self, all: &UdpSessions, addresses: Addresses, id: SessionId) {
+        self.by_addresses.insert(addresses, id);
+        all.open.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Ends the unanswered session that has been silent longest. Not one that waits for the stick
-    /// table: its proposal would go on, and a flood would make them faster than a cluster answers.
-    fn displace(&mut self) -> bool {
-        let Some((_, &id)) = self.udp.unanswered.first_key_value() else {
-            return false;
-        };
-        if matches!(self.sessions[id].state, State::Routing { .. }) {
-            return false;
-        }
-        self.close(id, self.refuse(id, End::UdpDisplaced));
-        true
-    }
-
-    /// Adds a session that is counted among `max_connections` already.
-    pub fn insert_udp(&mut self, session: Session) -> SessionId {
-        let client = session.client.udp();
-        let (key, is_answered) = (
-            (session.client_address, client.local),
-            session.is_established(),
-        );
-        client.port.sessions.fetch_add(1, Ordering::SeqCst);
-        self.shared.udp.open.fetch_add(1, Ordering::Relaxed);
-        let id = self.sessions.insert(session);
-        self.udp.sessions.insert(key, id);
-        if !is_answered {
-            self.rank_last(id);
-        }
-        id
+    pub fn remove(&mut self, all: &UdpSessions, addresses: Addresses) {
+        self.by_addresses.remove(&addresses);
+        all.open.fetch_sub(1, Ordering::Relaxed);
     }
 
     /// Makes an unanswered session the last one to be displaced.
-    pub(super) fn rank_last(&mut self, id: SessionId) {
-        let unanswered = &mut self.udp.unanswered;
-        let rank = unanswered.last_key_value().map_or(0, |(last, _)| last + 1);
-        unanswered.insert(rank, id);
-        if let Some(before) = self.sessions[id].client.udp_mut().rank.replace(rank) {
-            unanswered.remove(&before);
+    pub fn rank_last(&mut self, all: &UdpSessions, id: SessionId, rank: &mut Option<u64>) {
+        let last = self
+            .unanswered
+            .last_key_value()
+            .map_or(0, |(last, _)| last + 1);
+        self.unanswered.insert(last, id);
+        if let Some(before) = rank.replace(last) {
+            self.unanswered.remove(&before);
         } else {
-            self.shared.udp.unanswered.fetch_add(1, Ordering::Relaxed);
+            all.unanswered.fetch_add(1, Ordering::Relaxed);
         }
     }
 
-    /// The session does not wait for its first answer any more.
-    pub(super) fn leave_unanswered(&mut self, id: SessionId) {
-        let client = self.sessions[id].client.udp_mut();
-        client.queue.clear(&self.shared.buffered);
-        if let Some(rank) = client.rank.take() {
-            self.udp.unanswered.remove(&rank);
-            self.shared.udp.unanswered.fetch_sub(1, Ordering::Relaxed);
+    /// A session cannot be displaced any more.
+    pub fn unrank(&mut self, all: &UdpSessions, rank: &mut Option<u64>) {
+        if let Some(rank) = rank.take() {
+            self.unanswered.remove(&rank);
+            all.unanswered.fetch_sub(1, Ordering::Relaxed);
         }
     }
+}
 
-    /// Undoes [`Worker::insert_udp`] for a session that is being closed.
-    pub fn release_udp(&mut self, id: SessionId) {
-        let session = &self.sessions[id];
-        let client = session.client.udp();
-        self.count_dropped(client.queue.unsent().len());
-        self.udp
-            .sessions
-            .remove(&(session.client_address, client.local));
-        client.port.sessions.fetch_sub(1, Ordering::SeqCst);
-        self.shared.udp.open.fetch_sub(1, Ordering::Relaxed);
-        self.leave_unanswered(id);
+/// Counts a new session among `max_connections`. Returns false if there is no room for it.
+pub(super) fn make_room(sessions: &mut Sessions, cx: &mut Context) -> bool {
+    let share = cx.generation.config.stick_table_max_entries / ENTRIES_PER_UNANSWERED;
+    // A worker can displace only its own sessions, so each may have one.
+    let is_crowded = !cx.udp_table.unanswered.is_empty()
+        && cx.shared.udp.unanswered() >= share.clamp(UNANSWERED.0, UNANSWERED.1);
+    if (!is_crowded && enter(cx)) || (displace(sessions, cx) && enter(cx)) {
+        return true;
     }
+    if let Some(left_out) = NO_ROOM.admit(cx.now) {
+        let why = match is_crowded {
+            true => "too many wait for the stick table",
+            false => "their share of max_connections is in use",
+        };
+        log::warn!("datagrams of new UDP sessions are dropped: {why}{left_out}");
+    }
+    false
+}
+
+fn enter(cx: &Context) -> bool {
+    let max = cx.shared.connections.max();
+    let for_tcp = match cx.generation.config.ports.is_empty() {
+        true => 0,
+        false => max / TCP_SHARE,
+    };
+    cx.shared.udp.open() < max - for_tcp && cx.shared.connections.enter(cx.index)
+}
+
+/// Ends the unanswered session that has been silent longest. Not one that waits for the stick
+/// table: its proposal would go on, and a flood would make them faster than a cluster answers.
+fn displace(sessions: &mut Sessions, cx: &mut Context) -> bool {
+    let Some((_, &id)) = cx.udp_table.unanswered.first_key_value() else {
+        return false;
+    };
+    if sessions.get(id).is_none_or(AnySession::awaits_answer) {
+        return false;
+    }
+    sessions.step_udp(cx, id, Session::displace);
+    true
 }

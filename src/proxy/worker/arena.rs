@@ -1,13 +1,9 @@
 //! The sessions of one worker. An id names a slot and its occupant, so that an event or answer for an
 //! earlier occupant is recognised and dropped.
 
-use std::ops::{Index, IndexMut};
-
 use mio::Token;
 
-use crate::proxy::session::Session;
-
-use super::timers::{Link, Links};
+use crate::proxy::session::AnySession;
 
 /// What an event of the event loop is about.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -76,14 +72,13 @@ impl Subject {
     }
 }
 
-#[derive(Debug)]
 struct Slot {
     occupant: u32,
-    session: Option<Session>,
+    session: Option<AnySession>,
 }
 
-/// The sessions of one worker. Indexing panics if the session is closed.
-#[derive(Debug, Default)]
+/// The sessions of one worker.
+#[derive(Default)]
 pub struct Arena {
     slots: Vec<Slot>,
     free: Vec<u32>,
@@ -92,25 +87,38 @@ pub struct Arena {
 }
 
 impl Arena {
-    pub fn insert(&mut self, session: Session) -> SessionId {
-        if let Some(index) = self.free.pop() {
-            let slot = &mut self.slots[index as usize];
-            slot.session = Some(session);
-            return SessionId {
-                index,
-                occupant: slot.occupant,
-            };
+    /// The id of the session that is inserted next.
+    pub fn next_id(&self) -> SessionId {
+        let unused = self.slots.len() as u32; // there are fewer sessions than descriptors
+        let index = self.free.last().copied().unwrap_or(unused);
+        let occupant = self
+            .slots
+            .get(index as usize)
+            .map_or(0, |slot| slot.occupant);
+        SessionId { index, occupant }
+    }
+
+    pub fn insert(&mut self, session: AnySession) {
+        let session = Some(session);
+        match self.free.pop() {
+            Some(index) => self.slots[index as usize].session = session,
+            None => self.slots.push(Slot {
+                occupant: 0,
+                session,
+            }),
         }
-        let index = u32::try_from(self.slots.len()).expect("fewer sessions than descriptors");
-        self.slots.push(Slot {
-            occupant: 0,
-            session: Some(session),
-        });
-        SessionId { index, occupant: 0 }
     }
 
     /// The session, unless it is closed.
-    pub fn get_mut(&mut self, id: SessionId) -> Option<&mut Session> {
+    pub fn get(&self, id: SessionId) -> Option<&AnySession> {
+        let slot = self.slots.get(id.index as usize)?;
+        slot.session
+            .as_ref()
+            .filter(|_| slot.occupant == id.occupant)
+    }
+
+    /// The session, unless it is closed.
+    pub fn get_mut(&mut self, id: SessionId) -> Option<&mut AnySession> {
         let slot = self.slots.get_mut(id.index as usize)?;
         (slot.occupant == id.occupant)
             .then_some(slot.session.as_mut())
@@ -127,7 +135,7 @@ impl Arena {
     }
 
     /// Takes a session out. Its slot stays empty until [`Arena::recycle`].
-    pub fn remove(&mut self, id: SessionId) -> Option<Session> {
+    pub fn remove(&mut self, id: SessionId) -> Option<AnySession> {
         let slot = self.slots.get_mut(id.index as usize)?;
         if slot.occupant != id.occupant {
             return None;
@@ -148,32 +156,6 @@ impl Arena {
         (0..self.slots.len() as u32)
             .filter_map(|index| self.id_at(index))
             .collect()
-    }
-}
-
-impl Index<SessionId> for Arena {
-    type Output = Session;
-    fn index(&self, id: SessionId) -> &Session {
-        let slot = &self.slots[id.index as usize];
-        let session = slot.session.as_ref();
-        session
-            .filter(|_| slot.occupant == id.occupant)
-            .expect("a step works on an open session")
-    }
-}
-
-impl IndexMut<SessionId> for Arena {
-    fn index_mut(&mut self, id: SessionId) -> &mut Session {
-        self.get_mut(id).expect("a step works on an open session")
-    }
-}
-
-impl Links for Arena {
-    fn link(&mut self, index: u32) -> &mut Link {
-        let session = self.slots[index as usize].session.as_mut();
-        &mut session
-            .expect("the timer is cancelled before the session is removed")
-            .timer
     }
 }
 

@@ -1,6 +1,6 @@
 //! One timer for each session: a hashed timer wheel.
 //!
-//! Each slot of the wheel is a linked list. The links are stored in the sessions, so arming, moving
+//! Each slot of the wheel is a linked list. Each timer has a link of its own, so arming, moving
 //! and cancelling a timer allocates nothing and costs a few stores. A timer never fires early. It
 //! fires at most one tick late, plus the turn that is running. A deadline beyond the wheel's horizon
 //! goes to the last slot, and is put in again from there.
@@ -16,7 +16,7 @@ const NONE: u32 = u32::MAX;
 
 /// A timer's place in the wheel.
 #[derive(Clone, Copy, Debug)]
-pub struct Link {
+struct Link {
     previous: u32,
     next: u32,
     slot: u32,
@@ -25,28 +25,19 @@ pub struct Link {
 
 impl Link {
     /// A timer that is not armed.
-    pub const IDLE: Link = Link {
+    const IDLE: Link = Link {
         previous: NONE,
         next: NONE,
         slot: NONE,
         deadline: Millis(0),
     };
-
-    /// When it fires, if it is armed.
-    pub fn deadline(&self) -> Option<Millis> {
-        (self.slot != NONE).then_some(self.deadline)
-    }
-}
-
-/// Where the links of all timers are kept.
-pub trait Links {
-    /// The link of the timer `index`, which is in the wheel.
-    fn link(&mut self, index: u32) -> &mut Link;
 }
 
 /// The timers of one worker.
 #[derive(Debug)]
 pub struct Timers {
+    /// By the index of each timer.
+    links: Vec<Link>,
     heads: Box<[u32]>,
     occupied: [u64; SLOTS / 64],
     /// The next tick to look at; every earlier one is done.
@@ -56,44 +47,54 @@ pub struct Timers {
 impl Timers {
     pub fn new(now: Millis) -> Timers {
         Timers {
+            links: Vec::new(),
             heads: vec![NONE; SLOTS].into_boxed_slice(),
             occupied: [0; SLOTS / 64],
             tick: now.0 / TICK_MS,
         }
     }
 
+    /// When the timer `index` fires, if it is armed.
+    pub fn deadline(&self, index: u32) -> Option<Millis> {
+        let link = self.links.get(index as usize)?;
+        (link.slot != NONE).then_some(link.deadline)
+    }
+
     /// Arms, or moves, the timer `index`.
-    pub fn arm(&mut self, links: &mut impl Links, index: u32, deadline: Millis) {
-        self.cancel(links, index);
+    pub fn arm(&mut self, index: u32, deadline: Millis) {
+        if self.links.len() <= index as usize {
+            self.links.resize(index as usize + 1, Link::IDLE);
+        }
+        self.cancel(index);
         let due = deadline.0.div_ceil(TICK_MS);
         let tick = due.clamp(self.tick, self.tick + SLOTS as u64 - 1);
         let slot = (tick % SLOTS as u64) as usize;
         let head = self.heads[slot];
-        *links.link(index) = Link {
+        self.links[index as usize] = Link {
             previous: NONE,
             next: head,
             slot: slot as u32,
             deadline,
         };
         if head != NONE {
-            links.link(head).previous = index;
+            self.links[head as usize].previous = index;
         }
         self.heads[slot] = index;
         self.occupied[slot / 64] |= 1 << (slot % 64);
     }
 
     /// Disarms the timer `index` if it is armed.
-    pub fn cancel(&mut self, links: &mut impl Links, index: u32) {
-        let link = std::mem::replace(links.link(index), Link::IDLE);
-        if link.slot == NONE {
+    pub fn cancel(&mut self, index: u32) {
+        if self.deadline(index).is_none() {
             return;
         }
+        let link = std::mem::replace(&mut self.links[index as usize], Link::IDLE);
         let slot = link.slot as usize;
         if link.next != NONE {
-            links.link(link.next).previous = link.previous;
+            self.links[link.next as usize].previous = link.previous;
         }
         if link.previous != NONE {
-            links.link(link.previous).next = link.next;
+            self.links[link.previous as usize].next = link.next;
         } else {
             self.heads[slot] = link.next;
             if link.next == NONE {
@@ -103,7 +104,7 @@ impl Timers {
     }
 
     /// Disarms every timer that is due and adds its index to `due`.
-    pub fn expire(&mut self, links: &mut impl Links, now: Millis, due: &mut Vec<u32>) {
+    pub fn expire(&mut self, now: Millis, due: &mut Vec<u32>) {
         let last = now.0 / TICK_MS;
         if last < self.tick {
             return;
@@ -113,12 +114,12 @@ impl Timers {
         for tick in first..=last {
             let mut at = self.heads[(tick % SLOTS as u64) as usize];
             while at != NONE {
-                let Link { next, deadline, .. } = *links.link(at);
+                let Link { next, deadline, .. } = self.links[at as usize];
                 if deadline <= now {
-                    self.cancel(links, at);
+                    self.cancel(at);
                     due.push(at);
                 } else {
-                    self.arm(links, at, deadline);
+                    self.arm(at, deadline);
                 }
                 at = next;
             }
@@ -156,22 +157,15 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    impl Links for Vec<Link> {
-        fn link(&mut self, index: u32) -> &mut Link {
-            &mut self[index as usize]
-        }
-    }
-
     #[test]
     fn a_timer_beyond_the_horizon_fires_at_its_own_time() {
-        let mut links = vec![Link::IDLE; 1];
         let mut timers = Timers::new(Millis(0));
-        timers.arm(&mut links, 0, Millis(100_000));
+        timers.arm(0, Millis(100_000));
         let (mut now, mut due) = (Millis(0), Vec::new());
         while due.is_empty() {
             let wait = timers.next_wakeup(now).expect("armed");
             now = now + wait.max(Duration::from_millis(1));
-            timers.expire(&mut links, now, &mut due);
+            timers.expire(now, &mut due);
         }
         assert!(
             (100_000..100_000 + 2 * TICK_MS).contains(&now.0),
@@ -185,22 +179,21 @@ mod tests {
         fn timers_fire_once_and_never_early(
             steps in proptest::collection::vec((0u32..20, 0u64..20_000, 0u64..3_000, any::<bool>()), 1..200)
         ) {
-            let mut links = vec![Link::IDLE; 20];
             let mut timers = Timers::new(Millis(1_000));
             let mut now = Millis(1_000);
             let mut model = std::collections::BTreeMap::new();
             for (index, after, advance, cancel) in steps {
                 if cancel {
-                    timers.cancel(&mut links, index);
+                    timers.cancel(index);
                     model.remove(&index);
                 } else {
                     let deadline = Millis(now.0 + after);
-                    timers.arm(&mut links, index, deadline);
+                    timers.arm(index, deadline);
                     model.insert(index, deadline);
                 }
                 now = Millis(now.0 + advance);
                 let mut due = Vec::new();
-                timers.expire(&mut links, now, &mut due);
+                timers.expire(now, &mut due);
                 for index in due {
                     let deadline = model.remove(&index);
                     prop_assert!(deadline.is_some_and(|deadline| deadline <= now));

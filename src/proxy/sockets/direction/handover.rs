@@ -9,14 +9,14 @@ use crate::net::channel::{ByteRange, Descriptor, Incoming, Outgoing};
 use crate::proxy::limits::buffered_bytes::BufferedBytes;
 use crate::proxy::sockets::pipes::{Pipe, PipePool};
 
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct HandedDirection {
     flow: Flow,
-    bytes: u64,
+    pub bytes: u64,
     buffer: Option<HandedBuffer>,
 }
 
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 enum HandedBuffer {
     Bytes {
         bytes: ByteRange,
@@ -28,6 +28,17 @@ enum HandedBuffer {
         len: u32,
         capacity: u32,
     },
+}
+
+impl HandedDirection {
+    /// One that has moved so many bytes, and buffers none.
+    pub fn without_buffer(bytes: u64) -> HandedDirection {
+        HandedDirection {
+            flow: Flow::Open,
+            bytes,
+            buffer: None,
+        }
+    }
 }
 
 impl Direction {

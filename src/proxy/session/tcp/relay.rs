@@ -1,24 +1,24 @@
 //! Relay: a connected session moves bytes both ways until it ends.
 //!
 //! An end of stream is passed on when everything before it is delivered, so that a connection may be
-//! half closed for as long as it likes. A reset is passed on the same way (`close`). Silence is judged
+//! half closed for as long as it likes. A reset is passed on the same way (`flush`). Silence is judged
 //! by `idle_timeout`, `half_closed_timeout` and `tcp_keepalive`.
 
 use std::time::Duration;
 
 use rustix::net::{Shutdown, shutdown};
 
-use crate::config::IdleScope;
+use crate::proxy::End;
+use crate::proxy::session::{Session, Side, State, Step, Transport};
+use crate::proxy::sockets::direction::{Flow, Io, Pumped};
+use crate::proxy::sockets::listener;
+use crate::proxy::sockets::stream::{PeerStatus, Stream, Watch};
+use crate::proxy::worker::Context;
+use crate::proxy::worker::arena::Subject;
 use crate::util::clock::Millis;
 
-use super::End;
-use super::close::RESET_PATIENCE;
-use super::session::{Relay, Session, Side, State};
-use super::sockets::direction::{Flow, Io, Pumped};
-use super::sockets::listener;
-use super::sockets::stream::{PeerStatus, Stream, Watch};
-use super::worker::arena::{SessionId, Subject};
-use super::worker::{Step, Worker};
+use super::flush::RESET_PATIENCE;
+use super::{Relay, Stage, Tcp};
 
 /// Keep-alive is set on the target's socket when the connection is this old. Most connections are
 /// shorter and save five system calls; probes begin after a second at the earliest.
@@ -39,36 +39,39 @@ enum Outcome {
     OneSideReset { survivor: Side },
 }
 
-impl Worker {
+impl Session<Tcp> {
     /// Moves bytes both ways, within the budget of one turn.
-    pub fn relay(&mut self, id: SessionId) -> Step {
-        let session = &mut self.sessions[id];
+    pub(super) fn relay(&mut self, cx: &mut Context) -> Step {
+        if !self.may_relay(cx)? {
+            return Ok(());
+        }
         let mut io = Io {
-            buffer: &mut self.buffer,
-            pipes: &mut self.pipes,
-            buffered: &self.shared.buffered,
+            buffer: &mut cx.buffers.bytes,
+            pipes: &mut cx.buffers.pipes,
+            buffered: &cx.shared.buffered,
             hit_limit: false,
         };
-        let bytes_before = (session.to_target.bytes, session.to_client.bytes);
-        let flows_before = (session.to_target.flow, session.to_client.flow);
-        let outcome = session.relay_turn(&mut io, self.turn_bytes);
+        let bytes_before = self.transport.bytes();
+        let flows_before = (self.transport.to_target.flow, self.transport.to_client.flow);
+        let outcome = self.relay_turn(&mut io, cx.buffers.turn_bytes);
         if io.hit_limit {
-            self.shared.counters[self.index].buffer_pressure.add(1);
+            cx.counters().buffer_pressure.add(1);
         }
-        let has_moved = session.count_bytes(bytes_before);
-        let is_reset = session.is_reset();
-        let State::Relaying(relay) = &mut session.state else {
+        let has_moved = self.count_bytes(bytes_before);
+        let is_reset = self.is_reset();
+        let State::Own(Stage::Relaying(relay)) = &mut self.state else {
             return Ok(());
         };
         let is_newly_active =
-            has_moved && std::mem::replace(&mut relay.last_activity, self.now) != self.now;
+            has_moved && std::mem::replace(&mut relay.last_activity, cx.now) != cx.now;
         if is_reset {
-            relay.reset_since.get_or_insert(self.now);
+            relay.reset_since.get_or_insert(cx.now);
         }
-        let has_ended = flows_before != (session.to_target.flow, session.to_client.flow);
+        let has_ended =
+            flows_before != (self.transport.to_target.flow, self.transport.to_client.flow);
         let first_finished = relay.first_finished;
         if is_newly_active {
-            self.share_activity(id, self.now);
+            self.share_activity(cx, cx.now);
         }
         match outcome {
             Outcome::Finished => {
@@ -77,60 +80,58 @@ impl Worker {
                     Some(Side::Target) | None => End::TargetFinished,
                 });
             }
-            Outcome::OneSideReset { survivor } => return self.start_flush(id, survivor),
-            Outcome::IsReady => self.give_turn(id),
+            Outcome::OneSideReset { survivor } => return self.start_flush(cx, survivor),
+            Outcome::IsReady => self.give_turn(cx),
             Outcome::Waits => {}
         }
-        self.watch_writable(id)?;
+        self.watch_writable(cx)?;
         if has_ended || is_reset {
-            self.arm_relay_timer(id);
+            self.arm_relay_timer(cx);
         }
         if has_moved || has_ended {
-            self.arm_peer_check(id);
+            self.arm_peer_check(cx);
         }
         Ok(())
     }
 
     /// Makes the event loop report room to write, for sides that have none.
-    fn watch_writable(&mut self, id: SessionId) -> Step {
-        let session = &mut self.sessions[id];
+    fn watch_writable(&mut self, cx: &mut Context) -> Step {
         let watch = |side: &mut Stream, subject| {
             side.writable
                 || side.watched == Watch::Both
-                || side.watch(&self.poll, subject, Watch::Both).is_ok()
+                || side.watch(cx.reactor.poll(), subject, Watch::Both).is_ok()
         };
-        let client = watch(session.client.stream_mut(), Subject::Client(id));
-        let target = session
+        let client = watch(&mut self.transport.client, Subject::Client(self.id));
+        let target = self
             .target
             .as_mut()
-            .is_none_or(|target| watch(target, Subject::Target(id)));
-        match client && target {
-            true => Ok(()),
-            false => Err(End::LocalError),
+            .is_none_or(|target| watch(target, Subject::Target(self.id)));
+        if client && target {
+            Ok(())
+        } else {
+            Err(End::LocalError)
         }
     }
 
     /// The timer of a connected session has fired.
-    pub fn relay_timer(&mut self, id: SessionId) -> Step {
-        let now = self.now;
-        if self.timeout(id).is_some_and(|(at, _)| at <= now) {
-            let session = &mut self.sessions[id];
+    pub(super) fn relay_timer(&mut self, cx: &mut Context) -> Step {
+        let now = cx.now;
+        if self.timeout(cx).is_some_and(|(at, _)| at <= now) {
             // There may be bytes that no event has reported yet.
-            session.client.stream_mut().expect_more();
-            if let Some(target) = &mut session.target {
+            self.transport.client.expect_more();
+            if let Some(target) = &mut self.target {
                 target.expect_more();
             }
-            self.relay(id)?;
+            self.relay(cx)?;
         }
-        let timeout = self.timeout(id);
-        let session = &mut self.sessions[id];
-        let State::Relaying(relay) = &mut session.state else {
+        let (timeout, is_probing) = (self.timeout(cx), self.is_probing());
+        let State::Own(Stage::Relaying(relay)) = &mut self.state else {
             return Ok(());
         };
-        let config = &session.generation.config;
+        let config = &self.generation.config;
         if !relay.has_keepalive && relay.keepalive_due() <= now {
             relay.has_keepalive = true;
-            if let Some(target) = &session.target {
+            if let Some(target) = self.target.as_ref().filter(|_| !is_probing) {
                 // A socket that is dead already needs no probes.
                 let _ = listener::set_keepalive(&target.socket, config.tcp_keepalive);
             }
@@ -142,85 +143,61 @@ impl Worker {
             return Err(end);
         }
         // The kernel counts a pause of this machine as silence of the peers.
-        let pause = self.shared.clock.recent_pause(patience);
+        let pause = cx.shared.clock.recent_pause(patience);
         let paused = pause.map_or(Duration::ZERO, |pause| pause.length);
-        match session.judge_peers(patience + paused) {
-            PeerStatus::Lost => return self.relay(id),
-            PeerStatus::Pending => self.arm_peer_check(id),
+        match self.judge_peers(patience + paused) {
+            PeerStatus::Lost => return self.relay(cx),
+            PeerStatus::Pending => self.arm_peer_check(cx),
             PeerStatus::Settled => {}
         }
-        self.arm_relay_timer(id);
+        self.arm_relay_timer(cx);
         Ok(())
     }
 
     /// Makes the timer fire soon enough to notice a peer that acknowledges nothing. Once everything is
     /// acknowledged, keep-alive notices it, and an idle connection needs no timer.
-    pub fn arm_peer_check(&mut self, id: SessionId) {
-        let session = &self.sessions[id];
-        let next = self.now + session.generation.config.tcp_keepalive / CHECKS_PER_KEEPALIVE;
-        self.arm_by(id, next);
+    pub(super) fn arm_peer_check(&mut self, cx: &mut Context) {
+        let next = cx.now + self.generation.config.tcp_keepalive / CHECKS_PER_KEEPALIVE;
+        cx.reactor.arm_by(self.id, next);
     }
 
     /// When silence ends this connection, and for which reason.
-    fn timeout(&self, id: SessionId) -> Option<(Millis, End)> {
-        let session = &self.sessions[id];
-        let State::Relaying(relay) = &session.state else {
+    fn timeout(&self, cx: &Context) -> Option<(Millis, End)> {
+        let State::Own(Stage::Relaying(relay)) = &self.state else {
             return None;
         };
-        let config = &session.generation.config;
+        let config = &self.generation.config;
         let since = relay.last_activity;
         let reset = relay.reset_since.map(|reset| {
-            let survivor = match session.client.stream().is_reset {
-                true => Side::Target,
-                false => Side::Client,
+            let survivor = if self.transport.client.is_reset {
+                Side::Target
+            } else {
+                Side::Client
             };
-            (
-                since.max(reset) + RESET_PATIENCE,
-                session.reset_end(survivor),
-            )
+            (since.max(reset) + RESET_PATIENCE, self.reset_end(survivor))
         });
-        let is_half_closed =
-            session.to_target.flow == Flow::Ended || session.to_client.flow == Flow::Ended;
+        let is_half_closed = self.transport.to_target.flow == Flow::Ended
+            || self.transport.to_client.flow == Flow::Ended;
         let half_closed =
             is_half_closed.then(|| (since + config.half_closed_timeout, End::HalfClosedTimeout));
         let idle = config
             .idle_timeout
-            .map(|idle| (self.share_activity(id, since) + idle, End::IdleTimeout));
+            .map(|idle| (self.share_activity(cx, since) + idle, End::IdleTimeout));
         [reset, half_closed, idle]
             .into_iter()
             .flatten()
             .min_by_key(|(deadline, _)| *deadline)
     }
 
-    /// Notes that a session moved data `at` that time. Returns the time from which `idle_timeout`
-    /// counts.
-    pub fn share_activity(&self, id: SessionId, at: Millis) -> Millis {
-        if self.generation.config.idle_timeout_scope == IdleScope::Client
-            && let Some(assignment) = self.sessions[id].assignment
-        {
-            return self.shared.sticks.share_activity(assignment.stick, at);
-        }
-        at
-    }
-
     /// Arms the timer for keep-alive or the next timeout.
-    pub fn arm_relay_timer(&mut self, id: SessionId) {
-        let session = &self.sessions[id];
-        let State::Relaying(relay) = &session.state else {
+    pub(super) fn arm_relay_timer(&mut self, cx: &mut Context) {
+        let State::Own(Stage::Relaying(relay)) = &self.state else {
             return;
         };
         let keepalive = (!relay.has_keepalive).then(|| relay.keepalive_due());
-        let timeout = self.timeout(id).map(|(deadline, _)| deadline);
+        let timeout = self.timeout(cx).map(|(deadline, _)| deadline);
         if let Some(next) = keepalive.into_iter().chain(timeout).min() {
-            self.arm_by(id, next);
-        }
-    }
-
-    /// Arms the timer, unless it fires before that time anyway.
-    fn arm_by(&mut self, id: SessionId, next: Millis) {
-        let armed = self.sessions[id].timer.deadline();
-        if armed.is_none_or(|armed| armed > next) {
-            self.timers.arm(&mut self.sessions, id.index, next);
+            cx.reactor.arm_by(self.id, next);
         }
     }
 }
@@ -231,14 +208,16 @@ impl Relay {
     }
 }
 
-impl Session {
+impl Session<Tcp> {
     /// Moves about `turn_bytes` at most, both directions together.
     fn relay_turn(&mut self, io: &mut Io<'_>, turn_bytes: usize) -> Outcome {
-        let (State::Relaying(relay), Some(target)) = (&mut self.state, &mut self.target) else {
+        let (State::Own(Stage::Relaying(relay)), Some(target)) =
+            (&mut self.state, &mut self.target)
+        else {
             return Outcome::Waits;
         };
-        let client = self.client.stream_mut();
-        let (to_target, to_client) = (&mut self.to_target, &mut self.to_client);
+        let client = &mut self.transport.client;
+        let (to_target, to_client) = (&mut self.transport.to_target, &mut self.transport.to_client);
         let mut budget = turn_bytes;
         let to_client_first = relay.to_client_first;
         relay.to_client_first = !to_client_first;
@@ -280,20 +259,21 @@ impl Session {
         if received == Pumped::Finished {
             is_reset |= !client.end_stream();
         }
-        match is_reset || sent == Pumped::Exhausted || received == Pumped::Exhausted {
-            true => Outcome::IsReady,
-            false => Outcome::Waits,
+        if is_reset || sent == Pumped::Exhausted || received == Pumped::Exhausted {
+            Outcome::IsReady
+        } else {
+            Outcome::Waits
         }
     }
 
     /// One side is known to be reset, and the other has not got everything yet.
     fn is_reset(&self) -> bool {
-        self.client.stream().is_reset || self.target.as_ref().is_some_and(|target| target.is_reset)
+        self.transport.client.is_reset || self.target.as_ref().is_some_and(|target| target.is_reset)
     }
 
     /// Gives up a peer that has answered nothing for `patience`.
     fn judge_peers(&mut self, patience: Duration) -> PeerStatus {
-        let client = self.client.stream_mut().judge_peer(patience);
+        let client = self.transport.client.judge_peer(patience);
         let target = self.target.as_mut();
         let target = target.map_or(PeerStatus::Settled, |target| target.judge_peer(patience));
         client.max(target)

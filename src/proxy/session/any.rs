@@ -1,0 +1,113 @@
+//! A session of either protocol, with all that the worker can ask of it.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use mio::event::Event;
+
+use super::{Review, Session, State, Step, Tcp, Udp};
+use crate::groups::GroupCounters;
+use crate::proxy::End;
+use crate::proxy::worker::Context;
+use crate::stick_table::Route;
+use crate::util::clock::Millis;
+
+pub enum AnySession {
+    Tcp(Session<Tcp>),
+    Udp(Session<Udp>),
+}
+
+// This is nearly all that an idle connection costs. What few sessions need belongs in a box.
+const _: () = assert!(size_of::<AnySession>() <= 416);
+
+/// The same expression for both protocols.
+macro_rules! either {
+    ($any:expr, $session:ident => $body:expr) => {
+        match $any {
+            AnySession::Tcp($session) => $body,
+            AnySession::Udp($session) => $body,
+        }
+    };
+}
+
+/// Events.
+impl AnySession {
+    pub fn target_event(&mut self, cx: &mut Context, event: &Event) -> Step {
+        match self {
+            AnySession::Tcp(connection) => connection.target_event(cx, event),
+            AnySession::Udp(session) => session.advance(cx),
+        }
+    }
+
+    /// Its turn on the ready list has come.
+    pub fn take_turn(&mut self, cx: &mut Context) -> Step {
+        either!(self, it => {
+            it.is_ready = false;
+            it.advance(cx)
+        })
+    }
+
+    pub fn timer(&mut self, cx: &mut Context) -> Step {
+        either!(self, it => it.timer(cx))
+    }
+
+    /// Gives back everything but the sockets, which close when the session is dropped.
+    pub fn close(&mut self, cx: &mut Context, end: End) {
+        either!(self, it => it.close(cx, end));
+    }
+
+    pub fn accepted(&self) -> Millis {
+        either!(self, it => it.accepted)
+    }
+}
+
+/// Messages of other threads.
+impl AnySession {
+    /// Whether it waits for the stick table.
+    pub fn awaits_answer(&self) -> bool {
+        either!(self, it => matches!(it.state, State::Routing { .. }))
+    }
+
+    pub fn answered(&mut self, cx: &mut Context, route: Route) -> Step {
+        either!(self, it => it.answered(cx, route))
+    }
+
+    pub fn awaits_slot(&self, group: &Arc<GroupCounters>) -> bool {
+        either!(self, it => it.awaits_slot(group))
+    }
+
+    pub fn use_slot(&mut self, cx: &mut Context, group: Arc<GroupCounters>) -> Step {
+        either!(self, it => it.use_slot(cx, group))
+    }
+}
+
+/// Changes of the configuration and of the groups.
+impl AnySession {
+    pub fn review(&mut self, cx: &mut Context, review: &mut Review) -> Step {
+        if let AnySession::Udp(session) = self {
+            session.hasten_timer(cx);
+        }
+        either!(self, it => it.review(cx, review))
+    }
+
+    /// Counts it for the limits that did not apply when it began.
+    pub fn count_in_limits(&mut self, cx: &Context) {
+        if !matches!(self, AnySession::Tcp(connection) if connection.awaits_header()) {
+            either!(self, it => it.count_in_limits(cx));
+        }
+    }
+
+    pub fn leave_unserved_queue(&mut self, cx: &mut Context) -> Step {
+        either!(self, it => it.leave_unserved_queue(cx))
+    }
+
+    /// How long it has waited for slots, if it may go to another group.
+    pub fn movable_after(&self, cx: &Context) -> Option<Duration> {
+        either!(self, it => it.movable_after(cx))
+    }
+
+    /// Returns false if no other group has room.
+    pub fn move_to_room(&mut self, cx: &mut Context) -> Step<bool> {
+        either!(self, it => it.move_to_room(cx))
+    }
+}

@@ -1,0 +1,105 @@
+//! Close: the end of a session, whatever the reason.
+
+use std::fmt::{self, Display};
+
+use super::{Session, Transport};
+use crate::logging::RateLimit;
+use crate::proxy::End;
+use crate::proxy::counters::SESSION_BOUNDS_US;
+use crate::proxy::worker::Context;
+use crate::util::clock::Millis;
+
+/// One for each reason, so that a flood of one hides no other.
+static REFUSED: [RateLimit; End::ALL.len()] = [const { RateLimit::new() }; End::ALL.len()];
+
+impl<T: Transport> Session<T> {
+    /// Logs why a connection is reset before any of its data is relayed. Returns the reason.
+    pub(super) fn refuse(&self, cx: &Context, end: End) -> End {
+        self.refuse_with(cx, end, &"")
+    }
+
+    /// The same, with details.
+    pub(super) fn refuse_with(&self, cx: &Context, end: End, details: &dyn Display) -> End {
+        if let Some(left_out) = REFUSED[end as usize].admit(cx.now) {
+            let (client, port) = (self.client_address, self.listened());
+            let why = end.explanation();
+            let what = if port.is_udp() { "dropped" } else { "reset" };
+            log::warn!("{client} on port {port} is {what}: {why}{details}{left_out}");
+        }
+        end
+    }
+
+    /// Gives back everything that the session had. Its sockets are closed only afterwards: a client
+    /// that sees the end may come back at once.
+    pub(super) fn close(&mut self, cx: &mut Context, end: End) {
+        T::release(self, cx, end);
+        self.uncount_client(cx);
+        self.release_slot(cx);
+        cx.reactor.cancel(self.id);
+        self.release_assignment(cx);
+        self.count_end(cx, end);
+        self.log(end, cx.now);
+    }
+
+    /// The session does not count in the stick table and its group any more.
+    fn release_assignment(&self, cx: &Context) {
+        let Some(assignment) = self.assignment else {
+            return;
+        };
+        if T::is_established(self) && !self.is_silent() {
+            cx.shared.sticks.closed(assignment.stick, cx.now)
+        } else {
+            cx.shared.sticks.abandoned(assignment.stick, cx.now)
+        }
+        if T::connected(self).is_some()
+            && let Some(group) = self.assigned_group()
+        {
+            group.counters.add_connections(cx.index, -1);
+        }
+    }
+
+    fn count_end(&self, cx: &Context, end: End) {
+        self.port_cell.closed.add(1);
+        let Some(cell) = self.group_cell else {
+            return cx.counters().ended(end).add(1);
+        };
+        cell.ended(end).add(1);
+        if T::connected(self).is_some() {
+            let took = cx.now.since(self.accepted);
+            cell.session_time.note(SESSION_BOUNDS_US, took);
+        }
+    }
+
+    fn log(&self, end: End, now: Millis) {
+        const TARGET: &str = "tcpffee::session";
+        if !log::log_enabled!(target: TARGET, log::Level::Info) {
+            return;
+        }
+        let (key, (sent, received)) = (self.key(), self.transport.bytes());
+        let connect_ms = T::connected(self).map(|at| at.since(self.accepted).as_millis());
+        log::info!(
+            target: TARGET,
+            "client={} key={key} port={} group={} target={} in={sent} out={received} \
+             queued_ms={} connect_ms={} duration_ms={} end={end}{}",
+            self.client_address,
+            self.port,
+            OrDash(self.group()),
+            OrDash(self.endpoint()),
+            self.queued_ms,
+            OrDash(connect_ms),
+            now.since(self.accepted).as_millis(),
+            if T::IS_UDP { " protocol=udp" } else { "" },
+        );
+    }
+}
+
+struct OrDash<T>(Option<T>);
+
+impl<T: Display> Display for OrDash<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.0 {
+            Some(value) => value.fmt(f),
+            None => f.write_str("-"),
+        }
+    }
+}

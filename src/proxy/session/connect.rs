@@ -1,0 +1,325 @@
+//! Connect: from the stick table's answer to the connected target.
+//!
+//! A session takes a slot of the group, connects to the first address of its target, and asks the
+//! table once more when it is connected, since the answer may be outdated by then. What follows a
+//! failed connect is in `failover`.
+
+use std::net::{IpAddr, SocketAddr};
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+
+use rustix::io::Errno;
+use rustix::net::getpeername;
+
+use crate::config::UnixPath;
+use crate::groups::{Group, Status};
+use crate::logging::RateLimit;
+use crate::net::address::Endpoint;
+use crate::net::fault::Fault;
+use crate::proxy::End;
+use crate::proxy::counters::CONNECT_BOUNDS_US;
+use crate::proxy::decide::failover::{Affinity, Attempt};
+use crate::proxy::sockets::connector::{self, Progress, Source, Started};
+use crate::proxy::sockets::stream::{Stream, Watch};
+use crate::proxy::upstream::Upstream;
+use crate::proxy::worker::Context;
+use crate::stick_table::Assignment;
+use crate::util::clock::Millis;
+
+use super::{AfterPause, Session, State, Step, Transport};
+
+/// Limits of the pause before a Unix socket with a full backlog is tried again, in milliseconds. The
+/// pause is half as long as the backlog has been full.
+const BACKLOG_PAUSE_MS: (u64, u64) = (2, 200);
+
+/// How many groups a session tries without a pause, if they refuse at once.
+const GROUPS_IN_A_TURN: usize = 8;
+
+static SOURCE_FAILED: RateLimit = RateLimit::new();
+
+/// Starting a connect.
+impl<T: Transport> Session<T> {
+    /// Takes a slot of the group that the stick table has chosen, and connects to it.
+    pub(super) fn connect(&mut self, cx: &mut Context, assignment: Assignment) -> Step {
+        let before = self.assignment.replace(assignment);
+        self.attempt = None;
+        let cell = cx.cells.group(&cx.shared.cells, assignment.group);
+        // One that asks again and gets the same group is no further connection.
+        if self
+            .group_cell
+            .replace(cell)
+            .is_none_or(|before| !std::ptr::eq(before, cell))
+        {
+            cell.connections.add(1);
+        }
+        // Only after the new answer: both may name the same entry, and the table may forget an entry
+        // in which no connection counts.
+        if let Some(before) = before {
+            cx.shared.sticks.abandoned(before.stick, cx.now);
+        }
+        if !self.take_slot(cx, assignment.group)? {
+            return Ok(());
+        }
+        let failed = self.tried.len();
+        // A pause without length: the session goes on when timers fire, after the others' turns.
+        if failed > 0 && failed.is_multiple_of(GROUPS_IN_A_TURN) {
+            self.pause(cx, cx.now, AfterPause::Connect)
+        } else {
+            self.start_connect(cx)
+        }
+    }
+
+    pub(super) fn pause(&mut self, cx: &mut Context, until: Millis, next: AfterPause) -> Step {
+        self.wait_in(cx, State::Paused { until, next })
+    }
+
+    /// A pause is over.
+    pub(super) fn resume(&mut self, cx: &mut Context, next: AfterPause) -> Step {
+        match next {
+            AfterPause::Connect => self.start_connect(cx),
+            AfterPause::Route => self.retry(cx),
+            AfterPause::RouteChecked => self.route_if_checked(cx),
+            AfterPause::RouteAdopted => self.route(cx),
+            AfterPause::ConnectAdopted { since } => self.continue_connect(cx, since),
+            AfterPause::ConnectUnix { since } => {
+                let attempt = self.attempt.as_ref();
+                match attempt.map(|attempt| (&attempt.endpoint, attempt.deadline)) {
+                    Some((Endpoint::Unix(path), deadline)) if cx.now < deadline => {
+                        let path = path.clone();
+                        let generation = Rc::clone(&self.generation);
+                        let upstream = self.upstream(&generation).ok_or(End::NoTarget)?;
+                        self.connect_to_unix(cx, &upstream, &path, since)
+                    }
+                    _ => self.connect_timeout(cx),
+                }
+            }
+        }
+    }
+
+    /// Connects a session that has its answer, and its slot.
+    pub(super) fn start_connect(&mut self, cx: &mut Context) -> Step {
+        let generation = Rc::clone(&self.generation);
+        let upstream = self.upstream(&generation);
+        let upstream = upstream.filter(|upstream| upstream.target.has_endpoint());
+        let upstream = upstream.ok_or(End::NoTarget)?;
+        let deadline = match &self.retry {
+            Some(retry) if retry.group == upstream.group.id => retry.until,
+            _ => cx.now + generation.config.connect_timeout,
+        };
+        if let Some(Endpoint::Unix(path)) = upstream.target.endpoint() {
+            self.attempt = Some(Attempt::new(Endpoint::Unix(path.clone()), 1, deadline).into());
+            return self.connect_to_unix(cx, &upstream, &path, Instant::now());
+        }
+        self.attempt = upstream
+            .first_attempt(self.client_ip().ip(), deadline)
+            .map(Box::new);
+        match self.attempt.as_deref().and_then(Attempt::address) {
+            Some(address) => self.connect_to(cx, &upstream, address),
+            None => self.not_transparent(cx, upstream.target.addresses()),
+        }
+    }
+
+    /// Connects to an address of the target, and to the next one if that fails at once.
+    pub(super) fn connect_to(
+        &mut self,
+        cx: &mut Context,
+        upstream: &Upstream<'_>,
+        mut address: SocketAddr,
+    ) -> Step {
+        let started = Instant::now();
+        if self.forwards_to(address) {
+            return self.connected(cx, upstream, started);
+        }
+        let has_data = upstream.group.send_proxy.is_some() || self.transport.has_data();
+        let socket = loop {
+            // A server that is only probed must not see a whole handshake.
+            let data_follows = has_data || self.probed_for().is_some();
+            let opened = match upstream.client_source(address) {
+                Ok(None) => self.open(cx, address, data_follows, upstream),
+                Ok(client) => upstream.open(address, client, data_follows),
+                Err(fault) => Err(fault),
+            };
+            match opened {
+                Ok(socket) => break socket,
+                Err(fault) => match self.next_address(cx, upstream, fault) {
+                    Some(next) => address = next,
+                    None => return self.connect_failed(cx, upstream, fault),
+                },
+            }
+        };
+        match socket {
+            Started::Connected(socket) => {
+                self.target = Some(if upstream.is_udp {
+                    Stream::udp_target(socket)
+                } else {
+                    Stream::target(socket)
+                });
+                self.connected(cx, upstream, started)
+            }
+            Started::Pending(socket) => {
+                self.target = Some(Stream::target(socket));
+                self.await_connect(cx, started)
+            }
+        }
+    }
+
+    /// Waits for the outcome of a connect that has begun.
+    pub(super) fn await_connect(&mut self, cx: &mut Context, started: Instant) -> Step {
+        let attempt = self.attempt.as_ref().ok_or(End::NoTarget)?;
+        let unreachable = self.group_in_force(cx).and_then(Group::unreachable_since);
+        let dead_at = unreachable.map(|since| since + self.generation.config.connect_timeout);
+        let deadline = attempt.address_deadline(dead_at, cx.now);
+        self.wait_in(cx, State::Connecting { deadline, started })?;
+        self.watch_target(cx, Watch::Both)
+    }
+
+    /// Opens a socket that connects to an address from the client's address of `bind_source`.
+    fn open(
+        &self,
+        cx: &Context,
+        address: SocketAddr,
+        data_follows: bool,
+        upstream: &Upstream<'_>,
+    ) -> Result<Started, Fault> {
+        let client = self.client_ip().ip();
+        let sources = &upstream.generation.sources;
+        sources.connect_client(client, address, |source| {
+            let opened = upstream.open(address, source.map(Source::Own), data_follows);
+            if let Err(Fault::Source(source, error)) = opened {
+                Self::log_unusable(cx, address, source, error);
+            }
+            opened
+        })
+    }
+
+    fn log_unusable(cx: &Context, target: SocketAddr, source: IpAddr, error: Errno) {
+        if let Some(left_out) = SOURCE_FAILED.admit(cx.now) {
+            log::error!(
+                "this host cannot connect to {target} from {source} (bind_source): {error}; this \
+                 does not count against the group{left_out}"
+            );
+        }
+    }
+
+    /// Connects to a target that is a Unix socket. `since`: when this was first tried.
+    fn connect_to_unix(
+        &mut self,
+        cx: &mut Context,
+        upstream: &Upstream<'_>,
+        path: &UnixPath,
+        since: Instant,
+    ) -> Step {
+        match connector::start_unix(path) {
+            Ok(Some(socket)) => {
+                self.target = Some(Stream::unix_target(socket));
+                self.connected(cx, upstream, since)
+            }
+            Ok(None) => {
+                let (least, most) = BACKLOG_PAUSE_MS;
+                let waited_ms = u64::try_from(since.elapsed().as_millis()).unwrap_or(most);
+                let pause = Duration::from_millis((waited_ms / 2).clamp(least, most));
+                let attempt = self.attempt.as_ref().ok_or(End::NoTarget)?;
+                let until = (cx.now + pause).min(attempt.deadline);
+                self.pause(cx, until, AfterPause::ConnectUnix { since })
+            }
+            Err(fault) => self.connect_failed(cx, upstream, fault),
+        }
+    }
+}
+
+/// The outcome of a connect.
+impl<T: Transport> Session<T> {
+    /// Finds out how far a connect has come.
+    pub(super) fn check_connect(&mut self, cx: &mut Context) -> Step {
+        let State::Connecting { started, .. } = self.state else {
+            return Ok(());
+        };
+        let generation = Rc::clone(&self.generation);
+        let upstream = self.upstream(&generation).ok_or(End::NoTarget)?;
+        let address = self.attempt.as_deref().and_then(Attempt::address);
+        let (Some(target), Some(address)) = (&mut self.target, address) else {
+            return Ok(());
+        };
+        match connector::progress(&target.socket, address, upstream.has_source(address)) {
+            Progress::Pending => Ok(()),
+            Progress::Connected => self.connected(cx, &upstream, started),
+            Progress::ConnectedThenReset => {
+                target.is_reset = true;
+                self.connected(cx, &upstream, started)
+            }
+            Progress::Failed(fault) => self.address_failed(cx, &upstream, fault),
+        }
+    }
+
+    /// An address has not answered in time.
+    pub(super) fn connect_timeout(&mut self, cx: &mut Context) -> Step {
+        let generation = Rc::clone(&self.generation);
+        let upstream = self.upstream(&generation).ok_or(End::NoTarget)?;
+        self.address_failed(cx, &upstream, Fault::Target(Errno::TIMEDOUT))
+    }
+
+    /// The target is connected. Asks the stick table whether its answer still holds, then relays.
+    fn connected(&mut self, cx: &mut Context, upstream: &Upstream<'_>, started: Instant) -> Step {
+        if let Some(error) = self.probed_for() {
+            return self.server_is_there(cx, upstream, error);
+        }
+        if let Some(elsewhere) = self.claim_address(upstream) {
+            return self.connect_to(cx, upstream, elsewhere);
+        }
+        let assignment = self.assignment.ok_or(End::NoGroup)?;
+        if let Some(cell) = self.group_cell.filter(|_| !upstream.is_udp) {
+            cell.connect_time.note(CONNECT_BOUNDS_US, started.elapsed());
+        }
+        self.note_history(cx);
+        // A generation that was published during the connect applies to it too.
+        if !T::confirm(cx, assignment.stick, &self.generation_in_force(cx).groups) {
+            return self.reroute(cx);
+        }
+        if let Some(group) = self.group_in_force(cx) {
+            if !T::IS_UDP && group.unreachable_since().is_some() {
+                group.counters.note_reached(cx.now);
+            }
+            if let (Some(timeout), Status::Draining) = (group.drain_timeout, group.status()) {
+                cx.review_by(cx.now + timeout);
+            }
+        }
+        // Counted by the generation that will count the end: the one in force may lack the group.
+        upstream.group.counters.add_connections(cx.index, 1);
+        T::start(self, cx, upstream)
+    }
+
+    /// Binds the client's connections to this host name to the address that has accepted this one.
+    /// Returns the address where they are, if another connection was faster: this one goes there.
+    fn claim_address(&mut self, upstream: &Upstream<'_>) -> Option<SocketAddr> {
+        let client = self.client_ip().ip();
+        let attempt = self.attempt.as_deref_mut()?;
+        let address = attempt.address()?;
+        match upstream.claim(client, address, attempt.released()) {
+            Ok(claim) => {
+                if !attempt.failed.is_empty() {
+                    upstream.target.avoid(&attempt.failed);
+                }
+                self.claim = claim.map(Box::new);
+                None
+            }
+            Err(elsewhere) if upstream.may_connect_to(elsewhere) => {
+                let addresses = upstream.target.addresses().len() + 1;
+                let there = Attempt::new(Endpoint::Ip(elsewhere), addresses, attempt.deadline);
+                *attempt = Attempt {
+                    affinity: Affinity::Bound,
+                    ..there
+                };
+                self.target = None;
+                Some(elsewhere)
+            }
+            Err(_) => None,
+        }
+    }
+
+    /// Whether it is a UDP session that sends to this address already.
+    fn forwards_to(&self, address: SocketAddr) -> bool {
+        let target = self.target.as_ref().filter(|_| T::IS_UDP);
+        let peer = target.and_then(|target| getpeername(&target.socket).ok()?);
+        peer.is_some_and(|peer| SocketAddr::try_from(peer) == Ok(address))
+    }
+}

@@ -1,0 +1,335 @@
+//! Failover: carries out what `decide::failover` makes of a failed connect, and logs it.
+
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+use std::time::Duration;
+
+use rustix::io::Errno;
+use rustix::net::sockopt;
+
+use crate::groups::TargetState;
+use crate::logging::RateLimit;
+use crate::net::address::Endpoint;
+use crate::net::fault::Fault;
+use crate::proxy::End;
+use crate::proxy::decide::failover::{Addresses, Affinity, Attempt, Blame, NextAddress, Retry};
+use crate::proxy::upstream::Upstream;
+use crate::proxy::worker::Context;
+use crate::stick_table::Route;
+
+use super::{AfterPause, Session, Step, Transport};
+
+static TARGET_FAILED: RateLimit = RateLimit::new();
+static ADDRESS_FAILED: RateLimit = RateLimit::new();
+static NO_PORT: RateLimit = RateLimit::new();
+static LOCAL_FAILED: RateLimit = RateLimit::new();
+
+/// The next address of the target.
+impl<T: Transport> Session<T> {
+    /// An address did not accept the connection.
+    pub(super) fn address_failed(
+        &mut self,
+        cx: &mut Context,
+        upstream: &Upstream<'_>,
+        fault: Fault,
+    ) -> Step {
+        match self.next_address(cx, upstream, fault) {
+            Some(next) => {
+                self.target = None;
+                self.connect_to(cx, upstream, next)
+            }
+            None => self.connect_failed(cx, upstream, fault),
+        }
+    }
+
+    /// The address to try next. `None` if there is none, if it would fail for the same reason, or if
+    /// the time is over.
+    pub(super) fn next_address(
+        &mut self,
+        cx: &mut Context,
+        upstream: &Upstream<'_>,
+        fault: Fault,
+    ) -> Option<SocketAddr> {
+        let client = self.client_ip().ip();
+        let attempt = self.attempt.as_mut()?;
+        let failed = attempt.address()?;
+        let addresses = Addresses {
+            next: upstream.next_after(failed, attempt.released()),
+            elsewhere: upstream.first_besides(failed.ip()),
+            in_use: upstream.target.session_of(client),
+            can_probe: !T::IS_UDP,
+            is_transparent: upstream.client.is_some(),
+            has_several_sources: upstream.generation.sources.towards(failed).len() > 1,
+        };
+        let next = match attempt.after_failure(fault, &addresses, cx.now)? {
+            NextAddress::Probe(address) => return Some(address),
+            NextAddress::Connect(address) => address,
+        };
+        let is_target_fault = matches!(fault, Fault::Target(_));
+        if let Some(left_out) = ADDRESS_FAILED.admit(cx.now) {
+            let (group, error) = (upstream.group.id, fault.errno());
+            match is_target_fault {
+                true => log::warn!(
+                    "group {group} does not answer at {failed}: {error}; {next} is tried \
+                     next{left_out}"
+                ),
+                false => log::warn!(
+                    "this host cannot connect to {failed}, of group {group}: {error}; {next} is \
+                     tried next{left_out}"
+                ),
+            }
+        }
+        if is_target_fault {
+            // The host name may have another address by now.
+            let target = &upstream.target.state;
+            Self::report(cx, target, target.note_doubt());
+        }
+        Some(next)
+    }
+
+    /// Why the server refused, if this connect only probes whether it is still there.
+    pub(super) fn probed_for(&self) -> Option<Errno> {
+        let attempt = self.attempt.as_ref()?;
+        match attempt.affinity {
+            Affinity::Probing(error) => Some(error),
+            Affinity::None | Affinity::Bound | Affinity::Released(_) => None,
+        }
+    }
+
+    /// The probe has found the server, which refuses on one port only. The client must not go to
+    /// another server.
+    pub(super) fn server_is_there(
+        &mut self,
+        cx: &mut Context,
+        upstream: &Upstream<'_>,
+        error: Errno,
+    ) -> Step {
+        if let Some(probe) = &self.target {
+            // A reset before the handshake is acknowledged: the server never sees the connection
+            // (tcp(7), TCP_QUICKACK).
+            let _ = sockopt::set_socket_linger(&probe.socket, Some(Duration::ZERO));
+        }
+        if let (Some(attempt), Some(port)) = (&mut self.attempt, upstream.target.port())
+            && let Some(address) = attempt.address()
+        {
+            attempt.endpoint = Endpoint::Ip(SocketAddr::new(address.ip(), port));
+        }
+        self.connect_failed(cx, upstream, Fault::Target(error))
+    }
+}
+
+/// No address is left: who is at fault?
+impl<T: Transport> Session<T> {
+    /// No address of the target accepted the connection; the last one failed for this reason.
+    pub(super) fn connect_failed(
+        &mut self,
+        cx: &mut Context,
+        upstream: &Upstream<'_>,
+        fault: Fault,
+    ) -> Step {
+        self.target = None;
+        let attempt = self.attempt.as_ref().ok_or(End::NoTarget)?;
+        let endpoint = &attempt.endpoint;
+        match attempt.blame(fault, upstream.client.is_some()) {
+            Blame::Target(error, end) => {
+                Self::target_failed(cx, upstream, endpoint, error);
+                if self.change_group(cx, end)? {
+                    Ok(())
+                } else {
+                    Err(end)
+                }
+            }
+            Blame::NoPort(source) => {
+                Self::log_no_port(cx, self.client_address.ip(), upstream, endpoint, source);
+                Err(End::NoPort)
+            }
+            Blame::ClientAddress => {
+                let address = attempt.address();
+                self.not_transparent(cx, address.as_slice())
+            }
+            Blame::Source => Err(End::LocalError), // logged for each address
+            Blame::Host(error) => {
+                Self::log_local(cx, upstream, endpoint, error);
+                Err(End::LocalError)
+            }
+        }
+    }
+
+    /// Counts and logs a failure of the target, and has it checked.
+    pub(super) fn target_failed(
+        cx: &Context,
+        upstream: &Upstream<'_>,
+        endpoint: &Endpoint,
+        error: Errno,
+    ) {
+        cx.counters().connect_failures.add(1);
+        let target = &upstream.target.state;
+        Self::report(cx, target, target.note_failed_connect(cx.now));
+        if let Some(left_out) = TARGET_FAILED.admit(cx.now) {
+            let why = match (endpoint, error) {
+                (Endpoint::Unix(_), Errno::TIMEDOUT) => "its backlog is full".to_owned(),
+                _ => error.to_string(),
+            };
+            let group = upstream.group.id;
+            log::warn!("group {group} does not answer at {endpoint}: {why}{left_out}");
+        }
+    }
+
+    /// The target is to see the client's own address, and cannot. It must not see this host's address
+    /// instead, which would give the client this host's rights.
+    pub(super) fn not_transparent(&mut self, cx: &mut Context, addresses: &[SocketAddr]) -> Step {
+        let end = End::NotTransparent;
+        let first = addresses.first().copied().map(Endpoint::Ip);
+        self.attempt = first.map(|endpoint| Attempt::new(endpoint, 0, cx.now).into());
+        if self.change_group(cx, end)? {
+            return Ok(());
+        }
+        let shown: Vec<_> = addresses.iter().map(SocketAddr::to_string).collect();
+        let shown = format!(": {}", shown.join(" and "));
+        Err(self.refuse_with(cx, end, &shown))
+    }
+
+    /// Requests a health check and a new name lookup for the target, unless they are pending.
+    fn report(cx: &Context, target: &Arc<TargetState>, is_first_report: bool) {
+        let failed = &cx.shared.failed_targets;
+        // If the queue is full, the target is checked at its next interval.
+        if is_first_report && failed.try_send(Arc::clone(target)).is_err() {
+            target.forget_report();
+        }
+    }
+
+    fn log_no_port(
+        cx: &Context,
+        client: IpAddr,
+        upstream: &Upstream<'_>,
+        endpoint: &Endpoint,
+        source: Option<IpAddr>,
+    ) {
+        let Some(left_out) = NO_PORT.admit(cx.now) else {
+            return;
+        };
+        const WIDEN: &str = "widen net.ipv4.ip_local_port_range";
+        let sources = match endpoint {
+            Endpoint::Ip(address) => upstream.generation.sources.towards(*address).len(),
+            Endpoint::Unix(_) => 0,
+        };
+        let why = match (upstream.client, source) {
+            (Some(_), _) => format!("every port of {client} (transparent) is in use; {WIDEN}"),
+            (None, Some(source)) if sources > 1 => format!(
+                "every port of {source} is in use, the one of the {sources} addresses of \
+                 bind_source that {client} is given; {WIDEN}, or add addresses if many clients \
+                 share it"
+            ),
+            (None, Some(source)) => format!(
+                "every port of {source} is in use, the only address of bind_source; {WIDEN}, or \
+                 add addresses for many clients"
+            ),
+            (None, None) => format!(
+                "every port of this host's address is in use; {WIDEN}, or set several addresses in \
+                 bind_source for many clients"
+            ),
+        };
+        log::error!(
+            "no port is left for connections to {endpoint}: {why}; this does not count against the \
+             group{left_out}"
+        );
+    }
+
+    fn log_local(cx: &Context, upstream: &Upstream<'_>, endpoint: &Endpoint, error: Errno) {
+        let from = match upstream.client {
+            Some(client) => format!(" from {} (transparent)", client.address.ip()),
+            None => String::new(),
+        };
+        if let Some(left_out) = LOCAL_FAILED.admit(cx.now) {
+            log::error!(
+                "this host cannot connect to {endpoint}{from}: {error}; this does not count against \
+                 the group{left_out}"
+            );
+        }
+    }
+}
+
+/// Another group, or another try.
+impl<T: Transport> Session<T> {
+    /// Asks the stick table for another group. If the client has to stay with its group, that is
+    /// tried again later. Returns false if the session is to end, for the reason `end`.
+    fn change_group(&mut self, cx: &mut Context, end: End) -> Step<bool> {
+        self.target = None;
+        if let Some(attempt) = &mut self.attempt {
+            attempt.end = end;
+        }
+        let failed = self.assignment.take().ok_or(end)?;
+        self.tried = [&self.tried[..], &[failed.group]].concat().into();
+        // The table would prefer the group of which the session has a slot: the one that failed.
+        let slot = self.slot.take();
+        let sticks = &cx.shared.sticks;
+        let has_to_stay = !sticks.is_movable(failed);
+        let request = self.request(cx);
+        let moved = match end {
+            End::NotTransparent => sticks.cannot_serve(&request, failed, &self.tried),
+            _ => sticks.connect_failed(&request, failed, &self.tried),
+        };
+        self.slot = slot;
+        Ok(self.follow_move(cx, moved)? || (has_to_stay && self.pause_before_retry(cx)?))
+    }
+
+    /// Follows the table's answer to a request for another group. Returns false if the client keeps
+    /// its group.
+    pub(super) fn follow_move(&mut self, cx: &mut Context, answer: Route) -> Step<bool> {
+        match answer {
+            Route::Group(assignment) => {
+                cx.counters().moves.add(1);
+                self.connect(cx, assignment)?;
+            }
+            Route::Wait => {
+                self.release_slot(cx);
+                self.await_answer(cx, true)?;
+            }
+            Route::Refuse(_) => return Ok(false),
+        }
+        Ok(true)
+    }
+
+    /// The table has answered late that the client keeps its group.
+    pub(super) fn stay_with_group(&mut self, cx: &mut Context) -> Step {
+        let attempt = self.attempt.as_ref();
+        match attempt.map(|attempt| attempt.end) {
+            Some(End::NotTransparent) => Err(self.refuse(cx, End::NotTransparent)),
+            // Another connection of the client has been given the same group meanwhile.
+            Some(end) => {
+                if self.pause_before_retry(cx)? {
+                    Ok(())
+                } else {
+                    Err(end)
+                }
+            }
+            // It was to leave a full group's queue, but its key is not new any more.
+            None => self.reroute(cx),
+        }
+    }
+
+    /// Pauses before the same group is tried again: its server may be restarting. The session keeps
+    /// its slot. Returns false if the time is over, or a retry would change nothing.
+    fn pause_before_retry(&mut self, cx: &mut Context) -> Step<bool> {
+        let (Some(attempt), Some(&group)) = (&self.attempt, self.tried.last()) else {
+            return Ok(false);
+        };
+        let retry = Retry::after(self.retry.as_deref(), group, attempt, cx.now);
+        let spread_by = T::IS_UDP.then(|| self.client_address.port());
+        let Some(at) = retry.next_try(attempt.end, spread_by, cx.now) else {
+            return Ok(false);
+        };
+        self.retry = Some(Box::new(retry));
+        self.pause(cx, at, AfterPause::Route)?;
+        Ok(true)
+    }
+
+    /// The pause is over: asks the table again, as the groups may have changed, and connects.
+    pub(super) fn retry(&mut self, cx: &mut Context) -> Step {
+        if self.transport.has_left() {
+            return Err(End::ClientLeft);
+        }
+        self.tried = Box::default();
+        self.route(cx)
+    }
+}

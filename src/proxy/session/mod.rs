@@ -1,0 +1,455 @@
+//! One client's TCP connection or UDP session, from its start to its end.
+//!
+//! [`Session`] has what both kinds share: client, key, assignment and slot. The steps up to the
+//! connected target are the same for both, and each has its file here. [`Tcp`] and [`Udp`] have the
+//! rest, behind the trait [`Transport`].
+//!
+//! A step works on its own session and on the worker's [`Context`]; it cannot reach other sessions.
+//! It returns a [`Step`]. The worker calls sessions through [`AnySession`] alone.
+
+mod any; // what the worker can ask of a session
+
+mod admit;
+mod close;
+mod connect;
+mod failover;
+mod guard; // whether a connected session may go on
+mod route;
+mod slots;
+
+mod handover; // a session at an upgrade
+mod tcp;
+mod udp;
+
+use std::io;
+use std::net::SocketAddr;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use crate::config::{GroupId, IdleScope};
+use crate::groups::{AddressClaim, Group, GroupCounters, Groups};
+use crate::logging::RateLimit;
+use crate::net::address::{Endpoint, Port};
+use crate::net::proxy_protocol::Tlvs;
+use crate::net::sys::PeerState;
+use crate::stick_table::{Assignment, ClientIp, EntryRef, KeyRef, Position};
+use crate::util::clock::Millis;
+
+use super::End;
+use super::counters::{GroupCell, PortCell};
+use super::decide::failover::{Attempt, Retry};
+use super::generation::{Generation, LocalGeneration};
+use super::sockets::stream::{Stream, Watch};
+use super::sockets::transparent::TransparentClient;
+use super::upstream::Upstream;
+use super::worker::arena::{SessionId, Subject};
+use super::worker::{Context, Ready};
+
+pub use any::AnySession;
+pub use guard::Review;
+pub use handover::{HandedSession, Queued, Timeouts};
+pub use tcp::Tcp;
+pub use udp::Udp;
+
+static WATCH_FAILED: RateLimit = RateLimit::new();
+
+/// The result of a step: `Ok` if the session goes on, `Err` with the reason if it ends, normally or
+/// not. The worker then closes it.
+pub type Step<T = ()> = Result<T, End>;
+
+/// What TCP and UDP do differently.
+pub trait Transport: Sized {
+    /// The states that only this protocol has.
+    type Stage;
+    const IS_UDP: bool;
+
+    /// Whether data waits for the target.
+    fn has_data(&self) -> bool;
+    /// Whether the client has gone while it waits.
+    fn has_left(&self) -> bool;
+    /// Whether the client is known to have reset the connection.
+    fn is_reset(&self) -> bool;
+    /// The bytes sent to the target, and to the client.
+    fn bytes(&self) -> (u64, u64);
+    /// Has the event loop report the client.
+    fn watch_client(&mut self, cx: &Context, id: SessionId) -> io::Result<()>;
+
+    /// When the target was connected, if it is.
+    fn connected(session: &Session<Self>) -> Option<Millis>;
+    /// Whether the stick table knows that the server has accepted the session.
+    fn is_established(session: &Session<Self>) -> bool;
+    /// The last question to the stick table before data flows. If the answer is no, the session no
+    /// longer counts in the entry.
+    fn confirm(cx: &Context, entry: EntryRef, groups: &Groups) -> bool;
+    /// The target is connected.
+    fn start(session: &mut Session<Self>, cx: &mut Context, upstream: &Upstream<'_>) -> Step;
+    /// A socket may be ready, in one of the protocol's own states.
+    fn advance(session: &mut Session<Self>, cx: &mut Context) -> Step;
+    /// The timer has fired, in one of the protocol's own states.
+    fn timer(session: &mut Session<Self>, cx: &mut Context) -> Step;
+    /// Starts or stops asking the server for signs of life.
+    fn set_probing(session: &mut Session<Self>, is_on: bool);
+    /// What has been heard of the server.
+    fn server_state(session: &Session<Self>, now: Millis) -> PeerState;
+    /// The session ends: gives back what only this protocol has.
+    fn release(session: &mut Session<Self>, cx: &mut Context, end: End);
+}
+
+/// How far a session has come, with what only this state needs.
+///
+/// A session skips the states that it need not wait in: most relay a moment after accept. `Routing`
+/// to `Paused` may repeat until a target takes the session.
+#[derive(Debug)]
+enum State<Stage> {
+    /// One of the steps is running; the next state is set before it ends.
+    Running,
+    /// Waits for the stick table's answer (`route`).
+    Routing {
+        deadline: Millis,
+        /// The table was asked to move the key to another group.
+        is_move: bool,
+    },
+    /// Waits for a slot, since its group is full (`slots`).
+    Queued { since: Millis, deadline: Millis },
+    /// Waits for the target to accept the connection (`connect`).
+    Connecting {
+        deadline: Millis,
+        /// More precise than the time of the worker's turn.
+        started: Instant,
+    },
+    /// Waits for a moment before it goes on (`route`, `connect`, `failover`).
+    Paused { until: Millis, next: AfterPause },
+    /// Before and after all these: a state of the protocol.
+    Own(Stage),
+}
+
+/// What a paused session does next.
+#[derive(Clone, Copy, Debug)]
+enum AfterPause {
+    /// Connects to the next group: several have refused at once, and other sessions go first.
+    Connect,
+    /// Connects to the Unix socket again, whose backlog has been full since then.
+    ConnectUnix { since: Instant },
+    /// Asks the stick table again: the server refused, but the client has to stay with it.
+    Route,
+    /// Asks the stick table again, if health checks have their first results by now.
+    RouteChecked,
+    /// Asks the stick table: the old process of an upgrade had no answer yet.
+    RouteAdopted,
+    /// Goes on with the connect of that process; it has waited for the stick table since then.
+    ConnectAdopted { since: Millis },
+}
+
+/// The two ends of a session.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub enum Side {
+    Client,
+    Target,
+}
+
+/// What a TCP connection and a UDP session have in common.
+pub struct Session<T: Transport> {
+    id: SessionId,
+    state: State<T::Stage>,
+    /// Keeps the client's next connections at the address of a host name that this one is connected
+    /// to. It stands before the sockets because it has to be dropped first: a client that sees the
+    /// end may come back at once.
+    claim: Option<Box<AddressClaim>>,
+    transport: T,
+    /// There from the start of the connect on.
+    target: Option<Stream>,
+    /// The configuration by which it was routed, or accepted until then.
+    generation: Rc<LocalGeneration>,
+    /// It is in the worker's ready list.
+    is_ready: bool,
+    accepted: Millis,
+
+    /// The client's address and port: the connection's own, or from a PROXY protocol header.
+    client_address: SocketAddr,
+    /// What else that header said, until the target is connected.
+    proxied: Option<Box<Proxied>>,
+    /// The listened port.
+    port: u16,
+    /// This worker's counters for the port.
+    port_cell: &'static PortCell,
+    /// The client among whose connections it counts, if those are limited.
+    counted_client: Option<ClientIp>,
+    /// What the key has besides the client's address.
+    message_key: MessageKey,
+
+    /// The group that the stick table has chosen, as long as this session counts in the entry.
+    assignment: Option<Assignment>,
+    /// This worker's counters for the group that the session was last given to.
+    group_cell: Option<&'static GroupCell>,
+    /// The group of which it has a slot, if the group's connections are limited.
+    slot: Option<Box<(GroupId, Arc<GroupCounters>)>>,
+    /// How long it has waited for slots so far. The present wait is added when it ends.
+    queued_ms: u32,
+
+    /// The current connect, or the last one, until a TCP connection relays.
+    attempt: Option<Box<Attempt>>,
+    /// All that is kept of it from then on.
+    connected_to: Option<Endpoint>,
+    /// Groups that could not be reached, in order.
+    tried: Box<[GroupId]>,
+    /// Set while a server that refuses is tried again.
+    retry: Option<Box<Retry>>,
+    /// How often the table's answer was outdated before the target was connected.
+    reroutes: u8,
+
+    /// The cluster's decisions up to here are older than the connection, or were applied to it.
+    position: Position,
+    /// The same for [`GroupCounters::disables`].
+    disables: u32,
+    guard: Option<Box<guard::Guard>>,
+}
+
+/// What a PROXY protocol header said besides the client's address.
+#[derive(Clone, Debug, serde::Serialize, serde::Deserialize)]
+struct Proxied {
+    /// Where the client connected to.
+    destination: SocketAddr,
+    /// For the header to the target.
+    tlvs: Tlvs,
+}
+
+/// What makes a key besides the client's address.
+#[derive(Clone, Debug, serde::Serialize, serde::Deserialize)]
+enum MessageKey {
+    /// Nothing.
+    None,
+    /// No message is read on this port: the client's latest entry with a slice decides.
+    Latest,
+    /// A slice of the first message.
+    Slice(Box<[u8]>),
+    /// The same, and the address does not count.
+    SliceAlone(Box<[u8]>),
+    /// Not even the address: everybody is one client.
+    Everybody,
+}
+
+impl<Stage> State<Stage> {
+    /// When waiting ends, in the states that both protocols have.
+    fn deadline(&self) -> Option<Millis> {
+        match *self {
+            State::Routing { deadline, .. }
+            | State::Queued { deadline, .. }
+            | State::Connecting { deadline, .. }
+            | State::Paused {
+                until: deadline, ..
+            } => Some(deadline),
+            State::Running | State::Own(_) => None,
+        }
+    }
+}
+
+/// Events and waiting.
+impl<T: Transport> Session<T> {
+    fn new(
+        cx: &mut Context,
+        id: SessionId,
+        transport: T,
+        client_address: SocketAddr,
+        port: Port,
+        generation: Rc<LocalGeneration>,
+    ) -> Session<T> {
+        Session {
+            id,
+            state: State::Running,
+            claim: None,
+            transport,
+            target: None,
+            generation,
+            is_ready: false,
+            accepted: cx.now,
+            client_address,
+            proxied: None,
+            port: port.number(),
+            port_cell: cx.cells.port(&cx.shared.cells, port),
+            counted_client: None,
+            message_key: MessageKey::None,
+            assignment: None,
+            group_cell: None,
+            slot: None,
+            queued_ms: 0,
+            attempt: None,
+            connected_to: None,
+            tried: Box::default(),
+            retry: None,
+            reroutes: 0,
+            position: Position::default(),
+            disables: 0,
+            guard: None,
+        }
+    }
+
+    /// Does what the state allows now that a socket may be ready.
+    fn advance(&mut self, cx: &mut Context) -> Step {
+        match self.state {
+            State::Own(_) => T::advance(self, cx),
+            _ if self.transport.is_reset() => Err(End::ClientLeft),
+            // Nothing else notices that the client closes the connection during these pauses.
+            State::Paused {
+                next: AfterPause::Route | AfterPause::RouteChecked,
+                ..
+            } if self.transport.has_left() => Err(End::ClientLeft),
+            _ => Ok(()),
+        }
+    }
+
+    /// The session's timer has fired.
+    fn timer(&mut self, cx: &mut Context) -> Step {
+        if matches!(self.state, State::Connecting { deadline, .. } if deadline <= cx.now) {
+            self.check_connect(cx)?; // it may have ended without being reported yet
+        }
+        if let Some(deadline) = self.state.deadline().filter(|&at| at > cx.now) {
+            cx.reactor.arm(self.id, deadline);
+            return Ok(());
+        }
+        match self.state {
+            State::Routing { .. } => Err(End::Unanswered),
+            State::Queued { .. } => Err(self.refuse(cx, End::GroupFull)),
+            State::Connecting { .. } => self.connect_timeout(cx),
+            State::Paused { next, .. } => self.resume(cx, next),
+            State::Own(_) => self.guarded_timer(cx),
+            State::Running => Ok(()),
+        }
+    }
+
+    /// Sets a state that waits, and has the session woken by its client and at the deadline.
+    fn wait_in(&mut self, cx: &mut Context, state: State<T::Stage>) -> Step {
+        if let Some(deadline) = state.deadline() {
+            cx.reactor.arm(self.id, deadline);
+        }
+        self.state = state;
+        self.watch_client(cx)
+    }
+
+    fn watch_client(&mut self, cx: &Context) -> Step {
+        let watched = self.transport.watch_client(cx, self.id);
+        watched.map_err(|_| watch_failed(cx))
+    }
+
+    fn watch_target(&mut self, cx: &Context, watch: Watch) -> Step {
+        let Some(target) = &mut self.target else {
+            return Ok(());
+        };
+        let watched = target.watch(cx.reactor.poll(), Subject::Target(self.id), watch);
+        watched.map_err(|_| watch_failed(cx))
+    }
+
+    /// Puts the session on the ready list.
+    fn give_turn(&mut self, cx: &mut Context) {
+        if !std::mem::replace(&mut self.is_ready, true) {
+            cx.reactor.push_ready(Ready::Session(self.id));
+        }
+    }
+}
+
+fn watch_failed(cx: &Context) -> End {
+    if let Some(left_out) = WATCH_FAILED.admit(cx.now) {
+        log::error!("this host has no memory left to watch a connection{left_out}");
+    }
+    End::LocalError
+}
+
+/// What follows from the fields.
+impl<T: Transport> Session<T> {
+    /// The listened port with its protocol.
+    fn listened(&self) -> Port {
+        if T::IS_UDP {
+            Port::Udp(self.port)
+        } else {
+            Port::Tcp(self.port)
+        }
+    }
+
+    /// The generation that routes it from now on.
+    fn generation_in_force(&self, cx: &Context) -> Rc<LocalGeneration> {
+        cx.generation_for(self.listened(), &self.generation)
+    }
+
+    /// Its group in the generation in force, where the group may have another number.
+    fn group_in_force<'g>(&self, cx: &'g Context) -> Option<&'g Group> {
+        cx.generation
+            .groups
+            .by_stick_id(self.assigned_group()?.stick_id())
+    }
+
+    /// By the stick table's answer; `None` if the generation has no such target.
+    fn upstream<'g>(&self, generation: &'g Generation) -> Option<Upstream<'g>> {
+        let client = TransparentClient {
+            address: self.client_address,
+            is_from_header: self.proxied.is_some(),
+        };
+        Upstream::new(generation, self.assignment?.group, self.listened(), client)
+    }
+
+    /// How long it has waited for slots, without the present wait.
+    fn queued(&self) -> Duration {
+        Duration::from_millis(self.queued_ms.into())
+    }
+
+    /// Where it is connected, or last tried to connect.
+    fn endpoint(&self) -> Option<&Endpoint> {
+        let attempted = self.attempt.as_ref().map(|attempt| &attempt.endpoint);
+        attempted.or(self.connected_to.as_ref())
+    }
+
+    /// The client's address as keys use it.
+    fn client_ip(&self) -> ClientIp {
+        ClientIp::new(
+            self.client_address.ip(),
+            self.generation.config.key_ipv6_prefix,
+        )
+    }
+
+    /// Its key in the stick table, unless the client's latest entry decides.
+    fn key(&self) -> KeyRef<'_> {
+        let with_address = |slice| KeyRef {
+            ip: self.client_ip(),
+            slice,
+        };
+        match &self.message_key {
+            MessageKey::None | MessageKey::Latest => with_address(None),
+            MessageKey::Slice(slice) => with_address(Some(slice)),
+            MessageKey::SliceAlone(slice) => KeyRef::without_address(Some(slice)),
+            MessageKey::Everybody => KeyRef::without_address(None),
+        }
+    }
+
+    /// The group that the stick table has chosen, as in the session's generation.
+    fn assigned_group(&self) -> Option<&Group> {
+        self.generation.groups.get(self.assignment?.group)
+    }
+
+    /// The number of its group, or of the last one that it could not reach.
+    fn group(&self) -> Option<GroupId> {
+        self.assignment
+            .map(|assignment| assignment.group)
+            .or_else(|| self.tried.last().copied())
+    }
+
+    /// Counts what has moved since the transport had moved `before`. Returns whether anything has.
+    fn count_bytes(&self, before: (u64, u64)) -> bool {
+        let now = self.transport.bytes();
+        let (bytes_in, bytes_out) = (now.0 - before.0, now.1 - before.1);
+        if let Some(cell) = self.group_cell {
+            cell.bytes_in.add(bytes_in);
+            cell.bytes_out.add(bytes_out);
+        }
+        bytes_in + bytes_out > 0
+    }
+
+    /// Notes that a session moved data `at` that time. Returns the time from which `idle_timeout`
+    /// counts.
+    fn share_activity(&self, cx: &Context, at: Millis) -> Millis {
+        if cx.generation.config.idle_timeout_scope == IdleScope::Client
+            && let Some(assignment) = self.assignment
+        {
+            return cx.shared.sticks.share_activity(assignment.stick, at);
+        }
+        at
+    }
+}

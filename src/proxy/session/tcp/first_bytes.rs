@@ -1,0 +1,266 @@
+//! The first bytes of a connection: PROXY protocol headers, and the message that is part of the key.
+//!
+//! Load balancers in `accept_proxy_from` send a header first, which names the client. From
+//! `accept_proxy_optional_from`, anything that does not begin like a header is data.
+
+use std::net::SocketAddr;
+use std::ops::Range;
+use std::os::fd::OwnedFd;
+use std::time::Duration;
+
+use rustix::io::Errno;
+use rustix::net::{RecvFlags, getsockname, recv};
+
+use super::{Stage, Tcp};
+use crate::config::ProxyHeader;
+use crate::logging::RateLimit;
+use crate::net::proxy_protocol::{self, Addresses, Header, MAX_HEADER_BYTES, Tlvs};
+use crate::proxy::End;
+use crate::proxy::session::{Proxied, Session, State, Step};
+use crate::proxy::sockets::direction::Flow;
+use crate::proxy::sockets::stream::Watch;
+use crate::proxy::worker::Context;
+
+/// From accept to the whole PROXY protocol header.
+const HEADER_TIMEOUT: Duration = Duration::from_secs(5);
+
+static SLICE_LATE: RateLimit = RateLimit::new();
+
+/// The header of a load balancer.
+impl Session<Tcp> {
+    /// Starts to read the header of a load balancer. `deny` applies to the balancer too; no other
+    /// limit does, since it is no client.
+    pub(super) fn expect_proxy_header(&mut self, cx: &mut Context) -> Step {
+        let ip = self.client_address.ip();
+        if cx.generation.access.denies(ip) {
+            return Err(self.refuse_address(cx));
+        }
+        let deadline = cx.now
+            + if self.may_lack_header() {
+                self.generation.config.accept_proxy_optional_timeout
+            } else {
+                HEADER_TIMEOUT
+            };
+        self.state = State::Own(Stage::ProxyHeader { deadline });
+        self.transport.client.readable = true; // the header has usually arrived
+        self.read_proxy_header(cx)?;
+        match self.state {
+            State::Own(Stage::ProxyHeader { .. }) => {
+                self.wait_for_bytes(cx, Stage::ProxyHeader { deadline })
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Reads up to the end of the header, and at most as much beyond it as a header may be long.
+    pub(super) fn read_proxy_header(&mut self, cx: &mut Context) -> Step {
+        while self.transport.client.readable {
+            let received = self.transport.to_target.buffered();
+            let is_first = received.is_empty();
+            let room = MAX_HEADER_BYTES.saturating_sub(received.len());
+            let buffer = &mut cx.buffers.bytes[..room];
+            match recv(&self.transport.client.socket, buffer, RecvFlags::empty()) {
+                Ok((0, _)) if self.may_lack_header() => return self.after_header(cx),
+                Ok((0, _)) if is_first => return Err(End::ClientLeft),
+                Ok((0, _)) => {
+                    let why = ": the connection ended within the header";
+                    return Err(self.refuse_with(cx, End::ProxyHeaderInvalid, &why));
+                }
+                Ok((len, _)) => {
+                    let bytes = &cx.buffers.bytes[..len];
+                    self.transport.to_target.buffer(bytes, &cx.shared.buffered);
+                }
+                Err(Errno::INTR) => continue,
+                Err(Errno::AGAIN) => {
+                    self.transport.client.readable = false;
+                    return Ok(());
+                }
+                Err(_) => return Err(End::ClientLeft),
+            }
+            match proxy_protocol::read(self.transport.to_target.buffered()) {
+                Ok(None) => {}
+                Ok(Some((header, length))) => {
+                    self.transport
+                        .to_target
+                        .take_front(length, &cx.shared.buffered);
+                    return self.take_header(cx, header);
+                }
+                Err(_) if self.may_lack_header() => return self.after_header(cx),
+                Err(malformed) => {
+                    let why = format_args!(": {malformed}");
+                    return Err(self.refuse_with(cx, End::ProxyHeaderInvalid, &why));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// From here on the client is the one that the header names, if it names one.
+    fn take_header(&mut self, cx: &mut Context, header: Header) -> Step {
+        if let Some(Addresses {
+            source,
+            destination,
+        }) = header.addresses
+        {
+            let balancer = self.client_address;
+            log::debug!("{balancer} connects for {source}, which connected to {destination}");
+            self.client_address = source;
+            self.proxied = Some(Box::new(Proxied {
+                destination,
+                tlvs: header.tlvs,
+            }));
+        }
+        self.after_header(cx)
+    }
+
+    /// The header, or the start of an optional one, has not come in time.
+    pub(super) fn proxy_header_timeout(&mut self, cx: &mut Context) -> Step {
+        let deadline = self.accepted + HEADER_TIMEOUT;
+        if self.may_lack_header() {
+            self.after_header(cx)
+        } else if cx.now < deadline {
+            self.wait_for_bytes(cx, Stage::ProxyHeader { deadline })
+        } else {
+            Err(self.refuse(cx, End::ProxyHeaderTimeout))
+        }
+    }
+
+    /// The client is known, and all that is buffered is its data.
+    fn after_header(&mut self, cx: &mut Context) -> Step {
+        let client = &mut self.transport.client;
+        // More input is reported once the socket is watched.
+        client.readable = client.watched != Watch::Nothing;
+        self.state = State::Running;
+        self.admit_client(cx)?;
+        if !self.needs_first_message(cx) {
+            return self.route(cx);
+        }
+        self.expect_first_message(cx)?;
+        self.read_first_message(cx) // it may have come with the header
+    }
+
+    /// Whether its header is optional, and none has begun.
+    fn may_lack_header(&self) -> bool {
+        self.generation
+            .optional_balancers
+            .contains(self.client_address.ip())
+            && !proxy_protocol::has_signature(self.transport.to_target.buffered())
+    }
+}
+
+/// The first message.
+impl Session<Tcp> {
+    pub(super) fn expect_first_message(&mut self, cx: &mut Context) -> Step {
+        let deadline = cx.now + cx.generation.config.first_message_timeout;
+        self.wait_for_bytes(cx, Stage::FirstMessage { deadline })
+    }
+
+    /// Reads up to the end of the key's slice. Routes if it is complete or the stream has ended.
+    pub(super) fn read_first_message(&mut self, cx: &mut Context) -> Step {
+        let Some(Range { end, .. }) = cx.shared.key_type.slice() else {
+            return self.route(cx);
+        };
+        let mut has_ended = false;
+        while self.transport.client.readable && !has_ended {
+            let missing = end.saturating_sub(self.transport.to_target.buffered().len());
+            if missing == 0 {
+                break;
+            }
+            let buffer = &mut cx.buffers.bytes[..missing];
+            match recv(&self.transport.client.socket, buffer, RecvFlags::empty()) {
+                Ok((0, _)) => has_ended = true,
+                Ok((len, _)) => {
+                    let bytes = &cx.buffers.bytes[..len];
+                    self.transport.to_target.buffer(bytes, &cx.shared.buffered);
+                }
+                Err(Errno::INTR) => {}
+                Err(Errno::AGAIN) => self.transport.client.readable = false,
+                Err(_) => return Err(End::ClientLeft),
+            }
+        }
+        let message = self.transport.to_target.buffered();
+        if message.len() < end && !has_ended {
+            return Ok(());
+        }
+        self.message_key = Self::key_of_message(cx, message);
+        self.route(cx)
+    }
+
+    /// `first_message_timeout` has passed: the key is the address alone.
+    pub(super) fn first_message_timeout(&mut self, cx: &mut Context) -> Step {
+        cx.counters().slice_timeouts.add(1);
+        if let Some(left_out) = SLICE_LATE.admit(cx.now) {
+            let client = self.client_address;
+            log::info!(
+                "{client} did not send its first message within first_message_timeout; its key is \
+                 its address alone{left_out}"
+            );
+        }
+        self.route(cx)
+    }
+
+    /// Reads what the client has sent so far. Returns whether there was anything.
+    pub(super) fn read_early(&mut self, cx: &mut Context) -> bool {
+        if cx.shared.buffered.is_full() {
+            return false;
+        }
+        let client = &mut self.transport.client;
+        match recv(
+            &client.socket,
+            &mut cx.buffers.bytes[..],
+            RecvFlags::empty(),
+        ) {
+            Ok((len, _)) if len > 0 => {
+                let bytes = &cx.buffers.bytes[..len];
+                self.transport.to_target.buffer(bytes, &cx.shared.buffered);
+                true
+            }
+            // The relay will read the end of stream, or the error, again.
+            Ok(_) => true,
+            Err(Errno::AGAIN) => {
+                client.readable = false;
+                false
+            }
+            Err(_) => {
+                client.is_reset = true;
+                self.transport.to_target.flow = Flow::Resetting;
+                true
+            }
+        }
+    }
+
+    /// Puts a PROXY protocol header (`send_proxy`) in front of what the client has sent so far, so
+    /// that both travel together. `proxied`: from the header that the client came with.
+    pub(super) fn send_proxy_header(
+        &mut self,
+        cx: &mut Context,
+        version: ProxyHeader,
+        proxied: Option<Box<Proxied>>,
+    ) -> Step {
+        let to_target = &self.transport.to_target;
+        if to_target.buffered().is_empty() && to_target.flow == Flow::Open {
+            self.read_early(cx);
+        }
+        let (destination, tlvs) = match proxied {
+            Some(proxied) => (proxied.destination, proxied.tlvs),
+            None => {
+                let own = own_address(&self.transport.client.socket).ok_or(End::LocalError)?;
+                (own, Tlvs::default())
+            }
+        };
+        let addresses = Addresses::new(self.client_address, destination);
+        let header = match version {
+            ProxyHeader::V1 => proxy_protocol::v1(addresses),
+            ProxyHeader::V2 => proxy_protocol::v2(addresses, &tlvs),
+        };
+        let to_target = &mut self.transport.to_target;
+        to_target.put_in_front(header, &cx.shared.buffered);
+        Ok(())
+    }
+}
+
+/// The address that a client has connected to.
+fn own_address(socket: &OwnedFd) -> Option<SocketAddr> {
+    let name = getsockname(socket).ok()?;
+    SocketAddr::try_from(name).ok()
+}

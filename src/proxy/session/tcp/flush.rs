@@ -1,0 +1,75 @@
+//! Flush: one side was reset, and the other one gets what is left before it is reset too.
+
+use std::time::Duration;
+
+use super::{Flush, Stage, Tcp};
+use crate::proxy::End;
+use crate::proxy::session::{Session, Side, State, Step};
+use crate::proxy::sockets::direction::Flow;
+use crate::proxy::sockets::stream::Stream;
+use crate::proxy::worker::Context;
+
+/// After a reset of one side: how long the other may take nothing before it is reset with data left.
+pub const RESET_PATIENCE: Duration = Duration::from_secs(5);
+/// Shortest and longest time between two looks at the send queue of the side that is left.
+const FLUSH_PAUSE_MS: (u32, u32) = (2, 100);
+
+impl Session<Tcp> {
+    /// One side was reset, and all that it sent is passed on. The other side is reset too, as soon as
+    /// it has got the bytes: a reset would drop them.
+    pub(super) fn start_flush(&mut self, cx: &mut Context, survivor: Side) -> Step {
+        let State::Own(Stage::Relaying(relay)) = self.state else {
+            return Ok(());
+        };
+        let (to_survivor, back) = match survivor {
+            Side::Client => (&mut self.transport.to_client, &mut self.transport.to_target),
+            Side::Target => (&mut self.transport.to_target, &mut self.transport.to_client),
+        };
+        to_survivor.flow = Flow::Ended;
+        back.discard(&mut cx.buffers.pipes, &cx.shared.buffered);
+        let flush = Flush {
+            survivor,
+            unsent: u32::MAX,
+            progress: cx.now,
+            pause_ms: FLUSH_PAUSE_MS.0,
+        };
+        self.state = State::Own(Stage::Flushing(relay, Box::new(flush)));
+        self.flush(cx)
+    }
+
+    /// Checks whether the side that is left has got everything.
+    pub(super) fn flush(&mut self, cx: &mut Context) -> Step {
+        let now = cx.now;
+        let State::Own(Stage::Flushing(_, flush)) = &mut self.state else {
+            return Ok(());
+        };
+        let stream = match flush.survivor {
+            Side::Client => Some(&self.transport.client),
+            Side::Target => self.target.as_ref(),
+        };
+        let unsent = stream.map_or(0, Stream::unacknowledged_bytes);
+        if unsent < flush.unsent {
+            flush.unsent = unsent;
+            flush.progress = now;
+        }
+        if unsent == 0 || now.since(flush.progress) >= RESET_PATIENCE {
+            let survivor = flush.survivor;
+            return Err(self.reset_end(survivor));
+        }
+        let next = now + Duration::from_millis(flush.pause_ms.into());
+        flush.pause_ms = (flush.pause_ms * 2).min(FLUSH_PAUSE_MS.1);
+        cx.reactor.arm_by(self.id, next);
+        Ok(())
+    }
+
+    /// The reason if one side was reset and this one was left.
+    pub(super) fn reset_end(&self, survivor: Side) -> End {
+        let target_is_lost = || self.target.as_ref().is_some_and(|target| target.is_lost);
+        match survivor {
+            Side::Target if self.transport.client.is_lost => End::ClientLost,
+            Side::Target => End::ClientReset,
+            Side::Client if target_is_lost() => End::TargetLost,
+            Side::Client => End::TargetReset,
+        }
+    }
+}

@@ -1,0 +1,51 @@
+//! The sessions of one worker that wait for a slot.
+
+use std::collections::HashMap;
+use std::time::Duration;
+
+use super::arena::SessionId;
+use crate::util::clock::Millis;
+
+/// How often sessions with a new key look whether another group has room.
+const LOOK_FOR_ROOM: Duration = Duration::from_millis(100);
+
+#[derive(Default)]
+pub struct Queue {
+    /// With consecutive numbers: a time in milliseconds would not tell who came first.
+    sessions: HashMap<SessionId, u64>,
+    last_number: u64,
+    next_look: Option<Millis>,
+}
+
+impl Queue {
+    pub fn join(&mut self, id: SessionId, since: Millis) {
+        self.last_number += 1;
+        self.sessions.insert(id, self.last_number);
+        self.next_look.get_or_insert(since + LOOK_FOR_ROOM);
+    }
+
+    pub fn leave(&mut self, id: SessionId) {
+        self.sessions.remove(&id);
+    }
+
+    /// All of them, in the order in which they joined.
+    pub(super) fn in_order(&self) -> Vec<SessionId> {
+        let mut ids: Vec<SessionId> = self.sessions.keys().copied().collect();
+        ids.sort_by_cached_key(|id| self.sessions[id]);
+        ids
+    }
+
+    /// When they look for room in other groups.
+    pub(super) fn next_look(&self) -> Option<Millis> {
+        self.next_look
+    }
+
+    /// Whether they look for room now.
+    pub(super) fn take_look(&mut self, now: Millis) -> bool {
+        let is_due = self.next_look.take_if(|at| *at <= now).is_some() && !self.sessions.is_empty();
+        if is_due {
+            self.next_look = Some(now + LOOK_FOR_ROOM);
+        }
+        is_due
+    }
+}

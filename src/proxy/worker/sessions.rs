@@ -1,0 +1,222 @@
+//! The sessions of one worker: runs their steps, closes them, and does what concerns them all.
+
+use std::cmp::Reverse;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use super::Context;
+use super::arena::{Arena, SessionId};
+use super::inbox::Message;
+use crate::groups::Status;
+use crate::proxy::End;
+use crate::proxy::generation::LocalGeneration;
+use crate::proxy::session::{AnySession, Review, Session, Step, Tcp, Udp};
+use crate::stick_table::Route;
+use crate::util::clock::Millis;
+
+#[derive(Default)]
+pub struct Sessions {
+    arena: Arena,
+    /// The slots whose timers are due in this turn.
+    due: Vec<u32>,
+    /// After the node was cut off at this time, all entries were found valid.
+    verified_cut_off: Option<Millis>,
+}
+
+/// One session.
+impl Sessions {
+    /// The id of the session that is inserted next. It begins with the generation in force.
+    pub fn next_id(&mut self, cx: &mut Context) -> SessionId {
+        self.refresh_generation(cx);
+        self.arena.next_id()
+    }
+
+    pub fn insert(&mut self, session: AnySession) {
+        self.arena.insert(session);
+    }
+
+    pub fn get(&self, id: SessionId) -> Option<&AnySession> {
+        self.arena.get(id)
+    }
+
+    /// Runs one step of a session, and closes the session if the step fails. `None`: it is closed.
+    pub fn step<R>(
+        &mut self,
+        cx: &mut Context,
+        id: SessionId,
+        step: impl FnOnce(&mut AnySession, &mut Context) -> Step<R>,
+    ) -> Option<R> {
+        let result = step(self.arena.get_mut(id)?, cx);
+        result.map_err(|end| self.close(cx, id, end)).ok()
+    }
+
+    /// The same for a step that only TCP connections have.
+    pub fn step_tcp(
+        &mut self,
+        cx: &mut Context,
+        id: SessionId,
+        step: impl FnOnce(&mut Session<Tcp>, &mut Context) -> Step,
+    ) -> Option<()> {
+        self.step(cx, id, |session, cx| match session {
+            AnySession::Tcp(connection) => step(connection, cx),
+            AnySession::Udp(_) => Ok(()),
+        })
+    }
+
+    /// The same for UDP.
+    pub fn step_udp(
+        &mut self,
+        cx: &mut Context,
+        id: SessionId,
+        step: impl FnOnce(&mut Session<Udp>, &mut Context) -> Step,
+    ) -> Option<()> {
+        self.step(cx, id, |session, cx| match session {
+            AnySession::Udp(session) => step(session, cx),
+            AnySession::Tcp(_) => Ok(()),
+        })
+    }
+
+    fn close(&mut self, cx: &mut Context, id: SessionId, end: End) {
+        if let Some(mut session) = self.arena.remove(id) {
+            session.close(cx, end);
+            drop(session); // closes the sockets before another connection gets their room
+            cx.shared.connections.leave();
+        }
+    }
+
+    /// Delivers what other threads have sent. What no session waits for any more is given back.
+    pub(super) fn read_messages(&mut self, cx: &mut Context) {
+        let messages = cx.shared.workers[cx.index].receive();
+        // A reload sends slots after it has published its generation.
+        self.refresh_generation(cx);
+        for message in messages {
+            match message {
+                Message::Route(ticket, route) => {
+                    let id = SessionId::from_u64(ticket.token);
+                    if self.get(id).is_some_and(AnySession::awaits_answer) {
+                        self.step(cx, id, |session, cx| session.answered(cx, route));
+                    } else if let Route::Group(assignment) = route {
+                        cx.shared.sticks.abandoned(assignment.stick, cx.now);
+                    }
+                }
+                // All connections are being reset: no session takes the slots that become free.
+                Message::Slot(..) if cx.shared.is_resetting_all.load(Ordering::SeqCst) => {}
+                Message::Slot(id, group) => {
+                    if self.get(id).is_some_and(|it| it.awaits_slot(&group)) {
+                        self.step(cx, id, |session, cx| session.use_slot(cx, group));
+                    } else {
+                        cx.shared.release_slot(&group);
+                    }
+                }
+            }
+        }
+    }
+}
+
+/// All sessions.
+impl Sessions {
+    /// Does what is due at the end of a turn.
+    pub(super) fn tend(&mut self, cx: &mut Context) {
+        if cx.reactor.time_to_timer(cx.now) == Some(Duration::ZERO) {
+            self.read_messages(cx); // no session times out while its answer waits to be read
+        }
+        let mut due = std::mem::take(&mut self.due);
+        cx.reactor.expire(cx.now, &mut due);
+        for index in due.drain(..) {
+            if let Some(id) = self.arena.id_at(index) {
+                self.step(cx, id, AnySession::timer);
+            }
+        }
+        self.due = due;
+        if cx.next_review.is_some_and(|at| at <= cx.now) {
+            self.review(cx);
+        }
+        if cx.queue.take_look(cx.now) {
+            self.look_for_room(cx);
+        }
+        self.arena.recycle();
+    }
+
+    /// Takes over the generation in force, if it is a new one.
+    pub fn refresh_generation(&mut self, cx: &mut Context) {
+        let in_force = cx.shared.generation.load();
+        if in_force.number != cx.generation.number {
+            cx.generation = Rc::new(LocalGeneration(Arc::clone(&in_force)));
+            self.count_in_limits(cx);
+        }
+    }
+
+    /// Counts sessions for the limits that did not apply when they began.
+    pub(super) fn count_in_limits(&mut self, cx: &Context) {
+        for id in self.arena.ids() {
+            if let Some(session) = self.arena.get_mut(id) {
+                session.count_in_limits(cx);
+            }
+        }
+    }
+
+    /// Applies the configuration in force and the groups' statuses.
+    pub(super) fn review(&mut self, cx: &mut Context) {
+        self.refresh_generation(cx);
+        cx.next_review = None;
+        for id in cx.queue.in_order() {
+            self.step(cx, id, AnySession::leave_unserved_queue);
+        }
+        let sticks = &cx.shared.sticks;
+        let cut_off_at = sticks.cut_off_at();
+        let mut review = Review {
+            position: sticks.is_ready().then(|| sticks.position()),
+            cut_off_at: cut_off_at.filter(|_| cut_off_at != self.verified_cut_off),
+            has_doubts: false,
+        };
+        for id in self.arena.ids() {
+            self.step(cx, id, |session, cx| session.review(cx, &mut review));
+        }
+        if review.position.is_some() && !review.has_doubts {
+            self.verified_cut_off = cut_off_at;
+        }
+    }
+
+    /// Moves sessions with a new key to groups that have room by now. Those that have waited longest
+    /// go first.
+    fn look_for_room(&mut self, cx: &mut Context) {
+        let groups = cx.generation.groups.iter();
+        let groups = groups.filter(|group| group.status() == Status::Up);
+        // No more than find room: in a cluster they take their slots only when the log has agreed.
+        let mut free = groups
+            .map(|group| group.counters.slots.free())
+            .fold(0, u64::saturating_add);
+        if free == 0 {
+            return;
+        }
+        let with_wait = |id| Some((self.get(id)?.movable_after(cx)?, id));
+        let mut waiting: Vec<_> = cx
+            .queue
+            .in_order()
+            .into_iter()
+            .filter_map(with_wait)
+            .collect();
+        waiting.sort_by_key(|&(waited, _)| Reverse(waited));
+        for (_, id) in waiting {
+            free -= u64::from(self.step(cx, id, AnySession::move_to_room) != Some(false));
+            if free == 0 {
+                return;
+            }
+        }
+    }
+
+    pub(super) fn close_all(&mut self, cx: &mut Context, end: End) {
+        for id in self.arena.ids() {
+            self.close(cx, id, end);
+        }
+    }
+
+    pub(super) fn by_age(&self) -> Vec<&AnySession> {
+        let ids = self.arena.ids().into_iter();
+        let mut all: Vec<_> = ids.filter_map(|id| self.get(id)).collect();
+        all.sort_by_cached_key(|session| session.accepted());
+        all
+    }
+}

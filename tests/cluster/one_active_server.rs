@@ -1,0 +1,123 @@
+//! Node 1 misses changes of a group's status. Its open connections end as those of the other nodes
+//! did, and with the strict settings they never reach a second server.
+
+use std::io::Write;
+use std::net::TcpStream;
+use std::time::Duration;
+
+use crate::support::client::{self, StreamEnd};
+use crate::support::cluster::{ClusterConfig, TestCluster, network};
+use crate::support::udp::{ONE_WAY, UdpClient, UdpServer};
+
+const ALL: [usize; 3] = [1, 2, 3];
+/// Longer than a lease.
+const LEASE: Duration = Duration::from_millis(1_700);
+
+/// Group 0 is active. Returns a connection through node 1.
+fn started(no_quorum: &str, key: &str, value: impl Into<toml::Value>) -> (TestCluster, TcpStream) {
+    let config = ClusterConfig::new(&ALL, 2)
+        .set("no_quorum", no_quorum)
+        .group_set(0, key, value)
+        .group_set(1, "backup", true)
+        .with(|settings| settings.udp_ports(&[500]));
+    let mut cluster = TestCluster::new(3, 2, config);
+    for node in ALL {
+        cluster.node_mut(node).env("TCPFFEE_KEY_TYPE", "NONE");
+    }
+    cluster.start(&ALL);
+    cluster.wait_all_voters();
+    let (group, stream) = cluster.open(0, 1);
+    assert_eq!(group, 0);
+    (cluster, stream)
+}
+
+fn order(cluster: &TestCluster, command: &str, status: &str) {
+    cluster.node(2).subcommand(&[command, "0"]);
+    cluster.wait_status(&[2, 3], 0, status);
+}
+
+#[test]
+#[ignore = "takes long, needs root"]
+fn a_node_that_was_paused_during_a_switch_relays_no_further_byte() {
+    let (cluster, mut stream) = started("refuse", "on_disabled", "reset");
+    cluster.node(1).pause();
+    order(&cluster, "disable", "Disabled");
+    assert_eq!(cluster.open(0, 2).0, 1);
+    order(&cluster, "enable", "Up");
+    stream.write_all(b"a second writer").unwrap();
+    cluster.node(1).resume();
+    assert_eq!(client::drain(&stream), (0, StreamEnd::Reset));
+}
+
+#[test]
+#[ignore = "takes long, needs root"]
+fn a_node_without_a_lease_relays_nothing_and_then_goes_on() {
+    let (mut cluster, mut stream) = started("refuse", "on_disabled", "reset");
+    let hosts = &cluster.network;
+    let server = hosts
+        .servers
+        .run(|| UdpServer::start("0", network::server(0), &[500]));
+    let udp = hosts
+        .clients
+        .run(|| UdpClient::new(network::client(0), (network::address(1), 500)));
+    assert_eq!(udp.ask(), "0");
+    cluster.node_mut(1).upgrade();
+    client::exchange(&stream, b"after an upgrade").unwrap();
+    cluster.cut_off(&[1]);
+    cluster.sleep(LEASE);
+    let arrived = server.arrivals().len();
+    udp.send(ONE_WAY);
+    stream.write_all(b"kept\n").unwrap();
+    client::expect_silence(&stream);
+    assert_eq!(server.arrivals().len(), arrived);
+    cluster.sleep(LEASE); // until the leader has given up the node's holds
+    cluster.heal();
+    assert_eq!(client::read_line(&stream).unwrap(), "kept");
+    assert_eq!(udp.ask(), "0");
+}
+
+#[test]
+#[ignore = "takes long, needs root"]
+fn a_missed_disable_resets_the_connections_from_before_it_and_no_later_ones() {
+    let (mut cluster, stream) = started("assign", "on_disabled", "reset");
+    cluster.cut_off(&[1]);
+    order(&cluster, "disable", "Disabled");
+    order(&cluster, "enable", "Up");
+    cluster.sleep(LEASE);
+    client::exchange(&stream, b"\"assign\" goes on relaying").unwrap();
+    cluster.heal();
+    assert_eq!(client::drain(&stream).1, StreamEnd::Reset);
+    let (group, later) = cluster.open(0, 1);
+    assert_eq!(group, 0, "nobody has connected meanwhile");
+    cluster.node_mut(1).upgrade(); // it reads the whole log again
+    client::expect_silence(&later);
+}
+
+#[test]
+#[ignore = "takes long, needs root"]
+fn a_node_that_returns_resets_connections_whose_client_has_another_group() {
+    let (mut cluster, stream) = started("assign", "on_disabled", "reset");
+    cluster.cut_off(&[1]);
+    order(&cluster, "drain", "Draining");
+    assert_eq!(
+        cluster.node(2).subcommand(&["sticks", "remove", "*"]).code,
+        0
+    );
+    assert_eq!(cluster.open(0, 2).0, 1);
+    cluster.sleep(LEASE);
+    cluster.heal();
+    assert_eq!(client::drain(&stream).1, StreamEnd::Reset);
+}
+
+#[test]
+#[ignore = "takes long, needs root"]
+fn a_missed_drain_resets_connections_if_it_lasted_for_drain_timeout() {
+    let (mut cluster, stream) = started("refuse", "drain_timeout", 1);
+    cluster.cut_off(&[1]);
+    order(&cluster, "drain", "Draining");
+    cluster.sleep(2 * LEASE);
+    order(&cluster, "enable", "Up");
+    client::exchange(&stream, b"without on_disabled it needs no lease").unwrap();
+    cluster.heal();
+    assert_eq!(client::drain(&stream).1, StreamEnd::Reset);
+}
