@@ -9,10 +9,12 @@ use super::lists::{element_with_address, element_with_port};
 use super::settings::Config;
 use super::table::Table;
 
-/// The listeners besides those for clients, each with its key.
+/// The listeners besides those for clients, each with its key. Only a cluster opens those of Raft.
 fn sockets(config: &Config) -> Vec<(&'static str, SocketAddr)> {
     let mut sockets = vec![("stats_bind_socket", config.stats_bind_socket)];
-    sockets.extend(config.raft_sockets.with_keys());
+    if !config.peers.is_empty() {
+        sockets.extend(config.raft_sockets.with_keys());
+    }
     sockets
 }
 
@@ -173,9 +175,8 @@ impl OutgoingPorts {
             shown.push(format!("UDP {}", show_ports(udp.iter().copied())));
             taken.extend(udp);
         }
-        let is_used = |key: &str| key == "stats_bind_socket" || !config.peers.is_empty();
         for (name, socket) in sockets(config) {
-            if is_used(name) && self.has(socket.port()) {
+            if self.has(socket.port()) {
                 key.get_or_insert(name);
                 shown.push(format!("{} ({name})", socket.port()));
                 taken.push(socket.port());
@@ -289,6 +290,12 @@ mod tests {
             found.len() == 1 && found[0].starts_with(expected),
             "{found:#?}"
         );
+    }
+
+    #[test]
+    fn a_standalone_node_may_use_the_ports_of_raft() {
+        let text = "ports = [\"2342-2344\"]\nstats_bind_socket = \"127.0.0.1:2341\"";
+        assert_eq!(warnings("32768 60999", "", text), [""; 0]);
     }
 
     #[test]

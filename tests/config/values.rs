@@ -242,7 +242,8 @@ fn an_error_names_both_colliding_sockets() {
            line 4); use another port",
         ],
     );
-    let raft = "raft_stick_table_logs_bind_socket = \"0.0.0.0:2340\"";
+    let raft = "raft_stick_table_logs_bind_socket = \"0.0.0.0:2340\"\n\
+                peers = [{ host = \"localhost\", mac_address = \"02:00:00:00:00:01\" }]";
     let found = problems(&file(raft, ""));
     assert_eq!(
         found[0],
