@@ -16,7 +16,7 @@ use crate::groups::saved_groups::SavedGroups;
 use crate::groups::{GroupRegistry, SharedStatus, Status};
 use crate::logging;
 use crate::proxy::Generation;
-use crate::supervisor::files;
+use crate::supervisor::{files, preflight};
 use crate::util::counted;
 
 /// Checks the configuration as a start would. Prints a summary to standard output, or all errors to
@@ -53,6 +53,9 @@ pub fn check(state: &StateDir, config_path: Option<&Path>) -> ExitCode {
     // Compared with the groups of the last run, if this user may read them.
     let saved = SavedGroups::read(&environment.stick_table_save_path);
     warnings.extend_from_slice(saved.compare(&loaded.config).warnings());
+    // Only warnings: the file may be meant for another host.
+    let problems = preflight::problems(&loaded.config, path, &environment, state);
+    warnings.extend(problems.iter().map(|it| format!("on this host: {it}")));
     print(&summary(
         path,
         &loaded.config,

@@ -39,6 +39,7 @@ use crate::stick_table::Key;
 use crate::stick_table::replicated::node::{Node, Policy, TICK_MS, TickState};
 use crate::util::clock::{Clock, in_ms};
 use crate::util::event_log::EventLog;
+use crate::util::threads;
 use crate::util::watched_loops::{WatchedLoop, WatchedLoops};
 
 use identity::{LocalMacs, node_id, own_peer};
@@ -51,6 +52,7 @@ pub use handover::{ClusterCounts, Requirements};
 pub use peers::{hosts_by_id, names_to_resolve};
 pub use raft_group::{RaftMember, SecretFileError};
 pub use start::{Parts, PreparedCluster, StartError};
+pub(crate) use start::{THREADS, check_stores, descriptors, start_errors};
 
 /// How long an operator's command waits until the cluster has applied it.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(2);
@@ -154,8 +156,7 @@ impl Cluster {
     }
 
     fn spawn(&mut self, name: &str, run: impl FnOnce() + Send + 'static) -> Result<(), StartError> {
-        let thread = std::thread::Builder::new().name(name.to_owned());
-        let thread = thread.spawn(run).map_err(StartError::Thread)?;
+        let thread = threads::spawn(name, run).map_err(StartError::Thread)?;
         self.threads.push(thread);
         Ok(())
     }
@@ -258,11 +259,13 @@ impl Cluster {
         self.is_stopping.store(true, Ordering::Release);
         self.sync.wake();
         // At the same time: a leader first waits until another node has taken over.
-        std::thread::scope(|scope| {
-            scope.spawn(|| self.healthchecks.handle.stop());
-            self.stick_table.handle.stop();
-        });
-        for thread in self.threads {
+        let healthchecks = self.healthchecks.handle.clone();
+        let stopping = threads::spawn("raft-stop", move || healthchecks.stop());
+        self.stick_table.handle.stop();
+        if stopping.is_err() {
+            self.healthchecks.handle.stop();
+        }
+        for thread in self.threads.into_iter().chain(stopping) {
             // A thread that panicked has ended the process.
             let _ = thread.join();
         }

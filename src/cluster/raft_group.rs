@@ -57,7 +57,7 @@ impl RaftGroup {
     }
 
     /// Its folder below `TCPFFEE_RAFT_PATH`.
-    fn folder(self) -> &'static str {
+    pub fn folder(self) -> &'static str {
         match self {
             RaftGroup::StickTable => "stick_table",
             RaftGroup::HealthChecks => "healthchecks",

@@ -4,10 +4,10 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use tcpffee_raft::driver;
 use tcpffee_raft::ids::NodeId;
 use tcpffee_raft::lease::LeaseWriter;
 use tcpffee_raft::wire::secrets::Secrets;
+use tcpffee_raft::{driver, store};
 
 use super::events::EventRecorder;
 use super::identity::{LocalMacs, NodeIdError, node_id, own_peer};
@@ -24,7 +24,19 @@ use crate::stick_table::RestoredEntry;
 use crate::stick_table::replicated::node::{Identity, Node};
 use crate::stick_table::replicated::{Replica, machine};
 use crate::util::event_log::EventLog;
+use crate::util::threads;
 use crate::util::watched_loops::WatchedLoops;
+
+const GROUPS: [RaftGroup; 2] = [RaftGroup::StickTable, RaftGroup::HealthChecks];
+
+/// The threads of a node: those of Raft, `sticks`, `cluster-sync` and `health-votes`.
+pub(crate) const THREADS: usize = GROUPS.len() * driver::THREADS + 3;
+
+/// The descriptors of a node. Each Raft group has an event loop, two listeners, some files, and up to
+/// four connections with each peer.
+pub(crate) fn descriptors(config: &Config) -> usize {
+    GROUPS.len() * (10 + 4 * config.peers.len().saturating_sub(1))
+}
 
 /// Why a node of a cluster does not start.
 #[derive(Debug, thiserror::Error)]
@@ -58,6 +70,34 @@ pub enum StartError {
     /// The system has no random numbers.
     #[error("cannot get a random number from the system: {0}")]
     Random(#[source] std::io::Error),
+}
+
+fn identify(
+    config: &Config,
+    environment: &Environment,
+) -> Result<(LocalMacs, NodeId), NodeIdError> {
+    let macs = LocalMacs::find(environment.mac_address)?;
+    let own = node_id(own_peer(&config.peers, &macs)?.mac_address);
+    Ok((macs, own))
+}
+
+/// Checks that this node could open the stores of Raft. Another process may be using them.
+pub(crate) fn check_stores(config: &Config, environment: &Environment) -> Result<(), StartError> {
+    let (_, own) = identify(config, environment)?;
+    for group in GROUPS {
+        let folder = environment.raft_path.join(group.folder());
+        let group = group.name().to_owned();
+        store::inspect(&folder, own)
+            .map_err(|source| driver::StartError::Store { group, source })?;
+    }
+    Ok(())
+}
+
+/// What is wrong with this node's identity, stores and secret. Nothing is changed.
+pub(crate) fn start_errors(config: &Config, environment: &Environment) -> Vec<StartError> {
+    let stores = check_stores(config, environment).err();
+    let secret = raft_group::secrets(config).err().map(StartError::from);
+    stores.into_iter().chain(secret).collect()
 }
 
 /// What a node of a cluster needs.
@@ -97,8 +137,7 @@ impl PreparedCluster {
     /// Why the node cannot start.
     pub fn new(parts: &Parts<'_>) -> Result<PreparedCluster, StartError> {
         let config = parts.config;
-        let macs = LocalMacs::find(parts.environment.mac_address)?;
-        let own = node_id(own_peer(&config.peers, &macs)?.mac_address);
+        let (macs, own) = identify(config, parts.environment)?;
         let secrets = raft_group::secrets(config)?;
         peers::check_reachable(config, &parts.names)?;
         let boot = raft_group::random_number().map_err(StartError::Random)?;
@@ -147,6 +186,7 @@ impl PreparedCluster {
             runtime,
         } = self;
         let (config, environment) = (parts.config, parts.environment);
+        driver::set_spawner(threads::spawn);
         let names = Arc::new(NodeNames::new(own, config));
         let start = |group, lease, make_machine, seed| {
             let recorder = EventRecorder {

@@ -192,14 +192,20 @@ impl StateDir {
         }
     }
 
+    /// The folders that [`StateDir::create`] creates.
+    pub(crate) fn folders(&self) -> impl Iterator<Item = PathBuf> {
+        let state = self.sources(None).path(&STATE_DIR);
+        state
+            .into_iter()
+            .chain(self.instance().map(Instance::runtime_dir))
+    }
+
     /// Creates the folder if it is missing, and the one for the PID file of an instance.
     ///
     /// # Errors
     /// When one cannot be created.
     pub fn create(&self) -> Result<(), StateDirError> {
-        let state = self.sources(None).path(&STATE_DIR);
-        let runtime = self.instance().map(Instance::runtime_dir);
-        state.into_iter().chain(runtime).try_for_each(|directory| {
+        self.folders().try_for_each(|directory| {
             let created = DirBuilder::new()
                 .recursive(true)
                 .mode(STATE_DIR_MODE)

@@ -124,6 +124,16 @@ impl PidFile {
         }
     }
 
+    /// Checks that no other kind of file is at `path`. Nothing is changed.
+    pub(crate) fn check_content(path: &Path) -> Result<(), PidFileError> {
+        match File::open(path).and_then(|file| has_only_a_pid(&file)) {
+            Ok(false) => Err(PidFileError::Foreign {
+                path: path.to_owned(),
+            }),
+            Ok(true) | Err(_) => Ok(()),
+        }
+    }
+
     /// The file of the old process of an upgrade. Both share its lock, so no third process can start
     /// in between.
     pub fn shared(path: &Path, file: OwnedFd) -> PidFile {

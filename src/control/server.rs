@@ -43,6 +43,7 @@ const MODE: u32 = 0o660;
 )]
 pub struct ControlError {
     path: PathBuf,
+    #[source]
     error: io::Error,
 }
 
@@ -86,6 +87,15 @@ impl ControlSocket {
     ) -> Result<ControlSocket, ControlError> {
         // No longer than the final name: the length of the path is limited.
         ControlSocket::open_at(socket_path(pid_file.path()).with_extension("soc~"), orders)
+    }
+
+    /// Checks that the socket could have its path beside this PID file. Nothing is changed.
+    pub(crate) fn check_path(pid_path: &Path) -> Result<(), ControlError> {
+        let path = socket_path(pid_path);
+        let checked = SockAddr::unix(&path).and_then(|_| has_leftover(&path));
+        checked
+            .map(drop)
+            .map_err(|error| ControlError { path, error })
     }
 
     /// Takes the place of the old process's socket in one step.
@@ -166,14 +176,20 @@ impl Drop for ControlSocket {
     }
 }
 
+/// Only a socket can be a leftover; any other file is in the way.
+fn has_leftover(path: &Path) -> io::Result<bool> {
+    match fs::symlink_metadata(path) {
+        Ok(found) if found.file_type().is_socket() => Ok(true),
+        Ok(_) => Err(rustix::io::Errno::ADDRINUSE.into()),
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(false),
+        Err(error) => Err(error),
+    }
+}
+
 /// Binds, sets the mode, and only then listens, so that nobody can connect under another mode.
 fn listen(path: &Path) -> io::Result<UnixListener> {
-    match fs::symlink_metadata(path) {
-        // Only a socket can be a leftover; bind fails for any other file.
-        Ok(found) if found.file_type().is_socket() => fs::remove_file(path)?,
-        Ok(_) => {}
-        Err(error) if error.kind() == ErrorKind::NotFound => {}
-        Err(error) => return Err(error),
+    if has_leftover(path)? {
+        fs::remove_file(path)?;
     }
     let socket = Socket::new(Domain::UNIX, Type::STREAM, None)?;
     socket.bind(&SockAddr::unix(path)?)?;
@@ -262,20 +278,19 @@ impl Server {
             );
             return;
         };
+        // In this order: once the slot is free, the stream is closed too.
+        let client = Arc::new((stream, slot));
         let server = Arc::clone(self);
-        let spawned = thread::Builder::new()
-            .name("control-client".to_owned())
-            .spawn(move || {
-                // A failure here concerns this client alone.
-                if let Err(error) = server.serve(&stream) {
-                    log::debug!("a client of the control socket was not served: {error}");
-                }
-                // In this order: once the slot is free, the stream is closed too.
-                drop(stream);
-                drop(slot);
-            });
-        if let Err(error) = spawned {
-            log::warn!("cannot serve a client of the control socket: {error}");
+        let serve = move || {
+            // A failure here concerns this client alone.
+            if let Err(error) = server.serve(&client.0) {
+                log::debug!("a client of the control socket was not served: {error}");
+            }
+        };
+        let thread = thread::Builder::new().name("control-client".to_owned());
+        if let Err(error) = thread.spawn(serve.clone()) {
+            log::warn!("no thread for a command: {error}; other commands wait until it is done");
+            serve();
         }
     }
 

@@ -3,6 +3,9 @@
 //! The addresses may belong to several servers, and one session of a client may use several ports
 //! (FTP, licence daemons). So all ports of a group use the same address of a name, and a client
 //! with an open connection at one address gets its next connection there too.
+//!
+//! The addresses stand in a line, and the first one is in use. New addresses and those that fail go to
+//! the end. So the address in use changes only if it fails, or if the name loses it.
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
@@ -15,14 +18,12 @@ use foldhash::quality::RandomState;
 
 /// Shards with a lock each, so that workers seldom wait for each other.
 const SHARDS: usize = 16;
-/// Failed addresses that are remembered.
-const MAX_AVOIDED: usize = 64;
 
 /// How one group uses the addresses of one host name.
 #[derive(Debug)]
 pub struct NameAddresses {
-    /// Addresses that failed while another one answered, the latest last. They are tried last.
-    avoided: ArcSwap<Vec<IpAddr>>,
+    /// The addresses, in the order in which they are tried.
+    order: ArcSwap<Vec<IpAddr>>,
     /// Connected clients.
     clients: [Mutex<HashMap<IpAddr, InUse, RandomState>>; SHARDS],
     hasher: RandomState,
@@ -39,7 +40,7 @@ struct InUse {
 impl Default for NameAddresses {
     fn default() -> NameAddresses {
         NameAddresses {
-            avoided: ArcSwap::default(),
+            order: ArcSwap::default(),
             clients: std::array::from_fn(|_| Mutex::default()),
             hasher: RandomState::default(),
         }
@@ -53,28 +54,64 @@ impl NameAddresses {
         addresses: &[SocketAddr],
         suits: impl Fn(SocketAddr) -> bool,
     ) -> Option<SocketAddr> {
-        let avoided = self.avoided.load();
-        let rank = |address: &SocketAddr| {
-            let at = avoided.iter().position(|&ip| ip == address.ip());
-            at.map_or(0, |at| at + 1)
-        };
+        let order = self.order.load();
         let suitable = addresses.iter().copied().filter(|&address| suits(address));
-        suitable.min_by_key(rank)
+        suitable.min_by_key(|address| place(&order, address.ip()))
+    }
+
+    /// Puts addresses into the order in which they are tried.
+    pub(super) fn sort(&self, addresses: &mut [SocketAddr]) {
+        let order = self.order.load();
+        addresses.sort_by_key(|address| place(&order, address.ip()));
+    }
+
+    /// Puts those addresses that are new at the end of the line.
+    pub(super) fn add(&self, addresses: impl Iterator<Item = IpAddr> + Clone) {
+        self.change(|order| {
+            for ip in addresses.clone() {
+                if !order.contains(&ip) {
+                    order.push(ip);
+                }
+            }
+        });
+    }
+
+    /// Forgets the addresses that the name has lost.
+    pub(super) fn keep_only(&self, listed: &[SocketAddr]) {
+        self.change(|order| order.retain(|&ip| listed.iter().any(|address| address.ip() == ip)));
     }
 
     /// These addresses failed while another one answered: new connections try them last.
     pub fn avoid(&self, failed: &[IpAddr]) {
-        self.avoided.rcu(|avoided| {
-            let others = avoided.iter().filter(|ip| !failed.contains(ip));
-            let mut avoided: Vec<IpAddr> = others.chain(failed).copied().collect();
-            avoided.drain(..avoided.len().saturating_sub(MAX_AVOIDED));
-            avoided
-        });
+        self.change(|order| order.sort_by_key(|ip| failed.iter().position(|it| it == ip)));
     }
 
-    /// The addresses that are tried last.
+    /// Continues with the order of another process. Addresses that it did not have come last.
+    pub(super) fn prefer(&self, before: &[IpAddr]) {
+        self.change(|order| order.sort_by_key(|&ip| place(before, ip)));
+    }
+
+    /// All addresses, the one in use first.
+    pub(super) fn order(&self) -> Vec<IpAddr> {
+        self.order.load().to_vec()
+    }
+
+    /// The addresses that are tried after the one in use.
     pub fn avoided(&self) -> Vec<IpAddr> {
-        self.avoided.load().to_vec()
+        self.order.load().iter().skip(1).copied().collect()
+    }
+
+    fn change(&self, edit: impl Fn(&mut Vec<IpAddr>)) {
+        let edited = |order: &Arc<Vec<IpAddr>>| {
+            let mut order = order.to_vec();
+            edit(&mut order);
+            order
+        };
+        // Each of thousands of ports reports the same addresses, and a swap is slow.
+        let order = self.order.load();
+        if edited(&order) != **order {
+            self.order.rcu(edited);
+        }
     }
 
     /// The address at which a client has open connections, with the port of the first one.
@@ -124,6 +161,11 @@ impl NameAddresses {
     }
 }
 
+/// An address that is not in the line comes after all others.
+fn place(order: &[IpAddr], ip: IpAddr) -> usize {
+    order.iter().position(|&it| it == ip).unwrap_or(order.len())
+}
+
 /// An open connection. It keeps its client at the address until it is dropped.
 #[derive(Debug)]
 pub struct AddressClaim {
@@ -142,8 +184,8 @@ impl Drop for AddressClaim {
     }
 }
 
-/// Sorts the addresses of a name, as name servers shuffle their answers: all nodes try them in the
-/// same order, also after a restart. The IP family that the look-up put first stays first.
+/// Sorts the addresses of a name, as name servers shuffle their answers: all nodes begin with the
+/// same order. The IP family that the look-up put first stays first.
 pub fn in_common_order(addresses: &[SocketAddr]) -> Vec<SocketAddr> {
     let is_other_family = |address: &SocketAddr| address.is_ipv4() != addresses[0].is_ipv4();
     let mut ordered = addresses.to_vec();
@@ -163,6 +205,7 @@ mod tests {
     #[test]
     fn failed_addresses_are_tried_last() {
         let (name, [a, b, c]) = (NameAddresses::default(), three());
+        name.add([a, b, c].iter().map(SocketAddr::ip));
         let first = || name.first(&[a, b, c], |_| true);
         assert_eq!(first(), Some(a));
         name.avoid(&[a.ip()]);
@@ -177,7 +220,7 @@ mod tests {
         for last in 0..200 {
             name.avoid(&[IpAddr::from([198, 51, 100, last])]);
         }
-        assert_eq!(name.avoided.load().len(), MAX_AVOIDED);
+        assert_eq!(name.order().len(), 3);
     }
 
     #[test]

@@ -210,7 +210,7 @@ impl GroupRegistry {
     }
 
     /// The stick id for a configured id.
-    fn stick_id(&self, configured: GroupId) -> GroupId {
+    pub(super) fn stick_id(&self, configured: GroupId) -> GroupId {
         let renumbered = self
             .renumbered
             .lock()
@@ -253,7 +253,13 @@ impl GroupRegistry {
         Arc::clone(targets.entry(key).or_insert_with(made))
     }
 
-    fn name(&self, stick_id: GroupId, host: &str) -> Arc<NameAddresses> {
+    /// All host names in use, by stick id and name.
+    pub(super) fn names(&self) -> HashMap<(GroupId, String), Arc<NameAddresses>> {
+        let names = self.names.lock().unwrap_or_else(PoisonError::into_inner);
+        names.clone()
+    }
+
+    pub(super) fn name(&self, stick_id: GroupId, host: &str) -> Arc<NameAddresses> {
         let mut names = self.names.lock().unwrap_or_else(PoisonError::into_inner);
         let host = host.trim_end_matches('.').to_ascii_lowercase();
         Arc::clone(names.entry((stick_id, host)).or_default())

@@ -24,6 +24,9 @@ pub struct HandedGroup {
     failed_connects: BTreeMap<String, u64>,
     /// By host name: the addresses that are tried last.
     avoided: BTreeMap<String, Vec<IpAddr>>,
+    /// By host name: all addresses, the one in use first. Older versions have only `avoided`.
+    #[serde(default)]
+    addresses: BTreeMap<String, Vec<IpAddr>>,
 }
 
 impl Groups {
@@ -49,14 +52,17 @@ impl Group {
             (status, reason.to_string())
         };
         let (mut failed_connects, mut avoided) = (BTreeMap::new(), BTreeMap::new());
+        let mut addresses = BTreeMap::new();
         for target in self.targets().values() {
             if let count @ 1.. = target.state.failed_connects() {
                 failed_connects.insert(target.configured.to_string(), count);
             }
             if let TargetAddr::Name { host, .. } = &target.configured
                 && !avoided.contains_key(host)
+                && let Some(name) = target.name()
             {
-                avoided.insert(host.clone(), target.avoided());
+                avoided.insert(host.clone(), name.avoided());
+                addresses.insert(host.clone(), name.order());
             }
         }
         HandedGroup {
@@ -69,6 +75,7 @@ impl Group {
             up_since: self.counters.up_since(),
             failed_connects,
             avoided,
+            addresses,
         }
     }
 
@@ -88,9 +95,13 @@ impl Group {
                 target.state.set_failed_connects(count);
             }
             if let TargetAddr::Name { host, .. } = &target.configured
-                && let Some(avoided) = handed.avoided.get(host).filter(|it| !it.is_empty())
+                && let Some(name) = target.name()
             {
-                target.avoid(avoided);
+                if let Some(order) = handed.addresses.get(host) {
+                    name.prefer(order);
+                } else if let Some(avoided) = handed.avoided.get(host) {
+                    name.avoid(avoided);
+                }
             }
         }
     }

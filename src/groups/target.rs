@@ -33,13 +33,17 @@ enum Location {
 impl Target {
     /// A target at any of these addresses. Without one, its name is not resolved yet.
     pub fn new(state: Arc<TargetState>, addresses: &[SocketAddr]) -> Target {
+        let addresses = in_common_order(addresses);
+        if let Some(name) = &state.name {
+            name.add(addresses.iter().map(SocketAddr::ip));
+        }
         Target {
             configured: state.configured.clone(),
             state,
-            location: match addresses {
+            location: match addresses.as_slice() {
                 [] => Location::Unresolved,
                 [address] => Location::At(*address),
-                several => Location::AtOneOf(in_common_order(several).into()),
+                several => Location::AtOneOf(several.into()),
             },
         }
     }
@@ -95,10 +99,9 @@ impl Target {
         }
     }
 
-    /// The addresses of its name that are tried last.
-    pub(super) fn avoided(&self) -> Vec<IpAddr> {
-        let name = self.state.name.as_ref();
-        name.map(|name| name.avoided()).unwrap_or_default()
+    /// How its group uses the addresses of its name.
+    pub(super) fn name(&self) -> Option<&NameAddresses> {
+        self.state.name.as_deref()
     }
 
     /// The address at which a client has open connections to the name, with the port of the first
@@ -134,7 +137,10 @@ impl Target {
         failed: SocketAddr,
         suits: impl Fn(SocketAddr) -> bool,
     ) -> Option<SocketAddr> {
-        let addresses = self.addresses();
+        let mut addresses = self.addresses().to_vec();
+        if let Some(name) = self.name() {
+            name.sort(&mut addresses);
+        }
         let at = addresses.iter().position(|&address| address == failed)?;
         let in_turn = addresses[at + 1..].iter().chain(&addresses[..at]);
         in_turn.copied().find(|&address| suits(address))
@@ -193,6 +199,15 @@ impl TargetState {
             failed_at_ms: AtomicU64::new(0),
             is_reported: AtomicBool::new(false),
             name,
+        }
+    }
+
+    /// Its name has these addresses now. One that it loses and gets again counts as new.
+    pub(crate) fn note_listed(&self, listed: &[SocketAddr]) {
+        if let Some(name) = &self.name
+            && !listed.is_empty()
+        {
+            name.keep_only(listed);
         }
     }
 
@@ -284,6 +299,24 @@ mod tests {
         let fixed = Target::fixed(GroupId(1), a);
         assert_eq!(first(&fixed), Some(a));
         assert!(matches!(fixed.claim(client, a, None), Ok(None)));
+    }
+
+    #[test]
+    fn the_address_in_use_stays_while_it_is_listed_and_works() {
+        let name = Arc::default();
+        let all = ["192.0.2.1", "192.0.2.2", "192.0.2.3"];
+        named(&name, 80, [all[1], all[2]]);
+        let (target, [a, b, c]) = named(&name, 80, all);
+        let any = |_| true;
+        assert_eq!(target.first(any), Some(b), "a lower address is new");
+        assert_eq!(target.next_after(b, any), Some(c));
+        target.avoid(&[b.ip()]);
+        assert_eq!(target.first(any), Some(c), "it has answered");
+        target.state.note_listed(&[]);
+        assert_eq!(target.first(any), Some(c), "a look-up has failed");
+        target.state.note_listed(&[a, b]);
+        let (target, _) = named(&name, 80, all);
+        assert_eq!(target.first(any), Some(a), "the lost address is back");
     }
 
     #[test]

@@ -161,7 +161,9 @@ impl Pool {
         if wanted <= self.threads {
             self.waiting_since = None;
         } else if self.threads < INITIAL_THREADS {
-            self.grow_to(wanted.min(INITIAL_THREADS))?;
+            // Without any thread, no result would wake the scheduler for another try.
+            self.grow_to(wanted.min(INITIAL_THREADS))
+                .inspect_err(|_| self.waiting_since = Some(now))?;
         }
         if wanted > self.threads {
             self.grow_if_stuck(wanted, now)?;

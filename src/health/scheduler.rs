@@ -125,8 +125,7 @@ pub(super) fn start(
         unchecked_names: VecDeque::new(),
         is_unsaved: false,
     };
-    let thread = std::thread::Builder::new().name("health".to_owned());
-    let thread = thread.spawn(move || scheduler.run())?;
+    let thread = crate::util::threads::spawn("health", move || scheduler.run())?;
     Ok((sender, thread))
 }
 

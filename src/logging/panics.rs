@@ -39,7 +39,10 @@ fn panic_message(info: &PanicHookInfo<'_>) -> String {
         .or_else(|| payload.downcast_ref::<String>().map(String::as_str))
         .unwrap_or("(no message)");
     let current = thread::current();
-    let name = current.name().unwrap_or("without a name");
+    // A thread that was started in advance has its name only in the kernel.
+    let in_kernel = rustix::thread::name().unwrap_or_default();
+    let in_kernel = in_kernel.to_string_lossy();
+    let name = current.name().unwrap_or(&in_kernel);
     let place = info
         .location()
         .map_or_else(String::new, |place| format!(" at {place}"));

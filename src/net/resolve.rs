@@ -128,18 +128,27 @@ impl Resolver {
     /// # Errors
     /// When no thread could be started.
     pub fn get(&self, host: &str) -> io::Result<Arc<ResolvedName>> {
+        self.get_or_add(host, &[])
+    }
+
+    /// [`Resolver::get`] for a name whose addresses are `known` from another process. They apply until
+    /// a look-up succeeds, and nobody waits for it.
+    pub(crate) fn get_or_add(&self, host: &str, known: &[IpAddr]) -> io::Result<Arc<ResolvedName>> {
         let mut table = self.shared.table();
         if let Some(entry) = table.entries.get(host) {
             return Ok(Arc::clone(&entry.name));
         }
         self.add_thread(&mut table)?;
         let name = Arc::new(ResolvedName::new(host.to_owned()));
+        if !known.is_empty() {
+            name.found.store(Some(Arc::new(known.to_vec())));
+        }
         let entry = Entry {
             name: Arc::clone(&name),
             due: Instant::now(),
             begun: None,
             busy: false,
-            attempted: false,
+            attempted: !known.is_empty(),
             suspect: false,
             failed_before: false,
             warned: RateLimit::every(self.shared.settings.warning),

@@ -192,6 +192,7 @@ fn target(state: Arc<TargetState>, own: &OwnListeners, lookup: Lookup<'_>) -> Ta
             return Target::unix(state, path);
         }
     };
+    state.note_listed(&addresses);
     let found = addresses.len();
     addresses.retain(|&address| !own.contains(address));
     if addresses.is_empty() && found > 0 {

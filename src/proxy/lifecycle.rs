@@ -271,11 +271,7 @@ impl Proxy {
         let workers = self.shared.workers.len();
         let before = old.config.listen_addresses();
         let after = config.listen_addresses();
-        let listeners = listened_addresses(&config) * workers;
-        let budget = self.descriptors.budget(listeners, health.descriptors);
-        if budget.connections == 0 {
-            return Err(ApplyError::Descriptors(budget));
-        }
+        let budget = usable_budget(self.descriptors, &config, workers, health.descriptors)?;
         if config.bind_source != old.config.bind_source {
             SourceAddresses::of(&config).probe(config.freebind)?;
         }
@@ -486,6 +482,36 @@ impl Proxy {
     pub fn view(&self) -> View {
         View::new(Arc::clone(&self.shared))
     }
+}
+
+fn usable_budget(
+    descriptors: Descriptors,
+    config: &Config,
+    workers: usize,
+    checks: usize,
+) -> Result<DescriptorBudget, ApplyError> {
+    let budget = descriptors.budget(listened_addresses(config) * workers, checks);
+    if budget.connections == 0 {
+        return Err(ApplyError::Descriptors(budget));
+    }
+    Ok(budget)
+}
+
+/// Checks that a process with this `limit` would have descriptors left for connections.
+pub(crate) fn check_descriptors(
+    config: &Config,
+    workers: usize,
+    limit: usize,
+    statistics: usize,
+    checks: usize,
+) -> Result<(), ApplyError> {
+    let own = 12; // standard streams, signals, PID file, locks, control and statistics sockets
+    let descriptors = Descriptors {
+        limit,
+        statistics,
+        own,
+    };
+    usable_budget(descriptors, config, workers, checks).map(drop)
 }
 
 fn listened_addresses(config: &Config) -> usize {

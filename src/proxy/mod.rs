@@ -43,7 +43,7 @@ mod statuses; // logs changes of the groups' statuses
 
 mod counters; // what is counted
 mod limits; // how much is allowed
-mod sockets; // system calls on listeners, targets and both ends of a relay
+pub(crate) mod sockets; // system calls on listeners, targets and both ends of a relay
 
 #[cfg(test)]
 mod tests;
@@ -52,6 +52,7 @@ pub use counters::{GroupTraffic, OTHER_PORT, PortTraffic, View};
 pub use end::End;
 pub use generation::Generation;
 pub use handover::{Adoption, HandedListeners, HandedProxy, HandedSessions, InheritedListeners};
+pub(crate) use lifecycle::check_descriptors;
 pub use lifecycle::{ApplyError, Completer, Health, Parts, Proxy};
 pub use limits::descriptors::{open_now as open_descriptors, raise_limit};
 pub use statuses::Statuses;

@@ -23,4 +23,5 @@ pub mod ui; // files for browsers: the dashboard and the API explorer
 
 pub use api::handover::HandedStatistics;
 pub use api::{Sources, Statistics};
+pub(crate) use server::try_bind;
 pub use server::{ListenError, Server, descriptors, listen};

@@ -144,12 +144,22 @@ pub struct Unwritable {
 /// Finds every file of the environment that this process cannot write, as far as this can be told
 /// without writing. Only nodes of a cluster (`has_peers`) write logs.
 pub fn find_unwritable(environment: &Environment, has_peers: bool) -> Option<Unwritable> {
+    let files = unwritable(environment, has_peers, Some(Folder::MustExist));
+    (!files.is_empty()).then_some(Unwritable { files })
+}
+
+/// The lines of [`Unwritable`]. Without `pid_folder`, the PID file is left out.
+pub(super) fn unwritable(
+    environment: &Environment,
+    has_peers: bool,
+    pid_folder: Option<Folder>,
+) -> Vec<String> {
     let (pid, raft) = (environment.pid_path(), &environment.raft_path);
-    let mut files = vec![
-        ("TCPFFEE_PID_PATH", pid, Folder::MustExist),
+    let mut files = Vec::from_iter(pid_folder.map(|folder| ("TCPFFEE_PID_PATH", pid, folder)));
+    files.extend([
         (
             "TCPFFEE_STICK_TABLE_SAVE_PATH",
-            &environment.stick_table_save_path,
+            &*environment.stick_table_save_path,
             Folder::IsCreated,
         ),
         (
@@ -157,30 +167,34 @@ pub fn find_unwritable(environment: &Environment, has_peers: bool) -> Option<Unw
             &environment.healthcheck_save_path,
             Folder::IsCreated,
         ),
-    ];
+    ]);
     if has_peers {
-        files.push(("TCPFFEE_RAFT_PATH", raft, Folder::IsCreated));
+        files.push(("TCPFFEE_RAFT_PATH", raft, Folder::IsThePath));
     }
     let describe = |(variable, path, folder): (&str, &Path, Folder)| {
         let fault = fault(path, folder)?;
         Some(format!("{} ({variable}): {fault}", path.display()))
     };
-    let files: Vec<String> = files.into_iter().filter_map(describe).collect();
-    (!files.is_empty()).then_some(Unwritable { files })
+    files.into_iter().filter_map(describe).collect()
 }
 
 /// What the start does if the folder of a file is missing.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Folder {
+pub(super) enum Folder {
     /// It fails.
     MustExist,
     /// It creates the folder.
     IsCreated,
+    /// The path is itself a folder, which it creates.
+    IsThePath,
 }
 
 /// Why a file, or the lock beside it, cannot be written.
 fn fault(path: &Path, folder: Folder) -> Option<String> {
     for file in [path, &lock_file_path(path)] {
+        if folder != Folder::IsThePath && file.is_dir() {
+            return Some(format!("{} is a folder", file.display()));
+        }
         match access(file, Access::READ_OK | Access::WRITE_OK) {
             Ok(()) | Err(Errno::NOENT) => {}
             Err(error) => {
@@ -188,11 +202,15 @@ fn fault(path: &Path, folder: Folder) -> Option<String> {
             }
         }
     }
-    let first = state_file::directory(path);
+    let first = if path.is_dir() {
+        path
+    } else {
+        state_file::directory(path)
+    };
     let mut place = first;
     loop {
         match access(place, Access::WRITE_OK | Access::EXEC_OK) {
-            Ok(()) if place == first || folder == Folder::IsCreated => return None,
+            Ok(()) if place == first || folder != Folder::MustExist => return None,
             Ok(()) => return Some(format!("the folder {} is missing", first.display())),
             Err(Errno::NOENT) if state_file::directory(place) != place => {
                 place = state_file::directory(place);

@@ -7,9 +7,11 @@
 pub mod files; // the files that the process writes
 mod mode; // standalone node or member of a cluster
 mod orders; // drain, disable, enable, sticks remove
+pub(crate) mod preflight; // what a start on this host would find
 mod reload; // applies a changed configuration
 pub mod signals; // signals become orders
-mod start; // starts all parts
+mod start; // a cold start, and the start of an upgrade's new process
+mod starting; // the steps that both share
 mod stop; // lets connections end, then saves the state
 pub mod systemd; // reports to the service manager, and feeds its watchdog
 pub mod upgrade; // hands everything over to the installed program
@@ -21,7 +23,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crossbeam_channel::{Receiver, select};
+use crossbeam_channel::{Receiver, after, never, select};
 
 use crate::cluster;
 use crate::config::{Config, Environment, TargetAddr};
@@ -52,6 +54,8 @@ const FIRST_LOOKUP_TIMEOUT: Duration = Duration::from_secs(3);
 /// reload waits 3 s for host names, a group's order 2 s for the cluster, the removal of a stick 16
 /// s, and forming a cluster 5 s for each Raft group.
 const ORDER_TIMEOUT: Duration = Duration::from_secs(60);
+/// How often to look whether the workers have changed to another address of a host name.
+const ADDRESS_POLL: Duration = Duration::from_millis(250);
 
 /// A running tcpffee.
 pub struct Supervisor {
@@ -96,6 +100,12 @@ impl Supervisor {
     pub fn run(mut self, orders: Receiver<PendingOrder>) -> u8 {
         let ending = loop {
             self.watched.alive();
+            self.save_addresses();
+            let address_poll = if self.saved_groups.has_several_addresses() {
+                after(ADDRESS_POLL)
+            } else {
+                never()
+            };
             select! {
                 recv(orders) -> pending => {
                     let Ok(pending) = pending else {
@@ -111,6 +121,7 @@ impl Supervisor {
                     self.refresh_targets();
                 }
                 recv(self.wakeups) -> _ => {}
+                recv(address_poll) -> _ => {}
             }
         };
         match ending {
@@ -158,6 +169,12 @@ impl Supervisor {
         let wait_for_cluster = || mode.wait_until_applied(&proxy.generation());
         let saved_groups = &mut self.saved_groups;
         orders::set_status(proxy, saved_groups, group, status, keep, wait_for_cluster)
+    }
+
+    fn save_addresses(&mut self) {
+        // A disk that hangs is no reason for the watchdog to end the connections.
+        let _busy = self.watched.busy(Duration::MAX);
+        self.saved_groups.save_addresses(&self.registry);
     }
 
     /// Connects to the new addresses of host names.

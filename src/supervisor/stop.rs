@@ -22,7 +22,7 @@ const CUT_TIMEOUT: Duration = Duration::from_secs(2);
 impl Supervisor {
     /// Refuses new clients, gives open connections `shutdown_grace`, and saves the state. Returns
     /// the exit code.
-    pub(super) fn stop(self, reply: Reply, orders: Receiver<PendingOrder>) -> u8 {
+    pub(super) fn stop(mut self, reply: Reply, orders: Receiver<PendingOrder>) -> u8 {
         let grace = self.proxy.generation().config.shutdown_grace;
         self.proxy.stop_accepting();
         let open = counted(self.proxy.connections() as u64, "open connection");
@@ -54,6 +54,7 @@ impl Supervisor {
             Mode::Standalone { .. } => "stopping: saving the stick table",
             Mode::Clustered(_) => "stopping: handing over the cluster's leadership",
         });
+        self.saved_groups.save_addresses(&self.registry);
         let table_saved = self.mode.stop();
         drop(self.path_lock);
         drop(self.statistics_listener);

@@ -7,6 +7,7 @@ pub mod histogram; // durations counted in fixed buckets
 pub mod liveness; // how long ago a leader last heard from each node
 pub mod split_mix; // a hash that is the same in every version and on every node
 pub mod state_file; // files that keep state: locked, replaced whole
+pub(crate) mod threads; // starts threads, also in advance
 pub mod watched_loops; // event loops that the watchdog probes
 
 /// `1 connection`, `2 connections`.

@@ -125,7 +125,11 @@ fn tcpffee_nodes_share_entries_and_no_client_gets_two_servers() {
     cluster.start(&ALL);
     let answer = cluster.node(1).subcommand(&["check"]);
     assert_eq!(answer.code, 0, "{}", answer.text);
-    assert!(answer.text.ends_with("no warnings\n"), "{}", answer.text);
+    assert!(
+        crate::support::proxy::for_another_host(&answer.text).ends_with("no warnings\n"),
+        "{}",
+        answer.text
+    );
     let through_first = servers(&cluster, 1);
     assert_eq!(servers(&cluster, 2), through_first);
     assert_eq!(servers(&cluster, 3), through_first);

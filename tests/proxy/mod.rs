@@ -7,6 +7,7 @@ mod bad_files;
 mod balance;
 mod bind_source;
 mod check;
+mod check_host;
 mod check_traffic;
 mod cli;
 mod close;

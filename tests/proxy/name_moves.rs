@@ -108,3 +108,65 @@ fn a_failed_check_triggers_a_lookup_without_any_client() {
         assert!(support::health::changes(&proxy, 0).is_empty());
     });
 }
+
+#[test]
+#[ignore = "needs root"]
+fn the_address_in_use_stays_through_reloads_upgrades_and_restarts() {
+    on_a_host(|| {
+        let block = AddressBlock::claim();
+        let all = [0, 1, 2].map(|at| block.backend(at));
+        let start = |at: usize| Backend::echo(&at.to_string(), all[at], &[PORT]);
+        let [_lowest, _lower, first] = [0, 1, 2].map(start);
+        let (names, settings) = (names_at(&all[2..]), settings(&block));
+        let ask = || client::ask(block.client(0), block.listener(PORT)).unwrap();
+        let mut proxy = Proxy::start(&settings);
+
+        move_to(&names, &all[1..]);
+        proxy.upgrade(); // it looks the name up at once
+        proxy
+            .log
+            .wait("the look-up", |line| line.contains("has moved"));
+        proxy.reload_ok(&settings.clone().set("expiration", 61));
+        assert_eq!(ask(), "2");
+        proxy.upgrade();
+        assert_eq!(ask(), "2");
+        proxy.stop();
+        move_to(&names, &all);
+        let mut proxy = proxy.start_again(&settings);
+        assert_eq!(ask(), "2");
+
+        drop(first);
+        assert_eq!(ask(), "1");
+        let _back = start(2);
+        eventually("the change is saved", || {
+            let saved = std::fs::read_to_string(proxy.state().path("stick_table.groups"));
+            saved.unwrap().contains(&format!("[\"{}\"", all[1]))
+        });
+        proxy.kill9();
+        let _proxy = proxy.start_again(&settings);
+        assert_eq!(ask(), "1");
+    });
+}
+
+#[test]
+#[ignore = "needs root"]
+fn an_upgrade_does_not_wait_for_the_name_server() {
+    on_a_host(|| {
+        let block = AddressBlock::claim();
+        let names = names_at(&[block.backend(0)]);
+        let _server = Backend::echo("known", block.backend(0), &[PORT]);
+        let mut proxy = Proxy::start(&settings(&block));
+        let _silent = std::net::UdpSocket::bind("127.0.0.1:53").unwrap();
+        let resolver = proxy.state().path("resolv.conf");
+        std::fs::write(&resolver, "nameserver 127.0.0.1\noptions timeout:30\n").unwrap();
+        let mut mount = std::process::Command::new("mount");
+        mount.arg("--bind").arg(resolver).arg("/etc/resolv.conf");
+        assert!(mount.status().unwrap().success());
+        move_to(&names, &[]);
+        for _ in 0..2 {
+            proxy.upgrade();
+            let server = client::ask(block.client(0), block.listener(PORT));
+            assert_eq!(server.unwrap(), "known");
+        }
+    });
+}

@@ -295,21 +295,33 @@ pub struct CommandOutput {
     pub text: String,
 }
 
-/// Removes a warning from the output of `tcpffee check` that depends on the host: the tests' ports
-/// may be in net.ipv4.ip_local_port_range.
+/// Removes the warnings from the output of `tcpffee check` that depend on the host: the tests' ports may
+/// be taken, or in net.ipv4.ip_local_port_range.
 pub fn without_port_range(text: &str) -> String {
-    let is_of_host = |line: &&str| line.contains("to outgoing connections; reserve them");
-    if !text.lines().any(|line| is_of_host(&line)) {
-        return text.to_owned();
-    }
-    let line = |line: &str| match line.strip_suffix(" warnings").map(str::parse) {
-        _ if line == "1 warning" => "no warnings\n".to_owned(),
-        Some(Ok(2)) => "1 warning\n".to_owned(),
-        Some(Ok(count @ 3_u32..)) => format!("{} warnings\n", count - 1),
-        _ => format!("{line}\n"),
+    without_warnings(
+        &for_another_host(text),
+        "to outgoing connections; reserve them",
+    )
+}
+
+/// The output of `tcpffee check` without what a start on this host would find.
+pub fn for_another_host(text: &str) -> String {
+    without_warnings(text, "  on this host: ")
+}
+
+fn without_warnings(text: &str, part: &str) -> String {
+    let (removed, kept): (Vec<_>, Vec<_>) = text.lines().partition(|line| line.contains(part));
+    let left = |line: &str| {
+        let count = line.trim_end_matches('s').strip_suffix(" warning")?;
+        Some(count.parse::<usize>().ok()? - removed.len())
     };
-    let others = text.lines().filter(|line| !is_of_host(line));
-    others.map(line).collect()
+    let line = |line| match left(line) {
+        Some(0) => "no warnings\n".to_owned(),
+        Some(1) => "1 warning\n".to_owned(),
+        Some(count) => format!("{count} warnings\n"),
+        None => format!("{line}\n"),
+    };
+    kept.into_iter().map(line).collect()
 }
 
 /// Runs the binary with these arguments and the files of a state.

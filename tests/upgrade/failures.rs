@@ -4,9 +4,11 @@ use std::net::{TcpListener, TcpStream};
 use std::path::Path;
 
 use crate::support::proxy::{CommandOutput, binary};
-use crate::support::{Fleet, Proxy, client, eventually};
+use crate::support::{Fleet, Proxy, client, eventually, http};
 use crate::upgrade::mediator::{Mediator, install_script};
 use crate::upgrade::{PORT, api};
+
+const MAC: &str = "02:00:00:00:00:01";
 
 /// A proxy with some open connections.
 pub struct Serving {
@@ -17,8 +19,25 @@ pub struct Serving {
 
 impl Serving {
     pub fn start() -> Serving {
-        let fleet = Fleet::new(3);
-        let proxy = Proxy::builder(&fleet.settings).installed().start();
+        Serving::with(Fleet::new(3))
+    }
+
+    /// The only node of a cluster.
+    pub fn clustered() -> Serving {
+        let mut fleet = Fleet::new(3);
+        let host = fleet.block.statistics(0).ip();
+        let peers = format!("[{{ host = '{host}', mac_address = '{MAC}' }}]");
+        let peers: toml::Value = peers.parse().unwrap();
+        fleet.settings = fleet.settings.set("peers", peers);
+        Serving::with(fleet)
+    }
+
+    fn with(fleet: Fleet) -> Serving {
+        let builder = Proxy::builder(&fleet.settings).installed();
+        let proxy = builder.env("TCPFFEE_MAC_ADDRESS", MAC).start();
+        eventually("it is healthy", || {
+            http::get(proxy.statistics(), "/api/v1/health").status == 200
+        });
         let greet =
             |number| client::greet(fleet.block.client(number), fleet.listener(PORT)).unwrap();
         Serving {
@@ -51,7 +70,7 @@ impl Serving {
         self.assert_undisturbed();
     }
 
-    fn expect_failure(&self, code: i32, reason: &str) {
+    pub fn expect_failure(&self, code: i32, reason: &str) {
         self.assert_failed(&self.proxy.subcommand(&["upgrade"]), code, reason);
     }
 }

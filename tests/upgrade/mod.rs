@@ -6,6 +6,8 @@ mod connections; // connections in every state go on
 mod crashes; // either process is killed at each step
 mod failures; // the new program cannot take over
 mod format; // what released versions send
+mod parents; // supervisors that cannot follow
+mod resources; // threads, descriptors, memory, stored files
 mod speed; // how long connections stand still
 mod state; // sticks, orders, limits and statistics stay
 

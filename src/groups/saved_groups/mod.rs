@@ -1,5 +1,5 @@
 //! Recognises groups whose number in the configuration has changed, and keeps lasting orders
-//! (`tcpffee drain --keep`).
+//! (`tcpffee drain --keep`) and the address in use of each host name.
 //!
 //! The stick table refers to a group by its *stick id*: the number that the group had when it got
 //! its first client. This file, `<stick table>.groups`, records the groups that were last in force.
@@ -11,9 +11,10 @@
 
 mod matching; // which group of the new configuration is which old one
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fs::File;
 use std::io::{self, ErrorKind, Read};
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
@@ -50,6 +51,9 @@ struct SavedGroup {
     name: Option<String>,
     /// Its targets: a host, or `host:port` if the port differs from the listened one.
     targets: BTreeSet<String>,
+    /// By host name: its addresses, the one in use first.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    addresses: BTreeMap<String, Vec<IpAddr>>,
     /// A lasting order of an operator.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     order: Option<LastingOrder>,
@@ -134,13 +138,27 @@ impl SavedGroups {
         SavedGroups { path, groups }
     }
 
+    /// Checks that [`SavedGroups::load`] would succeed. Nothing is changed.
+    pub(crate) fn check_readable(stick_table_path: &Path) -> Result<(), LoadError> {
+        let path = path_beside(stick_table_path);
+        match read_file(&path) {
+            Err(source) if source.kind() != ErrorKind::InvalidData => {
+                Err(LoadError { path, source })
+            }
+            _ => Ok(()),
+        }
+    }
+
     /// Finds the present groups in another configuration, without changing anything yet.
     pub fn compare(&self, config: &Config) -> GroupUpdate {
         let keeps_clients = config.peers.is_empty();
         let mut groups = groups_of(config);
         let renumbering = Renumbering::find(&self.groups, &groups, keeps_clients);
         for (group, before) in groups.iter_mut().zip(&renumbering.before) {
-            group.order = before.and_then(|at| self.groups[at].order);
+            if let Some(before) = before.map(|at| &self.groups[at]) {
+                group.order = before.order;
+                group.addresses.clone_from(&before.addresses);
+            }
         }
         self.assign_stick_ids(&mut groups, &renumbering.before);
         let is_waiting = |&(at, group): &(usize, &SavedGroup)| {
@@ -208,6 +226,39 @@ impl SavedGroups {
         update.renumbering
     }
 
+    /// Records the order of each host name's addresses, if it has changed.
+    pub(crate) fn save_addresses(&mut self, registry: &GroupRegistry) {
+        let mut by_group: HashMap<GroupId, BTreeMap<_, _>> = HashMap::new();
+        for ((stick_id, host), name) in registry.names() {
+            by_group
+                .entry(stick_id)
+                .or_default()
+                .insert(host, name.order());
+        }
+        let mut has_changed = false;
+        for group in self.groups.iter_mut().filter(|group| !group.is_gone) {
+            let stick_id = registry.stick_id(GroupId(group.number));
+            let addresses = by_group.remove(&stick_id).unwrap_or_default();
+            has_changed |= addresses != group.addresses;
+            group.addresses = addresses;
+        }
+        if has_changed && let Err(error) = self.write() {
+            log::error!(
+                "cannot write {}: {error}; after a restart, clients may get another address of a host name",
+                self.path.display()
+            );
+        }
+    }
+
+    /// Whether a host name has more than one address, so that the one in use may change at any time.
+    pub(crate) fn has_several_addresses(&self) -> bool {
+        let mut names = self
+            .groups
+            .iter()
+            .flat_map(|group| group.addresses.values());
+        names.any(|addresses| addresses.len() > 1)
+    }
+
     /// Sets the stick ids and lasting orders for the next generation of `config`, which is the one
     /// in force.
     pub fn register(&self, config: &Config, registry: &GroupRegistry) {
@@ -272,6 +323,17 @@ impl GroupUpdate {
     /// configuration.
     pub fn register(&self, config: &Config, registry: &GroupRegistry) {
         register(&self.groups, config, registry);
+    }
+
+    /// Continues with the addresses that were last in use. Call it after [`GroupUpdate::register`],
+    /// before the first generation.
+    pub(crate) fn restore_addresses(&self, registry: &GroupRegistry) {
+        for group in self.groups.iter().filter(|group| !group.is_gone) {
+            let stick_id = registry.stick_id(GroupId(group.number));
+            for (host, addresses) in &group.addresses {
+                registry.name(stick_id, host).add(addresses.iter().copied());
+            }
+        }
     }
 
     /// The stick ids that differ from the configured ids, on a standalone node.
@@ -358,6 +420,7 @@ fn groups_of(config: &Config) -> Vec<SavedGroup> {
         stick_id: None,
         name: group.name.clone(),
         targets: targets(group),
+        addresses: BTreeMap::new(),
         order: None,
         is_gone: false,
     };

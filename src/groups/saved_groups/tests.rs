@@ -5,6 +5,7 @@ fn groups(lines: &[&str]) -> Vec<SavedGroup> {
     let group = |line: &&str| {
         let words: Vec<&str> = line.split(' ').collect();
         SavedGroup {
+            addresses: BTreeMap::new(),
             number: words[0].parse().unwrap(),
             stick_id: None,
             name: (words[1] != "-").then(|| words[1].to_owned()),

@@ -100,8 +100,9 @@ impl HealthVotes {
         let (stop, stopped) = bounded(0);
         let loops = &dependencies.watched_loops;
         let (watched, watchdog) = loops.register_channel("health-votes");
-        let thread = std::thread::Builder::new().name("health-votes".to_owned());
-        let thread = thread.spawn(move || voter.run(&stopped, &watched, &watchdog))?;
+        let thread = crate::util::threads::spawn("health-votes", move || {
+            voter.run(&stopped, &watched, &watchdog)
+        })?;
         Ok(VoteThread {
             shared,
             stop,

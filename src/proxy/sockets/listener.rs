@@ -170,14 +170,14 @@ pub enum ListenError {
 }
 
 impl ListenError {
-    pub(super) fn of_udp(address: SocketAddr, source: io::Error) -> ListenError {
+    pub(crate) fn of_udp(address: SocketAddr, source: io::Error) -> ListenError {
         match source.raw_os_error() {
             Some(libc::EADDRINUSE) => ListenError::UdpTaken { address },
             _ => ListenError::new(address, source),
         }
     }
 
-    fn new(address: SocketAddr, source: io::Error) -> ListenError {
+    pub(crate) fn new(address: SocketAddr, source: io::Error) -> ListenError {
         match source.raw_os_error() {
             Some(libc::EADDRINUSE) => match outgoing_ports::outgoing_connection(address) {
                 Some(peer) => ListenError::Outgoing { address, peer },
@@ -223,10 +223,16 @@ pub fn open(
     Ok(bound)
 }
 
+/// Checks that [`open`] could bind an address. The socket never listens, so it takes no client, and is
+/// in nobody's way.
+pub(crate) fn try_bind(address: SocketAddr, config: &Config) -> io::Result<()> {
+    bind_one(address, BindOptions::of(config), true).map(drop)
+}
+
 /// Makes other tcpffee processes wait with opening listeners until the result is dropped. A port counts
 /// as taken only once it listens, so two services that start together could otherwise both bind it, and
 /// share its clients. The lock is an abstract socket: like ports, it belongs to the network namespace.
-fn lock_opening() -> Option<Socket> {
+pub(super) fn lock_opening() -> Option<Socket> {
     /// After this time the listeners are opened without the lock: its holder may be stuck.
     const TIMEOUT: Duration = Duration::from_secs(2);
     const POLL: Duration = Duration::from_millis(2);

@@ -53,7 +53,7 @@ pub fn overlap(one: SocketAddr, other: SocketAddr) -> bool {
 }
 
 /// Reads `0100007F:14A0`: words of 32 bits in the machine's byte order, then the port.
-fn parse(text: &str) -> Option<SocketAddr> {
+pub fn parse(text: &str) -> Option<SocketAddr> {
     let (ip, port) = text.split_once(':')?;
     let port = u16::from_str_radix(port, 16).ok()?;
     let word = |at: usize| {

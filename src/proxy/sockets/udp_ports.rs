@@ -18,7 +18,7 @@ use crate::config::Config;
 use crate::net::sys;
 
 use super::datagrams;
-use super::listener::{BindOptions, ListenError};
+use super::listener::{BindOptions, ListenError, lock_opening};
 use super::outgoing_ports::overlap;
 
 /// The kernel's buffer of a listener in each direction, which all its clients share.
@@ -75,6 +75,7 @@ impl UdpPorts {
             by_number.entry(port.address.port()).or_default().push(port);
         }
         let options = BindOptions::of(config);
+        let _lock = (!config.udp_ports.is_empty()).then(lock_opening);
         let open = |address: SocketAddr| {
             let v6only = address.is_ipv6() && config.is_v6only();
             let mut own = by_number.get(&address.port()).into_iter().flatten();
@@ -116,6 +117,23 @@ impl UdpPorts {
             port.is_closing.store(is_closing, Ordering::SeqCst);
         }
     }
+}
+
+/// Tries to bind each address as [`UdpPorts::open`] does. That takes the port for a moment, so a process
+/// that is opening its ports waits.
+pub(crate) fn try_bind_all(config: &Config) -> Vec<(SocketAddr, io::Result<()>)> {
+    let _lock = (!config.udp_ports.is_empty()).then(lock_opening);
+    let bind = |address| {
+        (
+            address,
+            bind_one(address, BindOptions::of(config), true).map(drop),
+        )
+    };
+    config
+        .udp_listen_addresses()
+        .into_iter()
+        .map(bind)
+        .collect()
 }
 
 fn bind_all(

@@ -7,23 +7,29 @@
 
 use std::borrow::Cow;
 use std::fs::{DirBuilder, File, OpenOptions};
-use std::io;
+use std::io::{self, Write};
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::thread::{self, JoinHandle};
+use std::time::Duration;
 
 use super::Handler;
 use crate::config::UnixPath;
 use crate::stats::request::Access;
 use crate::stats::response::{Response, accepts_gzip};
+use crate::util::threads;
 
 /// Connections from the event loop, and so requests at once. Each has a thread.
 pub const CONNECTIONS: usize = 4;
 /// The header that stands for [`Access::StatusOnly`].
 pub const STATUS_ONLY: &str = "X-Status-Only";
+/// The most threads that tiny_http starts: one accepts, four wait, and each connection may get another.
+const LIBRARY_THREADS: usize = 1 + 4 + CONNECTIONS;
+/// How long they may take to start.
+const START_TIMEOUT: Duration = Duration::from_secs(10);
 /// Names tried for the socket's directory.
 const MAX_NAMES: u32 = 100;
 
@@ -59,7 +65,9 @@ impl Backend {
             .map(connect)
             .collect::<io::Result<Vec<_>>>()?;
         drop(directory);
+        threads::check_room(LIBRARY_THREADS)?;
         let server = tiny_http::Server::from_listener(listener, None).map_err(io::Error::other)?;
+        await_threads(&server, &streams)?;
         let mut backend = Backend {
             server: Some(Arc::new(server)),
             threads: Vec::new(),
@@ -100,6 +108,18 @@ impl Drop for Backend {
         drop(self.server.take());
         let _ = UnixStream::connect(format!("/proc/self/fd/{}", self.socket.as_raw_fd()));
     }
+}
+
+/// tiny_http starts its threads in the background. It has all of them once it has read a request from
+/// each connection.
+fn await_threads(server: &tiny_http::Server, streams: &[UnixStream]) -> io::Result<()> {
+    for mut stream in streams {
+        stream.write_all(b"GET / HTTP/1.1\r\n\r\n")?;
+        let request = server.recv_timeout(START_TIMEOUT)?;
+        // Dropping the request itself would send a response.
+        drop(request.ok_or(io::ErrorKind::TimedOut)?.into_writer());
+    }
+    Ok(())
 }
 
 /// Opens a path only to refer to it.

@@ -6,6 +6,7 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::mpsc::Receiver;
 use std::time::{Duration, Instant};
 
 use mio::net::{TcpListener, TcpStream};
@@ -109,6 +110,12 @@ impl EventLoop {
             now,
         };
         Ok((event_loop, waker))
+    }
+
+    /// Waits for a message, for as long as it takes. False: none will come.
+    pub fn await_start(&self, start: &Receiver<()>) -> bool {
+        let _busy = self.watched.busy(Duration::MAX);
+        start.recv().is_ok()
     }
 
     /// Serves clients until `is_stopped` is set, and those with a request under way a moment longer.

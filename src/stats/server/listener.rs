@@ -12,8 +12,8 @@ const BACKLOG: i32 = 1_024;
 #[derive(Debug, thiserror::Error)]
 #[error("stats_bind_socket = \"{address}\": cannot listen there: {source}; {}", remedy(.source, *.address))]
 pub struct ListenError {
-    address: SocketAddr,
-    source: io::Error,
+    pub(crate) address: SocketAddr,
+    pub(crate) source: io::Error,
 }
 
 fn remedy(source: &io::Error, address: SocketAddr) -> String {
@@ -44,7 +44,18 @@ pub fn listen(address: SocketAddr) -> Result<TcpListener, ListenError> {
     open(address).map_err(|source| ListenError { address, source })
 }
 
+/// Checks that [`listen`] would work. It takes no client.
+pub(crate) fn try_bind(address: SocketAddr) -> io::Result<()> {
+    bind(address).map(drop)
+}
+
 fn open(address: SocketAddr) -> io::Result<TcpListener> {
+    let socket = bind(address)?;
+    socket.listen(BACKLOG)?;
+    Ok(socket.into())
+}
+
+fn bind(address: SocketAddr) -> io::Result<Socket> {
     let kind = Type::STREAM.nonblocking().cloexec();
     let socket = Socket::new(Domain::for_address(address), kind, Some(Protocol::TCP))?;
     // Permits a restart while old connections are in TIME_WAIT, but no second listener.
@@ -53,6 +64,5 @@ fn open(address: SocketAddr) -> io::Result<TcpListener> {
         socket.set_only_v6(false)?;
     }
     socket.bind(&address.into())?;
-    socket.listen(BACKLOG)?;
-    Ok(socket.into())
+    Ok(socket)
 }

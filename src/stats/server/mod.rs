@@ -24,7 +24,7 @@ use std::io;
 use std::net::TcpListener;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, mpsc};
+use std::sync::{Arc, OnceLock, mpsc};
 use std::thread::JoinHandle;
 
 use mio::Waker;
@@ -34,6 +34,7 @@ use super::response::Response;
 use crate::util::watched_loops::WatchedLoops;
 use event_loop::EventLoop;
 
+pub(crate) use listener::try_bind;
 pub use listener::{ListenError, listen};
 
 /// Most clients at once.
@@ -63,8 +64,27 @@ pub trait Handler: Send + Sync {
     fn tick(&self);
 }
 
+/// A handler that is set after the threads have started, and before the first request.
+type LateHandler = OnceLock<Arc<dyn Handler>>;
+
+impl Handler for LateHandler {
+    fn respond(&self, target: &str, access: Access) -> Response {
+        self.wait().respond(target, access)
+    }
+
+    fn accepts_host(&self, name: &str) -> bool {
+        self.wait().accepts_host(name)
+    }
+
+    fn tick(&self) {
+        self.wait().tick();
+    }
+}
+
 /// The running statistics server. Dropping it stops it.
 pub struct Server {
+    /// Until it serves.
+    waiting: Option<(Arc<LateHandler>, mpsc::Sender<()>)>,
     is_stopped: Arc<AtomicBool>,
     waker: Arc<Waker>,
     thread: Option<JoinHandle<()>>,
@@ -83,6 +103,21 @@ impl Server {
         handler: Arc<impl Handler + 'static>,
         watched_loops: &WatchedLoops,
     ) -> io::Result<Server> {
+        let mut server = Server::prepare(listener, descriptors, directory, watched_loops)?;
+        server.serve(handler);
+        Ok(server)
+    }
+
+    /// Gets all threads and descriptors. Clients wait until [`Server::serve`].
+    pub(crate) fn prepare(
+        listener: TcpListener,
+        descriptors: usize,
+        directory: PathBuf,
+        watched_loops: &WatchedLoops,
+    ) -> io::Result<Server> {
+        let handler = Arc::new(LateHandler::new());
+        let (serve, start) = mpsc::channel();
+        let waiting = Some((Arc::clone(&handler), serve));
         let max_clients = descriptors.saturating_sub(OTHER_DESCRIPTORS);
         let is_stopped = Arc::new(AtomicBool::new(false));
         let stopped = Arc::clone(&is_stopped);
@@ -97,21 +132,34 @@ impl Server {
             };
             // The receiver below waits for this.
             let _ = sender.send(waker);
-            if let Some(event_loop) = event_loop {
+            if let Some(event_loop) = event_loop
+                && event_loop.await_start(&start)
+            {
                 event_loop.run(&stopped);
             }
         })?;
         let waker = started.recv().map_err(io::Error::other)??;
         Ok(Server {
+            waiting,
             is_stopped,
             waker,
             thread: Some(thread),
         })
     }
+
+    /// Begins to accept clients.
+    pub(crate) fn serve(&mut self, handler: Arc<impl Handler + 'static>) {
+        if let Some((late, serve)) = self.waiting.take() {
+            late.get_or_init(|| handler);
+            // Cannot fail: the thread waits for this.
+            let _ = serve.send(());
+        }
+    }
 }
 
 impl Drop for Server {
     fn drop(&mut self) {
+        self.waiting = None;
         self.is_stopped.store(true, Ordering::Release);
         if self.waker.wake().is_ok()
             && let Some(thread) = self.thread.take()

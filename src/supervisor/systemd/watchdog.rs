@@ -18,6 +18,7 @@ use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded};
 
 use super::ServiceManager;
 use crate::util::clock::Clock;
+use crate::util::threads;
 use crate::util::watched_loops::WatchedLoops;
 
 /// Rounds of probes within the watchdog's timeout.
@@ -48,8 +49,7 @@ impl Watchdog {
         let (stop, stopped) = bounded(0);
         let (service_manager, watched_loops) = (service_manager.clone(), watched_loops.clone());
         let watch = move || watch(&service_manager, &watched_loops, timeout, &stopped);
-        let builder = std::thread::Builder::new().name("watchdog".to_owned());
-        let thread = builder.spawn(watch)?;
+        let thread = threads::spawn("watchdog", watch)?;
         Ok(Watchdog {
             thread: Some((stop, thread)),
         })

@@ -23,9 +23,12 @@
 
 mod new; // the new process
 mod old; // the old process
+mod parents; // whether the service would end with the old process
 mod program; // starts the installed program
+mod reserve; // threads, descriptors and memory for the time after the commit
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -46,6 +49,8 @@ const FORMAT: u32 = 1;
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 /// How long a process waits for the next message of the other one.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long the kernel may take to end a process, with all its sockets.
+const EXIT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The messages of the old process.
 #[derive(Debug, Serialize, Deserialize)]
@@ -95,6 +100,9 @@ pub struct Process {
     cluster: Option<crate::cluster::Requirements>,
     /// The host names that have an address.
     resolved: BTreeSet<String>,
+    /// Their addresses. Older versions send none.
+    #[serde(default)]
+    addresses: BTreeMap<String, Vec<IpAddr>>,
     pid_file: Descriptor,
     statistics_listener: Descriptor,
 }

@@ -13,8 +13,12 @@ use rustix::process::Signal;
 use tcpffee_raft::driver::boot_time;
 
 use super::program::{CHANNEL_VARIABLE, OtherProcess};
-use super::{ANSWER_TIMEOUT, FORMAT, Failure, FromNew, FromOld, Process, VERSION, fixed_settings};
-use crate::cluster::Cluster;
+use super::reserve::{OomVictim, Reserve};
+use super::{
+    ANSWER_TIMEOUT, EXIT_TIMEOUT, FORMAT, Failure, FromNew, FromOld, Process, VERSION,
+    fixed_settings,
+};
+use crate::cluster::{self, Cluster};
 use crate::config::{Config, Environment};
 use crate::control::pid_file::PidFile;
 use crate::health::HandedChecks;
@@ -23,17 +27,18 @@ use crate::net::resolve::Resolver;
 use crate::proxy::{self, Adoption, InheritedListeners, Proxy};
 use crate::stats::HandedStatistics;
 use crate::stick_table::{Table, TableCopy};
-use crate::supervisor::{addresses_of, host_names};
+use crate::supervisor::{addresses_of, host_names, look_up_names};
 use crate::util::clock::Clock;
 use crate::util::event_log::EventLog;
 use crate::util::state_file::lock_file_path;
 
 /// How long to wait for the old process before the commit. It may have to wait for its cluster.
 const PREPARE_TIMEOUT: Duration = Duration::from_secs(30);
+/// How much longer than a start to wait for names whose addresses an older version has not sent. The
+/// second name server is asked after 5 s, and the old process gives up after 10 s.
+const SLOW_LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a node may take to find its leader and apply the log.
 const REJOIN_TIMEOUT: Duration = Duration::from_secs(20);
-/// How long the kernel may take to end the old process, with all its sockets.
-const EXIT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Why the new process cannot take over.
 #[derive(Debug, thiserror::Error)]
@@ -73,6 +78,8 @@ pub struct OldProcess {
     process: OtherProcess,
     about: Process,
     attached: Incoming,
+    /// This process, until the commit.
+    oom_victim: Option<OomVictim>,
 }
 
 impl OldProcess {
@@ -86,6 +93,7 @@ impl OldProcess {
     /// # Errors
     /// It has ended, or sends a format that this version does not read.
     pub fn greet() -> Result<OldProcess, TakeOverError> {
+        let oom_victim = OomVictim::volunteer();
         let channel = Channel::from(UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?));
         channel.set_timeout(PREPARE_TIMEOUT)?;
         channel.send(&FromNew::Hello {
@@ -105,6 +113,7 @@ impl OldProcess {
             process,
             about,
             attached,
+            oom_victim,
         })
     }
 
@@ -132,13 +141,34 @@ impl OldProcess {
         ))
     }
 
+    /// Continues with the addresses that the old process has, and looks up the other host names.
+    pub(in crate::supervisor) fn look_up_names(
+        &self,
+        names: &Resolver,
+        config: &Config,
+    ) -> Result<(), TakeOverError> {
+        let hosts = host_names(config);
+        for host in &hosts {
+            let known = self.about.addresses.get(host);
+            names.get_or_add(host, known.map_or(&[], Vec::as_slice))?;
+        }
+        look_up_names(names, config);
+        let missing = || {
+            let mut needed = hosts.intersection(&self.about.resolved);
+            needed.find(|host| addresses_of(names, host).is_empty())
+        };
+        if missing().is_some() {
+            names.resolve_first(SLOW_LOOKUP_TIMEOUT);
+        }
+        missing().map_or(Ok(()), |host| Err(TakeOverError::Unresolved(host.clone())))
+    }
+
     /// Checks that this process can serve all clients of the old one.
     pub(in crate::supervisor) fn check(
         &self,
         config: &Config,
         environment: &Environment,
         node: Option<String>,
-        names: &Resolver,
     ) -> Result<(), TakeOverError> {
         let workers = config.workers.unwrap_or(self.workers());
         let own = fixed_settings(config, environment, workers, node);
@@ -154,12 +184,10 @@ impl OldProcess {
             cluster
                 .check(config, environment.key_type)
                 .map_err(TakeOverError::Cluster)?;
+            cluster::check_stores(config, environment)
+                .map_err(|error| TakeOverError::Cluster(error.to_string()))?;
         }
         check_writable(environment, self.about.cluster.is_some())?;
-        let mut needed = (&host_names(config) & &self.about.resolved).into_iter();
-        if let Some(host) = needed.find(|host| addresses_of(names, host).is_empty()) {
-            return Err(TakeOverError::Unresolved(host));
-        }
         let (open, limit) = (self.about.open_descriptors, proxy::raise_limit());
         if open > limit {
             return Err(TakeOverError::Descriptors { open, limit });
@@ -195,9 +223,14 @@ impl OldProcess {
         Ok((listeners, statistics.into()))
     }
 
+    /// Gets what the rest of the start needs.
+    pub(in crate::supervisor) fn reserve(&self, config: &Config) -> Result<Reserve, TakeOverError> {
+        Ok(Reserve::take(config, self.about.pid)?)
+    }
+
     /// Receives the connections, and has the paused proxy relay them.
     pub(in crate::supervisor) fn take_connections(
-        &self,
+        &mut self,
         proxy: &Proxy,
         table: Option<&Table>,
         event_log: &EventLog,
@@ -233,6 +266,9 @@ impl OldProcess {
         }
         adoption.finish()?;
         self.await_commit()?;
+        if let Some(victim) = self.oom_victim.take() {
+            victim.withdraw();
+        }
         proxy.resume();
         // From here on this process goes on, whatever happens to the old one.
         let _ = self.channel.send(&FromNew::Running {
@@ -294,7 +330,11 @@ fn check_writable(environment: &Environment, is_clustered: bool) -> Result<(), T
     /// More than Raft writes at its start.
     const PROBE_BYTES: usize = 1 << 20;
     let lock = lock_file_path(&environment.stick_table_save_path);
-    let opened = File::options().append(true).create(true).open(&lock);
+    let opened = File::options()
+        .read(true)
+        .append(true)
+        .create(true)
+        .open(&lock);
     opened.map_err(|error| TakeOverError::Unwritable(lock, error))?;
     if !is_clustered {
         return Ok(());

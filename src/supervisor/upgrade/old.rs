@@ -1,5 +1,6 @@
 //! The old process of an upgrade.
 
+use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
 use std::ops::ControlFlow;
 use std::path::PathBuf;
@@ -10,8 +11,13 @@ use crossbeam_channel::Receiver;
 use rustix::process::Signal;
 use tcpffee_raft::driver::boot_time;
 
-use super::program::{OtherProcess, why_irreplaceable};
-use super::{ANSWER_TIMEOUT, FORMAT, Failure, FromNew, FromOld, Process, VERSION, fixed_settings};
+use super::parents::why_irreplaceable;
+use super::program::OtherProcess;
+use super::reserve::OomVictim;
+use super::{
+    ANSWER_TIMEOUT, EXIT_TIMEOUT, FORMAT, Failure, FromNew, FromOld, Process, VERSION,
+    fixed_settings,
+};
 use crate::control::{self, EXIT_FAILED, EXIT_NEEDS_RESTART, EXIT_UPGRADE_FAILED};
 use crate::control::{ControlSocket, Order, PendingOrder, Reply, ResponseKind};
 use crate::net::channel::{Channel, Outgoing, invalid, is_closed};
@@ -57,7 +63,9 @@ impl Failure {
 impl From<io::Error> for Failure {
     fn from(error: io::Error) -> Failure {
         Failure::because(match error.kind() {
-            _ if is_closed(&error) => "the new process has ended; see the log".to_owned(),
+            _ if is_closed(&error) => {
+                "the new process has ended; see the log, or `dmesg` if memory ran out".to_owned()
+            }
             ErrorKind::WouldBlock => "the new process did not answer in time".to_owned(),
             _ => format!("cannot hand over to the new process: {error}"),
         })
@@ -93,7 +101,7 @@ impl Supervisor {
                 "the servers of the demo cannot be handed over",
             ));
         };
-        if let Some(reason) = why_irreplaceable() {
+        if let Some(reason) = why_irreplaceable().or_else(OtherProcess::why_unsupported) {
             return Err(Failure::needs_restart(reason));
         }
         let path = program.path().display();
@@ -104,6 +112,8 @@ impl Supervisor {
         self.hand_over_to(Arc::new(channel)).inspect_err(|_| {
             if let Some(started) = started {
                 started.signal(Signal::KILL);
+                // The next try needs its threads, memory and ports.
+                started.ends_within(EXIT_TIMEOUT);
             }
         })
     }
@@ -163,8 +173,11 @@ impl Supervisor {
         let generation = self.proxy.generation();
         let (config, workers) = (&generation.config, self.proxy.workers());
         let node = self.mode.cluster().map(|cluster| cluster.id().to_string());
-        let mut resolved = host_names(config);
-        resolved.retain(|host| !addresses_of(&self.names, host).is_empty());
+        let known = |host: String| {
+            let addresses = addresses_of(&self.names, &host);
+            (!addresses.is_empty()).then_some((host, addresses))
+        };
+        let addresses: BTreeMap<_, _> = host_names(config).into_iter().filter_map(known).collect();
         let mut attached = Outgoing::default();
         let process = Process {
             format: FORMAT,
@@ -175,7 +188,8 @@ impl Supervisor {
             open_descriptors: proxy::open_descriptors(),
             fixed_settings: fixed_settings(config, &self.environment, workers, node),
             cluster: self.mode.cluster().map(|cluster| cluster.requirements()),
-            resolved,
+            resolved: addresses.keys().cloned().collect(),
+            addresses,
             pid_file: attached.descriptor(&self.pid_file),
             statistics_listener: attached.descriptor(&self.statistics_listener),
         };
@@ -231,6 +245,7 @@ impl Supervisor {
         // At once: a socket that the new process closes stays open while this one has a copy.
         self.proxy.quit();
         self.service_manager.hand_over(new.pid);
+        OomVictim::volunteer();
         drop(self.watchdog);
         self.control.hand_over();
         let pid_path = self.pid_file.path().to_owned();

@@ -1,5 +1,6 @@
 //! Starts the installed program as the new process of an upgrade.
 
+use std::env;
 use std::io::{self, Read};
 use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStrExt;
@@ -8,30 +9,18 @@ use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
-use std::{env, fs};
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
-use rustix::process::{Pid, PidfdFlags, Signal, getppid, pidfd_open, pidfd_send_signal};
+use rustix::io::Errno;
+use rustix::process::{Pid, PidfdFlags, Signal, getpid, pidfd_open, pidfd_send_signal};
 
 use crate::net::channel::Channel;
 
 /// Set for the new process: its standard input is the channel to the old one.
 pub const CHANNEL_VARIABLE: &str = "_TCPFFEE_UPGRADE";
 
-/// Parents that take the end of their child for the end of the service.
-const WAITING_PARENTS: [&str; 8] = [
-    "tini",
-    "docker-init",
-    "podman-init",
-    "dumb-init",
-    "catatonit",
-    "runsv",
-    "s6-supervise",
-    "supervisord",
-];
-
 /// The path by which this process was started.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Program(PathBuf);
 
 impl Program {
@@ -42,14 +31,13 @@ impl Program {
         let Ok(running) = env::current_exe() else {
             return Program(name);
         };
-        let candidates = match name.as_os_str().as_bytes().contains(&b'/') {
-            true => vec![name],
-            false => {
-                let folders = env::var_os("PATH").unwrap_or_default();
-                env::split_paths(&folders)
-                    .map(|folder| folder.join(&name))
-                    .collect()
-            }
+        let candidates = if name.as_os_str().as_bytes().contains(&b'/') {
+            vec![name]
+        } else {
+            let folders = env::var_os("PATH").unwrap_or_default();
+            env::split_paths(&folders)
+                .map(|folder| folder.join(&name))
+                .collect()
         };
         let is_running = |path: &PathBuf| path.canonicalize().is_ok_and(|real| real == running);
         Program(candidates.into_iter().find(is_running).unwrap_or(running))
@@ -95,20 +83,6 @@ impl Program {
     }
 }
 
-/// Why no other process can take this one's place.
-pub(super) fn why_irreplaceable() -> Option<String> {
-    if std::process::id() == 1 {
-        return Some("tcpffee is process 1 of a container, which would end with it".to_owned());
-    }
-    let parent = getppid()?.as_raw_nonzero();
-    let name = fs::read_to_string(format!("/proc/{parent}/comm")).ok()?;
-    let name = name.trim_end();
-    // An orphan is only adopted by such a parent; nothing ends with it.
-    let was_started_by_it = env::var_os(CHANNEL_VARIABLE).is_none();
-    (was_started_by_it && WAITING_PARENTS.contains(&name))
-        .then(|| format!("tcpffee runs under {name}, which cannot follow it to a new process"))
-}
-
 /// The other process of an upgrade. Its id cannot be mistaken for that of a later one.
 #[derive(Debug)]
 pub(super) struct OtherProcess {
@@ -117,6 +91,20 @@ pub(super) struct OtherProcess {
 }
 
 impl OtherProcess {
+    /// Why this system can never watch or end another process: its kernel is old, or a filter of system
+    /// calls forbids it.
+    pub fn why_unsupported() -> Option<String> {
+        // A running process ignores SIGCONT.
+        let tried = pidfd_open(getpid(), PidfdFlags::empty())
+            .and_then(|own| pidfd_send_signal(own, Signal::CONT));
+        match tried {
+            Ok(()) | Err(Errno::MFILE | Errno::NFILE | Errno::NOMEM) => None,
+            Err(error) => Some(format!(
+                "an upgrade needs the system calls pidfd_open and pidfd_send_signal (Linux 5.3): {error}"
+            )),
+        }
+    }
+
     pub fn find(pid: u32) -> io::Result<OtherProcess> {
         let id = i32::try_from(pid).ok().and_then(Pid::from_raw);
         let pidfd = pidfd_open(id.ok_or(io::ErrorKind::InvalidData)?, PidfdFlags::empty())?;

@@ -48,7 +48,7 @@ fn assert_valid(text: &str) {
     let answer = subcommand(&state, &["check"]);
     assert_eq!(answer.code, 0, "{}\n{text}", answer.text);
     assert!(
-        answer.text.ends_with("no warnings\n"),
+        crate::support::proxy::for_another_host(&answer.text).ends_with("no warnings\n"),
         "{}\n{text}",
         answer.text
     );

@@ -16,7 +16,11 @@ fn a_file_of_the_original_is_taken_with_one_warning() {
     fs::write(state.config_path(), block(BEFORE)).unwrap();
     let answer = subcommand(&state, &["check"]);
     assert_eq!(answer.code, 0, "{}", answer.text);
-    assert!(answer.text.contains("1 warning"), "{}", answer.text);
+    assert!(
+        crate::support::proxy::for_another_host(&answer.text).contains("1 warning"),
+        "{}",
+        answer.text
+    );
     assert!(answer.text.contains(MAC), "{}", answer.text);
 }
 

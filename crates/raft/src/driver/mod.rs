@@ -60,4 +60,4 @@ pub use handle::{Handle, RequestError};
 pub use node::{start, start_with_lease};
 pub use peers::Conflict;
 pub use status::{Counters, Status, Trouble};
-pub use system::boot_time;
+pub use system::{Spawner, THREADS, boot_time, set_spawner};

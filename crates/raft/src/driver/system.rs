@@ -1,6 +1,7 @@
 //! What a node needs from the operating system: clock, threads and random numbers.
 
 use std::io;
+use std::sync::OnceLock;
 use std::thread::{self, Builder, JoinHandle};
 
 use rustix::time::{ClockId, clock_gettime};
@@ -12,6 +13,20 @@ use crate::ids::{ClusterId, NodeTime};
 pub fn boot_time() -> NodeTime {
     let time = clock_gettime(ClockId::Boottime);
     NodeTime(time.tv_sec.unsigned_abs() * 1000 + time.tv_nsec.unsigned_abs() / 1_000_000)
+}
+
+/// The threads of one node: its own, and three workers.
+pub const THREADS: usize = 4;
+
+/// Runs a job on a thread with this name.
+pub type Spawner = fn(&str, Box<dyn FnOnce() + Send>) -> io::Result<JoinHandle<()>>;
+
+static SPAWNER: OnceLock<Spawner> = OnceLock::new();
+
+/// All nodes of this process get their threads from `spawner`, which may have started them in
+/// advance. Only the first call counts.
+pub fn set_spawner(spawner: Spawner) {
+    SPAWNER.get_or_init(|| spawner);
 }
 
 /// Starts a named thread. If it panics, the process ends: a node must not run without one of its
@@ -30,10 +45,14 @@ pub(super) fn spawn(
             }
         }
     }
-    Builder::new().name(name).spawn(move || {
+    let guarded = move || {
         let _guard = AbortOnPanic;
         body();
-    })
+    };
+    match SPAWNER.get() {
+        Some(spawner) => spawner(&name, Box::new(guarded)),
+        None => Builder::new().name(name).spawn(guarded),
+    }
 }
 
 /// A random id.

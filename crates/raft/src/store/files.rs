@@ -52,6 +52,10 @@ pub trait OpenFile: Send + Sync + 'static {
     fn set_length(&self, length: u64) -> io::Result<()>;
     /// Makes content and length durable (fdatasync).
     fn sync(&self) -> io::Result<()>;
+    /// Whether it is only inspected, so that nothing is repaired.
+    fn ignores_writes(&self) -> bool {
+        false
+    }
 }
 
 /// The operating system's files.

@@ -40,6 +40,7 @@ mod log; // appends to the log, and syncs it
 mod record; // records of the log
 mod segment; // names and headers of segments
 
+mod inspect; // tries to open a store, and changes nothing
 mod recovery; // reads the segments after a start
 mod replay; // rebuilds the log from its records
 
@@ -62,6 +63,7 @@ use header::Owner;
 
 pub use error::{Damage, StoreError};
 pub use identity::IdentityFile;
+pub use inspect::inspect;
 pub use log::Log;
 pub use snapshots::{SnapshotReader, SnapshotWriter, Snapshots};
 

@@ -267,7 +267,9 @@ impl<H: OpenFile> Segment<H> {
             }
             content.file.sync()
         };
-        repair().map_err(StoreError::io("repair", &content.path))?;
+        if !content.file.ignores_writes() {
+            repair().map_err(StoreError::io("repair", &content.path))?;
+        }
         Ok(OpenSegment {
             file: content.file,
             sequence: content.sequence,

@@ -211,6 +211,23 @@ impl Transport {
 }
 
 pub(super) fn listen(address: SocketAddr, purpose: Purpose) -> io::Result<TcpListener> {
+    let socket = bind(address)?;
+    if purpose == Purpose::Logs {
+        socket.set_recv_buffer_size(RECEIVE_BUFFER_BYTES)?;
+    }
+    socket.listen(BACKLOG)?;
+    Ok(TcpListener::from_std(socket.into()))
+}
+
+/// Checks that a transport could listen on an address. It takes no connection.
+///
+/// # Errors
+/// Those of bind(2).
+pub fn try_bind(address: SocketAddr) -> io::Result<()> {
+    bind(address).map(drop)
+}
+
+fn bind(address: SocketAddr) -> io::Result<Socket> {
     let socket_type = Type::STREAM.nonblocking().cloexec();
     let tcp = Some(SocketProtocol::TCP);
     let socket = Socket::new(Domain::for_address(address), socket_type, tcp)?;
@@ -218,12 +235,8 @@ pub(super) fn listen(address: SocketAddr, purpose: Purpose) -> io::Result<TcpLis
         socket.set_only_v6(true)?;
     }
     socket.set_reuse_address(true)?;
-    if purpose == Purpose::Logs {
-        socket.set_recv_buffer_size(RECEIVE_BUFFER_BYTES)?;
-    }
     socket.bind(&address.into())?;
-    socket.listen(BACKLOG)?;
-    Ok(TcpListener::from_std(socket.into()))
+    Ok(socket)
 }
 
 /// Starts to connect.

@@ -73,6 +73,7 @@ use crate::wire::hello::{LocalNode, MAX_GROUP_BYTES, SharedSettings};
 use crate::wire::secrets::Secrets;
 
 pub use config::{Limits, OpenError, PeerAddress, TransportConfig};
+pub use connect::try_bind;
 pub use connection::ConnectionId;
 pub use receive::TransportEvent;
 pub use send::SendError;

@@ -68,6 +68,30 @@ pub fn load(path: &Path, shape: &KeyShape, now: SystemTime) -> Result<Restored, 
     }
 }
 
+/// The files that [`load`] would set aside because of their headers, a line each. Changes nothing.
+pub(crate) fn inspect(path: &Path, shape: KeyShape) -> Result<Vec<String>, LoadError> {
+    let paths = Paths::new(path);
+    let journals = paths.journals().unwrap_or_default().into_iter();
+    let journals = journals.map(|number| (paths.journal(number), FileKind::Journal));
+    let mut lines = Vec::new();
+    for (path, kind) in [(path.to_owned(), FileKind::Save)]
+        .into_iter()
+        .chain(journals)
+    {
+        match EntryFile::open(&path, kind, shape) {
+            Ok(_) => {}
+            Err(Unusable::CutOff(_)) if matches!(kind, FileKind::Journal) => {}
+            Err(Unusable::Unreadable(source)) if source.kind() == io::ErrorKind::NotFound => {}
+            Err(Unusable::Unreadable(source)) => return Err(LoadError { path, source }),
+            Err(why) => lines.push(format!(
+                "the stick table's file {} would be set aside: {why}",
+                path.display()
+            )),
+        }
+    }
+    Ok(lines)
+}
+
 /// A file of the stick table exists but can't be read.
 #[derive(Debug, thiserror::Error)]
 #[error(

@@ -36,6 +36,7 @@ use std::fmt;
 
 use crate::config::KeyType;
 
+pub(crate) use load::inspect;
 pub use load::{LoadError, Restored, load};
 pub use saver::{SaveCounts, SaveStatus, StartError, StopError, TableSaver};
 

@@ -4,7 +4,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
-use std::thread::{Builder, JoinHandle};
+use std::thread::JoinHandle;
 use std::time::Duration;
 
 use crate::stick_table::Table;
@@ -23,7 +23,8 @@ use super::thread::{NAME, SaveThread, SaveWriter, WRITER_NAME};
 #[derive(Debug)]
 pub struct TableSaver {
     shared: Arc<Shared>,
-    thread: Option<JoinHandle<Result<(), StopError>>>,
+    thread: Option<JoinHandle<()>>,
+    result: crossbeam_channel::Receiver<Result<(), StopError>>,
 }
 
 /// What the thread and its owner share.
@@ -130,13 +131,13 @@ impl TableSaver {
             SaveWriter::start(Arc::clone(&table), paths.clone()).map_err(no_thread(WRITER_NAME))?;
         let saving = SaveThread::new(table, paths, shape, Arc::clone(&shared), clock, writer);
         let watched_loops = watched_loops.clone();
-        let thread = Builder::new()
-            .name(NAME.into())
-            .spawn(move || saving.run(&watched_loops))
-            .map_err(no_thread(NAME))?;
+        let (ended, result) = crossbeam_channel::bounded(1);
+        let run = move || drop(ended.send(saving.run(&watched_loops)));
+        let thread = crate::util::threads::spawn(NAME, run).map_err(no_thread(NAME))?;
         Ok(TableSaver {
             shared,
             thread: Some(thread),
+            result,
         })
     }
 
@@ -170,7 +171,8 @@ impl TableSaver {
         let thread = self.thread.take()?;
         self.shared.phase.store(phase, Ordering::Release);
         thread.thread().unpark();
-        thread.join().ok()
+        thread.join().ok()?;
+        self.result.try_recv().ok()
     }
 }
 

@@ -4,7 +4,7 @@
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::thread::{self, Builder, JoinHandle};
+use std::thread::{self, JoinHandle};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use crossbeam_channel::{Receiver, Sender, bounded};
@@ -349,7 +349,7 @@ impl SaveWriter {
                 }
             }
         };
-        let thread = Builder::new().name(WRITER_NAME.into()).spawn(write_all)?;
+        let thread = crate::util::threads::spawn(WRITER_NAME, write_all)?;
         Ok(SaveWriter {
             orders,
             results,

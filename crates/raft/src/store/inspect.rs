@@ -1,0 +1,126 @@
+//! Finds out whether a store would open: it is opened as at a start, on files that ignore writes.
+
+use std::fs::File;
+use std::io::{self, ErrorKind};
+use std::path::Path;
+
+use rustix::fs::{Access, AtFlags, CWD, accessat};
+
+use super::files::{Files, OpenFile, SystemFiles};
+use super::{Limits, Store, StoreError};
+use crate::ids::{NodeId, StoreId};
+
+/// Reads the store in a folder, if there is one. Changes nothing and takes no lock, so its node may
+/// be running.
+///
+/// # Errors
+/// Those with which [`Store::open`], or reading the newest snapshot, would fail.
+pub fn inspect(folder: &Path, node: NodeId) -> Result<(), StoreError> {
+    let Err(first) = read(folder, node) else {
+        return Ok(());
+    };
+    // Files that change while they are read may look damaged, but not twice at the same place.
+    match read(folder, node) {
+        Err(second) if second.to_string() == first.to_string() => Err(second),
+        _ => Ok(()),
+    }
+}
+
+fn read(folder: &Path, node: NodeId) -> Result<(), StoreError> {
+    let (store, _, recovered) = Store::open(DryRun, folder, node, Limits::default(), StoreId(0))?;
+    if let Some(meta) = recovered.snapshot {
+        let mut snapshot = store.snapshots.open(meta.last)?;
+        io::copy(&mut snapshot, &mut io::sink())
+            .map_err(StoreError::io("read the snapshot in", folder))?;
+    }
+    Ok(())
+}
+
+#[derive(Clone, Copy)]
+struct DryRun;
+
+/// `None`: it would have been created.
+struct DryFile(Option<File>);
+
+fn unless_missing<T: Default>(result: io::Result<T>) -> io::Result<T> {
+    match result {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(T::default()),
+        other => other,
+    }
+}
+
+fn check_writable(path: &Path) -> io::Result<()> {
+    unless_missing(accessat(CWD, path, Access::WRITE_OK, AtFlags::EACCESS).map_err(Into::into))
+}
+
+impl Files for DryRun {
+    type File = DryFile;
+    type Lock = ();
+
+    fn create_folder(&self, path: &Path) -> io::Result<()> {
+        check_writable(path)
+    }
+
+    fn create(&self, _: &Path) -> io::Result<DryFile> {
+        Ok(DryFile(None))
+    }
+
+    fn open(&self, path: &Path) -> io::Result<DryFile> {
+        Ok(DryFile(Some(SystemFiles.open(path)?)))
+    }
+
+    fn rename(&self, _: &Path, _: &Path) -> io::Result<()> {
+        Ok(())
+    }
+
+    fn remove(&self, _: &Path) -> io::Result<()> {
+        Ok(())
+    }
+
+    fn list(&self, folder: &Path) -> io::Result<Vec<String>> {
+        unless_missing(SystemFiles.list(folder))
+    }
+
+    fn sync_folder(&self, _: &Path) -> io::Result<()> {
+        Ok(())
+    }
+
+    fn lock(&self, path: &Path) -> io::Result<Option<()>> {
+        unless_missing(SystemFiles.open(path).map(drop)).map(Some)
+    }
+
+    fn free_bytes(&self, folder: &Path) -> io::Result<u64> {
+        SystemFiles.free_bytes(folder)
+    }
+}
+
+impl OpenFile for DryFile {
+    fn length(&self) -> io::Result<u64> {
+        self.0.as_ref().map_or(Ok(0), OpenFile::length)
+    }
+
+    fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
+        let file = self.0.as_ref().ok_or(ErrorKind::UnexpectedEof)?;
+        file.read_at(offset, buffer)
+    }
+
+    fn write_at(&self, _: u64, _: &[u8]) -> io::Result<()> {
+        Ok(())
+    }
+
+    fn allocate(&self, _: u64) -> io::Result<()> {
+        Ok(())
+    }
+
+    fn set_length(&self, _: u64) -> io::Result<()> {
+        Ok(())
+    }
+
+    fn sync(&self) -> io::Result<()> {
+        Ok(())
+    }
+
+    fn ignores_writes(&self) -> bool {
+        true
+    }
+}

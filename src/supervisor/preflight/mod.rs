@@ -1,0 +1,151 @@
+//! What a start on this host would find, for `tcpffee check`.
+//!
+//! Each step of the start is tried as far as it changes nothing: ports are bound but never listen, and
+//! files are read but never created. The service may be running meanwhile, and may have other rights
+//! than the user who checks. Neither is a reason for a warning.
+
+mod ports; // listeners that could not be opened
+mod service; // who would start tcpffee, and whether it runs
+
+use std::error::Error;
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+use std::{fs, iter};
+
+use rustix::fs::{major, minor};
+
+use super::files::{self, Folder};
+use super::mode::key_shape;
+use super::start::workers;
+use crate::config::{self, Config, Environment, StateDir};
+use crate::control::ControlSocket;
+use crate::control::pid_file::PidFile;
+use crate::groups::saved_groups::SavedGroups;
+use crate::net::bind_source::SourceAddresses;
+use crate::proxy::sockets::transparent::{self, TransparentError};
+use crate::stick_table::save;
+use crate::util::state_file::{self, LockError, lock_file_path};
+use crate::{cluster, health, proxy, stats};
+use service::Service;
+
+/// All that stands in the way of a start, a line each.
+pub(crate) fn problems(
+    config: &Config,
+    config_path: &Path,
+    environment: &Environment,
+    state: &StateDir,
+) -> Vec<String> {
+    let service = Service::find(environment, state);
+    let environment = &service.complete(environment.clone());
+    let mut lines = ports::problems(config, &service);
+    lines.extend(line(SourceAddresses::of(config).probe(config.freebind)));
+    match transparent::check(config) {
+        Err(TransparentError::Forbidden { .. }) if !service.has_our_capabilities() => {}
+        result => lines.extend(line(result)),
+    }
+    if let Some(limit) = service.descriptor_limit() {
+        let checks = health::descriptors(&health::Plan::from(config), limit);
+        let statistics = stats::descriptors(limit);
+        lines.extend(line(proxy::check_descriptors(
+            config,
+            workers(config),
+            limit,
+            statistics,
+            checks,
+        )));
+    }
+    if service.is_started_from_here() {
+        lines.extend(line(files::check_owner(environment)));
+    }
+    if !service.is_running() {
+        lines.extend(line(check_unlocked(&environment.stick_table_save_path)));
+        lines.extend(line(check_unlocked(&environment.healthcheck_save_path)));
+    }
+    lines.extend(service.as_its_user(|has_its_rights| {
+        let mut lines = unusable_files(config, environment, has_its_rights);
+        if has_its_rights {
+            let pid_folder = pid_folder(environment, state, &service);
+            lines.extend(files::unwritable(
+                environment,
+                !config.peers.is_empty(),
+                pid_folder,
+            ));
+            // A draft elsewhere gets its permissions when it is installed.
+            if config_path == environment.config_path && config_path.is_file() {
+                lines.extend(line(config::read(config_path, environment)));
+            }
+        }
+        lines
+    }));
+    lines
+}
+
+fn line<T>(result: Result<T, impl ToString>) -> Option<String> {
+    result.err().map(|error| error.to_string())
+}
+
+/// Files that the start could not read, or whose content it would refuse.
+fn unusable_files(config: &Config, environment: &Environment, has_its_rights: bool) -> Vec<String> {
+    let (pid, table) = (environment.pid_path(), &environment.stick_table_save_path);
+    let mut errors: Vec<Box<dyn Error>> = Vec::new();
+    errors.extend(PidFile::check_content(pid).err().map(Box::from));
+    errors.extend(ControlSocket::check_path(pid).err().map(Box::from));
+    errors.extend(SavedGroups::check_readable(table).err().map(Box::from));
+    match save::inspect(table, key_shape(config, environment)) {
+        Ok(set_aside) => errors.extend(set_aside.into_iter().map(Box::from)),
+        Err(error) => errors.push(error.into()),
+    }
+    if !config.peers.is_empty() {
+        errors.extend(
+            cluster::start_errors(config, environment)
+                .into_iter()
+                .map(Box::from),
+        );
+    }
+    errors.retain(|error| has_its_rights || !is_denied(&**error));
+    errors.iter().map(ToString::to_string).collect()
+}
+
+fn is_denied(error: &(dyn Error + 'static)) -> bool {
+    iter::successors(Some(error), |&error| error.source())
+        .filter_map(|cause| cause.downcast_ref::<io::Error>())
+        .any(|cause| cause.kind() == ErrorKind::PermissionDenied)
+}
+
+/// `None`: the service manager provides it.
+fn pid_folder(environment: &Environment, state: &StateDir, service: &Service) -> Option<Folder> {
+    let folder = state_file::directory(environment.pid_path());
+    if !service.is_started_from_here() {
+        None
+    } else if state.folders().any(|created| created.starts_with(folder)) {
+        Some(Folder::IsCreated)
+    } else {
+        Some(Folder::MustExist)
+    }
+}
+
+/// Looks into proc_locks(5). Trying the lock could make a start fail at that moment.
+fn check_unlocked(path: &Path) -> Result<(), LockError> {
+    let lock = lock_file_path(path);
+    let (Ok(file), Ok(locks)) = (fs::metadata(&lock), fs::read_to_string("/proc/locks")) else {
+        return Ok(());
+    };
+    let id = format!(
+        " {:02x}:{:02x}:{} ",
+        major(file.dev()),
+        minor(file.dev()),
+        file.ino()
+    );
+    let holder = locks
+        .split_once(&id)
+        .and_then(|(before, _)| before.rsplit(' ').next());
+    match holder {
+        None => Ok(()),
+        Some(pid) => Err(LockError::InUse {
+            path: path.to_owned(),
+            lock,
+            holder: format!("process {pid}"),
+        }),
+    }
+}

@@ -1,0 +1,272 @@
+//! The steps of a start. `start.rs` puts them in order, for a cold start and for an upgrade.
+
+use std::net::TcpListener;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::SystemTime;
+
+use crossbeam_channel::{Receiver, bounded};
+
+use super::mode::{PreparedMode, key_shape};
+use super::systemd::watchdog::Watchdog;
+use super::{Start, StartError, Supervisor, addresses_of};
+use crate::cluster::{self, Cluster};
+use crate::config::Environment;
+use crate::control::ControlSocket;
+use crate::control::pid_file::PidFile;
+use crate::groups::saved_groups::{GroupUpdate, SavedGroups};
+use crate::groups::{GroupRegistry, TargetState};
+use crate::health::{self, HandedChecks};
+use crate::net::resolve::Resolver;
+use crate::proxy::{self, InheritedListeners, Proxy};
+use crate::stats::{self, Statistics};
+use crate::stick_table::save;
+use crate::util::clock::Clock;
+use crate::util::state_file::PathLock;
+use crate::util::watched_loops::WatchedLoops;
+
+/// The resolver, and its messages that a name has other addresses.
+pub(super) struct Names {
+    pub resolver: Arc<Resolver>,
+    changed: Receiver<()>,
+}
+
+impl Names {
+    pub fn new() -> Names {
+        let (change, changed) = bounded(1);
+        let resolver = Arc::new(Resolver::new(Box::new(move |_| {
+            // If the channel is full, the supervisor is about to look at all names anyway.
+            let _ = change.try_send(());
+        })));
+        Names { resolver, changed }
+    }
+}
+
+/// The parts of a process that does not serve yet.
+pub(super) struct Starting<'a> {
+    pub mode: PreparedMode,
+    pub parts: cluster::Parts<'a>,
+    start: &'a Start,
+    workers: usize,
+    descriptor_limit: usize,
+    clock: Clock,
+    names_changed: Receiver<()>,
+    saved_groups: SavedGroups,
+    groups: GroupUpdate,
+    checks: health::Prepared,
+    /// Only an upgrade starts it before the other parts.
+    watchdog: Option<Watchdog>,
+}
+
+/// The parts that have listeners. They have their threads too, but their clients still wait.
+pub(super) struct Listening {
+    pub proxy: Proxy,
+    failed_targets: Receiver<Arc<TargetState>>,
+    statistics_listener: TcpListener,
+    statistics_server: stats::Server,
+}
+
+impl<'a> Starting<'a> {
+    /// Prepares groups, stick table and health checks. It writes no file and opens no port.
+    pub fn new(
+        start: &'a Start,
+        workers: usize,
+        names: Names,
+        saved_groups: SavedGroups,
+    ) -> Result<Starting<'a>, StartError> {
+        let (config, environment) = (&start.config, &start.environment);
+        let parts = cluster::Parts {
+            config,
+            environment,
+            registry: Arc::new(GroupRegistry::new(workers)),
+            names: names.resolver,
+            event_log: Arc::default(),
+            standalone_entries: Vec::new(),
+            standalone_path: environment.stick_table_save_path.clone(),
+            watched_loops: WatchedLoops::default(),
+        };
+        let groups = saved_groups.compare(config);
+        groups.register(config, &parts.registry);
+        let plan = health::Plan::from(config).with_stick_ids(&groups.stick_ids());
+        Ok(Starting {
+            mode: PreparedMode::new(&parts)?,
+            parts,
+            start,
+            workers,
+            descriptor_limit: proxy::raise_limit(),
+            clock: Clock::start(),
+            names_changed: names.changed,
+            saved_groups,
+            groups,
+            checks: health::Prepared::new(plan, &environment.healthcheck_save_path)?,
+            watchdog: None,
+        })
+    }
+
+    /// Restores where clients went: the addresses in use, and the saved stick table. That becomes a
+    /// standalone node's table, or the start of a new cluster's.
+    pub fn restore_sticks(&mut self) -> Result<(), StartError> {
+        let parts = &mut self.parts;
+        self.groups.restore_addresses(&parts.registry);
+        let path = &parts.standalone_path;
+        let shape = key_shape(parts.config, parts.environment);
+        let mut entries = save::load(path, &shape, SystemTime::now())?.entries;
+        if let Some(table) = self.mode.table() {
+            let count = table.restore(entries, self.clock.now());
+            log::info!("{count} stick entries restored from {}", path.display());
+        } else {
+            entries.retain_mut(|entry| {
+                let id = self.groups.number_for_cluster(entry.group);
+                entry.group = id.unwrap_or(entry.group);
+                id.is_some()
+            });
+            parts.standalone_entries = entries;
+        }
+        Ok(())
+    }
+
+    /// Continues with the states of health checks that were `handed` over, or else saved.
+    pub fn restore_checks(&mut self, handed: Option<HandedChecks>) -> Result<(), StartError> {
+        let path = &self.start.environment.healthcheck_save_path;
+        Ok(self.checks.restore(path, handed)?)
+    }
+
+    /// Starts the workers and the statistics server, and opens the ports that are not `inherited`.
+    pub fn listen(
+        &self,
+        inherited: InheritedListeners,
+        statistics_listener: TcpListener,
+    ) -> Result<Listening, StartError> {
+        let (config, environment) = (&self.start.config, &self.start.environment);
+        let (failed_sender, failed_targets) = bounded(health::QUEUE_FAILED_TARGETS);
+        let statistics_descriptors = stats::descriptors(self.descriptor_limit);
+        let watched_loops = &self.parts.watched_loops;
+        let parts = proxy::Parts {
+            workers: self.workers,
+            key_type: environment.key_type,
+            sticks: self.mode.sticks(),
+            registry: Arc::clone(&self.parts.registry),
+            clock: self.clock,
+            failed_targets: failed_sender,
+            inherited,
+            descriptor_limit: self.descriptor_limit,
+            statistics_descriptors,
+            event_log: Arc::clone(&self.parts.event_log),
+            watched_loops: watched_loops.clone(),
+        };
+        let plan = self.checks.plan();
+        let checks = proxy::Health {
+            of: &|id| plan.status(id),
+            descriptors: health::descriptors(plan, self.descriptor_limit),
+        };
+        let lookup = |host: &str| addresses_of(&self.parts.names, host);
+        let proxy = Proxy::start(config.clone(), parts, checks, &lookup)?;
+        let statistics_server = statistics_listener.try_clone().and_then(|listener| {
+            let directory = run_directory(environment);
+            stats::Server::prepare(listener, statistics_descriptors, directory, watched_loops)
+        });
+        Ok(Listening {
+            proxy,
+            failed_targets,
+            statistics_listener,
+            statistics_server: statistics_server.map_err(StartError::StatisticsThread)?,
+        })
+    }
+
+    /// Takes the old process's place with the service manager, whose watchdog is running already.
+    pub fn become_main_process(&mut self) -> Result<(), StartError> {
+        self.start.service_manager.set_main(true);
+        self.watchdog = Some(start_watchdog(self.start, &self.parts.watched_loops)?);
+        Ok(())
+    }
+
+    /// Starts saves or Raft, and the health checks, and serves clients.
+    ///
+    /// In an upgrade this must not fail: `upgrade/reserve.rs` gets all that it needs in advance.
+    pub fn run(
+        mut self,
+        listening: Listening,
+        path_lock: PathLock,
+        pid_file: PidFile,
+        control: ControlSocket,
+    ) -> Result<Supervisor, StartError> {
+        let (start, clock, proxy) = (self.start, self.clock, listening.proxy);
+        let names = Arc::clone(&self.parts.names);
+        let registry = Arc::clone(&self.parts.registry);
+        let event_log = Arc::clone(&self.parts.event_log);
+        let watched_loops = self.parts.watched_loops.clone();
+        for warning in self.saved_groups.save(self.groups).warnings {
+            log::warn!("{warning}");
+        }
+        self.saved_groups.save_addresses(&registry);
+        let mut mode = self.mode.start(self.parts, clock)?;
+        proxy.resume();
+
+        let statuses = proxy.statuses();
+        let health = self.checks.start(health::Dependencies {
+            names: Arc::clone(&names),
+            clock,
+            on_change: Arc::new(move |group, because, level| {
+                statuses.report_change(group, because, level);
+            }),
+            failed_targets: listening.failed_targets,
+            descriptor_limit: self.descriptor_limit,
+            votes: mode.cluster().map(Cluster::health_votes),
+            watched_loops: watched_loops.clone(),
+        })?;
+        let is_upgrade = self.watchdog.is_some();
+        mode.attach(&proxy, &health, is_upgrade)?;
+
+        let statistics = Arc::new(Statistics::new(stats::Sources {
+            clock,
+            key_type: start.environment.key_type,
+            config_path: start.config_path.clone(),
+            proxy: proxy.view(),
+            health: health.view(),
+            table: mode.table_reader(),
+            saves: mode.save_status(),
+            event_log: Arc::clone(&event_log),
+            cluster: mode.cluster().map(Cluster::view),
+        }));
+        control.set_status_source(Arc::clone(&statistics) as _);
+        let (watched, wakeups) = watched_loops.register_channel("supervisor");
+        let watchdog = match self.watchdog {
+            Some(watchdog) => watchdog,
+            None => start_watchdog(start, &watched_loops)?,
+        };
+        Ok(Supervisor {
+            proxy,
+            health,
+            mode,
+            clock,
+            path_lock,
+            names,
+            names_changed: self.names_changed,
+            saved_groups: self.saved_groups,
+            registry,
+            event_log,
+            statistics,
+            statistics_server: listening.statistics_server,
+            environment: start.environment.clone(),
+            config_path: start.config_path.clone(),
+            service_manager: start.service_manager.clone(),
+            statistics_listener: listening.statistics_listener,
+            program: start.program.clone(),
+            control,
+            pid_file,
+            watched,
+            wakeups,
+            watchdog,
+        })
+    }
+}
+
+fn start_watchdog(start: &Start, watched_loops: &WatchedLoops) -> Result<Watchdog, StartError> {
+    Watchdog::start(&start.service_manager, watched_loops).map_err(StartError::Watchdog)
+}
+
+/// The directory for short-lived files: that of the PID file.
+fn run_directory(environment: &Environment) -> PathBuf {
+    let directory = environment.pid_path().parent().map(Path::to_owned);
+    directory.unwrap_or_else(std::env::temp_dir)
+}

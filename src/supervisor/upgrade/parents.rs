@@ -1,0 +1,170 @@
+//! Finds a parent that takes the end of this process for the end of the service. After an upgrade it
+//! would stop the container, kill the new process, or start a second one.
+//!
+//! The usual supervisors are recognised by name, and all others by what they do: they started tcpffee
+//! last, and wait. A script or `sudo` only passes the end on, so its own parent decides.
+
+use std::path::PathBuf;
+use std::{env, fs};
+
+use super::program::CHANNEL_VARIABLE;
+
+/// They wait for each of their children. Variants count too: `tini-static`, `supervise-daemon`.
+const SUPERVISORS: &str = "tini docker-init podman-init dumb-init catatonit conmon containerd-shim runsv \
+                           s6-supervise supervise supervisord circusd dinit procd perpd PM2";
+/// They end with their child, and do nothing else about it.
+const WRAPPERS: &str =
+    "sh ash bash dash ksh mksh zsh fish busybox sudo doas su runuser time nsenter unshare";
+/// They adopt orphans, which may look like children that they wait for.
+const INIT_SYSTEMS: &str = "init systemd openrc-init runit";
+/// More wrappers around each other are not followed.
+const MAX_WRAPPERS: usize = 16;
+
+/// Why no other process can take this one's place.
+pub(super) fn why_irreplaceable() -> Option<String> {
+    if std::process::id() == 1 {
+        return Some("tcpffee is process 1 of a container, which would end with it".to_owned());
+    }
+    if env::var_os(CHANNEL_VARIABLE).is_some() {
+        return None; // an earlier upgrade has made it an orphan
+    }
+    let parent = waiting_parent()?;
+    Some(format!(
+        "tcpffee runs under {parent}, which cannot follow it to a new process"
+    ))
+}
+
+fn waiting_parent() -> Option<String> {
+    let mut child = Process::read("self")?;
+    for _ in 0..MAX_WRAPPERS {
+        if child.is_fixed_main_process() {
+            return Some("a systemd unit without Type=notify".to_owned());
+        }
+        let parent = Process::read(&child.parent.to_string())?;
+        if !parent.waits_for(&child) {
+            return None;
+        }
+        if parent.pid == 1 || !parent.is_one_of(WRAPPERS) {
+            return Some(parent.name);
+        }
+        child = parent;
+    }
+    None
+}
+
+/// A process, as proc_pid_stat(5) shows it.
+struct Process {
+    pid: u64,
+    name: String,
+    parent: u64,
+    group: u64,
+    session: u64,
+    has_terminal: bool,
+    started: u64,
+    /// It catches or blocks SIGCHLD.
+    watches_children: bool,
+}
+
+impl Process {
+    fn read(pid: &str) -> Option<Process> {
+        let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
+        let (pid, rest) = stat.split_once(" (")?;
+        let (name, rest) = rest.rsplit_once(") ")?;
+        let field = |number: usize| rest.split(' ').nth(number - 3)?.parse::<u64>().ok();
+        Some(Process {
+            pid: pid.parse().ok()?,
+            name: name.to_owned(),
+            parent: field(4)?,
+            group: field(5)?,
+            session: field(6)?,
+            has_terminal: field(7) != Some(0),
+            started: field(22)?,
+            watches_children: (field(32)? | field(34)?) & (1 << (libc::SIGCHLD - 1)) != 0,
+        })
+    }
+
+    fn waits_for(&self, child: &Process) -> bool {
+        let is_adopted = child.session != self.session && child.session != child.pid;
+        if is_adopted {
+            return false;
+        }
+        if self.is_one_of(SUPERVISORS) {
+            return true;
+        }
+        if self.traces(child) || !self.started_last(child) {
+            return false;
+        }
+        if self.has_command_of(child) {
+            return true;
+        }
+        // A shell with a prompt gives each command a process group.
+        let is_prompt = self.has_terminal && self.group != child.group;
+        if is_prompt || child.session != self.session || self.is_one_of(INIT_SYSTEMS) {
+            return false;
+        }
+        self.watches_children || self.file("wchan") == "do_wait"
+    }
+
+    /// By its name, or that of its interpreter.
+    fn is_one_of(&self, names: &str) -> bool {
+        let command = self.command();
+        let program = command.first().map_or("", |path| file_name(path));
+        names.split(' ').any(|name| {
+            let mut endings = [&self.name, program]
+                .into_iter()
+                .filter_map(|it| it.strip_prefix(name));
+            endings.any(|ending| !ending.starts_with(char::is_alphabetic))
+        })
+    }
+
+    /// Whether systemd has started it, and cannot be told of another main process.
+    fn is_fixed_main_process(&self) -> bool {
+        env::var("SYSTEMD_EXEC_PID") == Ok(self.pid.to_string())
+            && env::var_os("NOTIFY_SOCKET").is_none()
+    }
+
+    fn traces(&self, child: &Process) -> bool {
+        child
+            .file("status")
+            .contains(&format!("\nTracerPid:\t{}\n", self.pid))
+    }
+
+    /// Whether it has started nothing after `child`, except for a reader of the child's log.
+    fn started_last(&self, child: &Process) -> bool {
+        let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
+        let all = entries.filter_map(|entry| Process::read(entry.file_name().to_str()?));
+        let outputs = [child.pipe(1), child.pipe(2)];
+        all.filter(|it| it.parent == self.pid && (it.started, it.pid) > (child.started, child.pid))
+            .all(|later| {
+                later
+                    .pipe(0)
+                    .is_some_and(|input| outputs.contains(&Some(input)))
+            })
+    }
+
+    /// Whether its arguments end with the child's command, as in `timeout 60 tcpffee run`.
+    fn has_command_of(&self, child: &Process) -> bool {
+        let (own, command) = (self.command(), child.command());
+        let mut pairs = own.iter().rev().zip(command.iter().rev());
+        (1..own.len()).contains(&command.len()) && pairs.all(|(a, b)| file_name(a) == file_name(b))
+    }
+
+    fn command(&self) -> Vec<String> {
+        let text = self.file("cmdline");
+        text.split_terminator('\0').map(str::to_owned).collect()
+    }
+
+    fn pipe(&self, descriptor: u8) -> Option<PathBuf> {
+        let target = fs::read_link(format!("/proc/{}/fd/{descriptor}", self.pid)).ok()?;
+        target.to_str()?.starts_with("pipe:").then_some(target)
+    }
+
+    /// Empty if this user may not read it.
+    fn file(&self, name: &str) -> String {
+        fs::read_to_string(format!("/proc/{}/{name}", self.pid)).unwrap_or_default()
+    }
+}
+
+fn file_name(path: &str) -> &str {
+    path.rsplit('/').next().unwrap_or(path)
+}
