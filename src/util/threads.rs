@@ -26,7 +26,8 @@ struct Spare {
 }
 
 impl Spare {
-    fn start() -> io::Result<Spare> {
+    /// The result waits until the thread runs.
+    fn start() -> io::Result<impl FnOnce() -> io::Result<Spare>> {
         let (job, next_job) = bounded::<Job>(1);
         let (started, id) = bounded(1);
         let thread = Builder::new().spawn(move || {
@@ -35,24 +36,17 @@ impl Spare {
                 job();
             }
         })?;
-        let id = id.recv().map_err(io::Error::other)?;
-        Ok(Spare { id, job, thread })
-    }
-
-    /// Returns when the thread no longer counts for any limit, which is a moment after the join.
-    fn end(self) {
-        drop(self.job);
-        let _ = self.thread.join();
-        let entry = format!("/proc/self/task/{}", self.id.as_raw_nonzero());
-        let deadline = Instant::now() + EXIT_TIMEOUT;
-        while Path::new(&entry).exists() && Instant::now() < deadline {
-            std::thread::sleep(Duration::from_micros(100));
-        }
+        Ok(move || {
+            let id = id.recv().map_err(io::Error::other)?;
+            Ok(Spare { id, job, thread })
+        })
     }
 }
 
 fn start_spares(count: usize) -> io::Result<Vec<Spare>> {
-    let started: io::Result<_> = (0..count).map(|_| Spare::start()).collect();
+    // All at once: on a busy machine each waits long for a processor.
+    let starting: io::Result<Vec<_>> = (0..count).map(|_| Spare::start()).collect();
+    let started = starting.and_then(|all| all.into_iter().map(|wait| wait()).collect());
     started.map_err(|error| {
         let text = format!(
             "no room for {count} more threads: {error}; raise the limit (`ulimit -u`, TasksMax=)"
@@ -84,7 +78,17 @@ pub(crate) fn reserve(count: usize) -> io::Result<Reservation> {
 
 /// Checks that `count` more threads can start now. For a library that panics if they cannot.
 pub(crate) fn check_room(count: usize) -> io::Result<()> {
-    start_spares(count)?.into_iter().for_each(Spare::end);
+    let spares = start_spares(count)?.into_iter();
+    let ending: Vec<_> = spares.map(|spare| (spare.id, spare.thread)).collect();
+    let deadline = Instant::now() + EXIT_TIMEOUT;
+    for (id, thread) in ending {
+        let _ = thread.join();
+        // It counts for the limits a moment longer.
+        let entry = format!("/proc/self/task/{}", id.as_raw_nonzero());
+        while Path::new(&entry).exists() && Instant::now() < deadline {
+            std::thread::sleep(Duration::from_micros(100));
+        }
+    }
     Ok(())
 }
 

@@ -16,6 +16,8 @@ use std::sync::Arc;
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
+use rustix::process::{getpid, getpriority_process, setpriority_process};
+
 use super::Handler;
 use crate::config::UnixPath;
 use crate::stats::request::Access;
@@ -84,6 +86,7 @@ impl Backend {
         let server = self.server.clone();
         let thread = thread::Builder::new().name(format!("stats-{number}"));
         self.threads.push(thread.spawn(move || {
+            lower_priority();
             while let Some(Ok(request)) = server.as_ref().map(|server| server.recv()) {
                 respond(request, &*handler);
             }
@@ -115,11 +118,20 @@ impl Drop for Backend {
 fn await_threads(server: &tiny_http::Server, streams: &[UnixStream]) -> io::Result<()> {
     for mut stream in streams {
         stream.write_all(b"GET / HTTP/1.1\r\n\r\n")?;
+    }
+    for _ in streams {
         let request = server.recv_timeout(START_TIMEOUT)?;
         // Dropping the request itself would send a response.
         drop(request.ok_or(io::ErrorKind::TimedOut)?.into_writer());
     }
     Ok(())
+}
+
+/// Puts the calling thread below the proxy's workers, unless the system refuses.
+pub fn lower_priority() {
+    const NICENESS: i32 = 5;
+    let usual = getpriority_process(Some(getpid()));
+    let _ = usual.and_then(|usual| setpriority_process(None, usual + NICENESS));
 }
 
 /// Opens a path only to refer to it.

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use mio::net::{TcpListener, TcpStream};
 use mio::{Events, Interest, Poll, Token, Waker};
 
-use super::backend::CONNECTIONS;
+use super::backend::{CONNECTIONS, lower_priority};
 use super::backend_pool::{BackendPool, FIRST_TOKEN};
 use super::client::{Client, ClientId, Progress, Stage};
 use super::host::HostNames;
@@ -31,8 +31,6 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 const TICK: Duration = Duration::from_secs(1);
 /// How long requests that are under way may take when the server stops.
 const LAST_REQUESTS: Duration = Duration::from_millis(500);
-/// Priority of this thread and of the backend's: below the proxy's workers.
-const NICENESS: i32 = 5;
 
 const LISTENER: Token = Token(0);
 const WAKER: Token = Token(1);
@@ -63,8 +61,7 @@ pub struct EventLoop {
 }
 
 impl EventLoop {
-    /// An event loop for at most `max_clients`, and what wakes it. Call it on the thread that runs
-    /// the loop: it lowers that thread's priority, which the backend's threads inherit.
+    /// An event loop for at most `max_clients`, and what wakes it.
     ///
     /// # Errors
     /// There is no event loop, or the backend cannot be started.
@@ -75,8 +72,6 @@ impl EventLoop {
         handler: Arc<dyn Handler>,
         watched_loops: &WatchedLoops,
     ) -> io::Result<(EventLoop, Arc<Waker>)> {
-        // If the system refuses, statistics have the same priority as the workers.
-        let _ = rustix::process::nice(NICENESS);
         let poll = Poll::new()?;
         let waker = Arc::new(Waker::new(poll.registry(), WAKER)?);
         let mut listener = TcpListener::from_std(listener);
@@ -120,6 +115,7 @@ impl EventLoop {
 
     /// Serves clients until `is_stopped` is set, and those with a request under way a moment longer.
     pub fn run(mut self, is_stopped: &AtomicBool) {
+        lower_priority();
         let mut events = Events::with_capacity(MAX_CLIENTS);
         let mut next_tick = self.now;
         while !self.has_ended() {

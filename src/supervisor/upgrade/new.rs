@@ -7,7 +7,7 @@ use std::net::TcpListener;
 use std::os::fd::AsFd;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
 use tcpffee_raft::driver::boot_time;
@@ -31,12 +31,16 @@ use crate::supervisor::{addresses_of, host_names, look_up_names};
 use crate::util::clock::Clock;
 use crate::util::event_log::EventLog;
 use crate::util::state_file::lock_file_path;
+use crate::util::threads;
 
 /// How long to wait for the old process before the commit. It may have to wait for its cluster.
 const PREPARE_TIMEOUT: Duration = Duration::from_secs(30);
 /// How much longer than a start to wait for names whose addresses an older version has not sent. The
 /// second name server is asked after 5 s, and the old process gives up after 10 s.
 const SLOW_LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
+/// The Raft stores are checked until this long after the greeting. Large ones, or a slow disk, must not
+/// make every upgrade time out.
+const STORES_TIMEOUT: Duration = Duration::from_secs(4);
 /// How long a node may take to find its leader and apply the log.
 const REJOIN_TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -78,6 +82,7 @@ pub struct OldProcess {
     process: OtherProcess,
     about: Process,
     attached: Incoming,
+    greeted: Instant,
     /// This process, until the commit.
     oom_victim: Option<OomVictim>,
 }
@@ -113,6 +118,7 @@ impl OldProcess {
             process,
             about,
             attached,
+            greeted: Instant::now(),
             oom_victim,
         })
     }
@@ -184,8 +190,7 @@ impl OldProcess {
             cluster
                 .check(config, environment.key_type)
                 .map_err(TakeOverError::Cluster)?;
-            cluster::check_stores(config, environment)
-                .map_err(|error| TakeOverError::Cluster(error.to_string()))?;
+            self.check_stores(config, environment)?;
         }
         check_writable(environment, self.about.cluster.is_some())?;
         let (open, limit) = (self.about.open_descriptors, proxy::raise_limit());
@@ -197,6 +202,25 @@ impl OldProcess {
         let highest = i32::try_from((open * 2).min(limit - 1)).unwrap_or(0);
         let _ = rustix::io::fcntl_dupfd_cloexec(io::stdin(), highest);
         Ok(())
+    }
+
+    fn check_stores(
+        &self,
+        config: &Config,
+        environment: &Environment,
+    ) -> Result<(), TakeOverError> {
+        let (config, environment) = (config.clone(), environment.clone());
+        let (done, result) = crossbeam_channel::bounded(1);
+        threads::spawn("check-stores", move || {
+            let _ = done.send(cluster::check_stores(&config, &environment));
+        })?;
+        let checked = result
+            .recv_deadline(self.greeted + STORES_TIMEOUT)
+            .unwrap_or_else(|_| {
+                log::info!("no time is left to check the whole Raft logs; the upgrade continues");
+                Ok(())
+            });
+        checked.map_err(|error| TakeOverError::Cluster(error.to_string()))
     }
 
     /// Receives the stick table of a standalone node. Returns the listeners of the proxy and of the

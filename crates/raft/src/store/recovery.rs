@@ -226,16 +226,21 @@ impl<H: OpenFile> Segment<H> {
         let stop = replay.read_records(bytes, self.checksum, &content.path)?;
         let end = stop.offset as u64;
         let store = folder.owner.store;
-        let synced = record::synced_by_marks(bytes, stop.offset, content.sequence, store);
+        let rest = &bytes[stop.offset..];
+        let left = used_length(rest);
+        let synced = if left > 0 {
+            record::synced_by_marks(bytes, stop.offset, content.sequence, store)
+        } else {
+            None
+        };
         if synced.is_some_and(|synced| synced > end) {
             return Err(content.damaged(end, Damage::Record));
         }
-        let rest = &bytes[stop.offset..];
         let length = bytes.len() as u64;
         let capacity = self.header.capacity.unwrap_or(length).max(length);
         if length < capacity {
             // The next record would not start with zeros.
-            let ended_before = rest.len() >= record::HEADER_BYTES && used_length(rest) == 0;
+            let ended_before = rest.len() >= record::HEADER_BYTES && left == 0;
             if !ended_before {
                 return Err(content.damaged(length, Damage::Truncated));
             }
@@ -253,7 +258,6 @@ impl<H: OpenFile> Segment<H> {
             content
                 .file
                 .write_at(unsynced as u64, &bytes[unsynced..stop.offset])?;
-            let left = used_length(rest);
             if left > 0 {
                 log::warn!(
                     "{}: removed {left} bytes from byte {end} on: a crash has interrupted this write. \
@@ -296,7 +300,13 @@ fn write_zeros<H: OpenFile>(file: &H, start: u64, length: usize) -> io::Result<(
 
 /// The length without the zeros at the end, rounded up to 16 bytes.
 fn used_length(bytes: &[u8]) -> usize {
-    // In words, because this reads most of a segment at each start.
+    // In pages and words, because this reads most of a segment at each start.
+    static ZEROS: [u8; 4096] = [0; 4096];
+    let last_page = bytes
+        .chunks(ZEROS.len())
+        .rposition(|page| page != &ZEROS[..page.len()]);
+    let end = last_page.map_or(0, |at| (at + 1) * ZEROS.len());
+    let bytes = &bytes[..end.min(bytes.len())];
     let (words, rest) = bytes.as_chunks::<16>();
     if let Some(at) = rest.iter().rposition(|byte| *byte != 0) {
         return words.len() * 16 + at + 1;
