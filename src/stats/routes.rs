@@ -54,6 +54,10 @@ impl Handler for Statistics {
         hosts.any(|host| host.matches(name))
     }
 
+    fn answers_only_probes(&self) -> bool {
+        self.is_rejoining()
+    }
+
     fn tick(&self) {
         self.note_recent_problems();
         self.decide_ready();

@@ -158,10 +158,13 @@ impl Supervisor {
         if let Some(counted) = counted {
             supervisor.statistics.take_over(&counted);
         }
-        // Until then the node would report itself as unhealthy, and lose its traffic.
         if let Some(cluster) = supervisor.mode.cluster() {
             let _busy = supervisor.watched.busy(Duration::MAX);
-            old.await_cluster(cluster);
+            let statistics = &supervisor.statistics;
+            statistics.while_rejoining(|| {
+                supervisor.statistics_server.serve(Arc::clone(statistics));
+                old.await_cluster(cluster);
+            });
         }
         supervisor.control.take_over(&supervisor.pid_file);
         supervisor.report_ready(Some(old.version()));

@@ -7,7 +7,7 @@ use rustix::process::Signal;
 
 use crate::support::cluster::{ClusterConfig, TestCluster, api};
 use crate::support::stopped_thread::StoppedThread;
-use crate::support::{eventually, process};
+use crate::support::{eventually, process, proxy};
 
 const ALL: [usize; 3] = [1, 2, 3];
 const CHECK: &str = "interval = 0.3\ntimeout = 0.25\nfall = 2\nrise = 1";
@@ -52,6 +52,42 @@ fn assert_stay_ready(cluster: &TestCluster, nodes: &[usize], time: Duration) {
         assert_eq!(ready_nodes(cluster), nodes, "after {:?}", begin.elapsed());
         std::thread::sleep(Duration::from_millis(50));
     }
+}
+
+fn nft(cluster: &TestCluster, node: usize, commands: String) {
+    let nft = move || Command::new("nft").arg(commands).status().unwrap();
+    assert!(cluster.node(node).host().run(nft).success());
+}
+
+fn drop_packets(cluster: &TestCluster, node: usize, which: &str) {
+    let chain = "add table ip cut; add chain ip cut in { type filter hook input priority 0; }";
+    nft(
+        cluster,
+        node,
+        format!("{chain}; add rule ip cut in {which} drop"),
+    );
+}
+
+#[test]
+#[ignore = "takes long, needs root"]
+fn a_node_stays_ready_while_it_looks_for_a_leader_after_an_upgrade() {
+    let mut cluster = start(&ALL, "refuse");
+    // Only the old process has connections from the other nodes.
+    drop_packets(&cluster, 1, "tcp dport 2341-2344 tcp flags == syn");
+    let get = |path| api::get(cluster.node(1).host(), 1, path).map(|answer| answer.0);
+    let files = cluster.node(1).process().state();
+    std::thread::scope(|scope| {
+        let upgrade = scope.spawn(|| proxy::subcommand(files, &["upgrade"]));
+        eventually("other pages wait", || get("/api/v1/groups").is_none());
+        assert_stay_ready(&cluster, &ALL, Duration::from_secs(1));
+        assert_eq!(get("/api/v1/health"), Some(200));
+        assert!(!upgrade.is_finished());
+        nft(&cluster, 1, "delete table ip cut".to_owned());
+        assert_eq!(upgrade.join().unwrap().code, 0);
+    });
+    assert_eq!(get("/api/v1/groups"), Some(200));
+    assert!(is_ready(&cluster, 1));
+    assert!(cluster.node_mut(1).process_mut().follow_upgrade().success());
 }
 
 #[test]
@@ -111,10 +147,7 @@ fn the_traffic_is_not_left_to_a_node_that_could_not_take_its_offer_back() {
     let (leader, follower) = if first_leads { (1, 2) } else { (2, 1) };
     cluster.network.cut_from_server(leader, 0);
     wait_ready(&cluster, &[follower]);
-    let rules = "add table ip cut; add chain ip cut in { type filter hook input priority 0; }; \
-                 add rule ip cut in tcp dport 2343 drop";
-    let nft = move || Command::new("nft").arg(rules).status().unwrap();
-    assert!(cluster.node(leader).host().run(nft).success());
+    drop_packets(&cluster, leader, "tcp dport 2343");
     wait_ready(&cluster, &[1, 2]);
 }
 

@@ -1,5 +1,6 @@
 //! The statistics that the new process of an upgrade continues, apart from the proxy's own.
 
+use std::sync::atomic::Ordering;
 use std::time::SystemTime;
 
 use serde::{Deserialize, Serialize};
@@ -37,6 +38,21 @@ impl Statistics {
             cluster: sources.cluster.as_ref().map(ClusterView::counts),
             readiness: self.readiness().hand_over(),
         }
+    }
+
+    /// Runs `wait`, in which the new process of an upgrade reads the cluster's logs and finds a leader.
+    /// That is no trouble, and may take longer than keepalived waits for an answer. So meanwhile the
+    /// node is as ready as before, and its health ignores the cluster. Other pages wait, as they would
+    /// show an old state.
+    pub(crate) fn while_rejoining(&self, wait: impl FnOnce()) {
+        self.is_rejoining.store(true, Ordering::Release);
+        wait();
+        self.is_rejoining.store(false, Ordering::Release);
+        self.decide_ready(); // while the new lease lasts
+    }
+
+    pub(in crate::stats) fn is_rejoining(&self) -> bool {
+        self.is_rejoining.load(Ordering::Acquire)
     }
 
     /// Continues the counts of the old process.

@@ -90,13 +90,16 @@ impl Statistics {
     /// Whether this node is healthy, why not, and what needs attention.
     pub fn health(&self) -> Health {
         let generation = self.sources.proxy.generation();
+        let is_rejoining = self.is_rejoining();
         let raft = self.raft();
         let mut reasons = Vec::new();
         if !self.sources.proxy.is_accepting() {
             reasons.push("the process is stopping".to_owned());
         }
         reasons.extend(unserved_ports(&generation));
-        reasons.extend(cluster_health::reasons(&raft));
+        if !is_rejoining {
+            reasons.extend(cluster_health::reasons(&raft));
+        }
         let disagreements = self.sources.health.disagreements();
         reasons.extend(limited(disagreements, |line| line, "health checks"));
         Health {

@@ -24,6 +24,7 @@ pub(crate) mod ready; // /api/v1/ready
 pub mod stick_table; // /api/v1/stick_table
 
 use std::path::PathBuf;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant, SystemTime};
 
@@ -71,6 +72,7 @@ pub struct Statistics {
     started_at: Instant,
     reloads: Mutex<Reloads>,
     recent_problems: Mutex<RecentProblems>,
+    is_rejoining: AtomicBool,
     readiness: Mutex<Readiness>,
     last_stick_expiries: Mutex<LastStickExpiries>,
 }
@@ -85,6 +87,7 @@ impl Statistics {
             started_at: Instant::now(),
             reloads: Mutex::new(Reloads::none_since(Timestamp(started))),
             recent_problems: Mutex::default(),
+            is_rejoining: AtomicBool::new(false),
             readiness: Mutex::default(),
             last_stick_expiries: Mutex::default(),
         }

@@ -16,7 +16,7 @@ use super::backend::{CONNECTIONS, lower_priority};
 use super::backend_pool::{BackendPool, FIRST_TOKEN};
 use super::client::{Client, ClientId, Progress, Stage};
 use super::host::HostNames;
-use super::request_queue::{QueuedRequest, RequestQueue};
+use super::request_queue::{Priority, QueuedRequest, RequestQueue};
 use super::{Handler, MAX_CLIENTS};
 use crate::stats::response::Response;
 use crate::util::watched_loops::{WatchedLoop, WatchedLoops};
@@ -29,6 +29,8 @@ const ACCEPTS_PER_TURN: usize = 64;
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// How often the handler's tick is called; also the longest sleep.
 const TICK: Duration = Duration::from_secs(1);
+/// The longest sleep while requests wait: no event tells that the handler answers all of them again.
+const QUEUE_POLL: Duration = Duration::from_millis(20);
 /// How long requests that are under way may take when the server stops.
 const LAST_REQUESTS: Duration = Duration::from_millis(500);
 
@@ -175,7 +177,11 @@ impl EventLoop {
             .min();
         // The poll rounds up to whole milliseconds, so it does not spin before a deadline.
         let until = first.map_or(TICK, |first| first.saturating_duration_since(self.now));
-        until.min(TICK)
+        until.min(if self.queue.len() > 0 {
+            QUEUE_POLL
+        } else {
+            TICK
+        })
     }
 
     fn accept(&mut self) {
@@ -297,6 +303,7 @@ impl EventLoop {
         while let Some(free) = self
             .queue
             .next_priority()
+            .filter(|&it| it == Priority::High || !self.handler.answers_only_probes())
             .and_then(|priority| self.backend.free(priority))
         {
             let Some(request) = self.queue.pop() else {

@@ -60,6 +60,11 @@ pub trait Handler: Send + Sync {
     /// Whether `stats_hosts` accepts this host name, given without a trailing dot.
     fn accepts_host(&self, name: &str) -> bool;
 
+    /// Whether all requests must wait but those for health and readiness.
+    fn answers_only_probes(&self) -> bool {
+        false
+    }
+
     /// Called once a second.
     fn tick(&self);
 }
@@ -74,6 +79,10 @@ impl Handler for LateHandler {
 
     fn accepts_host(&self, name: &str) -> bool {
         self.wait().accepts_host(name)
+    }
+
+    fn answers_only_probes(&self) -> bool {
+        self.wait().answers_only_probes()
     }
 
     fn tick(&self) {

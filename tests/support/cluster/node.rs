@@ -98,7 +98,7 @@ impl Node {
         process.unwrap_or_else(|| panic!("node {number} does not run"))
     }
 
-    fn process_mut(&mut self) -> &mut Proxy {
+    pub fn process_mut(&mut self) -> &mut Proxy {
         let number = self.number;
         let process = self.process.as_mut();
         process.unwrap_or_else(|| panic!("node {number} does not run"))

@@ -13,7 +13,7 @@ mod tests;
 
 use std::sync::{MutexGuard, PoisonError};
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use tcpffee_raft::ids::NodeId;
 #[cfg(test)]
 use utoipa::ToSchema;
@@ -67,38 +67,48 @@ pub(crate) struct Ready {
 #[derive(Default)]
 pub(super) struct Readiness {
     history: History,
-    /// The last answer; `None` until the node is ready for the first time.
-    was_ready: Option<bool>,
+    /// The reasons of the last answer; `None` until the node is ready for the first time.
+    reasons: Option<Vec<String>>,
 }
 
-/// For an upgrade: since when a better node has reached a group that this node cannot reach.
-pub(super) type HandedReadiness = Vec<(u64, GroupId, Millis)>;
+/// What the new process of an upgrade continues with.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(super) struct HandedReadiness {
+    reasons: Option<Vec<String>>,
+    behind_since: Vec<(u64, GroupId, Millis)>,
+}
 
 impl Readiness {
     pub fn hand_over(&self) -> HandedReadiness {
         let all = self.history.behind_since.iter();
-        all.map(|(&(node, group), &since)| (node.0, group, since))
-            .collect()
+        let all = all.map(|(&(node, group), &since)| (node.0, group, since));
+        HandedReadiness {
+            reasons: self.reasons.clone(),
+            behind_since: all.collect(),
+        }
     }
 
     pub fn take_over(&mut self, handed: &HandedReadiness) {
+        self.reasons.clone_from(&handed.reasons);
         let behind_since = &mut self.history.behind_since;
-        for &(node, group, since) in handed {
+        for &(node, group, since) in &handed.behind_since {
             behind_since.insert((NodeId(node), group), since);
         }
     }
 
-    fn log_change(&mut self, ready: &Ready) {
-        match (self.was_ready, ready.ready) {
+    /// Keeps an answer, and logs it if it has changed.
+    fn record(&mut self, reasons: &[String]) {
+        let was_ready = self.reasons.as_ref().map(Vec::is_empty);
+        match (was_ready, reasons.is_empty()) {
             (None, false) => return,
-            (Some(true), false) => log::warn!(
-                "this node should not get the traffic: {}",
-                ready.reasons.join("; ")
-            ),
+            (Some(true), false) => {
+                let reasons = reasons.join("; ");
+                log::warn!("this node should not get the traffic: {reasons}");
+            }
             (Some(false), true) => log::info!("this node should get the traffic again"),
             _ => {}
         }
-        self.was_ready = Some(ready.ready);
+        self.reasons = Some(reasons.to_vec());
     }
 }
 
@@ -108,6 +118,11 @@ impl Statistics {
     pub(in crate::stats) fn decide_ready(&self) -> Ready {
         // Locked first, so that facts are judged in the order of their times.
         let mut readiness = self.readiness();
+        if self.is_rejoining() {
+            let reasons = readiness.reasons.clone().unwrap_or_default();
+            let ready = reasons.is_empty();
+            return Ready { ready, reasons };
+        }
         let facts = facts::read(&self.sources);
         let (not_ready, offer) = readiness.history.decide(&facts, self.sources.clock.now());
         self.sources.health.set_offer(offer);
@@ -116,7 +131,7 @@ impl Statistics {
             reasons: not_ready.map_or_else(Vec::new, |why| self.explain(why)),
         };
         if !facts.is_stopping {
-            readiness.log_change(&ready);
+            readiness.record(&ready.reasons);
         }
         ready
     }
