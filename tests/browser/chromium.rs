@@ -1,24 +1,23 @@
-//! A real browser: Chromium without a window, driven by its DevTools protocol over a WebSocket.
+//! A real browser: Chromium without a window, driven by its DevTools protocol over a pair of sockets.
 //!
 //! Everything is blocking and in one thread. Events of the browser (errors, violated policies,
 //! requests) are collected while waiting for responses, and checked at the end.
 
-use std::io::{BufRead, BufReader, ErrorKind};
-use std::net::TcpStream;
+use std::fs::{self, File};
+use std::io::{BufRead, BufReader, Write};
+use std::os::fd::OwnedFd;
+use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt;
 use std::path::Path;
-use std::process::{Child, ChildStderr, Stdio};
-use std::time::{Duration, Instant};
+use std::process::{Child, Stdio};
+use std::time::Instant;
 
 use rustix::process::{Pid, Signal, kill_process_group};
 use serde_json::{Value, json};
 use tempfile::TempDir;
-use tungstenite::{Error, Message, WebSocket};
 
+use crate::support::real;
 use crate::support::wait::{PATIENCE, eventually, holds_within};
-
-/// How long one read of the socket waits before the deadline is looked at.
-const READ_SLICE: Duration = Duration::from_millis(50);
 
 /// No waiting for windows, sounds, updates or anybody else's servers.
 const FLAGS: [&str; 14] = [
@@ -35,20 +34,18 @@ const FLAGS: [&str; 14] = [
     "--no-first-run",
     "--no-default-browser-check",
     "--no-proxy-server",
-    "--remote-debugging-port=0",
+    "--remote-debugging-pipe",
 ];
 
 /// A browser with one open page.
 #[derive(Debug)]
 pub struct Browser {
-    socket: WebSocket<TcpStream>,
+    socket: BufReader<UnixStream>,
     session: String,
     last_call: u64,
     events: Vec<Value>,
     child: Child,
-    // Both must outlive the browser, which ends when its standard error is closed.
-    _stderr: BufReader<ChildStderr>,
-    _profile: TempDir,
+    profile: TempDir,
 }
 
 impl Browser {
@@ -58,27 +55,28 @@ impl Browser {
             .prefix("tcpffee-browser-")
             .tempdir();
         let profile = profile.expect("a temporary directory can be made");
-        let mut command = crate::support::real::command(program, crate::support::real::User::Same);
-        let mut child = command
+        let (ours, theirs) = UnixStream::pair().unwrap();
+        ours.set_read_timeout(Some(PATIENCE)).unwrap();
+        let child = real::command(Path::new("sh"), real::User::Same)
+            // The browser reads calls from descriptor 3, and answers on descriptor 4.
+            .args(["-c", r#"exec "$0" "$@" 3<&0 4>&0 </dev/null"#])
+            .arg(program)
             .args(FLAGS)
             .arg(format!("--user-data-dir={}", profile.path().display()))
             .arg("about:blank")
-            .stdin(Stdio::null())
+            .stdin(OwnedFd::from(theirs))
             .stdout(Stdio::null())
-            .stderr(Stdio::piped())
+            .stderr(File::create(profile.path().join("stderr")).unwrap())
             .process_group(0) // its many processes end together
             .spawn()
             .expect("the browser can be started");
-        let mut stderr = BufReader::new(child.stderr.take().expect("standard error is a pipe"));
-        let socket = connect(&devtools_address(&mut stderr));
         let mut browser = Browser {
-            socket,
+            socket: BufReader::new(ours),
             session: String::new(),
             last_call: 0,
             events: Vec::new(),
             child,
-            _stderr: stderr,
-            _profile: profile,
+            profile,
         };
         browser.open_page();
         browser
@@ -207,14 +205,15 @@ impl Browser {
         if !self.session.is_empty() {
             call["sessionId"] = json!(self.session);
         }
-        let sent = self.socket.send(Message::text(call.to_string()));
+        let sent = self
+            .socket
+            .get_mut()
+            .write_all(format!("{call}\0").as_bytes());
         sent.unwrap_or_else(|error| panic!("the browser takes {method}: {error}"));
         let deadline = Instant::now() + PATIENCE;
         loop {
             assert!(Instant::now() < deadline, "no answer to {method}");
-            let Some(message) = self.receive() else {
-                continue;
-            };
+            let message = self.receive(method);
             if message["id"] == json!(self.last_call) {
                 assert_eq!(message["error"], Value::Null, "{method}");
                 return message["result"].clone();
@@ -223,20 +222,20 @@ impl Browser {
         }
     }
 
-    /// The next message, `None` where none came within [`READ_SLICE`].
-    fn receive(&mut self) -> Option<Value> {
-        match self.socket.read() {
-            Ok(Message::Text(text)) => Some(serde_json::from_str(&text).expect("it speaks JSON")),
-            Ok(_) => None,
-            Err(Error::Io(error)) if is_timeout(error.kind()) => None,
-            Err(error) => panic!("the browser is gone: {error}"),
-        }
+    /// The next message. Each ends with a zero byte.
+    fn receive(&mut self, method: &str) -> Value {
+        let mut bytes = Vec::new();
+        let read = self.socket.read_until(0, &mut bytes);
+        assert_eq!(bytes.pop(), Some(0), "no answer to {method}: {read:?}");
+        serde_json::from_slice(&bytes).expect("it speaks JSON")
     }
 }
 
 impl Drop for Browser {
     fn drop(&mut self) {
         if std::thread::panicking() {
+            let output = fs::read_to_string(self.profile.path().join("stderr"));
+            eprintln!("{}", output.unwrap_or_default());
             let wrong = self.events.iter().filter(|event| is_complaint(event));
             wrong.for_each(|event| eprintln!("from the browser: {event}"));
         }
@@ -245,34 +244,6 @@ impl Drop for Browser {
         }
         let _ = self.child.wait();
     }
-}
-
-/// Waits until the browser prints the address of its DevTools.
-fn devtools_address(stderr: &mut BufReader<ChildStderr>) -> String {
-    let mut output = String::new();
-    for line in stderr.lines() {
-        let line = line.expect("standard error can be read");
-        if let Some(address) = line.strip_prefix("DevTools listening on ") {
-            return address.to_owned();
-        }
-        output.push_str(&line);
-        output.push('\n');
-    }
-    panic!("the browser ended at start: {output}");
-}
-
-fn connect(address: &str) -> WebSocket<TcpStream> {
-    let place = address.trim_start_matches("ws://").split('/').next();
-    let stream = TcpStream::connect(place.expect("an address has a host"));
-    let stream = stream.expect("the browser listens where it says");
-    let (socket, _) = tungstenite::client(address, stream).expect("it speaks WebSocket");
-    let slice = socket.get_ref().set_read_timeout(Some(READ_SLICE));
-    slice.expect("a time-out can be set");
-    socket
-}
-
-fn is_timeout(kind: ErrorKind) -> bool {
-    matches!(kind, ErrorKind::WouldBlock | ErrorKind::TimedOut)
 }
 
 fn is_complaint(event: &Value) -> bool {

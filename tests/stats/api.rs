@@ -5,6 +5,7 @@ mod groups;
 mod node;
 mod protocol;
 mod ready;
+mod schema;
 mod sticks;
 
 use std::collections::BTreeSet;

@@ -4,19 +4,16 @@ use std::process::Command;
 
 use serde_json::Value;
 
+use super::schema::violations;
 use crate::stats::api::{PORT, keys, three_groups};
 use crate::support::http::{self, HttpResponse};
 use crate::support::{Proxy, client, eventually, long, scaled};
 
-/// The schema of a response, with the components that it refers to.
+/// The schema of a response.
 fn schema(document: &Value, path: &str, answer: &HttpResponse) -> Option<Value> {
     let content_type = answer.header("content-type");
     let response = &document["paths"][path]["get"]["responses"][answer.status.to_string()];
-    let mut schema = response["content"].get(content_type)?["schema"].clone();
-    schema
-        .as_object_mut()?
-        .insert("components".to_owned(), document["components"].clone());
-    Some(schema)
+    Some(response["content"].get(content_type)?["schema"].clone())
 }
 
 #[test]
@@ -54,15 +51,11 @@ fn every_response_matches_its_schema_in_the_openapi_document() {
             assert_eq!(answer.status, status, "{target}");
             let schema = schema(&document, path, &answer);
             let schema = schema.unwrap_or_else(|| panic!("{target}: {status} is not documented"));
-            let validator = jsonschema::validator_for(&schema).unwrap();
             let value = match answer.header("content-type").starts_with("text/") {
                 true => Value::String(answer.text()),
                 false => answer.json(),
             };
-            let errors: Vec<String> = validator
-                .iter_errors(&value)
-                .map(|error| error.to_string())
-                .collect();
+            let errors = violations(&document, &schema, &value);
             assert!(errors.is_empty(), "{target}: {errors:?} in {value}");
         }
     }

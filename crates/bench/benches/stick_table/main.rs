@@ -1,7 +1,9 @@
 //! The stick table at 1,000,000 entries, on one core: routing known and new keys, holding and
 //! releasing them, sweeping and saving.
 //!
-//! `cargo bench --bench stick_table`; elements per second are calls (or entries) per second of
+//! `cargo bench -p tcpffee-bench --features criterion --bench stick_table`
+//!
+//! Elements per second are calls (or entries) per second of
 //! the thread's CPU time, so that other work on the machine disturbs the figures little.
 
 mod cpu_time;
