@@ -266,7 +266,7 @@ impl Group {
         agreed.map_or(self.weight, |(weight, _)| weight)
     }
 
-    /// Its share of new keys at this time, in units of 1/[`PARTS`]. During a slow start it is
+    /// Its share of new keys at this time, in units of 1/`PARTS`. During a slow start it is
     /// smaller, but at least a hundredth.
     pub fn parts(&self, now: Millis) -> u64 {
         let whole = u64::from(self.share()) * PARTS;

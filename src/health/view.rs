@@ -72,7 +72,7 @@ pub struct TargetView {
     pub not_run: u64,
     /// The last error, if there ever was one.
     pub last_error: Option<String>,
-    /// The latest results, oldest first, at most [`MAX_HISTORY`](super::history::MAX_HISTORY). Empty in
+    /// The latest results, oldest first, at most `MAX_HISTORY`. Empty in
     /// [`HealthView::checks`].
     pub history: Vec<PastCheckView>,
 }

@@ -5,7 +5,7 @@
 //!
 //! A process can be paused: a virtual machine is migrated, a container is frozen, an operator sends
 //! SIGSTOP. Data that peers sent meanwhile waits to be read, so this time must not count as their
-//! silence. A thread, the ticker, notes the time every [`TICK`]. If it comes more than
+//! silence. A thread, the ticker, notes the time every `TICK`. If it comes more than
 //! [`LONGEST_STEP`] late, the process was paused, and the rest of the gap is left out:
 //!
 //! ```text

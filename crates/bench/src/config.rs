@@ -27,7 +27,7 @@ pub fn tcpffee(addresses: &Addresses, workers: u16, with_udp: bool) -> String {
     )
 }
 
-/// [`tcpffee`] with another `expiration`, and with more settings.
+/// [`tcpffee()`] with another `expiration`, and with more settings.
 pub fn tcpffee_with(addresses: &Addresses, workers: u16, stick_seconds: u32, more: &str) -> String {
     let (first, last) = addresses.ports();
     let mut text = format!(

@@ -22,7 +22,7 @@ use super::{CONNECT_BOUNDS_US, GroupCell, PortCell, SESSION_BOUNDS_US};
 pub const MAX_PORTS: usize = 4_096;
 /// Groups with cells of their own; further ones share one.
 pub const MAX_GROUPS: usize = 4_096;
-/// Stands for all ports beyond [`MAX_PORTS`]; no listener can have it.
+/// Stands for all ports beyond `MAX_PORTS`; no listener can have it.
 pub const OTHER_PORT: Port = Port::Tcp(0);
 
 /// Connections of one port.

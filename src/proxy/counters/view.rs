@@ -154,7 +154,7 @@ impl View {
         self.sum(|worker| worker.ended(end))
     }
 
-    /// Connections of each port that had any. Ports beyond [`MAX_PORTS`](super::cells::MAX_PORTS) are summed
+    /// Connections of each port that had any. Ports beyond `MAX_PORTS` are summed
     /// under [`OTHER_PORT`](super::OTHER_PORT).
     pub fn ports(&self) -> BTreeMap<Port, PortTraffic> {
         self.shared.cells.ports()
@@ -169,7 +169,7 @@ impl View {
     }
 
     /// Connections of all groups that a generation does not have, without those that are open now.
-    /// Groups beyond [`MAX_GROUPS`](super::cells::MAX_GROUPS) are included.
+    /// Groups beyond `MAX_GROUPS` are included.
     pub fn other_groups(&self, generation: &Generation) -> GroupTraffic {
         let is_excluded = |id| generation.groups.get(id).is_some();
         self.shared.cells.groups_except(is_excluded)

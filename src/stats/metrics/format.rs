@@ -5,7 +5,7 @@ use std::fmt::{Display, Write};
 use crate::util::histogram::Histogram;
 
 /// Most series of a metric by port, target or group. The others are summed in one with the label
-/// value [`OTHER`].
+/// value `OTHER`.
 pub const MAX_SERIES: usize = 1_000;
 /// Stands for all that have no series of their own.
 pub const OTHER: &str = "other";

@@ -23,7 +23,7 @@ pub const MAX_OPS: usize = 4096;
 /// Most groups in a node's configuration, and most health statuses.
 pub(super) const MAX_GROUPS: usize = 4096;
 
-/// Writes a batch as a command of the log. [`Batch::decode`] does not read more than [`MAX_OPS`].
+/// Writes a batch as a command of the log. [`Batch::decode`] does not read more than `MAX_OPS`.
 pub fn encode(batch: &Batch) -> Bytes {
     let mut out = Vec::with_capacity(20 + batch.ops.len() * 32);
     out.put_u64_le(batch.from.0);

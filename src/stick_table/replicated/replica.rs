@@ -57,7 +57,7 @@ pub struct ReplicaEntry {
     pub group: GroupId,
     /// The index of its creation, reassignment or last move.
     pub version: Index,
-    /// When it expires; [`HELD`] while a node holds it.
+    /// When it expires; `HELD` while a node holds it.
     pub expires: LogTime,
     /// The node that may move it, while no connection was established with it. Other nodes have to
     /// ask the log.

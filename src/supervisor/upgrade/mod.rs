@@ -19,7 +19,7 @@
 //! each step leaves behind.
 //!
 //! The names of all fields and variants in these messages are a released format. A field that is
-//! added needs a default; unknown fields are ignored. Any other change needs a new [`FORMAT`].
+//! added needs a default; unknown fields are ignored. Any other change needs a new `FORMAT`.
 
 mod new; // the new process
 mod old; // the old process

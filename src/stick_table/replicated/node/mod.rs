@@ -10,7 +10,7 @@
 //! no leader answers ─▶ refused, or assigned by hash, as `no_quorum` says           fallback
 //! ```
 //!
-//! The [`Replica`] is what the log says about all entries. The [`records`] are what this node knows
+//! The [`Replica`] is what the log says about all entries. The `records` are what this node knows
 //! in addition about the keys of its own connections. A thread that has locked records may read the
 //! replica, never the other way round. No call of a worker waits for Raft.
 
