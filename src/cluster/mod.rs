@@ -285,6 +285,11 @@ pub struct ClusterView {
 }
 
 impl ClusterView {
+    /// As [`Cluster::checks_lease`]. The lease in a Raft status may be outdated.
+    pub(crate) fn checks_lease(&self) -> LeaseReader {
+        self.healthchecks.handle.lease()
+    }
+
     /// This node's id.
     pub fn id(&self) -> String {
         self.own.to_string()

@@ -3,6 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use tcpffee_raft::ids::NodeId;
+
 use crate::config::{FallAction, GroupId, HealthCheck, TargetAddr};
 use crate::groups::Status;
 use crate::util::clock::Clock;
@@ -137,10 +139,10 @@ impl HealthView {
             .min()
     }
 
-    /// The offers of the cluster's live nodes to take the traffic.
-    pub(crate) fn offers(&self) -> Offers {
+    /// The offers of the cluster's live nodes to take the traffic, and that of the node `own`.
+    pub(crate) fn offers(&self, own: NodeId) -> Offers {
         let votes = self.votes.as_ref();
-        votes.map_or_else(Offers::new, |votes| votes.state().offers())
+        votes.map_or_else(Offers::new, |votes| votes.state().offers(own))
     }
 
     /// Reports this node's offer to the cluster, if there is one.

@@ -72,9 +72,11 @@ impl NodeReport {
 }
 
 impl VoteState {
-    /// The offers of the live nodes.
-    pub(crate) fn offers(&self) -> Offers {
-        let live = self.votes(SERVES).filter(|vote| vote.counts);
+    /// The offers of the live nodes. The node that asks, `own`, is alive even if the log lags.
+    pub(crate) fn offers(&self, own: NodeId) -> Offers {
+        let live = self
+            .votes(SERVES)
+            .filter(|vote| vote.counts || vote.node == own);
         live.filter_map(|vote| Some((vote.node, self.reports.get(&vote.node)?.offer()?)))
             .collect()
     }

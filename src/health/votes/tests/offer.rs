@@ -26,18 +26,19 @@ fn one_offer() -> (Votes, Offers) {
 #[test]
 fn an_offer_changes_no_verdict_and_can_be_withdrawn() {
     let (mut votes, offers) = one_offer();
-    assert_eq!(votes.0.offers(), offers);
+    assert_eq!(votes.0.offers(NodeId(2)), offers);
     assert_eq!(votes.verdict(check(1)), Some(Passing));
     report(&mut votes, 1, BOOT, &Offer::Withdrawn);
     assert_eq!(votes.0, Votes::all_passing(3).0);
 }
 
 #[test]
-fn the_offer_of_a_silent_node_does_not_count_until_it_is_repeated() {
-    let (mut votes, _) = one_offer();
+fn the_offer_of_a_silent_node_counts_only_for_itself_until_it_is_repeated() {
+    let (mut votes, offers) = one_offer();
     for alive in [&[2, 3][..], &[1, 2, 3]] {
         votes.set_alive(alive);
-        assert_eq!(votes.0.offers(), Offers::new());
+        assert_eq!(votes.0.offers(NodeId(1)), offers);
+        assert_eq!(votes.0.offers(NodeId(2)), Offers::new());
     }
 }
 
@@ -45,7 +46,7 @@ fn the_offer_of_a_silent_node_does_not_count_until_it_is_repeated() {
 fn a_new_process_keeps_the_offer_unless_its_version_makes_none() {
     let (mut votes, offers) = one_offer();
     report(&mut votes, 1, BOOT + 1, &Offer::Undecided);
-    assert_eq!(votes.0.offers(), offers);
+    assert_eq!(votes.0.offers(NodeId(2)), offers);
     votes.register(1, &[(check(1), Passing)]);
-    assert_eq!(votes.0.offers(), Offers::new());
+    assert_eq!(votes.0.offers(NodeId(2)), Offers::new());
 }

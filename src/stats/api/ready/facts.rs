@@ -57,14 +57,13 @@ fn of_cluster(cluster: &ClusterView, generation: &Generation, health: &HealthVie
             unreachable: unresolved.or_else(|| health.failing_here(group.id)),
         }
     });
-    let lease_until = cluster.healthchecks.status().lease_until;
     ClusterFacts {
         node: raft.node,
         table: table(&node, &raft),
         no_quorum_after: Duration::from_millis(node.policy.no_quorum_after_ms),
         groups: groups.collect(),
-        are_offers_current: lease_until.is_some_and(|until| until > boot_time()),
-        offers: health.offers(),
+        are_offers_current: cluster.checks_lease().until(boot_time()).is_some(),
+        offers: health.offers(raft.node),
     }
 }
 
