@@ -1,3 +1,4 @@
+# shellcheck shell=bash disable=SC2016 # the inner shell expands its own arguments
 # Makes a Debian system from a directory that stays as it is, and becomes its first process.
 #
 #   boot.sh BASE ROOT init|bare
