@@ -183,6 +183,13 @@ pub trait StickTable: Send + Sync {
         self.still_holds(entry, groups, now)
     }
 
+    /// [`StickTable::prolong`] for a session whose server takes its datagrams, but has not answered.
+    /// The entry stops being provisional, and outlasts the session by `expiration`. The session
+    /// still counts as a connection that is being made.
+    fn note_unanswered(&self, entry: EntryRef, groups: &Groups, now: Millis) -> bool {
+        self.prolong(entry, groups, now)
+    }
+
     /// Whether clients of the group are sent to it. In a cluster this follows the agreed status,
     /// not this node's own.
     fn is_served(&self, group: GroupId, groups: &Groups) -> bool;
