@@ -9,8 +9,8 @@ use std::sync::Arc;
 use super::Exit;
 use super::output::{print, print_error};
 use crate::config::{
-    self, Config, GroupConfig, HealthCheck, IdleScope, KeyType, Problems, Protocol, StateDir,
-    show_ports, show_ranges,
+    self, Config, GroupConfig, GroupUdp, HealthCheck, IdleScope, KeyType, Problems, Protocol,
+    StateDir, show_ports, show_ranges,
 };
 use crate::groups::saved_groups::SavedGroups;
 use crate::groups::{GroupRegistry, SharedStatus, Status};
@@ -79,9 +79,11 @@ fn summary(path: &Path, config: &Config, key_type: KeyType, warnings: &[String])
     if !config.udp_ports.is_empty() {
         let ports = show_ports(config.udp_ports.iter().copied());
         let seconds = config.udp_timeout.as_secs_f64();
+        let answers = config.udp_responses.map(answers_per_datagram);
+        let answers = answers.map_or(String::new(), |answers| format!(", or {answers}"));
         rows.push((
             "UDP ports",
-            format!("{ports}; sessions end after {seconds} s of silence"),
+            format!("{ports}; sessions end after {seconds} s of silence{answers}"),
         ));
     }
     rows.extend([
@@ -104,7 +106,7 @@ fn summary(path: &Path, config: &Config, key_type: KeyType, warnings: &[String])
             .map(|(name, value)| format!("{name:<10}{value}")),
     );
     for group in &config.groups {
-        lines.push(format!("  {}", group_line(group)));
+        lines.push(format!("  {}", group_line(group, config.udp_of(group.id))));
         let targets = Protocol::ALL
             .into_iter()
             .flat_map(|it| target_lines(group, it));
@@ -193,7 +195,12 @@ fn key(key_type: KeyType, ipv6_prefix: u8) -> String {
     }
 }
 
-fn group_line(group: &GroupConfig) -> String {
+fn answers_per_datagram(responses: u32) -> String {
+    let answers = counted(responses.into(), "answer");
+    format!("{answers} to each datagram")
+}
+
+fn group_line(group: &GroupConfig, udp: GroupUdp) -> String {
     let mut line = group.id.to_string();
     if let Some(name) = &group.name {
         let _ = write!(line, " {name}");
@@ -216,8 +223,14 @@ fn group_line(group: &GroupConfig) -> String {
     if let Some(timeout) = group.udp_timeout {
         let _ = write!(line, ", UDP timeout {} s", timeout.as_secs_f64());
     }
+    if let Some(responses) = udp.responses {
+        let _ = write!(line, ", {}", answers_per_datagram(responses));
+    }
     if let Some(version) = group.send_proxy {
         let _ = write!(line, ", PROXY header {version}");
+        if udp.header == Some(config::UdpHeader::Every) {
+            line.push_str(" in every datagram");
+        }
     }
     if group.transparent {
         line.push_str(", transparent");

@@ -187,8 +187,29 @@ fn groups(top: &Table<'_>, config: &Config) {
                 "\"v2\" or \"off\": the group has UDP targets, and version 1 is only for TCP",
             );
         }
+        udp_header(&table, config, group);
         unix_socket(&table, group);
         healthchecks(&table, config, group);
+    }
+}
+
+/// Servers differ in which datagrams they expect a PROXY protocol header.
+fn udp_header(table: &Table<'_>, config: &Config, group: &GroupConfig) {
+    let has_header = group.send_proxy == Some(ProxyHeader::V2) && !group.udp_targets.is_empty();
+    let mut udp_checks = group
+        .healthchecks
+        .iter()
+        .filter(|it| it.protocol == Protocol::Udp);
+    let is_used = has_header || udp_checks.any(|check| check.header(group.send_proxy).is_some());
+    match (table.get("send_proxy_udp"), table.get("send_proxy")) {
+        (Some(entry), _) if !is_used && config.udp_of(group.id).header.is_some() => {
+            entry.warn("without effect: it needs UDP targets and send_proxy = \"v2\"");
+        }
+        (None, Some(entry)) if has_header => entry.warn(
+            "only the first datagram of a UDP session gets the header, but most servers expect it in \
+             all; set send_proxy_udp = \"every\", or \"first\" to keep this",
+        ),
+        _ => {}
     }
 }
 

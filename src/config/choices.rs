@@ -160,6 +160,16 @@ impl Protocol {
     }
 }
 
+choice!(
+    /// `send_proxy_udp`
+    UdpHeader {
+        /// In the first datagram of a session.
+        First = "first",
+        /// In every datagram.
+        Every = "every",
+    }
+);
+
 /// Version of the PROXY protocol header that is sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ProxyHeader {

@@ -22,6 +22,7 @@ pub fn shown_settings(config: &Config) -> Vec<(String, String)> {
             }
             setting
         }));
+        settings.extend(config.udp_of(group.id).settings(&path));
         for (at, check) in group.healthchecks.iter().enumerate() {
             settings.extend(check_settings(&format!("{path}healthchecks[{at}]."), check));
         }
@@ -236,6 +237,10 @@ impl Changes {
                     );
                 }
                 (old, new) => self.add(path, TakesEffect::Live, old.map(shown), new.map(shown)),
+            }
+            if let (Some(old), Some(new)) = (old.group_udp.get(&id), new.group_udp.get(&id)) {
+                let path = format!("groups.{id}.");
+                self.compare(old.settings(&path), new.settings(&path));
             }
         }
     }

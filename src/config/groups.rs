@@ -1,8 +1,11 @@
 //! `[groups.N]`: the groups of a file.
 
+use std::collections::BTreeMap;
+
+use super::checks::table_of_group;
 use super::healthchecks::HealthCheck;
 use super::portmap::{Listened, Portmap};
-use super::settings::{GroupConfig, GroupId, tables};
+use super::settings::{GroupConfig, GroupId, GroupUdp, tables};
 use super::table::{Entry, Table};
 
 /// Groups in one configuration.
@@ -47,6 +50,12 @@ pub(super) fn read(top: &Table<'_>, listened: Listened<'_>) -> Vec<GroupConfig> 
     let mut groups: Vec<GroupConfig> = members.iter().filter_map(group).collect();
     groups.sort_by_key(|group| group.id);
     groups
+}
+
+/// The UDP settings of these groups.
+pub(super) fn read_udp(top: &Table<'_>, groups: &[GroupConfig]) -> BTreeMap<GroupId, GroupUdp> {
+    let read = |id| Some((id, GroupUdp::read(&table_of_group(top, id)?)?));
+    groups.iter().filter_map(|group| read(group.id)).collect()
 }
 
 fn id(name: &str, member: &Entry<'_>) -> Option<GroupId> {

@@ -49,7 +49,7 @@ settings! {
             Live;
         /// Whether the TCP or the UDP targets are checked.
         ///
-        /// Without `steps`, a UDP check fails only at an ICMP error, so it misses a host that is
+        /// Without `steps`, a UDP check fails only at an ICMP error, so it may miss a host that is
         /// switched off.
         protocol: Protocol =
             Choice(Protocol::WORDS),

@@ -43,7 +43,7 @@ pub use addresses::{
 pub use authorities::Authorities;
 pub use choices::{
     Balance, CheckHeader, FallAction, HttpMethod, IdleScope, NoQuorum, OnDisabled, Protocol,
-    ProxyHeader, StickTableFull,
+    ProxyHeader, StickTableFull, UdpHeader,
 };
 pub use diff::{Change, Changes, diff, shown_settings};
 pub use environment::{Environment, MAX_SLICE_END};
@@ -54,7 +54,7 @@ pub use load::valid;
 pub use load::{Loaded, MAX_FILE_BYTES, load, read};
 pub use portmap::show_ranges;
 pub use problems::{Place, Problem, Problems};
-pub use settings::{Config, GroupConfig, GroupId, Peer, PeerPorts};
+pub use settings::{Config, GroupConfig, GroupId, GroupUdp, Peer, PeerPorts};
 pub use state_dir::{StateDir, StateDirError};
 pub use steps::{Pattern, Step, quoted_bytes};
 pub use value::PerSecond;

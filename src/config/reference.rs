@@ -3,7 +3,7 @@
 use std::sync::LazyLock;
 
 use super::healthchecks::{HealthCheck, HttpCheck};
-use super::settings::{Config, GroupConfig, Peer, PeerPorts, RaftSockets};
+use super::settings::{Config, GroupConfig, GroupUdp, Peer, PeerPorts, RaftSockets};
 
 pub use super::key::{Absent, Key, TakesEffect};
 
@@ -13,7 +13,13 @@ pub static KEYS: LazyLock<Vec<Key>> = LazyLock::new(|| {
     for (next, tables) in [
         (
             "stats_bind_socket",
-            [GroupConfig::KEYS, HealthCheck::KEYS, HttpCheck::KEYS].concat(),
+            [
+                GroupConfig::KEYS,
+                GroupUdp::KEYS,
+                HealthCheck::KEYS,
+                HttpCheck::KEYS,
+            ]
+            .concat(),
         ),
         ("raft_heartbeat", RaftSockets::KEYS.to_vec()),
         ("peer_secret_file", [Peer::KEYS, PeerPorts::KEYS].concat()),

@@ -13,6 +13,7 @@ use std::time::Duration;
 use super::addresses::{Host, HostPattern, IpNetwork, IpRange, MacAddress, TargetAddr};
 use super::choices::{
     Balance, IdleScope, NoQuorum, OnDisabled, Protocol, ProxyHeader, SEND_PROXY, StickTableFull,
+    UdpHeader,
 };
 use super::healthchecks::HealthCheck;
 use super::key::Absent::{Empty, Required, Toml, Unset};
@@ -31,6 +32,7 @@ const PORTS: ValueType = other(
     "array",
     r#"a list of ports from 1 to 65535 and ranges such as "6000-6099", each port once"#,
 );
+const UDP_RESPONSES: ValueType = integer(1, 1_000_000);
 const SOCKET: ValueType = other(
     "string",
     "a socket address such as \"127.0.0.1:2340\" or \"[::1]:2340\"",
@@ -149,9 +151,13 @@ settings! {
         half_closed_timeout: Duration = seconds(1, YEAR_MS), Toml("3600"), "60", NewConnections;
         /// End a UDP session after this long without a datagram in either direction.
         ///
-        /// Choose a few seconds for DNS, and more than the keep-alive interval for tunnels and
-        /// telephony.
+        /// Choose more than the keep-alive interval of tunnels and telephones.
         udp_timeout: Duration = seconds(1, YEAR_MS), Toml("30"), "120", NewConnections;
+        /// End a UDP session once each datagram of the client has had this many answers.
+        ///
+        /// 1 suits DNS, NTP and RADIUS. Leave it out if a server may answer more often or later, or
+        /// never answers.
+        udp_responses: Option<u32> = UDP_RESPONSES, Unset("none"), "1", NewConnections;
         /// Silence after which a side gets a keep-alive probe.
         ///
         /// More follow at a quarter of this time, and three unanswered ones close the connection.
@@ -272,6 +278,8 @@ settings! {
             tcp: ports.as_deref().unwrap_or_default(),
             udp: udp_ports.as_deref().unwrap_or_default(),
         });
+        /// Further settings of these groups; see [`Config::udp_of`].
+        group_udp: BTreeMap<GroupId, GroupUdp> = groups::read_udp(table, &groups);
         /// The nodes of the cluster, this one included; empty: a standalone node.
         peers: Vec<Peer> = tables(table, "peers", Peer::read);
     }
@@ -310,6 +318,11 @@ impl Config {
             ports.map(move |&port| SocketAddr::new(ip, port))
         };
         self.bind_addrs.iter().flat_map(with_ports).collect()
+    }
+
+    /// The UDP settings of a group.
+    pub fn udp_of(&self, group: GroupId) -> GroupUdp {
+        self.group_udp.get(&group).copied().unwrap_or_default()
     }
 
     /// Whether IPv6 listeners accept no IPv4 connections: if there are IPv4 listeners too.
@@ -447,6 +460,22 @@ impl GroupConfig {
             Protocol::Tcp => &self.targets,
             Protocol::Udp => &self.udp_targets,
         }
+    }
+}
+
+settings! {
+    /// The keys of `[groups.N]` that say how its servers use UDP.
+    #[derive(Copy, Default, Eq)]
+    pub struct GroupUdp in "groups.N.", read(table) {
+        /// For the UDP sessions of this group.
+        responses as "udp_responses": Option<u32> =
+            UDP_RESPONSES, Unset("the general `udp_responses`"), "2", NewConnections;
+        /// Which datagrams of a UDP session or check begin with the header of `send_proxy`.
+        ///
+        /// The protocol's specification, dnsdist, Unbound and PowerDNS want `"every"`. Servers that
+        /// were written for nginx may want `"first"`.
+        header as "send_proxy_udp": Option<UdpHeader> =
+            Choice(UdpHeader::WORDS), Unset("`\"first\"`, with a warning"), r#""every""#, NewConnections;
     }
 }
 

@@ -146,6 +146,8 @@ impl NameAddresses {
                         return Err(at);
                     }
                     used.address = address;
+                } else if used.address.port() == 0 {
+                    used.address = address; // a UDP session came first, and names no port
                 }
                 used.connections += 1;
             }

@@ -9,6 +9,7 @@ use crossbeam_utils::CachePadded;
 use super::addresses::NameAddresses;
 use super::slots::Slots;
 use super::target::TargetState;
+use super::udp::LastTime;
 use super::{SharedStatus, Status, StatusOverride};
 use crate::config::{GroupId, TargetAddr};
 use crate::util::clock::Millis;
@@ -37,6 +38,8 @@ pub struct GroupCounters {
     disables: AtomicU32,
     /// In [`Millis`]; zero: never.
     reached_at_ms: AtomicU64,
+    /// The last datagram from any of its targets.
+    pub(crate) udp_answer: CachePadded<LastTime>,
     connections: Box<[CachePadded<AtomicI64>]>,
 }
 
@@ -55,6 +58,7 @@ impl GroupCounters {
             up_since_ms: AtomicU64::new(0),
             disables: AtomicU32::new(0),
             reached_at_ms: AtomicU64::new(0),
+            udp_answer: CachePadded::default(),
             connections: (0..workers)
                 .map(|_| CachePadded::new(AtomicI64::new(0)))
                 .collect(),

@@ -14,6 +14,7 @@ pub mod saved_groups; // recognises renumbered groups after a reload or a restar
 mod slots; // max_connections, and the queue for it
 mod status; // Up, Draining, Disabled, and who decides
 mod target; // where a group's connections go
+mod udp; // what UDP sessions and health checks find out about the server
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -30,6 +31,7 @@ pub use slots::{MAX_QUEUED, SlotResult, Waiter};
 pub(crate) use status::FirstCheck;
 pub use status::{SharedStatus, Status, StatusOverride, override_reason};
 pub use target::{Target, TargetState};
+pub(crate) use udp::{FailedChecks, ICMP_GAP, Reply};
 
 /// Parts of one unit of weight, for slow starts. A power of two, so that it changes no comparison
 /// of weights, not even in floating point.
@@ -210,6 +212,8 @@ impl Group {
             (false, true) => Status::Draining,
             (false, false) => Status::Up,
         };
+        let udp = targets.iter().filter(|(port, _)| port.is_udp());
+        health.set_udp_targets(udp::UdpTargets::new(udp.map(|(_, target)| &target.state)));
         Group {
             id: config.id,
             name: config.name.clone(),

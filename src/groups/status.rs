@@ -3,6 +3,11 @@
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use arc_swap::{ArcSwap, ArcSwapOption};
+
+use super::TargetState;
+use super::udp::{FailedChecks, UdpTargets};
+use crate::config::TargetAddr;
 use crate::util::clock::Millis;
 
 /// Which clients a group serves.
@@ -92,6 +97,8 @@ pub struct SharedStatus {
     first_check: AtomicU8,
     /// In [`Millis`]; zero: the host answers.
     unreachable_since_ms: AtomicU64,
+    failed_checks: ArcSwapOption<FailedChecks>,
+    udp_targets: ArcSwap<UdpTargets>,
 }
 
 impl SharedStatus {
@@ -102,6 +109,8 @@ impl SharedStatus {
             with_reason: Mutex::new((status, Arc::from(reason))),
             first_check: AtomicU8::new(FirstCheck::Passed as u8),
             unreachable_since_ms: AtomicU64::new(0),
+            failed_checks: ArcSwapOption::empty(),
+            udp_targets: ArcSwap::default(),
         }
     }
 
@@ -145,6 +154,24 @@ impl SharedStatus {
     pub(crate) fn set_unreachable_since(&self, since: Option<Millis>) {
         let since = since.unwrap_or_default().0;
         self.unreachable_since_ms.store(since, Ordering::Relaxed);
+    }
+
+    /// By this node's own checks, whatever the verdict is.
+    pub(crate) fn failed_checks(&self) -> Option<FailedChecks> {
+        self.failed_checks.load().as_deref().copied()
+    }
+
+    pub(crate) fn set_failed_checks(&self, failed: Option<FailedChecks>) {
+        self.failed_checks.store(failed.map(Arc::new));
+    }
+
+    /// The group's UDP target with this address, or else its first one on the same host.
+    pub(crate) fn udp_target_at(&self, address: &TargetAddr) -> Option<Arc<TargetState>> {
+        self.udp_targets.load().at(address)
+    }
+
+    pub(super) fn set_udp_targets(&self, targets: UdpTargets) {
+        self.udp_targets.store(Arc::new(targets));
     }
 
     fn lock(&self) -> MutexGuard<'_, (Status, Arc<str>)> {

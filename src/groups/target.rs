@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use super::addresses::{AddressClaim, NameAddresses, in_common_order};
+use super::udp::UdpHistory;
 use crate::config::{GroupId, TargetAddr, UnixPath};
 use crate::net::address::Endpoint;
 use crate::util::clock::Millis;
@@ -94,9 +95,7 @@ impl Target {
     /// These addresses failed while another one answered: new connections, to any port of the name,
     /// try them last.
     pub fn avoid(&self, failed: &[IpAddr]) {
-        if let Some(name) = &self.state.name {
-            name.avoid(failed);
-        }
+        self.state.avoid(failed);
     }
 
     /// How its group uses the addresses of its name.
@@ -138,9 +137,7 @@ impl Target {
         suits: impl Fn(SocketAddr) -> bool,
     ) -> Option<SocketAddr> {
         let mut addresses = self.addresses().to_vec();
-        if let Some(name) = self.name() {
-            name.sort(&mut addresses);
-        }
+        self.state.sort(&mut addresses);
         let at = addresses.iter().position(|&address| address == failed)?;
         let in_turn = addresses[at + 1..].iter().chain(&addresses[..at]);
         in_turn.copied().find(|&address| suits(address))
@@ -181,6 +178,7 @@ pub struct TargetState {
     /// In [`Millis`]; zero: never.
     failed_at_ms: AtomicU64,
     is_reported: AtomicBool,
+    pub(crate) udp: UdpHistory,
     /// The addresses of its host name, shared by all ports.
     name: Option<Arc<NameAddresses>>,
 }
@@ -198,6 +196,7 @@ impl TargetState {
             failed_connects: AtomicU64::new(0),
             failed_at_ms: AtomicU64::new(0),
             is_reported: AtomicBool::new(false),
+            udp: UdpHistory::default(),
             name,
         }
     }
@@ -208,6 +207,20 @@ impl TargetState {
             && !listed.is_empty()
         {
             name.keep_only(listed);
+        }
+    }
+
+    /// See [`Target::avoid`].
+    pub(crate) fn avoid(&self, failed: &[IpAddr]) {
+        if let Some(name) = &self.name {
+            name.avoid(failed);
+        }
+    }
+
+    /// Puts addresses of its name into the order in which they are tried.
+    pub(crate) fn sort(&self, addresses: &mut [SocketAddr]) {
+        if let Some(name) = &self.name {
+            name.sort(addresses);
         }
     }
 

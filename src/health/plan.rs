@@ -3,7 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 
-use crate::config::{Config, GroupConfig, GroupId, HealthCheck, ProxyHeader, TargetAddr};
+use crate::config::{
+    Config, GroupConfig, GroupId, HealthCheck, ProxyHeader, TargetAddr, UdpHeader,
+};
 use crate::groups::SharedStatus;
 use crate::groups::own_listeners::OwnListeners;
 use crate::net::bind_source::SourceAddresses;
@@ -46,6 +48,8 @@ pub(super) struct PlannedCheck {
     pub definition: Arc<HealthCheck>,
     /// The PROXY protocol header that each connection of the check starts with.
     pub send_proxy: Option<ProxyHeader>,
+    /// Over UDP, each datagram starts with it.
+    pub repeats_header: bool,
     /// Without duplicates.
     pub targets: Vec<PlannedTarget>,
 }
@@ -113,6 +117,7 @@ fn planned(group: &GroupConfig, config: &Config) -> PlannedGroup {
             id,
             definition: Arc::new(definition.clone()),
             send_proxy: definition.header(group.send_proxy),
+            repeats_header: config.udp_of(group.id).header == Some(UdpHeader::Every),
             targets: checked_targets(
                 group,
                 definition,

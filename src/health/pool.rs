@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, Sender, unbounded};
 
+use crate::groups::TargetState;
 use crate::net::address::Endpoint;
 use crate::net::bind_source::SourceAddresses;
 use crate::util::clock::Clock;
@@ -39,6 +40,8 @@ pub(super) struct Job {
     pub probe: Arc<Probe>,
     /// At least one; a host name may have several.
     pub endpoints: Vec<Endpoint>,
+    /// A UDP target of the group on the same host.
+    pub udp: Option<Arc<TargetState>>,
     pub sources: Arc<SourceAddresses>,
     pub clock: Clock,
     /// Started when the job was submitted.
@@ -239,7 +242,9 @@ fn run_jobs(messages: &Receiver<Message>, results: &Sender<JobResult>) {
     while let Ok(Message::Run(job)) = messages.recv() {
         let queued = job.submitted.elapsed();
         let begun = Stopwatch::start(job.clock);
-        let outcome = job.probe.run(&job.endpoints, &job.sources, job.clock);
+        let outcome =
+            job.probe
+                .run_for(&job.endpoints, job.udp.as_deref(), &job.sources, job.clock);
         let result = JobResult {
             key: job.key,
             outcome,

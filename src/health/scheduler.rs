@@ -239,16 +239,18 @@ impl Scheduler {
 
     fn start(&mut self, key: TargetKey, now: Instant) {
         let checks = self.checks.read();
-        let Some((_, _, target)) = checks.target(key) else {
+        let Some((group, _, target)) = checks.target(key) else {
             return;
         };
         let (probe, target) = (Arc::clone(&target.probe), target.target.clone());
+        let udp = checks.udp_target(group, &target);
         drop(checks);
-        match self.endpoints(&target, probe.protocol) {
+        match self.endpoints(&target, probe.protocol, udp.as_deref()) {
             Ok(endpoints) => self.pool.submit(Job {
                 key,
                 probe,
                 endpoints,
+                udp,
                 sources: Arc::clone(&self.connect.sources),
                 clock: self.clock,
                 submitted: Stopwatch::start(self.clock),
@@ -260,8 +262,14 @@ impl Scheduler {
         }
     }
 
-    /// The addresses of a target, or the check's outcome if there are none to connect to.
-    fn endpoints(&self, target: &TargetAddr, protocol: Protocol) -> Result<Vec<Endpoint>, Outcome> {
+    /// The addresses of a target, or the check's outcome if there are none to connect to. If `udp`
+    /// is on the same host, the address that its sessions use comes first.
+    fn endpoints(
+        &self,
+        target: &TargetAddr,
+        protocol: Protocol,
+        udp: Option<&TargetState>,
+    ) -> Result<Vec<Endpoint>, Outcome> {
         let mut addresses = match target {
             TargetAddr::Socket(address) => vec![*address],
             TargetAddr::Unix(path) => return Ok(vec![Endpoint::Unix(path.clone())]),
@@ -273,6 +281,9 @@ impl Scheduler {
         };
         if addresses.is_empty() {
             return Err(Outcome::Failed(Failure::Unresolved));
+        }
+        if let Some(udp) = udp {
+            udp.sort(&mut addresses);
         }
         let own_listeners = match protocol {
             Protocol::Tcp => &self.connect.own_listeners,

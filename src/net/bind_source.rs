@@ -72,6 +72,12 @@ impl SourceAddresses {
         }
     }
 
+    /// How many source addresses a target has at least.
+    pub(crate) fn fewest_of_a_family(&self) -> usize {
+        let counts = [self.v4.len(), self.v6.len()].into_iter();
+        counts.filter(|&count| count > 0).min().unwrap_or(1)
+    }
+
     /// Connects a client to a target from the client's own source address. Another one is used only
     /// while this host cannot use that one. `connect` gets `None` if the kernel is to choose.
     ///

@@ -103,6 +103,16 @@ pub fn bind_without_port(socket: impl AsFd, address: SocketAddr) -> Result<(), E
     rustix::net::bind(socket, &address)
 }
 
+/// Makes a UDP socket report all ICMP errors, each with the datagram that caused it (IP_RECVERR,
+/// ip(7)). Otherwise a connected socket misses "host unreachable", and any other socket misses all.
+pub(crate) fn report_icmp_errors(socket: impl AsFd, is_ipv6: bool) {
+    // Neither fails on a UDP socket. One of IPv6 may have IPv4 peers.
+    let _ = set_int(&socket, libc::IPPROTO_IP, libc::IP_RECVERR, 1);
+    if is_ipv6 {
+        let _ = set_int(&socket, libc::IPPROTO_IPV6, libc::IPV6_RECVERR, 1);
+    }
+}
+
 /// The error number of a failed system call.
 pub fn errno_of(error: io::Error) -> Errno {
     Errno::from_io_error(&error).unwrap_or(Errno::IO)

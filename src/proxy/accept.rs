@@ -26,6 +26,7 @@ use super::generation::LocalGeneration;
 use super::handover::Listening;
 use super::session::{AnySession, Session};
 use super::sockets::listener::{self, ListenOptions};
+use super::udp;
 use super::worker::arena::Subject;
 use super::worker::{Context, Ready, Sessions};
 
@@ -159,7 +160,8 @@ impl Listeners {
                 self.has_left_queued = true;
                 return false;
             }
-            if !cx.shared.connections.enter(cx.index) {
+            let enter = |cx: &Context| cx.shared.connections.enter(cx.index);
+            if !(enter(cx) || (udp::free_connection(sessions, cx) && enter(cx))) {
                 Self::log_at_max(cx);
                 self.has_left_queued = true;
                 return false;

@@ -68,11 +68,12 @@ reasons! {
         "one side had closed, and the other sent no data for half_closed_timeout",
     GroupDisabled = "group_disabled": "its group was disabled (on_disabled)",
     DrainTimeout = "drain_timeout": "drain_timeout of its group passed",
-    Shutdown = "shutdown": "shutdown_grace passed",
+    Shutdown = "shutdown": "the process stopped",
     UdpTimeout = "udp_timeout": "no datagram in either direction for udp_timeout",
     UdpRefused = "udp_refused": "the target refused a datagram after it had answered earlier ones",
     UdpDisplaced = "udp_displaced":
-        "its server had not answered, and a new UDP session needed the room",
+        "a limit was reached, and a new session or connection needed the room",
+    UdpAnswered = "udp_answered": "each datagram has had its answers (udp_responses)",
 }
 
 impl std::fmt::Display for End {

@@ -11,7 +11,7 @@ use crate::util::clock::Millis;
 
 use super::decide::failover::{Affinity, Attempt, NO_PROBE};
 use super::generation::Generation;
-use super::sockets::connector::{self, Source, Started};
+use super::sockets::connector::Source;
 use super::sockets::transparent::TransparentClient;
 
 /// The group that a session was given to, and the group's target for its port.
@@ -123,19 +123,6 @@ impl<'g> Upstream<'g> {
             .target
             .claim(client, SocketAddr::new(address.ip(), port), released);
         claimed.map_err(|elsewhere| SocketAddr::new(elsewhere.ip(), address.port()))
-    }
-
-    /// Opens a socket of the session's protocol, and starts its connect.
-    pub fn open(
-        &self,
-        address: SocketAddr,
-        source: Option<Source>,
-        data_follows: bool,
-    ) -> Result<Started, Fault> {
-        match self.is_udp {
-            true => connector::start_udp(address, source),
-            false => connector::start(address, source, data_follows),
-        }
     }
 
     /// Whether at least one address can be reached from the client's, if the target is to see it. If

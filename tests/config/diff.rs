@@ -15,6 +15,8 @@ const NEW_CONNECTIONS: &[&str] = &[
     "half_closed_timeout",
     "udp_timeout",
     "groups.N.udp_timeout",
+    "udp_responses",
+    "groups.N.udp_responses",
     "tcp_keepalive",
     "queue_timeout",
     "first_message_timeout",

@@ -54,6 +54,7 @@ impl Checks {
                     target.key = TargetKey(self.last_key);
                     target.first = FirstCheck::Running;
                     target.unreachable_since = None;
+                    target.failed = None;
                 }
             }
             group.update_observations();

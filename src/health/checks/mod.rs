@@ -25,7 +25,7 @@ use std::time::Duration;
 use log::Level;
 
 use crate::config::{FallAction, GroupId, HealthCheck, TargetAddr};
-use crate::groups::{FirstCheck, SharedStatus, Status};
+use crate::groups::{FailedChecks, FirstCheck, SharedStatus, Status, TargetState};
 use crate::util::clock::Millis;
 
 use super::check_id::{CheckId, CheckKey};
@@ -109,6 +109,10 @@ pub(super) struct CheckedTarget {
     addresses: Option<Vec<IpAddr>>,
     /// Since when its host has not answered.
     unreachable_since: Option<Millis>,
+    /// When the last run began that has passed.
+    passed_at: Millis,
+    /// If the last run has failed.
+    failed: Option<FailedChecks>,
     /// Why it has its state; empty if it was never failing.
     reason: String,
 }
@@ -304,6 +308,11 @@ impl Checks {
         Some((position.group, &check.definition, target))
     }
 
+    /// The UDP target of a group at this address, or else its first one on the same host.
+    pub fn udp_target(&self, group: GroupId, checked: &TargetAddr) -> Option<Arc<TargetState>> {
+        self.groups.get(&group)?.status.udp_target_at(checked)
+    }
+
     /// The checked targets that stand for a configured target of a group.
     pub fn keys_serving(&self, group: GroupId, configured: &TargetAddr) -> Vec<TargetKey> {
         let checks = self.checks_of(group).iter();
@@ -354,6 +363,9 @@ impl CheckedGroup {
         let targets = deciding.flat_map(|check| &check.targets);
         let first = targets.clone().map(|target| target.first).max();
         self.status.set_first_check(first.unwrap_or_default());
+        let failed = targets.clone().filter_map(|target| target.failed);
+        self.status
+            .set_failed_checks(failed.reduce(FailedChecks::merge));
         let unreachable = targets.filter_map(|target| target.unreachable_since);
         self.status.set_unreachable_since(unreachable.min());
     }
@@ -396,14 +408,25 @@ impl Check {
 impl CheckedTarget {
     /// Notes what a result shows apart from rise and fall. Returns whether that is new.
     fn observe(&mut self, outcome: &Outcome, started: Millis) -> bool {
-        let before = (self.first, self.unreachable_since);
+        let before = (self.first, self.unreachable_since, self.failed);
         self.first = first_results::after(self.first, outcome);
         self.unreachable_since = match outcome {
             Outcome::Failed(why) if why.is_unreachable() => before.1.or(Some(started)),
             Outcome::Failed(_) | Outcome::Passed => None,
             Outcome::NotRun(_) => before.1,
         };
-        before != (self.first, self.unreachable_since)
+        match outcome {
+            Outcome::Passed => (self.passed_at, self.failed) = (started, None),
+            Outcome::Failed(_) => {
+                self.failed = Some(FailedChecks {
+                    passed_at: self.passed_at,
+                    since: self.failed.map_or(started, |failed| failed.since),
+                    reply: self.probe.last_reply(),
+                });
+            }
+            Outcome::NotRun(_) => {}
+        }
+        before != (self.first, self.unreachable_since, self.failed)
     }
 
     /// The name of the check and its target in the log.

@@ -80,12 +80,17 @@ impl Checks {
         previous: &Previous<'_>,
     ) -> CheckedTarget {
         let PlannedTarget { target, serves } = planned;
-        let new_probe = || Arc::new(Probe::new(&check.definition, target, check.send_proxy));
+        let new_probe = || {
+            let mut probe = Probe::new(&check.definition, target, check.send_proxy);
+            probe.repeats_header = check.repeats_header;
+            Arc::new(probe)
+        };
         let known = previous.target(target);
         let (key, probe, streak) = match (previous, known) {
             (Previous::Same(old), Some(known)) => {
                 // The id covers neither the group's header nor the contents of a CA file.
                 let is_same = known.probe.send_proxy == check.send_proxy
+                    && known.probe.repeats_header == check.repeats_header
                     && old.definition == check.definition;
                 let probe = match is_same {
                     true => Arc::clone(&known.probe),
@@ -108,6 +113,8 @@ impl Checks {
             first: known.map_or(FirstCheck::Running, |known| known.first),
             addresses: known.and_then(|known| known.addresses.clone()),
             unreachable_since: known.and_then(|known| known.unreachable_since),
+            passed_at: known.map_or_else(Default::default, |known| known.passed_at),
+            failed: known.and_then(|known| known.failed),
             reason: known.map(|known| known.reason.clone()).unwrap_or_default(),
         }
     }

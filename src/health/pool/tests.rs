@@ -25,6 +25,7 @@ fn with_hanging_checks(
             key: TargetKey::numbered(number + 1),
             probe: Arc::clone(&probe),
             endpoints: vec![address.into()],
+            udp: None,
             sources: Arc::default(),
             clock,
             submitted: Stopwatch::start(clock),

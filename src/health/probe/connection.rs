@@ -2,7 +2,7 @@
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::os::fd::OwnedFd;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
@@ -18,6 +18,7 @@ use crate::net::address::{Endpoint, family};
 use crate::net::bind_source::{self, SourceAddresses};
 use crate::net::fault::{Fault, is_connected_to_itself};
 use crate::net::proxy_protocol::Addresses;
+use crate::net::sys;
 use crate::util::clock::Clock;
 
 use super::{Deadline, Failure, MAX_ANSWER_BYTES, NotRun, Outcome};
@@ -29,6 +30,7 @@ pub(super) struct Connection {
     pub protocol: Protocol,
     /// The target's address; `None` for a Unix socket.
     target: Option<SocketAddr>,
+    has_received: AtomicBool,
 }
 
 impl Connection {
@@ -58,6 +60,7 @@ impl Connection {
                 socket,
                 protocol,
                 target,
+                has_received: AtomicBool::new(false),
             }),
             Err(fault) => Err(outcome_of(fault, timeout)),
         }
@@ -96,6 +99,19 @@ impl Connection {
         {
             total += count;
         }
+    }
+
+    pub fn target(&self) -> Option<SocketAddr> {
+        self.target
+    }
+
+    pub fn has_received(&self) -> bool {
+        self.has_received.load(Ordering::Relaxed)
+    }
+
+    /// Whether a datagram has not left this host yet, as while ARP looks for the next one.
+    pub fn has_unsent(&self) -> bool {
+        sys::unsent_bytes(&self.socket).is_ok_and(|bytes| bytes > 0)
     }
 
     /// The addresses of both ends. A Unix socket has none; this host's loopback address stands for
@@ -139,7 +155,10 @@ impl Connection {
             // An answer hardly ever arrives at once, so wait first.
             wait(&self.socket, PollFlags::IN, deadline)?;
             match rustix::net::recv(&self.socket, &mut *buffer, RecvFlags::DONTWAIT) {
-                Ok((count, _)) => return Ok(count),
+                Ok((count, _)) => {
+                    self.has_received.store(true, Ordering::Relaxed);
+                    return Ok(count);
+                }
                 Err(Errno::AGAIN | Errno::INTR) => {}
                 Err(error) => return Err(error),
             }
@@ -170,6 +189,20 @@ fn to_ip(
     deadline: Deadline,
     source: Option<IpAddr>,
 ) -> Result<OwnedFd, Fault> {
+    let socket = begin_connect(address, protocol, source)?;
+    if protocol == Protocol::Tcp {
+        await_connect(&socket, deadline).map_err(|error| fault_of(error, source))?;
+    }
+    not_itself(socket, address, source.is_some())
+}
+
+/// Opens a non-blocking socket and starts its connect. (With a timeout of the socket itself, a
+/// thousand checks would end at the same of the kernel's coarse ticks.)
+pub(super) fn begin_connect(
+    address: SocketAddr,
+    protocol: Protocol,
+    source: Option<IpAddr>,
+) -> Result<OwnedFd, Fault> {
     let kind = match protocol {
         Protocol::Tcp => SocketType::STREAM,
         Protocol::Udp => SocketType::DGRAM,
@@ -181,19 +214,28 @@ fn to_ip(
         // ([`Connection::abort`]). Without this option the check works, but the server sees the
         // connection.
         let _ = sockopt::set_tcp_quickack(&socket, false);
+    } else {
+        sys::report_icmp_errors(&socket, address.is_ipv6());
     }
     if let Some(source) = source {
         bind_source::bind(&socket, source)?;
     }
-    let connected = match protocol {
-        Protocol::Tcp => connect_to_ip(&socket, address, deadline),
-        Protocol::Udp => rustix::net::connect(&socket, &address),
-    };
-    match (connected, source) {
-        (Ok(()), _) => not_itself(socket, address, source.is_some()),
-        (Err(error), Some(source)) => Err(Fault::of_connect_from(source, error)),
-        (Err(error), None) => Err(Fault::of(error)),
+    let begun = rustix::net::connect(&socket, &address);
+    if protocol == Protocol::Tcp {
+        // Lets a listener of this host use the port, even in TIME_WAIT (socket(7)). The kernel has
+        // chosen the port by now.
+        let _ = sockopt::set_socket_reuseaddr(&socket, true);
     }
+    match begun {
+        Ok(()) | Err(Errno::INPROGRESS | Errno::INTR) => Ok(socket),
+        Err(error) => Err(fault_of(error, source)),
+    }
+}
+
+fn fault_of(error: Errno, source: Option<IpAddr>) -> Fault {
+    source.map_or(Fault::of(error), |source| {
+        Fault::of_connect_from(source, error)
+    })
 }
 
 fn to_unix(path: &UnixPath, deadline: Deadline) -> Result<OwnedFd, Fault> {
@@ -220,17 +262,8 @@ fn open_socket(
     rustix::net::socket_with(family, kind, flags, None).map_err(Fault::of)
 }
 
-/// Connects a non-blocking socket. (With a timeout of the socket itself, a thousand checks would
-/// end at the same of the kernel's coarse ticks.)
-fn connect_to_ip(socket: &OwnedFd, address: SocketAddr, deadline: Deadline) -> Result<(), Errno> {
-    let begun = rustix::net::connect(socket, &address);
-    // Lets a listener of this host use the port, even in TIME_WAIT (socket(7)). The kernel has
-    // chosen the port by now.
-    let _ = sockopt::set_socket_reuseaddr(socket, true);
-    match begun {
-        Err(Errno::INPROGRESS | Errno::INTR) => {}
-        settled => return settled,
-    }
+/// Waits until a TCP connect has ended.
+pub(super) fn await_connect(socket: &OwnedFd, deadline: Deadline) -> Result<(), Errno> {
     wait(socket, PollFlags::OUT, deadline)?;
     match sockopt::socket_error(socket)? {
         // A reset during the handshake is reported as a refusal, so this one came later.

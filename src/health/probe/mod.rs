@@ -6,14 +6,17 @@ mod steps; // send and expect
 #[cfg(test)]
 mod tests;
 mod tls; // TLS below HTTP
+mod udp; // what a check and UDP sessions learn from each other
 
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::AtomicUsize;
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use rustix::io::Errno;
 
 use crate::config::{HealthCheck, Protocol, ProxyHeader, Step, TargetAddr};
+use crate::groups::{Reply, TargetState};
 use crate::net::address::Endpoint;
 use crate::net::bind_source::SourceAddresses;
 use crate::net::proxy_protocol::{self, LOCAL_V2};
@@ -23,6 +26,7 @@ use super::timing::{Deadline, Stopwatch};
 use connection::Connection;
 use http::HttpProbe;
 use steps::Exchange;
+use udp::{HostProbe, LastRuns};
 
 /// The most bytes of headers in a response.
 pub const MAX_HEADER_BYTES: usize = 64 * 1024;
@@ -36,12 +40,22 @@ pub const MAX_ANSWER_BYTES: usize = 64 * 1024;
 pub struct Probe {
     /// The PROXY protocol header that each connection starts with.
     pub send_proxy: Option<ProxyHeader>,
+    /// Over UDP, each datagram starts with it.
+    pub repeats_header: bool,
     timeout: Duration,
     /// The protocol of its connections.
     pub protocol: Protocol,
     method: Method,
     /// Counts the runs, so that they use the source addresses in turn.
     runs: AtomicUsize,
+    last: Mutex<LastRuns>,
+}
+
+/// How the check of one address ended.
+struct Finding {
+    outcome: Outcome,
+    /// [`Reply::HostGone`] only says that the check has had no sign of the host.
+    reply: Reply,
 }
 
 #[derive(Debug)]
@@ -131,6 +145,11 @@ impl Failure {
         )
     }
 
+    /// Whether an ICMP error caused it, if it is the failure of a UDP check.
+    fn is_icmp_error(&self) -> bool {
+        matches!(self, Failure::Refused | Failure::Connect(_))
+    }
+
     /// Whether the failure counts even if this process was paused during the check. A closed port
     /// is closed. Other failures may be due to the pause: servers give up on clients that stop
     /// halfway.
@@ -205,6 +224,8 @@ impl Probe {
     pub fn new(check: &HealthCheck, target: &TargetAddr, send_proxy: Option<ProxyHeader>) -> Probe {
         Probe {
             send_proxy,
+            repeats_header: false,
+            last: Mutex::default(),
             timeout: check.timeout,
             runs: AtomicUsize::new(0),
             protocol: check.protocol,
@@ -223,10 +244,32 @@ impl Probe {
 
     /// Checks the target, within the check's timeout. It tries the addresses in order and uses the
     /// first that accepts the connection, as for clients. Each address gets an equal share of the
-    /// time left.
-    pub fn run(&self, endpoints: &[Endpoint], sources: &SourceAddresses, clock: Clock) -> Outcome {
+    /// time left. `udp` is a UDP target of the group on the same host.
+    pub fn run_for(
+        &self,
+        endpoints: &[Endpoint],
+        udp: Option<&TargetState>,
+        sources: &SourceAddresses,
+        clock: Clock,
+    ) -> Outcome {
         let watch = Stopwatch::start(clock);
-        let outcome = self.try_addresses(endpoints, sources, clock);
+        let ask_host = || {
+            let address = SocketAddr::new(ip_of(endpoints.first()?)?, udp?.configured.port()?);
+            Some(HostProbe::start(address, sources, clock))
+        };
+        // If the host will probably be asked, that happens beside the check and takes no more time.
+        let asked = (self.last_reply() != Reply::Negative)
+            .then(ask_host)
+            .flatten();
+        let Finding { outcome, mut reply } = self.try_addresses(endpoints, udp, sources, clock);
+        if reply == Reply::HostGone
+            && !asked
+                .or_else(ask_host)
+                .is_some_and(HostProbe::finds_host_gone)
+        {
+            reply = Reply::Missing;
+        }
+        self.last_runs().reply = reply;
         match (outcome, watch.paused()) {
             (Outcome::Failed(why), paused) if !paused.is_zero() && !why.counts_after_pause() => {
                 Outcome::NotRun(NotRun::Paused(paused))
@@ -235,14 +278,29 @@ impl Probe {
         }
     }
 
+    #[cfg(test)]
+    pub fn run(&self, endpoints: &[Endpoint], sources: &SourceAddresses, clock: Clock) -> Outcome {
+        self.run_for(endpoints, None, sources, clock)
+    }
+
+    /// What the last run has got from the server, if it has failed.
+    pub fn last_reply(&self) -> Reply {
+        self.last_runs().reply
+    }
+
+    fn last_runs(&self) -> MutexGuard<'_, LastRuns> {
+        self.last.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     fn try_addresses(
         &self,
         endpoints: &[Endpoint],
+        udp: Option<&TargetState>,
         sources: &SourceAddresses,
         clock: Clock,
-    ) -> Outcome {
+    ) -> Finding {
         let deadline = Deadline::after(clock, self.timeout);
-        let mut failed = None;
+        let (mut failed, mut silent) = (None, Vec::new());
         let mut not_run = NotRun::NoAddress;
         for (at, endpoint) in endpoints.iter().enumerate() {
             let left = deadline.left().min(self.timeout);
@@ -251,46 +309,130 @@ impl Probe {
             if share.is_zero() {
                 break;
             }
-            match Connection::open(endpoint, self.protocol, (clock, share), sources, &self.runs) {
-                Ok(connection) => match self.check_over(connection, deadline) {
-                    // A UDP port refuses only after a datagram was sent.
-                    refused @ Outcome::Failed(Failure::Refused) => failed = Some(refused),
-                    outcome => return outcome,
-                },
-                Err(Outcome::NotRun(why)) if why.concerns_one_address() => not_run = why,
-                Err(Outcome::NotRun(why)) => return Outcome::NotRun(why),
-                Err(outcome) => failed = Some(outcome),
+            let opened =
+                Connection::open(endpoint, self.protocol, (clock, share), sources, &self.runs);
+            let (finding, is_accepted) = match (opened, &self.method) {
+                (Ok(connection), Method::Steps(steps)) if self.protocol == Protocol::Udp => {
+                    let is_same = |udp: &&TargetState| matches!(endpoint, Endpoint::Ip(it) if udp.configured.port() == Some(it.port()));
+                    self.check_udp(&connection, steps, udp.filter(is_same), (clock, share))
+                }
+                (Ok(connection), _) => {
+                    let outcome = self.check_over(connection, deadline);
+                    let is_late = outcome != Outcome::Passed && deadline.left().is_zero();
+                    let reply = if is_late {
+                        Reply::Missing
+                    } else {
+                        Reply::Negative
+                    };
+                    (Finding { outcome, reply }, true)
+                }
+                (Err(Outcome::NotRun(why)), _) if why.concerns_one_address() => {
+                    not_run = why;
+                    continue;
+                }
+                (Err(outcome @ Outcome::NotRun(_)), _) => return outcome.into(),
+                (Err(outcome), _) => (outcome.into(), false),
+            };
+            if is_accepted {
+                // A TCP client finds a silent address by itself, but a UDP session cannot.
+                if let Some(udp) = udp.filter(|_| finding.outcome == Outcome::Passed) {
+                    udp.avoid(&silent);
+                }
+                return finding;
             }
+            silent.extend(ip_of(endpoint).filter(|_| finding.reply == Reply::HostGone));
+            failed = Some(finding);
         }
         // If one address refused the connection, it does not matter that another was out of reach.
-        failed.unwrap_or(Outcome::NotRun(not_run))
+        failed.unwrap_or(Outcome::NotRun(not_run).into())
+    }
+
+    /// Also returns whether the address has accepted the check, as a server accepts a connection.
+    /// `sessions`: the group's target at the same address.
+    fn check_udp(
+        &self,
+        connection: &Connection,
+        steps: &[Step],
+        sessions: Option<&TargetState>,
+        (clock, timeout): (Clock, Duration),
+    ) -> (Finding, bool) {
+        let started = clock.now();
+        let outcome = self.run_steps(connection, steps, Deadline::after(clock, timeout));
+        let mut last = self.last_runs();
+        let finding: Finding = match outcome {
+            Outcome::Passed | Outcome::Failed(_) if connection.has_received() => {
+                let reply = Reply::Negative;
+                return (Finding { outcome, reply }, true);
+            }
+            Outcome::NotRun(_) => return (outcome.into(), true),
+            Outcome::Passed => {
+                let refused_at = sessions.and_then(|target| target.udp.refused_at());
+                last.outcome_of_silence(connection.target(), started, refused_at)
+                    .into()
+            }
+            Outcome::Failed(ref why) if why.is_icmp_error() => {
+                last.icmp_error = connection.target().map(|to| (to, clock.now(), why.clone()));
+                outcome.into()
+            }
+            Outcome::Failed(_) => Finding {
+                outcome,
+                reply: Reply::HostGone,
+            },
+        };
+        let is_accepted = finding.outcome == Outcome::Passed;
+        (finding, is_accepted)
     }
 
     /// Checks the target over a connection.
     fn check_over(&self, connection: Connection, deadline: Deadline) -> Outcome {
-        let header = self.send_proxy.map(|version| match version {
-            ProxyHeader::V1 => proxy_protocol::v1(connection.ends()),
-            ProxyHeader::V2 => LOCAL_V2.to_vec(),
-        });
-        match (&self.method, header) {
-            (Method::Connect, None) => {
+        match &self.method {
+            Method::Connect if self.send_proxy.is_none() => {
                 connection.abort();
                 Outcome::Passed
             }
-            (Method::Connect, Some(header)) => {
+            Method::Connect => {
                 // A server that expects a header would log an error without it. So few bytes always
                 // fit into a new socket's buffer.
-                let _ = connection.send(&header, deadline);
+                let _ = connection.send(&self.header(&connection), deadline);
                 Outcome::Passed
             }
-            (Method::Steps(steps), header) => {
-                let exchange = Exchange::new(&connection, deadline, self.timeout);
-                let result = exchange.run(steps, &header.unwrap_or_default());
-                result.err().unwrap_or(Outcome::Passed)
-            }
-            (Method::Http(http), header) => {
-                http.run(connection, header.unwrap_or_default(), deadline)
+            Method::Steps(steps) => self.run_steps(&connection, steps, deadline),
+            Method::Http(http) => {
+                let header = self.header(&connection);
+                http.run(connection, header, deadline)
             }
         }
+    }
+
+    fn run_steps(&self, connection: &Connection, steps: &[Step], deadline: Deadline) -> Outcome {
+        let exchange = Exchange::new(connection, deadline, self.timeout);
+        let result = exchange.run(steps, &self.header(connection), self.repeats_header);
+        result.err().unwrap_or(Outcome::Passed)
+    }
+
+    /// The PROXY protocol header, or nothing.
+    fn header(&self, connection: &Connection) -> Vec<u8> {
+        match self.send_proxy {
+            None => Vec::new(),
+            Some(ProxyHeader::V1) => proxy_protocol::v1(connection.ends()),
+            Some(ProxyHeader::V2) => LOCAL_V2.to_vec(),
+        }
+    }
+}
+
+impl From<Outcome> for Finding {
+    fn from(outcome: Outcome) -> Finding {
+        let reply = match &outcome {
+            Outcome::Failed(why) if why.is_unreachable() => Reply::HostGone,
+            _ => Reply::Negative,
+        };
+        Finding { outcome, reply }
+    }
+}
+
+fn ip_of(endpoint: &Endpoint) -> Option<IpAddr> {
+    match endpoint {
+        Endpoint::Ip(address) => Some(address.ip()),
+        Endpoint::Unix(_) => None,
     }
 }

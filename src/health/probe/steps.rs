@@ -32,10 +32,21 @@ impl<'a> Exchange<'a> {
     }
 
     /// Runs the steps. The PROXY protocol `header` comes first, in one piece with a first `send`.
+    /// With `repeats_header`, it comes before every datagram.
     ///
     /// # Errors
     /// The outcome of a check that has not passed.
-    pub fn run(mut self, steps: &[Step], header: &[u8]) -> Result<(), Outcome> {
+    pub fn run(
+        mut self,
+        steps: &[Step],
+        header: &[u8],
+        repeats_header: bool,
+    ) -> Result<(), Outcome> {
+        let repeated = if repeats_header && self.is_udp() {
+            header
+        } else {
+            &[]
+        };
         let (first, done) = match steps.first() {
             Some(Step::Send(bytes)) => (&bytes[..], 1),
             _ => (&[][..], 0),
@@ -45,7 +56,7 @@ impl<'a> Exchange<'a> {
         self.send(&[header, first].concat())?;
         for (at, step) in steps.iter().enumerate().skip(done) {
             let result = match step {
-                Step::Send(bytes) => self.send(bytes),
+                Step::Send(bytes) => self.send(&[repeated, bytes].concat()),
                 Step::Expect(pattern) => self.expect(pattern),
             };
             result.map_err(|outcome| self.at_step(at + 1, step, outcome))?;
@@ -53,16 +64,31 @@ impl<'a> Exchange<'a> {
         match self.connection.protocol {
             Protocol::Tcp => self.close(steps.last()),
             Protocol::Udp if steps.iter().any(|step| matches!(step, Step::Expect(_))) => {}
-            // Only an ICMP error can show that something is wrong.
-            Protocol::Udp => match self
-                .connection
-                .receive(&mut self.buffer, self.deadline.halfway())
-            {
-                Ok(_) | Err(Errno::TIMEDOUT) => {}
-                Err(errno) => return Err(outcome_of_errno(errno, self.timeout)),
-            },
+            Protocol::Udp => self.await_icmp_error()?,
         }
         Ok(())
+    }
+
+    /// If no answer is expected, only an ICMP error can show that something is wrong.
+    fn await_icmp_error(&mut self) -> Result<(), Outcome> {
+        for deadline in [self.deadline.halfway(), self.deadline] {
+            match self.connection.receive(&mut self.buffer, deadline) {
+                Err(Errno::TIMEDOUT) if self.connection.has_unsent() => {}
+                Ok(_) | Err(Errno::TIMEDOUT) => return Ok(()),
+                Err(errno) => return Err(self.outcome_of(errno)),
+            }
+        }
+        // ARP takes 3 s to give up.
+        Err(self.outcome_of(Errno::HOSTUNREACH))
+    }
+
+    fn outcome_of(&self, errno: Errno) -> Outcome {
+        match errno {
+            Errno::HOSTUNREACH | Errno::NETUNREACH | Errno::ACCESS if self.is_udp() => {
+                Outcome::Failed(Failure::Connect(errno))
+            }
+            _ => outcome_of_errno(errno, self.timeout),
+        }
     }
 
     fn is_udp(&self) -> bool {
@@ -74,7 +100,7 @@ impl<'a> Exchange<'a> {
             self.unmatched.clear();
         }
         let sent = self.connection.send(bytes, self.deadline);
-        sent.map_err(|errno| outcome_of_errno(errno, self.timeout))
+        sent.map_err(|errno| self.outcome_of(errno))
     }
 
     fn expect(&mut self, pattern: &Pattern) -> Result<(), Outcome> {
@@ -95,7 +121,7 @@ impl<'a> Exchange<'a> {
             is_late = self.deadline.left().is_zero();
             let room = &mut self.buffer[..MAX_ANSWER_BYTES - searched];
             let received = self.connection.receive(room, self.deadline);
-            let count = received.map_err(|errno| outcome_of_errno(errno, self.timeout))?;
+            let count = received.map_err(|errno| self.outcome_of(errno))?;
             if self.is_udp() {
                 self.unmatched.clear();
             } else if count == 0 {
@@ -109,7 +135,7 @@ impl<'a> Exchange<'a> {
     /// Adds the step to a failure, and the bytes that came instead of the expected ones.
     fn at_step(&self, number: usize, step: &Step, outcome: Outcome) -> Outcome {
         let cause = match outcome {
-            Outcome::Failed(cause) if cause != Failure::Refused => cause,
+            Outcome::Failed(cause) if !cause.is_icmp_error() => cause,
             other => return other,
         };
         let received = quoted_bytes(&self.unmatched);

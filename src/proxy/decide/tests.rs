@@ -6,7 +6,7 @@ use std::time::Duration;
 use rustix::io::Errno;
 
 use super::failover::{Addresses, Affinity, Attempt, Blame, NO_PROBE, NextAddress, Retry};
-use super::silence::{Flow, FlowStep, Probed};
+use super::silence::Probed;
 use super::stay::Open;
 use crate::config::{GroupId, OnDisabled};
 use crate::groups::Status;
@@ -252,50 +252,5 @@ fn a_server_is_silent_when_it_has_missed_two_probes() {
         };
         let (is_silent, next) = probed.judge(Millis(now));
         assert_eq!((is_silent, next.0), expected, "{probed:?} at {now}");
-    }
-}
-
-#[test]
-fn a_udp_session_leaves_a_silent_server_only_if_its_group_is_out() {
-    use FlowStep::{Confirm, Continue, FailOver};
-    let [idle, lost] = [End::UdpTimeout, End::TargetLost].map(FlowStep::End);
-    // Without an answer, with one 2 s ago, and with one 30 s ago.
-    let cases: [Case<Flow, _>; 8] = [
-        (|_| (), [Confirm, Continue, Continue]),
-        (|it| it.last_datagram.0 = 0, [idle; 3]),
-        (|it| it.is_served = false, [Confirm, Continue, lost]),
-        (|it| it.fails_checks = true, [FailOver, Continue, lost]),
-        (|it| it.refuses_others = true, [Confirm, Continue, Continue]),
-        (
-            |it| (it.fails_checks, it.refuses_others) = (true, true),
-            [FailOver, lost, lost],
-        ),
-        (
-            |it| (it.fails_checks, it.connected.0) = (true, 26_000),
-            [Confirm, Continue, lost],
-        ),
-        (
-            |it| (it.fails_checks, it.last_datagram.0) = (true, 0),
-            [FailOver, idle, idle],
-        ),
-    ];
-    let now = Millis(30_000);
-    for (change, expected) in cases {
-        for (last_answer, expected) in [None, Some(28_000), Some(0)].into_iter().zip(expected) {
-            let mut flow = Flow {
-                connected: Millis(0),
-                last_datagram: now,
-                last_answer: last_answer.map(Millis),
-                udp_timeout: ms(30_000),
-                connect_timeout: ms(5_000),
-                expiration: ms(60_000),
-                fails_checks: false,
-                is_served: true,
-                refuses_others: false,
-            };
-            change(&mut flow);
-            assert_eq!(flow.judge(now), expected, "{flow:?}");
-            assert!(flow.is_idle(now) || flow.next_look(now) > now, "{flow:?}");
-        }
     }
 }

@@ -46,6 +46,10 @@ impl ClientConnections {
         true
     }
 
+    pub fn count(&self, client: ClientIp) -> u32 {
+        self.counts_of(client).get(&client).copied().unwrap_or(0)
+    }
+
     /// Counts a connection that is open already, whatever the limit.
     pub fn count_existing(&self, client: ClientIp) {
         self.enter(client, u32::MAX);

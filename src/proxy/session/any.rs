@@ -9,7 +9,7 @@ use super::{Review, Session, State, Step, Tcp, Udp};
 use crate::groups::GroupCounters;
 use crate::proxy::End;
 use crate::proxy::worker::Context;
-use crate::stick_table::Route;
+use crate::stick_table::{ClientIp, Route};
 use crate::util::clock::Millis;
 
 pub enum AnySession {
@@ -33,10 +33,7 @@ macro_rules! either {
 /// Events.
 impl AnySession {
     pub fn target_event(&mut self, cx: &mut Context, event: &Event) -> Step {
-        match self {
-            AnySession::Tcp(connection) => connection.target_event(cx, event),
-            AnySession::Udp(session) => session.advance(cx),
-        }
+        either!(self, it => it.target_event(cx, event))
     }
 
     /// Its turn on the ready list has come.
@@ -58,6 +55,24 @@ impl AnySession {
 
     pub fn accepted(&self) -> Millis {
         either!(self, it => it.accepted)
+    }
+}
+
+/// What it has that another session may need.
+impl AnySession {
+    pub fn is_connected(&self) -> bool {
+        either!(self, it => it.target.is_some() && matches!(it.state, State::Own(_)))
+    }
+
+    /// Whether it is on this port, and counts for this client's limit.
+    pub fn counts_for(&self, client: ClientIp, port: u16) -> bool {
+        either!(self, it => it.counted_client == Some(client) && it.port == port)
+    }
+
+    /// Whether it has a slot of the group that the other one waits for.
+    pub fn has_slot_for(&self, waiter: &AnySession) -> bool {
+        let slot = either!(self, it => it.slot.as_deref());
+        slot.is_some_and(|(_, group)| waiter.awaits_slot(group))
     }
 }
 

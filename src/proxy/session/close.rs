@@ -37,8 +37,13 @@ impl<T: Transport> Session<T> {
         self.release_slot(cx);
         cx.reactor.cancel(self.id);
         self.release_assignment(cx);
-        self.count_end(cx, end);
-        self.log(end, cx.now);
+        self.report_end(cx, end, T::connected(self));
+    }
+
+    /// Counts and logs the end. `connected`: when the target was connected, if it was.
+    pub(super) fn report_end(&self, cx: &Context, end: End, connected: Option<Millis>) {
+        self.count_end(cx, end, connected.is_some());
+        self.log(end, connected, cx.now);
     }
 
     /// The session does not count in the stick table and its group any more.
@@ -58,25 +63,25 @@ impl<T: Transport> Session<T> {
         }
     }
 
-    fn count_end(&self, cx: &Context, end: End) {
+    fn count_end(&self, cx: &Context, end: End, was_connected: bool) {
         self.port_cell.closed.add(1);
         let Some(cell) = self.group_cell else {
             return cx.counters().ended(end).add(1);
         };
         cell.ended(end).add(1);
-        if T::connected(self).is_some() {
+        if was_connected {
             let took = cx.now.since(self.accepted);
             cell.session_time.note(SESSION_BOUNDS_US, took);
         }
     }
 
-    fn log(&self, end: End, now: Millis) {
+    fn log(&self, end: End, connected: Option<Millis>, now: Millis) {
         const TARGET: &str = "tcpffee::session";
         if !log::log_enabled!(target: TARGET, log::Level::Info) {
             return;
         }
         let (key, (sent, received)) = (self.key(), self.transport.bytes());
-        let connect_ms = T::connected(self).map(|at| at.since(self.accepted).as_millis());
+        let connect_ms = connected.map(|at| at.since(self.accepted).as_millis());
         log::info!(
             target: TARGET,
             "client={} key={key} port={} group={} target={} in={sent} out={received} \

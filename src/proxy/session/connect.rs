@@ -41,6 +41,7 @@ static SOURCE_FAILED: RateLimit = RateLimit::new();
 impl<T: Transport> Session<T> {
     /// Takes a slot of the group that the stick table has chosen, and connects to it.
     pub(super) fn connect(&mut self, cx: &mut Context, assignment: Assignment) -> Step {
+        T::assigned(self, cx, assignment.group);
         let before = self.assignment.replace(assignment);
         self.attempt = None;
         let cell = cx.cells.group(&cx.shared.cells, assignment.group);
@@ -136,7 +137,7 @@ impl<T: Transport> Session<T> {
             let data_follows = has_data || self.probed_for().is_some();
             let opened = match upstream.client_source(address) {
                 Ok(None) => self.open(cx, address, data_follows, upstream),
-                Ok(client) => upstream.open(address, client, data_follows),
+                Ok(client) => self.transport.open(cx, address, client, data_follows),
                 Err(fault) => Err(fault),
             };
             match opened {
@@ -175,8 +176,8 @@ impl<T: Transport> Session<T> {
 
     /// Opens a socket that connects to an address from the client's address of `bind_source`.
     fn open(
-        &self,
-        cx: &Context,
+        &mut self,
+        cx: &mut Context,
         address: SocketAddr,
         data_follows: bool,
         upstream: &Upstream<'_>,
@@ -184,7 +185,9 @@ impl<T: Transport> Session<T> {
         let client = self.client_ip().ip();
         let sources = &upstream.generation.sources;
         sources.connect_client(client, address, |source| {
-            let opened = upstream.open(address, source.map(Source::Own), data_follows);
+            let opened = self
+                .transport
+                .open(cx, address, source.map(Source::Own), data_follows);
             if let Err(Fault::Source(source, error)) = opened {
                 Self::log_unusable(cx, address, source, error);
             }
@@ -299,7 +302,8 @@ impl<T: Transport> Session<T> {
                 if !attempt.failed.is_empty() {
                     upstream.target.avoid(&attempt.failed);
                 }
-                self.claim = claim.map(Box::new);
+                // A UDP session claims its address when the server there answers.
+                self.claim = claim.filter(|_| !T::IS_UDP).map(Box::new);
                 None
             }
             Err(elsewhere) if upstream.may_connect_to(elsewhere) => {

@@ -15,7 +15,7 @@ use crate::proxy::End;
 use crate::proxy::decide::failover::{Addresses, Affinity, Attempt, Blame, NextAddress, Retry};
 use crate::proxy::upstream::Upstream;
 use crate::proxy::worker::Context;
-use crate::stick_table::Route;
+use crate::stick_table::{Assignment, Route};
 
 use super::{AfterPause, Session, Step, Transport};
 
@@ -140,6 +140,10 @@ impl<T: Transport> Session<T> {
                 }
             }
             Blame::NoPort(source) => {
+                let endpoint = &endpoint.clone();
+                if T::await_port(self, cx)? {
+                    return Ok(());
+                }
                 Self::log_no_port(cx, self.client_address.ip(), upstream, endpoint, source);
                 Err(End::NoPort)
             }
@@ -164,6 +168,10 @@ impl<T: Transport> Session<T> {
     ) {
         cx.counters().connect_failures.add(1);
         let target = &upstream.target.state;
+        // A firewall may refuse one client's address, and accept all others.
+        if T::IS_UDP && upstream.client.is_none() {
+            target.udp.note_refusal(cx.now);
+        }
         Self::report(cx, target, target.note_failed_connect(cx.now));
         if let Some(left_out) = TARGET_FAILED.admit(cx.now) {
             let why = match (endpoint, error) {
@@ -259,18 +267,38 @@ impl<T: Transport> Session<T> {
             attempt.end = end;
         }
         let failed = self.assignment.take().ok_or(end)?;
-        self.tried = [&self.tried[..], &[failed.group]].concat().into();
+        let has_to_stay = !cx.shared.sticks.is_movable(failed);
+        let moved = self.ask_for_another(cx, failed, end);
+        Ok(self.follow_move(cx, moved)? || (has_to_stay && self.pause_before_retry(cx)?))
+    }
+
+    /// Asks for another group in place of one whose server is gone, without a failed connect to show
+    /// that. If the client has to stay, the session goes on with its target.
+    pub(super) fn leave_group(&mut self, cx: &mut Context) -> Step {
+        let failed = self.assignment.take().ok_or(End::NoGroup)?;
+        let generation = self.generation_in_force(cx);
+        let group = generation.number_of(failed.group, &self.generation);
+        self.generation = generation;
+        let moved = self.ask_for_another(cx, Assignment { group, ..failed }, End::TargetLost);
+        if self.follow_move(cx, moved)? {
+            return Ok(());
+        }
+        self.route(cx)
+    }
+
+    fn ask_for_another(&mut self, cx: &Context, failed: Assignment, end: End) -> Route {
+        if self.tried.last() != Some(&failed.group) {
+            self.tried = [&self.tried[..], &[failed.group]].concat().into();
+        }
         // The table would prefer the group of which the session has a slot: the one that failed.
         let slot = self.slot.take();
-        let sticks = &cx.shared.sticks;
-        let has_to_stay = !sticks.is_movable(failed);
-        let request = self.request(cx);
+        let (sticks, request) = (&cx.shared.sticks, self.request(cx));
         let moved = match end {
             End::NotTransparent => sticks.cannot_serve(&request, failed, &self.tried),
             _ => sticks.connect_failed(&request, failed, &self.tried),
         };
         self.slot = slot;
-        Ok(self.follow_move(cx, moved)? || (has_to_stay && self.pause_before_retry(cx)?))
+        moved
     }
 
     /// Follows the table's answer to a request for another group. Returns false if the client keeps
@@ -294,6 +322,8 @@ impl<T: Transport> Session<T> {
     pub(super) fn stay_with_group(&mut self, cx: &mut Context) -> Step {
         let attempt = self.attempt.as_ref();
         match attempt.map(|attempt| attempt.end) {
+            // Only `leave_group` keeps the target.
+            _ if self.target.is_some() => self.route(cx),
             Some(End::NotTransparent) => Err(self.refuse(cx, End::NotTransparent)),
             // Another connection of the client has been given the same group meanwhile.
             Some(end) => {

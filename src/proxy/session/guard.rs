@@ -233,7 +233,12 @@ impl<T: Transport> Session<T> {
             server: T::server_state(self, cx.now),
             is_unreachable: group.and_then(Group::unreachable_since).is_some(),
         };
-        let (is_silent, next_look) = probed.judge(cx.now);
+        let judge = if T::IS_UDP {
+            Probed::judge_udp
+        } else {
+            Probed::judge
+        };
+        let (is_silent, next_look) = judge(&probed, cx.now);
         // The usual keep-alive would count the probes that are unanswered, and give up at once.
         let goes_on = group.is_some_and(Group::fails_checks) || probed.server.unanswered > 0;
         if !goes_on {
@@ -252,6 +257,21 @@ impl<T: Transport> Session<T> {
             (false, true) => self.note_silence(cx, Silence::Begins),
             (true, true) => self.note_silence(cx, Silence::Lasts),
             (true, false) => self.note_silence(cx, Silence::Ends),
+        }
+    }
+
+    /// The session counts as one that is being made again, and no longer holds its client.
+    pub(super) fn give_up_hold(&mut self, cx: &mut Context) {
+        if T::is_established(self) && !self.is_silent() {
+            self.note_silence(cx, Silence::Begins);
+        }
+        if self
+            .guard
+            .as_mut()
+            .and_then(|guard| guard.probe.take())
+            .is_some()
+        {
+            self.count_client(cx);
         }
     }
 

@@ -31,6 +31,7 @@ use crate::config::{GroupId, IdleScope};
 use crate::groups::{AddressClaim, Group, GroupCounters, Groups};
 use crate::logging::RateLimit;
 use crate::net::address::{Endpoint, Port};
+use crate::net::fault::Fault;
 use crate::net::proxy_protocol::Tlvs;
 use crate::net::sys::PeerState;
 use crate::stick_table::{Assignment, ClientIp, EntryRef, KeyRef, Position};
@@ -40,6 +41,7 @@ use super::End;
 use super::counters::{GroupCell, PortCell};
 use super::decide::failover::{Attempt, Retry};
 use super::generation::{Generation, LocalGeneration};
+use super::sockets::connector::{Source, Started};
 use super::sockets::stream::{Stream, Watch};
 use super::sockets::transparent::TransparentClient;
 use super::upstream::Upstream;
@@ -75,6 +77,23 @@ pub trait Transport: Sized {
     /// Has the event loop report the client.
     fn watch_client(&mut self, cx: &Context, id: SessionId) -> io::Result<()>;
 
+    /// Opens a socket, and starts its connect. `data_follows`: see [`connector::start`].
+    ///
+    /// [`connector::start`]: super::sockets::connector::start
+    fn open(
+        &mut self,
+        cx: &mut Context,
+        address: SocketAddr,
+        source: Option<Source>,
+        data_follows: bool,
+    ) -> Result<Started, Fault>;
+
+    /// No local port is left. Returns whether the session waits for one.
+    fn await_port(_session: &mut Session<Self>, _cx: &mut Context) -> Step<bool> {
+        Ok(false)
+    }
+    /// The stick table has chosen this group, which the session does not use yet.
+    fn assigned(_session: &mut Session<Self>, _cx: &mut Context, _group: GroupId) {}
     /// When the target was connected, if it is.
     fn connected(session: &Session<Self>) -> Option<Millis>;
     /// Whether the stick table knows that the server has accepted the session.
@@ -127,7 +146,8 @@ enum State<Stage> {
 /// What a paused session does next.
 #[derive(Clone, Copy, Debug)]
 enum AfterPause {
-    /// Connects to the next group: several have refused at once, and other sessions go first.
+    /// Connects: several groups have refused at once, and other sessions go first. Or a UDP session
+    /// has waited for a local port.
     Connect,
     /// Connects to the Unix socket again, whose backlog has been full since then.
     ConnectUnix { since: Instant },
@@ -379,11 +399,15 @@ impl<T: Transport> Session<T> {
 
     /// By the stick table's answer; `None` if the generation has no such target.
     fn upstream<'g>(&self, generation: &'g Generation) -> Option<Upstream<'g>> {
+        self.upstream_of(generation, self.assignment?.group)
+    }
+
+    fn upstream_of<'g>(&self, generation: &'g Generation, group: GroupId) -> Option<Upstream<'g>> {
         let client = TransparentClient {
             address: self.client_address,
             is_from_header: self.proxied.is_some(),
         };
-        Upstream::new(generation, self.assignment?.group, self.listened(), client)
+        Upstream::new(generation, group, self.listened(), client)
     }
 
     /// How long it has waited for slots, without the present wait.

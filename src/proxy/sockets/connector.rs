@@ -11,10 +11,7 @@ use crate::net::address::family;
 use crate::net::bind_source;
 use crate::net::fault::{Fault, is_connected_to_itself};
 
-use super::{datagrams, transparent};
-
-/// The kernel's buffer for the datagrams that a server sends to one session.
-const UDP_BUFFER_BYTES: usize = 1024 * 1024;
+use super::transparent;
 
 /// How far a connect has come.
 #[derive(Debug, PartialEq, Eq)]
@@ -44,14 +41,14 @@ pub enum Source {
 }
 
 impl Source {
-    fn ip(self) -> IpAddr {
+    pub fn ip(self) -> IpAddr {
         match self {
             Source::Own(address) => address,
             Source::Client(client) => client.ip(),
         }
     }
 
-    fn bind(self, socket: &OwnedFd) -> Result<(), Fault> {
+    pub fn bind(self, socket: &OwnedFd) -> Result<(), Fault> {
         match self {
             Source::Own(address) => bind_source::bind(socket, address),
             Source::Client(client) => transparent::bind(socket, client).map_err(Fault::Local),
@@ -87,30 +84,6 @@ pub fn start(
         Err(Fault::Target(Errno::CONNREFUSED))
     } else {
         Ok(Started::Connected(socket))
-    }
-}
-
-/// Connects a UDP socket, which sends nothing. It then receives only from the target, and reports
-/// ICMP errors.
-pub fn start_udp(target: SocketAddr, source: Option<Source>) -> Result<Started, Fault> {
-    let flags = SocketFlags::NONBLOCK | SocketFlags::CLOEXEC;
-    let socket = rustix::net::socket_with(family(target.ip()), SocketType::DGRAM, flags, None);
-    let socket = socket.map_err(Fault::of)?;
-    datagrams::prepare(&socket, UDP_BUFFER_BYTES);
-    if let Some(source) = source {
-        source.bind(&socket)?;
-    }
-    match (
-        rustix::net::connect(&socket, &target),
-        source.map(Source::ip),
-    ) {
-        (Ok(()), _) if is_connected_to_itself(&socket, target, source.is_some()) => {
-            Err(Fault::Target(Errno::CONNREFUSED))
-        }
-        (Ok(()), _) => Ok(Started::Connected(socket)),
-        (Err(Errno::AGAIN), source) => Err(Fault::NoPort(source)),
-        (Err(error), Some(source)) => Err(Fault::of_connect_from(source, error)),
-        (Err(error), None) => Err(Fault::of(error)),
     }
 }
 

@@ -17,12 +17,17 @@ pub fn outgoing_connection(address: SocketAddr) -> Option<SocketAddr> {
     find(address, lines)
 }
 
+/// The kernel's range of ports for outgoing connections, if this process may read it.
+pub fn range() -> Option<RangeInclusive<u16>> {
+    let text = std::fs::read_to_string("/proc/sys/net/ipv4/ip_local_port_range").ok()?;
+    let mut bounds = text.split_whitespace().map(str::parse::<u16>);
+    Some(bounds.next()?.ok()?..=bounds.next()?.ok()?)
+}
+
 /// The kernel's range of ports for outgoing connections, if `ports` contain all of it. With a listener
 /// on each of them no connection could go out. `ports` must be sorted.
 pub fn whole_range_in(ports: &[u16]) -> Option<RangeInclusive<u16>> {
-    let text = std::fs::read_to_string("/proc/sys/net/ipv4/ip_local_port_range").ok()?;
-    let mut bounds = text.split_whitespace().map(str::parse::<u16>);
-    let range = bounds.next()?.ok()?..=bounds.next()?.ok()?;
+    let range = range()?;
     let is_taken = |port: u16| ports.binary_search(&port).is_ok();
     range.clone().all(is_taken).then_some(range)
 }

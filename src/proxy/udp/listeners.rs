@@ -10,13 +10,14 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use mio::Interest;
+use mio::event::Event;
 use mio::unix::SourceFd;
 
 use crate::net::address::Port;
 use crate::net::sys;
 use crate::proxy::accept::LISTENERS_PER_TURN;
 use crate::proxy::session::{AnySession, Session};
-use crate::proxy::sockets::datagrams::{BATCH, Packet, Receiver};
+use crate::proxy::sockets::datagrams::{self, BATCH, Datagram, Packet, Receiver};
 use crate::proxy::sockets::udp_ports::UdpPort;
 use crate::proxy::worker::arena::{SessionId, Subject};
 use crate::proxy::worker::{Context, Ready, Sessions};
@@ -37,7 +38,7 @@ pub struct Listeners {
     /// When closing ports are checked next.
     next_look: Option<Millis>,
     /// The session and the index of each packet of one batch.
-    arrivals: Vec<(SessionId, usize)>,
+    arrivals: Vec<(SessionId, usize, Ends)>,
 }
 
 #[derive(Debug)]
@@ -47,6 +48,27 @@ struct Listener {
     is_transparent: bool,
     /// It is in the worker's ready list.
     is_ready: bool,
+    /// ICMP errors wait in the socket.
+    has_errors: bool,
+}
+
+/// The two ends of the client's side of a session, and the interface of a link-local `local`.
+#[derive(Clone, Copy, Debug)]
+struct Ends {
+    client: SocketAddr,
+    local: SocketAddr,
+    interface: u32,
+}
+
+impl Ends {
+    /// `None` for a broadcast: every worker gets a copy, and no answer can come from its address.
+    fn of(client: SocketAddr, packet: Packet<'_>, port: &UdpPort) -> Option<Ends> {
+        Some(Ends {
+            client,
+            local: SocketAddr::new(packet.local?, port.address.port()),
+            interface: packet.interface,
+        })
+    }
 }
 
 /// Receiving.
@@ -55,71 +77,89 @@ impl Listeners {
     pub fn take_turn(&mut self, sessions: &mut Sessions, cx: &mut Context, number: u32) {
         if let Some(listener) = self.open.get_mut(&number) {
             listener.is_ready = false;
-            self.event(sessions, cx, number);
+            self.turn(sessions, cx, number);
+        }
+    }
+
+    pub fn event(&mut self, sessions: &mut Sessions, cx: &mut Context, number: u32, event: &Event) {
+        if let Some(listener) = self.open.get_mut(&number) {
+            listener.has_errors |= event.is_error();
+            self.turn(sessions, cx, number);
         }
     }
 
     /// Receives one batch, and passes it on.
-    pub fn event(&mut self, sessions: &mut Sessions, cx: &mut Context, number: u32) {
+    fn turn(&mut self, sessions: &mut Sessions, cx: &mut Context, number: u32) {
         let Some(listener) = self.open.get_mut(&number) else {
             return;
         };
         let mut receiver = cx.buffers.receiver.take().unwrap_or_else(Receiver::new);
-        // The network reports no errors to a socket that is not connected.
-        let count = receiver
-            .receive(&listener.port.sockets[cx.index])
-            .unwrap_or(0);
-        if count == BATCH && !std::mem::replace(&mut listener.is_ready, true) {
+        let port = &listener.port;
+        if listener.has_errors {
+            listener.has_errors = read_errors(sessions, cx, port, &mut receiver);
+        }
+        // A call that fails has only reported an ICMP error.
+        let received = receiver.receive(&port.sockets[cx.index]);
+        let has_more = matches!(received, Ok(BATCH) | Err(_)) || listener.has_errors;
+        if has_more && !std::mem::replace(&mut listener.is_ready, true) {
             cx.reactor.push_ready(Ready::UdpListener(number));
         }
-        let port = listener.port.address.port();
-        let mut arrivals = std::mem::take(&mut self.arrivals);
-        for at in 0..count {
-            let (client, packet) = (receiver.sender(at), receiver.packet(at));
-            // Every worker gets a copy of a broadcast, and no answer can come from its address.
-            let Some(local) = packet.local.map(|ip| SocketAddr::new(ip, port)) else {
+        for at in 0..received.unwrap_or(0) {
+            let packet = receiver.packet(at);
+            let Some(ends) = Ends::of(receiver.sender(at), packet, port) else {
                 continue;
             };
-            match cx.udp_table.find((client, local)) {
-                Some(id) => arrivals.push((id, at)),
-                None => self.start_session(sessions, cx, number, client, local, packet),
+            match cx.udp_table.find((ends.client, ends.local)) {
+                Some(id) => self.arrivals.push((id, at, ends)),
+                None => Self::start_session(sessions, cx, port, ends, packet.datagrams()),
             }
         }
         // The datagrams of a session leave together, in their order.
-        arrivals.sort_unstable_by_key(|&(id, at)| (id.index, at));
-        for run in arrivals.chunk_by(|one, other| one.0 == other.0) {
-            let packets = run.iter().map(|&(_, at)| receiver.packet(at));
-            deliver(sessions, cx, run[0].0, packets.flat_map(Packet::datagrams));
+        self.arrivals
+            .sort_unstable_by_key(|&(id, at, _)| (id.index, at));
+        for run in self.arrivals.chunk_by(|one, other| one.0 == other.0) {
+            let (id, _, ends) = run[0];
+            let datagrams = run
+                .iter()
+                .flat_map(|&(_, at, _)| receiver.packet(at).datagrams());
+            match sessions.step_udp(cx, id, |it, cx| it.expect_datagrams(cx, ends.interface)) {
+                Some(()) => deliver(sessions, cx, id, datagrams),
+                None => Self::start_session(sessions, cx, port, ends, datagrams),
+            }
         }
-        arrivals.clear();
-        self.arrivals = arrivals;
+        self.arrivals.clear();
         cx.buffers.receiver = Some(receiver);
     }
 
-    fn start_session(
-        &mut self,
+    fn start_session<'d>(
         sessions: &mut Sessions,
         cx: &mut Context,
-        listener: u32,
-        address: SocketAddr,
-        local: SocketAddr,
-        packet: Packet<'_>,
+        port: &Arc<UdpPort>,
+        Ends {
+            client,
+            local,
+            interface,
+        }: Ends,
+        mut datagrams: impl Iterator<Item = Datagram<'d>> + Clone,
     ) {
+        if let Some(id) = cx.udp_table.find((client, local)) {
+            return deliver(sessions, cx, id, datagrams); // its first one was displaced in this turn
+        }
         sessions.refresh_generation(cx);
-        let port = Arc::clone(&self.open[&listener].port);
         // The answers to this proxy's own listener would go round for ever.
-        let is_loop = address == local;
-        let mut datagrams = packet.datagrams().peekable();
-        if is_loop || !Self::takes_sessions(cx, &port, local) || !make_room(sessions, cx) {
+        let is_loop = client == local;
+        if is_loop
+            || !Self::takes_sessions(cx, port, local)
+            || !make_room(sessions, cx, (client, local))
+        {
             return cx.count_dropped(datagrams.count());
         }
         let first = datagrams.next().unwrap_or_default();
         let id = sessions.next_id(cx);
-        sessions.insert(AnySession::Udp(Session::received(
-            cx, id, port, address, local,
-        )));
-        sessions.step_udp(cx, id, |session, cx| session.begin(cx, first));
-        if datagrams.peek().is_some() {
+        let session = Session::received(cx, id, Arc::clone(port), client, local);
+        sessions.insert(AnySession::Udp(session));
+        sessions.step_udp(cx, id, |session, cx| session.begin(cx, first, interface));
+        if datagrams.clone().next().is_some() {
             deliver(sessions, cx, id, datagrams);
         }
     }
@@ -143,7 +183,7 @@ fn deliver<'d>(
     sessions: &mut Sessions,
     cx: &mut Context,
     id: SessionId,
-    datagrams: impl Iterator<Item = &'d [u8]> + Clone,
+    datagrams: impl Iterator<Item = Datagram<'d>> + Clone,
 ) {
     let sent = sessions.step_udp(cx, id, |session, cx| {
         session.client_datagrams(cx, datagrams.clone())
@@ -151,6 +191,23 @@ fn deliver<'d>(
     if sent.is_none() {
         cx.count_dropped(datagrams.count());
     }
+}
+
+/// Passes one batch of ICMP errors about answers to their sessions. Returns whether there may be more.
+fn read_errors(
+    sessions: &mut Sessions,
+    cx: &mut Context,
+    port: &UdpPort,
+    receiver: &mut Receiver,
+) -> bool {
+    let count = receiver.receive_errors(&port.sockets[cx.index]);
+    for error in (0..count).filter_map(|at| receiver.icmp_error(at)) {
+        let local = SocketAddr::new(error.from.unwrap_or(port.address.ip()), port.address.port());
+        if let Some(id) = cx.udp_table.find((error.to, local)) {
+            sessions.step_udp(cx, id, Session::client_unreachable);
+        }
+    }
+    count == BATCH
 }
 
 /// Opening, changing and closing listeners.
@@ -182,6 +239,7 @@ impl Listeners {
         let fd = socket.as_raw_fd();
         let number = fd.unsigned_abs();
         let listener = self.open.entry(number).or_insert_with(|| {
+            datagrams::report_details(socket, address.is_ipv6());
             let token = Subject::UdpListener(number).token();
             let registry = cx.reactor.poll().registry();
             registry
@@ -193,6 +251,7 @@ impl Listeners {
                     .ip_transparent_v4()
                     .unwrap_or(false),
                 is_ready: false,
+                has_errors: false,
             }
         });
         let wanted = cx.generation.config.transparent_listen;

@@ -1,9 +1,16 @@
 //! What a worker has for UDP besides its sessions, which are in `session::udp`.
 
-mod coalescing; // larger batches for fast streams
 mod listeners; // in place of `accept`: a datagram that belongs to no session starts one
-mod room; // finds sessions, and limits them: a source address may be forged
+mod ranks; // which session is least likely to be needed
+mod room; // finds sessions, and makes room for new ones
 
+mod absent_clients; // keeps unplugged clients from filling a listener's buffer
+mod coalescing; // larger batches for fast streams
+mod target_sockets; // sockets towards servers, and their local ports
+
+pub use absent_clients::AbsentClients;
 pub use coalescing::Coalescing;
 pub use listeners::Listeners;
-pub use room::{Table, UdpSessions};
+pub use ranks::Rank;
+pub use room::{Table, UdpSessions, free_connection, free_ports, free_slots};
+pub use target_sockets::{LocalPort, TargetSockets};

@@ -1,21 +1,25 @@
-//! Room for UDP sessions. One datagram with a forged source starts a session, so they must not be
-//! able to take everything:
+//! Room for UDP sessions. Nothing says that one is over, and one datagram with a forged source starts
+//! one. So at a limit, a session that is unlikely to be needed gives way (`ranks`). The limits are:
 //!
-//! - A part of `max_connections` is left to TCP.
-//! - Sessions without an answer are limited, and with them their entries in the stick table.
-//! - At either limit a new session displaces the unanswered one that has been silent longest. So a
-//!   flood displaces itself, and a real client only needs its answer before it is the oldest.
+//! - `max_connections`, of which a part is left to TCP;
+//! - the local ports of this host;
+//! - the sessions without an answer, and with them their entries in the stick table;
+//! - `max_connections_per_client`, and the slots of a group.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
 
 use foldhash::quality::RandomState;
 
+use super::ranks::{Rank, Ranks};
 use crate::logging::RateLimit;
 use crate::proxy::session::{AnySession, Session};
 use crate::proxy::worker::arena::SessionId;
 use crate::proxy::worker::{Context, Sessions};
+use crate::stick_table::ClientIp;
+use crate::util::clock::Millis;
 
 /// One in so many of `max_connections` is left to TCP, if there are TCP ports.
 const TCP_SHARE: usize = 4;
@@ -23,6 +27,16 @@ const TCP_SHARE: usize = 4;
 const ENTRIES_PER_UNANSWERED: usize = 8;
 /// The least and the most that this may come to. Each takes one of about 28,000 local ports.
 const UNANSWERED: (usize, usize) = (16, 16_384);
+/// Sessions give way if fewer than one in so many local ports are free: the kernel would search long.
+const FREE_PORTS_SHARE: usize = 4;
+/// An unanswered session gives way for that only after this much silence.
+const UNANSWERED_SILENCE: Duration = Duration::from_secs(1);
+/// How long a shortage of local ports is remembered.
+const SHORTAGE_LASTS: Duration = Duration::from_secs(30);
+/// The most sessions that give way to one. Another worker may take the room, or a limit be lower now.
+const MAX_DISPLACED: usize = 4;
+/// The most sessions among which one of a certain client or group is looked for.
+const MAX_SEARCHED: usize = 1_024;
 
 static NO_ROOM: RateLimit = RateLimit::new();
 
@@ -30,7 +44,8 @@ static NO_ROOM: RateLimit = RateLimit::new();
 #[derive(Debug, Default)]
 pub struct UdpSessions {
     open: AtomicUsize,
-    unanswered: AtomicUsize,
+    /// By [`Rank`].
+    ranked: [AtomicUsize; 3],
 }
 
 impl UdpSessions {
@@ -39,7 +54,18 @@ impl UdpSessions {
     }
 
     pub fn unanswered(&self) -> usize {
-        self.unanswered.load(Ordering::Relaxed)
+        self.with_rank(Rank::Unanswered)
+    }
+
+    fn with_rank(&self, rank: Rank) -> usize {
+        self.ranked[rank as usize].load(Ordering::Relaxed)
+    }
+
+    fn recount(&self, before: Option<Rank>, after: Option<Rank>) {
+        if before != after {
+            before.map(|rank| self.ranked[rank as usize].fetch_sub(1, Ordering::Relaxed));
+            after.map(|rank| self.ranked[rank as usize].fetch_add(1, Ordering::Relaxed));
+        }
     }
 }
 
@@ -50,8 +76,11 @@ type Addresses = (SocketAddr, SocketAddr);
 #[derive(Debug, Default)]
 pub struct Table {
     by_addresses: HashMap<Addresses, SessionId, RandomState>,
-    /// Sessions whose server has not answered, by rank; the first has been silent longest.
-    unanswered: BTreeMap<u64, SessionId>,
+    ranks: Ranks,
+    /// Sessions that have found no local port in this turn.
+    without_port: usize,
+    /// With so many sessions there was no port left; and until when that counts.
+    shortage: Option<(usize, Millis)>,
 }
 
 impl Table {
@@ -64,71 +93,173 @@ impl Table {
         all.open.fetch_add(1, Ordering::Relaxed);
     }
 
-    pub fn remove(&mut self, all: &UdpSessions, addresses: Addresses) {
+    pub fn remove(&mut self, all: &UdpSessions, addresses: Addresses, id: SessionId) {
         self.by_addresses.remove(&addresses);
         all.open.fetch_sub(1, Ordering::Relaxed);
+        all.recount(self.ranks.remove(id), None);
     }
 
-    /// Makes an unanswered session the last one to be displaced.
-    pub fn rank_last(&mut self, all: &UdpSessions, id: SessionId, rank: &mut Option<u64>) {
-        let last = self
-            .unanswered
-            .last_key_value()
-            .map_or(0, |(last, _)| last + 1);
-        self.unanswered.insert(last, id);
-        if let Some(before) = rank.replace(last) {
-            self.unanswered.remove(&before);
-        } else {
-            all.unanswered.fetch_add(1, Ordering::Relaxed);
-        }
+    /// A session on this listened port is active now.
+    pub fn rank(&mut self, all: &UdpSessions, id: SessionId, rank: Rank, port: u16, now: Millis) {
+        all.recount(self.ranks.set(id, rank, port, now), Some(rank));
     }
 
-    /// A session cannot be displaced any more.
-    pub fn unrank(&mut self, all: &UdpSessions, rank: &mut Option<u64>) {
-        if let Some(rank) = rank.take() {
-            self.unanswered.remove(&rank);
-            all.unanswered.fetch_sub(1, Ordering::Relaxed);
-        }
+    /// A session has found no local port. Another one gives up its own at the end of the turn.
+    pub fn note_shortage(&mut self, all: &UdpSessions, now: Millis) {
+        self.without_port += 1;
+        self.shortage = Some((
+            all.open().saturating_sub(self.without_port),
+            now + SHORTAGE_LASTS,
+        ));
     }
 }
 
 /// Counts a new session among `max_connections`. Returns false if there is no room for it.
-pub(super) fn make_room(sessions: &mut Sessions, cx: &mut Context) -> bool {
-    let share = cx.generation.config.stick_table_max_entries / ENTRIES_PER_UNANSWERED;
-    // A worker can displace only its own sessions, so each may have one.
-    let is_crowded = !cx.udp_table.unanswered.is_empty()
-        && cx.shared.udp.unanswered() >= share.clamp(UNANSWERED.0, UNANSWERED.1);
-    if (!is_crowded && enter(cx)) || (displace(sessions, cx) && enter(cx)) {
-        return true;
-    }
+pub(super) fn make_room(
+    sessions: &mut Sessions,
+    cx: &mut Context,
+    (client, local): Addresses,
+) -> bool {
+    make_room_for_client(sessions, cx, client, local.port());
+    let why = if limit_unanswered(sessions, cx) {
+        limit_ports(sessions, cx);
+        if enter(sessions, cx) {
+            return true;
+        }
+        "their share of max_connections is in use"
+    } else {
+        "too many wait for the stick table"
+    };
     if let Some(left_out) = NO_ROOM.admit(cx.now) {
-        let why = match is_crowded {
-            true => "too many wait for the stick table",
-            false => "their share of max_connections is in use",
-        };
         log::warn!("datagrams of new UDP sessions are dropped: {why}{left_out}");
     }
     false
 }
 
-fn enter(cx: &Context) -> bool {
+/// At its limit, a client's own finished session on the same port gives way.
+fn make_room_for_client(sessions: &mut Sessions, cx: &mut Context, client: SocketAddr, port: u16) {
+    let config = &cx.generation.config;
+    let Some(max) = config.max_connections_per_client else {
+        return;
+    };
+    let client = ClientIp::new(client.ip(), config.key_ipv6_prefix);
+    if cx.shared.clients.count(client) >= max {
+        let own = search(sessions, cx, |session| session.counts_for(client, port));
+        displace(sessions, cx, own);
+    }
+}
+
+/// Returns whether there may be one more unanswered session.
+fn limit_unanswered(sessions: &mut Sessions, cx: &mut Context) -> bool {
+    let share = cx.generation.config.stick_table_max_entries / ENTRIES_PER_UNANSWERED;
+    if cx.shared.udp.unanswered() < share.clamp(UNANSWERED.0, UNANSWERED.1) {
+        return true;
+    }
+    // A worker can displace only its own sessions, so each may have one.
+    let oldest = cx.udp_table.ranks.unanswered_for(Duration::ZERO, cx.now);
+    oldest.is_none_or(|id| can_end(sessions, id) && displace(sessions, cx, oldest))
+}
+
+/// Keeps a part of the local ports free, as far as that is possible without harm.
+fn limit_ports(sessions: &mut Sessions, cx: &mut Context) {
+    let sources = cx.generation.sources.fewest_of_a_family();
+    let ports = match cx.udp_table.shortage {
+        Some((sessions, until)) if cx.now < until => sessions,
+        _ => cx.udp_sockets.ports(cx.now) * sources,
+    };
+    for _ in 0..MAX_DISPLACED {
+        if cx.shared.udp.open() < ports - ports / FREE_PORTS_SHARE {
+            return;
+        }
+        let ranks = &mut cx.udp_table.ranks;
+        let silent = ranks.unanswered_for(UNANSWERED_SILENCE, cx.now);
+        let victim = ranks.finished_or(silent.filter(|&id| can_end(sessions, id)));
+        displace(sessions, cx, victim);
+    }
+}
+
+fn enter(sessions: &mut Sessions, cx: &mut Context) -> bool {
     let max = cx.shared.connections.max();
     let for_tcp = match cx.generation.config.ports.is_empty() {
         true => 0,
         false => max / TCP_SHARE,
     };
-    cx.shared.udp.open() < max - for_tcp && cx.shared.connections.enter(cx.index)
+    let has_room = |cx: &Context, beyond: usize| {
+        cx.shared.udp.open() < max - for_tcp + beyond && cx.shared.connections.open() < max + beyond
+    };
+    for _ in 0..=MAX_DISPLACED {
+        if has_room(cx, 0) && cx.shared.connections.enter(cx.index) {
+            return true;
+        }
+        if !displace_any(sessions, cx) {
+            break;
+        }
+    }
+    // This worker has nothing to give, but another one has, and does so for its next session.
+    let others = cx.shared.udp.with_rank(Rank::Answered) > cx.udp_table.ranks.answered();
+    let may_exceed = others && has_room(cx, cx.shared.workers.len());
+    if may_exceed {
+        cx.shared.connections.count_existing();
+    }
+    may_exceed
 }
 
-/// Ends the unanswered session that has been silent longest. Not one that waits for the stick
-/// table: its proposal would go on, and a flood would make them faster than a cluster answers.
-fn displace(sessions: &mut Sessions, cx: &mut Context) -> bool {
-    let Some((_, &id)) = cx.udp_table.unanswered.first_key_value() else {
-        return false;
-    };
-    if sessions.get(id).is_none_or(AnySession::awaits_answer) {
-        return false;
+/// Ends a finished session in favour of a TCP connection. Returns false if there is none.
+pub fn free_connection(sessions: &mut Sessions, cx: &mut Context) -> bool {
+    let victim = cx.udp_table.ranks.finished();
+    displace(sessions, cx, victim)
+}
+
+/// Ends a session for each one that has found no local port.
+pub fn free_ports(sessions: &mut Sessions, cx: &mut Context) {
+    for _ in 0..std::mem::take(&mut cx.udp_table.without_port) {
+        let has_port = |id| sessions.get(id).is_some_and(AnySession::is_connected);
+        let victim = cx.udp_table.ranks.least_needed(has_port, cx.now);
+        displace(sessions, cx, victim);
     }
-    sessions.step_udp(cx, id, Session::displace);
-    true
+}
+
+/// Ends finished sessions whose slots these sessions wait for.
+pub fn free_slots(sessions: &mut Sessions, cx: &mut Context, waiting: &[SessionId]) {
+    let mut misses = 0;
+    for &id in waiting {
+        if misses == MAX_DISPLACED || cx.udp_table.ranks.answered() == 0 {
+            return;
+        }
+        if let Some(waiter) = sessions.get(id) {
+            let victim = search(sessions, cx, |session| session.has_slot_for(waiter));
+            misses += usize::from(!displace(sessions, cx, victim));
+        }
+    }
+}
+
+/// A finished session that `matches`: the middle one by age, for the reasons in `ranks`.
+fn search(
+    sessions: &Sessions,
+    cx: &Context,
+    matches: impl Fn(&AnySession) -> bool,
+) -> Option<SessionId> {
+    let latest = cx.udp_table.ranks.latest_finished().take(MAX_SEARCHED);
+    let found: Vec<_> = latest
+        .filter(|&id| sessions.get(id).is_some_and(&matches))
+        .collect();
+    found.get(found.len() / 2).copied()
+}
+
+fn displace_any(sessions: &mut Sessions, cx: &mut Context) -> bool {
+    let victim = cx
+        .udp_table
+        .ranks
+        .least_needed(|id| can_end(sessions, id), cx.now);
+    displace(sessions, cx, victim)
+}
+
+/// Not a session that waits for the stick table: its proposal would go on, and a flood would make
+/// them faster than a cluster answers.
+fn can_end(sessions: &Sessions, id: SessionId) -> bool {
+    sessions.get(id).is_some_and(|it| !it.awaits_answer())
+}
+
+fn displace(sessions: &mut Sessions, cx: &mut Context, victim: Option<SessionId>) -> bool {
+    victim.is_some_and(|id| sessions.step_udp(cx, id, Session::displace).is_none())
 }

@@ -28,6 +28,8 @@ pub struct Context {
     pub reactor: Reactor,
     pub queue: Queue,
     pub udp_table: udp::Table,
+    pub udp_sockets: udp::TargetSockets,
+    pub absent_clients: udp::AbsentClients,
     pub cells: WorkerCells,
     pub buffers: Buffers,
     /// When all sessions are reviewed next, even if nothing changes.
@@ -57,6 +59,8 @@ impl Context {
             reactor: Reactor::new(poll, now),
             queue: Queue::default(),
             udp_table: udp::Table::default(),
+            udp_sockets: udp::TargetSockets::default(),
+            absent_clients: udp::AbsentClients::default(),
             cells: WorkerCells::new(index),
             buffers: Buffers {
                 bytes: vec![0; BUFFER_BYTES].into_boxed_slice(),

@@ -119,6 +119,7 @@ impl Worker {
             self.serve_ready();
             self.listeners.tend(&mut self.sessions, &mut self.cx);
             self.udp_listeners.tend(&self.cx);
+            self.cx.udp_sockets.close_unused(self.cx.now);
             self.sessions.tend(&mut self.cx);
             if let Some(delay) = self.cx.buffers.coalescing.end_turn(waiting, self.cx.now)
                 && self.cx.reactor.ready_count() == 0
@@ -139,6 +140,7 @@ impl Worker {
         let moments = [
             self.listeners.next_moment(),
             self.udp_listeners.next_moment(),
+            self.cx.udp_sockets.next_moment(),
             self.cx.next_review,
             self.cx.queue.next_look(),
         ];
@@ -159,7 +161,7 @@ impl Worker {
             }
             Subject::Target(id) => _ = sessions.step(cx, id, |it, cx| it.target_event(cx, event)),
             Subject::Listener(index) => self.listeners.event(sessions, cx, index),
-            Subject::UdpListener(number) => self.udp_listeners.event(sessions, cx, number),
+            Subject::UdpListener(number) => self.udp_listeners.event(sessions, cx, number, event),
             Subject::Waker => {}
         }
         subject

@@ -13,6 +13,8 @@ const LOOK_FOR_ROOM: Duration = Duration::from_millis(100);
 pub struct Queue {
     /// With consecutive numbers: a time in milliseconds would not tell who came first.
     sessions: HashMap<SessionId, u64>,
+    /// Those that have joined in this turn.
+    joined: Vec<SessionId>,
     last_number: u64,
     next_look: Option<Millis>,
 }
@@ -20,6 +22,7 @@ pub struct Queue {
 impl Queue {
     pub fn join(&mut self, id: SessionId, since: Millis) {
         self.last_number += 1;
+        self.joined.push(id);
         self.sessions.insert(id, self.last_number);
         self.next_look.get_or_insert(since + LOOK_FOR_ROOM);
     }
@@ -33,6 +36,10 @@ impl Queue {
         let mut ids: Vec<SessionId> = self.sessions.keys().copied().collect();
         ids.sort_by_cached_key(|id| self.sessions[id]);
         ids
+    }
+
+    pub(super) fn take_joined(&mut self) -> Vec<SessionId> {
+        std::mem::take(&mut self.joined)
     }
 
     /// When they look for room in other groups.

@@ -13,6 +13,7 @@ use crate::groups::Status;
 use crate::proxy::End;
 use crate::proxy::generation::LocalGeneration;
 use crate::proxy::session::{AnySession, Review, Session, Step, Tcp, Udp};
+use crate::proxy::udp;
 use crate::stick_table::Route;
 use crate::util::clock::Millis;
 
@@ -133,9 +134,13 @@ impl Sessions {
         if cx.next_review.is_some_and(|at| at <= cx.now) {
             self.review(cx);
         }
+        let mut waiting = cx.queue.take_joined();
         if cx.queue.take_look(cx.now) {
             self.look_for_room(cx);
+            waiting = cx.queue.in_order();
         }
+        udp::free_slots(self, cx, &waiting);
+        udp::free_ports(self, cx);
         self.arena.recycle();
     }
 

@@ -18,10 +18,12 @@ use rustix::net::{RecvFlags, recv, sockopt};
 use super::{Session, Side, State, Step, Transport};
 use crate::groups::Groups;
 use crate::net::address::Port;
+use crate::net::fault::Fault;
 use crate::net::sys::{self, PeerState};
 use crate::proxy::End;
 use crate::proxy::decide::silence::PROBE_INTERVAL;
 use crate::proxy::generation::LocalGeneration;
+use crate::proxy::sockets::connector::{self, Source, Started};
 use crate::proxy::sockets::direction::Direction;
 use crate::proxy::sockets::listener::set_keepalive;
 use crate::proxy::sockets::stream::{Stream, Watch};
@@ -200,6 +202,16 @@ impl Transport for Tcp {
         }
         self.client
             .watch(cx.reactor.poll(), Subject::Client(id), Watch::Reading)
+    }
+
+    fn open(
+        &mut self,
+        _: &mut Context,
+        address: SocketAddr,
+        source: Option<Source>,
+        data_follows: bool,
+    ) -> Result<Started, Fault> {
+        connector::start(address, source, data_follows)
     }
 
     fn connected(session: &Session<Tcp>) -> Option<Millis> {

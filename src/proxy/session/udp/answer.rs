@@ -1,57 +1,50 @@
-//! What a server's first answer, its refusal and its silence mean for a session.
+//! What a server's answers and its refusals mean for a session.
 //!
-//! Until the first answer, the stick table counts the session as a connection that is being made.
-//! So the entry of a new client is provisional: it can move if the server refuses, it is not saved,
-//! and it goes with the client's last session. That may last for ever, since some servers never
-//! answer. Such a session has its entry confirmed again and again, which keeps it from expiring, and
-//! follows the client if it has got another group.
+//! Until the first answer, the stick table counts the session as a connection that is being made. That
+//! may last for ever, since some servers never answer. Such a session has its entry confirmed again and
+//! again, which keeps it from expiring, and follows the client if it has got another group.
 
 use std::rc::Rc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use mio::event::Event;
 use rustix::io::Errno;
-use rustix::net::{RecvFlags, recv};
 
-use super::forward::is_refusal;
-use super::{Forwarding, Udp};
-use crate::groups::Group;
+use super::{Phase, Udp};
 use crate::net::fault::Fault;
 use crate::proxy::End;
-use crate::proxy::decide::silence::{Flow, FlowStep};
-use crate::proxy::session::{Session, State, Step};
+use crate::proxy::session::{Session, State, Step, Transport};
+use crate::proxy::sockets::datagrams::{BATCH, Receiver};
 use crate::proxy::worker::Context;
 
-/// The longest `udp_timeout` while the process stops. No client says that it has finished, so every
-/// stop would take the whole timeout.
-const TIMEOUT_AT_STOP: Duration = Duration::from_secs(2);
+/// After one ICMP error, those about the datagrams that were sent with it come within this time.
+const FURTHER_ERRORS: Duration = Duration::from_millis(15);
 
+/// Answers.
 impl Session<Udp> {
-    /// Returns whether the server has answered, and the answer may go to the client.
-    pub(super) fn take_first_answer(&mut self, cx: &mut Context) -> Step<bool> {
-        let client = &mut self.transport;
-        let target = self.target.as_ref().ok_or(End::NoTarget)?;
-        match (
-            recv(&target.socket, &mut [0; 1][..], RecvFlags::PEEK),
-            client.error,
-        ) {
-            (Ok(_), _) => return self.establish(cx),
-            (Err(Errno::AGAIN), None) => {}
-            (Err(Errno::AGAIN), Some(error)) => self.target_refused(cx, error)?,
-            // An answer may have come before the error.
-            (Err(error), before) => {
-                client.error = before.or(is_refusal(error).then_some(error));
-                self.give_turn(cx);
-            }
+    /// Returns false if the stick table has to be asked first; an answer waits in the socket meanwhile.
+    /// A question that a group has got before it was disabled still gets its answer.
+    pub(super) fn may_take_answer(&mut self, cx: &mut Context) -> Step<bool> {
+        if Udp::is_established(self) {
+            return Ok(true);
         }
-        Ok(false)
+        let generation = self.generation_in_force(cx);
+        let stick = self.assignment.ok_or(End::NoGroup)?.stick;
+        if cx
+            .shared
+            .sticks
+            .still_holds(stick, &generation.groups, cx.now)
+            || !self.is_served(cx)
+        {
+            return Ok(true);
+        }
+        self.ask_again(cx).map(|()| false)
     }
 
-    /// Makes the client permanent. Returns false if the stick table has to be asked first; the answer
-    /// waits in the socket.
-    fn establish(&mut self, cx: &mut Context) -> Step<bool> {
-        if !self.confirm_entry(cx)? {
-            return Ok(false);
+    /// The server has answered. Returns whether the answer may go to the client.
+    pub(super) fn accept_answer(&mut self, cx: &mut Context) -> Step<bool> {
+        if Udp::is_established(self) || !self.is_served(cx) {
+            return Ok(true);
         }
         let generation = self.generation_in_force(cx);
         let stick = self.assignment.ok_or(End::NoGroup)?.stick;
@@ -64,102 +57,156 @@ impl Session<Udp> {
             self.stop_forwarding(cx);
             return self.reroute(cx).map(|()| false);
         }
-        self.transport.last_answer = Some(cx.now);
-        self.leave_unanswered(cx);
+        self.end_trial(cx, Phase::Established);
         self.update_guard(cx);
         Ok(true)
     }
 
-    /// Returns whether the entry of an unanswered session still holds. If not, the session is routed
-    /// again, and keeps its socket if the target stays the same.
-    fn confirm_entry(&mut self, cx: &mut Context) -> Step<bool> {
-        let generation = self.generation_in_force(cx);
-        let stick = self.assignment.ok_or(End::NoGroup)?.stick;
-        if cx.shared.sticks.prolong(stick, &generation.groups, cx.now) {
-            return Ok(true);
+    /// The server has not refused the first datagrams.
+    pub(super) fn end_trial(&mut self, cx: &Context, next: Phase) {
+        self.transport.server.phase = next;
+        self.transport.queue.forget_sent(&cx.shared.buffered);
+        self.tried = Box::default();
+        self.retry = None;
+    }
+
+    /// These answers were passed on.
+    pub(super) fn note_answers(&mut self, cx: &mut Context, count: u64) -> Step {
+        let (is_usual, server) = (!self.is_probing(), &mut self.transport.server);
+        let before = server.exchange.last_answer();
+        server.exchange.note_answers(count, is_usual, cx.now);
+        let is_complete = server
+            .responses
+            .is_some_and(|each| server.exchange.is_complete(each));
+        if before != Some(cx.now) {
+            self.share_answer(cx, is_complete);
         }
+        if is_complete && !self.transport.has_data() {
+            return Err(End::UdpAnswered);
+        }
+        self.note_activity(cx, cx.now);
+        Ok(())
+    }
+
+    /// Other sessions judge the server by it. If its host name has several addresses, the client's
+    /// next connections go to this one.
+    fn share_answer(&mut self, cx: &mut Context, is_last: bool) {
+        let generation = Rc::clone(&self.generation);
+        let Some(upstream) = self.upstream(&generation) else {
+            return;
+        };
+        upstream.target.state.udp.note_answer(cx.now);
+        upstream.group.counters.udp_answer.note(cx.now);
+        if let Some(address) = self.address().filter(|_| self.claim.is_none() && !is_last) {
+            let claimed = upstream.claim(self.client_ip().ip(), address, None);
+            self.claim = claimed.ok().flatten().map(Box::new);
+            if self.claim.is_some() {
+                self.hasten_timer(cx);
+            }
+        }
+    }
+
+    /// An unanswered session asks for its group again. It keeps its socket if the target stays the
+    /// same.
+    pub(super) fn ask_again(&mut self, cx: &mut Context) -> Step {
         self.stop_forwarding(cx);
-        self.route(cx).map(|()| false)
+        self.route(cx)
     }
 
     /// An unanswered session goes back to an earlier step.
-    fn stop_forwarding(&mut self, cx: &mut Context) {
+    pub(super) fn stop_forwarding(&mut self, cx: &mut Context) {
         self.state = State::Running;
+        self.claim = None;
         if let Some(group) = self.assigned_group() {
             group.counters.add_connections(cx.index, -1);
         }
     }
+}
 
-    /// The target takes no datagrams. Before its first answer that is a failed connect.
-    pub(super) fn target_refused(&mut self, cx: &mut Context, error: Errno) -> Step {
-        let generation = Rc::clone(&self.generation);
-        let upstream = self.upstream(&generation).ok_or(End::UdpRefused)?;
-        if self.transport.last_answer.is_some() {
-            if let Some(attempt) = &self.attempt {
-                Self::target_failed(cx, &upstream, &attempt.endpoint, error);
-            }
-            return Err(End::UdpRefused);
-        }
-        let refused = self.transport.queue.rewind();
-        self.transport.bytes_to_target = self.transport.bytes_to_target.saturating_sub(refused);
-        self.claim = None;
-        self.stop_forwarding(cx);
-        self.address_failed(cx, &upstream, Fault::Target(error))
+/// Refusals.
+impl Session<Udp> {
+    pub fn target_event(&mut self, cx: &mut Context, event: &Event) -> Step {
+        self.transport.server.has_reports |= event.is_error();
+        self.advance(cx)
     }
 
-    /// The timer of a forwarding session has fired.
-    pub(super) fn udp_timer(&mut self, cx: &mut Context) -> Step {
-        if self.flow(cx).is_idle(cx.now) {
-            self.forward(cx)?; // there may be datagrams that no event has reported yet
-        }
-        if !matches!(self.state, State::Own(Forwarding)) {
+    /// A call on the target's socket has failed.
+    pub(super) fn note_error(&mut self, cx: &mut Context, error: Errno) {
+        let server = &mut self.transport.server;
+        server.error.get_or_insert((error, cx.now));
+        server.has_reports = true;
+        self.give_turn(cx);
+    }
+
+    /// Acts on the errors of the target's socket. All answers before them have been passed on.
+    pub(super) fn handle_errors(&mut self, cx: &mut Context) -> Step {
+        let is_from_network =
+            std::mem::take(&mut self.transport.server.has_reports) && self.read_reports(cx);
+        let Some((error, since)) = self.transport.server.error else {
+            return Ok(());
+        };
+        if self.transport.queue.has_doubtful() && cx.now < since + FURTHER_ERRORS {
+            cx.reactor.arm_by(self.id, since + FURTHER_ERRORS);
             return Ok(());
         }
-        match self.flow(cx).judge(cx.now) {
-            FlowStep::Continue => {}
-            FlowStep::Confirm => {
-                // A refusal would have come by now: the server has got the first datagrams.
-                self.transport.queue.clear(&cx.shared.buffered);
-                self.tried = Box::default();
-                self.retry = None;
-                self.confirm_entry(cx)?;
+        let generation = Rc::clone(&self.generation);
+        let upstream = self.upstream(&generation).ok_or(End::UdpRefused)?;
+        let is_answered = self.transport.server.exchange.last_answer().is_some();
+        let attempt = self.attempt.as_mut().ok_or(End::UdpRefused)?;
+        if !is_answered {
+            // As a failed connect, which has begun now.
+            if self.retry.is_none() {
+                attempt.deadline = cx.now + generation.config.connect_timeout;
             }
-            FlowStep::FailOver => return self.target_refused(cx, Errno::TIMEDOUT),
-            FlowStep::End(end) => return Err(end),
+            self.transport.queue.forget_sent(&cx.shared.buffered);
+            self.stop_forwarding(cx);
+            return self.address_failed(cx, &upstream, Fault::Target(error));
         }
-        self.hasten_timer(cx);
+        Self::target_failed(cx, &upstream, &attempt.endpoint, error);
+        // The network may recover, and the server knows the session by its port.
+        let is_unreachable = matches!(error, Errno::HOSTUNREACH | Errno::NETUNREACH);
+        if !(is_from_network && is_unreachable && upstream.target.addresses().len() == 1) {
+            return Err(End::UdpRefused);
+        }
+        self.transport.server.error = None;
+        self.send_queue(cx);
         Ok(())
     }
 
-    /// Makes the timer of a forwarding session fire soon enough. Datagrams do not move it; it is armed
-    /// again instead.
-    pub fn hasten_timer(&self, cx: &mut Context) {
-        if matches!(self.state, State::Own(Forwarding)) {
-            let next = self.flow(cx).next_look(cx.now);
-            cx.reactor.arm_by(self.id, next);
+    /// Marks the datagrams that ICMP errors have quoted. Returns whether there were such errors.
+    fn read_reports(&mut self, cx: &mut Context) -> bool {
+        let has_header = self
+            .assigned_group()
+            .is_some_and(|it| it.send_proxy.is_some());
+        let header = if has_header {
+            self.header()
+        } else {
+            Vec::new()
+        };
+        let (client, Some(target)) = (&mut self.transport, &self.target) else {
+            return false;
+        };
+        let receiver = cx.buffers.receiver.get_or_insert_with(Receiver::new);
+        let count = receiver.receive_errors(&target.socket);
+        let mut has_errors = false;
+        for report in (0..count).filter_map(|at| receiver.icmp_error(at)) {
+            has_errors = true;
+            client.server.error.get_or_insert((report.error, cx.now));
+            let quoted = report
+                .quoted
+                .strip_prefix(&header[..])
+                .unwrap_or(report.quoted);
+            // A header that was a datagram of its own stands for none of the client's.
+            if !(has_header && quoted.is_empty())
+                && let Some(length) = client.queue.note_refused(quoted)
+            {
+                client.bytes_to_target = client.bytes_to_target.saturating_sub(length as u64);
+            }
         }
-    }
-
-    fn flow(&self, cx: &Context) -> Flow {
-        let (client, group) = (&self.transport, self.group_in_force(cx));
-        let of_group = self.assigned_group().and_then(|group| group.udp_timeout);
-        let mut udp_timeout = of_group.unwrap_or(self.generation.config.udp_timeout);
-        if !cx.shared.is_accepting.load(Ordering::Relaxed) {
-            udp_timeout = udp_timeout.min(TIMEOUT_AT_STOP);
+        if count == BATCH {
+            client.server.has_reports = true;
+            self.give_turn(cx);
         }
-        Flow {
-            connected: client.connected,
-            last_datagram: client.last_datagram,
-            last_answer: client.last_answer,
-            udp_timeout,
-            connect_timeout: self.generation.config.connect_timeout,
-            expiration: cx.generation.config.expiration,
-            fails_checks: group.is_some_and(Group::fails_checks),
-            is_served: group.is_some_and(|it| it.status().is_usable()),
-            refuses_others: client.last_answer.is_some_and(|answered| {
-                let upstream = self.upstream(&self.generation);
-                upstream.is_some_and(|it| it.target.state.has_failed_since(answered))
-            }),
-        }
+        has_errors
     }
 }

@@ -2,16 +2,18 @@
 
 use std::io;
 use std::net::SocketAddr;
+use std::rc::Rc;
 use std::sync::Arc;
 
 use rustix::io::Errno;
 use serde::{Deserialize, Serialize};
 
-use super::queue::FirstDatagrams;
-use super::{Datagrams, Forwarding, Udp};
+use super::{Datagrams, Forwarding, Header, Phase, Server, Udp};
 use crate::net::channel::{ByteRange, Incoming, Outgoing, invalid};
+use crate::proxy::decide::flow::Exchange;
 use crate::proxy::session::handover::{HandedClient, HandedTransport, Stage};
 use crate::proxy::session::{Session, Step};
+use crate::proxy::sockets::datagrams::{self, Datagram};
 use crate::proxy::sockets::direction::HandedDirection;
 use crate::proxy::sockets::udp_ports::{UdpPortKey, UdpPortsByKey};
 use crate::proxy::worker::Context;
@@ -23,11 +25,27 @@ pub struct HandedUdpClient {
     local: SocketAddr,
     connected: Millis,
     last_datagram: Millis,
+    /// Only of an established session.
     last_answer: Option<Millis>,
     needs_header: bool,
+    /// Only the last `unsent` are sent; the others may have been delivered.
     queue: Vec<ByteRange>,
     unsent: usize,
     error: Option<i32>,
+    #[serde(default)]
+    details: Option<Details>,
+}
+
+/// What the first version with upgrades does not hand over.
+#[derive(Debug, Serialize, Deserialize)]
+struct Details {
+    exchange: Exchange,
+    phase: Phase,
+    repeats_header: bool,
+    responses: Option<u32>,
+    interface: u32,
+    /// For each datagram of the queue.
+    traffic_classes: Vec<u8>,
 }
 
 impl HandedTransport for Udp {
@@ -35,16 +53,28 @@ impl HandedTransport for Udp {
         &'a self,
         attached: &mut Outgoing<'a>,
     ) -> (HandedClient, [HandedDirection; 2]) {
+        let (server, queue) = (&self.server, || self.queue.undelivered());
         let client = HandedUdpClient {
             port: self.port.key(),
             local: self.local,
-            connected: self.connected,
+            connected: server.exchange.connected(),
             last_datagram: self.last_datagram,
-            last_answer: self.last_answer,
-            needs_header: self.needs_header,
-            queue: self.queue.all().map(|it| attached.bytes(it)).collect(),
-            unsent: self.queue.unsent().len(),
-            error: self.error.map(Errno::raw_os_error),
+            last_answer: server
+                .exchange
+                .last_answer()
+                .filter(|_| server.phase == Phase::Established),
+            needs_header: server.header == Header::Next,
+            queue: queue().map(|it| attached.bytes(it.bytes)).collect(),
+            unsent: queue().count(),
+            error: server.error.map(|(error, _)| error.raw_os_error()),
+            details: Some(Details {
+                exchange: server.exchange,
+                phase: server.phase,
+                repeats_header: server.header == Header::Every,
+                responses: server.responses,
+                interface: self.interface,
+                traffic_classes: queue().map(|it| it.traffic_class).collect(),
+            }),
         };
         let bytes = [self.bytes_to_target, self.bytes_to_client];
         (
@@ -63,8 +93,25 @@ impl HandedTransport for Udp {
 
     fn enter(session: &mut Session<Udp>, cx: &mut Context) -> Step {
         session.register(cx);
+        let generation = Rc::clone(&session.generation);
+        let last_answer = session.transport.server.exchange.last_answer();
+        if let (Some(upstream), Some(at)) = (session.upstream(&generation), last_answer) {
+            upstream.target.state.udp.note_answer(at);
+            upstream.group.counters.udp_answer.note(at);
+        }
         session.hasten_timer(cx);
         Ok(())
+    }
+}
+
+impl Session<Udp> {
+    /// After the commit, the socket belongs to this process alone.
+    pub(super) fn finish_adoption(&mut self) {
+        if std::mem::take(&mut self.transport.server.is_adopted)
+            && let (Some(target), Some(address)) = (&self.target, self.address())
+        {
+            datagrams::report_details(&target.socket, address.is_ipv6());
+        }
     }
 }
 
@@ -76,23 +123,58 @@ impl HandedUdpClient {
         ports: &UdpPortsByKey,
         attached: &Incoming,
     ) -> io::Result<Udp> {
-        let buffered = &cx.shared.buffered;
         let port = ports
             .get(&self.port)
             .ok_or_else(|| invalid("a UDP session has no port"))?;
-        let queue = self
-            .queue
-            .iter()
-            .map(|&it| attached.bytes(it).map(Box::from));
-        Ok(Box::new(Datagrams {
-            last_datagram: self.last_datagram,
-            last_answer: self.last_answer,
-            needs_header: self.needs_header,
-            queue: FirstDatagrams::of(queue.collect::<io::Result<_>>()?, self.unsent, buffered),
-            error: self.error.map(Errno::from_raw_os_error),
+        let details = self.details.as_ref();
+        let mut client = Box::new(Datagrams {
+            interface: details.map_or(0, |it| it.interface),
+            server: self.server(cx.now),
             bytes_to_target: to_target.bytes,
             bytes_to_client: to_client.bytes,
-            ..Datagrams::new(Arc::clone(port), self.local, self.connected)
-        }))
+            ..Datagrams::new(Arc::clone(port), self.local, self.last_datagram)
+        });
+        let sent = self.queue.len().saturating_sub(self.unsent);
+        for (at, &range) in self.queue.iter().enumerate().skip(sent) {
+            let traffic_class = details.and_then(|it| it.traffic_classes.get(at).copied());
+            let datagram = Datagram {
+                bytes: attached.bytes(range)?,
+                traffic_class: traffic_class.unwrap_or(0),
+            };
+            client.queue.push_anyway(datagram, &cx.shared.buffered);
+        }
+        Ok(client)
+    }
+
+    fn server(&self, now: Millis) -> Server {
+        let mut server = Server {
+            exchange: Exchange::new(self.connected),
+            header: if self.needs_header {
+                Header::Next
+            } else {
+                Header::None
+            },
+            max_segment: u16::MAX,
+            error: self
+                .error
+                .map(|error| (Errno::from_raw_os_error(error), now)),
+            has_reports: true,
+            is_adopted: true,
+            ..Server::default()
+        };
+        if let Some(details) = &self.details {
+            (server.exchange, server.phase) = (details.exchange, details.phase);
+            server.responses = details.responses;
+            if details.repeats_header {
+                server.header = Header::Every;
+            }
+        } else if let Some(last_answer) = self.last_answer {
+            server.phase = Phase::Established;
+            server.exchange.note_answers(0, false, self.connected);
+            server.exchange.note_answers(0, false, last_answer);
+        } else {
+            server.exchange.count_sent(1);
+        }
+        server
     }
 }

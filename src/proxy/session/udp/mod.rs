@@ -3,27 +3,37 @@
 //!
 //! - `forward`, in place of a relay: datagrams flow both ways.
 //! - `answer`: there is no handshake. The server's first datagram stands for an accepted
-//!   connection, an ICMP error for a refused one, and silence for the end.
+//!   connection, and an ICMP error for a refused one.
+//! - `watch`: there is no end either, and no sign that a server is gone. `decide::flow` judges that.
 
 mod answer;
 mod forward;
 mod handover; // a session at an upgrade
-mod queue; // the first datagrams of a session
+mod queue; // datagrams that wait for a target
+mod watch;
 
 use std::io;
 use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use rustix::io::Errno;
 
-use super::{Session, State, Step, Transport};
+use super::{AfterPause, Session, State, Step, Transport};
+use crate::config::GroupId;
 use crate::groups::Groups;
 use crate::net::address::Port;
+use crate::net::fault::Fault;
 use crate::net::sys::PeerState;
 use crate::proxy::End;
+use crate::proxy::decide::flow::Exchange;
+use crate::proxy::sockets::connector::{Source, Started};
+use crate::proxy::sockets::datagrams::Datagram;
+use crate::proxy::sockets::stream::Watch;
 use crate::proxy::sockets::udp_ports::UdpPort;
+use crate::proxy::udp::{LocalPort, Rank};
 use crate::proxy::upstream::Upstream;
 use crate::proxy::worker::Context;
 use crate::proxy::worker::arena::SessionId;
@@ -31,6 +41,9 @@ use crate::stick_table::EntryRef;
 use crate::util::clock::Millis;
 
 pub use handover::HandedUdpClient;
+
+/// How often a session has another one give up its local port.
+const MAX_PORT_TRIES: u8 = 3;
 
 /// Datagrams flow. Until the server has answered, earlier states may follow again.
 #[derive(Debug)]
@@ -45,25 +58,66 @@ pub struct Datagrams {
     port: Arc<UdpPort>,
     /// The address that the client writes to.
     local: SocketAddr,
-    /// When the socket towards the target was opened.
-    connected: Millis,
+    /// The interface of that address, if it is link-local.
+    interface: u32,
     /// When a datagram last came from either side.
     last_datagram: Millis,
-    /// When one last came from the server. Before the first one, the stick table counts the session
-    /// as a connection that is being made.
-    last_answer: Option<Millis>,
-    /// The next datagram to the target begins with a PROXY protocol header (`send_proxy`).
-    needs_header: bool,
-    queue: queue::FirstDatagrams,
-    /// Its place among the sessions without an answer.
-    rank: Option<u64>,
-    /// The target's socket has reported this, and the session's next turn acts on it.
-    error: Option<Errno>,
+    /// The first and the last ICMP error about the client, since its last datagram.
+    client_errors: Option<(Millis, Millis)>,
+    queue: queue::Queue,
+    server: Server,
+    /// `None` for a socket from another process.
+    local_port: Option<LocalPort>,
+    /// How often no local port was left.
+    port_tries: u8,
     /// See [`Path::max_segment`](crate::proxy::sockets::datagrams::Path::max_segment).
-    max_segment_to_target: u16,
     max_segment_to_client: u16,
     bytes_to_target: u64,
     bytes_to_client: u64,
+}
+
+/// What belongs to the socket towards the target, and begins anew with another one.
+#[derive(Debug, Default)]
+struct Server {
+    exchange: Exchange,
+    phase: Phase,
+    header: Header,
+    /// `udp_responses`.
+    responses: Option<u32>,
+    max_segment: u16,
+    /// The socket has reported a refusal at that time, and the session's next turn acts on it.
+    error: Option<(Errno, Millis)>,
+    /// ICMP errors wait in the socket.
+    has_reports: bool,
+    /// The socket comes from a process that may not have asked for such reports.
+    is_adopted: bool,
+    /// The session may have to leave, so it is judged before its client's datagrams are sent.
+    is_watched: bool,
+    /// When it last asked for another group.
+    asked_at: Option<Millis>,
+    /// It asks for the first time, and its datagrams wait for the result.
+    holds_back: bool,
+}
+
+/// What the stick table knows of a session.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+enum Phase {
+    /// It counts as a connection that is being made. A new client can still get another group.
+    #[default]
+    Trial,
+    /// It still counts so, but its entry outlasts it: the server takes datagrams without an answer.
+    OneWay,
+    /// The server has answered.
+    Established,
+}
+
+/// Which datagrams to the target begin with a PROXY protocol header (`send_proxy`).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Header {
+    #[default]
+    None,
+    Next,
+    Every,
 }
 
 impl Datagrams {
@@ -71,14 +125,13 @@ impl Datagrams {
         Datagrams {
             port,
             local,
-            connected: now,
+            interface: 0,
             last_datagram: now,
-            last_answer: None,
-            needs_header: false,
-            queue: queue::FirstDatagrams::default(),
-            rank: None,
-            error: None,
-            max_segment_to_target: u16::MAX,
+            client_errors: None,
+            queue: queue::Queue::default(),
+            server: Server::default(),
+            local_port: None,
+            port_tries: 0,
             max_segment_to_client: u16::MAX,
             bytes_to_target: 0,
             bytes_to_client: 0,
@@ -108,38 +161,68 @@ impl Session<Udp> {
     }
 
     /// The first step, with the first datagram.
-    pub fn begin(&mut self, cx: &mut Context, first: &[u8]) -> Step {
+    pub fn begin(&mut self, cx: &mut Context, first: Datagram<'_>, interface: u32) -> Step {
         self.register(cx);
         self.port_cell.accepted.add(1);
+        self.transport.interface = interface;
         self.transport.queue.push(first, &cx.shared.buffered);
         self.admit_client(cx)?;
         if self.needs_first_message(cx) {
-            self.message_key = Self::key_of_message(cx, first);
+            self.message_key = Self::key_of_message(cx, first.bytes);
         }
         self.route(cx)
     }
 
-    /// Ends it in favour of a new session.
+    /// Ends it in favour of a new session or connection. That is routine once it has had its answer.
     pub fn displace(&mut self, cx: &mut Context) -> Step {
+        if self.rank(self.transport.last_datagram) == Rank::Answered {
+            return Err(End::UdpDisplaced);
+        }
         Err(self.refuse(cx, End::UdpDisplaced))
     }
 
     /// From now on the client's datagrams come here.
     fn register(&mut self, cx: &mut Context) {
-        let (client, all) = (&mut self.transport, &cx.shared.udp);
+        let client = &self.transport;
         client.port.sessions.fetch_add(1, Ordering::SeqCst);
+        let addresses = (self.client_address, client.local);
+        cx.udp_table.insert(&cx.shared.udp, addresses, self.id);
+        self.note_activity(cx, client.last_datagram);
+    }
+
+    /// A datagram has come from either side.
+    fn note_activity(&mut self, cx: &mut Context, at: Millis) {
+        self.transport.last_datagram = at;
         cx.udp_table
-            .insert(all, (self.client_address, client.local), self.id);
-        if client.last_answer.is_none() {
-            cx.udp_table.rank_last(all, self.id, &mut client.rank);
+            .rank(&cx.shared.udp, self.id, self.rank(at), self.port, at);
+    }
+
+    fn rank(&self, active_at: Millis) -> Rank {
+        let exchange = &self.transport.server.exchange;
+        match exchange.last_answer() {
+            None => Rank::Unanswered,
+            Some(_) if exchange.is_long_lived(active_at) => Rank::LongLived,
+            Some(_) => Rank::Answered,
         }
     }
 
-    /// The session does not wait for its first answer any more.
-    fn leave_unanswered(&mut self, cx: &mut Context) {
-        self.transport.queue.clear(&cx.shared.buffered);
-        cx.udp_table
-            .unrank(&cx.shared.udp, &mut self.transport.rank);
+    fn is_forwarding(&self) -> bool {
+        matches!(self.state, State::Own(Forwarding))
+    }
+
+    /// Leaves its socket to a later session.
+    fn pass_socket_on(&mut self, cx: &mut Context) {
+        let Server {
+            error, has_reports, ..
+        } = self.transport.server;
+        let is_usable = self.is_forwarding() && error.is_none() && !has_reports;
+        if let Some(port) = self.transport.local_port.take()
+            && let Some(target) = self
+                .target
+                .take_if(|it| is_usable && it.watched != Watch::Nothing)
+        {
+            cx.udp_sockets.keep(target.socket, port, cx.now);
+        }
     }
 }
 
@@ -148,7 +231,7 @@ impl Transport for Udp {
     const IS_UDP: bool = true;
 
     fn has_data(&self) -> bool {
-        !self.queue.is_empty()
+        self.queue.next_unsent().is_some()
     }
 
     fn has_left(&self) -> bool {
@@ -167,12 +250,40 @@ impl Transport for Udp {
         Ok(()) // its listener is watched
     }
 
+    fn open(
+        &mut self,
+        cx: &mut Context,
+        address: SocketAddr,
+        source: Option<Source>,
+        _: bool,
+    ) -> Result<Started, Fault> {
+        let in_use = cx.shared.udp.open();
+        let (socket, port) = cx.udp_sockets.connect(address, source, in_use, cx.now)?;
+        self.local_port = Some(port);
+        Ok(Started::Connected(socket))
+    }
+
+    fn await_port(session: &mut Session<Udp>, cx: &mut Context) -> Step<bool> {
+        if session.transport.port_tries == MAX_PORT_TRIES {
+            return Ok(false);
+        }
+        session.transport.port_tries += 1;
+        cx.udp_table.note_shortage(&cx.shared.udp, cx.now);
+        session.pause(cx, cx.now + Duration::from_millis(1), AfterPause::Connect)?;
+        Ok(true)
+    }
+
+    fn assigned(session: &mut Session<Udp>, cx: &mut Context, group: GroupId) {
+        session.note_new_group(cx, group);
+    }
+
     fn connected(session: &Session<Udp>) -> Option<Millis> {
-        matches!(session.state, State::Own(Forwarding)).then_some(session.transport.connected)
+        let connected = session.transport.server.exchange.connected();
+        session.is_forwarding().then_some(connected)
     }
 
     fn is_established(session: &Session<Udp>) -> bool {
-        session.transport.last_answer.is_some()
+        session.transport.server.phase == Phase::Established
     }
 
     /// It is established only when the server answers.
@@ -184,8 +295,8 @@ impl Transport for Udp {
         holds
     }
 
-    fn start(session: &mut Session<Udp>, cx: &mut Context, _: &Upstream<'_>) -> Step {
-        session.start_forwarding(cx)
+    fn start(session: &mut Session<Udp>, cx: &mut Context, upstream: &Upstream<'_>) -> Step {
+        session.start_forwarding(cx, upstream)
     }
 
     fn advance(session: &mut Session<Udp>, cx: &mut Context) -> Step {
@@ -199,19 +310,21 @@ impl Transport for Udp {
     fn set_probing(_: &mut Session<Udp>, _: bool) {} // UDP has no probes
 
     fn server_state(session: &Session<Udp>, now: Millis) -> PeerState {
+        let last_answer = session.transport.server.exchange.last_answer();
         PeerState {
-            has_unacknowledged: true,
-            unanswered: 0,
-            silent: now.since(session.transport.last_answer.unwrap_or(now)),
+            silent: now.since(last_answer.unwrap_or(now)),
+            ..PeerState::default()
         }
     }
 
-    fn release(session: &mut Session<Udp>, cx: &mut Context, _: End) {
-        let client = &session.transport;
-        cx.count_dropped(client.queue.unsent().len());
-        cx.udp_table
-            .remove(&cx.shared.udp, (session.client_address, client.local));
+    fn release(session: &mut Session<Udp>, cx: &mut Context, end: End) {
+        session.keep_entry(cx, end);
+        session.pass_socket_on(cx);
+        let client = &mut session.transport;
+        cx.count_dropped(client.queue.undelivered().count());
+        client.queue.clear(&cx.shared.buffered);
+        let addresses = (session.client_address, client.local);
+        cx.udp_table.remove(&cx.shared.udp, addresses, session.id);
         client.port.sessions.fetch_sub(1, Ordering::SeqCst);
-        session.leave_unanswered(cx);
     }
 }

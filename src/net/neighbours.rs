@@ -1,0 +1,65 @@
+//! Hosts on the local networks that do not answer ARP or neighbour discovery, from the kernel's table
+//! of neighbours (RTM_GETNEIGH, rtnetlink(7)).
+
+use std::net::IpAddr;
+
+use rustix::io::Errno;
+use rustix::net::{AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType};
+
+/// `struct nlmsghdr`, and `struct ndmsg` after it.
+const HEADER_BYTES: usize = 16;
+const NEIGHBOUR_BYTES: usize = 12;
+/// The kernel fills at most this much for one read.
+const BUFFER_BYTES: usize = 32 * 1024;
+
+/// The addresses whose link-layer address is being asked for, or was asked for in vain. Never blocks:
+/// the kernel writes its answer during each read.
+pub fn unresolved() -> Result<Vec<IpAddr>, Errno> {
+    let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
+    let socket = rustix::net::socket_with(AddressFamily::NETLINK, SocketType::RAW, flags, None)?;
+    let mut request = [0; HEADER_BYTES + NEIGHBOUR_BYTES];
+    let length = request.len() as u32;
+    request[..4].copy_from_slice(&length.to_ne_bytes());
+    request[4..6].copy_from_slice(&libc::RTM_GETNEIGH.to_ne_bytes());
+    let dump = (libc::NLM_F_REQUEST | libc::NLM_F_DUMP) as u16;
+    request[6..8].copy_from_slice(&dump.to_ne_bytes());
+    rustix::net::send(&socket, &request, SendFlags::empty())?;
+    let (mut found, mut buffer) = (Vec::new(), vec![0; BUFFER_BYTES]);
+    loop {
+        let (length, _) = rustix::net::recv(&socket, &mut buffer[..], RecvFlags::empty())?;
+        let message_length =
+            |bytes: &[u8]| Some(u32::from_ne_bytes(*bytes.first_chunk()?) as usize);
+        for message in records(&buffer[..length], message_length) {
+            if short_at(message, 4) != Some(libc::RTM_NEWNEIGH) {
+                return Ok(found); // the end of the table, or an error
+            }
+            found.extend(message.get(HEADER_BYTES..).and_then(unresolved_address));
+        }
+    }
+}
+
+fn unresolved_address(neighbour: &[u8]) -> Option<IpAddr> {
+    if short_at(neighbour, 8)? & (libc::NUD_INCOMPLETE | libc::NUD_FAILED) == 0 {
+        return None;
+    }
+    let length = |bytes: &[u8]| short_at(bytes, 0).map(usize::from);
+    let mut attributes = records(neighbour.get(NEIGHBOUR_BYTES..)?, length);
+    let address = &attributes.find(|it| short_at(it, 2) == Some(libc::NDA_DST))?[4..];
+    let v4 = <[u8; 4]>::try_from(address).map(IpAddr::from);
+    v4.or(<[u8; 16]>::try_from(address).map(IpAddr::from)).ok()
+}
+
+/// Messages and attributes begin with their length, and are aligned to four bytes.
+fn records(mut bytes: &[u8], length: fn(&[u8]) -> Option<usize>) -> impl Iterator<Item = &[u8]> {
+    std::iter::from_fn(move || {
+        let record = bytes.get(..length(bytes).filter(|&length| length >= 4)?)?;
+        bytes = bytes
+            .get(record.len().next_multiple_of(4)..)
+            .unwrap_or_default();
+        Some(record)
+    })
+}
+
+fn short_at(bytes: &[u8], at: usize) -> Option<u16> {
+    Some(u16::from_ne_bytes(*bytes.get(at..)?.first_chunk()?))
+}

@@ -1,0 +1,314 @@
+//! Watch: collects what `decide::flow` needs to judge a session, and carries out the result.
+//!
+//! A session is judged by its timer. If it may have to leave its server, it is also judged before its
+//! client's datagrams are sent, so that these reach the next server.
+
+use std::net::SocketAddr;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use super::{Phase, Udp};
+use crate::config::{GroupId, Protocol, Step as CheckStep};
+use crate::groups::{Group, Status};
+use crate::net::sys;
+use crate::proxy::End;
+use crate::proxy::decide::failover::Attempt;
+use crate::proxy::decide::flow::{Exchange, Failing, Flow, FlowStep, POLL, is_recent};
+use crate::proxy::generation::Generation;
+use crate::proxy::session::{Session, Step, Transport};
+use crate::proxy::upstream::Upstream;
+use crate::proxy::worker::Context;
+use crate::stick_table::candidates;
+
+/// The longest `udp_timeout` while the process stops. No client says that it has finished, so every
+/// stop would take the whole timeout.
+const TIMEOUT_AT_STOP: Duration = Duration::from_secs(2);
+/// Between two requests for another group.
+const ASK_GAP: Duration = Duration::from_millis(400);
+
+/// Carrying out.
+impl Session<Udp> {
+    /// The timer of a forwarding session has fired.
+    pub(super) fn udp_timer(&mut self, cx: &mut Context) -> Step {
+        let mut flow = self.flow(cx);
+        if flow.is_idle(cx.now) || self.transport.server.error.is_some() {
+            self.forward(cx)?; // there may be datagrams that no event has reported yet
+            flow = self.flow(cx);
+        }
+        if !self.is_forwarding() {
+            return Ok(());
+        }
+        if self.carry_out(cx, &flow)?
+            && let FlowStep::Confirm { keeps } = flow.judge(cx.now)
+        {
+            self.confirm_entry(cx, keeps)?;
+        }
+        Ok(())
+    }
+
+    /// Judges it between two timers. Returns whether it has stayed as it was.
+    pub(super) fn watch(&mut self, cx: &mut Context) -> Step<bool> {
+        if !self.is_forwarding() {
+            return Ok(true);
+        }
+        let flow = self.flow(cx);
+        self.carry_out(cx, &flow)
+    }
+
+    fn carry_out(&mut self, cx: &mut Context, flow: &Flow) -> Step<bool> {
+        self.transport.server.exchange = flow.exchange;
+        match flow.judge(cx.now) {
+            // A refusal decides in a moment.
+            _ if self.transport.server.error.is_some() => {}
+            FlowStep::Continue | FlowStep::Confirm { .. } => {}
+            FlowStep::FailOver => return self.fail_over(cx).map(|()| false),
+            FlowStep::Follow => return self.ask_again(cx).map(|()| false),
+            FlowStep::End(end) => return Err(end),
+        }
+        self.look_again(cx, flow);
+        Ok(true)
+    }
+
+    /// Makes the timer fire soon enough after a change. Datagrams do not move it; it is armed again
+    /// instead.
+    pub fn hasten_timer(&mut self, cx: &mut Context) {
+        if self.is_forwarding() {
+            let flow = self.flow(cx);
+            self.look_again(cx, &flow);
+        }
+    }
+
+    fn look_again(&mut self, cx: &mut Context, flow: &Flow) {
+        let has_choice = self.has_other_address(cx);
+        let is_stopping = !cx.shared.is_accepting.load(Ordering::Relaxed);
+        let server = &mut self.transport.server;
+        server.is_watched = flow.failing.is_some()
+            || flow.is_movable
+            || !flow.is_served
+            || has_choice
+            || is_stopping;
+        let mut next = flow.next_look(cx.now);
+        if is_stopping || (has_choice && self.claim.is_some()) {
+            next = next.min(cx.now + POLL);
+        }
+        cx.reactor.arm_by(self.id, next);
+    }
+
+    /// Has the stick table keep the entry of an unanswered session, or asks for its group again.
+    fn confirm_entry(&mut self, cx: &mut Context, keeps: bool) -> Step {
+        let generation = self.generation_in_force(cx);
+        let stick = self.assignment.ok_or(End::NoGroup)?.stick;
+        let (sticks, server) = (&cx.shared.sticks, &self.transport.server);
+        let keeps = keeps && server.error.is_none() && !self.awaits_arp(cx);
+        let holds = if keeps {
+            sticks.note_unanswered(stick, &generation.groups, cx.now)
+        } else {
+            sticks.prolong(stick, &generation.groups, cx.now)
+        };
+        if !holds {
+            return self.ask_again(cx);
+        }
+        if keeps {
+            self.end_trial(cx, Phase::OneWay);
+        } else {
+            cx.reactor.arm_by(self.id, cx.now + POLL);
+        }
+        Ok(())
+    }
+
+    /// Whether its first datagrams have not left this host yet. An error about them takes 3 s then.
+    fn awaits_arp(&self, cx: &Context) -> bool {
+        let server = &self.transport.server;
+        let until = server.exchange.connected() + self.generation.config.connect_timeout;
+        let has_unsent = |socket| sys::unsent_bytes(socket).is_ok_and(|bytes| bytes > 0);
+        server.phase == Phase::Trial
+            && cx.now < until
+            && self
+                .target
+                .as_ref()
+                .is_some_and(|target| has_unsent(&target.socket))
+    }
+
+    /// An unanswered session ends. Its client keeps the group, unless the server may have refused it.
+    pub(super) fn keep_entry(&mut self, cx: &Context, end: End) {
+        let server = &self.transport.server;
+        let is_kept = match server.phase {
+            Phase::Established => false,
+            Phase::OneWay => true,
+            Phase::Trial => {
+                end != End::UdpDisplaced
+                    && server.exchange.has_sent()
+                    && server.error.is_none()
+                    && self.is_forwarding()
+                    && !self.flow(cx).refuses(cx.now)
+            }
+        };
+        if let Some(assignment) = self.assignment.filter(|_| is_kept) {
+            let generation = self.generation_in_force(cx);
+            cx.shared
+                .sticks
+                .note_unanswered(assignment.stick, &generation.groups, cx.now);
+        }
+    }
+
+    /// Asks for another group. If the client has to stay, the session goes on with the same socket.
+    fn fail_over(&mut self, cx: &mut Context) -> Step {
+        self.give_up_hold(cx);
+        let server = &mut self.transport.server;
+        server.holds_back = server.asked_at.replace(cx.now).is_none();
+        server.phase = Phase::Trial;
+        self.stop_forwarding(cx);
+        self.leave_group(cx)
+    }
+
+    /// A session that was answered has got a group again. With another one it begins anew, so that the
+    /// log has a line for each server.
+    pub(super) fn note_new_group(&mut self, cx: &mut Context, group: GroupId) {
+        let exchange = self.transport.server.exchange;
+        if exchange.last_answer().is_none() || self.group() == Some(group) {
+            return;
+        }
+        self.report_end(cx, End::TargetLost, Some(exchange.connected()));
+        self.port_cell.accepted.add(1);
+        self.accepted = cx.now;
+        let client = &mut self.transport;
+        client.server.exchange = Exchange::new(cx.now);
+        (client.bytes_to_target, client.bytes_to_client) = (0, 0);
+        self.target = None;
+    }
+}
+
+/// Collecting.
+impl Session<Udp> {
+    fn flow(&mut self, cx: &Context) -> Flow {
+        let mut exchange = self.transport.server.exchange;
+        let has_choice = self.has_other_address(cx);
+        // Only an answer keeps a client at one of several addresses.
+        if has_choice && !is_recent(exchange.last_answer(), cx.now) {
+            self.claim = None;
+        }
+        let (group, upstream) = (self.group_in_force(cx), self.upstream(&self.generation));
+        let history = upstream.map(|it| &it.target.state.udp);
+        let failing = group.filter(|it| it.fails_checks()).map(|group| Failing {
+            checks: group.health.failed_checks(),
+            group_answered: group.counters.udp_answer.get(),
+            port_answers: self.port_answers(cx, group),
+            ignores_all: history.and_then(|it| it.ignores_all_since()),
+        });
+        if let Some(checks) = failing.and_then(|failing| failing.checks) {
+            exchange.note_checks(checks.passed_at);
+        }
+        let of_group = self.assigned_group().and_then(|group| group.udp_timeout);
+        let udp_timeout = of_group.unwrap_or(self.generation.config.udp_timeout);
+        let is_stopping = !cx.shared.is_accepting.load(Ordering::Relaxed);
+        let mut flow = Flow {
+            exchange,
+            last_datagram: self.transport.last_datagram,
+            is_established: Udp::is_established(self),
+            is_movable: false,
+            udp_timeout: if is_stopping {
+                udp_timeout.min(TIMEOUT_AT_STOP)
+            } else {
+                udp_timeout
+            },
+            connect_timeout: self.generation.config.connect_timeout,
+            expiration: cx.generation.config.expiration,
+            target_answered: history.and_then(|it| it.answered_at()),
+            target_refused: history.and_then(|it| it.refused_at()),
+            failing,
+            is_served: self.is_served(cx),
+            is_replaced: has_choice && self.is_replaced(cx),
+            can_leave: false,
+            holds_up_stop: is_stopping && Self::are_only_senders_left(cx),
+        };
+        let is_new = self.assignment.is_some_and(|it| it.created);
+        flow.is_movable = is_new && self.transport.server.phase == Phase::Trial;
+        if failing.is_some() || (flow.is_movable && flow.refuses(cx.now)) {
+            flow.is_movable &= self
+                .assignment
+                .is_some_and(|it| cx.shared.sticks.is_movable(it));
+            flow.can_leave = group.is_some_and(|group| self.can_leave(cx, group, flow.is_movable));
+        }
+        flow
+    }
+
+    pub(super) fn is_served(&self, cx: &Context) -> bool {
+        let group = self.group_in_force(cx);
+        group.is_some_and(|group| cx.shared.sticks.is_served(group.id, &cx.generation.groups))
+    }
+
+    /// Whether it is worth asking for another group. The client of a group that an operator drains
+    /// gets none.
+    fn can_leave(&self, cx: &Context, group: &Group, is_movable: bool) -> bool {
+        let asked_at = self.transport.server.asked_at;
+        let passed_over = [&self.tried[..], &[group.id]].concat();
+        asked_at.is_none_or(|at| at + ASK_GAP <= cx.now)
+            && (is_movable || group.intended_status() == Status::Up)
+            && !candidates(&cx.generation.groups, self.listened(), &passed_over).is_empty()
+    }
+
+    /// Its target in the configuration in force.
+    fn upstream_in<'g>(&self, generation: &'g Generation) -> Option<Upstream<'g>> {
+        let group = generation.number_of(self.assignment?.group, &self.generation);
+        self.upstream_of(generation, group)
+    }
+
+    pub(super) fn address(&self) -> Option<SocketAddr> {
+        self.attempt.as_deref().and_then(Attempt::address)
+    }
+
+    /// Whether its target has another address than the session's, now.
+    fn has_other_address(&self, cx: &Context) -> bool {
+        let upstream = self.upstream_in(&cx.generation);
+        let addresses = upstream.map_or(&[][..], |it| it.target.addresses());
+        addresses
+            .iter()
+            .any(|&address| Some(address) != self.address())
+    }
+
+    fn is_replaced(&self, cx: &Context) -> bool {
+        let upstream = self.upstream_in(&cx.generation);
+        let first = upstream.and_then(|it| it.first_attempt(self.client_ip().ip(), cx.now));
+        first.is_some_and(|first| first.address() != self.address())
+    }
+
+    /// Whether the service on its port is one that answers.
+    fn port_answers(&self, cx: &Context, own: &Group) -> bool {
+        let generation = &cx.generation;
+        let target = |group: &Group| {
+            group
+                .targets()
+                .get(&self.listened())
+                .map(|it| &it.state)
+                .cloned()
+        };
+        let has_answered =
+            |group: &Group| target(group).is_some_and(|it| it.udp.answered_at().is_some());
+        let is_expected = || {
+            let groups = &generation.config.groups;
+            let at = groups.binary_search_by_key(&own.id, |it| it.id).ok()?;
+            let (config, port) = (&groups[at], target(own)?.configured.port());
+            let is_single = generation.config.single_udp_ports.contains(&self.port);
+            let mut checks = config.healthchecks.iter().filter(|check| {
+                check.protocol == Protocol::Udp
+                    && check.port.map_or(is_single, |it| Some(it) == port)
+            });
+            Some(checks.any(|it| {
+                it.steps
+                    .iter()
+                    .any(|step| matches!(step, CheckStep::Expect(_)))
+            }))
+        };
+        self.transport.server.responses.is_some()
+            || has_answered(own)
+            || is_expected() == Some(true)
+            || generation.groups.iter().any(has_answered)
+    }
+
+    /// Whether no TCP connection is open, and no server answers any more.
+    fn are_only_senders_left(cx: &Context) -> bool {
+        let answers = |group: &Group| is_recent(group.counters.udp_answer.get(), cx.now);
+        cx.shared.connections.open() <= cx.shared.udp.open()
+            && !cx.generation.groups.iter().any(answers)
+    }
+}

@@ -1,0 +1,205 @@
+//! Receives datagrams, and the ICMP errors about those that were sent.
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV6};
+use std::os::fd::{AsRawFd, OwnedFd};
+use std::ptr::null_mut;
+
+use libc::{c_int, iovec, mmsghdr};
+use rustix::io::Errno;
+
+use super::control::{Control, control_messages, field};
+use super::{BATCH, Datagram, empty_header, result_of};
+
+/// Room for the largest packet. The odd cache lines keep the slots in different cache sets.
+const SLOT_BYTES: usize = 65_536 + 21 * 64;
+
+/// A socket address of either IP family, as the kernel writes it.
+type RawAddress = [u8; size_of::<libc::sockaddr_in6>()];
+
+/// One or several datagrams of one sender.
+#[derive(Clone, Copy, Debug)]
+pub struct Packet<'a> {
+    bytes: &'a [u8],
+    /// The size of each datagram but the last.
+    segment: usize,
+    /// The address that it was sent to, if the socket reports it and it is this host's alone: not
+    /// for a broadcast or multicast.
+    pub local: Option<IpAddr>,
+    /// The interface that a link-local `local` belongs to; otherwise 0.
+    pub interface: u32,
+    traffic_class: u8,
+}
+
+/// A datagram that this host has sent was not delivered.
+#[derive(Clone, Copy, Debug)]
+pub struct IcmpError<'a> {
+    pub error: Errno,
+    /// The datagram's destination.
+    pub to: SocketAddr,
+    /// Its source address, if the socket reports local addresses.
+    pub from: Option<IpAddr>,
+    /// Its first bytes. Linux quotes about 500, other systems may quote none.
+    pub quoted: &'a [u8],
+}
+
+impl<'a> Packet<'a> {
+    /// Its datagrams; at least one, which may be empty.
+    pub fn datagrams(self) -> impl Iterator<Item = Datagram<'a>> + Clone {
+        let empty = self.bytes.is_empty().then_some(self.bytes);
+        let all = self.bytes.chunks(self.segment.max(1)).chain(empty);
+        all.map(move |bytes| Datagram {
+            bytes,
+            traffic_class: self.traffic_class,
+        })
+    }
+}
+
+/// Buffers for [`BATCH`] packets. Only the pages that packets have reached take memory.
+pub struct Receiver {
+    bytes: Vec<u8>,
+    senders: Vec<RawAddress>,
+    controls: Vec<Control>,
+    slots: Vec<iovec>,
+    /// They point into the other fields, which never grow.
+    headers: Vec<mmsghdr>,
+    /// Headers in which the last call has changed the lengths.
+    used: usize,
+}
+
+impl Receiver {
+    pub fn new() -> Receiver {
+        let mut new = Receiver {
+            bytes: vec![0; BATCH * SLOT_BYTES],
+            senders: vec![RawAddress::default(); BATCH],
+            controls: vec![Control([0; _]); BATCH],
+            slots: Vec::new(),
+            headers: vec![empty_header(); BATCH],
+            used: BATCH,
+        };
+        new.slots.extend((0..BATCH).map(|at| iovec {
+            iov_base: new.bytes.as_mut_ptr().wrapping_add(at * SLOT_BYTES).cast(),
+            iov_len: SLOT_BYTES,
+        }));
+        for (at, header) in new.headers.iter_mut().enumerate() {
+            let header = &mut header.msg_hdr;
+            header.msg_name = new.senders.as_mut_ptr().wrapping_add(at).cast();
+            header.msg_control = new.controls.as_mut_ptr().wrapping_add(at).cast();
+            header.msg_iov = new.slots.as_mut_ptr().wrapping_add(at);
+            header.msg_iovlen = 1;
+        }
+        new
+    }
+
+    /// Returns the number of packets. With fewer than [`BATCH`], the socket is empty.
+    pub fn receive(&mut self, socket: &OwnedFd) -> Result<usize, Errno> {
+        self.receive_with(socket, 0)
+    }
+
+    /// Takes up to [`BATCH`] reports from the socket's error queue, and returns their number.
+    pub fn receive_errors(&mut self, socket: &OwnedFd) -> usize {
+        self.receive_with(socket, libc::MSG_ERRQUEUE).unwrap_or(0)
+    }
+
+    fn receive_with(&mut self, socket: &OwnedFd, flags: c_int) -> Result<usize, Errno> {
+        for header in &mut self.headers[..std::mem::take(&mut self.used)] {
+            header.msg_hdr.msg_namelen = size_of::<RawAddress>() as _;
+            header.msg_hdr.msg_controllen = size_of::<Control>() as _;
+        }
+        let (socket, headers) = (socket.as_raw_fd(), self.headers.as_mut_ptr());
+        // SAFETY: there are BATCH headers, and each points to buffers of the lengths that it states.
+        let count = unsafe { libc::recvmmsg(socket, headers, BATCH as _, flags as _, null_mut()) };
+        self.used = match result_of(count) {
+            Err(Errno::AGAIN) => 0,
+            result => result?,
+        };
+        Ok(self.used)
+    }
+
+    /// A packet of the last call.
+    pub fn packet(&self, at: usize) -> Packet<'_> {
+        let bytes = self.bytes(at);
+        let mut packet = Packet {
+            bytes,
+            segment: bytes.len(),
+            local: None,
+            interface: 0,
+            traffic_class: 0,
+        };
+        let int = |data, at| u32::from_ne_bytes(field(data, at));
+        for (kind, data) in self.control(at) {
+            match kind {
+                (libc::SOL_UDP, libc::UDP_GRO) => packet.segment = int(data, 0) as usize,
+                (libc::IPPROTO_IP, libc::IP_TOS) => packet.traffic_class = data[0],
+                (libc::IPPROTO_IPV6, libc::IPV6_TCLASS) => {
+                    packet.traffic_class = int(data, 0) as u8
+                }
+                (libc::IPPROTO_IP, libc::IP_PKTINFO) => {
+                    let [own, written] = [4, 8].map(|at| Ipv4Addr::from(field::<4>(data, at)));
+                    packet.local = (own == written).then_some(own.into());
+                }
+                (libc::IPPROTO_IPV6, libc::IPV6_PKTINFO) => {
+                    let ip = Ipv6Addr::from(field::<16>(data, 0));
+                    if ip.to_ipv4_mapped().is_none() && !ip.is_multicast() {
+                        packet.local = Some(ip.into());
+                    }
+                    if ip.is_unicast_link_local() {
+                        packet.interface = int(data, 16);
+                    }
+                }
+                _ => {}
+            }
+        }
+        packet
+    }
+
+    /// A report of the last call. `None` if it only says that a datagram was too large.
+    pub fn icmp_error(&self, at: usize) -> Option<IcmpError<'_>> {
+        let (mut error, mut from) = (None, None);
+        for (kind, data) in self.control(at) {
+            match kind {
+                // `struct sock_extended_err`: the error, then its origin.
+                (libc::IPPROTO_IP, libc::IP_RECVERR) | (libc::IPPROTO_IPV6, libc::IPV6_RECVERR)
+                    if matches!(data[4], libc::SO_EE_ORIGIN_ICMP | libc::SO_EE_ORIGIN_ICMP6) =>
+                {
+                    error = Some(Errno::from_raw_os_error(c_int::from_ne_bytes(field(
+                        data, 0,
+                    ))));
+                }
+                (libc::IPPROTO_IP, libc::IP_PKTINFO) => from = Some(field::<4>(data, 8).into()),
+                (libc::IPPROTO_IPV6, libc::IPV6_PKTINFO) => {
+                    from = Some(Ipv6Addr::from(field::<16>(data, 0)).to_canonical());
+                }
+                _ => {}
+            }
+        }
+        Some(IcmpError {
+            error: error.filter(|&error| error != Errno::MSGSIZE)?,
+            to: self.sender(at),
+            from,
+            quoted: self.bytes(at),
+        })
+    }
+
+    fn bytes(&self, at: usize) -> &[u8] {
+        &self.bytes[at * SLOT_BYTES..][..self.headers[at].msg_len as usize]
+    }
+
+    #[allow(clippy::unnecessary_cast, reason = "musl has other types")]
+    fn control(&self, at: usize) -> impl Iterator<Item = ((c_int, c_int), &[u8])> {
+        control_messages(&self.controls[at].0[..self.headers[at].msg_hdr.msg_controllen as usize])
+    }
+
+    /// The sender of a packet; an IPv4 sender has an IPv4 address on any socket.
+    pub fn sender(&self, at: usize) -> SocketAddr {
+        let raw = &self.senders[at];
+        let port = u16::from_be_bytes(field(raw, 2));
+        if c_int::from(u16::from_ne_bytes(field(raw, 0))) == libc::AF_INET {
+            return (field::<4>(raw, 4), port).into();
+        }
+        let ip = Ipv6Addr::from(field::<16>(raw, 8));
+        match ip.to_ipv4_mapped() {
+            Some(ip) => (ip, port).into(),
+            None => SocketAddrV6::new(ip, port, 0, u32::from_ne_bytes(field(raw, 24))).into(),
+        }
+    }
+}

@@ -1,0 +1,314 @@
+//! Which UDP session of a worker is least likely to be needed again.
+//!
+//! An answered query and a telephone that has registered look alike: one exchange, then silence. So
+//! the oldest of them must not simply go first. The older half is kept until `udp_timeout`, and so are
+//! those on other ports than the flood. The others take turns in the room that is left.
+
+use std::time::Duration;
+
+use crate::proxy::worker::arena::SessionId;
+use crate::util::clock::Millis;
+
+/// Sessions that are kept or long-lived give way if they are more than so many for each other one.
+const MOST_SPARED: usize = 7;
+/// A long-lived session gives way only after this much silence.
+const LONG_SILENCE: Duration = Duration::from_secs(5);
+/// Answered sessions go first, unless there are so many unanswered ones for each: then those are
+/// the flood.
+const UNANSWERED_FLOOD: usize = 4;
+/// How far the port of a flood can be ahead of all others.
+const MAX_LEAD: u8 = 32;
+const NONE: u32 = u32::MAX;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Rank {
+    /// A question that waits, a one-way stream, or a forged datagram.
+    Unanswered,
+    /// One exchange, which may be over.
+    Answered,
+    /// Answered, and used again later.
+    LongLived,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum List {
+    Unanswered,
+    Recent,
+    /// Answered sessions that were spared.
+    Kept,
+    LongLived,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Link {
+    id: SessionId,
+    list: List,
+    port: u16,
+    active_at: Millis,
+    previous: u32,
+    next: u32,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Ends {
+    first: u32,
+    last: u32,
+    length: usize,
+}
+
+/// All sessions, in lists whose first one has been silent longest. Every change takes constant time.
+#[derive(Debug)]
+pub struct Ranks {
+    /// By the index of each session.
+    links: Vec<Option<Link>>,
+    lists: [Ends; 4],
+    /// The port that most new sessions come to, and by how many it leads (Boyer-Moore majority vote).
+    flood: (u16, u8),
+}
+
+impl Default for Ranks {
+    fn default() -> Ranks {
+        let empty = Ends {
+            first: NONE,
+            last: NONE,
+            length: 0,
+        };
+        Ranks {
+            links: Vec::new(),
+            lists: [empty; 4],
+            flood: (0, 0),
+        }
+    }
+}
+
+/// Changes.
+impl Ranks {
+    /// A session on this listened port is active now. Returns its rank before.
+    pub fn set(&mut self, id: SessionId, rank: Rank, port: u16, now: Millis) -> Option<Rank> {
+        let before = self.remove(id);
+        if before.is_none() {
+            self.flood = match self.flood {
+                (flood, lead) if flood == port || lead == 0 => (port, (lead + 1).min(MAX_LEAD)),
+                (flood, lead) => (flood, lead - 1),
+            };
+        }
+        let list = match rank {
+            Rank::Unanswered => List::Unanswered,
+            Rank::Answered => List::Recent,
+            Rank::LongLived => List::LongLived,
+        };
+        self.push(Link {
+            id,
+            list,
+            port,
+            active_at: now,
+            previous: NONE,
+            next: NONE,
+        });
+        before
+    }
+
+    /// Returns the rank that it had.
+    pub fn remove(&mut self, id: SessionId) -> Option<Rank> {
+        let Link {
+            list,
+            previous,
+            next,
+            ..
+        } = self.links.get_mut(id.index as usize)?.take()?;
+        let ends = &mut self.lists[list as usize];
+        ends.length -= 1;
+        match self.links.get_mut(previous as usize) {
+            Some(Some(link)) => link.next = next,
+            _ => ends.first = next,
+        }
+        match self.links.get_mut(next as usize) {
+            Some(Some(link)) => link.previous = previous,
+            _ => ends.last = previous,
+        }
+        Some(match list {
+            List::Unanswered => Rank::Unanswered,
+            List::Recent | List::Kept => Rank::Answered,
+            List::LongLived => Rank::LongLived,
+        })
+    }
+
+    fn push(&mut self, link: Link) {
+        let (index, ends) = (link.id.index, &mut self.lists[link.list as usize]);
+        let previous = std::mem::replace(&mut ends.last, index);
+        ends.length += 1;
+        match self.links.get_mut(previous as usize) {
+            Some(Some(link)) => link.next = index,
+            _ => ends.first = index,
+        }
+        if self.links.len() <= index as usize {
+            self.links.resize(index as usize + 1, None);
+        }
+        self.links[index as usize] = Some(Link {
+            previous,
+            next: NONE,
+            ..link
+        });
+    }
+}
+
+/// Which session gives way.
+impl Ranks {
+    /// Of all sessions. `can_end` says whether an unanswered one may be ended now.
+    pub fn least_needed(
+        &mut self,
+        can_end: impl Fn(SessionId) -> bool,
+        now: Millis,
+    ) -> Option<SessionId> {
+        let others = self.answered() + self.length(List::Unanswered);
+        let quiet = self.silent_for(List::LongLived, LONG_SILENCE, now);
+        let quiet = quiet.filter(|_| self.length(List::LongLived) > MOST_SPARED * others);
+        let waiting = self
+            .unanswered_for(Duration::ZERO, now)
+            .filter(|&id| can_end(id));
+        quiet.or_else(|| self.finished_or(waiting))
+    }
+
+    /// One that has had one exchange, or this unanswered one.
+    pub fn finished_or(&mut self, waiting: Option<SessionId>) -> Option<SessionId> {
+        let is_flood = self.length(List::Unanswered) > UNANSWERED_FLOOD * self.answered();
+        let flood = waiting.filter(|_| is_flood);
+        flood.or_else(|| self.finished()).or(waiting)
+    }
+
+    /// The unanswered one that has been silent longest, if it has been for that long.
+    pub fn unanswered_for(&self, silence: Duration, now: Millis) -> Option<SessionId> {
+        self.silent_for(List::Unanswered, silence, now)
+    }
+
+    /// Of those that have had one exchange.
+    pub fn finished(&mut self) -> Option<SessionId> {
+        loop {
+            let (kept, recent) = (self.length(List::Kept), self.length(List::Recent));
+            if kept > MOST_SPARED * recent {
+                return self
+                    .link(self.lists[List::Kept as usize].last)
+                    .map(|it| it.id);
+            }
+            let oldest = self.link(self.lists[List::Recent as usize].first)?;
+            let share = if oldest.port == self.flood.0 {
+                1
+            } else {
+                MOST_SPARED
+            };
+            if kept >= share * (recent - 1) {
+                return Some(oldest.id);
+            }
+            self.remove(oldest.id);
+            self.push(Link {
+                list: List::Kept,
+                ..oldest
+            });
+        }
+    }
+
+    /// Those that have had one exchange, the latest first.
+    pub fn latest_finished(&self) -> impl Iterator<Item = SessionId> {
+        let backwards = |list: List| {
+            let last = self.link(self.lists[list as usize].last);
+            std::iter::successors(last, |link| self.link(link.previous))
+        };
+        backwards(List::Recent)
+            .chain(backwards(List::Kept))
+            .map(|link| link.id)
+    }
+
+    pub fn answered(&self) -> usize {
+        self.length(List::Recent) + self.length(List::Kept)
+    }
+
+    fn silent_for(&self, list: List, silence: Duration, now: Millis) -> Option<SessionId> {
+        let oldest = self.link(self.lists[list as usize].first)?;
+        (oldest.active_at + silence <= now).then_some(oldest.id)
+    }
+
+    fn length(&self, list: List) -> usize {
+        self.lists[list as usize].length
+    }
+
+    fn link(&self, index: u32) -> Option<Link> {
+        *self.links.get(index as usize)?
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use Rank::{Answered, LongLived, Unanswered};
+
+    const LIMIT: u32 = 100;
+    const DNS: u16 = 53;
+    const SIP: u16 = 5060;
+
+    /// Sessions come one per millisecond, and displace others at the limit. Returns whether each is
+    /// left.
+    fn survivors(arrivals: &[(usize, Rank, u16)]) -> Vec<Vec<bool>> {
+        let (mut ranks, mut count) = (Ranks::default(), 0);
+        let id = |index| SessionId { index, occupant: 0 };
+        let mut ids = Vec::new();
+        for &(sessions, rank, port) in arrivals {
+            ids.push(count..count + sessions as u32);
+            for _ in 0..sessions {
+                let now = Millis(count.into());
+                if count >= LIMIT {
+                    let victim = ranks.least_needed(|_| true, now).expect("one gives way");
+                    assert!(ranks.remove(victim).is_some());
+                }
+                assert_eq!(ranks.set(id(count), Unanswered, port, now), None);
+                assert_eq!(ranks.set(id(count), rank, port, now), Some(Unanswered));
+                count += 1;
+            }
+        }
+        let is_left = |index| ranks.link(index).is_some();
+        ids.into_iter()
+            .map(|ids| ids.map(is_left).collect())
+            .collect()
+    }
+
+    #[test]
+    fn quiet_sessions_outlive_a_flood() {
+        for flood in [(9_000, Answered, DNS), (9_000, Unanswered, DNS)] {
+            for quiet in [
+                (80, LongLived, DNS),
+                (19, Answered, DNS),
+                (19, Answered, SIP),
+            ] {
+                let left = survivors(&[quiet, flood]);
+                assert!(left[0].iter().all(|&it| it), "{quiet:?} in {flood:?}");
+            }
+        }
+        let flood = (1_000, Answered, DNS);
+        let left = survivors(&[flood, (10, Answered, SIP), flood]);
+        assert_eq!(left[1], [true; 10], "they came during the flood");
+    }
+
+    #[test]
+    fn the_latest_sessions_of_a_flood_have_time_for_further_answers() {
+        for rank in [Answered, Unanswered] {
+            let left = survivors(&[(1_000, rank, DNS), (45, rank, DNS)]);
+            assert_eq!(left[1], [true; 45], "{rank:?}");
+        }
+    }
+
+    #[test]
+    fn questions_that_wait_outlive_answered_ones() {
+        let left = survivors(&[(200, Answered, DNS), (70, Unanswered, DNS)]);
+        assert_eq!(left[1], [true; 70]);
+    }
+
+    #[test]
+    fn a_long_lived_session_gives_way_last_and_only_if_it_is_quiet() {
+        let mut ranks = Ranks::default();
+        let ids = [0, 1].map(|index| SessionId { index, occupant: 0 });
+        for (id, at) in [(ids[0], 0), (ids[1], 10), (ids[0], 20)] {
+            ranks.set(id, LongLived, SIP, Millis(at));
+        }
+        assert_eq!(ranks.least_needed(|_| true, Millis(5_009)), None);
+        assert_eq!(ranks.least_needed(|_| true, Millis(5_010)), Some(ids[1]));
+    }
+}
