@@ -334,8 +334,10 @@ impl Scheduler {
             }
             change.report(&self.on_change);
         }
+        let is_urgent = writer.checks().awaits_verdict_without_clients(key);
         drop(writer);
         match outcome {
+            Outcome::Failed(_) if is_urgent => self.timetable.hurry(key, Instant::now()),
             Outcome::NotRun(NotRun::Paused(_)) => self.timetable.hurry(key, Instant::now()),
             Outcome::NotRun(NotRun::OwnListener) => {
                 if let Some(left_out) = OWN_LISTENER.admit(self.clock.now()) {

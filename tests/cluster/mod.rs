@@ -36,4 +36,5 @@ mod reloads;
 mod secrets;
 mod slow_start;
 mod udp;
+mod udp_failover;
 mod upgrades;

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use crate::support::cluster::{ClusterConfig, TestCluster, api, network};
 use crate::support::eventually;
 use crate::support::udp::{ONE_WAY, UdpClient, UdpServer, WHO};
+use crate::support::wait::eventually_some;
 
 const ALL: [usize; 3] = [1, 2, 3];
 const PORTS: [u16; 2] = [500, 4500];
@@ -66,7 +67,7 @@ fn first_datagrams_at_all_nodes_reach_one_server_and_sessions_outlive_the_leader
 
 #[test]
 #[ignore = "takes long, needs root"]
-fn one_way_clients_keep_one_server_beyond_expiration_and_leave_no_entry() {
+fn one_way_clients_keep_one_server_beyond_expiration_and_then_expire() {
     let config = config().set("expiration", 3).set("udp_timeout", 2);
     let cluster = TestCluster::started_with(config, 3);
     let servers = servers(&cluster);
@@ -158,4 +159,28 @@ fn a_check_with_steps_on_a_mapped_range_keeps_its_verdict_through_upgrades() {
     let _good = serve(&cluster, "good");
     cluster.wait_status(&ALL, 0, "Up");
     assert_eq!(client(&cluster, 0, 2).ask(), "good");
+}
+
+#[test]
+#[ignore = "takes long, needs root"]
+fn senders_keep_their_collector_after_a_pause_on_another_node_and_after_a_crash_of_all() {
+    let config = config().set("expiration", 600).set("udp_timeout", 0.5);
+    let mut cluster = TestCluster::started_with(config, 3);
+    let servers = servers(&cluster);
+    let export = |cluster: &TestCluster, round: u8| {
+        let mut collectors = [0; 8];
+        for key in (0..8).map(|key| (key + round) % 8) {
+            let datagram = [ONE_WAY, &[key, round]].concat();
+            client(cluster, key.into(), usize::from(round) + 1).send(&datagram);
+            let collector = || servers.iter().position(|it| it.count(&datagram) == 1);
+            collectors[usize::from(key)] = eventually_some("it arrives", collector);
+        }
+        cluster.sleep(Duration::from_secs(2));
+        collectors
+    };
+    let first = export(&cluster, 0);
+    assert_eq!(export(&cluster, 1), first);
+    cluster.kill(&ALL);
+    cluster.start(&ALL);
+    assert_eq!(export(&cluster, 2), first);
 }

@@ -90,3 +90,19 @@ fn an_own_udp_listener_is_not_checked() {
     let proxy = Proxy::start(&only_udp(&block).group(0, block.proxy()).check(0, ""));
     eventually("it is left out", || count(&proxy, "not_run") > 0);
 }
+
+#[test]
+fn send_proxy_udp_says_which_datagrams_of_a_check_have_the_header() {
+    for (which, second) in [("first", 1), ("every", 17)] {
+        let block = AddressBlock::claim();
+        let server = UdpSocket::bind((block.backend(0), PORT)).unwrap();
+        server
+            .set_read_timeout(Some(crate::support::PATIENCE))
+            .unwrap();
+        let settings = only_udp(&block).check(0, "steps = [{ send = 'a' }, { send = 'b' }]");
+        let settings = settings.group_set(0, "send_proxy", "v2");
+        let _proxy = Proxy::start(&settings.group_set(0, "send_proxy_udp", which));
+        let lengths = [(); 2].map(|()| server.recv(&mut [0; 99]).unwrap());
+        assert_eq!(lengths, [17, second]);
+    }
+}

@@ -1,6 +1,6 @@
 //! The real binary on loopback addresses: one file for each promise or surface.
 
-mod common;
+pub mod common;
 
 mod admission;
 mod bad_files;

@@ -1,8 +1,10 @@
 //! UDP servers behind the proxy, and clients in front of it.
 
 use std::net::{IpAddr, Shutdown, SocketAddr, UdpSocket};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
+use std::time::Duration;
 
 use rustix::io::retry_on_intr;
 use rustix::net::{RecvFlags, recvfrom};
@@ -22,19 +24,22 @@ pub type Arrival = (SocketAddr, Vec<u8>);
 #[derive(Debug)]
 pub struct UdpServer {
     arrivals: Arc<Mutex<Vec<Arrival>>>,
+    is_frozen: Arc<AtomicBool>,
     sockets: Vec<(Arc<UdpSocket>, JoinHandle<()>)>,
 }
 
 impl UdpServer {
     pub fn start(name: &str, ip: impl Into<IpAddr>, ports: &[u16]) -> UdpServer {
         let (ip, arrivals) = (ip.into(), Arc::<Mutex<Vec<Arrival>>>::default());
+        let is_frozen = Arc::<AtomicBool>::default();
         let serve = |&port: &u16| {
             let socket = Arc::new(bind(ip, port));
             let (name, arrivals, own) = (name.to_owned(), arrivals.clone(), socket.clone());
+            let is_frozen = Arc::clone(&is_frozen);
             let thread = std::thread::spawn(move || {
                 while let Some((sender, bytes)) = receive(&own) {
                     arrivals.lock().unwrap().push((sender, bytes.clone()));
-                    if !bytes.starts_with(ONE_WAY) {
+                    if !bytes.starts_with(ONE_WAY) && !is_frozen.load(Ordering::Relaxed) {
                         let answer = if bytes == WHO {
                             name.as_bytes()
                         } else {
@@ -47,7 +52,22 @@ impl UdpServer {
             (socket, thread)
         };
         let sockets = ports.iter().map(serve).collect();
-        UdpServer { arrivals, sockets }
+        UdpServer {
+            arrivals,
+            is_frozen,
+            sockets,
+        }
+    }
+
+    /// From now on it answers nothing. Its ports stay open.
+    pub fn freeze(&self) {
+        self.is_frozen.store(true, Ordering::Relaxed);
+    }
+
+    /// How often these bytes have arrived.
+    pub fn count(&self, bytes: &[u8]) -> usize {
+        let arrivals = self.arrivals.lock().unwrap();
+        arrivals.iter().filter(|(_, got)| got == bytes).count()
     }
 
     /// All datagrams so far.
@@ -109,6 +129,16 @@ impl UdpClient {
     pub fn ask(&self) -> String {
         self.send(WHO);
         String::from_utf8(self.receive()).unwrap()
+    }
+
+    /// The same, if an answer comes soon.
+    pub fn try_ask(&self) -> Option<String> {
+        self.0
+            .set_read_timeout(Some(Duration::from_millis(200)))
+            .unwrap();
+        let answer = self.0.send(WHO).ok().and_then(|_| receive(&self.0));
+        self.0.set_read_timeout(Some(PATIENCE)).unwrap();
+        answer.map(|(_, name)| String::from_utf8(name).unwrap())
     }
 }
 

@@ -105,6 +105,37 @@ fn the_proxy_header_comes_once_and_also_to_the_next_group() {
 }
 
 #[test]
+fn with_send_proxy_udp_every_datagram_has_the_header_and_none_only_that() {
+    let mut scene = Scene::new(2);
+    scene.stop_first();
+    let mut settings = scene.settings();
+    for group in 0..2 {
+        settings = settings.group_set(group, "send_proxy", "v2");
+    }
+    let mut proxy = Proxy::start(&settings);
+    let warning = "set send_proxy_udp = \"every\"";
+    assert!(proxy.log.text().contains(warning));
+    for group in 0..2 {
+        settings = settings.group_set(group, "send_proxy_udp", "every");
+    }
+    proxy.reload_ok(&settings);
+    assert!(!proxy.subcommand(&["check"]).text.contains(warning));
+    let client = scene.client(1, PORT);
+    client.send(b"first");
+    let header = client.receive().strip_suffix(b"first").unwrap().to_vec();
+    assert!(header.starts_with(b"\r\n\r\n\0\r\nQUIT\n\x21\x12") && header.len() == 28);
+    proxy.upgrade();
+    client.send(&[7; 65_507]);
+    // These travel as one packet.
+    tcpffee::net::sys::set_int(&client.0, libc::SOL_UDP, libc::UDP_SEGMENT, 2).unwrap();
+    client.send(b"aabbc");
+    for data in ["aa", "bb", "c"] {
+        assert_eq!(client.receive(), [&header, data.as_bytes()].concat());
+    }
+    assert_eq!(scene.servers[0].arrivals().len(), 4);
+}
+
+#[test]
 fn a_client_has_one_address_of_bind_source_for_tcp_and_udp() {
     let scene = Scene::new(1);
     let sources = [1, 2, 3].map(|last| scene.fleet.block.address(3, last).to_string());

@@ -1,6 +1,7 @@
 //! Servers that refuse datagrams, or are silent.
 
 use crate::support::udp::WHO;
+use crate::support::wait::eventually_some;
 use crate::udp::*;
 
 #[test]
@@ -73,19 +74,57 @@ fn a_client_that_keeps_sending_leaves_a_silent_server_that_fails_its_checks() {
 }
 
 #[test]
-fn sessions_shorter_than_connect_timeout_free_their_client_from_such_a_server_too() {
+fn questions_with_a_short_udp_timeout_free_their_client_from_such_a_server_too() {
     let mut scene = Scene::new(2);
-    let settings = scene.settings().check(0, "interval = 1\nfall = 1");
-    let proxy = Proxy::start(&settings.set("connect_timeout", 30).set("udp_timeout", 1));
-    assert_eq!(scene.fleet.served_by(1, PORT), "g0");
+    let settings = scene.settings().check(0, "interval = 0.2\nfall = 1");
+    let _proxy = Proxy::start(&settings.set("connect_timeout", 30).set("udp_timeout", 0.5));
+    assert_eq!(scene.client(1, PORT).ask(), "g0");
+    scene.servers[0].freeze();
     scene.fleet.backends[0].stop_listening();
-    proxy
-        .log
-        .wait("the check fails", |line| line.contains("Up -> Draining"));
-    scene.client(1, PORT).send(ONE_WAY);
-    eventually("the other server gets the datagram", || {
-        !scene.servers[1].arrivals().is_empty()
+    let server = eventually_some("an answer", || scene.client(1, PORT).try_ask());
+    assert_eq!(server, "g1");
+}
+
+#[test]
+fn a_collector_that_restarts_keeps_its_senders_and_gets_nothing_twice() {
+    let mut scene = Scene::new(2);
+    let proxy = Proxy::start(&scene.settings().set("connect_timeout", 30));
+    let client = scene.client(1, PORT);
+    let numbered = |number: u8| [ONE_WAY, &[number]].concat();
+    (0..5).for_each(|number| client.send(&numbered(number)));
+    await_lasting_stick(&proxy);
+    scene.stop_first();
+    eventually("it is refused", || {
+        client.send(&numbered(5));
+        number(&proxy, "/totals/connect_failures") > 0
     });
+    client.send(&numbered(6));
+    let server = scene.server(0);
+    eventually("the collector gets what has waited", || {
+        client.send(ONE_WAY);
+        server.count(ONE_WAY) > 0
+    });
+    assert!((0..5).all(|number| server.count(&numbered(number)) == 0));
+    assert!(server.count(&numbered(6)) <= 1);
+    assert_eq!(scene.servers[0].arrivals(), [], "the other collector");
+}
+
+#[test]
+fn a_refusal_soon_after_the_first_datagram_repeats_only_the_refused_one() {
+    let mut scene = Scene::new(2);
+    let _proxy = Proxy::start(&scene.settings().set("connect_timeout", 30));
+    let client = scene.client(1, PORT);
+    scene.send_one_way(&client);
+    scene.stop_first();
+    client.send(b"one-way 2");
+    let restarted = scene.server(0);
+    let count = |bytes| restarted.count(bytes) + scene.servers[0].count(bytes);
+    eventually("the stream flows again", || {
+        client.send(b"one-way 3");
+        count(b"one-way 3") > 0
+    });
+    assert_eq!(count(ONE_WAY), 0);
+    assert!(count(b"one-way 2") <= 1);
 }
 
 #[test]

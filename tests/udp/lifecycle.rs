@@ -130,3 +130,24 @@ fn a_stop_serves_active_sessions_until_shutdown_grace_and_starts_none() {
     assert_eq!(ended(&proxy, &client).end, "shutdown");
     assert_eq!(scene.servers[0].senders().len(), 1);
 }
+
+#[test]
+fn a_sender_does_not_hold_up_a_stop_but_is_served_as_long_as_a_connection_does() {
+    let scene = Scene::new(1);
+    let mut proxy = Proxy::start(&scene.settings().set("shutdown_grace", 600));
+    let client = scene.client(1, PORT);
+    let (_, open) =
+        support::client::greet(scene.fleet.block.client(1), scene.fleet.listener(PORT)).unwrap();
+    scene.send_one_way(&client);
+    proxy.signal(Signal::TERM);
+    let stopped = Instant::now();
+    while stopped.elapsed() < Duration::from_millis(2_500) {
+        scene.send_one_way(&client);
+    }
+    drop(open);
+    eventually("it has ended", || {
+        let _ = client.0.send(ONE_WAY);
+        proxy.poll_exit().is_some()
+    });
+    assert_eq!(proxy.poll_exit().unwrap().code(), Some(0));
+}

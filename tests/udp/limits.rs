@@ -1,44 +1,57 @@
 //! Sessions count as connections, and those without an answer cannot crowd out real clients.
 
 use crate::support::udp::WHO;
+use crate::support::wait::eventually_some;
 use crate::support::{client, netns};
 use crate::udp::*;
 
 #[test]
 fn many_unanswered_sources_cost_no_real_client_its_entry() {
-    let scene = Scene::new(2);
-    let proxy = Proxy::start(&scene.settings().set("stick_table_max_entries", 60));
-    for number in 0..30 {
-        scene.fleet.served_by(number, PORT);
+    for (real, full) in [(30, "refuse"), (60, "evict")] {
+        let scene = Scene::new(2);
+        let settings = scene.settings().set("stick_table_max_entries", 60);
+        let proxy = Proxy::start(
+            &settings
+                .set("stick_table_full", full)
+                .set("udp_timeout", 0.02),
+        );
+        let groups: Vec<_> = (0..real)
+            .map(|it| scene.fleet.served_by(it, PORT))
+            .collect();
+        for number in 100..300 {
+            scene.send_one_way(&scene.client(number, PORT));
+            if number % 10 == 0 {
+                await_number(&proxy, "/totals/connections", 0);
+            }
+        }
+        for (number, group) in (0..real).zip(groups).rev() {
+            assert_eq!(scene.fleet.served_by(number, PORT), group, "{full}");
+        }
+        assert!(
+            eventually_some("a new client", || scene.client(99, PORT).try_ask()).starts_with('g')
+        );
     }
-    let steady = scene.client(99, PORT);
-    for number in 100..300 {
-        scene.client(number, PORT).send(ONE_WAY);
-        scene.send_one_way(&steady);
-    }
-    eventually("all have come", || {
-        number(&proxy, "/totals/accepted") >= 231
-    });
-    scene.client(50, PORT).ask();
-    assert_eq!(number(&proxy, "/sticks/evictions"), 0);
-    assert!(number(&proxy, "/totals/ended/udp_displaced") > 170);
 }
 
 #[test]
-fn the_session_that_was_silent_longest_is_displaced_and_tcp_keeps_its_share() {
+fn forged_sources_displace_each_other_and_no_answered_session() {
     let scene = Scene::new(1);
-    let proxy = Proxy::start(&scene.settings().set("max_connections", 4).set("workers", 1));
-    let [steady, silent, first, second, late] = [1, 2, 3, 4, 5].map(|it| scene.client(it, PORT));
-    for client in [&steady, &silent, &steady] {
-        scene.send_one_way(client);
+    let proxy = Proxy::start(
+        &scene
+            .settings()
+            .set("max_connections", 16)
+            .set("workers", 1),
+    );
+    let [answered, steady] = [1, 2].map(|number| scene.client(number, PORT));
+    answered.ask();
+    for number in 100..200 {
+        scene.send_one_way(&steady);
+        scene.send_one_way(&scene.client(number, PORT));
     }
-    first.ask();
-    second.ask();
-    assert_eq!(ended(&proxy, &silent).end, "udp_displaced");
-    steady.ask();
-    late.send(WHO);
-    await_number(&proxy, "/totals/udp/datagrams_dropped", 1);
-    assert_eq!(scene.fleet.served_by(5, PORT), "g0");
+    answered.ask();
+    assert_eq!(number(&proxy, "/totals/accepted"), 102);
+    assert_eq!(number(&proxy, "/totals/ended/udp_displaced"), 90);
+    assert_eq!(scene.fleet.served_by(5, PORT), "g0", "TCP has its share");
 }
 
 #[test]
@@ -80,11 +93,12 @@ fn a_lack_of_local_ports_is_not_the_servers_fault() {
     netns::in_new_namespace(|| {
         let scene = Scene::new(1);
         let proxy = Proxy::start(&scene.settings());
-        let clients = [1, 2, 3].map(|number| scene.client(number, PORT));
+        let client = scene.client(1, PORT);
         netns::sysctl("net.ipv4.ip_local_port_range", "20000 20001");
-        clients[0].ask();
-        clients[1].ask();
-        clients[2].send(WHO);
-        assert_eq!(ended(&proxy, &clients[2]).end, "no_port");
+        let _taken =
+            [20_000, 20_001].map(|port| std::net::UdpSocket::bind(("0.0.0.0", port)).unwrap());
+        client.send(WHO);
+        assert_eq!(ended(&proxy, &client).end, "no_port");
+        assert_eq!(number(&proxy, "/totals/connect_failures"), 0);
     });
 }

@@ -6,7 +6,10 @@ mod datagrams;
 mod failover;
 mod lifecycle;
 mod limits;
+mod links;
+mod names;
 mod programs;
+mod questions;
 mod sticks;
 mod upgrade;
 
@@ -100,4 +103,12 @@ fn ended(proxy: &Proxy, client: &UdpClient) -> support::Session {
     proxy
         .log
         .wait_session("the session's end", |it| it.client == address)
+}
+
+/// Waits until the only stick is no longer provisional.
+fn await_lasting_stick(proxy: &Proxy) {
+    eventually("the stick lasts", || {
+        let sticks = http::json(proxy.statistics(), "/api/v1/sticks");
+        sticks["entries"][0]["provisional"] == false
+    });
 }

@@ -36,17 +36,33 @@ fn sessions_keep_their_clients_beyond_expiration_even_without_answers() {
 }
 
 #[test]
-fn only_an_answer_makes_a_client_permanent() {
-    let scene = Scene::new(2);
-    let settings = scene.settings().set("udp_timeout", 2);
+fn senders_keep_their_collector_through_pauses_restarts_and_upgrades() {
+    let scene = Scene::new(3);
+    let settings = scene.settings().set("udp_timeout", 0.3);
     let mut proxy = Proxy::start(&settings);
-    scene.send_one_way(&scene.client(0, PORT));
-    assert_eq!(scene.client(1, PORT).ask(), "g1");
-    await_number(&proxy, "/totals/connections", 0);
-    assert_eq!(number(&proxy, "/sticks/entries"), 1);
+    let mut round = 0;
+    let mut export = |proxy: &Proxy| {
+        // In another order each time: new clients would get other groups.
+        for number in (0..3).map(|number| (number + round) % 3) {
+            let (collector, client) = (&scene.servers[number as usize], scene.client(number, PORT));
+            scene.send_one_way(&client);
+            assert_eq!(
+                collector.count(ONE_WAY),
+                round as usize + 1,
+                "round {round}"
+            );
+        }
+        await_number(proxy, "/totals/connections", 0);
+        round += 1;
+    };
+    export(&proxy);
+    export(&proxy);
     assert_eq!(proxy.stop(), 0);
-    let _proxy = proxy.start_again(&settings);
-    assert_eq!(scene.client(1, OTHER).ask(), "g1");
+    let mut proxy = proxy.start_again(&settings);
+    export(&proxy);
+    export(&proxy);
+    proxy.upgrade();
+    export(&proxy);
 }
 
 #[test]

@@ -3,6 +3,9 @@
 //! Nobody declares the kind of a session's traffic, so [`Exchange`] records what it has been like.
 //! Silence counts against a server only if the session would usually have had an answer by now.
 
+#[cfg(test)]
+mod tests;
+
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
