@@ -22,6 +22,7 @@ mod balance; // which group a new client gets
 mod counts; // entries and decisions, in total and per group
 mod open; // what open connections ask and report
 mod rendezvous; // a hash by which all nodes choose the same group
+mod visits; // which clients a full table evicts first
 
 pub mod replicated; // the table of a cluster
 mod standalone; // the table of a standalone node, and its save files
@@ -44,6 +45,7 @@ pub use listing::{AddressFilter, Cursor, EntryView, PageLimits, TableReader};
 pub(crate) use open::Permit;
 pub use open::{GroupPast, Position, Silence, Standing};
 pub use standalone::{Remaining, RestoredEntry, Settings, Table, TableCopy, save};
+pub(crate) use visits::Visits;
 
 /// A connection asks for its group.
 #[derive(Clone, Copy, Debug)]
@@ -162,6 +164,8 @@ pub struct UsedEntry {
     version: u64,
     is_provisional: bool,
     is_movable: bool,
+    #[serde(default)]
+    visits: Visits,
 }
 
 /// The entry has changed while its connection was being made: ask for a group again.
@@ -185,7 +189,8 @@ pub trait StickTable: Send + Sync {
 
     /// [`StickTable::prolong`] for a session whose server takes its datagrams, but has not answered.
     /// The entry stops being provisional, and outlasts the session by `expiration`. The session
-    /// still counts as a connection that is being made.
+    /// still counts as a connection that is being made, and as no visit. A full table keeps the
+    /// entry while the session lasts; after that, clients that were never answered go first.
     fn note_unanswered(&self, entry: EntryRef, groups: &Groups, now: Millis) -> bool {
         self.prolong(entry, groups, now)
     }

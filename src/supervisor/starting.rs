@@ -110,11 +110,13 @@ impl<'a> Starting<'a> {
         self.groups.restore_addresses(&parts.registry);
         let path = &parts.standalone_path;
         let shape = key_shape(parts.config, parts.environment);
-        let mut entries = save::load(path, &shape, SystemTime::now())?.entries;
+        let (restored, unanswered) = save::load_with_unanswered(path, &shape, SystemTime::now())?;
+        let mut entries = restored.entries;
         if let Some(table) = self.mode.table() {
-            let count = table.restore(entries, self.clock.now());
+            let count = table.restore_with_unanswered(entries, unanswered, self.clock.now());
             log::info!("{count} stick entries restored from {}", path.display());
         } else {
+            entries.extend(unanswered);
             entries.retain_mut(|entry| {
                 let id = self.groups.number_for_cluster(entry.group);
                 entry.group = id.unwrap_or(entry.group);

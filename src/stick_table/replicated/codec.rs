@@ -82,20 +82,8 @@ fn put_op(out: &mut Vec<u8>, op: &Op) {
         put_varint(out, version.0);
     };
     match op {
-        Op::Assign { client, group } => {
-            match client {
-                ClientKey::Key(key) => {
-                    out.put_u8(0);
-                    put_key(out, key.as_ref());
-                }
-                ClientKey::LatestOf(ip) => {
-                    let ip = *ip;
-                    out.put_u8(1);
-                    put_key(out, KeyRef { ip, slice: None });
-                }
-            }
-            put_option(out, *group, |out, group| put_varint(out, group.0.into()));
-        }
+        Op::Assign { client, group } => put_assign(out, 0, client, *group),
+        Op::AssignUnanswered { client, group } => put_assign(out, 16, client, *group),
         Op::Move { key, version, to } => {
             entry(out, 2, key, *version);
             put_varint(out, to.0.into());
@@ -149,7 +137,26 @@ fn put_op(out: &mut Vec<u8>, op: &Op) {
             out.put_u8(15);
             put_varint(out, index.0);
         }
+        Op::RenewUnanswered {
+            key,
+            version,
+            activity,
+        } => {
+            entry(out, 18, key, *version);
+            put_varint(out, activity.0);
+        }
     }
+}
+
+/// `kind` is that of a client with a key. One that is known by its address has the next.
+fn put_assign(out: &mut Vec<u8>, kind: u8, client: &ClientKey, group: Option<GroupId>) {
+    let (kind, key) = match *client {
+        ClientKey::Key(ref key) => (kind, key.as_ref()),
+        ClientKey::LatestOf(ip) => (kind + 1, KeyRef { ip, slice: None }),
+    };
+    out.put_u8(kind);
+    put_key(out, key);
+    put_option(out, group, |out, group| put_varint(out, group.0.into()));
 }
 
 fn get_op(reader: &mut Reader<'_>) -> Result<Op> {
@@ -207,6 +214,19 @@ fn get_op(reader: &mut Reader<'_>) -> Result<Op> {
             version: get_index(reader)?,
         },
         15 => Op::Checked(get_index(reader)?),
+        16 => Op::AssignUnanswered {
+            client: ClientKey::Key(get_key(reader)?),
+            group: reader.option(get_group_id)?,
+        },
+        17 => Op::AssignUnanswered {
+            client: ClientKey::LatestOf(get_ip(reader)?),
+            group: reader.option(get_group_id)?,
+        },
+        18 => Op::RenewUnanswered {
+            key: get_key(reader)?,
+            version: get_index(reader)?,
+            activity: get_time(reader)?,
+        },
         other => return Err(Malformed::UnknownKind(other)),
     })
 }

@@ -24,6 +24,10 @@ pub const IDLE_CHECKS: u16 = 2;
 /// provisional entries too.
 pub(super) const STATUS_HISTORY: u16 = 3;
 
+/// Since this version the log tells unanswered clients from others. Older commands can't have
+/// [`Op::AssignUnanswered`] and [`Op::RenewUnanswered`].
+pub(super) const UNANSWERED_CLIENTS: u16 = 3;
+
 /// Operations of one node, applied one after the other at one index of the log.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Batch {
@@ -136,6 +140,24 @@ pub enum Op {
     /// ([`Replica::idle_check`](super::Replica::idle_check)), it holds each one with open
     /// connections.
     Checked(Index),
+    /// [`Op::Assign`] for a UDP session. A new client counts as unanswered until a node holds,
+    /// renews or releases its entry, and evicts no answered client before that.
+    AssignUnanswered {
+        /// The client.
+        client: ClientKey,
+        /// The group for a new entry.
+        group: Option<GroupId>,
+    },
+    /// [`Op::Renew`] for a session whose server has not answered. An entry that was about to be
+    /// evicted stays.
+    RenewUnanswered {
+        /// The entry's key.
+        key: Key,
+        /// The entry's version.
+        version: Index,
+        /// An upper bound of the log's time at the last activity.
+        activity: LogTime,
+    },
 }
 
 impl Op {
@@ -143,7 +165,26 @@ impl Op {
     pub fn version(&self) -> u16 {
         match self {
             Op::Returned { .. } | Op::Unreached { .. } | Op::Checked(_) => IDLE_CHECKS,
+            Op::AssignUnanswered { .. } | Op::RenewUnanswered { .. } => UNANSWERED_CLIENTS,
             _ => 1,
+        }
+    }
+
+    /// The operation, or the one that stands in for it in an older version. `None` if there is none.
+    pub(super) fn in_version(self, known: u16) -> Option<Op> {
+        match self {
+            op if op.version() <= known => Some(op),
+            Op::AssignUnanswered { client, group } => Some(Op::Assign { client, group }),
+            Op::RenewUnanswered {
+                key,
+                version,
+                activity,
+            } => Some(Op::Renew {
+                key,
+                version,
+                activity,
+            }),
+            _ => None,
         }
     }
 
@@ -151,7 +192,7 @@ impl Op {
     pub fn key_bytes(&self) -> usize {
         let slice = |key: &Key| key.slice.as_deref().map_or(0, <[u8]>::len);
         let own = match self {
-            Op::Assign { client, .. } => match client {
+            Op::Assign { client, .. } | Op::AssignUnanswered { client, .. } => match client {
                 ClientKey::Key(key) => slice(key),
                 ClientKey::LatestOf(_) => MAX_SLICE_END,
             },
@@ -159,6 +200,7 @@ impl Op {
             | Op::GiveUp { key, .. }
             | Op::Hold { key, .. }
             | Op::Renew { key, .. }
+            | Op::RenewUnanswered { key, .. }
             | Op::Release { key, .. }
             | Op::Returned { key, .. }
             | Op::Unreached { key, .. }
@@ -271,8 +313,8 @@ pub enum Outcome {
     /// The table is full.
     Full,
     /// Too early to say: some node may still use the entry, though its group is out of service or
-    /// an operator removed it. Or nodes are being asked whether an entry is idle. Try again in a
-    /// moment.
+    /// an operator removed it. Or nodes are being asked whether an entry is idle, or have not
+    /// kept up with those questions. Try again in a moment.
     Fenced,
 }
 
@@ -289,6 +331,6 @@ pub struct AssignedEntry {
     pub expires: LogTime,
     /// This operation created or reassigned it.
     pub created: bool,
-    /// No connection was established with it yet.
+    /// No connection was established with it yet. That includes active entries of unanswered clients.
     pub provisional: bool,
 }

@@ -7,7 +7,7 @@ use tcpffee_raft::ids::{Index, LogTime};
 use crate::config::GroupId;
 use crate::stick_table::listing::{ListedEntry, Moment};
 use crate::stick_table::store::StoredEntry;
-use crate::stick_table::{ClientIp, KeyRef};
+use crate::stick_table::{ClientIp, KeyRef, Visits};
 
 /// The latest time at which an entry can expire. Only [`HELD`](super::replica::HELD) is later.
 const LATEST_EXPIRY: u64 = u64::MAX - 1;
@@ -22,7 +22,7 @@ pub(in crate::stick_table) enum EntryState {
     Provisional,
     /// Provisional, and given to a second connection as well: it can't be moved any more.
     Pinned,
-    /// A connection was established.
+    /// A connection was established, or a session has delivered datagrams.
     Active,
     /// Active, not held by any node, and next to be evicted: the nodes are asked whether they have
     /// open connections.
@@ -51,9 +51,8 @@ pub(in crate::stick_table) struct Entry {
     pub marked_at: Index,
     pub group: GroupId,
     pub state: EntryState,
-    /// The client has connected more than once, or before the log recorded this. Others are evicted
-    /// first when the table is full.
-    pub returned: bool,
+    /// [`Visits::Several`] if the client came before the log recorded visits.
+    pub visits: Visits,
     /// Provisional: the slot of the member that may move it. Its bit in `nodes` is set.
     pub maker: u8,
     /// Which snapshot it was restored from, see `TableState::restored`.
@@ -74,7 +73,7 @@ impl StoredEntry for Entry {
             marked_at: Index(0),
             group: GroupId(0),
             state: EntryState::Free,
-            returned: true,
+            visits: Visits::Several,
             maker: 0,
             restored: 0,
         }
@@ -172,6 +171,29 @@ impl Entry {
     }
 
     /// A connection was established.
+    pub fn note_answer(&mut self) {
+        self.activate();
+        if !self.visits.is_answered() {
+            self.visits = Visits::Once;
+            self.spare();
+        }
+    }
+
+    /// A session has delivered datagrams, and has no answer.
+    pub fn note_unanswered(&mut self) {
+        self.visits = self.visits.delivered(self.is_provisional());
+        self.activate();
+        self.spare();
+    }
+
+    /// The entry is not next to be evicted any more. It may still leave a dead server.
+    fn spare(&mut self) {
+        if self.state == EntryState::Evicting {
+            self.keep();
+        }
+    }
+
+    /// The entry stops being provisional.
     pub fn activate(&mut self) {
         if self.is_provisional() {
             self.state = EntryState::Active;

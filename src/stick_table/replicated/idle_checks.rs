@@ -7,7 +7,8 @@
 //!
 //! 1. From there on, no node uses the entry without asking the log.
 //! 2. Each node holds the entry if it has open connections of the client, and then reports that it
-//!    has checked ([`Op::Checked`]).
+//!    has checked ([`Op::Checked`]). A session without an answer holds nothing, but prevents an
+//!    eviction by [`Op::RenewUnanswered`].
 //! 3. When all nodes have checked and none holds the entry, it is idle.
 //!
 //! A node that can't apply the log never checks, so waiting for it has a limit. When another node
@@ -29,12 +30,12 @@ use super::entry::{Entry, EntryState};
 use super::replica::Replica;
 use super::state::entries::ExpiryKey;
 use super::state::{Now, Sender, TableState};
-use crate::stick_table::Key;
 use crate::stick_table::listing::ListedEntry;
 use crate::stick_table::store::StoredEntry;
+use crate::stick_table::{Key, Visits};
 
 /// Entries of a full table that nodes are asked about at once, before they have to be evicted.
-const ASKED_AT_ONCE: usize = 256;
+pub(super) const ASKED_AT_ONCE: usize = 256;
 
 /// Longer than a lease and a report of activity take together, in milliseconds.
 const LAST_LEASE_MS: u64 = 2_000;
@@ -165,33 +166,35 @@ impl TableState {
             || members.all(|member| !member.is_registered || member.checked >= marked_at)
     }
 
-    /// Evicts the first entry in the order of eviction, if it is known to be idle.
+    /// Evicts the first answered client in the order of eviction, if it is known to be idle.
     pub(super) fn evict(&mut self, now: Now) -> Result<(), Outcome> {
-        let Some(first) = self.entries.in_eviction_order().next() else {
+        let Some(first) = self.entries.in_eviction_order(&Visits::ANSWERED).next() else {
             return Err(Outcome::Full);
         };
-        let entry = self.entries.entry(first);
-        let is_idle = entry.is_asked_about() && self.is_idle_since(entry.marked_at);
-        let can_evict = is_idle || self.is_close_to_expiry(first, now.time);
-        if can_evict {
-            self.entries.remove_first(first);
-            self.entries.counts.evictions += 1;
-        }
-        self.ask_ahead(now);
-        match can_evict {
-            true => Ok(()),
-            false => Err(Outcome::Fenced),
-        }
+        let is_evicted = self.evict_if_idle(first, now);
+        let next = self
+            .entries
+            .in_eviction_order(&Visits::ANSWERED)
+            .take(ASKED_AT_ONCE);
+        self.ask_ahead(next.collect(), now);
+        is_evicted.then_some(()).ok_or(Outcome::Fenced)
     }
 
-    /// Marks the entries that are evicted next, as soon as no more than half of them are marked. So
+    /// Evicts an entry if it is known to be idle, and returns whether it did.
+    pub(super) fn evict_if_idle(&mut self, key: ExpiryKey, now: Now) -> bool {
+        let entry = self.entries.entry(key);
+        let is_idle = entry.is_asked_about() && self.is_idle_since(entry.marked_at);
+        let can_evict = is_idle || self.is_close_to_expiry(key, now.time);
+        if can_evict {
+            self.entries.remove_first(key);
+            self.entries.counts.evictions += 1;
+        }
+        can_evict
+    }
+
+    /// Marks the entries that are evicted `next`, as soon as no more than half of them are marked. So
     /// the answers are there before new clients need the room.
-    fn ask_ahead(&mut self, now: Now) {
-        let next: Vec<ExpiryKey> = self
-            .entries
-            .in_eviction_order()
-            .take(ASKED_AT_ONCE)
-            .collect();
+    pub(super) fn ask_ahead(&mut self, next: Vec<ExpiryKey>, now: Now) {
         let half = next.len().div_ceil(2).max(1);
         let mut first_and_middle = next.iter().step_by(half);
         let is_due = first_and_middle.any(|&key| {

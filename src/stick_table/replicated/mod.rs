@@ -24,6 +24,7 @@ mod idle_checks; // which entries no node uses
 mod replica; // what workers read
 mod shard; // entries, and copies for a snapshot
 mod snapshot; // the state as bytes
+mod surplus; // entries beyond the limit, for clients that are not answered yet
 
 pub mod node; // what a node answers its connections, and reports to the log
 

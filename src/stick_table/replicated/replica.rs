@@ -13,7 +13,7 @@ use tcpffee_raft::ids::{Index, LogTime, NodeId};
 use tcpffee_raft::membership::MAX_MEMBERS;
 
 use super::agreed::Agreed;
-use super::entry::Entry;
+use super::entry::{Entry, EntryState};
 use super::history::StatusHistory;
 use super::idle_checks::IdleChecks;
 use super::shard::Shard;
@@ -22,7 +22,7 @@ use crate::groups::GroupRegistry;
 use crate::stick_table::counts::GroupCounts;
 use crate::stick_table::listing::{ListedEntry, Moment, Shard as _, Sharded};
 use crate::stick_table::store::{KeyHasher, SHARDS, StoredEntry, shard_of};
-use crate::stick_table::{ClientIp, Counts, Key, KeyRef};
+use crate::stick_table::{ClientIp, Counts, Key, KeyRef, Visits};
 use crate::util::clock::Millis;
 
 /// One node's copy of the table, as far as the log has been applied.
@@ -120,10 +120,24 @@ impl Replica {
 
     /// The entry of exactly this key, valid or not.
     pub fn entry(&self, key: KeyRef<'_>) -> Option<ReplicaEntry> {
+        self.look_at(key, |entry| self.as_seen(entry))
+    }
+
+    /// Whether the key has an entry, and no server has answered its client.
+    pub(super) fn is_unanswered(&self, key: KeyRef<'_>) -> bool {
+        self.look_at(key, |entry| entry.visits) == Some(Visits::Unanswered)
+    }
+
+    /// Whether the nodes are asked about the key's entry because it is next to be evicted.
+    pub(super) fn is_evicting(&self, key: KeyRef<'_>) -> bool {
+        self.look_at(key, |entry| entry.state) == Some(EntryState::Evicting)
+    }
+
+    fn look_at<T>(&self, key: KeyRef<'_>, look: impl FnOnce(&Entry) -> T) -> Option<T> {
         let ip_hash = self.hasher.ip(key.ip);
         let shard = self.lock(shard_of(ip_hash));
         let slot = shard.store().find(ip_hash, key)?;
-        Some(self.as_seen(shard.entry(slot)))
+        Some(look(shard.entry(slot)))
     }
 
     /// The newest valid entry of an address that has a slice and a usable group. An
@@ -155,7 +169,7 @@ impl Replica {
                 true => entry.marked_at,
                 false => Index(0),
             },
-            returned: entry.returned,
+            returned: entry.visits == Visits::Several,
         }
     }
 

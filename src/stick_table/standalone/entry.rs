@@ -5,7 +5,7 @@ use std::time::Duration;
 use crate::config::GroupId;
 use crate::stick_table::listing::{ListedEntry, Moment};
 use crate::stick_table::store::{NO_SLOT, StoredEntry};
-use crate::stick_table::{ClientIp, KeyRef};
+use crate::stick_table::{ClientIp, KeyRef, Visits};
 use crate::util::clock::Millis;
 
 /// Where an entry is in its life.
@@ -17,7 +17,8 @@ pub(in crate::stick_table) enum EntryState {
     Provisional,
     /// Provisional, and given to a second connection as well: it can't be moved any more.
     Pinned,
-    /// A connection has reached the group. On an idle list while no connection is open.
+    /// A connection or a session's datagrams have reached the group. On an idle list while
+    /// [`Entry::is_idle`].
     Active,
     /// Expired while connections were being made on it. It becomes active if one succeeds, and is
     /// removed if none does. Not on an idle list.
@@ -49,8 +50,7 @@ pub(in crate::stick_table) struct Entry {
     pub stored: bool,
     /// The slot is in the journal queue, whichever entry it has when its turn comes.
     pub queued: bool,
-    /// The client has connected more than once. Others are evicted first when the table is full.
-    pub returned: bool,
+    pub visits: Visits,
 }
 
 const _: () = assert!(size_of::<Entry>() == 64);
@@ -80,7 +80,7 @@ impl StoredEntry for Entry {
             state: EntryState::Free,
             stored: false,
             queued: false,
-            returned: false,
+            visits: Visits::Once,
         }
     }
 
@@ -130,8 +130,10 @@ impl Entry {
         }
     }
 
-    /// Whether it is on an idle list.
+    /// Whether it is on an idle list. An unanswered entry is not while sessions use it: in a flood,
+    /// each eviction would have to pass thousands of those.
     pub fn is_idle(&self) -> bool {
-        self.state == EntryState::Active && self.open == 0
+        let has_sessions = !self.visits.is_answered() && self.connecting > 0;
+        self.state == EntryState::Active && self.open == 0 && !has_sessions
     }
 }

@@ -20,7 +20,7 @@ use crate::config::GroupId;
 use crate::stick_table::listing::Sharded;
 use crate::stick_table::replicated::codec::{get_key, put_key};
 use crate::stick_table::store::{NO_SLOT, SLOTS_PER_LOCK, StoredEntry, shard_of};
-use crate::stick_table::{Counts, Cursor, EntryRef, Key, KeyRef, UsedEntry};
+use crate::stick_table::{Counts, Cursor, EntryRef, Key, KeyRef, UsedEntry, Visits};
 use crate::util::bytes::{Malformed, Reader};
 use crate::util::clock::Millis;
 
@@ -30,6 +30,8 @@ const ACTIVE: u8 = 1;
 const RETURNED: u8 = 2;
 /// Of the entries with a slice, it is the one that its address has used last.
 const LATEST: u8 = 4;
+/// No server has answered the client. Builds without this flag ignore it.
+const UNANSWERED: u8 = 8;
 
 /// Records that the new process has received.
 #[derive(Debug, Default)]
@@ -41,6 +43,16 @@ struct Record {
     flags: u8,
     group: GroupId,
     activity: Millis,
+}
+
+impl Record {
+    fn visits(&self) -> Visits {
+        match self.flags & (UNANSWERED | RETURNED) {
+            0 => Visits::Once,
+            UNANSWERED => Visits::Unanswered,
+            _ => Visits::Several,
+        }
+    }
 }
 
 impl TableCopy {
@@ -71,7 +83,12 @@ fn put_record(block: &mut Vec<u8>, key: KeyRef<'_>, entry: Option<&Entry>) {
     };
     let is_latest = entry.slice.as_ref().is_some_and(|it| it.newer == NO_SLOT);
     let flag = |is_set, flag| if is_set { flag } else { 0 };
-    block.put_u8(ACTIVE | flag(entry.returned, RETURNED) | flag(is_latest, LATEST));
+    let visits = match entry.visits {
+        Visits::Unanswered => UNANSWERED,
+        Visits::Once => 0,
+        Visits::Several => RETURNED,
+    };
+    block.put_u8(ACTIVE | visits | flag(is_latest, LATEST));
     block.put_u32_le(entry.group.0);
     block.put_u64_le(entry.last_activity.0);
 }
@@ -125,6 +142,7 @@ impl Table {
             version: 0,
             is_provisional: entry.state != EntryState::Active,
             is_movable: entry.state == EntryState::Provisional,
+            visits: entry.visits,
         })
     }
 }
@@ -147,15 +165,14 @@ impl Table {
             }
             if record.flags & ACTIVE != 0 {
                 let activity = shard.advance(record.activity);
-                let returned = record.flags & RETURNED != 0;
                 shard.restore(
                     ip_hash,
                     record.key.as_ref(),
                     record.group,
-                    returned,
+                    record.visits(),
                     activity,
                 );
-                self.count_entry(record.group);
+                self.count_entry(record.group, record.visits());
             }
         }
         for record in records.iter().filter(|record| record.flags & LATEST != 0) {
@@ -183,12 +200,12 @@ impl Table {
         let now = shard.advance(now);
         let slot = match shard.store.find(ip_hash, key) {
             Some(slot) => {
-                shard.store[slot].connecting += 1;
+                shard.add_connecting(slot);
                 slot
             }
             None => {
-                self.count_entry(used.group);
-                let slot = shard.insert(ip_hash, key, used.group, now);
+                self.count_entry(used.group, used.visits);
+                let slot = shard.insert(ip_hash, key, used.group, used.visits, now);
                 if !used.is_movable {
                     shard.store[slot].state = EntryState::Pinned;
                 }
@@ -196,16 +213,14 @@ impl Table {
             }
         };
         if is_open {
-            let returned = shard.store[slot].returned;
-            shard.open(slot, now);
-            shard.store[slot].returned = returned; // this is no further visit
+            self.recount(&mut shard, slot, |shard| shard.resume(slot, now));
         }
         shard.entry_ref(slot)
     }
 
     /// Counts an entry whatever the limit: as at a reload, a lower limit removes nothing.
-    fn count_entry(&self, group: GroupId) {
-        self.entries.fetch_add(1, Ordering::Relaxed);
+    fn count_entry(&self, group: GroupId, visits: Visits) {
+        self.count_of(visits).fetch_add(1, Ordering::Relaxed);
         self.group_counts.add(group, 1);
     }
 }

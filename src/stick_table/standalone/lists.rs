@@ -1,28 +1,15 @@
 //! The orders in which a shard keeps its entries: idle ones by their last activity, those of one
 //! address by their last route. The lists are linked through the entries.
 
-use crate::stick_table::ClientIp;
 use crate::stick_table::index::SlotIndex;
 use crate::stick_table::store::{NO_SLOT, Store};
+use crate::stick_table::{ClientIp, Visits};
 use crate::util::clock::Millis;
 
 use super::entry::{Entry, SliceKey};
 
 /// [`IdleList::oldest`] of an empty list.
 pub(in crate::stick_table) const NEVER: Millis = Millis(u64::MAX);
-
-/// How often a client has connected. When the table is full, those that came only once are evicted
-/// first, so that a scan from thousands of addresses doesn't displace regular clients.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::stick_table) enum Visits {
-    Once,
-    Several,
-}
-
-impl Visits {
-    /// In the order of eviction.
-    pub const ALL: [Visits; 2] = [Visits::Once, Visits::Several];
-}
 
 /// The idle entries of a shard, in a list for each of [`Visits::ALL`].
 #[derive(Debug, Default)]
@@ -49,11 +36,7 @@ impl IdleLists {
     }
 
     fn list_of(&mut self, entry: &Entry) -> &mut IdleList {
-        let visits = match entry.returned {
-            false => Visits::Once,
-            true => Visits::Several,
-        };
-        &mut self.0[visits as usize]
+        &mut self.0[entry.visits as usize]
     }
 }
 

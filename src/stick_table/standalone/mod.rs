@@ -30,6 +30,7 @@ use crossbeam_utils::CachePadded;
 
 use crate::config::{Balance, GroupId, StickTableFull};
 use crate::groups::{Group, GroupRegistry, Groups, Status};
+use crate::net::address::Port;
 use crate::util::clock::Millis;
 
 use super::balance::{Balancer, awaits_first_checks};
@@ -38,12 +39,12 @@ use super::listing::{EntryView, ListedEntry, Moment, Shard as _, Sharded};
 use super::store::{KeyHasher, SHARDS, StoredEntry, shard_of};
 use super::{
     Assignment, Client, EntryRef, KeyRef, Refusal, Route, RouteRequest, Silence, Stale, Standing,
-    StickTable, UsedEntry,
+    StickTable, UsedEntry, Visits,
 };
 use entry::EntryState;
 pub use handover::TableCopy;
 use journal_queue::JournalSignal;
-use lists::{NEVER, Visits};
+use lists::NEVER;
 pub use restore::{Remaining, RestoredEntry};
 use shard::Shard;
 
@@ -66,8 +67,10 @@ pub struct Table {
     pub(super) shards: Box<[CachePadded<ShardCell>]>,
     /// As last applied. Each shard uses a copy.
     settings: Mutex<Settings>,
-    /// Number of entries, including those that are about to be added.
-    entries: AtomicUsize,
+    /// Number of entries of answered clients, including those that are about to be added.
+    answered: AtomicUsize,
+    /// The same of unanswered ones.
+    unanswered: AtomicUsize,
     group_counts: GroupCounts,
     hasher: KeyHasher,
     journal_signal: JournalSignal,
@@ -92,8 +95,8 @@ impl ShardCell {
 
     /// The oldest activity of all idle entries.
     fn oldest(&self) -> Millis {
-        let [once, several] = Visits::ALL.map(|visits| self.oldest_of(visits));
-        once.min(several)
+        let lists = Visits::ALL.map(|visits| self.oldest_of(visits));
+        lists.into_iter().fold(NEVER, Millis::min)
     }
 
     pub fn lock(&self) -> LockedShard<'_> {
@@ -163,7 +166,8 @@ impl Table {
         Table {
             shards: (0..SHARDS as u32).map(cell).collect(),
             settings: Mutex::new(settings),
-            entries: AtomicUsize::new(0),
+            answered: AtomicUsize::new(0),
+            unanswered: AtomicUsize::new(0),
             group_counts: GroupCounts::new(registry),
             hasher,
             journal_signal: JournalSignal::default(),
@@ -172,7 +176,7 @@ impl Table {
     }
 
     /// Applies other settings, also to existing entries: they expire `expiration` after their last
-    /// activity. A lower limit removes nothing, but keeps new keys out.
+    /// activity. A lower limit removes no answered client, but keeps new keys out.
     pub fn apply(&self, settings: Settings) {
         let mut current = self.settings.lock().unwrap_or_else(PoisonError::into_inner);
         *current = settings;
@@ -188,7 +192,39 @@ impl Table {
 
     /// Number of entries, including expired ones that were not removed yet.
     pub fn entries(&self) -> u64 {
-        self.entries.load(Ordering::Relaxed) as u64
+        (self.answered.load(Ordering::Relaxed) + self.unanswered.load(Ordering::Relaxed)) as u64
+    }
+
+    /// The number that counts entries with these visits.
+    fn count_of(&self, visits: Visits) -> &AtomicUsize {
+        if visits.is_answered() {
+            &self.answered
+        } else {
+            &self.unanswered
+        }
+    }
+
+    /// Makes a change that may give an entry other visits, and keeps the numbers in step. Returns
+    /// whether it was the client's first answer.
+    fn recount(&self, shard: &mut Shard, slot: u32, change: impl FnOnce(&mut Shard)) -> bool {
+        let before = shard.store[slot].visits;
+        change(shard);
+        let after = shard.store[slot].visits;
+        if before.is_answered() == after.is_answered() {
+            return false;
+        }
+        self.count_of(before).fetch_sub(1, Ordering::Relaxed);
+        self.count_of(after).fetch_add(1, Ordering::Relaxed);
+        after.is_answered()
+    }
+
+    /// Has an active entry written to the journal, unless the journal has it.
+    fn journal(&self, mut shard: LockedShard<'_>, slot: u32) {
+        let is_queued = self.journal_signal.is_enabled() && shard.queue_for_journal(slot);
+        drop(shard);
+        if is_queued {
+            self.journal_signal.notify();
+        }
     }
 
     /// Counts since the table was created.
@@ -282,7 +318,7 @@ impl Table {
         let Some(group) = self.choose(shard, request, key, now) else {
             return no_group(shard, request);
         };
-        self.reassign(shard, slot, group, now);
+        self.reassign(shard, slot, group, request.port, now);
         shard.note_routed(slot);
         if is_valid {
             shard.counts.reassignments += 1;
@@ -293,9 +329,11 @@ impl Table {
         Route::Group(assignment(shard, slot, group, true))
     }
 
-    fn reassign(&self, shard: &mut Shard, slot: u32, group: &Group, now: Millis) {
+    fn reassign(&self, shard: &mut Shard, slot: u32, group: &Group, port: Port, now: Millis) {
         let before = shard.store[slot].group;
-        shard.reassign(slot, group.stick_id(), now);
+        self.recount(shard, slot, |shard| {
+            shard.reassign(slot, group.stick_id(), Visits::first_at(port), now);
+        });
         self.group_counts.subtract(before, 1);
         group.counters.sticks.fetch_add(1, Ordering::Relaxed);
     }
@@ -329,7 +367,7 @@ impl Table {
                 .balancer
                 .choose(balance, request.groups, request.port, key, tried, now);
             if let Some(group) = next {
-                self.reassign(&mut shard, slot, group, now);
+                self.reassign(&mut shard, slot, group, request.port, now);
                 match is_provisional {
                     true => shard.counts.moves += 1,
                     false => shard.counts.reassignments += 1,
@@ -370,9 +408,9 @@ impl Table {
         if shard.store[slot].state == EntryState::Lapsed {
             shard.counts.expiries += 1;
         }
-        let group = shard.remove(slot);
-        self.entries.fetch_sub(1, Ordering::Relaxed);
-        self.group_counts.subtract(group, 1);
+        let entry = shard.remove(slot);
+        self.count_of(entry.visits).fetch_sub(1, Ordering::Relaxed);
+        self.group_counts.subtract(entry.group, 1);
     }
 }
 
@@ -389,15 +427,16 @@ impl StickTable for Table {
         let Some(group) = self.choose(&shard, request, key, now) else {
             return no_group(&mut shard, request);
         };
-        if !self.reserve(shard.settings.max_entries) {
+        let visits = Visits::first_at(request.port);
+        if !self.reserve(visits, shard.settings.max_entries) {
             let settings = shard.settings;
             drop(shard); // making room locks other shards
-            let has_room = self.make_room(now, &settings);
+            let has_room = self.make_room(visits, now, &settings);
             shard = cell.lock();
             let now = shard.advance(now);
             if let Some(slot) = self.find(&shard, ip_hash, request, now) {
                 if has_room {
-                    self.entries.fetch_sub(1, Ordering::Relaxed);
+                    self.count_of(visits).fetch_sub(1, Ordering::Relaxed);
                 }
                 return self.route_known(&mut shard, slot, request, now);
             }
@@ -405,7 +444,7 @@ impl StickTable for Table {
                 return refuse(&mut shard, Refusal::TableFull);
             }
         }
-        let slot = shard.insert(ip_hash, key, group.stick_id(), now);
+        let slot = shard.insert(ip_hash, key, group.stick_id(), visits, now);
         shard.counts.assignments += 1;
         group.counters.sticks.fetch_add(1, Ordering::Relaxed);
         Route::Group(assignment(&shard, slot, group, true))
@@ -425,6 +464,21 @@ impl StickTable for Table {
             let slot = slot.filter(|&slot| usable(groups, shard.store[slot].group).is_some());
             slot.map(|slot| shard.prolong(slot, now)).is_some()
         })
+    }
+
+    fn note_unanswered(&self, entry: EntryRef, groups: &Groups, now: Millis) -> bool {
+        let Some(mut shard) = self.shard_of(entry) else {
+            return false;
+        };
+        let now = shard.advance(now);
+        let slot = shard.current(entry);
+        let Some(slot) = slot.filter(|&slot| usable(groups, shard.store[slot].group).is_some())
+        else {
+            return false;
+        };
+        self.recount(&mut shard, slot, |shard| shard.note_unanswered(slot, now));
+        self.journal(shard, slot);
+        true
     }
 
     fn is_movable(&self, assignment: Assignment) -> bool {
@@ -450,11 +504,11 @@ impl StickTable for Table {
             }
             return Err(Stale);
         }
-        shard.open(slot, now);
-        let is_queued = self.journal_signal.is_enabled() && shard.queue_for_journal(slot);
-        drop(shard);
-        if is_queued {
-            self.journal_signal.notify();
+        let is_first_answer = self.recount(&mut shard, slot, |shard| shard.open(slot, now));
+        let settings = shard.settings;
+        self.journal(shard, slot);
+        if is_first_answer {
+            self.make_room_for_answered(now, &settings);
         }
         Ok(())
     }
@@ -506,7 +560,9 @@ impl StickTable for Table {
             && let Some(slot) = shard.current(entry)
         {
             let now = shard.advance(now);
-            shard.note_silence(slot, silence, now);
+            self.recount(&mut shard, slot, |shard| {
+                shard.note_silence(slot, silence, now)
+            });
         }
     }
 

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use crate::config::GroupId;
-use crate::stick_table::Key;
 use crate::stick_table::store::shard_of;
+use crate::stick_table::{Key, Visits};
 use crate::util::clock::Millis;
 
 use super::Table;
@@ -20,6 +20,17 @@ pub struct RestoredEntry {
     pub remaining: Remaining,
     /// The client has connected more than once, as far as is known.
     pub returned: bool,
+}
+
+impl RestoredEntry {
+    /// Its visits, if the client was answered.
+    fn visits(&self) -> Visits {
+        if self.returned {
+            Visits::Several
+        } else {
+            Visits::Once
+        }
+    }
 }
 
 /// How long a restored entry lives.
@@ -38,29 +49,42 @@ impl Table {
     ///
     /// Entries of groups that no longer exist are restored too. The groups may come back; if not,
     /// their clients get another one when they connect.
-    pub fn restore(&self, mut entries: Vec<RestoredEntry>, now: Millis) -> usize {
+    pub fn restore(&self, entries: Vec<RestoredEntry>, now: Millis) -> usize {
+        self.restore_with_unanswered(entries, Vec::new(), now)
+    }
+
+    /// [`Table::restore`], with the entries of unanswered clients. Those are dropped before any other.
+    pub(crate) fn restore_with_unanswered(
+        &self,
+        answered: Vec<RestoredEntry>,
+        unanswered: Vec<RestoredEntry>,
+        now: Millis,
+    ) -> usize {
         let settings = self.settings();
-        entries.retain(|entry| entry.remaining != Remaining::Left(Duration::ZERO));
+        let answered = answered.iter().map(|entry| (entry.visits(), entry));
+        let unanswered = unanswered.iter().map(|entry| (Visits::Unanswered, entry));
+        let mut entries: Vec<_> = answered.chain(unanswered).collect();
+        entries.retain(|(_, entry)| entry.remaining != Remaining::Left(Duration::ZERO));
         let surplus = entries.len().saturating_sub(settings.max_entries);
         if surplus > 0 {
-            entries.sort_by_key(|entry| (entry.returned, entry.remaining));
+            entries.sort_by_key(|&(visits, entry)| (visits, entry.remaining));
             entries.drain(..surplus);
         }
-        entries.sort_by_key(|entry| entry.remaining); // idle lists are in the order of activity
+        entries.sort_by_key(|(_, entry)| entry.remaining); // idle lists are in the order of activity
         let mut restored = 0;
-        for entry in &entries {
+        for (visits, entry) in entries {
             let key = entry.key.as_ref();
             let ip_hash = self.hasher.ip(key.ip);
             let mut shard = self.shards[shard_of(ip_hash)].lock();
             let is_known = shard.store.find(ip_hash, key).is_some();
-            if is_known || !self.reserve(settings.max_entries) {
+            if is_known || !self.reserve(visits, settings.max_entries) {
                 continue;
             }
             let spent = match entry.remaining {
                 Remaining::Full => Duration::ZERO,
                 Remaining::Left(left) => settings.expiration.saturating_sub(left),
             };
-            shard.restore(ip_hash, key, entry.group, entry.returned, now - spent);
+            shard.restore(ip_hash, key, entry.group, visits, now - spent);
             self.group_counts.add(entry.group, 1);
             restored += 1;
         }
@@ -133,6 +157,25 @@ mod tests {
         assert!(table.get(key(4), second(0)).is_some());
         assert!(table.get(key(5), second(0)).is_some());
         assert_eq!(cluster.sticks(1), 2);
+    }
+
+    #[test]
+    fn a_smaller_table_drops_unanswered_clients_first() {
+        let table = Cluster::new().table(Settings {
+            max_entries: 2,
+            ..settings()
+        });
+        let once = RestoredEntry {
+            returned: false,
+            ..entry(1, 1, left(1))
+        };
+        let unanswered = vec![entry(2, 1, left(8)), entry(3, 1, left(9))];
+        assert_eq!(
+            table.restore_with_unanswered(vec![once], unanswered, second(0)),
+            2
+        );
+        let visits = [1, 2, 3].map(|number| visits_of(&table, key(number)));
+        assert_eq!(visits, [Some(Visits::Once), None, Some(Visits::Unanswered)]);
     }
 
     #[test]

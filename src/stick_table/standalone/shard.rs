@@ -9,11 +9,11 @@ use crate::stick_table::Silence;
 use crate::stick_table::counts::ShardCounts;
 use crate::stick_table::listing::{self, ListedEntry};
 use crate::stick_table::store::{KeyHasher, NO_SLOT, SHARDS, SLOTS_PER_LOCK, Store, StoredEntry};
-use crate::stick_table::{ClientIp, EntryRef, Key, KeyRef, Settings};
+use crate::stick_table::{ClientIp, EntryRef, Key, KeyRef, Settings, Visits};
 use crate::util::clock::Millis;
 
 use super::entry::{Entry, EntryState, SliceKey};
-use super::lists::{IdleLists, RoutedLists, Visits};
+use super::lists::{IdleLists, RoutedLists};
 
 /// What a shard's lock guards.
 #[derive(Debug)]
@@ -90,7 +90,14 @@ impl Shard {
     }
 
     /// Adds a provisional entry for a key that has none, with one connection connecting.
-    pub fn insert(&mut self, ip_hash: u64, key: KeyRef<'_>, group: GroupId, now: Millis) -> u32 {
+    pub fn insert(
+        &mut self,
+        ip_hash: u64,
+        key: KeyRef<'_>,
+        group: GroupId,
+        visits: Visits,
+        now: Millis,
+    ) -> u32 {
         let free = self.store.get(self.store.next_slot());
         let queued = free.is_some_and(|free| free.queued);
         let entry = Entry {
@@ -108,6 +115,7 @@ impl Shard {
             connecting: 1,
             state: EntryState::Provisional,
             queued,
+            visits,
             ..Entry::free(NO_SLOT)
         };
         let slot = self.store.insert(ip_hash, entry);
@@ -119,16 +127,17 @@ impl Shard {
     }
 
     /// Gives an entry to another group: provisional, with a new version and one connection
-    /// connecting. Existing references become stale.
-    pub fn reassign(&mut self, slot: u32, group: GroupId, now: Millis) {
+    /// connecting. Existing references become stale. `first`: the visits of a new client.
+    pub fn reassign(&mut self, slot: u32, group: GroupId, first: Visits, now: Millis) {
         self.note_change(slot);
         self.leave_idle_list(slot);
         let version = self.take_version();
         let expiration = self.settings.expiration;
         let entry = &mut self.store[slot];
-        let has_connected = entry.returned || !entry.is_provisional();
-        // A client whose entry has expired counts as new.
-        entry.returned = has_connected && entry.is_valid(now, expiration);
+        let has_expired = !entry.is_valid(now, expiration);
+        entry.visits = entry
+            .visits
+            .reassigned(entry.is_provisional(), has_expired, first);
         entry.group = group;
         entry.version = version;
         entry.state = EntryState::Provisional;
@@ -141,12 +150,20 @@ impl Shard {
 
     /// Gives an entry to one more connection.
     pub fn join(&mut self, slot: u32) {
+        self.add_connecting(slot);
         let entry = &mut self.store[slot];
-        entry.connecting += 1;
         if entry.state == EntryState::Provisional {
             entry.state = EntryState::Pinned;
         }
         self.note_routed(slot);
+    }
+
+    /// Counts one more connection that is being made.
+    pub fn add_connecting(&mut self, slot: u32) {
+        if !self.store[slot].visits.is_answered() {
+            self.leave_idle_list(slot);
+        }
+        self.store[slot].connecting += 1;
     }
 
     /// An entry was just routed: it is the latest of its address.
@@ -159,11 +176,26 @@ impl Shard {
 
     /// A connection of the entry is established.
     pub fn open(&mut self, slot: u32, now: Millis) {
+        let entry = &self.store[slot];
+        let visits = if entry.is_provisional() {
+            entry.visits
+        } else {
+            entry.visits.returned()
+        };
+        self.open_with(slot, visits.answered(), now);
+    }
+
+    /// A connection that was established earlier counts as open. This is no further visit.
+    pub fn resume(&mut self, slot: u32, now: Millis) {
+        self.open_with(slot, self.store[slot].visits.answered(), now);
+    }
+
+    fn open_with(&mut self, slot: u32, visits: Visits, now: Millis) {
         self.note_change(slot);
         self.leave_idle_list(slot);
         let entry = &mut self.store[slot];
-        if !entry.is_provisional() && !entry.returned {
-            entry.returned = true;
+        if entry.visits != visits {
+            entry.visits = visits;
             entry.stored = false; // the journal does not have this yet
             self.counts.changes += 1;
         }
@@ -191,15 +223,29 @@ impl Shard {
         }
     }
 
+    /// [`Shard::prolong`] for a session that has delivered datagrams. The entry becomes active.
+    pub fn note_unanswered(&mut self, slot: u32, now: Millis) {
+        self.prolong(slot, now);
+        let entry = &mut self.store[slot];
+        if entry.is_provisional() {
+            entry.visits = entry.visits.delivered(true);
+            entry.state = EntryState::Active;
+            self.counts.changes += 1;
+            if entry.is_idle() {
+                self.idle.push(&mut self.store, slot);
+            }
+        }
+    }
+
     /// While its server is silent, an established connection counts as one that is being made.
     pub fn note_silence(&mut self, slot: u32, silence: Silence, now: Millis) {
         match silence {
             Silence::Begins => {
-                self.store[slot].connecting += 1;
+                self.add_connecting(slot);
                 self.close(slot, now);
             }
             Silence::Lasts => self.prolong(slot, now),
-            Silence::Ends => self.open(slot, now),
+            Silence::Ends => self.resume(slot, now),
         }
     }
 
@@ -224,7 +270,19 @@ impl Shard {
     pub fn give_up(&mut self, slot: u32) -> bool {
         let entry = &mut self.store[slot];
         debug_assert!(entry.connecting > 0, "more connections ended than started");
+        let was_idle = entry.is_idle();
         entry.connecting = entry.connecting.saturating_sub(1);
+        if entry.is_idle() && !was_idle {
+            // The last session of an unanswered client. Its end is the activity that orders the list.
+            if entry.is_valid(self.latest_now, self.settings.expiration) {
+                entry.last_activity = self.latest_now;
+                self.idle.push(&mut self.store, slot);
+                self.note_change(slot);
+            } else {
+                entry.state = EntryState::Lapsed;
+            }
+        }
+        let entry = &self.store[slot];
         let is_needed = entry.connecting > 0 || entry.state == EntryState::Active;
         !is_needed
     }
@@ -245,8 +303,8 @@ impl Shard {
         true
     }
 
-    /// Removes an entry and returns its group.
-    pub fn remove(&mut self, slot: u32) -> GroupId {
+    /// Removes an entry and returns it.
+    pub fn remove(&mut self, slot: u32) -> Entry {
         self.note_change(slot);
         self.leave_idle_list(slot);
         if self.store[slot].slice.is_some() {
@@ -255,7 +313,7 @@ impl Shard {
         let entry = self.store.remove(slot);
         self.store[slot].queued = entry.queued;
         self.counts.changes += 1;
-        entry.group
+        entry
     }
 
     /// Removes the first idle entry if it has expired. If connections are being made on it, it
@@ -267,7 +325,8 @@ impl Shard {
         }
         if self.store[slot].connecting == 0 {
             self.counts.expiries += 1;
-            return Some(Expired::Removed(self.remove(slot)));
+            let entry = self.remove(slot);
+            return Some(Expired::Removed(entry.group, entry.visits));
         }
         self.idle.remove(&mut self.store, slot);
         self.store[slot].state = EntryState::Lapsed;
@@ -291,12 +350,11 @@ impl Shard {
         ip_hash: u64,
         key: KeyRef<'_>,
         group: GroupId,
-        returned: bool,
+        visits: Visits,
         activity: Millis,
     ) {
-        let slot = self.insert(ip_hash, key, group, activity);
+        let slot = self.insert(ip_hash, key, group, visits, activity);
         let entry = &mut self.store[slot];
-        entry.returned = returned;
         entry.connecting = 0;
         entry.state = EntryState::Active;
         self.idle.push(&mut self.store, slot);
@@ -324,7 +382,7 @@ impl Shard {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::stick_table) enum Expired {
     /// It was removed from this group.
-    Removed(GroupId),
+    Removed(GroupId, Visits),
     /// It stays while connections are being made on it.
     Lapsed,
 }

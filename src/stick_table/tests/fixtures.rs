@@ -12,9 +12,10 @@ use crate::net::address::Port;
 use crate::util::clock::Millis;
 
 pub(in crate::stick_table) use crate::stick_table::listing::Sharded;
+use crate::stick_table::store::shard_of;
 use crate::stick_table::{
     Assignment, Client, ClientIp, KeyRef, Refusal, Route, RouteRequest, Settings, StickTable,
-    Table, Ticket,
+    Table, Ticket, Visits,
 };
 
 /// The port that every group serves unless a test says otherwise.
@@ -63,6 +64,11 @@ impl Wanted {
     pub fn backup(mut self) -> Wanted {
         self.backup = true;
         self
+    }
+
+    /// It serves [`OTHER_PORT`] too.
+    pub fn with_udp(self) -> Wanted {
+        self.ports(&[PORT, OTHER_PORT])
     }
 
     pub fn ports(mut self, ports: &[Port]) -> Wanted {
@@ -207,4 +213,36 @@ pub fn visit(table: &Table, key: KeyRef<'_>, groups: &Groups, now: Millis) -> As
     assert_eq!(table.established(answer.stick, groups, now), Ok(()));
     table.closed(answer.stick, now);
     answer
+}
+
+/// A request on [`OTHER_PORT`].
+pub fn ask_udp<'a>(key: KeyRef<'a>, groups: &'a Groups, now: Millis) -> RouteRequest<'a> {
+    RouteRequest {
+        port: OTHER_PORT,
+        ..ask(key, groups, now)
+    }
+}
+
+/// Begins a session whose server takes its datagrams, and does not answer.
+#[track_caller]
+pub fn begin_sending(table: &Table, key: KeyRef<'_>, groups: &Groups, now: Millis) -> Assignment {
+    let answer = group_of(table.route(&ask_udp(key, groups, now)));
+    assert!(table.note_unanswered(answer.stick, groups, now));
+    answer
+}
+
+/// Such a session from its beginning to its end.
+#[track_caller]
+pub fn send(table: &Table, key: KeyRef<'_>, groups: &Groups, now: Millis) -> Assignment {
+    let answer = begin_sending(table, key, groups, now);
+    table.abandoned(answer.stick, now);
+    answer
+}
+
+/// The visits of a key, if it has an entry.
+pub fn visits_of(table: &Table, key: KeyRef<'_>) -> Option<Visits> {
+    let ip_hash = table.hasher().ip(key.ip);
+    let shard = table.lock(shard_of(ip_hash));
+    let slot = shard.store.find(ip_hash, key)?;
+    Some(shard.store[slot].visits)
 }

@@ -7,3 +7,4 @@ mod bounds;
 mod life;
 mod model;
 mod threads;
+mod unanswered;

@@ -21,6 +21,13 @@ fn keys() -> impl Strategy<Value = Key> {
     })
 }
 
+fn clients() -> impl Strategy<Value = ClientKey> {
+    prop_oneof![
+        keys().prop_map(ClientKey::Key),
+        ips().prop_map(ClientKey::LatestOf)
+    ]
+}
+
 fn numbers() -> impl Strategy<Value = u64> {
     prop_oneof![0_u64..300, any::<u64>()]
 }
@@ -72,14 +79,8 @@ fn ops() -> impl Strategy<Value = Op> {
     let named = || (keys(), indexes());
     let active = || (keys(), indexes(), numbers().prop_map(LogTime));
     prop_oneof![
-        (keys(), prop::option::of(group_ids())).prop_map(|(key, group)| Op::Assign {
-            client: ClientKey::Key(key),
-            group
-        }),
-        (ips(), prop::option::of(group_ids())).prop_map(|(ip, group)| Op::Assign {
-            client: ClientKey::LatestOf(ip),
-            group
-        }),
+        (clients(), prop::option::of(group_ids()))
+            .prop_map(|(client, group)| Op::Assign { client, group }),
         (keys(), indexes(), group_ids()).prop_map(|(key, version, to)| Op::Move {
             key,
             version,
@@ -109,6 +110,13 @@ fn ops() -> impl Strategy<Value = Op> {
         named().prop_map(|(key, version)| Op::Returned { key, version }),
         named().prop_map(|(key, version)| Op::Unreached { key, version }),
         indexes().prop_map(Op::Checked),
+        (clients(), prop::option::of(group_ids()))
+            .prop_map(|(client, group)| Op::AssignUnanswered { client, group }),
+        active().prop_map(|(key, version, activity)| Op::RenewUnanswered {
+            key,
+            version,
+            activity
+        }),
     ]
 }
 

@@ -61,6 +61,10 @@ impl<'a> Generator<'a> {
             | Op::Assign {
                 client: ClientKey::Key(key),
                 ..
+            }
+            | Op::AssignUnanswered {
+                client: ClientKey::Key(key),
+                ..
             }) = op
             else {
                 continue;
@@ -123,7 +127,7 @@ impl<'a> Generator<'a> {
     }
 
     fn op(&mut self) -> Op {
-        match self.source.byte() % 28 {
+        match self.source.byte() % 34 {
             0..=4 => Op::Assign {
                 client: ClientKey::Key(self.key()),
                 group: self.maybe_group(),
@@ -180,6 +184,23 @@ impl<'a> Generator<'a> {
                 Op::Unreached { key, version }
             }
             26 | 27 => Op::Checked(self.version()),
+            28..=30 => Op::AssignUnanswered {
+                client: ClientKey::Key(self.key()),
+                group: self.maybe_group(),
+            },
+            31 => Op::AssignUnanswered {
+                client: ClientKey::LatestOf(self.ip()),
+                group: self.maybe_group(),
+            },
+            32 | 33 => {
+                let (key, version) = self.known_entry();
+                let activity = self.activity();
+                Op::RenewUnanswered {
+                    key,
+                    version,
+                    activity,
+                }
+            }
             _ => Op::Passed(self.version()),
         }
     }

@@ -19,6 +19,8 @@ use super::{Node, RECORDS_PER_LOCK, Shard, count, lock};
 pub(super) enum Report {
     /// A connection was active at this time.
     Activity(LogTime),
+    /// The same, but no connection of this node was established.
+    Unanswered(LogTime),
     /// Connections are open.
     Held,
     /// No connection has been open since this time.
@@ -82,6 +84,11 @@ impl Node {
                 version,
                 activity,
             },
+            Report::Unanswered(activity) => Op::RenewUnanswered {
+                key: op_key,
+                version,
+                activity,
+            },
         };
         let purpose = Purpose::Report {
             key,
@@ -106,8 +113,9 @@ impl Node {
                 count(&self.counters.lost);
                 return false;
             }
+            entry.may_be_unanswered &= matches!(report, Report::Unanswered(_));
             match report {
-                Report::Activity(activity) => {
+                Report::Activity(activity) | Report::Unanswered(activity) => {
                     count(&self.counters.renewals);
                     entry.acknowledged = entry.acknowledged.max(activity);
                 }
@@ -141,7 +149,7 @@ impl Node {
     pub(super) fn report_failed(&self, key: KeyRef<'_>, serial: u64, report: Report) {
         self.change_reported(key, serial, |entry| {
             match report {
-                Report::Activity(_) => {}
+                Report::Activity(_) | Report::Unanswered(_) => {}
                 Report::Held => entry.hold = Hold::No,
                 Report::Released(_) => entry.hold = Hold::Yes,
             }
@@ -193,6 +201,31 @@ impl Node {
         }
         false
     }
+
+    /// What saves an entry without open connections from its eviction, if this node has a reason: a
+    /// session still uses it, or the log has not heard of the client's first answer.
+    pub(super) fn objection(&self, key: &Key, version: Index) -> Option<Op> {
+        let (shard, slot) = self.find(key.as_ref())?;
+        let entry = shard.entry(slot).filter(|entry| entry.version == version)?;
+        let is_unanswered = entry.may_be_unanswered && self.replica.is_unanswered(key.as_ref());
+        let op = if is_unanswered && entry.is_answered {
+            Op::Renew {
+                key: key.clone(),
+                version,
+                activity: entry.activity,
+            }
+        } else if entry.has_sender || is_unanswered && entry.connecting > 0 {
+            Op::RenewUnanswered {
+                key: key.clone(),
+                version,
+                activity: self.lease.latest_time(self.runtime.boot_time()),
+            }
+        } else {
+            return None;
+        };
+        let is_evicting = self.replica.is_evicting(key.as_ref());
+        (is_evicting && !mutated!(ForgetsSenders)).then_some(op)
+    }
 }
 
 /// What the log does not know of an entry, if anything. It counts as sent from now on. `latest` is
@@ -210,12 +243,16 @@ fn next_report(entry: &mut LocalEntry, latest: LogTime) -> Option<Report> {
         (Hold::Yes, 0) => Report::Released(entry.activity),
         (Hold::Yes, _) => return None,
         (Hold::No | Hold::Changing, _) if entry.sent < entry.activity => {
-            Report::Activity(entry.activity)
+            if entry.is_answered {
+                Report::Activity(entry.activity)
+            } else {
+                Report::Unanswered(entry.activity)
+            }
         }
         (Hold::No | Hold::Changing, _) => return None,
     };
     match report {
-        Report::Activity(activity) => entry.sent = activity,
+        Report::Activity(activity) | Report::Unanswered(activity) => entry.sent = activity,
         Report::Released(activity) => {
             entry.sent = activity;
             entry.hold = Hold::Changing;

@@ -12,7 +12,7 @@ use crate::groups::{Group, Groups, Status};
 use crate::logging::RateLimit;
 use crate::net::address::Port;
 use crate::stick_table::balance::keep_trusted;
-use crate::stick_table::replicated::command::{ClientKey, Op, Outcome};
+use crate::stick_table::replicated::command::{ClientKey, Op, Outcome, UNANSWERED_CLIENTS};
 use crate::stick_table::{
     Assignment, Client, EntryRef, Key, KeyRef, Refusal, Route, RouteRequest, rendezvous,
 };
@@ -71,6 +71,7 @@ impl Node {
         };
         if let Some(entry) = shard.assign(slot, group, FALLBACK, NO_EXPIRY) {
             entry.is_movable = true;
+            entry.may_be_unanswered = port.is_udp();
             if !is_offered {
                 entry.acknowledged = NEVER_OFFERED;
             }
@@ -90,11 +91,12 @@ impl Node {
         let mut shard = self.shard_of(stick)?;
         let entry = shard.referenced_mut(stick)?;
         let Some(next) = next else {
-            entry.connecting = entry.connecting.saturating_sub(1);
+            entry.end_connecting();
             return None;
         };
         let entry = shard.assign(stick.slot, next, FALLBACK, NO_EXPIRY)?;
         entry.is_movable = true;
+        entry.may_be_unanswered = ask.port.is_udp();
         shard.answer(stick.slot, true)
     }
 
@@ -183,13 +185,15 @@ impl Node {
         for key in keys {
             let entry = self.find(key.as_ref()).and_then(|(shard, slot)| {
                 let entry = shard.entry(slot).filter(|entry| entry.is_fallback())?;
-                Some((entry.group, entry.serial))
+                Some((Some(entry.group), entry.serial, entry.is_unanswered()))
             });
-            if let Some((group, serial)) = entry {
+            if let Some((group, serial, is_unanswered)) = entry {
+                let client = ClientKey::Key(key.clone());
                 self.queue.push(QueuedOp {
-                    op: Op::Assign {
-                        client: ClientKey::Key(key.clone()),
-                        group: Some(group),
+                    op: if is_unanswered {
+                        Op::AssignUnanswered { client, group }
+                    } else {
+                        Op::Assign { client, group }
                     },
                     purpose: Purpose::FallbackOffer { key, serial },
                 });
@@ -214,7 +218,16 @@ impl Node {
                     is_provisional: false,
                     ..LogEntry::from(&given)
                 };
+                let was_udp = shard.entry(slot).is_some_and(|it| it.may_be_unanswered);
                 self.use_entry(&mut shard, slot, entry);
+                if let Some(entry) = shard.entry_mut(slot) {
+                    entry.may_be_unanswered = given.provisional;
+                    // At once, whatever the sessions did: a provisional entry cannot be evicted.
+                    if was_udp && self.replica.version() >= UNANSWERED_CLIENTS {
+                        entry.note_activity(self.lease.latest_time(self.runtime.boot_time()));
+                        self.report(&mut shard, slot);
+                    }
+                }
             }
             Outcome::Fenced | Outcome::Stale => {
                 drop(shard);

@@ -6,7 +6,7 @@
 use tcpffee_raft::ids::{Index, LogTime};
 
 use super::{Node, lock};
-use crate::stick_table::{EntryRef, StickTable, UsedEntry};
+use crate::stick_table::{EntryRef, StickTable, UsedEntry, Visits};
 use crate::util::clock::Millis;
 
 impl Node {
@@ -19,6 +19,12 @@ impl Node {
             version: local.version.0,
             is_provisional: local.is_provisional,
             is_movable: local.is_movable,
+            // The log has the visits. Only this much of them is in the record.
+            visits: if local.is_unanswered() {
+                Visits::Unanswered
+            } else {
+                Visits::Once
+            },
         })
     }
 
@@ -33,6 +39,7 @@ impl Node {
         if shard.entry(slot).is_none_or(|it| it.version != version) {
             let entry = shard.assign(slot, used.group, version, LogTime(0))?;
             entry.is_provisional = used.is_provisional;
+            entry.may_be_unanswered = used.is_provisional || !used.visits.is_answered();
             entry.is_movable = used.is_movable;
             if entry.is_fallback() {
                 lock(&self.fallback_keys).push(used.key.clone());
@@ -43,6 +50,7 @@ impl Node {
             true => entry.open += 1,
             false => entry.connecting += 1,
         }
+        entry.is_answered |= is_open;
         entry.active_at = now;
         let serial = entry.serial;
         shard.mark_due(slot);

@@ -9,7 +9,7 @@ use tcpffee_raft::ids::{Index, LogTime, NodeTime};
 use crate::config::{GroupId, NoQuorum};
 use crate::groups::Groups;
 use crate::stick_table::replicated::Agreed;
-use crate::stick_table::replicated::command::{AssignedEntry, Op};
+use crate::stick_table::replicated::command::{AssignedEntry, Op, UNANSWERED_CLIENTS};
 use crate::stick_table::replicated::replica::{HELD, ReplicaEntry};
 use crate::stick_table::{
     Assignment, Client, EntryRef, GroupPast, KeyRef, Position, Refusal, Route, RouteRequest,
@@ -89,6 +89,13 @@ impl StickTable for Node {
         })
     }
 
+    fn note_unanswered(&self, entry: EntryRef, groups: &Groups, at: Millis) -> bool {
+        if self.replica.version() < UNANSWERED_CLIENTS {
+            return self.prolong(entry, groups, at);
+        }
+        self.note_delivery(entry).is_some()
+    }
+
     fn is_movable(&self, assignment: Assignment) -> bool {
         // Without a leader all nodes assign alike, so nothing is moved.
         let is_agreed = self.has_lease() && !self.uses_fallback();
@@ -117,10 +124,13 @@ impl StickTable for Node {
             return Err(Stale);
         }
         // Until the log knows that it is in use, no other node may answer by a provisional entry.
-        let first_use_of = (local.is_provisional && !local.is_fallback()).then(|| key.clone());
+        // And until it knows of the first answer, the entry is among the first to be evicted.
+        let is_first_use = local.is_provisional || local.is_unanswered();
+        let first_use_of = (is_first_use && !local.is_fallback()).then(|| key.clone());
         let activity = self.lease.latest_time(now);
         let local = shard.referenced_mut(entry).ok_or(Stale)?;
-        local.connecting = local.connecting.saturating_sub(1);
+        local.end_connecting();
+        local.is_answered = true;
         local.open += 1;
         local.active_at = local.active_at.max(at);
         local.note_activity(activity);
@@ -218,6 +228,30 @@ impl StickTable for Node {
 }
 
 impl Node {
+    /// A session delivers datagrams without an answer. `None` if its entry does not hold.
+    fn note_delivery(&self, entry: EntryRef) -> Option<()> {
+        let now = self.runtime.boot_time();
+        let mut shard = self.shard_of(entry)?;
+        let (key, local) = shard.referenced(entry)?;
+        if !self.may_relay(key.as_ref(), local, now) {
+            return None;
+        }
+        let local = shard.referenced_mut(entry)?;
+        local.note_activity(self.lease.latest_time(now));
+        local.has_sender = true;
+        local.is_movable = false;
+        let was_provisional = std::mem::take(&mut local.is_provisional);
+        if local.is_fallback() {
+            return Some(());
+        }
+        if was_provisional {
+            self.report(&mut shard, entry.slot);
+        } else {
+            shard.mark_due(entry.slot);
+        }
+        Some(())
+    }
+
     /// Whether the cluster rejects this node, so that it must not serve. A lease proves the
     /// contrary.
     pub(super) fn is_rejected(&self, now: NodeTime) -> bool {
@@ -285,8 +319,10 @@ impl Node {
         let entry = shard.entry_mut(slot)?;
         entry.is_movable = false;
         entry.known_at = entry.known_at.max(applied);
+        let is_unanswered = !seen.returned && self.replica.is_unanswered(key);
+        entry.may_be_unanswered |= is_unanswered;
         // Not without a leader, or the queue would grow with every connection.
-        if !seen.returned && !entry.is_return_reported && !self.uses_fallback() {
+        if !seen.returned && !is_unanswered && !entry.is_return_reported && !self.uses_fallback() {
             entry.is_return_reported = true;
             self.queue.push(QueuedOp {
                 op: Op::Returned {
@@ -316,6 +352,7 @@ impl Node {
                 entry.acknowledged = LogTime(0);
                 entry.is_movable = false;
                 entry.is_provisional = new.is_provisional && entry.open == 0;
+                entry.may_be_unanswered |= new.is_provisional;
                 shard.mark_due(slot);
                 return;
             }
@@ -325,6 +362,7 @@ impl Node {
         }
         if let Some(entry) = shard.assign(slot, new.group, new.version, new.expires) {
             entry.is_provisional = new.is_provisional;
+            entry.may_be_unanswered = new.is_provisional;
         }
     }
 

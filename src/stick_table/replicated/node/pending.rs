@@ -62,7 +62,7 @@ impl Node {
             return Route::Wait;
         }
         drop(shard);
-        self.queue_lookup(key.to_key(), kind, proposed);
+        self.queue_lookup(key.to_key(), kind, ask.port, proposed);
         self.propose_queued();
         Route::Wait
     }
@@ -105,14 +105,18 @@ impl Node {
         }
     }
 
-    fn queue_lookup(&self, key: Key, kind: LookupKind, group: Option<GroupId>) {
+    fn queue_lookup(&self, key: Key, kind: LookupKind, port: Port, group: Option<GroupId>) {
         count(&self.counters.asks);
         let client = match kind {
             LookupKind::Key => ClientKey::Key(key.clone()),
             LookupKind::Latest => ClientKey::LatestOf(key.ip),
         };
         self.queue.push(QueuedOp {
-            op: Op::Assign { client, group },
+            op: if port.is_udp() {
+                Op::AssignUnanswered { client, group }
+            } else {
+                Op::Assign { client, group }
+            },
             purpose: Purpose::Lookup { key, kind },
         });
     }
@@ -262,6 +266,9 @@ impl Node {
             return;
         };
         let at = (first.port, first.slot_in);
+        // A connection must not wait with the sessions of a flood.
+        let mut ports = lookup.waiters.iter().map(|waiter| waiter.port);
+        let port = ports.find(|port| !port.is_udp()).unwrap_or(first.port);
         let chosen = self.with_groups(|groups| self.choose_group(groups, at, key.as_ref(), None));
         let proposed = chosen.flatten();
         if proposed.is_none() && !self.may_have_entry(key) {
@@ -285,7 +292,7 @@ impl Node {
             });
         }
         drop(shard);
-        self.queue_lookup(key.clone(), kind, proposed);
+        self.queue_lookup(key.clone(), kind, port, proposed);
     }
 
     /// Whether the log may have an entry for the key, so that a lookup without a group makes sense.

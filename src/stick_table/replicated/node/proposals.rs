@@ -95,14 +95,8 @@ impl ProposalQueue {
             return None;
         }
         state.unanswered += 1;
-        let mut key_bytes = 0;
-        let fits = |queued: &&QueuedOp| {
-            key_bytes += queued.op.key_bytes();
-            key_bytes <= MAX_BATCH_KEY_BYTES
-        };
-        let ops = state.waiting.iter().take(MAX_BATCH_OPS);
-        let count = ops.take_while(fits).count();
-        Some(state.waiting.drain(..count.max(1)).collect())
+        let count = batch_length(state.waiting.iter().map(|queued| &queued.op));
+        Some(state.waiting.drain(..count).collect())
     }
 
     /// The number of operations that wait, and of batches without an answer.
@@ -114,6 +108,16 @@ impl ProposalQueue {
     fn lock(&self) -> MutexGuard<'_, QueueState> {
         lock(&self.state)
     }
+}
+
+/// How many of the first operations fit into one batch; at least one.
+pub(super) fn batch_length<'a>(ops: impl Iterator<Item = &'a Op>) -> usize {
+    let mut key_bytes = 0;
+    let fits = |op: &&Op| {
+        key_bytes += op.key_bytes();
+        key_bytes <= MAX_BATCH_KEY_BYTES
+    };
+    ops.take(MAX_BATCH_OPS).take_while(fits).count().max(1)
 }
 
 impl Node {
@@ -144,10 +148,10 @@ impl Node {
         let version = self.replica.version();
         let (mut ops, mut purposes) = (Vec::with_capacity(batch.len()), Vec::new());
         for QueuedOp { op, purpose } in batch {
-            // Some member does not understand it, or has not stated yet that it does.
-            if op.version() > version {
+            // Some member may not understand it, or has not stated yet that it does.
+            let Some(op) = op.in_version(version) else {
                 continue;
-            }
+            };
             if let Purpose::Lookup { key, kind } = &purpose
                 && !self.is_awaited(key, *kind)
             {

@@ -147,6 +147,7 @@ impl Node {
             && let Some(entry) = shard.assign(slot, given.group, given.version, given.expires)
         {
             entry.is_provisional = true;
+            entry.may_be_unanswered = true;
             entry.is_movable = true;
         }
         let answer = shard.answer(slot, true);
@@ -175,7 +176,7 @@ impl Node {
         let Some(entry) = shard.referenced_mut(stick) else {
             return;
         };
-        entry.connecting = entry.connecting.saturating_sub(1);
+        entry.end_connecting();
         let is_unused = entry.connecting == 0 && entry.open == 0 && entry.activity == LogTime(0);
         let is_given_up = is_unused && entry.is_provisional && !entry.is_fallback();
         // The answer to a pending lookup may give the entry to a connection again.

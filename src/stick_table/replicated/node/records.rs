@@ -40,7 +40,7 @@ pub(super) struct LocalEntry {
     pub open: u32,
     /// Connections that were given the entry and are still connecting.
     pub connecting: u32,
-    /// The log's time at the last activity, or later. 0: nothing was ever connected.
+    /// The log's time at the last activity, or later. 0: nothing was ever connected or delivered.
     pub activity: LogTime,
     /// The activity that was last sent to the log.
     pub sent: LogTime,
@@ -48,6 +48,12 @@ pub(super) struct LocalEntry {
     pub acknowledged: LogTime,
     /// As far as the log knows, nothing was ever connected on the entry.
     pub is_provisional: bool,
+    /// The log may count the client as unanswered. Of a fallback entry: a UDP session created it.
+    pub may_be_unanswered: bool,
+    /// One of this node's connections was established.
+    pub is_answered: bool,
+    /// One of those that count as `connecting` may be a session that delivers without an answer.
+    pub has_sender: bool,
     /// The log was told that the client came back. This is not repeated if it gets lost: the
     /// client's next record reports it again.
     pub is_return_reported: bool,
@@ -85,6 +91,17 @@ impl LocalEntry {
             false => self.sent.max(self.acknowledged).0.saturating_add(1),
         };
         self.activity = LogTime(self.activity.0.max(latest).max(unsent));
+    }
+
+    /// Whether only UDP sessions without an answer are known to have used it.
+    pub fn is_unanswered(&self) -> bool {
+        self.may_be_unanswered && !self.is_answered
+    }
+
+    /// A connection does not count as `connecting` any more.
+    pub fn end_connecting(&mut self) {
+        self.connecting = self.connecting.saturating_sub(1);
+        self.has_sender &= self.connecting > 0;
     }
 
     /// Whether the connection that was given this answer may move the entry.
@@ -291,6 +308,9 @@ impl Shard {
             sent: LogTime(0),
             acknowledged: LogTime(0),
             is_provisional: false,
+            may_be_unanswered: false,
+            is_answered: false,
+            has_sender: false,
             is_return_reported: false,
             hold: Hold::No,
             active_at: Millis(0),

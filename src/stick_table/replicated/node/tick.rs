@@ -9,7 +9,7 @@ use crate::config::NoQuorum;
 use crate::stick_table::replicated::command::Op;
 
 use super::pending::{awaited_lookups, deferred_lookups};
-use super::proposals::MAX_UNANSWERED;
+use super::proposals::{MAX_UNANSWERED, batch_length};
 use super::quorum::QuorumChange;
 use super::{Node, Submission, count, moment};
 
@@ -93,9 +93,15 @@ impl Node {
         // All of them: looking at an entry reports its connections.
         let entries = check.entries.iter();
         let in_use = entries.filter(|(key, version)| !self.is_idle_here(key.as_ref(), *version));
-        if in_use.count() == 0 {
-            state.idle_answer = Some(self.submit(vec![Op::Checked(check.upto)]));
+        if in_use.count() > 0 {
+            return;
         }
+        // In front of the answer, in its batch. If they don't all fit, the next answer has the rest.
+        let entries = check.entries.iter();
+        let objections = entries.filter_map(|(key, version)| self.objection(key, *version));
+        let mut ops: Vec<Op> = objections.chain([Op::Checked(check.upto)]).collect();
+        ops.truncate(batch_length(ops.iter()));
+        state.idle_answer = Some(self.submit(ops));
     }
 
     fn watch_quorum(&self, state: &mut TickState, now: NodeTime) {

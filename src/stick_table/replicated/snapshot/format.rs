@@ -23,7 +23,7 @@ use crate::stick_table::replicated::state::agreement::{
     Agreement, Group, Member, Settings, Unusable,
 };
 use crate::stick_table::store::{PAGE_SLOTS, StoredEntry};
-use crate::stick_table::{Counts, Key};
+use crate::stick_table::{Counts, Key, Visits};
 use crate::util::bytes::{Malformed, Reader, put_option, put_text, put_varint};
 
 type Result<T> = std::result::Result<T, Malformed>;
@@ -34,7 +34,8 @@ pub(in super::super) const FORMAT: u8 = 1;
 /// The format of a state with idle checks. Written only when every member understands them.
 const FORMAT_WITH_CHECKS: u8 = 2;
 
-/// The same for a state with the past statuses of groups. This is the newest format.
+/// The same for a state with the past statuses of groups, and with unanswered clients. This is the
+/// newest format.
 pub(super) const FORMAT_WITH_HISTORY: u8 = 3;
 
 /// Most bytes of a header.
@@ -61,6 +62,7 @@ pub(super) struct Header {
     /// The newest version of a command so far, as far as the format tells.
     pub rules: u16,
     pub lagging: LaggingNodes,
+    pub evictions_due: u64,
 }
 
 /// The format in which a state is written.
@@ -80,6 +82,7 @@ pub(super) fn put_header(out: &mut Vec<u8>, state: &TableState) {
         &state.entries.counts,
         &state.agreement,
         &state.lagging,
+        state.entries.evictions_due,
         of(state),
     );
 }
@@ -93,6 +96,7 @@ pub(in super::super) fn put_first_header(out: &mut Vec<u8>) {
         &Counts::default(),
         &Agreement::default(),
         &LaggingNodes::default(),
+        0,
         FORMAT,
     );
 }
@@ -103,6 +107,7 @@ fn put_header_parts(
     counts: &Counts,
     agreement: &Agreement,
     lagging: &LaggingNodes,
+    evictions_due: u64,
     format: u8,
 ) {
     put_framed(out, |out| {
@@ -118,6 +123,7 @@ fn put_header_parts(
             for group in agreement.groups.values() {
                 put_history(out, &group.history);
             }
+            put_varint(out, evictions_due);
         }
     });
 }
@@ -133,6 +139,7 @@ pub(super) fn get_header(bytes: &[u8], format: u8) -> Result<Header> {
         agreement: get_agreement(&mut reader)?,
         rules: 1,
         lagging: LaggingNodes::default(),
+        evictions_due: 0,
     };
     if format >= FORMAT_WITH_CHECKS {
         header.rules = IDLE_CHECKS;
@@ -143,6 +150,7 @@ pub(super) fn get_header(bytes: &[u8], format: u8) -> Result<Header> {
         for group in header.agreement.groups.values_mut() {
             group.history = get_history(&mut reader)?;
         }
+        header.evictions_due = reader.varint()?;
     }
     reader.finish()?;
     Ok(header)
@@ -347,6 +355,8 @@ fn get_group(reader: &mut Reader<'_>) -> Result<Group> {
 
 /// With the state of an entry: its client has connected only once.
 const ONCE: u8 = 0x80;
+/// In its place, since [`FORMAT_WITH_HISTORY`]: no server has answered the client.
+const UNANSWERED: u8 = 0x40;
 
 /// Appends the entries of a page; nothing if it has none.
 pub(in super::super) fn put_page(entries: &[Entry], out: &mut Vec<u8>) {
@@ -361,11 +371,11 @@ pub(in super::super) fn put_page(entries: &[Entry], out: &mut Vec<u8>) {
 }
 
 /// Reads the contents of a page. `members` are the bits that entries can have.
-pub(super) fn get_page(bytes: &[u8], members: u64) -> Result<Vec<Entry>> {
+pub(super) fn get_page(bytes: &[u8], members: u64, format: u8) -> Result<Vec<Entry>> {
     let mut reader = Reader::new(bytes);
     let count = reader.varint_count(PAGE_SLOTS)?;
     let entries = (0..count)
-        .map(|_| get_entry(&mut reader, members))
+        .map(|_| get_entry(&mut reader, members, format))
         .collect::<Result<_>>()?;
     reader.finish()?;
     Ok(entries)
@@ -381,9 +391,10 @@ fn put_entry(out: &mut Vec<u8>, entry: &Entry) {
         EntryState::Evicting => 4,
         EntryState::Stranded => 5,
     };
-    out.push(match entry.returned {
-        true => state,
-        false => state | ONCE,
+    out.push(match entry.visits {
+        Visits::Unanswered => state | UNANSWERED,
+        Visits::Once => state | ONCE,
+        Visits::Several => state,
     });
     out.push(entry.maker);
     put_varint(out, entry.group.0.into());
@@ -394,10 +405,16 @@ fn put_entry(out: &mut Vec<u8>, entry: &Entry) {
     put_varint(out, entry.marked_at.0);
 }
 
-fn get_entry(reader: &mut Reader<'_>, members: u64) -> Result<Entry> {
+fn get_entry(reader: &mut Reader<'_>, members: u64, format: u8) -> Result<Entry> {
     let Key { ip, slice } = get_key(reader)?;
     let kind = reader.u8()?;
-    let state = match kind & !ONCE {
+    let visits = match kind & (ONCE | UNANSWERED) {
+        UNANSWERED if format >= FORMAT_WITH_HISTORY => Visits::Unanswered,
+        ONCE => Visits::Once,
+        0 => Visits::Several,
+        _ => return Err(Malformed::UnknownKind(kind)),
+    };
+    let state = match kind & !(ONCE | UNANSWERED) {
         1 => EntryState::Provisional,
         2 => EntryState::Pinned,
         3 => EntryState::Active,
@@ -416,7 +433,7 @@ fn get_entry(reader: &mut Reader<'_>, members: u64) -> Result<Entry> {
         nodes: reader.varint()?,
         marked_at: get_index(reader)?,
         state,
-        returned: kind & ONCE == 0,
+        visits,
         maker,
         restored: 0,
     };

@@ -47,7 +47,7 @@ impl TableState {
             if page.is_empty() {
                 break;
             }
-            for entry in get_page(&page, members).map_err(malformed)? {
+            for entry in get_page(&page, members, format).map_err(malformed)? {
                 serials.push(entry.serial);
                 restore_entry(&mut self.entries, entry, self.restored)?;
             }
@@ -82,9 +82,11 @@ impl TableState {
             agreement,
             rules,
             lagging,
+            evictions_due,
         } = header;
         self.rules = rules;
         self.lagging = lagging;
+        self.entries.evictions_due = evictions_due;
         let replica = &self.entries.replica;
         replica.set_version(rules);
         for (&node, member) in &agreement.members {

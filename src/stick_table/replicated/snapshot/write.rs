@@ -9,12 +9,12 @@ use tcpffee_raft::machine::SnapshotSource;
 
 use super::format::{self, FORMAT, put_end, put_first_header, put_header, put_page};
 use crate::config::{GroupId, MAX_SLICE_END};
-use crate::stick_table::Key;
 use crate::stick_table::listing::Sharded;
 use crate::stick_table::replicated::entry::{Entry, EntryState, after};
 use crate::stick_table::replicated::replica::Replica;
 use crate::stick_table::replicated::state::TableState;
 use crate::stick_table::store::{PAGE_SLOTS, SHARDS};
+use crate::stick_table::{Key, Visits};
 
 /// A piece ends when it has this many bytes.
 const PIECE_BYTES: usize = 64 * 1024;
@@ -146,7 +146,7 @@ impl Seed {
             marked_at: Index(0),
             group,
             state: EntryState::Active,
-            returned: true,
+            visits: Visits::Several,
             maker: 0,
             restored: 0,
         }

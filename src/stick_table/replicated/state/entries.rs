@@ -15,15 +15,12 @@ use crate::stick_table::replicated::idle_checks::mark;
 use crate::stick_table::replicated::replica::Replica;
 use crate::stick_table::replicated::shard::Shard;
 use crate::stick_table::store::{SHARDS, SLOTS_PER_LOCK};
-use crate::stick_table::{Counts, Cursor};
+use crate::stick_table::{Counts, Cursor, Visits};
 
 /// Which entries a full table evicts first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum EvictionRank {
-    /// Of clients that came only once.
-    Once,
-    /// Of clients that came again.
-    Returned,
+    Active(Visits),
     /// Never: connections are being made on them.
     Connecting,
 }
@@ -59,6 +56,10 @@ pub(in super::super) struct Entries {
     bits: [u64; MAX_MEMBERS],
     pub next_serial: u64,
     pub counts: Counts,
+    /// Number of entries of unanswered clients.
+    pub unanswered: u64,
+    /// First answers for which no other answered client has been evicted yet.
+    pub evictions_due: u64,
     /// The set of removals that wait for their fence has changed.
     pub fences_changed: bool,
 }
@@ -91,6 +92,8 @@ impl Entries {
             bits: [0; MAX_MEMBERS],
             next_serial: 1,
             counts: Counts::default(),
+            unanswered: 0,
+            evictions_due: 0,
             fences_changed: false,
         }
     }
@@ -133,6 +136,11 @@ impl Entries {
         self.next_serial - 1
     }
 
+    /// Number of entries of answered clients.
+    pub fn answered(&self) -> u64 {
+        self.counts.entries - self.unanswered
+    }
+
     /// Number of entries of a group.
     pub fn of_group(&self, group: GroupId) -> u64 {
         self.groups.get(&group).copied().unwrap_or(0)
@@ -162,24 +170,27 @@ impl Entries {
 
     /// The entry that expires next.
     pub fn next_to_expire(&self) -> Option<ExpiryKey> {
-        use EvictionRank::{Connecting, Once, Returned};
-        let firsts = [Once, Returned, Connecting].into_iter().filter_map(|rank| {
-            let from = ExpiryKey {
-                rank,
-                expires: LogTime(0),
-                serial: 0,
-                position: Cursor::START,
-            };
-            let first = self.order.range(from..).next().copied();
-            first.filter(|first| first.rank == rank)
-        });
+        let ranks = Visits::ALL.map(EvictionRank::Active).into_iter();
+        let ranks = ranks.chain([EvictionRank::Connecting]);
+        let firsts = ranks.filter_map(|rank| self.of_rank(rank).next());
         firsts.min_by_key(|first| (first.expires, first.serial))
     }
 
-    /// The entries that can be evicted, the first one first.
-    pub fn in_eviction_order(&self) -> impl Iterator<Item = ExpiryKey> + '_ {
-        let order = self.order.iter().copied();
-        order.take_while(|key| key.rank != EvictionRank::Connecting)
+    /// The entries of these clients that can be evicted, the first one first.
+    pub fn in_eviction_order(&self, clients: &[Visits]) -> impl Iterator<Item = ExpiryKey> {
+        let ranks = clients.iter().copied().map(EvictionRank::Active);
+        ranks.flat_map(|rank| self.of_rank(rank))
+    }
+
+    fn of_rank(&self, rank: EvictionRank) -> impl Iterator<Item = ExpiryKey> + '_ {
+        let from = ExpiryKey {
+            rank,
+            expires: LogTime(0),
+            serial: 0,
+            position: Cursor::START,
+        };
+        let order = self.order.range(from..).copied();
+        order.take_while(move |key| key.rank == rank)
     }
 
     pub fn entry(&self, key: ExpiryKey) -> Entry {
@@ -294,6 +305,15 @@ impl Entries {
         let (nodes_before, nodes_after) = (nodes(before), nodes(after));
         bits_of(nodes_before & !nodes_after).for_each(|member| self.bits[member] -= 1);
         bits_of(nodes_after & !nodes_before).for_each(|member| self.bits[member] += 1);
+        let is_unanswered = |facts: Option<Facts>| facts.is_some_and(|facts| facts.is_unanswered);
+        match (is_unanswered(before), is_unanswered(after)) {
+            (false, true) => self.unanswered += 1,
+            (true, false) => {
+                self.unanswered -= 1;
+                self.evictions_due = self.evictions_due.saturating_add(after.is_some().into());
+            }
+            _ => {}
+        }
         let group = |facts: Option<Facts>| facts.map(|facts| facts.group);
         if group(before) != group(after) {
             group(before).inspect(|&group| self.uncount(group));
@@ -325,6 +345,7 @@ struct Facts {
     removed: Option<Removed>,
     nodes: u64,
     group: GroupId,
+    is_unanswered: bool,
 }
 
 impl Facts {
@@ -333,10 +354,10 @@ impl Facts {
         let (serial, position) = (entry.serial, Cursor { shard, slot });
         Facts {
             order: (!entry.is_held()).then_some(ExpiryKey {
-                rank: match (entry.is_provisional(), entry.returned) {
-                    (true, _) => EvictionRank::Connecting,
-                    (false, true) => EvictionRank::Returned,
-                    (false, false) => EvictionRank::Once,
+                rank: if entry.is_provisional() {
+                    EvictionRank::Connecting
+                } else {
+                    EvictionRank::Active(entry.visits)
                 },
                 expires: entry.expires,
                 serial,
@@ -349,6 +370,7 @@ impl Facts {
             }),
             nodes: entry.nodes,
             group: entry.group,
+            is_unanswered: !entry.visits.is_answered(),
         }
     }
 }

@@ -19,8 +19,10 @@ use self::agreement::Agreement;
 use self::entries::Entries;
 use super::agreed::Agreed;
 use super::command::{Batch, BatchResult, IDLE_CHECKS, Op, Outcome, STATUS_HISTORY, VERSION};
+use super::entry::Entry;
 use super::idle_checks::LaggingNodes;
 use super::replica::Replica;
+use crate::stick_table::Visits;
 
 /// Most expired entries that are removed at each index of the log.
 const MAX_PURGED: usize = 4096;
@@ -58,7 +60,7 @@ pub(super) struct Now {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Sender {
     pub node: NodeId,
-    /// Its bit in [`Entry::nodes`](super::entry::Entry::nodes).
+    /// Its bit in [`Entry::nodes`].
     pub bit: u64,
     /// The number of that bit.
     pub slot: u8,
@@ -120,9 +122,21 @@ impl TableState {
         let Some(sender) = self.sender(from, boot) else {
             return Outcome::Stale;
         };
+        if op.version() > self.rules {
+            return Outcome::Stale;
+        }
         match op {
             Op::Assign { client, group } => {
-                self.assign(now, sender, &client, group, slice_bytes_left)
+                let first = if self.rules < IDLE_CHECKS {
+                    Visits::Several
+                } else {
+                    Visits::Once
+                };
+                self.assign(now, sender, (&client, first), group, slice_bytes_left)
+            }
+            Op::AssignUnanswered { client, group } => {
+                let client = (&client, Visits::Unanswered);
+                self.assign(now, sender, client, group, slice_bytes_left)
             }
             Op::Move { key, version, to } => self.move_entry(now, sender, &key, version, to),
             Op::GiveUp { key, version } => self.give_up(sender, &key, version),
@@ -131,7 +145,12 @@ impl TableState {
                 key,
                 version,
                 activity,
-            } => self.renew(now, &key, version, activity),
+            } => self.renew(now, &key, version, activity, Entry::note_answer),
+            Op::RenewUnanswered {
+                key,
+                version,
+                activity,
+            } => self.renew(now, &key, version, activity, Entry::note_unanswered),
             Op::Release {
                 key,
                 version,
@@ -152,14 +171,9 @@ impl TableState {
                 self.entries.remove_passed(passed);
                 self.update_agreement(now)
             }
-            Op::Returned { .. } | Op::Unreached { .. } | Op::Checked(_)
-                if self.rules < IDLE_CHECKS =>
-            {
-                Outcome::Stale
-            }
-            Op::Returned { key, version } => {
-                self.change_entry(&key, version, false, |entry| entry.returned = true)
-            }
+            Op::Returned { key, version } => self.change_entry(&key, version, false, |entry| {
+                entry.visits = entry.visits.returned()
+            }),
             Op::Unreached { key, version } => self.unreached(now, sender, &key, version),
             Op::Checked(upto) => self.checked(now, sender, upto),
         }
@@ -182,6 +196,7 @@ impl TableState {
 
     /// Called when everything of one index is applied.
     pub fn finish(&mut self, now: Now) {
+        self.remove_surplus(now);
         if std::mem::take(&mut self.entries.fences_changed) {
             self.update_agreement(now);
         }

@@ -17,7 +17,7 @@ use crate::stick_table::replicated::command::{
 use crate::stick_table::replicated::entry::{Entry, EntryState, after};
 use crate::stick_table::replicated::shard::Shard;
 use crate::stick_table::store::shard_of;
-use crate::stick_table::{Key, KeyRef};
+use crate::stick_table::{Key, KeyRef, Visits};
 
 /// Whether a client may use its existing entry.
 enum Standing {
@@ -31,12 +31,12 @@ enum Standing {
 
 impl TableState {
     /// Gives a connection the entry of its client. If there is none to use, the client gets the
-    /// `proposed` group.
+    /// `proposed` group. `first`: its visits if it is new.
     pub(super) fn assign(
         &mut self,
         now: Now,
         sender: Sender,
-        client: &ClientKey,
+        (client, first): (&ClientKey, Visits),
         proposed: Option<GroupId>,
         slice_bytes_left: &mut usize,
     ) -> Outcome {
@@ -50,11 +50,11 @@ impl TableState {
                 return Outcome::NotUp;
             };
             drop(shard); // making room may lock any shard
-            if let Err(why) = self.make_room(now) {
+            if let Err(why) = self.make_room(now, first) {
                 self.entries.counts.refusals += u64::from(why == Outcome::Full);
                 return why;
             }
-            let entry = self.new_entry(now, sender, new_key(client), group);
+            let entry = self.new_entry(now, sender, new_key(client), group, first);
             let mut shard = replica.lock(at);
             let slot = self.entries.insert(&mut shard, at, ip_hash, entry);
             self.entries.counts.assignments += 1;
@@ -79,7 +79,7 @@ impl TableState {
                 let Some(group) = proposed else {
                     return Outcome::NotUp;
                 };
-                self.reassign(&mut shard, at, slot, (now, sender), group);
+                self.reassign(&mut shard, at, slot, (now, sender), (group, first));
                 match has_expired {
                     true => {
                         self.entries.counts.expiries += 1;
@@ -138,7 +138,7 @@ impl TableState {
                 entry.nodes |= sender.bit;
             } else {
                 entry.keep();
-                entry.returned = true;
+                entry.visits = entry.visits.returned();
             }
         });
     }
@@ -151,24 +151,32 @@ impl TableState {
         at: usize,
         slot: u32,
         (now, sender): (Now, Sender),
-        group: GroupId,
+        (group, first): (GroupId, Visits),
     ) {
         let ip = shard.entry(slot).ip;
-        let new = self.new_entry(now, sender, KeyRef { ip, slice: None }, group);
+        let new = self.new_entry(now, sender, KeyRef { ip, slice: None }, group, first);
         self.entries.change(shard, at, slot, |entry| {
             let slice = entry.slice.take();
-            let has_connected = entry.returned || !entry.is_provisional();
-            // A client whose entry has expired counts as new.
-            let returned = new.returned || has_connected && !entry.has_expired(now.time);
+            let has_expired = entry.has_expired(now.time);
+            let visits = entry
+                .visits
+                .reassigned(entry.is_provisional(), has_expired, first);
             *entry = Entry {
                 slice,
-                returned,
+                visits,
                 ..new
             };
         });
     }
 
-    fn new_entry(&mut self, now: Now, sender: Sender, key: KeyRef<'_>, group: GroupId) -> Entry {
+    fn new_entry(
+        &mut self,
+        now: Now,
+        sender: Sender,
+        key: KeyRef<'_>,
+        group: GroupId,
+        visits: Visits,
+    ) -> Entry {
         Entry {
             ip: key.ip,
             slice: key.slice.map(Box::from),
@@ -179,15 +187,16 @@ impl TableState {
             marked_at: Index(0),
             group,
             state: EntryState::Provisional,
-            returned: self.rules < IDLE_CHECKS,
+            visits,
             maker: sender.slot,
             restored: 0,
         }
     }
 
     /// Makes sure that there is room for one more entry. If the table is full, removes expired
-    /// entries, then evicts one if that is agreed on.
-    fn make_room(&mut self, now: Now) -> Result<(), Outcome> {
+    /// entries. If answered clients alone fill it, evicts one if that is agreed on, but not for an
+    /// unanswered one. In all other cases the new entry exceeds the limit for a moment.
+    fn make_room(&mut self, now: Now, visits: Visits) -> Result<(), Outcome> {
         let most = self.agreement.settings.max_entries.unwrap_or(0);
         if self.entries.counts.entries >= most {
             self.entries.purge(now.time, MAX_PURGED);
@@ -195,8 +204,15 @@ impl TableState {
         if self.entries.counts.entries < most {
             return Ok(());
         }
-        if self.agreement.settings.full != Some(StickTableFull::Evict) || most == 0 {
+        let is_full = self.entries.answered() >= most;
+        if is_full && (self.agreement.settings.full != Some(StickTableFull::Evict) || most == 0) {
             return Err(Outcome::Full);
+        }
+        if !visits.is_answered() {
+            return self.may_exceed_limit().then_some(()).ok_or(Outcome::Fenced);
+        }
+        if !is_full {
+            return Ok(());
         }
         if self.rules >= IDLE_CHECKS {
             return self.evict(now);
@@ -280,7 +296,7 @@ impl TableState {
             return Outcome::Stale;
         }
         let outcome = self.change_entry(key, version, false, |entry| {
-            entry.activate();
+            entry.note_answer();
             entry.keep();
             entry.nodes |= sender.bit;
         });
@@ -294,17 +310,18 @@ impl TableState {
         outcome
     }
 
-    /// A connection of the client was active on a node.
+    /// A connection of the client was active on a node. `note` records whether it was answered.
     pub(super) fn renew(
         &mut self,
         now: Now,
         key: &Key,
         version: Index,
         activity: LogTime,
+        note: fn(&mut Entry),
     ) -> Outcome {
         let expiration_ms = self.agreement.expiration_ms();
         self.change_entry(key, version, false, |entry| {
-            entry.activate();
+            note(entry);
             entry.extend(activity.min(now.time), expiration_ms);
         })
     }
@@ -323,7 +340,7 @@ impl TableState {
         }
         let expiration_ms = self.agreement.expiration_ms();
         self.change_entry(key, version, true, |entry| {
-            entry.activate();
+            entry.note_answer();
             entry.nodes &= !sender.bit;
             entry.extend(activity.min(now.time), expiration_ms);
             // While the entry was held, any node may have answered the client under a lease, after
@@ -401,6 +418,6 @@ fn assigned(entry: &Entry, slice: Option<Box<[u8]>>, created: bool) -> AssignedE
         version: entry.version,
         expires: entry.expires,
         created,
-        provisional: entry.is_provisional(),
+        provisional: entry.is_provisional() || !entry.visits.is_answered(),
     }
 }

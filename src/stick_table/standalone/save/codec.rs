@@ -5,18 +5,19 @@
 //! frame   = length of payload (u32) CRC-32 of payload (u32) payload
 //! payload = 'H' header | 'E' entry… | 'Z' number of entries (u64)
 //! header  = key type (u8) start (u32) end (u32) IPv6 prefix (u8)
-//!           journal number (u64) wall clock (u64, ms since 1970) clean (u8)
+//!           journal number (u64) wall clock (u64, ms since 1970) clean (u8) version (u32)
 //! entry   = form (u8) address (4 or 16 bytes) [length (u16) slice] group (u32) time left (u64, ms)
 //! ```
 //!
 //! Integers are little-endian. Both kinds of file begin with the header frame. A save ends with a
 //! 'Z' frame; a journal ends wherever its process ended. Version 1 does not say which clients came
-//! only once: all of its clients count as returning.
+//! only once: all of its clients count as returning. Version 2 has no unanswered clients. Since
+//! version 3 the header repeats the version, so that a checksum covers it.
 
 use crate::config::{GroupId, KeyType, MAX_SLICE_END};
 use crate::stick_table::standalone::entry::Entry;
 use crate::stick_table::store::StoredEntry;
-use crate::stick_table::{ClientIp, Key};
+use crate::stick_table::{ClientIp, Key, Visits};
 use crate::util::bytes::{Malformed, Reader};
 
 use super::KeyShape;
@@ -24,7 +25,10 @@ use super::KeyShape;
 type Result<T> = std::result::Result<T, Malformed>;
 
 /// The version that this build writes. It reads all up to this one.
-pub(super) const VERSION: u32 = 2;
+pub(super) const VERSION: u32 = 3;
+
+/// The first version that the header repeats.
+const REPEATED_SINCE: u32 = 3;
 
 /// Bytes before the first frame.
 pub(super) const PREAMBLE_BYTES: usize = 12;
@@ -46,6 +50,8 @@ const FORM_IPV6: u8 = 1;
 const FORM_SLICE: u8 = 2;
 /// The client has connected only once.
 const FORM_ONCE: u8 = 4;
+/// No server has answered the client.
+const FORM_UNANSWERED: u8 = 8;
 
 /// The two kinds of file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -99,7 +105,7 @@ pub(super) struct SavedEntry {
     pub key: Key,
     pub group: GroupId,
     pub left_ms: u64,
-    pub returned: bool,
+    pub visits: Visits,
 }
 
 /// The first bytes of a file, including the header frame.
@@ -119,6 +125,7 @@ pub(super) fn file_start(kind: FileKind, header: &Header) -> Vec<u8> {
     bytes.extend(header.sequence.to_le_bytes());
     bytes.extend(header.wall_ms.to_le_bytes());
     bytes.push(u8::from(header.clean));
+    bytes.extend(VERSION.to_le_bytes());
     finish_frame(&mut bytes, frame);
     bytes
 }
@@ -164,9 +171,11 @@ pub(super) fn put_entry(bytes: &mut Vec<u8>, entry: &Entry, left_ms: u64) {
     if key.slice.is_some() {
         form |= FORM_SLICE;
     }
-    if !entry.returned {
-        form |= FORM_ONCE;
-    }
+    form |= match entry.visits {
+        Visits::Unanswered => FORM_UNANSWERED,
+        Visits::Once => FORM_ONCE,
+        Visits::Several => 0,
+    };
     bytes.push(form);
     match ipv4 {
         Some(ipv4) => bytes.extend(ipv4),
@@ -181,13 +190,19 @@ pub(super) fn put_entry(bytes: &mut Vec<u8>, entry: &Entry, left_ms: u64) {
     bytes.extend(left_ms.to_le_bytes());
 }
 
-/// Reads a payload.
-pub(super) fn payload(bytes: &[u8]) -> Result<Payload<'_>> {
+/// Reads a payload of a file with this version.
+pub(super) fn payload(bytes: &[u8], version: u32) -> Result<Payload<'_>> {
     let mut reader = Reader::new(bytes);
     let payload = match reader.u8()? {
         ENTRIES => return Ok(Payload::Entries(&bytes[1..])),
         END => Payload::End(reader.u64()?),
-        HEADER => Payload::Header(header(&mut reader)?),
+        HEADER => {
+            let header = header(&mut reader)?;
+            if version >= REPEATED_SINCE && reader.u32()? != version {
+                return Err(Malformed::OutOfRange);
+            }
+            Payload::Header(header)
+        }
         other => return Err(Malformed::UnknownKind(other)),
     };
     reader.finish()?;
@@ -224,9 +239,12 @@ pub(super) fn entries(block: &[u8], shape: KeyShape) -> Result<Vec<SavedEntry>> 
 
 fn entry(reader: &mut Reader<'_>, shape: KeyShape) -> Result<SavedEntry> {
     let form = reader.u8()?;
-    if form & !(FORM_IPV6 | FORM_SLICE | FORM_ONCE) != 0 {
-        return Err(Malformed::UnknownKind(form));
-    }
+    let visits = match form & !(FORM_IPV6 | FORM_SLICE) {
+        FORM_UNANSWERED => Visits::Unanswered,
+        FORM_ONCE => Visits::Once,
+        0 => Visits::Several,
+        _ => return Err(Malformed::UnknownKind(form)),
+    };
     let ip = match form & FORM_IPV6 != 0 {
         true => ClientIp::from_octets(reader.array()?),
         false => ClientIp::from_ipv4_octets(reader.array()?),
@@ -244,6 +262,6 @@ fn entry(reader: &mut Reader<'_>, shape: KeyShape) -> Result<SavedEntry> {
         key: Key { ip, slice },
         group: GroupId(reader.u32()?),
         left_ms: reader.u64()?,
-        returned: form & FORM_ONCE == 0,
+        visits,
     })
 }

@@ -48,6 +48,7 @@ impl EntryFile {
         if !(1..=VERSION).contains(&version) {
             return Err(Unusable::OtherVersion(version));
         }
+        frames.version = version;
         let header = match frames.next()? {
             Some(Payload::Header(header)) => header,
             Some(_) => return Err(Unusable::Damaged(PREAMBLE_BYTES as u64)),
@@ -123,6 +124,8 @@ enum Block {
 #[derive(Debug)]
 struct Frames {
     file: BufReader<File>,
+    /// Of the file's format, once it is read.
+    version: u32,
     /// Number of bytes read.
     offset: u64,
     /// Where the last frame starts.
@@ -134,6 +137,7 @@ impl Frames {
     fn open(path: &Path) -> Result<Frames, Unusable> {
         Ok(Frames {
             file: BufReader::new(File::open(path)?),
+            version: VERSION,
             offset: 0,
             frame: 0,
             payload: Vec::new(),
@@ -179,7 +183,7 @@ impl Frames {
         if crc32fast::hash(&self.payload) != checksum {
             return Err(Unusable::Damaged(self.frame));
         }
-        codec::payload(&self.payload)
+        codec::payload(&self.payload, self.version)
             .map(Some)
             .map_err(|_| Unusable::Damaged(self.frame))
     }

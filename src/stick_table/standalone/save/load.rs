@@ -8,7 +8,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use log::{error, info};
 
 use crate::config::GroupId;
-use crate::stick_table::{Key, Remaining, RestoredEntry};
+use crate::stick_table::{Key, Remaining, RestoredEntry, Visits};
 use crate::util::clock::in_ms;
 use crate::util::state_file::set_aside;
 
@@ -37,6 +37,17 @@ pub struct Restored {
 /// # Errors
 /// If a file can't be read. It may be intact, so no file is changed then.
 pub fn load(path: &Path, shape: &KeyShape, now: SystemTime) -> Result<Restored, LoadError> {
+    let (mut restored, unanswered) = load_with_unanswered(path, shape, now)?;
+    restored.entries.extend(unanswered);
+    Ok(restored)
+}
+
+/// [`load`], with the entries of unanswered clients apart from the others.
+pub(crate) fn load_with_unanswered(
+    path: &Path,
+    shape: &KeyShape,
+    now: SystemTime,
+) -> Result<(Restored, Vec<RestoredEntry>), LoadError> {
     let mut loading = Loading {
         paths: Paths::new(path),
         shape: *shape,
@@ -58,14 +69,15 @@ pub fn load(path: &Path, shape: &KeyShape, now: SystemTime) -> Result<Restored, 
             (loading.after_unclean_end(saved, &journals), clean)
         }
     };
-    match loading.unreadable {
-        Some(error) => Err(error),
-        None => Ok(Restored {
-            entries,
-            clean,
-            notes: loading.notes,
-        }),
+    if let Some(error) = loading.unreadable {
+        return Err(error);
     }
+    let restored = Restored {
+        entries: entries.answered,
+        clean,
+        notes: loading.notes,
+    };
+    Ok((restored, entries.unanswered))
 }
 
 /// The files that [`load`] would set aside because of their headers, a line each. Changes nothing.
@@ -106,8 +118,30 @@ pub struct LoadError {
     pub source: io::Error,
 }
 
-/// The last record of each key: its group, and whether the client has returned.
-type Latest = HashMap<Key, (GroupId, bool)>;
+/// The last record of each key.
+type Latest = HashMap<Key, (GroupId, Visits)>;
+
+#[derive(Default)]
+struct Entries {
+    answered: Vec<RestoredEntry>,
+    unanswered: Vec<RestoredEntry>,
+}
+
+impl Entries {
+    fn add(&mut self, key: Key, group: GroupId, visits: Visits, remaining: Remaining) {
+        let list = if visits.is_answered() {
+            &mut self.answered
+        } else {
+            &mut self.unanswered
+        };
+        list.push(RestoredEntry {
+            key,
+            group,
+            remaining,
+            returned: visits == Visits::Several,
+        });
+    }
+}
 
 struct Loading {
     paths: Paths,
@@ -153,42 +187,30 @@ impl Loading {
     }
 
     /// The entries that have time left after the downtime.
-    fn after_clean_stop(&mut self, header: &Header, saved: Vec<SavedEntry>) -> Vec<RestoredEntry> {
+    fn after_clean_stop(&mut self, header: &Header, saved: Vec<SavedEntry>) -> Entries {
         // If the wall clock went back, the downtime is unknown and nothing is deducted.
         let downtime_ms = self.now_ms.saturating_sub(header.wall_ms);
         let found = saved.len();
-        let alive = saved.into_iter().filter_map(|entry| {
-            let left_ms = entry
-                .left_ms
-                .checked_sub(downtime_ms)
-                .filter(|&left| left > 0)?;
-            Some(RestoredEntry {
-                key: entry.key,
-                group: entry.group,
-                remaining: Remaining::Left(Duration::from_millis(left_ms)),
-                returned: entry.returned,
-            })
-        });
-        let entries: Vec<RestoredEntry> = alive.collect();
+        let mut entries = Entries::default();
+        for entry in saved.into_iter().filter(|it| it.left_ms > downtime_ms) {
+            let left = Duration::from_millis(entry.left_ms - downtime_ms);
+            entries.add(entry.key, entry.group, entry.visits, Remaining::Left(left));
+        }
         self.note(format!(
             "found {found} sticks in {}, saved at a clean stop {:.1} s ago; {} have not expired since",
             self.paths.save().display(),
             downtime_ms as f64 / 1000.0,
-            entries.len()
+            entries.answered.len() + entries.unanswered.len()
         ));
         entries
     }
 
     /// The save with the journals applied. Each entry gets a full expiration.
-    fn after_unclean_end(
-        &mut self,
-        saved: Vec<SavedEntry>,
-        journals: &[u64],
-    ) -> Vec<RestoredEntry> {
+    fn after_unclean_end(&mut self, saved: Vec<SavedEntry>, journals: &[u64]) -> Entries {
         let in_save = saved.len();
         let mut latest: Latest = saved
             .into_iter()
-            .map(|entry| (entry.key, (entry.group, entry.returned)))
+            .map(|entry| (entry.key, (entry.group, entry.visits)))
             .collect();
         let mut records = 0u64;
         for &number in journals {
@@ -202,15 +224,11 @@ impl Loading {
                 self.paths.save().display(),
             ));
         }
-        latest
-            .into_iter()
-            .map(|(key, (group, returned))| RestoredEntry {
-                key,
-                group,
-                remaining: Remaining::Full,
-                returned,
-            })
-            .collect()
+        let mut entries = Entries::default();
+        for (key, (group, visits)) in latest {
+            entries.add(key, group, visits, Remaining::Full);
+        }
+        entries
     }
 
     /// Applies one journal. Returns the number of its records.
@@ -219,7 +237,7 @@ impl Loading {
         let mut records = 0;
         let read = EntryFile::open(&path, FileKind::Journal, self.shape).and_then(|mut file| {
             file.read_journal(|entry| {
-                latest.insert(entry.key, (entry.group, entry.returned));
+                latest.insert(entry.key, (entry.group, entry.visits));
                 records += 1;
             })
         });

@@ -4,7 +4,7 @@
 //! | --- | --- |
 //! | `<path>` | the last full save: every active entry with the time it had left |
 //! | `<path>.new` | a full save being written; renamed when it is complete and on disk |
-//! | `<path>.journal.<n>` | keys that became active or returned since, with their groups |
+//! | `<path>.journal.<n>` | keys that became active, were answered or returned since, with their groups |
 //! | `<path>.lock` | locked by the process that uses the path |
 //! | `….set-aside-<unix seconds>` | a file that could not be used, kept for inspection |
 //!
@@ -18,8 +18,8 @@
 //!
 //! After a clean stop there is one save, marked clean, and no journal that applies to it. After a
 //! crash every entry gets a full expiration, because nobody knows how long its connections stayed
-//! open. So neither renewals nor expiries need a journal record. A client's first return does,
-//! because clients that came only once are evicted first.
+//! open. So neither renewals nor expiries need a journal record. A client's first answer and
+//! first return do, because they decide which entries are evicted first.
 
 mod codec; // the format of both files
 mod file; // reads one file
@@ -36,8 +36,8 @@ use std::fmt;
 
 use crate::config::KeyType;
 
-pub(crate) use load::inspect;
 pub use load::{LoadError, Restored, load};
+pub(crate) use load::{inspect, load_with_unanswered};
 pub use saver::{SaveCounts, SaveStatus, StartError, StopError, TableSaver};
 
 /// How keys are formed. Saved entries are useless if this has changed.

@@ -145,16 +145,24 @@ impl SaveThread {
         thread::park_timeout(next.since(self.clock.now()));
     }
 
-    /// Removes expired entries in small steps, so that the journal need not wait for a long sweep.
+    /// Removes expired and surplus entries in small steps, so that the journal need not wait for a
+    /// long sweep.
     fn sweep(&mut self, now: Millis, watched: &WatchedLoop) {
         for shard in 0..SHARDS {
             while self.table.sweep_some(shard, now) {
-                watched.alive();
-                if self.table.has_queued() {
-                    let _disk = watched.busy(Duration::MAX);
-                    self.write_journal();
-                }
+                self.pause_sweep(watched);
             }
+        }
+        while self.table.trim_some(now) {
+            self.pause_sweep(watched);
+        }
+    }
+
+    fn pause_sweep(&mut self, watched: &WatchedLoop) {
+        watched.alive();
+        if self.table.has_queued() {
+            let _disk = watched.busy(Duration::MAX);
+            self.write_journal();
         }
     }
 

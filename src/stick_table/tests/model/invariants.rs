@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use super::GROUPS;
-use super::world::World;
+use super::world::{World, owned};
 use crate::config::GroupId;
-use crate::stick_table::Cursor;
 use crate::stick_table::listing::Sharded;
 use crate::stick_table::standalone::entry::EntryState;
-use crate::stick_table::standalone::lists::Visits;
 use crate::stick_table::store::NO_SLOT;
+use crate::stick_table::tests::fixtures::visits_of;
+use crate::stick_table::{Cursor, Visits};
 use crate::util::clock::Millis;
 
 impl World {
@@ -32,7 +32,11 @@ impl World {
             assert!(listed.contains(&view));
             assert_eq!(view.group, GroupId(entry.group));
             assert_eq!(view.connections as usize, entry.open);
-            assert_eq!(view.provisional, !entry.connected_once);
+            assert_eq!(view.provisional, !entry.is_active);
+            assert_eq!(
+                visits_of(&self.table, owned(*key).as_ref()),
+                Some(entry.visits)
+            );
             let left = if entry.lapsed {
                 0
             } else {
@@ -55,7 +59,8 @@ impl World {
         }
     }
 
-    /// On the idle lists are the active entries without an open connection, in order.
+    /// On the idle lists are the active entries without an open connection, in order. Those of
+    /// unanswered clients have no session either.
     fn check_idle_lists(&self) {
         for cell in &self.table.shards {
             let shard = cell.lock();
@@ -66,7 +71,7 @@ impl World {
                 while let Some(slot) = at {
                     let entry = &shard.store[slot];
                     assert!(entry.state == EntryState::Active && entry.open == 0);
-                    assert_eq!(entry.returned, visits == Visits::Several);
+                    assert_eq!(entry.visits, visits);
                     assert!(entry.last_activity >= before, "out of order");
                     before = entry.last_activity;
                     listed += 1;
@@ -75,6 +80,7 @@ impl World {
             }
             let slots = (0..shard.store.slots()).map(|slot| &shard.store[slot]);
             let idle = slots.filter(|entry| entry.state == EntryState::Active && entry.open == 0);
+            let idle = idle.filter(|entry| entry.visits.is_answered() || entry.connecting == 0);
             assert_eq!(listed, idle.count());
         }
     }

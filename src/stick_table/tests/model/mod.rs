@@ -28,6 +28,7 @@ enum Op {
     },
     /// Of the connections that are still connecting, this one (modulo their number)…
     Established(usize),
+    Unanswered(usize),
     Failed(usize),
     Abandoned(usize),
     /// Of the established ones.
@@ -51,7 +52,7 @@ fn op() -> impl Strategy<Value = Op> {
         3 => (0..ADDRESSES, prop::option::of(0..3u8)).prop_map(|(ip, slice)| Asking::Key(ip, slice)),
         1 => (0..ADDRESSES).prop_map(Asking::LatestOf),
     ];
-    let port = prop_oneof![5 => Just(PORT), 1 => Just(OTHER_PORT)];
+    let port = prop_oneof![3 => Just(PORT), 2 => Just(OTHER_PORT)];
     let status = prop_oneof![
         Just(Some(Status::Up)),
         Just(Some(Status::Draining)),
@@ -61,8 +62,9 @@ fn op() -> impl Strategy<Value = Op> {
     prop_oneof![
         10 => (asking, port).prop_map(|(client, port)| Op::Route { client, port }),
         6 => any::<usize>().prop_map(Op::Established),
+        5 => any::<usize>().prop_map(Op::Unanswered),
         3 => any::<usize>().prop_map(Op::Failed),
-        2 => any::<usize>().prop_map(Op::Abandoned),
+        4 => any::<usize>().prop_map(Op::Abandoned),
         5 => any::<usize>().prop_map(Op::Closed),
         4 => (0..120u64).prop_map(Op::Pass),
         2 => Just(Op::Sweep),
@@ -83,6 +85,11 @@ impl World {
             Op::Established(at) => {
                 if let Some(connection) = take(&mut self.connecting, at) {
                     self.establish(connection);
+                }
+            }
+            Op::Unanswered(at) => {
+                if let Some(connection) = take(&mut self.connecting, at) {
+                    self.note_unanswered(connection);
                 }
             }
             Op::Failed(at) => {

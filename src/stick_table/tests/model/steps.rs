@@ -2,11 +2,11 @@
 
 use super::super::fixtures::*;
 use super::Asking;
-use super::world::{Connection, Expected, Plain, PlainKey, World, owned};
+use super::world::{Connection, Expected, Plain, PlainKey, Rank, World, owned};
 use crate::config::GroupId;
 use crate::net::address::Port;
 use crate::stick_table::{
-    Assignment, Client, KeyRef, Refusal, Route, RouteRequest, Stale, StickTable,
+    Assignment, Client, KeyRef, Refusal, Route, RouteRequest, Stale, StickTable, Visits,
 };
 use crate::util::clock::Millis;
 
@@ -50,9 +50,14 @@ impl World {
                 assert_eq!(Some(answer.group.0), before, "fewest sticks");
                 let is_new = !self.entries.contains_key(&key);
                 if is_new && self.entries.len() >= self.settings.max_entries {
-                    self.find_who_gave_way();
+                    let is_full = self.answered() >= self.settings.max_entries;
+                    if is_full && !(port.is_udp() && self.evicts()) {
+                        self.find_who_gave_way(self.answered_that_gives_way());
+                    } else {
+                        self.find_who_gave_way(self.other_that_gives_way());
+                    }
                 }
-                self.assign(key, answer, self.routes);
+                self.assign(key, port, answer, self.routes);
                 self.connect(key, port, answer, self.assignments);
             }
             (expected, route) => panic!("expected {expected:?}, got {route:?}"),
@@ -60,38 +65,41 @@ impl World {
     }
 
     /// Equally old entries can be evicted in any order. The table has to have evicted one of them.
-    pub fn find_who_gave_way(&mut self) {
-        let oldest = self
-            .gives_way()
-            .expect("the route was expected to find one");
-        let first = self.rank(&self.entries[&oldest]);
-        let gone: Vec<PlainKey> = self
-            .entries
-            .keys()
-            .filter(|key| self.view(key).is_none())
-            .copied()
-            .collect();
-        assert_eq!(gone.len(), 1, "one entry is evicted");
-        let entry = self.entries.remove(&gone[0]).unwrap();
-        assert_eq!(self.rank(&entry), first, "one of the first to evict");
-        assert!(
-            entry.open == 0 && entry.pending == 0,
-            "held by no connection"
-        );
+    pub fn find_who_gave_way(&mut self, first: Option<Rank>) {
+        let gone = self.take_gone();
+        assert_eq!(gone, Vec::from_iter(first), "one of the first to evict");
     }
 
-    pub fn assign(&mut self, key: PlainKey, answer: Assignment, routed: u64) {
+    /// Removes the entries that the table does not have any more. Returns their ranks, in order.
+    fn take_gone(&mut self) -> Vec<Rank> {
+        let keys = self.entries.keys().copied();
+        let gone: Vec<PlainKey> = keys.filter(|key| self.view(key).is_none()).collect();
+        let mut ranks = Vec::new();
+        for key in gone {
+            let entry = self.entries.remove(&key).unwrap();
+            assert!(entry.is_idle(), "held by no connection");
+            ranks.push(self.rank(&entry));
+        }
+        ranks.sort_unstable();
+        ranks
+    }
+
+    pub fn assign(&mut self, key: PlainKey, port: Port, answer: Assignment, routed: u64) {
         self.assignments += 1;
-        let before = self.entries.get(&key);
-        let returned = before
-            .is_some_and(|entry| (entry.returned || entry.connected_once) && self.is_valid(entry));
+        let visits = match self.entries.get(&key) {
+            Some(entry) if !entry.visits.is_answered() => Visits::Unanswered,
+            Some(entry) if self.is_valid(entry) && entry.is_active => Visits::Several,
+            Some(entry) if self.is_valid(entry) => entry.visits,
+            _ if port.is_udp() => Visits::Unanswered,
+            _ => Visits::Once,
+        };
         let assigned = Plain {
             group: answer.group.0,
             assignment: self.assignments,
-            connected_once: false,
+            is_active: false,
             shared: false,
             lapsed: false,
-            returned,
+            visits,
             open: 0,
             pending: 1,
             last_activity: self.now,
@@ -140,17 +148,46 @@ impl World {
         let entry = self.entries.get_mut(&key).unwrap();
         entry.pending -= 1;
         entry.open += 1;
-        entry.returned |= entry.connected_once;
-        entry.connected_once = true;
+        let is_first_answer = !entry.visits.is_answered();
+        if is_first_answer {
+            entry.visits = Visits::Once;
+        } else if entry.is_active {
+            entry.visits = Visits::Several;
+        }
+        entry.is_active = true;
         entry.lapsed = false;
         entry.last_activity = now;
         self.established.push(connection);
+        if is_first_answer && self.answered() > self.settings.max_entries {
+            self.find_who_gave_way(self.answered_that_gives_way());
+        }
+    }
+
+    pub fn note_unanswered(&mut self, connection: Connection) {
+        let (stick, now) = (connection.answer.stick, self.now);
+        let holds = self
+            .table
+            .note_unanswered(stick, &self.groups(), Millis(now));
+        let key = self.entry_of(&connection);
+        let key = key.filter(|key| self.is_usable(self.entries[key].group));
+        assert_eq!(holds, key.is_some());
+        if let Some(entry) = key.and_then(|key| self.entries.get_mut(&key)) {
+            if !entry.is_active && entry.visits == Visits::Once {
+                entry.visits = Visits::Unanswered;
+            }
+            (entry.is_active, entry.lapsed, entry.last_activity) = (true, false, now);
+        }
+        self.connecting.push(connection);
     }
 
     pub fn give_up(&mut self, key: PlainKey) {
+        let is_valid = self.is_valid(&self.entries[&key]);
         let entry = self.entries.get_mut(&key).unwrap();
         entry.pending -= 1;
-        if entry.pending == 0 && (!entry.connected_once || entry.lapsed) {
+        if entry.is_idle() && !entry.visits.is_answered() {
+            (entry.lapsed, entry.last_activity) = (!is_valid, self.now);
+        }
+        if entry.pending == 0 && (!entry.is_active || entry.lapsed) {
             self.entries.remove(&key);
         }
     }
@@ -160,7 +197,7 @@ impl World {
         let key = self.entry_of(&connection);
         let movable = key.filter(|key| {
             let entry = &self.entries[key];
-            connection.answer.created && !entry.connected_once && !entry.shared
+            connection.answer.created && !entry.is_active && !entry.shared
         });
         let target = movable.and_then(|_| self.lightest(connection.port, &connection.tried));
         let groups = self.groups();
@@ -176,7 +213,7 @@ impl World {
                 assert_eq!((answer.group, answer.created), (GroupId(group), true));
                 let key = key.unwrap();
                 let routed = self.entries[&key].routed;
-                self.assign(key, answer, routed);
+                self.assign(key, connection.port, answer, routed);
                 connection.answer = answer;
                 connection.assignment = self.assignments;
                 self.connecting.push(connection);
@@ -214,17 +251,24 @@ impl World {
         let expired: Vec<PlainKey> = self
             .entries
             .iter()
-            .filter(|(_, entry)| entry.connected_once && !self.is_valid(entry))
+            .filter(|(_, entry)| entry.is_active && !self.is_valid(entry))
             .map(|(key, _)| *key)
             .collect();
         for key in expired {
             if self.entries[&key].pending == 0 {
                 self.entries.remove(&key);
-            } else {
+            } else if self.entries[&key].visits.is_answered() {
                 self.entries.get_mut(&key).unwrap().lapsed = true;
             }
         }
+        let entries = self.entries.values();
+        let may_go = entries.filter(|entry| entry.is_idle() && !entry.visits.is_answered());
+        let mut surplus: Vec<Rank> = may_go.map(|entry| self.rank(entry)).collect();
+        surplus.sort_unstable();
+        surplus.truncate(self.entries.len().saturating_sub(self.settings.max_entries));
+        assert_eq!(self.take_gone(), surplus);
     }
+
     pub fn remove(&mut self, key: PlainKey) {
         let seen = self.view(&key);
         let removed = self.table.remove(owned(key).as_ref(), Millis(self.now));

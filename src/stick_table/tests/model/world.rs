@@ -8,7 +8,7 @@ use super::{Asking, EXPIRATIONS_MS, GROUPS};
 use crate::config::{Balance, GroupId, StickTableFull};
 use crate::groups::{Groups, Status};
 use crate::net::address::Port;
-use crate::stick_table::{Assignment, EntryView, Key, Refusal, Settings, Table};
+use crate::stick_table::{Assignment, EntryView, Key, Refusal, Settings, Table, Visits};
 use crate::util::clock::Millis;
 
 /// A key of the model: number of the address, byte of the slice.
@@ -20,16 +20,25 @@ pub struct Plain {
     pub group: u32,
     /// Number of the assignment. Each creation and reassignment has its own.
     pub assignment: u64,
-    pub connected_once: bool,
+    pub is_active: bool,
     pub shared: bool,
     pub lapsed: bool,
-    pub returned: bool,
+    pub visits: Visits,
     pub open: usize,
     pub pending: usize,
     pub last_activity: u64,
     /// Number of its last route.
     pub routed: u64,
 }
+
+impl Plain {
+    pub fn is_idle(&self) -> bool {
+        self.is_active && !self.lapsed && self.open == 0 && self.pending == 0
+    }
+}
+
+/// `None` for an expired entry.
+pub type Rank = Option<(Visits, u64)>;
 
 /// A connection, with the table's answer and the model's assignment.
 #[derive(Clone, Debug)]
@@ -166,34 +175,45 @@ impl World {
         if self.lightest(port, &[]).is_none() {
             return Expected::Refused(Refusal::NoGroup);
         }
-        if known.is_none() && self.entries.len() >= self.settings.max_entries {
-            let Some(oldest) = self.gives_way() else {
-                return Expected::Refused(Refusal::TableFull);
-            };
-            let evicts = self.settings.full == StickTableFull::Evict;
-            if !evicts && self.is_valid(&self.entries[&oldest]) {
+        if known.is_none() && self.answered() >= self.settings.max_entries {
+            let is_admitted = port.is_udp() && self.evicts();
+            if !is_admitted && self.answered_that_gives_way().is_none() {
                 return Expected::Refused(Refusal::TableFull);
             }
         }
         Expected::Anew(key)
     }
 
-    /// The order of eviction: expired entries, clients that came once, the others.
-    pub fn rank(&self, entry: &Plain) -> (bool, bool, u64) {
-        match self.is_valid(entry) {
-            false => (false, false, 0),
-            true => (true, entry.returned, entry.last_activity),
-        }
+    pub fn evicts(&self) -> bool {
+        self.settings.full == StickTableFull::Evict
     }
 
-    /// The entry that is evicted first, or one of several.
-    pub fn gives_way(&self) -> Option<PlainKey> {
-        let unheld = self.entries.iter().filter(|(_, entry)| {
-            entry.connected_once && !entry.lapsed && entry.open == 0 && entry.pending == 0
-        });
-        unheld
-            .min_by_key(|(_, entry)| self.rank(entry))
-            .map(|(key, _)| *key)
+    pub fn answered(&self) -> usize {
+        let entries = self.entries.values();
+        entries.filter(|entry| entry.visits.is_answered()).count()
+    }
+
+    /// The order of eviction: expired entries, then by visits and activity.
+    pub fn rank(&self, entry: &Plain) -> Rank {
+        self.is_valid(entry)
+            .then_some((entry.visits, entry.last_activity))
+    }
+
+    /// The first rank of the idle entries that `may_go`.
+    fn first_rank(&self, may_go: impl Fn(&Plain) -> bool) -> Option<Rank> {
+        let entries = self.entries.values();
+        let idle = entries.filter(|entry| entry.is_idle() && may_go(entry));
+        idle.map(|entry| self.rank(entry)).min()
+    }
+
+    /// The rank of the entry that goes if answered clients alone fill the table.
+    pub fn answered_that_gives_way(&self) -> Option<Rank> {
+        self.first_rank(|it| it.visits.is_answered() && (self.evicts() || !self.is_valid(it)))
+    }
+
+    /// The rank of the entry that goes if no answered client has to.
+    pub fn other_that_gives_way(&self) -> Option<Rank> {
+        self.first_rank(|it| !it.visits.is_answered() || !self.is_valid(it))
     }
 
     pub fn view(&self, key: &PlainKey) -> Option<EntryView> {

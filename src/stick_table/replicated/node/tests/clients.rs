@@ -8,7 +8,8 @@ use super::history::Visit;
 use super::world::{EXPIRATION_MS, World};
 use crate::config::GroupId;
 use crate::groups::Groups;
-use crate::stick_table::tests::fixtures::{PORT, key};
+use crate::net::address::Port;
+use crate::stick_table::tests::fixtures::{OTHER_PORT, PORT, key};
 use crate::stick_table::{
     Assignment, Client, Permit, Route, RouteRequest, Standing, StickTable, Ticket,
 };
@@ -18,6 +19,8 @@ use crate::util::clock::Millis;
 const MAX_REROUTES: u8 = 4;
 /// How long a connection waits for an answer.
 const WAIT_MS: u64 = 8_000;
+/// How often a session without an answer tells the table so.
+const NOTE_EVERY_MS: u64 = 250;
 /// The stick table of a cluster does not use the proxy's clock.
 const UNUSED: Millis = Millis(0);
 
@@ -28,6 +31,22 @@ pub struct Attempt {
     /// Groups that it failed to reach.
     tried: Vec<GroupId>,
     reroutes: u8,
+    sending: Option<Sending>,
+}
+
+/// What a UDP session does.
+#[derive(Clone, Copy)]
+struct Sending {
+    /// It has no answer until then.
+    until: u64,
+    /// It gets an answer then; otherwise it ends.
+    is_answered: bool,
+}
+
+impl Attempt {
+    fn port(&self) -> Port {
+        self.sending.map_or(PORT, |_| OTHER_PORT)
+    }
 }
 
 pub enum Connection {
@@ -59,10 +78,10 @@ impl Connection {
     }
 }
 
-fn ask(key_number: u32, token: u64, groups: &Groups) -> RouteRequest<'_> {
+fn ask<'a>(attempt: &Attempt, token: u64, groups: &'a Groups) -> RouteRequest<'a> {
     RouteRequest {
-        client: Client::Key(key(key_number)),
-        port: PORT,
+        client: Client::Key(key(attempt.key)),
+        port: attempt.port(),
         groups,
         slot_in: None,
         ticket: Ticket { worker: 0, token },
@@ -91,14 +110,30 @@ impl World {
         }
     }
 
-    /// A node accepts a connection.
+    /// A node accepts a connection, or by chance begins a session.
     pub fn arrive(&mut self, host: usize, key: u32) {
+        if self.odds.udp_percent > 0 && self.rng.percent(self.odds.udp_percent) {
+            let (lasts_ms, is_answered) = (self.rng.gap(1_000), self.rng.percent(20));
+            self.send(host, key, lasts_ms, is_answered);
+        } else {
+            self.begin(host, key, None);
+        }
+    }
+
+    /// A node begins a session that has no answer for so long. Then it is answered, or it ends.
+    pub fn send(&mut self, host: usize, key: u32, lasts_ms: u64, is_answered: bool) {
+        let until = self.now + lasts_ms;
+        self.begin(host, key, Some(Sending { until, is_answered }));
+    }
+
+    fn begin(&mut self, host: usize, key: u32, sending: Option<Sending>) {
         let token = self.next_token;
         self.next_token += 1;
         let attempt = Attempt {
             key,
             tried: Vec::new(),
             reroutes: 0,
+            sending,
         };
         self.route(host, token, attempt);
     }
@@ -180,7 +215,7 @@ impl World {
         let groups = Arc::clone(&host.groups);
         let ask = RouteRequest {
             slot_in: host.kept.get(&token).map(|answer| answer.group),
-            ..ask(attempt.key, token, &groups)
+            ..ask(&attempt, token, &groups)
         };
         match host.node.route(&ask) {
             Route::Group(answer) => self.connect(number, token, attempt, answer),
@@ -262,7 +297,44 @@ impl World {
             }
             Connection::Connecting {
                 attempt, answer, ..
-            } => self.establish(number, token, attempt, answer),
+            } => match attempt.sending {
+                Some(sending) if self.now < sending.until || !sending.is_answered => {
+                    self.deliver(number, token, attempt, answer);
+                }
+                _ => self.establish(number, token, attempt, answer),
+            },
+        }
+    }
+
+    /// The server has taken the datagrams of a session, and has not answered.
+    fn deliver(&mut self, number: usize, token: u64, attempt: Attempt, answer: Assignment) {
+        let host = &mut self.hosts[number];
+        let holds = host
+            .node
+            .note_unanswered(answer.stick, &host.groups, UNUSED);
+        if holds {
+            self.history.began(Visit {
+                key: attempt.key,
+                group: answer.group,
+                node: number,
+                began: self.now,
+                ended: Some(self.now),
+            });
+        }
+        let has_ended = |it: Sending| !it.is_answered && self.now >= it.until;
+        if attempt.sending.is_some_and(has_ended) {
+            host.node.abandoned(answer.stick, UNUSED);
+        } else if holds {
+            let connecting = Connection::Connecting {
+                attempt,
+                answer,
+                until: self.now + NOTE_EVERY_MS,
+                fails: false,
+            };
+            host.connections.insert(token, connecting);
+        } else {
+            host.kept.insert(token, answer);
+            self.route(number, token, attempt);
         }
     }
 
@@ -274,7 +346,7 @@ impl World {
         answer: Assignment,
     ) -> Route {
         let host = &self.hosts[number];
-        let ask = ask(attempt.key, token, &host.groups);
+        let ask = ask(attempt, token, &host.groups);
         host.node.connect_failed(&ask, answer, &attempt.tried)
     }
 

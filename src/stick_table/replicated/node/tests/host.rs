@@ -14,7 +14,7 @@ use super::clients::Connection;
 use super::world::{EXPIRATION_MS, GROUPS, HIT_LEASE_MS};
 use crate::config::{Balance, GroupId, NoQuorum, StickTableFull};
 use crate::groups::{Groups, Status};
-use crate::stick_table::replicated::command::{MemberConfig, MemberGroup, VERSION};
+use crate::stick_table::replicated::command::{MemberConfig, MemberGroup};
 use crate::stick_table::replicated::node::{
     Identity, LeaderDuties, Node, Policy, RegistrationSync, Runtime, TickState,
 };
@@ -28,8 +28,8 @@ use crate::util::clock::Millis;
 pub struct TestRuntime {
     boot_time: AtomicU64,
     running_time: AtomicU64,
-    /// Commands with their deadlines.
-    pub proposals: Mutex<VecDeque<(Bytes, u64, ReplyCallback)>>,
+    /// Commands with their versions and deadlines.
+    pub proposals: Mutex<VecDeque<(Bytes, u16, u64, ReplyCallback)>>,
     pub completed: Mutex<VecDeque<(Ticket, Route)>>,
     groups: Mutex<Arc<Groups>>,
 }
@@ -52,9 +52,8 @@ impl Runtime for Arc<TestRuntime> {
     }
 
     fn propose(&self, body: Bytes, version: u16, deadline: NodeTime, done: ReplyCallback) {
-        assert!(version <= VERSION);
         let mut proposals = self.proposals.lock().unwrap();
-        proposals.push_back((body, deadline.0, done));
+        proposals.push_back((body, version, deadline.0, done));
     }
 
     fn complete(&self, ticket: Ticket, route: Route) {
@@ -172,7 +171,7 @@ impl Host {
     /// Applies a configuration with these statuses.
     pub fn reload(&mut self, statuses: [Status; GROUPS as usize]) {
         let wanted = (0..).zip(statuses);
-        let wanted = wanted.map(|(id, status)| -> Wanted { up(id).status(status) });
+        let wanted = wanted.map(|(id, status)| -> Wanted { up(id).with_udp().status(status) });
         self.statuses = statuses;
         self.groups = Arc::new(self.fixtures.groups(wanted));
         *self.runtime.groups.lock().unwrap() = Arc::clone(&self.groups);

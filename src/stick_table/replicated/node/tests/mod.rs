@@ -4,6 +4,7 @@ mod clients; // what clients do
 mod history; // what they got, and whether it was right
 mod host; // one node
 pub(super) mod mutation; // faults injected on purpose
+mod unanswered; // clients whose servers do not answer
 mod world; // the cluster: log, leader, faults
 
 use crate::config::NoQuorum;
@@ -33,6 +34,7 @@ const STORMY: Odds = Odds {
     room: 0,
     dies: 0,
     resets: false,
+    udp_percent: 0,
 };
 
 /// No node is without a leader for long, so `assign` does not excuse a second group.
@@ -99,6 +101,25 @@ fn run(seed: u64, odds: Odds) -> World {
 #[ignore = "takes long"]
 fn one_key_goes_to_one_group_whatever_happens_to_nodes_and_leaders() {
     assert_kept(STORMY);
+}
+
+#[test]
+#[ignore = "takes long"]
+fn senders_keep_their_groups_whatever_happens_to_nodes_and_leaders() {
+    assert_kept(Odds {
+        udp_percent: 70,
+        pause: 200,
+        ..STORMY
+    });
+}
+
+#[test]
+#[ignore = "takes long"]
+fn senders_in_a_full_table_displace_no_open_connection() {
+    assert_kept(Odds {
+        udp_percent: 50,
+        ..CROWDED
+    });
 }
 
 #[test]

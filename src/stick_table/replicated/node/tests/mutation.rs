@@ -21,6 +21,8 @@ pub(in super::super) enum Mutation {
     CountsPauses,
     /// Answers that entries are idle without looking for connections.
     ChecksNothing,
+    /// Answers that entries are idle although sessions without an answer use them.
+    ForgetsSenders,
     /// Never reports open connections.
     HoldsNothing,
     /// Goes on relaying open connections without a lease.

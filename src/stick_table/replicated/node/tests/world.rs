@@ -66,6 +66,8 @@ pub struct Odds {
     pub dies: u32,
     /// Groups have `on_disabled = "reset"`: open connections relay only with a permit.
     pub resets: bool,
+    /// Clients that send datagrams. Most of those get no answer.
+    pub udp_percent: u64,
 }
 
 impl Odds {
@@ -122,6 +124,8 @@ pub struct World {
     pub now: u64,
     pub rng: Rng,
     pub history: History,
+    /// The newest version that all members understand. To be set before the first step.
+    pub version: u16,
     pub(super) odds: Odds,
     pub(super) hosts: Vec<Host>,
     log: Vec<LogEntry>,
@@ -151,6 +155,7 @@ impl World {
             now: 1_000_000,
             rng: Rng::new(seed),
             history: History::default(),
+            version: VERSION,
             odds,
             hosts: Vec::new(),
             log: Vec::new(),
@@ -217,6 +222,11 @@ impl World {
     pub fn lose_leader(&mut self) {
         self.leader = None;
         self.no_leader_until = u64::MAX;
+    }
+
+    /// A leader is elected again.
+    pub fn regain_leader(&mut self) {
+        self.no_leader_until = 0;
     }
 
     /// The server of a known key refuses new connections from now on.
@@ -453,7 +463,9 @@ impl World {
     fn deliver_commands(&mut self) {
         for (number, host) in self.hosts.iter().enumerate() {
             let mut proposals = host.runtime.proposals.lock().unwrap();
-            for (body, deadline, done) in proposals.drain(..) {
+            for (body, version, deadline, done) in proposals.drain(..) {
+                assert!(version <= self.version);
+                assert!(decoded(&body).ops.iter().all(|op| op.version() <= version));
                 self.commands.push(Command {
                     at: self.now + self.rng.below(10),
                     body,
@@ -535,7 +547,7 @@ impl World {
             let index = host.applied + 1;
             let event = match &entry.body {
                 Some(body) => Event::Command {
-                    version: VERSION,
+                    version: self.version,
                     body,
                 },
                 None if index == 1 => Event::Membership(&membership),
@@ -569,7 +581,7 @@ impl World {
                 incarnation: None,
                 statement: Some(membership::Statement {
                     peers: Vec::new(),
-                    version: VERSION,
+                    version: self.version,
                 }),
             };
             (host.id, member)

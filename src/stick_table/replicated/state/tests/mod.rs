@@ -8,3 +8,4 @@ mod model;
 mod operations;
 mod random;
 mod speed;
+mod unanswered;

@@ -262,7 +262,11 @@ impl Model {
                 Outcome::Done
             }
             // Not in the first version.
-            Op::Returned { .. } | Op::Unreached { .. } | Op::Checked(_) => Outcome::Stale,
+            Op::Returned { .. }
+            | Op::Unreached { .. }
+            | Op::Checked(_)
+            | Op::AssignUnanswered { .. }
+            | Op::RenewUnanswered { .. } => Outcome::Stale,
         }
     }
 

@@ -126,7 +126,7 @@ fn foreign_files_are_set_aside_and_the_start_continues() {
             file_start(FileKind::Journal, &ByHand::header(1, false)),
             "not a save",
         ),
-        (other_version, "version 3"),
+        (other_version, "version 4"),
         (of_shape(IPS), "IP, key_ipv6_prefix 128"),
         (of_shape(shape(slice(0, 9), 128)), "0..9"),
         (of_shape(shape(slice(0, 8), 64)), "key_ipv6_prefix 64"),

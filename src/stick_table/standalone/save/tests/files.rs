@@ -228,15 +228,48 @@ fn clients_in_files_of_version_1_count_as_returning() {
     by_hand.visit(key(4), second(0));
     by_hand.visit(key(4), second(0));
     by_hand.journal();
-    // For returning clients both versions have the same bytes.
-    for path in [by_hand.paths.save().to_owned(), by_hand.paths.journal(1)] {
-        let mut bytes = fs::read(&path).unwrap();
-        assert_eq!(bytes[8..12], 2_u32.to_le_bytes());
-        bytes[8] = 1;
-        fs::write(&path, bytes).unwrap();
-    }
+    by_hand.set_version(1); // entries of returning clients have the same bytes
     by_hand.expect_all(second(0));
     assert!(returned(&by_hand.load()).values().all(|&returned| returned));
+}
+
+#[test]
+fn clients_in_files_of_version_2_count_as_answered() {
+    let mut by_hand = ByHand::new();
+    for number in [1, 2, 2] {
+        by_hand.visit(key(number), second(0));
+    }
+    by_hand.save(second(0));
+    for number in [3, 4, 4] {
+        by_hand.visit(key(number), second(0));
+    }
+    by_hand.journal();
+    by_hand.set_version(2); // entries of answered clients have the same bytes
+    let expected = [Visits::Once, Visits::Several, Visits::Once, Visits::Several];
+    assert_eq!(by_hand.restored_visits(), expected.map(Some));
+}
+
+#[test]
+fn unanswered_clients_are_known_after_a_stop_and_after_a_crash() {
+    let mut by_hand = ByHand::new();
+    by_hand.send(key(1));
+    by_hand.send(key(2));
+    by_hand.journal();
+    by_hand.rotate();
+    by_hand.save(second(0));
+    by_hand.visit(key(2), second(0)); // its first answer is in the journal
+    by_hand.send(key(3));
+    begin_sending(&by_hand.table, key(4), &by_hand.groups, second(0));
+    assert_eq!(by_hand.journal(), 3);
+    by_hand.send(key(3));
+    assert_eq!(by_hand.journal(), 0, "a further session changes nothing");
+    let mut expected = [Some(Visits::Unanswered); 4];
+    expected[1] = Some(Visits::Once);
+    assert_eq!(by_hand.restored_visits(), expected, "after a crash");
+    by_hand.expect_all(second(0));
+    by_hand.save_clean(second(1));
+    assert!(by_hand.load().clean);
+    assert_eq!(by_hand.restored_visits(), expected, "after a stop");
 }
 
 #[test]

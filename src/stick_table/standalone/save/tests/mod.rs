@@ -12,14 +12,14 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use tempfile::TempDir;
 
-use super::codec::Header;
+use super::codec::{FRAME_HEAD_BYTES, Header, PREAMBLE_BYTES, finish_frame};
 use super::paths::Paths;
 use super::write::{Journal, write_save};
 use super::{KeyShape, Restored};
 use crate::config::KeyType;
 use crate::groups::Groups;
 use crate::stick_table::tests::fixtures::*;
-use crate::stick_table::{Cursor, Key, KeyRef, Table};
+use crate::stick_table::{Cursor, Key, KeyRef, Table, Visits};
 use crate::util::clock::Millis;
 
 const SLICES: KeyShape = KeyShape {
@@ -112,7 +112,7 @@ impl ByHand {
         let table = cluster.table(settings());
         table.set_journal_thread(Some(thread::current()));
         ByHand {
-            groups: cluster.groups([up(1), up(2)]),
+            groups: cluster.groups([up(1).with_udp(), up(2).with_udp()]),
             journal: Journal::create(&paths, &ByHand::header(1, false)).unwrap(),
             folder,
             paths,
@@ -132,6 +132,32 @@ impl ByHand {
 
     fn visit(&self, key: KeyRef<'_>, now: Millis) -> u32 {
         visit(&self.table, key, &self.groups, now).group.0
+    }
+
+    fn send(&self, key: KeyRef<'_>) {
+        send(&self.table, key, &self.groups, second(0));
+    }
+
+    /// The visits of the clients 1 to 4 in a table that is restored from the files.
+    fn restored_visits(&self) -> [Option<Visits>; 4] {
+        let loaded = super::load_with_unanswered(self.paths.save(), &SLICES, wall(0));
+        let (restored, unanswered) = loaded.unwrap();
+        let table = Cluster::new().table(settings());
+        table.restore_with_unanswered(restored.entries, unanswered, second(0));
+        [1, 2, 3, 4].map(|number| visits_of(&table, key(number)))
+    }
+
+    /// Gives the save and the first journal the beginning of an older version.
+    fn set_version(&self, version: u8) {
+        const OLD_HEADER_END: usize = PREAMBLE_BYTES + FRAME_HEAD_BYTES + 28;
+        for path in [self.paths.save().to_owned(), self.paths.journal(1)] {
+            let mut bytes = fs::read(&path).unwrap();
+            assert_eq!(bytes[8..12], 3_u32.to_le_bytes());
+            bytes[8] = version;
+            bytes.drain(OLD_HEADER_END..OLD_HEADER_END + 4);
+            finish_frame(&mut bytes[..OLD_HEADER_END], PREAMBLE_BYTES);
+            fs::write(&path, bytes).unwrap();
+        }
     }
 
     fn journal(&mut self) -> u64 {

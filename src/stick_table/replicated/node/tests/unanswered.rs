@@ -1,0 +1,122 @@
+//! Sessions whose servers do not answer, on three nodes.
+
+use super::CALM;
+use super::mutation::{self, Mutation};
+use super::world::{EXPIRATION_MS, Odds, World};
+use crate::stick_table::replicated::ReplicaEntry;
+use crate::stick_table::replicated::command::IDLE_CHECKS;
+use crate::stick_table::tests::fixtures::key;
+
+const SENDER: u32 = 100;
+const CLIENT: u32 = 101;
+/// The first forged address.
+const FORGED: u32 = 1_000;
+
+/// Only client 0 comes by itself. `room`: see [`Odds::room`].
+fn started(room: u64) -> World {
+    let mut world = World::new(0, 3, 1, Odds { room, ..CALM });
+    world.run(1_000);
+    world
+}
+
+fn entry(world: &World, number: u32) -> Option<ReplicaEntry> {
+    world.hosts[2].replica.entry(key(number))
+}
+
+fn is_unanswered(world: &World, number: u32) -> bool {
+    world.hosts[2].replica.is_unanswered(key(number))
+}
+
+/// Each node gets 300 forged addresses a second.
+fn flood(world: &mut World, lasts_ms: u32) {
+    for number in 0..lasts_ms / 10 {
+        for nth in 0..9 {
+            world.send(nth as usize % 3, FORGED + 9 * number + nth, 0, false);
+        }
+        world.run(10);
+    }
+}
+
+#[test]
+fn a_sender_s_entry_outlasts_its_session_by_an_expiration_on_all_nodes() {
+    let mut world = started(0);
+    world.send(0, SENDER, 3 * EXPIRATION_MS, false);
+    world.run(300);
+    let first = entry(&world, SENDER).unwrap();
+    assert_eq!(first.made_by, None, "it is active at once");
+    world.run(4 * EXPIRATION_MS - 400);
+    assert_eq!(entry(&world, SENDER).unwrap().version, first.version);
+    assert!(is_unanswered(&world, SENDER));
+    world.run(1_000);
+    assert_eq!(entry(&world, SENDER), None);
+    assert_eq!(
+        world.hosts[0].node.find(key(SENDER)).map(|(_, slot)| slot),
+        None
+    );
+}
+
+#[test]
+fn the_first_answer_is_reported_at_once_and_is_one_visit() {
+    let mut world = started(0);
+    for (client, pause_ms) in [(SENDER, 300), (CLIENT, EXPIRATION_MS * 2 / 3)] {
+        // After the longer pause the node has to ask the log.
+        world.send(0, client, 0, false);
+        world.run(pause_ms);
+        assert!(is_unanswered(&world, client));
+        world.send(1, client, 0, true);
+        world.run(200);
+        assert!(!is_unanswered(&world, client) && !entry(&world, client).unwrap().returned);
+    }
+}
+
+#[test]
+fn while_a_member_reads_only_version_2_a_sender_s_entry_stays_provisional() {
+    let mut world = World::new(0, 3, 1, CALM);
+    world.version = IDLE_CHECKS;
+    world.run(1_000);
+    world.send(0, SENDER, 2 * EXPIRATION_MS, false);
+    world.run(2 * EXPIRATION_MS - 100);
+    assert!(entry(&world, SENDER).unwrap().made_by.is_some());
+    world.run(700);
+    assert_eq!(entry(&world, SENDER), None);
+}
+
+/// Whether the entry of a sender lasts through a flood. That of an answered client has to.
+fn sender_outlasts_a_flood() -> bool {
+    let mut world = started(8);
+    world.send(0, SENDER, 60_000, false);
+    world.arrive(1, CLIENT);
+    world.run(300);
+    let versions = |world: &World| [SENDER, CLIENT].map(|it| Some(entry(world, it)?.version));
+    let before = versions(&world);
+    flood(&mut world, 2_500);
+    let after = versions(&world);
+    assert!(before.iter().all(Option::is_some) && after[1] == before[1]);
+    assert_eq!(world.history.refused, 0);
+    after == before
+}
+
+#[test]
+fn a_flood_evicts_neither_a_sender_nor_an_answered_client() {
+    assert!(sender_outlasts_a_flood());
+    mutation::set(Some(Mutation::ForgetsSenders));
+    let is_kept = sender_outlasts_a_flood();
+    mutation::set(None);
+    assert!(!is_kept, "the flood is large enough to evict it");
+}
+
+#[test]
+fn senders_that_came_without_a_leader_stay_unanswered() {
+    let mut world = started(0);
+    world.lose_leader();
+    world.run(5_000);
+    world.send(0, SENDER, 0, false);
+    world.send(0, CLIENT, 0, true);
+    world.run(300);
+    world.regain_leader();
+    world.run(1_500);
+    for (client, expected) in [(SENDER, true), (CLIENT, false)] {
+        assert_eq!(entry(&world, client).unwrap().made_by, None);
+        assert_eq!(is_unanswered(&world, client), expected);
+    }
+}
