@@ -43,7 +43,7 @@ fn senders_follow_a_name_to_its_new_address_and_an_answered_session_stays() {
     with_name(&[0], |block, names, settings, servers| {
         let mut proxy = Proxy::start(&settings);
         let (steady, game) = (session(block, 0), session(block, 1));
-        let mut send = || {
+        let send = || {
             steady.send(b"one-way steady");
             session(block, 2).send(b"one-way new port");
             assert_eq!(game.ask(), "0");

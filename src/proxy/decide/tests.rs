@@ -19,9 +19,6 @@ use crate::util::clock::Millis;
 
 const REFUSED: Fault = Fault::Target(Errno::CONNREFUSED);
 
-/// A change of the usual values, and the decision then.
-type Case<Values, Decision> = (fn(&mut Values), Decision);
-
 fn ms(count: u64) -> Duration {
     Duration::from_millis(count)
 }
