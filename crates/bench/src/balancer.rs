@@ -15,6 +15,7 @@ use crate::cli::{BalancerName, CompareOptions};
 use crate::config;
 use crate::cores::{self, Cores};
 use crate::process::{Tree, end_with_this_process};
+use crate::workload::Traffic;
 
 /// How long a balancer may take to listen.
 const START_TIMEOUT: Duration = Duration::from_secs(10);
@@ -76,13 +77,13 @@ impl Balancer {
         &self,
         addresses: &Addresses,
         cores: Cores,
-        with_udp: bool,
+        traffic: Traffic,
     ) -> anyhow::Result<Running> {
         let dir = tempfile::Builder::new()
             .prefix("tcpffee-bench-")
             .tempdir()
             .context("make a directory for the balancer")?;
-        let mut command = self.command(addresses, dir.path(), with_udp)?;
+        let mut command = self.command(addresses, dir.path(), traffic)?;
         let log = dir.path().join("log");
         let file = File::create(&log).with_context(|| format!("create {}", log.display()))?;
         command
@@ -103,14 +104,14 @@ impl Balancer {
         &self,
         addresses: &Addresses,
         dir: &Path,
-        with_udp: bool,
+        traffic: Traffic,
     ) -> anyhow::Result<Command> {
         let path = dir.join("config");
         let mut command = Command::new(&self.program);
         let text = match self.name {
             BalancerName::Tcpffee | BalancerName::Other => {
                 run_in(&mut command, dir, &path);
-                config::tcpffee(addresses, self.workers, with_udp)
+                config::tcpffee(addresses, self.workers, traffic)
             }
             BalancerName::Haproxy => {
                 command.arg("-db").arg("-f").arg(&path);
@@ -123,7 +124,7 @@ impl Balancer {
                     self.workers,
                     dir,
                     &self.nginx_stream_module,
-                    with_udp,
+                    traffic,
                 )
             }
             BalancerName::Bare => {

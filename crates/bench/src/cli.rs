@@ -184,6 +184,8 @@ pub enum WorkloadName {
     Idle,
     /// Ping-pong, bulk and loss with UDP, for tcpffee and nginx.
     Udp,
+    /// UDP queries that each come from a new port, for tcpffee and nginx.
+    Queries,
 }
 
 /// A balancer to measure.

@@ -55,7 +55,7 @@ pub fn run(options: &CompareOptions) -> anyhow::Result<()> {
     let names: Vec<BalancerName> = balancers.iter().map(|balancer| balancer.name).collect();
     println!("\n{}", table::render(&workloads, &names, &results));
     let errors = results.errors();
-    ensure!(errors == 0, "{errors} connections failed");
+    ensure!(errors == 0, "{errors} connections or queries failed");
     Ok(())
 }
 

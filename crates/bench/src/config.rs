@@ -4,6 +4,7 @@ use std::fmt::Write as _;
 use std::path::Path;
 
 use crate::addresses::Addresses;
+use crate::workload::{Responses, Traffic};
 
 /// Connections that each balancer must allow.
 const MAX_CONNECTIONS: u32 = 9_100;
@@ -16,15 +17,15 @@ const PIPES: u32 = 256;
 pub const STICK_SECONDS: u32 = 1800;
 
 /// tcpffee with its default balance, and statistics at another port.
-pub fn tcpffee(addresses: &Addresses, workers: u16, with_udp: bool) -> String {
+pub fn tcpffee(addresses: &Addresses, workers: u16, traffic: Traffic) -> String {
     let (first, last) = addresses.ports();
     let udp = format!("udp_ports = [\"{first}-{last}\"]\n");
-    tcpffee_with(
-        addresses,
-        workers,
-        STICK_SECONDS,
-        if with_udp { &udp } else { "" },
-    )
+    let more = match traffic {
+        Traffic::Tcp => String::new(),
+        Traffic::Udp | Traffic::Queries(Responses::Unknown) => udp,
+        Traffic::Queries(Responses::One) => udp + "udp_responses = 1\n",
+    };
+    tcpffee_with(addresses, workers, STICK_SECONDS, &more)
 }
 
 /// [`tcpffee()`] with another `expiration`, and with more settings.
@@ -89,7 +90,7 @@ pub fn nginx(
     workers: u16,
     dir: &Path,
     stream_module: &Path,
-    with_udp: bool,
+    traffic: Traffic,
 ) -> String {
     let mut text = String::new();
     if stream_module.exists() {
@@ -133,15 +134,42 @@ pub fn nginx(
             "    }}\n    server {{ listen {listen} backlog=4096 reuseport; proxy_pass u{port}; }}"
         )
         .expect("a string takes all");
-        if with_udp {
+        if traffic != Traffic::Tcp {
+            let responses = match traffic {
+                Traffic::Queries(_) => " proxy_responses 1;",
+                _ => "",
+            };
             // The buffers that tcpffee asks for.
             writeln!(
                 text,
-                "    server {{ listen {listen} udp reuseport rcvbuf=4m sndbuf=4m; proxy_pass u{port}; }}"
+                "    server {{ listen {listen} udp reuseport rcvbuf=4m sndbuf=4m; proxy_pass u{port};{responses} }}"
             )
             .expect("a string takes all");
         }
     }
     text.push_str("}\n");
     text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn nginx_expects_one_answer_to_every_query_and_tcpffee_only_if_told() {
+        let addresses = Addresses::choose().unwrap();
+        for (traffic, expected) in [
+            (Traffic::Udp, (false, false)),
+            (Traffic::Queries(Responses::Unknown), (true, false)),
+            (Traffic::Queries(Responses::One), (true, true)),
+        ] {
+            let nginx = nginx(&addresses, 1, Path::new("."), Path::new(""), traffic);
+            let tcpffee = tcpffee(&addresses, 1, traffic);
+            let found = (
+                nginx.contains("proxy_responses 1;"),
+                tcpffee.contains("\nudp_responses = 1\n"),
+            );
+            assert_eq!(found, expected, "{traffic:?}");
+        }
+    }
 }

@@ -75,7 +75,7 @@ pub fn render(workloads: &[Workload], names: &[BalancerName], results: &Results)
             |v| format!("{v:.1}"),
         );
         plain(
-            "  failed connections",
+            error_unit(workload),
             |s| s.errors as f64,
             |v| format!("{v:.0}"),
         );
@@ -173,6 +173,15 @@ pub fn cost_unit(workload: Workload) -> &'static str {
         Workload::Bulk(..) | Workload::UdpBulk(..) => "CPU s per GB",
         Workload::Idle(_) => "private B per connection",
         Workload::UdpLoss(_) => "lost datagrams",
+        Workload::Queries(..) => "CPU µs per query",
+        Workload::QueryLoss(..) => "lost queries",
+    }
+}
+
+fn error_unit(workload: Workload) -> &'static str {
+    match workload {
+        Workload::Queries(..) | Workload::QueryLoss(..) => "  failed at the highest rate",
+        _ => "  failed connections",
     }
 }
 
@@ -186,6 +195,8 @@ fn rate_unit(workload: Workload) -> &'static str {
         Workload::Bulk(..) | Workload::UdpBulk(..) => "  GB/s",
         Workload::Idle(_) => "  connections opened/s",
         Workload::UdpLoss(_) => "  datagrams/s",
+        Workload::Queries(..) => "  highest rate, queries/s",
+        Workload::QueryLoss(..) => "  queries/s",
     }
 }
 
@@ -196,11 +207,12 @@ pub fn cost(workload: Workload, value: f64) -> String {
         | Workload::Pingpong(_)
         | Workload::Sparse(..)
         | Workload::Latency(_)
-        | Workload::UdpPingpong(_) => {
+        | Workload::UdpPingpong(_)
+        | Workload::Queries(..) => {
             format!("{:.2}", value / 1e3)
         }
         Workload::Bulk(..) | Workload::UdpBulk(..) => format!("{:.3}", value / 1e9),
-        Workload::Idle(_) | Workload::UdpLoss(_) => format!("{value:.0}"),
+        Workload::Idle(_) | Workload::UdpLoss(_) | Workload::QueryLoss(..) => format!("{value:.0}"),
     }
 }
 

@@ -2,12 +2,14 @@
 
 mod bulk;
 mod exchange;
+mod queries;
 mod trial;
 mod udp;
 
 use crate::cli::{BalancerName, CompareOptions, WorkloadName};
 pub use bulk::Direction;
 pub use exchange::Exchange;
+pub use queries::Responses;
 pub use trial::Trial;
 use udp::Sending;
 
@@ -35,6 +37,18 @@ pub enum Workload {
     UdpBulk(Direction, Sending, u64),
     /// This many of them from the clients, at half of the balancer's highest rate.
     UdpLoss(u64),
+    /// This many queries and answers of 64 bytes, each from a new port.
+    Queries(Responses, u64),
+    /// This many of them at half of the balancer's highest rate.
+    QueryLoss(Responses, u64),
+}
+
+/// What a balancer is configured for. It always relays TCP.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Traffic {
+    Tcp,
+    Udp,
+    Queries(Responses),
 }
 
 /// The goal of a workload.
@@ -65,6 +79,10 @@ impl Workload {
             Workload::UdpBulk(Direction::Upload, Sending::Single, whole(500_000.0)),
             Workload::UdpBulk(Direction::Download, Sending::Segmented, whole(500_000.0)),
             Workload::UdpLoss(whole(250_000.0)),
+            Workload::Queries(Responses::Unknown, whole(100_000.0)),
+            Workload::QueryLoss(Responses::Unknown, whole(50_000.0)),
+            Workload::Queries(Responses::One, whole(100_000.0)),
+            Workload::QueryLoss(Responses::One, whole(50_000.0)),
         ];
         let wanted = |workload: &Workload| {
             options.only.is_empty() || options.only.contains(&workload.name())
@@ -83,12 +101,23 @@ impl Workload {
             Workload::UdpPingpong(_) | Workload::UdpBulk(..) | Workload::UdpLoss(_) => {
                 WorkloadName::Udp
             }
+            Workload::Queries(..) | Workload::QueryLoss(..) => WorkloadName::Queries,
+        }
+    }
+
+    fn traffic(self) -> Traffic {
+        match self {
+            Workload::Queries(responses, _) | Workload::QueryLoss(responses, _) => {
+                Traffic::Queries(responses)
+            }
+            _ if self.name() == WorkloadName::Udp => Traffic::Udp,
+            _ => Traffic::Tcp,
         }
     }
 
     /// Whether a balancer can carry it.
     pub fn suits(self, balancer: BalancerName) -> bool {
-        self.name() != WorkloadName::Udp
+        self.traffic() == Traffic::Tcp
             || !matches!(balancer, BalancerName::Haproxy | BalancerName::Bare)
     }
 
@@ -107,6 +136,10 @@ impl Workload {
             Workload::UdpBulk(Direction::Download, ..) => "UDP bulk, server to client",
             Workload::UdpBulk(Direction::Upload, ..) => "UDP bulk, client to server",
             Workload::UdpLoss(_) => "UDP at half the highest rate",
+            Workload::Queries(Responses::Unknown, _) => "UDP queries, default settings",
+            Workload::Queries(Responses::One, _) => "UDP queries, udp_responses = 1",
+            Workload::QueryLoss(Responses::Unknown, _) => "half rate, default settings",
+            Workload::QueryLoss(Responses::One, _) => "half rate, udp_responses = 1",
         }
     }
 
@@ -118,9 +151,9 @@ impl Workload {
             Workload::Bulk(..) => Goal::OfBest(0.4),
             Workload::Idle(_) => Goal::OfBest(0.13),
             Workload::Latency(_) | Workload::Sparse(..) => Goal::OfBest(1.0),
-            Workload::UdpPingpong(_) => Goal::OfBest(0.8),
+            Workload::UdpPingpong(_) | Workload::Queries(..) => Goal::OfBest(0.8),
             Workload::UdpBulk(..) => Goal::OfBest(0.6),
-            Workload::UdpLoss(_) => Goal::Zero,
+            Workload::UdpLoss(_) | Workload::QueryLoss(..) => Goal::Zero,
         }
     }
 
@@ -132,7 +165,7 @@ impl Workload {
             // The descriptors suffice for one balancer's connections only.
             Workload::Sparse(..) | Workload::Idle(_) => 1,
             // Buffers would hide the loss of a short turn.
-            Workload::UdpLoss(_) => 1,
+            Workload::UdpLoss(_) | Workload::QueryLoss(..) => 1,
             // Each turn has new connections, whose buffers must grow first.
             Workload::Bulk(..) => 8,
             _ => 40,

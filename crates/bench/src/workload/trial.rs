@@ -3,11 +3,11 @@
 use anyhow::ensure;
 
 use super::bulk::Bulk;
+use super::queries::Queries;
 use super::udp::{self, DATAGRAM_BYTES, Sending, Udp};
 use super::{CONNECT_AT_ONCE, Direction, Exchange, Workload};
 use crate::addresses::Addresses;
 use crate::balancer::{Balancer, Running};
-use crate::cli::WorkloadName;
 use crate::cores::Cores;
 use crate::sample::{Measurement, Sample};
 
@@ -42,7 +42,7 @@ impl<'a> Trial<'a> {
         cores: Cores,
     ) -> anyhow::Result<Trial<'a>> {
         // The servers listen first: no balancer may find a dead one.
-        let start = || balancer.start(addresses, cores, workload.name() == WorkloadName::Udp);
+        let start = || balancer.start(addresses, cores, workload.traffic());
         let exchange = || anyhow::Ok((Exchange::listen(addresses)?, start()?));
         let bulk = || anyhow::Ok((Bulk::listen(addresses)?, start()?));
         let share = |total: u64| total.div_ceil(workload.turns() as u64);
@@ -121,6 +121,25 @@ impl<'a> Trial<'a> {
                     loss(&udp, running, total)
                 }))
             }
+            Workload::Queries(_, total) | Workload::QueryLoss(_, total) => {
+                let ((_tcp_servers, running), share) = (bulk()?, share(total));
+                let mut queries = Queries::listen(addresses)?;
+                let warm_up = total / WARM_UP_PART;
+                let mut errors = warm_up - queries.answered(warm_up)?;
+                Ok(Trial::new(running, move |running| {
+                    let measurement = Measurement::start(running)?;
+                    let answered = queries.answered(share)?;
+                    errors += share - answered;
+                    let highest = measurement.end(answered.max(1) as f64, errors)?;
+                    if let Workload::Queries(..) = workload {
+                        return Ok(highest);
+                    }
+                    // No more than were answered, so that it takes twice as long and not longer.
+                    loss_at_half(running, highest, answered.max(1), |rate, total| {
+                        queries.lost_at(rate, total)
+                    })
+                }))
+            }
         }
     }
 
@@ -153,12 +172,24 @@ impl<'a> Trial<'a> {
 fn loss(udp: &Udp, running: &Running, total: u64) -> anyhow::Result<Sample> {
     let measurement = Measurement::start(running)?;
     let moved = udp.bulk(Direction::Upload, Sending::Single, total)?;
-    let highest = measurement.end(moved as f64, 0)?.rate;
+    let highest = measurement.end(moved as f64, 0)?;
+    loss_at_half(running, highest, total, |rate, total| {
+        udp.lost_at(rate, total)
+    })
+}
+
+/// How many of `total` are lost at half the rate of the sample `highest`, whose errors still count.
+fn loss_at_half(
+    running: &Running,
+    highest: Sample,
+    total: u64,
+    lost_at: impl FnOnce(f64, u64) -> anyhow::Result<u64>,
+) -> anyhow::Result<Sample> {
     let measurement = Measurement::start(running)?;
-    let cost = udp.lost_at(highest / 2.0, total)? as f64;
+    let cost = lost_at(highest.rate / 2.0, total)? as f64;
     Ok(Sample {
         cost,
-        ..measurement.end(total as f64, 0)?
+        ..measurement.end(total as f64, highest.errors)?
     })
 }
 

@@ -15,17 +15,18 @@ pub const DATAGRAM_BYTES: usize = 1_200;
 /// Concurrent bulk sessions. Each has a listened port, and so a server's socket, of its own.
 pub const BULK_SESSIONS: usize = 4;
 /// The size of a request and a response.
-const MESSAGE_BYTES: usize = 64;
+pub(super) const MESSAGE_BYTES: usize = 64;
 /// Bulk datagrams that a session sends in a row.
-const BURST: u64 = 32;
+pub(super) const BURST: u64 = 32;
 /// Most that are under way in a session. They fit into a socket's default buffer.
 const WINDOW: u64 = 64;
 /// A workload without progress for this long has lost datagrams.
 const HANG_TIMEOUT: Duration = Duration::from_secs(15);
-/// Before the first datagram.
-const START_WAIT: Duration = Duration::from_millis(100);
-/// How long the last datagrams of a paced run are waited for.
-const LAST_WAIT: Duration = Duration::from_millis(500);
+/// Before the first datagram: nginx may open its last UDP port after the TCP port that shows that it
+/// has started.
+pub(super) const START_WAIT: Duration = Duration::from_millis(100);
+/// How long the last datagrams of a paced run, and the answer to a query, are waited for.
+pub(super) const LAST_WAIT: Duration = Duration::from_millis(500);
 
 /// How a burst is given to the kernel.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,17 +48,16 @@ struct Session {
 }
 
 #[derive(Debug)]
-struct Side {
-    socket: UdpSocket,
+pub(super) struct Side {
+    pub socket: UdpSocket,
     /// The balancer, as this side sees it.
-    peer: SocketAddr,
+    pub peer: SocketAddr,
 }
 
 impl Udp {
     /// Starts the servers, and opens sessions through a running balancer.
     pub fn open(addresses: &Addresses, sessions: usize) -> anyhow::Result<Udp> {
         let servers: Vec<_> = addresses.backends().map(bind).collect::<Result<_, _>>()?;
-        // nginx may open its last UDP port after the TCP port that shows that it has started.
         std::thread::sleep(START_WAIT);
         let open = |nth| {
             let client = Side {
@@ -157,8 +157,7 @@ impl Udp {
         let start = Instant::now();
         let (mut sent, mut received, mut last) = (0, 0, start);
         while received < total && (sent < total || last.elapsed() < LAST_WAIT) {
-            let due = total.min((start.elapsed().as_secs_f64() * rate) as u64);
-            for _ in 0..(due - sent).min(BURST) {
+            for _ in 0..(due(start, rate, total) - sent).min(BURST) {
                 self.0[sent as usize % self.0.len()]
                     .client
                     .send(&[0; DATAGRAM_BYTES])?;
@@ -189,7 +188,7 @@ impl Session {
 }
 
 impl Side {
-    fn send(&self, bytes: &[u8]) -> anyhow::Result<()> {
+    pub fn send(&self, bytes: &[u8]) -> anyhow::Result<()> {
         self.socket
             .send_to(bytes, self.peer)
             .context("send a datagram")
@@ -197,7 +196,11 @@ impl Side {
     }
 
     /// The sender of the next datagram, if there is one. It must have the `expected` length.
-    fn receive(&self, buffer: &mut [u8], expected: usize) -> anyhow::Result<Option<SocketAddr>> {
+    pub fn receive(
+        &self,
+        buffer: &mut [u8],
+        expected: usize,
+    ) -> anyhow::Result<Option<SocketAddr>> {
         match self.socket.recv_from(buffer) {
             Ok((length, sender)) => {
                 ensure!(
@@ -219,7 +222,12 @@ impl Side {
     }
 }
 
-fn bind(address: SocketAddrV4) -> anyhow::Result<UdpSocket> {
+/// How many of `total` datagrams are due by now, at a fixed rate per second.
+pub(super) fn due(start: Instant, rate: f64, total: u64) -> u64 {
+    total.min((start.elapsed().as_secs_f64() * rate) as u64)
+}
+
+pub(super) fn bind(address: SocketAddrV4) -> anyhow::Result<UdpSocket> {
     let socket = UdpSocket::bind(address).with_context(|| format!("bind {address} for UDP"))?;
     socket.set_nonblocking(true)?;
     socket2::SockRef::from(&socket).set_recv_buffer_size(4 << 20)?;
