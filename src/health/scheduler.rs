@@ -339,6 +339,7 @@ impl Scheduler {
         match outcome {
             Outcome::Failed(_) if is_urgent => self.timetable.hurry(key, Instant::now()),
             Outcome::NotRun(NotRun::Paused(_)) => self.timetable.hurry(key, Instant::now()),
+            Outcome::NotRun(NotRun::IcmpLimit) => {}
             Outcome::NotRun(NotRun::OwnListener) => {
                 if let Some(left_out) = OWN_LISTENER.admit(self.clock.now()) {
                     log::warn!(

@@ -3,12 +3,14 @@
 use std::io::IoSliceMut;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr, SocketAddrV6, UdpSocket};
 use std::os::fd::AsRawFd;
+use std::time::Duration;
 
 use tcpffee::net::sys::set_int;
 
 use crate::support::health::wait_change;
 use crate::support::host::Host;
 use crate::support::udp::WHO;
+use crate::support::wait::holds_within;
 use crate::support::{PATIENCE, netns};
 use crate::udp::*;
 
@@ -66,7 +68,7 @@ fn a_crashed_server_is_taken_out_and_loses_few_questions_although_its_host_seldo
         let server = far.run(|| UdpServer::start("far", [192, 0, 2, 2], &[PORT]));
         let settings = scene.settings().ports(&[]).udp_ports(&[PORT]);
         let settings = settings.group(1, [192, 0, 2, 2].into());
-        let proxy = Proxy::start(&settings.check(1, "interval = 0.3\nfall = 15\nrise = 1"));
+        let proxy = Proxy::start(&settings.check(1, "interval = 0.3\nfall = 8\nrise = 1"));
         let mut clients = (0..).map(|number| scene.client(number, PORT));
         eventually("it gets clients", || clients.next().unwrap().ask() == "far");
         drop(server);
@@ -74,7 +76,7 @@ fn a_crashed_server_is_taken_out_and_loses_few_questions_although_its_host_seldo
         eventually("it is taken out", || {
             asked += 1;
             lost += u32::from(clients.next().unwrap().try_ask().is_none());
-            std::thread::sleep(std::time::Duration::from_millis(20));
+            std::thread::sleep(Duration::from_millis(20));
             proxy.log.text().contains("Up -> Draining")
         });
         assert!(lost <= 2 + asked / 10, "{lost} of {asked}");
@@ -84,30 +86,33 @@ fn a_crashed_server_is_taken_out_and_loses_few_questions_although_its_host_seldo
 #[test]
 #[ignore = "takes long, needs root"]
 fn a_host_or_network_that_is_unreachable_fails_the_default_check() {
-    with_link(|far| {
-        far.run(|| netns::sysctl("net.ipv4.ip_forward", "1"));
-        far.ip("route add unreachable 198.51.100.0/24");
-        netns::ip("route add default via 192.0.2.2").unwrap();
-        let mut settings = Scene::new(0).settings().ports(&[]).udp_ports(&[PORT]);
-        // The router has no route; it has one that leads nowhere; ARP gets no answer.
-        for (group, ip) in (0..).zip([[203, 0, 113, 1], [198, 51, 100, 1], [192, 0, 2, 3]]) {
-            settings = settings
-                .group(group, ip.into())
-                .check(group, "interval = 1\nfall = 1");
-        }
-        let proxy = Proxy::start(&settings);
-        for group in 0..3 {
-            let line = wait_change(&proxy, 0, group, "Up -> Draining");
+    // The router has no route; it has one that leads nowhere; ARP gets no answer.
+    for ip in [[203, 0, 113, 1], [198, 51, 100, 1], [192, 0, 2, 3]] {
+        with_link(|far| {
+            far.run(|| netns::sysctl("net.ipv4.ip_forward", "1"));
+            far.ip("route add unreachable 198.51.100.0/24");
+            netns::ip("route add default via 192.0.2.2").unwrap();
+            let scene = Scene::new(0);
+            let settings = scene
+                .settings()
+                .ports(&[])
+                .udp_ports(&[PORT])
+                .group(0, ip.into());
+            let proxy = Proxy::start(&settings.check(0, "interval = 0.5\nfall = 1\nrise = 1"));
+            let line = wait_change(&proxy, 0, 0, "Up -> Draining");
             assert!(line.contains("cannot connect"), "{line}");
-        }
-    });
+            let is_back = || proxy.log.text().contains("Draining -> Up");
+            assert!(!holds_within(Duration::from_secs(5), is_back));
+        });
+    }
 }
 
 #[test]
 #[ignore = "needs root"]
 fn answers_from_a_link_local_address_have_their_interface() {
     with_link(|far| {
-        let scene = Scene::new(1);
+        let scene = Scene::new(0);
+        let _server = UdpServer::start("g0", scene.fleet.block.backend(0), &[OTHER]);
         let _proxy = on_all_addresses(&scene, (scene.fleet.block.backend(0), OTHER).into());
         for from in ["fe80::2", "2001:db8::2"] {
             for to in ["fe80::1", "2001:db8::1"] {

@@ -108,7 +108,7 @@ fn ended(proxy: &Proxy, client: &UdpClient) -> support::Session {
 /// Waits until the only stick is no longer provisional.
 fn await_lasting_stick(proxy: &Proxy) {
     eventually("the stick lasts", || {
-        let sticks = http::json(proxy.statistics(), "/api/v1/sticks");
+        let sticks = http::json(proxy.statistics(), "/api/v1/stick_table");
         sticks["entries"][0]["provisional"] == false
     });
 }

@@ -101,10 +101,6 @@ impl Connection {
         }
     }
 
-    pub fn target(&self) -> Option<SocketAddr> {
-        self.target
-    }
-
     pub fn has_received(&self) -> bool {
         self.has_received.load(Ordering::Relaxed)
     }

@@ -43,6 +43,7 @@ pub struct Probe {
     /// Over UDP, each datagram starts with it.
     pub repeats_header: bool,
     timeout: Duration,
+    fall: u32,
     /// The protocol of its connections.
     pub protocol: Protocol,
     method: Method,
@@ -183,6 +184,9 @@ pub enum NotRun {
     /// There was no address, or no time to try one.
     #[error("no address could be tried")]
     NoAddress,
+    /// A check that expects nothing can fail only by an ICMP error.
+    #[error("the host has just sent an ICMP error, and may not send another one yet")]
+    IcmpLimit,
     /// This process was paused for so long, and the failure may be due to that.
     #[error("this process did not run for {} s meanwhile", to_the_millisecond(.0))]
     Paused(Duration),
@@ -194,9 +198,11 @@ impl NotRun {
         match self {
             NotRun::Local(errno) => *errno == Errno::ADDRNOTAVAIL,
             NotRun::NoPort(_) | NotRun::NotHere(_) | NotRun::Source(..) => true,
-            NotRun::Request(_) | NotRun::OwnListener | NotRun::NoAddress | NotRun::Paused(_) => {
-                false
-            }
+            NotRun::Request(_)
+            | NotRun::OwnListener
+            | NotRun::NoAddress
+            | NotRun::IcmpLimit
+            | NotRun::Paused(_) => false,
         }
     }
 }
@@ -227,6 +233,7 @@ impl Probe {
             repeats_header: false,
             last: Mutex::default(),
             timeout: check.timeout,
+            fall: check.fall,
             runs: AtomicUsize::new(0),
             protocol: check.protocol,
             method: match &check.http {
@@ -269,7 +276,9 @@ impl Probe {
         {
             reply = Reply::Missing;
         }
-        self.last_runs().reply = reply;
+        if !matches!(outcome, Outcome::NotRun(_)) {
+            self.last_runs().reply = reply;
+        }
         match (outcome, watch.paused()) {
             (Outcome::Failed(why), paused) if !paused.is_zero() && !why.counts_after_pause() => {
                 Outcome::NotRun(NotRun::Paused(paused))
@@ -311,12 +320,13 @@ impl Probe {
             }
             let opened =
                 Connection::open(endpoint, self.protocol, (clock, share), sources, &self.runs);
-            let (finding, is_accepted) = match (opened, &self.method) {
-                (Ok(connection), Method::Steps(steps)) if self.protocol == Protocol::Udp => {
-                    let is_same = |udp: &&TargetState| matches!(endpoint, Endpoint::Ip(it) if udp.configured.port() == Some(it.port()));
-                    self.check_udp(&connection, steps, udp.filter(is_same), (clock, share))
+            let (finding, is_accepted) = match (opened, &self.method, endpoint) {
+                (Ok(connection), Method::Steps(steps), &Endpoint::Ip(address))
+                    if self.protocol == Protocol::Udp =>
+                {
+                    self.check_udp((&connection, address), steps, udp, (clock, share))
                 }
-                (Ok(connection), _) => {
+                (Ok(connection), ..) => {
                     let outcome = self.check_over(connection, deadline);
                     let is_late = outcome != Outcome::Passed && deadline.left().is_zero();
                     let reply = if is_late {
@@ -326,12 +336,12 @@ impl Probe {
                     };
                     (Finding { outcome, reply }, true)
                 }
-                (Err(Outcome::NotRun(why)), _) if why.concerns_one_address() => {
+                (Err(Outcome::NotRun(why)), ..) if why.concerns_one_address() => {
                     not_run = why;
                     continue;
                 }
-                (Err(outcome @ Outcome::NotRun(_)), _) => return outcome.into(),
-                (Err(outcome), _) => (outcome.into(), false),
+                (Err(outcome @ Outcome::NotRun(_)), ..) => return outcome.into(),
+                (Err(outcome), ..) => (outcome.into(), false),
             };
             if is_accepted {
                 // A TCP client finds a silent address by itself, but a UDP session cannot.
@@ -348,17 +358,19 @@ impl Probe {
     }
 
     /// Also returns whether the address has accepted the check, as a server accepts a connection.
-    /// `sessions`: the group's target at the same address.
     fn check_udp(
         &self,
-        connection: &Connection,
+        (connection, address): (&Connection, SocketAddr),
         steps: &[Step],
-        sessions: Option<&TargetState>,
+        udp: Option<&TargetState>,
         (clock, timeout): (Clock, Duration),
     ) -> (Finding, bool) {
         let started = clock.now();
+        let expects = steps.iter().any(|step| matches!(step, Step::Expect(_)));
+        if !expects && self.last_runs().spares_router(address, self.fall, started) {
+            return (Outcome::NotRun(NotRun::IcmpLimit).into(), false);
+        }
         let outcome = self.run_steps(connection, steps, Deadline::after(clock, timeout));
-        let mut last = self.last_runs();
         let finding: Finding = match outcome {
             Outcome::Passed | Outcome::Failed(_) if connection.has_received() => {
                 let reply = Reply::Negative;
@@ -366,12 +378,14 @@ impl Probe {
             }
             Outcome::NotRun(_) => return (outcome.into(), true),
             Outcome::Passed => {
+                let sessions = udp.filter(|it| it.configured.port() == Some(address.port()));
                 let refused_at = sessions.and_then(|target| target.udp.refused_at());
-                last.outcome_of_silence(connection.target(), started, refused_at)
+                self.last_runs()
+                    .outcome_of_silence(address, started, refused_at)
                     .into()
             }
             Outcome::Failed(ref why) if why.is_icmp_error() => {
-                last.icmp_error = connection.target().map(|to| (to, clock.now(), why.clone()));
+                self.last_runs().note_error(address, why, clock.now());
                 outcome.into()
             }
             Outcome::Failed(_) => Finding {

@@ -2,8 +2,8 @@
 //!
 //! - A server that never answers looks the same whether it works or has lost power. So when a check
 //!   gets no reply, the host is asked for one by TCP: even a reset proves that it is there.
-//! - A host sends about one ICMP error per second, and sessions may get them all. So silence soon
-//!   after an error does not pass a check.
+//! - A host sends about one ICMP error per second, and sessions may get them all. So their errors
+//!   count for the check too, and silence soon after an error proves nothing.
 
 use std::net::SocketAddr;
 use std::os::fd::OwnedFd;
@@ -12,7 +12,7 @@ use std::time::Duration;
 use rustix::io::Errno;
 
 use super::connection::{await_connect, begin_connect};
-use super::{Deadline, Failure, Outcome};
+use super::{Deadline, Failure, NotRun, Outcome};
 use crate::config::Protocol;
 use crate::groups::{ICMP_GAP, Reply};
 use crate::net::bind_source::SourceAddresses;
@@ -22,35 +22,75 @@ use crate::util::clock::{Clock, Millis};
 /// How long a host may take to reply.
 const HOST_TIMEOUT: Duration = Duration::from_millis(300);
 
+/// A Linux router says "unreachable" only if it is asked less often than every other second.
+const ROUTER_GAP: Duration = Duration::from_secs(4);
+
 /// What a check remembers of its last runs.
 #[derive(Clone, Debug, Default)]
 pub(super) struct LastRuns {
     /// [`Reply::Negative`] after a run that has passed.
     pub reply: Reply,
-    /// The last ICMP error, with the address that was checked and the time.
-    pub icmp_error: Option<(SocketAddr, Millis, Failure)>,
+    icmp_error: Option<IcmpError>,
+}
+
+/// The last ICMP error that has failed a run.
+#[derive(Clone, Copy, Debug)]
+struct IcmpError {
+    address: SocketAddr,
+    at: Millis,
+    /// How many in a row have said "unreachable".
+    unreachable: u32,
 }
 
 impl LastRuns {
+    fn error_of(&self, address: SocketAddr) -> Option<IcmpError> {
+        self.icmp_error.filter(|error| error.address == address)
+    }
+
+    pub fn note_error(&mut self, address: SocketAddr, failure: &Failure, at: Millis) {
+        let before = self.error_of(address).map_or(0, |error| error.unreachable);
+        let unreachable = if failure.is_unreachable() {
+            before.saturating_add(1)
+        } else {
+            0
+        };
+        self.icmp_error = Some(IcmpError {
+            address,
+            at,
+            unreachable,
+        });
+    }
+
+    /// Whether a check that expects nothing had better wait: it has failed `fall` times, and would
+    /// pass only because the router is tired of it.
+    pub fn spares_router(&self, address: SocketAddr, fall: u32, now: Millis) -> bool {
+        self.error_of(address)
+            .is_some_and(|it| it.unreachable >= fall && now < it.at + ROUTER_GAP)
+    }
+
     /// The outcome of a run that has got neither an answer nor an error. `refused_at`: when a
-    /// session last got one.
+    /// session last got one. No error fails two runs.
     pub fn outcome_of_silence(
-        &self,
-        address: Option<SocketAddr>,
+        &mut self,
+        address: SocketAddr,
         started: Millis,
         refused_at: Option<Millis>,
     ) -> Outcome {
-        let of_session = refused_at.map(|at| (at, Failure::Refused));
-        let own = self
-            .icmp_error
-            .clone()
-            .filter(|error| Some(error.0) == address);
-        let mut errors = own
-            .map(|(_, at, failure)| (at, failure))
-            .into_iter()
-            .chain(of_session);
-        let recent = errors.find(|&(at, _)| at + ICMP_GAP > started);
-        recent.map_or(Outcome::Passed, |(_, failure)| Outcome::Failed(failure))
+        let counted = self.error_of(address).map(|error| error.at);
+        match refused_at
+            .max(counted)
+            .filter(|&at| at + ICMP_GAP > started)
+        {
+            Some(at) if Some(at) == counted => Outcome::NotRun(NotRun::IcmpLimit),
+            Some(at) => {
+                self.note_error(address, &Failure::Refused, at);
+                Outcome::Failed(Failure::Refused)
+            }
+            None => {
+                self.icmp_error.take_if(|error| error.address == address);
+                Outcome::Passed
+            }
+        }
     }
 }
 
@@ -88,24 +128,41 @@ impl HostProbe {
 mod tests {
     use super::*;
 
+    const ADDRESS: SocketAddr =
+        SocketAddr::new(std::net::IpAddr::V4(std::net::Ipv4Addr::LOCALHOST), 53);
+
     #[test]
     fn silence_passes_only_if_the_host_could_have_sent_an_error() {
-        let unreachable = Failure::Connect(Errno::HOSTUNREACH);
-        let address = SocketAddr::from(([192, 0, 2, 1], 53));
+        let (unclear, refused) = (
+            Outcome::NotRun(NotRun::IcmpLimit),
+            Outcome::Failed(Failure::Refused),
+        );
         for (own, of_session, expected) in [
-            (None, None, None),
-            (Some(8_900), Some(8_900), None),
-            (Some(9_000), None, Some(unreachable.clone())),
-            (None, Some(9_000), Some(Failure::Refused)),
-            (Some(1_000), Some(10_500), Some(Failure::Refused)),
+            (None, None, [&Outcome::Passed; 2]),
+            (Some(8_900), Some(8_900), [&Outcome::Passed; 2]),
+            (Some(9_000), None, [&unclear; 2]),
+            (None, Some(9_000), [&refused, &unclear]),
+            (Some(9_500), Some(10_500), [&refused, &unclear]),
         ] {
-            let last = LastRuns {
-                icmp_error: own.map(|at| (address, Millis(at), unreachable.clone())),
-                ..LastRuns::default()
-            };
-            let outcome =
-                last.outcome_of_silence(Some(address), Millis(10_000), of_session.map(Millis));
-            assert_eq!(outcome, expected.map_or(Outcome::Passed, Outcome::Failed));
+            let mut last = LastRuns::default();
+            if let Some(at) = own {
+                last.note_error(ADDRESS, &Failure::Refused, Millis(at));
+            }
+            for expected in expected {
+                let outcome =
+                    last.outcome_of_silence(ADDRESS, Millis(10_000), of_session.map(Millis));
+                assert_eq!(&outcome, expected, "{own:?} {of_session:?}");
+            }
         }
+    }
+
+    #[test]
+    fn a_router_is_asked_seldom_once_the_check_is_failing() {
+        let mut last = LastRuns::default();
+        for expected in [false, true] {
+            last.note_error(ADDRESS, &Failure::Connect(Errno::NETUNREACH), Millis(1_000));
+            assert_eq!(last.spares_router(ADDRESS, 2, Millis(4_999)), expected);
+        }
+        assert!(!last.spares_router(ADDRESS, 2, Millis(5_000)));
     }
 }
