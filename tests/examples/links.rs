@@ -52,3 +52,26 @@ fn the_man_pages_name_only_pages_that_exist() {
         }
     }
 }
+
+#[test]
+fn paths_that_are_named_for_developers_exist() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let mut missing = Vec::new();
+    for (file, folder) in [
+        ("docs/ARCHITECTURE.md", ""),
+        ("docs/DEVELOPMENT.md", ""),
+        ("Cargo.toml", ""),
+        ("crates/raft/Cargo.toml", "crates/raft"),
+    ] {
+        let text = read(file);
+        let words = text.split(|letter: char| letter.is_whitespace() || "`\"(),;".contains(letter));
+        let tops = ["src/", "tests/", "crates/", "packaging/", ".ci/"];
+        let paths = words.filter(|word| tops.iter().any(|top| word.starts_with(top)));
+        for path in paths.filter(|path| !path.contains(['*', ']'])) {
+            if !root.join(folder).join(path).exists() {
+                missing.push(format!("{file}: {path}"));
+            }
+        }
+    }
+    assert!(missing.is_empty(), "{missing:#?}");
+}
