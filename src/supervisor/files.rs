@@ -155,6 +155,14 @@ pub(super) fn unwritable(
     pid_folder: Option<Folder>,
 ) -> Vec<String> {
     let (pid, raft) = (environment.pid_path(), &environment.raft_path);
+    // The PID file is opened through a link, and no folder is created at its other end.
+    let linked = pid
+        .read_link()
+        .map(|to| state_file::directory(pid).join(to));
+    let (pid, pid_folder) = match &linked {
+        Ok(target) => (&**target, pid_folder.and(Some(Folder::MustExist))),
+        Err(_) => (pid, pid_folder),
+    };
     let mut files = Vec::from_iter(pid_folder.map(|folder| ("TCPFFEE_PID_PATH", pid, folder)));
     files.extend([
         (

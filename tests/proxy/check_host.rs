@@ -2,9 +2,10 @@
 
 use std::fs::{self, Permissions};
 use std::net::{TcpListener, UdpSocket};
-use std::os::unix::fs::{PermissionsExt, chown};
+use std::os::unix::fs::{PermissionsExt, chown, symlink};
 use std::process::Command;
 
+use super::common::on_a_host;
 use crate::support::proxy::{ProxyFiles, binary};
 use crate::support::{AddressBlock, Proxy, Settings, netns};
 
@@ -97,6 +98,39 @@ fn what_makes_a_start_fail_is_a_warning() {
     }
     let found = warnings("prlimit --nofile=40", &ProxyFiles::new(), &alone());
     assert_one(&found, "none is left for connections");
+}
+
+#[test]
+fn a_pid_file_that_links_into_a_missing_folder_is_a_warning() {
+    let (block, files) = (AddressBlock::claim(), ProxyFiles::new());
+    let settings = standalone(&block);
+    symlink("folder/pid", files.path("tcpffee.pid")).unwrap();
+    assert_one(&warnings("", &files, &settings), "folder is missing");
+    let (code, _) = Proxy::builder(&settings).state(&files).expect_failure();
+    assert_eq!(code, 3);
+    fs::create_dir(files.path("folder")).unwrap();
+    assert_eq!(warnings("", &files, &settings), "");
+}
+
+#[test]
+#[ignore = "needs root"]
+fn a_full_disk_is_a_warning() {
+    on_a_host(|| {
+        let (block, files) = (AddressBlock::claim(), ProxyFiles::new());
+        let (settings, raft) = (clustered(standalone(&block), MAC), files.path("raft"));
+        fs::create_dir(&raft).unwrap();
+        let succeeds = |command: &mut Command| assert!(command.status().unwrap().success());
+        for limit in ["size=4k", "nr_inodes=2"] {
+            let options = ["-t", "tmpfs", "-o", limit, "tmpfs"];
+            succeeds(Command::new("mount").args(options).arg(&raft));
+            fs::write(raft.join("other"), "takes the last room").unwrap();
+            assert_one(&warnings("", &files, &settings), "raft is full");
+            let start = Proxy::builder(&settings).state(&files);
+            let (code, log) = start.env("TCPFFEE_MAC_ADDRESS", MAC).expect_failure();
+            assert!(code == 3 && log.contains("No space left"), "{log}");
+            succeeds(Command::new("umount").arg(&raft));
+        }
+    });
 }
 
 #[test]

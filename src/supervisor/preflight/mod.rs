@@ -13,7 +13,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::{fs, iter};
 
-use rustix::fs::{major, minor};
+use rustix::fs::{major, minor, statvfs};
 
 use super::files::{self, Folder};
 use super::mode::key_shape;
@@ -62,6 +62,7 @@ pub(crate) fn problems(
         lines.extend(line(check_unlocked(&environment.stick_table_save_path)));
         lines.extend(line(check_unlocked(&environment.healthcheck_save_path)));
     }
+    lines.extend(full_disks(config, environment));
     lines.extend(service.as_its_user(|has_its_rights| {
         let mut lines = unusable_files(config, environment, has_its_rights);
         if has_its_rights {
@@ -105,6 +106,25 @@ fn unusable_files(config: &Config, environment: &Environment, has_its_rights: bo
     }
     errors.retain(|error| has_its_rights || !is_denied(&**error));
     errors.iter().map(ToString::to_string).collect()
+}
+
+/// Files whose disk has no free block or inode. The disk is that of the nearest folder that exists.
+fn full_disks(config: &Config, environment: &Environment) -> Vec<String> {
+    let state = if config.peers.is_empty() {
+        &environment.stick_table_save_path
+    } else {
+        &environment.raft_path
+    };
+    let line = |path: &Path| {
+        let absolute = std::path::absolute(path).ok()?;
+        let disk = absolute.ancestors().find_map(|it| statvfs(it).ok())?;
+        // A file system without a limit reports a total of zero.
+        let is_full =
+            (disk.f_blocks > 0 && disk.f_bavail == 0) || (disk.f_files > 0 && disk.f_favail == 0);
+        is_full.then(|| format!("the disk of {} is full", path.display()))
+    };
+    let paths = [environment.pid_path(), state];
+    paths.into_iter().filter_map(line).collect()
 }
 
 fn is_denied(error: &(dyn Error + 'static)) -> bool {
