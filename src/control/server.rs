@@ -37,14 +37,20 @@ const MODE: u32 = 0o660;
 
 /// The control socket could not be opened.
 #[derive(Debug, thiserror::Error)]
-#[error(
-    "cannot open the control socket {path}: {error}; it is created beside the PID file, whose path is \
-     TCPFFEE_PID_PATH (a socket's path has at most 107 bytes)"
-)]
+#[error("cannot open the control socket {path}: {error}; {}", advice(error))]
 pub struct ControlError {
     path: PathBuf,
     #[source]
     error: io::Error,
+}
+
+fn advice(error: &io::Error) -> &'static str {
+    if error.kind() == ErrorKind::WouldBlock {
+        "it needs a thread: raise the limit (`ulimit -u`, TasksMax=)"
+    } else {
+        "it is created beside the PID file, whose path is TCPFFEE_PID_PATH (a socket's path has at \
+         most 107 bytes)"
+    }
 }
 
 /// The open control socket. It is removed when this is closed or dropped.

@@ -27,6 +27,9 @@ fn upgrade_at_lowest_limit(mut serving: Serving, first: usize, limited: fn(usize
         install_script(&serving.proxy, &script);
         let answer = serving.proxy.subcommand(&["upgrade"]);
         if answer.code == 6 {
+            let lacks_thread = answer.text.contains("temporarily unavailable");
+            let blames_path = answer.text.contains("TCPFFEE_PID_PATH");
+            assert!(!(lacks_thread && blames_path), "{answer:?}");
             continue;
         }
         assert!(
