@@ -197,7 +197,7 @@ impl Mode {
         match (self, new.peers.is_empty()) {
             (Mode::Standalone { .. }, true) => Ok(()),
             (Mode::Standalone { .. }, false) => Err(
-                "peers: restart this node to join the cluster; it takes its stick entries along"
+                "peers: restart this node to join the cluster; it takes its sticks along"
                     .to_owned(),
             ),
             (Mode::Clustered(_), true) if old.peers.len() > 1 => Err(
