@@ -82,7 +82,10 @@ groups:
           description: "Accepting pauses for 100 ms each time; new clients wait meanwhile."
 
       - alert: TcpffeeConnectionsNearLimit
-        expr: tcpffee_open_connections >= 0.9 * tcpffee_max_connections
+        # Answered UDP sessions give way at the limit.
+        expr: >-
+          (tcpffee_open_connections - tcpffee_udp_sessions + tcpffee_udp_unanswered_sessions
+          or tcpffee_open_connections) >= 0.9 * tcpffee_max_connections
         for: 1m
         labels:
           severity: warning

@@ -52,6 +52,7 @@ fn every_line_of_the_example_works_without_its_comment_sign() {
     let is_expected = |line: &String| {
         line.contains("cannot reach")
             || line.contains("http_tls is false")
+            || line.contains("send_proxy_udp: without effect")
             || line.contains("accept_proxy_optional_from is not set")
     };
     assert!(warnings.iter().all(is_expected), "{warnings:#?}");

@@ -151,3 +151,14 @@ fn a_sender_does_not_hold_up_a_stop_but_is_served_as_long_as_a_connection_does()
     });
     assert_eq!(proxy.poll_exit().unwrap().code(), Some(0));
 }
+
+#[test]
+fn a_stream_goes_on_when_a_reload_removes_its_port_and_its_group() {
+    let scene = Scene::new(2);
+    let mut proxy = Proxy::start(&scene.settings());
+    let client = scene.client(1, OTHER);
+    scene.send_one_way(&client);
+    proxy.reload_ok(&scene.settings().udp_ports(&[PORT]).without_group(0));
+    (0..50).for_each(|_| scene.send_one_way(&client));
+    assert_eq!(scene.servers[0].senders().len(), 1);
+}

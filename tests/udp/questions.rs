@@ -45,8 +45,10 @@ fn no_question_is_lost_at_a_limit_and_a_quiet_session_outlives_them() {
 fn a_worker_without_sessions_of_its_own_loses_no_question() {
     let scene = Scene::new(1);
     let settings = scene.settings().ports(&[]).set("workers", 8);
-    let _proxy = Proxy::start(&settings.set("max_connections", 2));
+    let proxy = Proxy::start(&settings.set("max_connections", 2));
     flood(&scene, 20, 100);
+    let health = http::get(proxy.statistics(), "/api/v1/health").text();
+    assert!(!health.contains("max_connections"), "{health}");
 }
 
 #[test]

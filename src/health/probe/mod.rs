@@ -265,11 +265,13 @@ impl Probe {
             Some(HostProbe::start(address, sources, clock))
         };
         // If the host will probably be asked, that happens beside the check and takes no more time.
-        let asked = (self.last_reply() != Reply::Negative)
-            .then(ask_host)
-            .flatten();
+        let was_silent = self.last_runs().was_silent;
+        let asked = was_silent.then(ask_host).flatten();
         let Finding { outcome, mut reply } = self.try_addresses(endpoints, udp, sources, clock);
-        if reply == Reply::HostGone
+        // An error about a UDP port says enough, and the question would take the host's next one.
+        let is_error = matches!(&outcome, Outcome::Failed(why) if why.is_icmp_error());
+        let is_silent = reply == Reply::HostGone && !(is_error && self.protocol == Protocol::Udp);
+        if is_silent
             && !asked
                 .or_else(ask_host)
                 .is_some_and(HostProbe::finds_host_gone)
@@ -277,7 +279,8 @@ impl Probe {
             reply = Reply::Missing;
         }
         if !matches!(outcome, Outcome::NotRun(_)) {
-            self.last_runs().reply = reply;
+            let mut last = self.last_runs();
+            (last.reply, last.was_silent) = (reply, is_silent);
         }
         match (outcome, watch.paused()) {
             (Outcome::Failed(why), paused) if !paused.is_zero() && !why.counts_after_pause() => {

@@ -30,6 +30,8 @@ const ROUTER_GAP: Duration = Duration::from_secs(4);
 pub(super) struct LastRuns {
     /// [`Reply::Negative`] after a run that has passed.
     pub reply: Reply,
+    /// The last run has had no sign of the host.
+    pub was_silent: bool,
     icmp_error: Option<IcmpError>,
 }
 

@@ -71,6 +71,11 @@ impl View {
         self.shared.udp.unanswered() as u64
     }
 
+    /// UDP sessions that would give way to any new client.
+    pub(crate) fn udp_finished(&self) -> u64 {
+        self.shared.udp.finished() as u64
+    }
+
     /// Limit of open connections.
     pub fn max_connections(&self) -> u64 {
         self.shared.connections.max() as u64

@@ -128,11 +128,11 @@ impl<T: Transport> Session<T> {
         mut address: SocketAddr,
     ) -> Step {
         let started = Instant::now();
-        if self.forwards_to(address) {
-            return self.connected(cx, upstream, started);
-        }
         let has_data = upstream.group.send_proxy.is_some() || self.transport.has_data();
         let socket = loop {
+            if self.forwards_to(address) {
+                return self.connected(cx, upstream, started);
+            }
             // A server that is only probed must not see a whole handshake.
             let data_follows = has_data || self.probed_for().is_some();
             let opened = match upstream.client_source(address) {

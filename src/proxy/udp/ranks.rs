@@ -166,14 +166,12 @@ impl Ranks {
         let waiting = self
             .unanswered_for(Duration::ZERO, now)
             .filter(|&id| can_end(id));
-        quiet.or_else(|| self.finished_or(waiting))
+        let flood = waiting.filter(|_| self.has_unanswered_flood());
+        quiet.or(flood).or_else(|| self.finished()).or(waiting)
     }
 
-    /// One that has had one exchange, or this unanswered one.
-    pub fn finished_or(&mut self, waiting: Option<SessionId>) -> Option<SessionId> {
-        let is_flood = self.length(List::Unanswered) > UNANSWERED_FLOOD * self.answered();
-        let flood = waiting.filter(|_| is_flood);
-        flood.or_else(|| self.finished()).or(waiting)
+    pub fn has_unanswered_flood(&self) -> bool {
+        self.length(List::Unanswered) > UNANSWERED_FLOOD * self.answered()
     }
 
     /// The unanswered one that has been silent longest, if it has been for that long.

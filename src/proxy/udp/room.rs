@@ -57,6 +57,11 @@ impl UdpSessions {
         self.with_rank(Rank::Unanswered)
     }
 
+    /// Those that have had one exchange, and give way first.
+    pub fn finished(&self) -> usize {
+        self.with_rank(Rank::Answered)
+    }
+
     fn with_rank(&self, rank: Rank) -> usize {
         self.ranked[rank as usize].load(Ordering::Relaxed)
     }
@@ -172,8 +177,12 @@ fn limit_ports(sessions: &mut Sessions, cx: &mut Context) {
             return;
         }
         let ranks = &mut cx.udp_table.ranks;
-        let silent = ranks.unanswered_for(UNANSWERED_SILENCE, cx.now);
-        let victim = ranks.finished_or(silent.filter(|&id| can_end(sessions, id)));
+        let victim = if ranks.has_unanswered_flood() {
+            let silent = ranks.unanswered_for(UNANSWERED_SILENCE, cx.now);
+            silent.filter(|&id| can_end(sessions, id))
+        } else {
+            ranks.finished()
+        };
         displace(sessions, cx, victim);
     }
 }
@@ -196,7 +205,7 @@ fn enter(sessions: &mut Sessions, cx: &mut Context) -> bool {
         }
     }
     // This worker has nothing to give, but another one has, and does so for its next session.
-    let others = cx.shared.udp.with_rank(Rank::Answered) > cx.udp_table.ranks.answered();
+    let others = cx.shared.udp.finished() > cx.udp_table.ranks.answered();
     let may_exceed = others && has_room(cx, cx.shared.workers.len());
     if may_exceed {
         cx.shared.connections.count_existing();

@@ -135,7 +135,7 @@ impl Statistics {
         ));
         let proxy = &self.sources.proxy;
         let (open, most) = (proxy.connections(), proxy.max_connections());
-        if open >= most {
+        if open >= most + proxy.udp_finished() {
             warnings.push(format!(
                 "max_connections is reached ({open} open connections): new clients wait"
             ));

@@ -44,8 +44,9 @@ pub use new::{OldProcess, TakeOverError};
 pub(super) use old::Committed;
 pub use program::{CHANNEL_VARIABLE, Program};
 
-/// The version of the messages that this build sends, and the only one that it reads.
-const FORMAT: u32 = 1;
+/// The version of the messages that this build sends. It reads all up to this one. In version 2, UDP
+/// sockets collect ICMP errors, which would fill their buffers if the new process did not read them.
+const FORMAT: u32 = 2;
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 /// How long a process waits for the next message of the other one.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);

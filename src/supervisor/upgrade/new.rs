@@ -104,10 +104,16 @@ impl OldProcess {
         channel.send(&FromNew::Hello {
             version: VERSION.to_owned(),
             pid: std::process::id(),
-            formats: vec![FORMAT],
+            formats: (1..=FORMAT).collect(),
         })?;
-        let (FromOld::Process(about @ Process { format: FORMAT, .. }), attached) =
-            channel.receive()?
+        let (
+            FromOld::Process(
+                about @ Process {
+                    format: 1..=FORMAT, ..
+                },
+            ),
+            attached,
+        ) = channel.receive()?
         else {
             return Err(out_of_order());
         };

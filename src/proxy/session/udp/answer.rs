@@ -58,6 +58,7 @@ impl Session<Udp> {
             return self.reroute(cx).map(|()| false);
         }
         self.end_trial(cx, Phase::Established);
+        self.transport.asked = None;
         self.update_guard(cx);
         Ok(true)
     }

@@ -68,6 +68,8 @@ pub struct Datagrams {
     server: Server,
     /// `None` for a socket from another process.
     local_port: Option<LocalPort>,
+    /// The group that it has last asked to leave, and when.
+    asked: Option<(GroupId, Millis)>,
     /// How often no local port was left.
     port_tries: u8,
     /// See [`Path::max_segment`](crate::proxy::sockets::datagrams::Path::max_segment).
@@ -93,8 +95,6 @@ struct Server {
     is_adopted: bool,
     /// The session may have to leave, so it is judged before its client's datagrams are sent.
     is_watched: bool,
-    /// When it last asked for another group.
-    asked_at: Option<Millis>,
     /// It asks for the first time, and its datagrams wait for the result.
     holds_back: bool,
 }
@@ -131,6 +131,7 @@ impl Datagrams {
             queue: queue::Queue::default(),
             server: Server::default(),
             local_port: None,
+            asked: None,
             port_tries: 0,
             max_segment_to_client: u16::MAX,
             bytes_to_target: 0,

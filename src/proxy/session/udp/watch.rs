@@ -19,6 +19,7 @@ use crate::proxy::session::{Session, Step, Transport};
 use crate::proxy::upstream::Upstream;
 use crate::proxy::worker::Context;
 use crate::stick_table::candidates;
+use crate::util::clock::Millis;
 
 /// The longest `udp_timeout` while the process stops. No client says that it has finished, so every
 /// stop would take the whole timeout.
@@ -62,7 +63,12 @@ impl Session<Udp> {
             _ if self.transport.server.error.is_some() => {}
             FlowStep::Continue | FlowStep::Confirm { .. } => {}
             FlowStep::FailOver => return self.fail_over(cx).map(|()| false),
-            FlowStep::Follow => return self.ask_again(cx).map(|()| false),
+            // The answer may be the same again, as on a port that the file no longer has.
+            FlowStep::Follow if !self.may_ask(cx) => {}
+            FlowStep::Follow => {
+                self.note_asking(cx);
+                return self.ask_again(cx).map(|()| false);
+            }
             FlowStep::End(end) => return Err(end),
         }
         self.look_again(cx, flow);
@@ -154,11 +160,29 @@ impl Session<Udp> {
     /// Asks for another group. If the client has to stay, the session goes on with the same socket.
     fn fail_over(&mut self, cx: &mut Context) -> Step {
         self.give_up_hold(cx);
+        let is_first = self.note_asking(cx);
         let server = &mut self.transport.server;
-        server.holds_back = server.asked_at.replace(cx.now).is_none();
+        server.holds_back = is_first;
         server.phase = Phase::Trial;
         self.stop_forwarding(cx);
         self.leave_group(cx)
+    }
+
+    /// Returns whether it asks for the first time in this group.
+    fn note_asking(&mut self, cx: &Context) -> bool {
+        let is_first = self.asked_at().is_none();
+        let group = self.assigned_group().map(Group::stick_id);
+        self.transport.asked = group.map(|group| (group, cx.now));
+        is_first
+    }
+
+    fn asked_at(&self) -> Option<Millis> {
+        let (group, at) = self.transport.asked?;
+        (self.assigned_group()?.stick_id() == group).then_some(at)
+    }
+
+    fn may_ask(&self, cx: &Context) -> bool {
+        self.asked_at().is_none_or(|at| at + ASK_GAP <= cx.now)
     }
 
     /// A session that was answered has got a group again. With another one it begins anew, so that the
@@ -232,17 +256,19 @@ impl Session<Udp> {
         flow
     }
 
+    /// False if this node and the stick table agree that the group serves nobody.
     pub(super) fn is_served(&self, cx: &Context) -> bool {
-        let group = self.group_in_force(cx);
-        group.is_some_and(|group| cx.shared.sticks.is_served(group.id, &cx.generation.groups))
+        self.group_in_force(cx).is_some_and(|group| {
+            group.status().is_usable()
+                || cx.shared.sticks.is_served(group.id, &cx.generation.groups)
+        })
     }
 
     /// Whether it is worth asking for another group. The client of a group that an operator drains
     /// gets none.
     fn can_leave(&self, cx: &Context, group: &Group, is_movable: bool) -> bool {
-        let asked_at = self.transport.server.asked_at;
         let passed_over = [&self.tried[..], &[group.id]].concat();
-        asked_at.is_none_or(|at| at + ASK_GAP <= cx.now)
+        self.may_ask(cx)
             && (is_movable || group.intended_status() == Status::Up)
             && !candidates(&cx.generation.groups, self.listened(), &passed_over).is_empty()
     }

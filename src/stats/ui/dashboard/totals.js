@@ -43,7 +43,7 @@ tiles.traffic.note.replaceChildren(directions.in, outgoing);
 /** Reasons that should never end a connection. */
 const FAILURES = [
   "connect_failed", "connect_timeout", "no_port", "local_error", "no_group",
-  "no_target", "table_full", "unanswered", "unsettled", "udp_displaced",
+  "no_target", "table_full", "unanswered", "unsettled",
 ];
 
 /** How many connections ended for these reasons since the start. */
