@@ -25,8 +25,8 @@ pub(crate) enum Reply {
     Negative,
     /// Nothing, although its host is there.
     Missing,
-    /// Nothing, and no sign of its host either.
-    HostGone,
+    /// No sign of its host either, or a port that clients use is closed.
+    Gone,
 }
 
 /// The checks of this node whose last run has failed.

@@ -139,3 +139,18 @@ fn an_idle_session_does_not_tie_its_client_to_a_dead_server() {
     assert_eq!(scene.fleet.served_by(1, PORT), "g1");
     assert_eq!(ended(&proxy, &idle).end, "target_lost");
 }
+
+#[test]
+fn the_datagram_that_finds_a_collector_gone_after_a_pause_reaches_the_next_one() {
+    let mut scene = Scene::new(2);
+    let proxy = Proxy::start(&scene.settings().check(0, "interval = 0.3\nfall = 2"));
+    let client = scene.client(1, PORT);
+    scene.send_one_way(&client);
+    await_lasting_stick(&proxy);
+    scene.stop_first();
+    scene.fleet.backends[0].stop_listening();
+    support::health::wait_change(&proxy, 0, 0, "Up -> Draining");
+    client.send(b"one-way 2");
+    eventually("it arrives", || scene.servers[0].count(b"one-way 2") == 1);
+    assert_eq!(scene.servers[0].count(ONE_WAY), 0);
+}

@@ -207,3 +207,34 @@ fn dscp_and_ecn_pass_in_both_directions_and_between_ip_families() {
         });
     }
 }
+
+#[test]
+#[ignore = "takes long, needs root"]
+fn a_collector_gets_the_first_header_of_each_sender_after_its_restart() {
+    with_link(|far| {
+        let scene = Scene::new(0);
+        let start = || far.run(|| UdpServer::start("far", [192, 0, 2, 2], &[PORT]));
+        let settings = scene.settings().ports(&[]).udp_ports(&[PORT]);
+        let settings = settings
+            .group(0, [192, 0, 2, 2].into())
+            .group_set(0, "send_proxy", "v2");
+        let proxy = Proxy::start(&settings.group_set(0, "send_proxy_udp", "first"));
+        let senders = [1, 2, 3].map(|number| scene.client(number, PORT));
+        let send = || senders.iter().for_each(|it| it.send(ONE_WAY));
+        eventually("the host has sent all the errors that it may", || {
+            send();
+            number(&proxy, "/totals/connect_failures") > 6
+        });
+        let server = start();
+        server.freeze();
+        eventually("there are three headers", || {
+            send();
+            server
+                .arrivals()
+                .iter()
+                .filter(|(_, it)| it.starts_with(b"\r\n"))
+                .count()
+                >= 3
+        });
+    });
+}

@@ -45,10 +45,20 @@ fn no_question_is_lost_at_a_limit_and_a_quiet_session_outlives_them() {
 fn a_worker_without_sessions_of_its_own_loses_no_question() {
     let scene = Scene::new(1);
     let settings = scene.settings().ports(&[]).set("workers", 8);
-    let proxy = Proxy::start(&settings.set("max_connections", 2));
-    flood(&scene, 20, 100);
-    let health = http::get(proxy.statistics(), "/api/v1/health").text();
-    assert!(!health.contains("max_connections"), "{health}");
+    for settings in [
+        settings.clone().set("max_connections", 2),
+        settings.clone().group_set(0, "max_connections", 2),
+    ] {
+        let proxy = Proxy::start(&settings);
+        flood(&scene, 20, 60);
+        let health = http::get(proxy.statistics(), "/api/v1/health").text();
+        assert!(!health.contains("max_connections is reached"), "{health}");
+    }
+    // The other workers have only a moment, so a very busy machine may lose some.
+    let _proxy = Proxy::start(&settings.set("max_connections_per_client", 2));
+    let clients: Vec<_> = (0..40).map(|_| scene.client(1, PORT)).collect();
+    let answered = clients.iter().filter_map(UdpClient::try_ask).count();
+    assert!(answered >= 30, "{answered}");
 }
 
 #[test]

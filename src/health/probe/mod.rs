@@ -55,7 +55,7 @@ pub struct Probe {
 /// How the check of one address ended.
 struct Finding {
     outcome: Outcome,
-    /// [`Reply::HostGone`] only says that the check has had no sign of the host.
+    /// [`Reply::Gone`] may only mean that the check has had no sign of the host.
     reply: Reply,
 }
 
@@ -270,7 +270,7 @@ impl Probe {
         let Finding { outcome, mut reply } = self.try_addresses(endpoints, udp, sources, clock);
         // An error about a UDP port says enough, and the question would take the host's next one.
         let is_error = matches!(&outcome, Outcome::Failed(why) if why.is_icmp_error());
-        let is_silent = reply == Reply::HostGone && !(is_error && self.protocol == Protocol::Udp);
+        let is_silent = reply == Reply::Gone && !(is_error && self.protocol == Protocol::Udp);
         if is_silent
             && !asked
                 .or_else(ask_host)
@@ -353,7 +353,7 @@ impl Probe {
                 }
                 return finding;
             }
-            silent.extend(ip_of(endpoint).filter(|_| finding.reply == Reply::HostGone));
+            silent.extend(ip_of(endpoint).filter(|_| finding.reply == Reply::Gone));
             failed = Some(finding);
         }
         // If one address refused the connection, it does not matter that another was out of reach.
@@ -374,14 +374,14 @@ impl Probe {
             return (Outcome::NotRun(NotRun::IcmpLimit).into(), false);
         }
         let outcome = self.run_steps(connection, steps, Deadline::after(clock, timeout));
-        let finding: Finding = match outcome {
+        let sessions = udp.filter(|it| it.configured.port() == Some(address.port()));
+        let mut finding: Finding = match outcome {
             Outcome::Passed | Outcome::Failed(_) if connection.has_received() => {
                 let reply = Reply::Negative;
                 return (Finding { outcome, reply }, true);
             }
             Outcome::NotRun(_) => return (outcome.into(), true),
             Outcome::Passed => {
-                let sessions = udp.filter(|it| it.configured.port() == Some(address.port()));
                 let refused_at = sessions.and_then(|target| target.udp.refused_at());
                 self.last_runs()
                     .outcome_of_silence(address, started, refused_at)
@@ -393,9 +393,12 @@ impl Probe {
             }
             Outcome::Failed(_) => Finding {
                 outcome,
-                reply: Reply::HostGone,
+                reply: Reply::Gone,
             },
         };
+        if sessions.is_some() && finding.outcome == Outcome::Failed(Failure::Refused) {
+            finding.reply = Reply::Gone;
+        }
         let is_accepted = finding.outcome == Outcome::Passed;
         (finding, is_accepted)
     }
@@ -440,7 +443,7 @@ impl Probe {
 impl From<Outcome> for Finding {
     fn from(outcome: Outcome) -> Finding {
         let reply = match &outcome {
-            Outcome::Failed(why) if why.is_unreachable() => Reply::HostGone,
+            Outcome::Failed(why) if why.is_unreachable() => Reply::Gone,
             _ => Reply::Negative,
         };
         Finding { outcome, reply }

@@ -22,6 +22,8 @@ const PATIENCE: Duration = Duration::from_secs(2);
 const REPEAT: (Duration, Duration) = (Duration::from_millis(900), Duration::from_secs(10));
 /// So many datagrams in a row are a stream, not a question.
 const STREAM: u32 = 8;
+/// A server's checks may go on passing for this long after it has hung.
+const CHECKS_LAG: Duration = Duration::from_secs(30);
 /// How long the longest wait for an answer counts as usual.
 const USUAL_FOR: Duration = Duration::from_secs(300);
 /// A session is long-lived if it is used this long after its first answer.
@@ -40,6 +42,8 @@ pub struct Exchange {
     wait: Option<Wait>,
     /// The longest recent wait in milliseconds, and when it ended.
     usual_wait: (u64, Millis),
+    /// The same for the most keep-alives in a row that have had no answer.
+    usual_keep_alives: (u64, Millis),
     /// The server has ignored it while its checks passed. The next answer ends this.
     is_one_way: bool,
     datagrams: u64,
@@ -49,9 +53,19 @@ pub struct Exchange {
 /// The client's datagrams since the last answer.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 struct Wait {
-    since: Millis,
+    first: Millis,
     last: Millis,
+    /// Long pauses between them. Either the client asks seldom, or those were keep-alives.
+    pauses: u32,
+    /// The first one after the last such pause, and their number from it on.
+    since: Millis,
     datagrams: u32,
+}
+
+impl Wait {
+    fn is_stream(&self) -> bool {
+        self.datagrams >= STREAM && self.last.since(self.since) < REPEAT.0 * (self.datagrams - 1)
+    }
 }
 
 impl Exchange {
@@ -64,13 +78,25 @@ impl Exchange {
 
     /// The client has more for the server.
     pub fn note_datagram(&mut self, now: Millis) {
-        let wait = self.wait.filter(|wait| now.since(wait.last) <= REPEAT.1);
-        let (since, before) = wait.map_or((now, 0), |wait| (wait.since, wait.datagrams));
-        let datagrams = before.saturating_add(1);
-        self.wait = Some(Wait {
-            since,
+        let new = Wait {
+            first: now,
             last: now,
-            datagrams,
+            pauses: 0,
+            since: now,
+            datagrams: 1,
+        };
+        self.wait = Some(match self.wait {
+            None => new,
+            Some(wait) if now.since(wait.last) > REPEAT.1 => Wait {
+                first: wait.first,
+                pauses: wait.pauses.saturating_add(1),
+                ..new
+            },
+            Some(wait) => Wait {
+                last: now,
+                datagrams: wait.datagrams.saturating_add(1),
+                ..wait
+            },
         });
     }
 
@@ -83,21 +109,38 @@ impl Exchange {
         self.answered = Some((self.answered.map_or(now, |(first, _)| first), now));
         self.answers += answers;
         self.is_one_way = false;
-        let waited = self.wait.take().map(|wait| in_ms(now.since(wait.since)));
-        let (usual, at) = self.usual_wait;
-        if let Some(waited) = waited.filter(|&ms| is_usual && (ms >= usual || at + USUAL_FOR < now))
-        {
-            self.usual_wait = (waited, now);
+        let Some(wait) = self.wait.take().filter(|_| is_usual) else {
+            return;
+        };
+        // Of two datagrams, the first was probably a keep-alive.
+        let asked = if wait.datagrams <= 2 {
+            wait.last
+        } else {
+            wait.since
+        };
+        for (usual, value) in [
+            (&mut self.usual_wait, in_ms(now.since(asked))),
+            (&mut self.usual_keep_alives, wait.pauses.into()),
+        ] {
+            if value >= usual.0 || usual.1 + USUAL_FOR < now {
+                *usual = (value, now);
+            }
         }
     }
 
     /// Takes note of what the checks say about its present silence. They pass as long as the server
-    /// works, so it may be that the server never meant to answer.
+    /// works, so it may be that the server never meant to answer. Slow datagrams may be a question
+    /// that is repeated, and need more proof than a stream.
     pub fn note_checks(&mut self, passed_at: Millis) {
-        let ignored = self
-            .wait
-            .map(|wait| passed_at.min(wait.last).since(wait.since));
-        self.is_one_way |= ignored > Some(self.answered_for().max(REPEAT.0));
+        if let Some(wait) = self.wait {
+            let (since, least) = if wait.is_stream() {
+                (wait.since, REPEAT.0)
+            } else {
+                (wait.first, CHECKS_LAG)
+            };
+            let ignored = passed_at.min(wait.last).since(since);
+            self.is_one_way |= ignored > self.answered_for().max(least);
+        }
     }
 
     pub fn connected(&self) -> Millis {
@@ -143,7 +186,7 @@ pub struct Failing {
     pub checks: Option<FailedChecks>,
     /// Its last answer on any port.
     pub group_answered: Option<Millis>,
-    /// Some server has answered on this port, or a check or setting expects that.
+    /// Some server has answered on this port, or a check expects that.
     pub port_answers: bool,
     /// Since when the target has ignored every one of many sessions.
     pub ignores_all: Option<Millis>,
@@ -251,17 +294,12 @@ impl Flow {
         look.map_or(idle, |after| idle.min(now + after))
     }
 
-    /// Whether the target's port is closed. Its host reports that only now and then, so the errors
-    /// that other sessions have got count too.
     pub fn refuses(&self, now: Millis) -> bool {
-        self.target_refused
-            .is_some_and(|at| now < at + ICMP_GAP * 2)
+        refuses(self.target_refused, now)
     }
 
     fn is_stream(&self) -> bool {
-        self.exchange
-            .wait
-            .is_some_and(|wait| wait.datagrams >= STREAM)
+        self.exchange.wait.is_some_and(|wait| wait.is_stream())
     }
 
     /// Failing checks alone do not say so: a server may only want no new clients.
@@ -278,10 +316,10 @@ impl Flow {
         // An answer on another port does not outweigh a check that gets none.
         let sign_of_life = match checks.reply {
             Reply::Missing => self.target_answered,
-            Reply::Negative | Reply::HostGone => failing.group_answered,
+            Reply::Negative | Reply::Gone => failing.group_answered,
         };
         !is_recent(sign_of_life, now)
-            && (checks.reply == Reply::HostGone || self.misses_answer(failing, checks, now))
+            && (checks.reply == Reply::Gone || self.misses_answer(failing, checks, now))
     }
 
     /// Whether it would have had an answer from a server that works.
@@ -295,8 +333,14 @@ impl Flow {
         }
         let late = exchange.late(PATIENCE.min(self.udp_timeout), now);
         if exchange.answered.is_some() {
-            // One datagram may need no answer, but a client repeats one that does.
-            return late.is_some_and(|wait| wait.since + REPEAT.0 <= wait.last);
+            // One datagram may need no answer, but a client repeats one that does. A server that has
+            // shown that it works gets the benefit of the doubt.
+            let least = if works_while_failing { 3 } else { 2 };
+            let repeats =
+                |wait: Wait| wait.since + REPEAT.0 <= wait.last && wait.datagrams >= least;
+            let asks_again = |wait: Wait| u64::from(wait.pauses) > exchange.usual_keep_alives.0;
+            return late.is_some_and(repeats)
+                || (!works_while_failing && exchange.wait.is_some_and(asks_again));
         }
         let ignores_all = failing
             .ignores_all
@@ -308,4 +352,10 @@ impl Flow {
 /// Whether an answer or a question at that time still says something about now.
 pub fn is_recent(at: Option<Millis>, now: Millis) -> bool {
     at.is_some_and(|at| now < at + PATIENCE)
+}
+
+/// Whether a target's port is closed. Its host reports that only now and then, so the last error that
+/// any session has got counts.
+pub fn refuses(refused_at: Option<Millis>, now: Millis) -> bool {
+    refused_at.is_some_and(|at| now < at + ICMP_GAP * 2)
 }

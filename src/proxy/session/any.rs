@@ -8,8 +8,9 @@ use mio::event::Event;
 use super::{Review, Session, State, Step, Tcp, Udp};
 use crate::groups::GroupCounters;
 use crate::proxy::End;
+use crate::proxy::udp::Need;
 use crate::proxy::worker::Context;
-use crate::stick_table::{ClientIp, Route};
+use crate::stick_table::Route;
 use crate::util::clock::Millis;
 
 pub enum AnySession {
@@ -64,15 +65,19 @@ impl AnySession {
         either!(self, it => it.target.is_some() && matches!(it.state, State::Own(_)))
     }
 
-    /// Whether it is on this port, and counts for this client's limit.
-    pub fn counts_for(&self, client: ClientIp, port: u16) -> bool {
-        either!(self, it => it.counted_client == Some(client) && it.port == port)
+    pub fn has(&self, need: &Need) -> bool {
+        either!(self, it => match need {
+            &Need::OfClient(client, port) => it.counted_client == Some(client) && it.port == port,
+            Need::Slot(group) => it.slot.as_ref().is_some_and(|slot| Arc::ptr_eq(&slot.1, group)),
+        })
     }
 
-    /// Whether it has a slot of the group that the other one waits for.
-    pub fn has_slot_for(&self, waiter: &AnySession) -> bool {
-        let slot = either!(self, it => it.slot.as_deref());
-        slot.is_some_and(|(_, group)| waiter.awaits_slot(group))
+    /// The slot that it waits for.
+    pub fn need(&self) -> Option<Need> {
+        either!(self, it => {
+            let group = it.assigned_group().filter(|_| matches!(it.state, State::Queued { .. }));
+            group.map(|group| Need::Slot(Arc::clone(&group.counters)))
+        })
     }
 }
 

@@ -77,6 +77,7 @@ impl<T: Transport> Session<T> {
     /// A pause is over.
     pub(super) fn resume(&mut self, cx: &mut Context, next: AfterPause) -> Step {
         match next {
+            AfterPause::Admit => self.admit_client(cx).and_then(|()| self.route(cx)),
             AfterPause::Connect => self.start_connect(cx),
             AfterPause::Route => self.retry(cx),
             AfterPause::RouteChecked => self.route_if_checked(cx),

@@ -189,7 +189,11 @@ impl<T: HandedTransport> Session<T> {
             State::Running
             | State::Routing { .. }
             | State::Paused {
-                next: AfterPause::Route | AfterPause::RouteChecked | AfterPause::RouteAdopted,
+                next:
+                    AfterPause::Admit
+                    | AfterPause::Route
+                    | AfterPause::RouteChecked
+                    | AfterPause::RouteAdopted,
                 ..
             } => Stage::Route,
             State::Queued { since, deadline } => Stage::Queued {

@@ -146,6 +146,8 @@ enum State<Stage> {
 /// What a paused session does next.
 #[derive(Clone, Copy, Debug)]
 enum AfterPause {
+    /// Is admitted: other workers were asked to end a UDP session of its client.
+    Admit,
     /// Connects: several groups have refused at once, and other sessions go first. Or a UDP session
     /// has waited for a local port.
     Connect,

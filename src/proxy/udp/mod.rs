@@ -12,5 +12,7 @@ pub use absent_clients::AbsentClients;
 pub use coalescing::Coalescing;
 pub use listeners::Listeners;
 pub use ranks::Rank;
-pub use room::{Table, UdpSessions, free_connection, free_ports, free_slots};
+pub use room::{
+    Need, Table, UdpSessions, ask_other_workers, free_connection, free_ports, free_slots, give_way,
+};
 pub use target_sockets::{LocalPort, TargetSockets};

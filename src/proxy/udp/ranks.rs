@@ -2,15 +2,22 @@
 //!
 //! An answered query and a telephone that has registered look alike: one exchange, then silence. So
 //! the oldest of them must not simply go first. The older half is kept until `udp_timeout`, and so are
-//! those on other ports than the flood. The others take turns in the room that is left.
+//! those on other ports than the flood, or of clients without many sessions. The others take turns in the room that is left.
 
+use std::net::IpAddr;
 use std::time::Duration;
 
 use crate::proxy::worker::arena::SessionId;
 use crate::util::clock::Millis;
+use crate::util::split_mix::mix;
 
 /// Sessions that are kept or long-lived give way if they are more than so many for each other one.
 const MOST_SPARED: usize = 7;
+/// A client with at most so many sessions is not part of a flood, and fewer of such are spared.
+const FEW_SESSIONS: u32 = 2;
+const SPARED_OF_FEW: usize = 3;
+/// Clients are counted by a hash, in so many counters.
+const CLIENT_COUNTERS: usize = 4096;
 /// A long-lived session gives way only after this much silence.
 const LONG_SILENCE: Duration = Duration::from_secs(5);
 /// Answered sessions go first, unless there are so many unanswered ones for each: then those are
@@ -44,6 +51,8 @@ struct Link {
     id: SessionId,
     list: List,
     port: u16,
+    /// The counter of its client.
+    client: u16,
     active_at: Millis,
     previous: u32,
     next: u32,
@@ -64,6 +73,8 @@ pub struct Ranks {
     lists: [Ends; 4],
     /// The port that most new sessions come to, and by how many it leads (Boyer-Moore majority vote).
     flood: (u16, u8),
+    /// The number of sessions of each client; empty before the first one.
+    clients: Vec<u32>,
 }
 
 impl Default for Ranks {
@@ -77,14 +88,23 @@ impl Default for Ranks {
             links: Vec::new(),
             lists: [empty; 4],
             flood: (0, 0),
+            clients: Vec::new(),
         }
     }
 }
 
 /// Changes.
 impl Ranks {
-    /// A session on this listened port is active now. Returns its rank before.
-    pub fn set(&mut self, id: SessionId, rank: Rank, port: u16, now: Millis) -> Option<Rank> {
+    /// A session of this client and listened port is active now. Returns its rank before.
+    pub fn set(
+        &mut self,
+        id: SessionId,
+        rank: Rank,
+        (ip, port): (IpAddr, u16),
+        now: Millis,
+    ) -> Option<Rank> {
+        let known = self.link(id.index).map(|link| link.client);
+        let client = known.unwrap_or_else(|| counter_of(ip));
         let before = self.remove(id);
         if before.is_none() {
             self.flood = match self.flood {
@@ -101,6 +121,7 @@ impl Ranks {
             id,
             list,
             port,
+            client,
             active_at: now,
             previous: NONE,
             next: NONE,
@@ -112,12 +133,14 @@ impl Ranks {
     pub fn remove(&mut self, id: SessionId) -> Option<Rank> {
         let Link {
             list,
+            client,
             previous,
             next,
             ..
         } = self.links.get_mut(id.index as usize)?.take()?;
         let ends = &mut self.lists[list as usize];
         ends.length -= 1;
+        self.clients[usize::from(client)] -= 1;
         match self.links.get_mut(previous as usize) {
             Some(Some(link)) => link.next = next,
             _ => ends.first = next,
@@ -137,6 +160,8 @@ impl Ranks {
         let (index, ends) = (link.id.index, &mut self.lists[link.list as usize]);
         let previous = std::mem::replace(&mut ends.last, index);
         ends.length += 1;
+        self.clients.resize(CLIENT_COUNTERS, 0);
+        self.clients[usize::from(link.client)] += 1;
         match self.links.get_mut(previous as usize) {
             Some(Some(link)) => link.next = index,
             _ => ends.first = index,
@@ -189,10 +214,12 @@ impl Ranks {
                     .map(|it| it.id);
             }
             let oldest = self.link(self.lists[List::Recent as usize].first)?;
-            let share = if oldest.port == self.flood.0 {
-                1
-            } else {
+            let share = if oldest.port != self.flood.0 {
                 MOST_SPARED
+            } else if self.clients[usize::from(oldest.client)] <= FEW_SESSIONS {
+                SPARED_OF_FEW
+            } else {
+                1
             };
             if kept >= share * (recent - 1) {
                 return Some(oldest.id);
@@ -234,6 +261,14 @@ impl Ranks {
     }
 }
 
+fn counter_of(client: IpAddr) -> u16 {
+    let bits = match client {
+        IpAddr::V4(ip) => ip.to_bits().into(),
+        IpAddr::V6(ip) => (ip.to_bits() >> 64) as u64 ^ ip.to_bits() as u64,
+    };
+    (mix(bits) % CLIENT_COUNTERS as u64) as u16
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -244,13 +279,14 @@ mod tests {
     const SIP: u16 = 5060;
 
     /// Sessions come one per millisecond, and displace others at the limit. Returns whether each is
-    /// left.
+    /// left. Each line has one client.
     fn survivors(arrivals: &[(usize, Rank, u16)]) -> Vec<Vec<bool>> {
         let (mut ranks, mut count) = (Ranks::default(), 0);
         let id = |index| SessionId { index, occupant: 0 };
         let mut ids = Vec::new();
         for &(sessions, rank, port) in arrivals {
             ids.push(count..count + sessions as u32);
+            let port = (IpAddr::from(count.to_be_bytes()), port);
             for _ in 0..sessions {
                 let now = Millis(count.into());
                 if count >= LIMIT {
@@ -283,6 +319,8 @@ mod tests {
         let flood = (1_000, Answered, DNS);
         let left = survivors(&[flood, (10, Answered, SIP), flood]);
         assert_eq!(left[1], [true; 10], "they came during the flood");
+        let left = survivors(&[flood, (1, Answered, DNS), flood]);
+        assert_eq!(left[1], [true], "even on its port");
     }
 
     #[test]
@@ -304,7 +342,7 @@ mod tests {
         let mut ranks = Ranks::default();
         let ids = [0, 1].map(|index| SessionId { index, occupant: 0 });
         for (id, at) in [(ids[0], 0), (ids[1], 10), (ids[0], 20)] {
-            ranks.set(id, LongLived, SIP, Millis(at));
+            ranks.set(id, LongLived, ([0; 4].into(), SIP), Millis(at));
         }
         assert_eq!(ranks.least_needed(|_| true, Millis(5_009)), None);
         assert_eq!(ranks.least_needed(|_| true, Millis(5_010)), Some(ids[1]));

@@ -7,16 +7,19 @@
 //! - `max_connections_per_client`, and the slots of a group.
 
 use std::collections::HashMap;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use foldhash::quality::RandomState;
 
 use super::ranks::{Rank, Ranks};
+use crate::groups::GroupCounters;
 use crate::logging::RateLimit;
 use crate::proxy::session::{AnySession, Session};
 use crate::proxy::worker::arena::SessionId;
+use crate::proxy::worker::inbox::Message;
 use crate::proxy::worker::{Context, Sessions};
 use crate::stick_table::ClientIp;
 use crate::util::clock::Millis;
@@ -37,6 +40,8 @@ const SHORTAGE_LASTS: Duration = Duration::from_secs(30);
 const MAX_DISPLACED: usize = 4;
 /// The most sessions among which one of a certain client or group is looked for.
 const MAX_SEARCHED: usize = 1_024;
+/// The most requests to other workers in this time. A client at its limit must not keep them all busy.
+const REQUESTS: (u32, Duration) = (64, Duration::from_millis(100));
 
 static NO_ROOM: RateLimit = RateLimit::new();
 
@@ -74,6 +79,14 @@ impl UdpSessions {
     }
 }
 
+/// What a session needs from another one, which may belong to any worker.
+#[derive(Clone, Debug)]
+pub enum Need {
+    /// A part of this client's `max_connections_per_client`, on this port.
+    OfClient(ClientIp, u16),
+    Slot(Arc<GroupCounters>),
+}
+
 /// The client's address, and the one that it writes to.
 type Addresses = (SocketAddr, SocketAddr);
 
@@ -86,6 +99,8 @@ pub struct Table {
     without_port: usize,
     /// With so many sessions there was no port left; and until when that counts.
     shortage: Option<(usize, Millis)>,
+    /// Since when requests to other workers are counted, and their number.
+    requests: (Millis, u32),
 }
 
 impl Table {
@@ -104,9 +119,16 @@ impl Table {
         all.recount(self.ranks.remove(id), None);
     }
 
-    /// A session on this listened port is active now.
-    pub fn rank(&mut self, all: &UdpSessions, id: SessionId, rank: Rank, port: u16, now: Millis) {
-        all.recount(self.ranks.set(id, rank, port, now), Some(rank));
+    /// A session of this client and listened port is active now.
+    pub fn rank(
+        &mut self,
+        all: &UdpSessions,
+        id: SessionId,
+        rank: Rank,
+        from: (IpAddr, u16),
+        now: Millis,
+    ) {
+        all.recount(self.ranks.set(id, rank, from, now), Some(rank));
     }
 
     /// A session has found no local port. Another one gives up its own at the end of the turn.
@@ -149,8 +171,7 @@ fn make_room_for_client(sessions: &mut Sessions, cx: &mut Context, client: Socke
     };
     let client = ClientIp::new(client.ip(), config.key_ipv6_prefix);
     if cx.shared.clients.count(client) >= max {
-        let own = search(sessions, cx, |session| session.counts_for(client, port));
-        displace(sessions, cx, own);
+        give_way(sessions, cx, &Need::OfClient(client, port));
     }
 }
 
@@ -232,27 +253,45 @@ pub fn free_ports(sessions: &mut Sessions, cx: &mut Context) {
 pub fn free_slots(sessions: &mut Sessions, cx: &mut Context, waiting: &[SessionId]) {
     let mut misses = 0;
     for &id in waiting {
-        if misses == MAX_DISPLACED || cx.udp_table.ranks.answered() == 0 {
+        if misses == MAX_DISPLACED || cx.shared.udp.finished() == 0 {
             return;
         }
-        if let Some(waiter) = sessions.get(id) {
-            let victim = search(sessions, cx, |session| session.has_slot_for(waiter));
-            misses += usize::from(!displace(sessions, cx, victim));
+        if let Some(need) = sessions.get(id).and_then(AnySession::need)
+            && !give_way(sessions, cx, &need)
+        {
+            misses += 1;
+            ask_other_workers(cx, need);
         }
     }
 }
 
-/// A finished session that `matches`: the middle one by age, for the reasons in `ranks`.
-fn search(
-    sessions: &Sessions,
-    cx: &Context,
-    matches: impl Fn(&AnySession) -> bool,
-) -> Option<SessionId> {
+/// Ends a finished session that has what is needed: the middle one by age, for the reasons in `ranks`.
+/// Returns false if there is none.
+pub fn give_way(sessions: &mut Sessions, cx: &mut Context, need: &Need) -> bool {
     let latest = cx.udp_table.ranks.latest_finished().take(MAX_SEARCHED);
-    let found: Vec<_> = latest
-        .filter(|&id| sessions.get(id).is_some_and(&matches))
-        .collect();
-    found.get(found.len() / 2).copied()
+    let has_it = |&id: &SessionId| sessions.get(id).is_some_and(|it| it.has(need));
+    let found: Vec<_> = latest.filter(has_it).collect();
+    displace(sessions, cx, found.get(found.len() / 2).copied())
+}
+
+/// Has each other worker [`give_way`]. Returns false if that is useless, or was done too often.
+pub fn ask_other_workers(cx: &mut Context, need: Need) -> bool {
+    let (since, count) = &mut cx.udp_table.requests;
+    if cx.now >= *since + REQUESTS.1 {
+        (*since, *count) = (cx.now, 0);
+    }
+    if *count == REQUESTS.0 || cx.shared.udp.finished() <= cx.udp_table.ranks.answered() {
+        return false;
+    }
+    *count += 1;
+    let others = cx
+        .shared
+        .workers
+        .iter()
+        .enumerate()
+        .filter(|&(at, _)| at != cx.index);
+    others.for_each(|(_, worker)| worker.send(Message::GiveWay(need.clone())));
+    true
 }
 
 fn displace_any(sessions: &mut Sessions, cx: &mut Context) -> bool {

@@ -14,6 +14,7 @@ use crate::groups::GroupCounters;
 use crate::proxy::End;
 use crate::proxy::sockets::listener::ListenOptions;
 use crate::proxy::sockets::udp_ports::UdpPort;
+use crate::proxy::udp::Need;
 use crate::stick_table::{Route, Ticket};
 
 use super::Worker;
@@ -48,6 +49,8 @@ pub enum WorkerTask {
 pub enum Message {
     /// The stick table's answer.
     Route(Ticket, Route),
+    /// A session of another worker is at a limit.
+    GiveWay(Need),
     /// A slot of this group.
     Slot(SessionId, Arc<GroupCounters>),
 }

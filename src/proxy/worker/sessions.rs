@@ -102,6 +102,7 @@ impl Sessions {
                         cx.shared.sticks.abandoned(assignment.stick, cx.now);
                     }
                 }
+                Message::GiveWay(need) => _ = udp::give_way(self, cx, &need),
                 // All connections are being reset: no session takes the slots that become free.
                 Message::Slot(..) if cx.shared.is_resetting_all.load(Ordering::SeqCst) => {}
                 Message::Slot(id, group) => {

@@ -79,11 +79,7 @@ fn each_kind_of_traffic_leaves_only_a_server_that_is_gone() {
             frozen,
         ),
         ("frozen", |it| fail(it, Reply::Missing), frozen),
-        (
-            "switched off",
-            |it| fail(it, Reply::HostGone),
-            [FailOver; 5],
-        ),
+        ("switched off", |it| fail(it, Reply::Gone), [FailOver; 5]),
         ("it answers others", |it| answer_others(it, NOW), stay),
         (
             "crashed",
@@ -96,7 +92,7 @@ fn each_kind_of_traffic_leaves_only_a_server_that_is_gone() {
         (
             "no other group",
             |it| {
-                fail(it, Reply::HostGone);
+                fail(it, Reply::Gone);
                 it.can_leave = false;
             },
             stay,
@@ -127,7 +123,7 @@ fn each_kind_of_traffic_leaves_only_a_server_that_is_gone() {
 fn a_session_stays_with_a_server_that_still_answers_it() {
     let mut flow = session(0, 100, NOW.0);
     (flow.is_replaced, flow.is_served, flow.holds_up_stop) = (true, false, true);
-    fail(&mut flow, Reply::HostGone);
+    fail(&mut flow, Reply::Gone);
     assert_eq!(flow.judge(NOW), Continue);
     assert_eq!(flow.judge(Millis(100_000)), FlowStep::End(End::UdpTimeout));
 }
@@ -190,5 +186,58 @@ fn a_new_client_is_not_tied_to_a_server_that_refuses_others() {
     assert_eq!(
         [NOW, Millis(71_200)].map(|at| flow.judge(at)),
         [FailOver, KEEP]
+    );
+}
+
+#[test]
+fn slow_questions_leave_a_server_whose_check_fails_long_after_it_has_hung() {
+    for (from, gap, answered_until) in [
+        (50_000, 3_000, 51_000),
+        (52_000, 3_000, 0),
+        (0, 12_000, 45_000),
+    ] {
+        let mut flow = session(from, gap, answered_until);
+        answer_others(&mut flow, Millis(50_000));
+        assert_eq!(flow.judge(NOW), FailOver, "{flow:?}");
+    }
+    let mut sender = session(0, 12_000, 0);
+    answer_others(&mut sender, Millis(50_000));
+    assert_eq!(
+        sender.judge(NOW),
+        KEEP,
+        "it was never answered while all was well"
+    );
+}
+
+#[test]
+fn keep_alives_neither_delay_a_failover_nor_cause_one() {
+    let tunnel = |events: &[(u64, bool)]| {
+        let mut flow = session(0, 100_000, 1);
+        for &(at, is_answered) in events {
+            flow.exchange.note_datagram(Millis(at));
+            if is_answered {
+                flow.exchange.note_answers(1, true, Millis(at));
+            }
+        }
+        answer_others(&mut flow, Millis(50_000));
+        flow.judge(NOW)
+    };
+    assert_eq!(
+        tunnel(&[
+            (30_000, false),
+            (39_500, true),
+            (63_000, false),
+            (68_000, false)
+        ]),
+        FailOver
+    );
+    assert_eq!(
+        tunnel(&[
+            (15_000, false),
+            (30_000, true),
+            (45_000, false),
+            (60_000, false)
+        ]),
+        Continue
     );
 }

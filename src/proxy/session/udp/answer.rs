@@ -66,7 +66,10 @@ impl Session<Udp> {
     /// The server has not refused the first datagrams.
     pub(super) fn end_trial(&mut self, cx: &Context, next: Phase) {
         self.transport.server.phase = next;
-        self.transport.queue.forget_sent(&cx.shared.buffered);
+        self.transport.server.may_lack_header = false;
+        if !self.keeps_copies(cx) {
+            self.transport.queue.forget_sent(&cx.shared.buffered);
+        }
         self.tried = Box::default();
         self.retry = None;
     }

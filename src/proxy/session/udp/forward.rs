@@ -10,7 +10,7 @@ use super::{Forwarding, Header, Phase, Server, Udp};
 use crate::config::UdpHeader;
 use crate::net::proxy_protocol::{self, Addresses};
 use crate::proxy::End;
-use crate::proxy::decide::flow::Exchange;
+use crate::proxy::decide::flow::{Exchange, TRIAL, refuses};
 use crate::proxy::session::{Session, Side, State, Step, Transport};
 use crate::proxy::sockets::datagrams::{BATCH, Datagram, MAX_PAYLOAD, Path, Receiver, Sent};
 use crate::proxy::sockets::stream::Watch;
@@ -51,6 +51,9 @@ impl Session<Udp> {
         client.queue.forget_sent(&cx.shared.buffered);
         client.port_tries = 0;
         client.server = Server::new(Exchange::new(cx.now), upstream);
+        client.server.copies_until = cx.now + TRIAL;
+        let is_refusing = refuses(upstream.target.state.udp.refused_at(), cx.now);
+        client.server.may_lack_header = client.server.header == Header::Next && is_refusing;
         if client
             .local_port
             .as_ref()
@@ -75,6 +78,11 @@ impl Session<Udp> {
         let client = &mut self.transport;
         (client.interface, client.client_errors) = (interface, None);
         client.server.exchange.note_datagram(cx.now);
+        // The server may have gone during a pause.
+        if client.server.phase == Phase::OneWay && cx.now.since(client.last_datagram) > TRIAL * 2 {
+            client.queue.forget_sent(&cx.shared.buffered);
+            client.server.copies_until = cx.now + TRIAL;
+        }
         self.note_activity(cx, cx.now);
         if self.can_send() && self.may_relay(cx)? && self.transport.server.is_watched {
             self.watch(cx)?;
@@ -92,7 +100,7 @@ impl Session<Udp> {
             cx.count_dropped(datagrams.count());
             return Ok(());
         }
-        if self.transport.server.phase == Phase::Trial || self.transport.has_data() {
+        if self.keeps_copies(cx) || self.transport.has_data() {
             // As far as the queue has room, it keeps them in case they are refused.
             while let Some(next) = datagrams.clone().next()
                 && self.transport.queue.push(next, &cx.shared.buffered)
@@ -128,6 +136,14 @@ impl Session<Udp> {
             && !server.holds_back
     }
 
+    pub(super) fn keeps_copies(&self, cx: &Context) -> bool {
+        match self.transport.server.phase {
+            Phase::Trial => true,
+            Phase::OneWay => cx.now < self.transport.server.copies_until,
+            Phase::Established => false,
+        }
+    }
+
     /// One by one, so that each gets an ICMP error of its own.
     pub(super) fn send_queue(&mut self, cx: &mut Context) {
         let mut queue = std::mem::take(&mut self.transport.queue);
@@ -136,7 +152,7 @@ impl Session<Udp> {
                 queue.mark_sent();
             }
         }
-        if self.transport.server.phase != Phase::Trial || cx.shared.buffered.is_full() {
+        if !self.keeps_copies(cx) || cx.shared.buffered.is_full() {
             queue.forget_sent(&cx.shared.buffered);
         }
         self.transport.queue = queue;

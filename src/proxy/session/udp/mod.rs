@@ -33,7 +33,7 @@ use crate::proxy::sockets::connector::{Source, Started};
 use crate::proxy::sockets::datagrams::Datagram;
 use crate::proxy::sockets::stream::Watch;
 use crate::proxy::sockets::udp_ports::UdpPort;
-use crate::proxy::udp::{LocalPort, Rank};
+use crate::proxy::udp::{LocalPort, Need, Rank, ask_other_workers};
 use crate::proxy::upstream::Upstream;
 use crate::proxy::worker::Context;
 use crate::proxy::worker::arena::SessionId;
@@ -44,6 +44,9 @@ pub use handover::HandedUdpClient;
 
 /// How often a session has another one give up its local port.
 const MAX_PORT_TRIES: u8 = 3;
+
+/// How long other workers get to end a session in favour of this one.
+const OTHER_WORKERS_TIMEOUT: Duration = Duration::from_millis(30);
 
 /// Datagrams flow. Until the server has answered, earlier states may follow again.
 #[derive(Debug)]
@@ -84,6 +87,11 @@ struct Server {
     exchange: Exchange,
     phase: Phase,
     header: Header,
+    /// The only header was sent while the target refused others, and may have been refused silently.
+    /// Unless an answer comes, the session begins anew when the refusals have ended.
+    may_lack_header: bool,
+    /// Until then, the queue keeps copies of the datagrams that are sent.
+    copies_until: Millis,
     /// `udp_responses`.
     responses: Option<u32>,
     max_segment: u16,
@@ -167,10 +175,17 @@ impl Session<Udp> {
         self.port_cell.accepted.add(1);
         self.transport.interface = interface;
         self.transport.queue.push(first, &cx.shared.buffered);
-        self.admit_client(cx)?;
         if self.needs_first_message(cx) {
             self.message_key = Self::key_of_message(cx, first.bytes);
         }
+        let max = cx.generation.config.max_connections_per_client;
+        if max.is_some_and(|max| cx.shared.clients.count(self.client_ip()) >= max)
+            && cx.generation.access.admits(self.client_address.ip())
+            && ask_other_workers(cx, Need::OfClient(self.client_ip(), self.port))
+        {
+            return self.pause(cx, cx.now + OTHER_WORKERS_TIMEOUT, AfterPause::Admit);
+        }
+        self.admit_client(cx)?;
         self.route(cx)
     }
 
@@ -194,8 +209,13 @@ impl Session<Udp> {
     /// A datagram has come from either side.
     fn note_activity(&mut self, cx: &mut Context, at: Millis) {
         self.transport.last_datagram = at;
-        cx.udp_table
-            .rank(&cx.shared.udp, self.id, self.rank(at), self.port, at);
+        cx.udp_table.rank(
+            &cx.shared.udp,
+            self.id,
+            self.rank(at),
+            (self.client_address.ip(), self.port),
+            at,
+        );
     }
 
     fn rank(&self, active_at: Millis) -> Rank {

@@ -1,5 +1,5 @@
-//! Datagrams that wait for a target. During a session's trial they also stay for a moment after they
-//! were sent: one that the target refuses goes to the next target.
+//! Datagrams that wait for a target. At the start of a session, and after a pause of a one-way
+//! stream, they also stay for a moment after they were sent: one that is refused goes to the next target.
 //!
 //! Nothing is sent again that may have been delivered. So a datagram counts as refused only if an ICMP
 //! error quotes it.

@@ -114,6 +114,10 @@ impl Session<Udp> {
         if !holds {
             return self.ask_again(cx);
         }
+        if keeps && self.transport.server.may_lack_header {
+            self.target = None;
+            return self.ask_again(cx);
+        }
         if keeps {
             self.end_trial(cx, Phase::OneWay);
         } else {
@@ -325,8 +329,7 @@ impl Session<Udp> {
                     .any(|step| matches!(step, CheckStep::Expect(_)))
             }))
         };
-        self.transport.server.responses.is_some()
-            || has_answered(own)
+        has_answered(own)
             || is_expected() == Some(true)
             || generation.groups.iter().any(has_answered)
     }
