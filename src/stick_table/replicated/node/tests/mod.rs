@@ -246,11 +246,11 @@ fn without_a_leader_no_client_of_a_dead_server_asks_the_log_for_another() {
 fn the_simulation_finds_every_mutation() {
     // With the first seed to try: the mutation is known to show soon after.
     for (fault, from) in [
-        (Mutation::HitsWithoutLease, 24),
+        (Mutation::HitsWithoutLease, 29),
         (Mutation::HitsProvisional, 89),
         (Mutation::HitsWhileMoving, 451),
         (Mutation::BeginsUnchecked, 243),
-        (Mutation::TrustsOldHolds, 1),
+        (Mutation::TrustsOldHolds, 193),
         (Mutation::SkipsTheLog, 1),
         (Mutation::HoldsNothing, 0),
         (Mutation::CountsPauses, 0),
