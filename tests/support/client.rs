@@ -164,7 +164,9 @@ pub fn expect_silence(stream: &TcpStream) {
     stream
         .set_read_timeout(Some(Duration::from_millis(400)))
         .unwrap();
-    let arrived = stream.peek(&mut [0]).map_err(|error| error.kind());
-    assert_eq!(arrived, Err(ErrorKind::WouldBlock));
+    // The end of another test's child process may interrupt a read that has a timeout.
+    let mut tries = (0..100).map(|_| stream.peek(&mut [0]).map_err(|error| error.kind()));
+    let arrived = tries.find(|it| *it != Err(ErrorKind::Interrupted));
+    assert_eq!(arrived, Some(Err(ErrorKind::WouldBlock)));
     stream.set_read_timeout(usual).unwrap();
 }

@@ -83,9 +83,9 @@ fn answer(conn: &Conn, state: &Mutex<ServerState>) {
     let mut request = Vec::new();
     let mut byte = [0];
     while !request.ends_with(b"\r\n\r\n") {
-        match (&*conn.stream).read(&mut byte) {
-            Ok(1) => request.push(byte[0]),
-            _ => return,
+        match (&*conn.stream).read_exact(&mut byte) {
+            Ok(()) => request.push(byte[0]),
+            Err(_) => return,
         }
     }
     let is_healthy = {
