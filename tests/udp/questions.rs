@@ -144,3 +144,23 @@ fn a_question_gets_its_answer_although_its_group_is_disabled_meanwhile() {
     assert_eq!(scene.client(0, PORT).ask(), "g1");
     assert_eq!(scene.servers[1].arrivals()[0].1, WHO, "nothing is repeated");
 }
+
+#[test]
+fn an_answer_that_waits_in_the_socket_of_an_ended_session_reaches_no_other_client() {
+    let scene = Scene::new(0);
+    let server = UdpSocket::bind((scene.fleet.block.backend(0), PORT)).unwrap();
+    server.set_read_timeout(Some(support::PATIENCE)).unwrap();
+    let settings = scene.settings().group(0, scene.fleet.block.backend(0));
+    let _proxy = Proxy::start(&settings.set("udp_responses", 1).set("workers", 1));
+    for number in 0..400_u32 {
+        let client = scene.client(number, PORT);
+        client.send(&number.to_be_bytes());
+        let mut question = [0; 4];
+        let (_, session) = server.recv_from(&mut question).unwrap();
+        // Some copies come just while the first one ends the session.
+        for _ in 0..20 {
+            server.send_to(&question, session).unwrap();
+        }
+        assert_eq!(client.receive(), number.to_be_bytes());
+    }
+}

@@ -302,9 +302,9 @@ impl<T: HandedTransport> Session<T> {
     /// Has the event loop go on with the session.
     fn enter(&mut self, cx: &mut Context, stage: Stage) -> Step<Option<Queued>> {
         let group = self.assigned_group().map(|it| Arc::clone(&it.counters));
-        if T::IS_UDP || T::connected(self).is_some() {
+        if !T::IS_UDP && T::connected(self).is_some() {
             self.watch_target(cx, Watch::Reading)?;
-        } else if group.is_none() {
+        } else if !T::IS_UDP && group.is_none() {
             self.target = None;
         }
         T::enter(self, cx)?;

@@ -7,22 +7,24 @@
 //! - Ports that sessions have given up a moment ago. A late answer would reach the wrong client.
 //!
 //! Opening and closing a socket costs more than all else that a query needs. So the socket of a
-//! session that has ended is disconnected, which takes its port away, and serves a later session.
+//! session that has ended is disconnected, which takes its port away, and serves a later session. If
+//! anything has arrived in it meanwhile, it is closed instead.
 
 use std::collections::VecDeque;
 use std::net::{IpAddr, SocketAddr};
 use std::ops::RangeInclusive;
-use std::os::fd::OwnedFd;
+use std::os::fd::{AsRawFd, OwnedFd};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use rustix::io::Errno;
-use rustix::net::{RecvFlags, SocketFlags, SocketType, connect, connect_unspec, getsockname, recv};
+use rustix::net::{SocketFlags, SocketType, connect, connect_unspec, getsockname};
 
 use crate::net::address::family;
 use crate::net::fault::Fault;
 use crate::proxy::sockets::connector::Source;
 use crate::proxy::sockets::{datagrams, outgoing_ports};
+use crate::proxy::worker::arena::{SessionId, Subject};
 use crate::util::clock::Millis;
 
 /// The kernel's buffer for the datagrams that a server sends to one session.
@@ -31,8 +33,10 @@ const BUFFER_BYTES: usize = 1024 * 1024;
 const USUAL_RANGE: RangeInclusive<u16> = 32_768..=60_999;
 /// How often the range is read.
 const RANGE_LASTS: Duration = Duration::from_secs(1);
-/// One in so many ports of the range is left to others.
+/// One in so many ports of the range is left to others, unless sessions have less than ...
 const RESERVE_SHARE: usize = 16;
+/// ... one in so many.
+const FEW_SHARE: usize = 3;
 /// One in so many of the free ports rests, because it was given up last.
 const RESTING_SHARE: usize = 8;
 /// How often the kernel may choose for one session.
@@ -40,7 +44,7 @@ const MAX_DRAWS: usize = 16;
 /// The most spare sockets of a worker, and how long they are kept.
 const MAX_SPARES: usize = 256;
 const SPARE_LASTS: Duration = Duration::from_millis(500);
-/// A spare socket waits this long for datagrams that the kernel was still delivering to it.
+/// After a disconnect, the kernel may still be delivering a datagram to the socket for this long.
 const SPARE_SETTLES: Duration = Duration::from_millis(2);
 
 /// How many ports the sessions of this process have given up, and that count for each port when it
@@ -89,6 +93,10 @@ struct Spare {
 pub struct TargetSockets {
     /// The oldest first.
     spares: VecDeque<Spare>,
+    /// The session of each socket, by its descriptor.
+    owners: Vec<Option<SessionId>>,
+    /// The event loop has reported everything that has arrived until then.
+    reported_until: Millis,
     range: RangeInclusive<u16>,
     range_until: Millis,
 }
@@ -97,6 +105,8 @@ impl Default for TargetSockets {
     fn default() -> TargetSockets {
         TargetSockets {
             spares: VecDeque::new(),
+            owners: Vec::new(),
+            reported_until: Millis(0),
             range: USUAL_RANGE,
             range_until: Millis(0),
         }
@@ -128,12 +138,17 @@ impl TargetSockets {
             is_ipv6,
             source: source_ip,
         });
-        let spare = kind.and_then(|kind| self.take_spare(kind, now));
+        let spare = kind.and_then(|kind| self.take_spare(kind));
         let is_watched = spare.is_some();
         let socket = spare.map_or_else(|| open(target, source), Ok)?;
         let ports = self.ports(now);
         let end = usize::from(*self.range.end()) + 1;
-        let reserve = end - ports / RESERVE_SHARE..end;
+        let reserved = if in_use > ports / FEW_SHARE {
+            ports / RESERVE_SHARE
+        } else {
+            0
+        };
+        let reserve = end - reserved..end;
         let resting = ports.saturating_sub(in_use).max(ports / 4) / RESTING_SHARE;
         for draws_left in (0..MAX_DRAWS).rev() {
             let local = draw(&socket, target, source_ip)?;
@@ -155,13 +170,14 @@ impl TargetSockets {
         Err(Fault::NoPort(source_ip))
     }
 
-    /// Keeps the socket of a session that has ended. The event loop watches it, and it has had no
-    /// errors.
+    /// Keeps the socket of a session that has ended. The event loop watches it, all that it has
+    /// reported was read, and there were no errors.
     pub fn keep(&mut self, socket: OwnedFd, port: LocalPort, now: Millis) {
         if let Some(kind) = port.kind
             && self.spares.len() < MAX_SPARES
             && connect_unspec(&socket).is_ok()
         {
+            self.assign(&socket, None);
             self.spares.push_back(Spare {
                 socket,
                 kind,
@@ -170,16 +186,39 @@ impl TargetSockets {
         }
     }
 
-    fn take_spare(&mut self, kind: Kind, now: Millis) -> Option<OwnedFd> {
-        let mut settled = self
+    fn take_spare(&mut self, kind: Kind) -> Option<OwnedFd> {
+        let is_empty = |spare: &&Spare| spare.since + SPARE_SETTLES <= self.reported_until;
+        let at = self
             .spares
             .iter()
-            .take_while(|it| it.since + SPARE_SETTLES <= now);
-        let at = settled.position(|spare| spare.kind == kind)?;
-        let socket = self.spares.remove(at)?.socket;
-        // A late answer or an error must not reach the next client.
-        let is_empty = recv(&socket, &mut [0_u8; 0], RecvFlags::empty()) == Err(Errno::AGAIN);
-        is_empty.then_some(socket)
+            .take_while(is_empty)
+            .position(|spare| spare.kind == kind)?;
+        Some(self.spares.remove(at)?.socket)
+    }
+
+    /// Has the events of a socket go to this session. Returns their subject.
+    pub fn assign(&mut self, socket: &OwnedFd, owner: Option<SessionId>) -> Subject {
+        let number = number_of(socket);
+        if self.owners.len() <= number as usize {
+            self.owners.resize(number as usize + 1, None);
+        }
+        self.owners[number as usize] = owner;
+        Subject::UdpTarget(number)
+    }
+
+    /// The session that an event is for. If the socket is a spare one, it is closed: a late answer or
+    /// an error must not reach the next client.
+    pub fn owner_for_event(&mut self, number: u32) -> Option<SessionId> {
+        let owner = *self.owners.get(number as usize)?;
+        if owner.is_none() {
+            self.spares
+                .retain(|spare| number_of(&spare.socket) != number);
+        }
+        owner
+    }
+
+    pub fn note_all_events_until(&mut self, time: Millis) {
+        self.reported_until = time;
     }
 
     /// When [`TargetSockets::close_unused`] has something to do.
@@ -192,6 +231,10 @@ impl TargetSockets {
             self.spares.pop_front();
         }
     }
+}
+
+fn number_of(socket: &OwnedFd) -> u32 {
+    socket.as_raw_fd().unsigned_abs()
 }
 
 fn open(target: SocketAddr, source: Option<Source>) -> Result<OwnedFd, Fault> {

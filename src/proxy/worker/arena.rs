@@ -10,8 +10,10 @@ use crate::proxy::session::AnySession;
 pub enum Subject {
     /// The client's socket of a session.
     Client(SessionId),
-    /// The target's socket of a session.
+    /// The target's socket of a TCP connection.
     Target(SessionId),
+    /// A UDP socket towards a target, by its descriptor: it may serve one session after another.
+    UdpTarget(u32),
     /// A listener, by its number in the worker.
     Listener(u32),
     /// A UDP listener, by its descriptor.
@@ -32,6 +34,8 @@ pub struct SessionId {
 const OCCUPANT_MASK: u32 = (1 << 30) - 1;
 /// Set in the token of a UDP listener.
 const UDP_BIT: u64 = 1 << 32;
+/// Set in that of a UDP socket towards a target.
+const UDP_TARGET_BIT: u64 = 1 << 33;
 
 impl SessionId {
     /// As a number for a [`crate::stick_table::Ticket`].
@@ -55,6 +59,7 @@ impl Subject {
             Subject::Target(id) => (1, id.to_u64()),
             Subject::Listener(index) => (2, u64::from(index)),
             Subject::UdpListener(number) => (2, UDP_BIT | u64::from(number)),
+            Subject::UdpTarget(number) => (2, UDP_TARGET_BIT | u64::from(number)),
             Subject::Waker => (3, 0),
         };
         Token((subject << 62 | number) as usize)
@@ -66,6 +71,7 @@ impl Subject {
             0 => Subject::Client(SessionId::from_u64(number)),
             1 => Subject::Target(SessionId::from_u64(number)),
             2 if number & UDP_BIT != 0 => Subject::UdpListener(number as u32),
+            2 if number & UDP_TARGET_BIT != 0 => Subject::UdpTarget(number as u32),
             2 => Subject::Listener(number as u32),
             _ => Subject::Waker,
         }

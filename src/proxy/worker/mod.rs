@@ -95,6 +95,7 @@ impl Worker {
     pub fn run(mut self, watched: &WatchedLoop) {
         let mut events = Events::with_capacity(BATCH);
         loop {
+            let before_wait = self.cx.now;
             self.cx.reactor.wait(&mut events, self.time_to_next());
             self.cx.now = self.cx.shared.clock.now();
             self.sessions.refresh_generation(&mut self.cx);
@@ -104,6 +105,10 @@ impl Worker {
             let mut is_woken = false;
             for event in &events {
                 is_woken |= self.dispatch(event) == Subject::Waker;
+            }
+            // A wait without events may have been interrupted.
+            if (1..BATCH).contains(&events.iter().count()) {
+                self.cx.udp_sockets.note_all_events_until(before_wait);
             }
             if is_woken {
                 watched.alive();
@@ -160,6 +165,11 @@ impl Worker {
                 _ = sessions.step_tcp(cx, id, |it, cx| it.client_event(cx, event))
             }
             Subject::Target(id) => _ = sessions.step(cx, id, |it, cx| it.target_event(cx, event)),
+            Subject::UdpTarget(number) => {
+                if let Some(id) = cx.udp_sockets.owner_for_event(number) {
+                    sessions.step(cx, id, |it, cx| it.target_event(cx, event));
+                }
+            }
             Subject::Listener(index) => self.listeners.event(sessions, cx, index),
             Subject::UdpListener(number) => self.udp_listeners.event(sessions, cx, number, event),
             Subject::Waker => {}

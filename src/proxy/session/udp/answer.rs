@@ -130,6 +130,7 @@ impl Session<Udp> {
 /// Refusals.
 impl Session<Udp> {
     pub fn target_event(&mut self, cx: &mut Context, event: &Event) -> Step {
+        self.transport.server.has_unread = true;
         self.transport.server.has_reports |= event.is_error();
         self.advance(cx)
     }

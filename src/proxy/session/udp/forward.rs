@@ -54,14 +54,6 @@ impl Session<Udp> {
         client.server.copies_until = cx.now + TRIAL;
         let is_refusing = refuses(upstream.target.state.udp.refused_at(), cx.now);
         client.server.may_lack_header = client.server.header == Header::Next && is_refusing;
-        if client
-            .local_port
-            .as_ref()
-            .is_some_and(|port| port.is_watched)
-            && let Some(target) = &mut self.target
-        {
-            target.watched = Watch::Reading; // for another session
-        }
         if client.has_data() {
             client.server.exchange.note_datagram(cx.now);
             self.note_activity(cx, cx.now); // the server gets its whole time to answer
@@ -69,7 +61,7 @@ impl Session<Udp> {
                 upstream.target.state.udp.note_session(cx.now);
             }
         }
-        self.watch_target(cx, Watch::Reading)
+        self.watch_server(cx)
     }
 
     /// The client has sent datagrams, which [`Session::client_datagrams`] gets next. If the session
@@ -236,6 +228,7 @@ impl Session<Udp> {
         let target = self.target.as_ref().ok_or(End::NoTarget)?;
         let mut receiver = cx.buffers.receiver.take().unwrap_or_else(Receiver::new);
         let received = receiver.receive(&target.socket);
+        self.transport.server.has_unread = matches!(received, Ok(BATCH) | Err(_));
         let passed = match received {
             Ok(0) | Err(_) => Ok(()),
             Ok(count) => self.pass_answers(cx, &receiver, count),

@@ -100,7 +100,7 @@ impl HandedTransport for Udp {
             upstream.group.counters.udp_answer.note(at);
         }
         session.hasten_timer(cx);
-        Ok(())
+        session.watch_server(cx)
     }
 }
 

@@ -21,7 +21,7 @@ use std::time::Duration;
 
 use rustix::io::Errno;
 
-use super::{AfterPause, Session, State, Step, Transport};
+use super::{AfterPause, Session, State, Step, Transport, watch_failed};
 use crate::config::GroupId;
 use crate::groups::Groups;
 use crate::net::address::Port;
@@ -97,6 +97,8 @@ struct Server {
     max_segment: u16,
     /// The socket has reported a refusal at that time, and the session's next turn acts on it.
     error: Option<(Errno, Millis)>,
+    /// Answers may wait in the socket that no further event will report.
+    has_unread: bool,
     /// ICMP errors wait in the socket.
     has_reports: bool,
     /// The socket comes from a process that may not have asked for such reports.
@@ -231,12 +233,30 @@ impl Session<Udp> {
         matches!(self.state, State::Own(Forwarding))
     }
 
+    /// Has the event loop report its target. A socket from an earlier session is watched already.
+    fn watch_server(&mut self, cx: &mut Context) -> Step {
+        let Some(target) = &mut self.target else {
+            return Ok(());
+        };
+        let subject = cx.udp_sockets.assign(&target.socket, Some(self.id));
+        if self
+            .transport
+            .local_port
+            .as_ref()
+            .is_some_and(|port| port.is_watched)
+        {
+            target.watched = Watch::Reading;
+            return Ok(());
+        }
+        let watched = target.watch(cx.reactor.poll(), subject, Watch::Reading);
+        watched.map_err(|_| watch_failed(cx))
+    }
+
     /// Leaves its socket to a later session.
     fn pass_socket_on(&mut self, cx: &mut Context) {
-        let Server {
-            error, has_reports, ..
-        } = self.transport.server;
-        let is_usable = self.is_forwarding() && error.is_none() && !has_reports;
+        let server = &self.transport.server;
+        let is_empty = server.error.is_none() && !server.has_reports && !server.has_unread;
+        let is_usable = self.is_forwarding() && is_empty;
         if let Some(port) = self.transport.local_port.take()
             && let Some(target) = self
                 .target
