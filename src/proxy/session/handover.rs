@@ -78,7 +78,7 @@ pub enum Stage {
 #[derive(Debug, Serialize, Deserialize)]
 pub enum HandedClient {
     Tcp(HandedStream),
-    Udp(HandedUdpClient),
+    Udp(Box<HandedUdpClient>),
 }
 
 #[derive(Debug, Serialize, Deserialize)]

@@ -78,7 +78,7 @@ impl HandedTransport for Udp {
         };
         let bytes = [self.bytes_to_target, self.bytes_to_client];
         (
-            HandedClient::Udp(client),
+            HandedClient::Udp(Box::new(client)),
             bytes.map(HandedDirection::without_buffer),
         )
     }
