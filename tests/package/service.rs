@@ -38,6 +38,12 @@ fn the_unit_is_valid_and_its_sandbox_strict() {
     let owner = machine.ok(&format!("stat --format '%U %G' /proc/{pid}"));
     assert_eq!(owner.trim(), "tcpffee tcpffee");
     assert_eq!(machine.service("LimitNOFILE"), "1048576");
+    // The ports that UDP sessions leave to other programs depend on it.
+    let range = "/proc/sys/net/ipv4/ip_local_port_range";
+    assert_eq!(
+        machine.ok(&format!("cat /proc/{pid}/root{range}")),
+        machine.ok(&format!("cat {range}"))
+    );
     let journal = machine.journal();
     for complaint in ["[WARN", "[ERROR"] {
         assert!(!journal.contains(complaint), "{journal}");
