@@ -338,7 +338,11 @@ impl Flow {
             let least = if works_while_failing { 3 } else { 2 };
             let repeats =
                 |wait: Wait| wait.since + REPEAT.0 <= wait.last && wait.datagrams >= least;
-            let asks_again = |wait: Wait| u64::from(wait.pauses) > exchange.usual_keep_alives.0;
+            // What it sent while the checks passed may all have been keep-alives.
+            let asks_again = |wait: Wait| {
+                wait.last >= checks.passed_at
+                    && u64::from(wait.pauses) > exchange.usual_keep_alives.0
+            };
             return late.is_some_and(repeats)
                 || (!works_while_failing && exchange.wait.is_some_and(asks_again));
         }
