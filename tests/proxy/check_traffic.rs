@@ -16,9 +16,7 @@ use crate::support;
 use support::backend::Conn;
 use support::health::{changes, status_log, wait_change};
 use support::host::Host;
-use support::{
-    AddressBlock, Backend, PATIENCE, Proxy, Settings, client, eventually, netns, process,
-};
+use support::{AddressBlock, Backend, PATIENCE, Proxy, Settings, client, eventually, netns};
 
 const PORT: u16 = 5280;
 
@@ -205,8 +203,7 @@ fn an_answer_that_arrived_during_a_pause_counts() {
     let proxy = Proxy::start(&settings);
     for round in 1..=2 {
         let reply = asked.recv_timeout(PATIENCE).unwrap();
-        proxy.signal(Signal::STOP);
-        eventually("it stops", || process::is_stopped(proxy.pid()));
+        proxy.pause();
         reply
             .send("HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n")
             .unwrap();
@@ -227,8 +224,7 @@ fn a_server_that_gave_up_during_a_pause_is_checked_again() {
     let (_block, settings, _server, asked) = asking();
     let proxy = Proxy::start(&settings);
     let reply = asked.recv_timeout(PATIENCE).unwrap();
-    proxy.signal(Signal::STOP);
-    eventually("it stops", || process::is_stopped(proxy.pid()));
+    proxy.pause();
     reply.send("").unwrap();
     thread::sleep(Duration::from_secs(3));
     proxy.signal(Signal::CONT);
@@ -257,8 +253,7 @@ fn a_server_that_stays_silent_fails_after_a_pause_too() {
     let (_block, settings, _server, asked) = asking();
     let proxy = Proxy::start(&settings);
     let held = asked.recv_timeout(PATIENCE).unwrap();
-    proxy.signal(Signal::STOP);
-    eventually("it stops", || process::is_stopped(proxy.pid()));
+    proxy.pause();
     thread::sleep(Duration::from_secs(2));
     proxy.signal(Signal::CONT);
     let line = wait_change(&proxy, 0, 0, "Up -> Draining");

@@ -165,10 +165,7 @@ fn every_command_reports_a_suspended_process() {
     let block = AddressBlock::claim();
     let _backend = Backend::echo("alder", block.backend(0), &support::settings::PORTS);
     let proxy = Proxy::start(&settings(&block));
-    proxy.signal(Signal::STOP);
-    eventually("it is stopped", || {
-        support::process::is_stopped(proxy.pid())
-    });
+    proxy.pause();
     let (pid, mark) = (proxy.pid(), proxy.log.mark());
     for arguments in [
         &["status"][..],

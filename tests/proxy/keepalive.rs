@@ -207,7 +207,7 @@ fn a_client_that_vanishes_is_noticed_by_a_proxy_that_stalls_repeatedly() {
     netns::in_new_namespace(|| {
         let (_fleet, proxy, stream) = vanishing_client(1);
         // The echo is sent when the client is gone.
-        proxy.signal(Signal::STOP);
+        proxy.pause();
         (&stream).write_all(b"last words").unwrap();
         netns::ip("address del 10.9.0.2/24 dev void0").unwrap();
         eventually("it is noticed", || {
@@ -215,7 +215,7 @@ fn a_client_that_vanishes_is_noticed_by_a_proxy_that_stalls_repeatedly() {
             std::thread::sleep(STALL);
             let sessions = proxy.log.sessions();
             if sessions.is_empty() {
-                proxy.signal(Signal::STOP);
+                proxy.pause();
                 std::thread::sleep(STALL);
             }
             sessions.iter().any(|session| session.end == "client_lost")

@@ -9,16 +9,13 @@ use std::time::Duration;
 use crate::support;
 use rustix::process::Signal;
 use support::client;
-use support::{Fleet, Proxy, eventually, process};
+use support::{Fleet, Proxy};
 
 const PORT: u16 = 5280;
 
 /// Suspends the process for `seconds`, and runs `meanwhile` at the start of the pause.
 fn pause<T>(proxy: &Proxy, seconds: u64, meanwhile: impl FnOnce() -> T) -> T {
-    proxy.signal(Signal::STOP);
-    eventually("the process stands still", || {
-        process::is_stopped(proxy.pid())
-    });
+    proxy.pause();
     let done = meanwhile();
     std::thread::sleep(Duration::from_secs(seconds));
     proxy.signal(Signal::CONT);

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use crate::support;
 use rustix::process::Signal;
 use support::client::{self, StreamEnd};
-use support::{AddressBlock, Backend, Fleet, PATIENCE, Proxy, Settings, http, process};
+use support::{AddressBlock, Backend, Fleet, PATIENCE, Proxy, Settings, http};
 use tcpffee::net::proxy_protocol::{self, Addresses, LOCAL_V2, MAX_HEADER_BYTES, Tlvs};
 
 const PORT: u16 = 5280;
@@ -603,8 +603,7 @@ fn the_header_and_the_clients_first_bytes_travel_together() {
     }
     for _ in 0..40 {
         // The bytes arrive before the proxy accepts the connection.
-        proxy.signal(Signal::STOP);
-        support::eventually("it stops", || process::is_stopped(proxy.pid()));
+        proxy.pause();
         let stream = connect();
         (&stream).write_all(b"hello").unwrap();
         proxy.signal(Signal::CONT);

@@ -483,6 +483,12 @@ impl Proxy {
         kill_process(self.child(), signal).expect("the process is there until it is waited for");
     }
 
+    /// Sends SIGSTOP, and waits until all threads stand still: they run on for a moment.
+    pub fn pause(&self) {
+        self.signal(Signal::STOP);
+        eventually("it stands still", || process::is_stopped(self.pid));
+    }
+
     fn child(&self) -> Pid {
         Pid::from_raw(self.pid.cast_signed()).expect("a child has a process id")
     }

@@ -4,7 +4,7 @@ use std::net::Ipv6Addr;
 
 use rustix::process::Signal;
 
-use crate::support::{netns, process};
+use crate::support::netns;
 use crate::udp::*;
 
 fn numbered(number: usize, length: usize) -> Vec<u8> {
@@ -62,8 +62,7 @@ fn batches_pass() {
     let lengths = lengths.into_iter().chain([30; 70]).enumerate();
     let all: Vec<_> = lengths.map(|(at, length)| numbered(at, length)).collect();
     let (server, sessions) = (&scene.servers[0], scene.servers[0].senders());
-    proxy.signal(Signal::STOP);
-    eventually("it is stopped", || process::is_stopped(proxy.pid()));
+    proxy.pause();
     for datagram in &all {
         for (client, &session) in clients.iter().zip(&sessions) {
             client.send(datagram);

@@ -149,7 +149,7 @@ impl Node {
 
     /// SIGSTOP.
     pub fn pause(&self) {
-        self.process().signal(Signal::STOP);
+        self.process().pause();
     }
 
     /// SIGCONT.
