@@ -120,6 +120,15 @@ groups:
           summary: "{{ $labels.instance }} has no lease of {{ $labels.raft }}"
           description: "It cannot answer from its own table; /api/v1/raft shows the state of its cluster."
 
+      - alert: TcpffeeClusterNodeDown
+        expr: tcpffee_raft_member_connected{raft="stick_table"} == 0
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} does not reach node {{ $labels.member }}"
+          description: "The next failure may stop the cluster. /api/v1/peers on the instance shows the last error."
+
       - alert: TcpffeeRaftConflict
         expr: tcpffee_raft_conflicts > 0
         for: 1m
@@ -160,7 +169,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.instance }} assigns clients without a leader"
-          description: "Another node may assign the same client to another group. The cluster's choice applies once a leader answers again (no_quorum = \"assign\")."
+          description: "Another node may assign the same client to another group. One of the two applies once a leader answers again (no_quorum = \"assign\")."
 
       - alert: TcpffeeLogLinesLost
         expr: increase(tcpffee_log_lines_lost_total[5m]) > 0

@@ -100,6 +100,12 @@ fn summary(path: &Path, config: &Config, key_type: KeyType, warnings: &[String])
     ]);
     rows.extend(optional_rows(config));
     rows.push(("groups", config.groups.len().to_string()));
+    if config.is_witness {
+        rows = vec![(
+            "role",
+            "witness: it votes, and serves no clients".to_owned(),
+        )];
+    }
     let mut lines = vec![format!("{} is valid\n", path.display())];
     lines.extend(
         rows.iter()

@@ -87,6 +87,9 @@ impl Cluster {
                 return Err(format!("{}: {trouble}", member.group.name()));
             }
         }
+        if self.node.is_alone() {
+            return Ok(());
+        }
         let led = members.into_iter().filter(|it| it.handle.step_down());
         let led: Vec<_> = led.collect();
         // If this fails, the stop of Raft tries again.
@@ -104,7 +107,8 @@ impl Cluster {
     pub fn await_leases(&self, timeout: Duration) -> bool {
         let checks = self.checks_lease();
         settles(timeout, || {
-            self.node.is_settled() && checks.until(boot_time()).is_some()
+            let has_verdicts = self.node.is_alone() || checks.until(boot_time()).is_some();
+            self.node.is_settled() && has_verdicts
         })
     }
 }

@@ -1,10 +1,9 @@
 //! Which of the configured peers this node is: the one with a MAC address of this host, or with the
 //! one in `TCPFFEE_MAC_ADDRESS`.
 
-use mac_address::MacAddressIterator;
 use tcpffee_raft::ids::NodeId;
 
-use crate::config::{MacAddress, Peer};
+use crate::config::{MacAddress, Peer, interface_macs};
 
 /// The MAC addresses by which this node is found among the peers.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -59,12 +58,7 @@ impl LocalMacs {
         if let Some(mac) = variable {
             return Ok(LocalMacs::Variable(mac));
         }
-        let all = MacAddressIterator::new()?.map(|mac| MacAddress(mac.bytes()));
-        // Loopback and some tunnels have the address 0.
-        let mut found: Vec<MacAddress> = all.filter(|mac| mac.0 != [0; 6]).collect();
-        found.sort_unstable();
-        found.dedup();
-        Ok(LocalMacs::Interfaces(found))
+        Ok(LocalMacs::Interfaces(interface_macs()?))
     }
 
     fn includes(&self, mac: MacAddress) -> bool {

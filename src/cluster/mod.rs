@@ -17,6 +17,8 @@ mod events; // what happens in the cluster, for people
 mod form_command; // `tcpffee cluster form`
 mod handover; // the node during an upgrade
 pub mod identity; // which of the configured peers this node is
+mod orders; // operators' orders, which all nodes follow
+mod own_table; // saves what this node serves alone
 mod peers; // names and addresses of the peers
 mod raft_group; // how each Raft group is started
 mod runtime; // connects the stick table's node to Raft and the proxy
@@ -43,12 +45,14 @@ use crate::util::threads;
 use crate::util::watched_loops::{WatchedLoop, WatchedLoops};
 
 use identity::{LocalMacs, node_id, own_peer};
+use own_table::OwnTable;
 use peers::{NodeNames, PeerAddresses};
 use runtime::NodeRuntime;
 use sync::{ClusterSync, HealthStatuses, SyncHandle};
 
 pub use form_command::{FormTarget, form};
 pub use handover::{ClusterCounts, Requirements};
+pub(crate) use orders::Orders;
 pub use peers::{hosts_by_id, names_to_resolve};
 pub use raft_group::{RaftMember, SecretFileError};
 pub use start::{Parts, PreparedCluster, StartError};
@@ -65,6 +69,8 @@ pub struct Cluster {
     /// What must be the same on all nodes, by the configuration in force.
     shared_settings: SharedSettings,
     node: Arc<Node>,
+    own_table: OwnTable,
+    orders: Arc<Orders>,
     stick_table: RaftMember,
     healthchecks: RaftMember,
     health_votes: SharedVotes,
@@ -83,6 +89,10 @@ impl Cluster {
     /// The stick table, for the proxy.
     pub fn node(&self) -> Arc<Node> {
         Arc::clone(&self.node)
+    }
+
+    pub(crate) fn orders(&self) -> &Arc<Orders> {
+        &self.orders
     }
 
     /// This node's id.
@@ -149,7 +159,11 @@ impl Cluster {
             is_stopping: Arc::clone(&self.is_stopping),
             clock: Clock::start(),
             watched: self.watched_loops.register("cluster-sync", |_| ()),
-            has_statuses: is_upgrade,
+            votes: self.health_votes.clone(),
+            absences: self.own_table.absences(),
+            is_upgrade,
+            orders: Arc::clone(&self.orders),
+            checks_raft: self.healthchecks.handle.clone(),
             state: sync::SyncState::default(),
         };
         self.spawn("cluster-sync", move || sync.run())
@@ -184,6 +198,7 @@ impl Cluster {
     pub fn apply_config(&mut self, new: &Config) {
         self.names.reload(new);
         self.node.set_policy(policy(new));
+        self.own_table.apply_config(new);
         let members = [&self.stick_table, &self.healthchecks];
         let shared_settings = raft_group::shared_settings(new, self.key_type);
         for RaftMember { group, handle, .. } in members {
@@ -218,8 +233,11 @@ impl Cluster {
         self.sync.wake();
         let clock = Clock::start();
         let deadline = clock.now() + APPLY_TIMEOUT;
-        let is_applied = || sync::is_applied(&self.node.replica().agreed(), self.own, generation);
-        while !is_applied() && clock.now() < deadline {
+        let is_applied = || {
+            let agreed = self.node.replica().agreed();
+            !self.orders.lock().has_unsent() && sync::is_applied(&agreed, self.own, generation)
+        };
+        while !is_applied() && !self.node.is_alone() && clock.now() < deadline {
             std::thread::sleep(Duration::from_millis(5));
         }
     }
@@ -227,7 +245,7 @@ impl Cluster {
     /// Whether the table has an entry for the key that is not being removed.
     pub fn has_entry(&self, key: &Key) -> bool {
         let seen = self.node.replica().entry(key.as_ref());
-        seen.is_some_and(|seen| !seen.removed)
+        seen.is_some_and(|seen| !seen.removed) || self.node.absence().is_some()
     }
 
     /// Removes an entry for an operator, and waits for the result.
@@ -269,6 +287,7 @@ impl Cluster {
             // A thread that panicked has ended the process.
             let _ = thread.join();
         }
+        self.own_table.stop();
     }
 }
 

@@ -83,6 +83,11 @@ impl Runtime for Arc<NodeRuntime> {
         }
     }
 
+    fn unapplied_commands(&self) -> Vec<Bytes> {
+        let raft = self.raft.get();
+        raft.map(Handle::unapplied_commands).unwrap_or_default()
+    }
+
     fn note(&self, is_warning: bool, text: String) {
         match is_warning {
             true => log::warn!("{text}"),

@@ -11,26 +11,28 @@ use tcpffee_raft::{driver, store};
 
 use super::events::EventRecorder;
 use super::identity::{LocalMacs, NodeIdError, node_id, own_peer};
+use super::own_table::{self, OwnTable};
 use super::peers::{NodeNames, PeerAddresses};
 use super::raft_group::RaftGroup;
 use super::runtime::NodeRuntime;
 use super::sync::SyncHandle;
-use super::{Cluster, RaftMember, SecretFileError, peers, raft_group};
+use super::{Cluster, Orders, RaftMember, SecretFileError, peers, raft_group};
 use crate::config::{Config, Environment};
 use crate::groups::GroupRegistry;
 use crate::health::votes::{SharedVotes, machine as health_machine};
 use crate::net::resolve::Resolver;
-use crate::stick_table::RestoredEntry;
 use crate::stick_table::replicated::node::{Identity, Node};
 use crate::stick_table::replicated::{Replica, machine};
+use crate::stick_table::{RestoredEntry, save};
 use crate::util::event_log::EventLog;
 use crate::util::threads;
 use crate::util::watched_loops::WatchedLoops;
 
 const GROUPS: [RaftGroup; 2] = [RaftGroup::StickTable, RaftGroup::HealthChecks];
 
-/// The threads of a node: those of Raft, `sticks`, `cluster-sync` and `health-votes`.
-pub(crate) const THREADS: usize = GROUPS.len() * driver::THREADS + 3;
+/// The threads of a node: those of Raft and of the own table, `sticks`, `cluster-sync` and
+/// `health-votes`.
+pub(crate) const THREADS: usize = GROUPS.len() * driver::THREADS + own_table::THREADS + 3;
 
 /// The descriptors of a node. Each Raft group has an event loop, two listeners, some files, and up to
 /// four connections with each peer.
@@ -64,6 +66,12 @@ pub enum StartError {
     /// A Raft group does not start.
     #[error(transparent)]
     Raft(#[from] driver::StartError),
+    /// What the node has served alone cannot be read.
+    #[error(transparent)]
+    Load(#[from] save::LoadError),
+    /// What it serves alone cannot be saved.
+    #[error(transparent)]
+    Save(#[from] save::StartError),
     /// A thread cannot be started.
     #[error("cannot start the cluster's threads: {0}")]
     Thread(#[source] std::io::Error),
@@ -90,7 +98,7 @@ pub(crate) fn check_stores(config: &Config, environment: &Environment) -> Result
         store::inspect(&folder, own)
             .map_err(|source| driver::StartError::Store { group, source })?;
     }
-    Ok(())
+    own_table::check(config, environment)
 }
 
 /// What is wrong with this node's identity, stores and secret. Nothing is changed.
@@ -151,6 +159,7 @@ impl PreparedCluster {
             super::policy(config),
             Box::new(Arc::clone(&runtime)),
         );
+        node.configure_own_table(config.into());
         Ok(PreparedCluster {
             own,
             macs,
@@ -186,6 +195,7 @@ impl PreparedCluster {
             runtime,
         } = self;
         let (config, environment) = (parts.config, parts.environment);
+        let own_table = OwnTable::start(&node, &parts)?;
         driver::set_spawner(threads::spawn);
         let names = Arc::new(NodeNames::new(own, config));
         let start = |group, lease, make_machine, seed| {
@@ -239,6 +249,8 @@ impl PreparedCluster {
             key_type: environment.key_type,
             shared_settings: raft_group::shared_settings(config, environment.key_type),
             node,
+            own_table,
+            orders: Arc::new(Orders::new(own)),
             stick_table,
             healthchecks,
             health_votes,

@@ -9,20 +9,25 @@ use std::thread::Thread;
 use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwap;
+use crossbeam_channel::Sender;
 use log::Level;
 use tcpffee_raft::core::Role;
-use tcpffee_raft::driver::{Conflict, Handle, Status, Trouble};
+use tcpffee_raft::driver::{Conflict, Handle, Status, Trouble, boot_time};
 use tcpffee_raft::ids::{Index, LogTime, NodeId};
 
 use super::differences::differences;
 use super::events::MemberChanges;
+use super::orders::Orders;
 use super::peers::{NodeNames, PeerAddresses};
 use crate::config::GroupId;
 use crate::groups;
+use crate::health::votes::SharedVotes;
 use crate::proxy::{Generation, Statuses, View};
 use crate::stick_table::StickTable;
 use crate::stick_table::replicated::command::{HealthStatus, MemberConfig, MemberGroup};
-use crate::stick_table::replicated::node::{LeaderDuties, Node, RegistrationSync, leader_duties};
+use crate::stick_table::replicated::node::{
+    Absence, LeaderDuties, Node, RegistrationSync, StoredTable, leader_duties,
+};
 use crate::stick_table::replicated::{Agreed, Listener};
 use crate::util::clock::{Clock, Millis, in_ms};
 use crate::util::event_log::{EventKind, EventLog};
@@ -43,6 +48,8 @@ const HEALTH_DELAY: Duration = Duration::from_secs(1);
 
 /// The reason in the log when the cluster has a group Up again.
 const UP_REASON: &str = "it is Up on all nodes";
+/// The same when only the cluster has kept it out, and this node is alone now.
+const ALONE_REASON: &str = "this node decides alone";
 
 /// Wakes the thread, and has its results.
 #[derive(Debug, Default)]
@@ -102,10 +109,15 @@ pub(super) struct ClusterSync {
     pub health_statuses: HealthStatuses,
     pub addresses: Arc<PeerAddresses>,
     pub is_stopping: Arc<AtomicBool>,
+    pub votes: SharedVotes,
+    /// Saves them.
+    pub absences: Sender<Option<Absence>>,
     pub clock: Clock,
     pub watched: WatchedLoop,
-    /// The groups have their statuses from the process before an upgrade.
-    pub has_statuses: bool,
+    pub is_upgrade: bool,
+    pub orders: Arc<Orders>,
+    /// The health checks' Raft group.
+    pub checks_raft: Handle,
     pub state: SyncState,
 }
 
@@ -120,6 +132,9 @@ pub(super) struct SyncState {
     has_caught_up: bool,
     /// The last change, and the last time cut off, after which open connections were reviewed.
     reviewed: (Index, Option<Millis>),
+    was_alone: bool,
+    /// As last sent to be saved.
+    absence: Option<Absence>,
     addresses_at: Option<Instant>,
     /// While this node leads.
     leading: Option<Leading>,
@@ -140,17 +155,77 @@ impl ClusterSync {
             self.watched.alive();
             let agreed = self.node.replica().agreed();
             let status = self.raft.status();
-            self.apply(&agreed);
+            self.follow_absence(&agreed, &status);
+            if self.node.is_alone() {
+                self.apply_own_statuses();
+            } else {
+                self.apply(&agreed);
+            }
             self.review_connections(&agreed);
             self.node.set_rejection(rejection(&status));
             self.record_members(&status);
-            let wanted = member_config(&self.view.generation());
-            self.state
-                .registration
-                .set_config(&self.node, &agreed, wanted);
+            self.state_config(&agreed);
             self.lead(&agreed, &status);
             self.refresh_addresses();
             std::thread::park_timeout(INTERVAL);
+        }
+    }
+
+    /// Makes sure that the log has this node's orders and configuration.
+    fn state_config(&mut self, agreed: &Agreed) {
+        if self.view.generation().config.is_witness {
+            for raft in [&self.raft, &self.checks_raft] {
+                if raft.status().role == Role::Leader {
+                    raft.step_down();
+                }
+            }
+            return self.state.registration.set_witness(&self.node);
+        }
+        let has_lease = self.raft.lease().until(boot_time()).is_some();
+        let (orders, view) = (&self.orders, &self.view);
+        let is_current =
+            has_lease && orders.sync(&self.node, view, &self.statuses, !self.is_upgrade);
+        let generation = self.view.generation();
+        // An order may have ended while this node was away. Stating it would bring it back.
+        let has_order = |group: &groups::Group| group.status_override.get().is_some();
+        if is_current || !generation.groups.iter().any(has_order) {
+            let wanted = member_config(&generation);
+            let registration = &mut self.state.registration;
+            registration.set_config(&self.node, agreed, wanted);
+        }
+    }
+
+    /// Lets the node start without a leader, and has checks and files follow while it is alone.
+    fn follow_absence(&mut self, agreed: &Agreed, status: &Status) {
+        let absence = self.node.absence();
+        let has_read_its_log = status.applied >= status.commit && !agreed.groups.is_empty();
+        let stored = if !has_read_its_log || status.leader.is_some() {
+            StoredTable::None
+        } else if self.is_upgrade && absence.is_some() {
+            StoredTable::InUse
+        } else {
+            StoredTable::Read
+        };
+        self.node.set_stored_table(stored);
+        self.votes.set_alone(self.node.is_alone());
+        self.node.hold_back(self.votes.are_outdated());
+        if std::mem::replace(&mut self.state.absence, absence) != absence {
+            // Cannot fail: the receiver ends after this thread.
+            let _ = self.absences.send(absence);
+        }
+    }
+
+    /// A node that is alone goes by its own file, orders and checks.
+    fn apply_own_statuses(&mut self) {
+        self.state.was_alone = true;
+        for group in self.view.generation().groups.iter() {
+            group.counters.set_cluster_weight(0, false);
+            let cell = &group.counters.cluster_status;
+            if cell.status() != groups::Status::Up {
+                cell.set(groups::Status::Up, "");
+                self.statuses
+                    .report_change(group.id, ALONE_REASON, Level::Debug);
+            }
         }
     }
 
@@ -159,7 +234,7 @@ impl ClusterSync {
         let is_registered = self.node.own_registration(agreed).is_some();
         let catches_up = !self.state.has_caught_up && is_registered;
         self.state.has_caught_up |= catches_up;
-        if self.has_statuses && !self.state.has_caught_up {
+        if (self.is_upgrade || self.state.was_alone) && !self.state.has_caught_up {
             return; // an outdated status from the log could reset open connections
         }
         for group in self.view.generation().groups.iter() {
@@ -245,7 +320,8 @@ impl ClusterSync {
             duties: LeaderDuties::default(),
         });
         liveness.update(now, agreed.members.keys(), status);
-        let is_current = now.since(*since) >= HEALTH_DELAY;
+        let has_checks = !self.view.generation().config.is_witness;
+        let is_current = has_checks && now.since(*since) >= HEALTH_DELAY;
         duties.submit(&self.node, || {
             let health_statuses = (self.health_statuses)().filter(|_| is_current).map(sorted);
             // Each question waits for the driver: only the newest and the oldest change are asked

@@ -7,7 +7,7 @@ use std::time::Duration;
 use tcpffee_raft::settings::MAX_HEARTBEAT_MS;
 
 use super::addresses::{Host, IpNetwork, TargetAddr, show_ports};
-use super::choices::{Protocol, ProxyHeader};
+use super::choices::{NoQuorum, Protocol, ProxyHeader};
 use super::environment::Environment;
 use super::healthchecks::{HealthCheck, HttpCheck};
 use super::settings::{Config, GroupConfig, GroupId, Peer};
@@ -18,10 +18,12 @@ use super::table::{Entry, Table};
 pub(super) fn check(top: &Table<'_>, config: &Config, env: &Environment) {
     sockets::report_conflicts(top, config);
     networks(top, config);
-    limits(top, config);
-    first_message(top, config, env);
-    unused_settings(top, config);
-    groups(top, config);
+    if !config.is_witness {
+        limits(top, config);
+        first_message(top, config, env);
+        unused_settings(top, config);
+        groups(top, config);
+    }
     elections(top, config);
     peers(top, config);
 }
@@ -419,6 +421,24 @@ fn peers(top: &Table<'_>, config: &Config) {
         }
     }
     unreachable_sockets(&entry, config);
+    roles(top, &entry, config);
+}
+
+/// A cluster needs a proxy, and a strict one needs a majority after a loss.
+fn roles(top: &Table<'_>, peers: &Entry<'_>, config: &Config) {
+    let roles = &config.peer_roles;
+    if !roles.is_empty() && roles.iter().all(|role| role.witness) {
+        peers.error_at_key("every peer is a witness; at least one must serve clients");
+    }
+    if let Some(entry) = top.get("no_quorum")
+        && config.no_quorum == NoQuorum::Refuse
+        && config.peers.len() == 2
+    {
+        entry.warn(
+            "with two peers, no client is served when either is lost; use \"assign\" to let the \
+             other serve alone, or add a third peer with witness = true to keep the strict promise",
+        );
+    }
 }
 
 /// Warns if a peer shares a port with another one on the same host, or uses one port twice. Only a

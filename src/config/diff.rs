@@ -8,7 +8,7 @@ use super::choices::Protocol;
 use super::healthchecks::{HealthCheck, HttpCheck};
 use super::key::TakesEffect;
 use super::portmap::show_targets;
-use super::settings::{Config, GroupConfig, GroupId, Peer};
+use super::settings::{Config, GroupConfig, GroupId, Peer, PeerRole};
 use super::value::Setting;
 
 /// Every setting that applies except `ports`, as logs and pages may show it.
@@ -27,7 +27,7 @@ pub fn shown_settings(config: &Config) -> Vec<(String, String)> {
             settings.extend(check_settings(&format!("{path}healthchecks[{at}]."), check));
         }
     }
-    for (at, peer) in config.peers.iter().enumerate() {
+    for (at, peer) in peers(config).iter().enumerate() {
         settings.extend(peer_settings(&format!("peers[{at}]."), peer));
     }
     let shown = settings.into_iter();
@@ -62,8 +62,13 @@ fn http_settings(path: &str, http: &HttpCheck) -> Vec<Setting> {
     settings
 }
 
-fn peer_settings(path: &str, peer: &Peer) -> Vec<Setting> {
+fn peers(config: &Config) -> Vec<(&Peer, &PeerRole)> {
+    config.peers.iter().zip(&config.peer_roles).collect()
+}
+
+fn peer_settings(path: &str, (peer, role): &(&Peer, &PeerRole)) -> Vec<Setting> {
     let mut settings = peer.settings(path);
+    settings.extend(role.settings(path));
     settings.extend(peer.ports.settings(&format!("{path}ports.")));
     settings
 }
@@ -114,7 +119,7 @@ pub fn diff(old: &Config, new: &Config) -> Changes {
     let ports = Protocol::ALL.map(Protocol::ports_key);
     changes.compare(top_settings(old, &ports), top_settings(new, &ports));
     changes.groups(old, new);
-    changes.compare_elements("peers", &old.peers, &new.peers, peer_settings);
+    changes.compare_elements("peers", &peers(old), &peers(new), peer_settings);
     changes
 }
 

@@ -27,6 +27,12 @@ impl Value for SocketAddr {
     }
 }
 
+impl Value for IpAddr {
+    fn read(entry: &Entry<'_>) -> Option<IpAddr> {
+        entry.parsed(|text| text.parse().ok())
+    }
+}
+
 impl Value for MacAddress {
     fn read(entry: &Entry<'_>) -> Option<MacAddress> {
         let (address, had_empty_part) = entry.parsed(MacAddress::parse)?;

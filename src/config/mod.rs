@@ -24,6 +24,7 @@ mod key; // what is known of a key; the macro that declares settings
 mod key_type; // what identifies a client
 mod lists; // lists of ports and addresses
 mod load; // from a file to a Config
+mod peers; // this node's place among the [[peers]]
 mod portmap; // the targets of a group
 mod problems; // error messages with their place
 pub mod reference; // every key, for messages, documentation and tests
@@ -52,6 +53,7 @@ pub use key_type::KeyType;
 #[cfg(test)]
 pub use load::valid;
 pub use load::{Loaded, MAX_FILE_BYTES, load, read};
+pub(crate) use peers::interface_macs;
 pub use portmap::show_ranges;
 pub use problems::{Place, Problem, Problems};
 pub use settings::{Config, GroupConfig, GroupId, GroupUdp, Peer, PeerPorts};

@@ -3,7 +3,7 @@
 use std::sync::LazyLock;
 
 use super::healthchecks::{HealthCheck, HttpCheck};
-use super::settings::{Config, GroupConfig, GroupUdp, Peer, PeerPorts, RaftSockets};
+use super::settings::{Config, GroupConfig, GroupUdp, Peer, PeerPorts, PeerRole, RaftSockets};
 
 pub use super::key::{Absent, Key, TakesEffect};
 
@@ -22,7 +22,10 @@ pub static KEYS: LazyLock<Vec<Key>> = LazyLock::new(|| {
             .concat(),
         ),
         ("raft_heartbeat", RaftSockets::KEYS.to_vec()),
-        ("peer_secret_file", [Peer::KEYS, PeerPorts::KEYS].concat()),
+        (
+            "peer_secret_file",
+            [Peer::KEYS, PeerRole::KEYS, PeerPorts::KEYS].concat(),
+        ),
     ] {
         let at = keys.iter().position(|key| key.pattern == next);
         let at = at.expect("the key is declared");

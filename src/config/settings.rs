@@ -24,7 +24,7 @@ use super::key::{
 };
 use super::portmap::{Listened, Portmap};
 use super::table::Table;
-use super::value::{self, PerSecond, Setting, Show};
+use super::value::{self, PerSecond, Setting, Show, Value};
 use super::{groups, lists};
 
 pub(super) const PORT: ValueType = integer(1, 65535);
@@ -44,7 +44,7 @@ const CLIENT_NETWORKS: ValueType = list(
 
 settings! {
     /// A checked configuration: what the file says, and defaults for the rest.
-    pub struct Config in "", read(table) {
+    pub struct Config in "", read(table, witness: bool) {
         // Listening
         /// Addresses to listen on.
         ///
@@ -63,11 +63,12 @@ settings! {
         /// a file descriptor for each port and address.
         ports: Vec<u16> =
             PORTS, Unset("required unless there are `udp_ports`"), r#"[5280, "6000-6099"]"#, Live,
-            by lists::tcp_ports(table);
+            by if witness { Vec::new() } else { lists::tcp_ports(table) };
         /// UDP ports to listen on, see docs/UDP.md.
         ///
         /// A port may be in both lists.
-        udp_ports: Vec<u16> = PORTS, Empty("[]", "none"), r#"[5060, "10000-10099"]"#, Live;
+        udp_ports: Vec<u16> = PORTS, Empty("[]", "none"), r#"[5060, "10000-10099"]"#, Live,
+            by table.get("udp_ports").filter(|_| !witness).and_then(|it| Value::read(&it)).unwrap_or_default();
         /// Connections that may wait at each listener, up to `net.core.somaxconn`.
         ///
         /// Raise both for bursts of thousands.
@@ -93,7 +94,8 @@ settings! {
         ///
         /// Choose more than the longest pause within a session. With `TCPFFEE_KEY_TYPE=NONE` it is
         /// always a year.
-        expiration: Duration = seconds(1, YEAR_MS), Required, "10", Live;
+        expiration: Duration = seconds(1, YEAR_MS), Required, "10", Live,
+            by table.setting("expiration", &witness.then_some(LONGEST_EXPIRATION)).unwrap_or(LONGEST_EXPIRATION);
         /// How a new client gets its group; every policy respects `weight`.
         ///
         /// The group with the fewest sticks, the one with the fewest open connections, each in
@@ -168,7 +170,8 @@ settings! {
         /// Time that open connections get at a stop or restart before they are cut.
         ///
         /// No client is accepted meanwhile. For sessions that last hours set hours, or drain the
-        /// node first.
+        /// node first. Behind a virtual IP set 0.5, so that clients are told before it moves.
+        /// Connections at an address that this host has lost are cut at once.
         shutdown_grace: Duration = seconds(0, DAY_MS), Toml("30"), "300", Live;
 
         // Limits
@@ -236,6 +239,13 @@ settings! {
             Empty("[]", "none"), r#"["metrics.example.net", "*.proxies.example.net"]"#, Live;
 
         // Cluster
+        /// The address of the four Raft sockets, which keep their ports 2341 to 2344.
+        ///
+        /// `"0.0.0.0"` lets all nodes have the same file. A `raft_…_bind_socket` that is set
+        /// overrides it.
+        raft_bind_addr: IpAddr =
+            other("string", r#"an IP address such as "192.0.2.10" or "0.0.0.0""#),
+            Toml(r#""127.0.0.1""#), r#""0.0.0.0""#, Restart;
         /// Time between a leader's heartbeats; values above 0.15 count as 0.15.
         ///
         /// Heartbeats renew the leases, so distant nodes need no larger value.
@@ -255,11 +265,11 @@ settings! {
         /// a second line is accepted too, for replacing the first.
         peer_secret_file: Option<PathBuf> =
             text("the path of a file", is_path), Unset("none"), r#""/etc/tcpffee/peer_secret""#, Live;
-        /// Whether a node without a leader still serves clients, and assigns new ones by a hash, or
+        /// Whether a node without a leader serves alone, and assigns new clients by a hash, or
         /// resets them all.
         ///
         /// With `"assign"`, a client that reaches both sides of a divided network may get two
-        /// groups. A node that has had no leader since its start always refuses.
+        /// groups. A node that has never joined its cluster always refuses.
         no_quorum: NoQuorum = Choice(NoQuorum::WORDS), Toml(r#""assign""#), r#""refuse""#, Live;
         /// Time without a leader until `no_quorum` applies.
         ///
@@ -272,16 +282,20 @@ settings! {
         /// The same for `udp_ports`.
         single_udp_ports: BTreeSet<u16> = lists::single_ports(table, Protocol::Udp);
         /// The sockets between peers.
-        raft_sockets: RaftSockets = RaftSockets::read(table)?;
-        /// At least one, in ascending order of their ids.
-        groups: Vec<GroupConfig> = groups::read(table, Listened {
+        raft_sockets: RaftSockets = RaftSockets::read(table)?.at(raft_bind_addr?, table);
+        /// This node's entry of `[[peers]]` has `witness = true`. Then it has no ports and no groups.
+        is_witness: bool = witness;
+        /// In ascending order of their ids. Only a witness has none.
+        groups: Vec<GroupConfig> = if witness { Vec::new() } else { groups::read(table, Listened {
             tcp: ports.as_deref().unwrap_or_default(),
             udp: udp_ports.as_deref().unwrap_or_default(),
-        });
+        }) };
         /// Further settings of these groups; see [`Config::udp_of`].
         group_udp: BTreeMap<GroupId, GroupUdp> = groups::read_udp(table, &groups);
         /// The nodes of the cluster, this one included; empty: a standalone node.
         peers: Vec<Peer> = tables(table, "peers", Peer::read);
+        /// Further settings of these peers, in the same order.
+        peer_roles: Vec<PeerRole> = tables(table, "peers", PeerRole::read);
     }
 }
 
@@ -354,6 +368,22 @@ settings! {
 }
 
 impl RaftSockets {
+    /// Moves the sockets that the file does not set to this address.
+    fn at(mut self, address: IpAddr, table: &Table<'_>) -> RaftSockets {
+        let sockets = [
+            &mut self.healthchecks_logs,
+            &mut self.stick_table_logs,
+            &mut self.healthchecks_proposals,
+            &mut self.stick_table_proposals,
+        ];
+        for (key, socket) in RaftSockets::KEYS.iter().zip(sockets) {
+            if table.get(key.pattern).is_none() {
+                socket.set_ip(address);
+            }
+        }
+        self
+    }
+
     /// Each socket with its key.
     pub fn with_keys(&self) -> [(&'static str, SocketAddr); 4] {
         let sockets = [
@@ -500,6 +530,18 @@ settings! {
     and {
         /// Ports that differ from this node's own.
         ports: PeerPorts = peer_ports(table);
+    }
+}
+
+settings! {
+    /// What a node of `[[peers]]` does.
+    #[derive(Copy, Eq)]
+    pub struct PeerRole in "peers[].", read(table) {
+        /// The node only votes and keeps the log: it has no proxied ports, groups or health checks.
+        ///
+        /// With a witness, a pair keeps its majority when one proxy is lost. Its file may be that of
+        /// the proxies, or have only the keys of the cluster.
+        witness: bool = Bool, Toml("false"), "true", Live;
     }
 }
 

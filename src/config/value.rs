@@ -114,7 +114,7 @@ macro_rules! integers {
     };
 }
 integers!(u8, u16, u32, u64, usize);
-show_as_displayed!(bool, String, PerSecond);
+show_as_displayed!(bool, String, std::net::IpAddr, PerSecond);
 
 impl Value for bool {
     fn read(entry: &Entry<'_>) -> Option<bool> {

@@ -19,6 +19,8 @@ use crate::util::clock::Millis;
 pub struct GroupCounters {
     /// Stick entries that name the group.
     pub sticks: AtomicU64,
+    /// Those of them that a node without a leader has replaced, or that have expired there.
+    pub(crate) outdated_sticks: AtomicU64,
     /// `max_connections`, and the queue for it.
     pub slots: Slots,
     /// The order of `tcpffee drain --keep` or `disable --keep`, with which each generation begins.
@@ -48,6 +50,7 @@ impl GroupCounters {
     pub fn new(workers: usize) -> GroupCounters {
         GroupCounters {
             sticks: AtomicU64::new(0),
+            outdated_sticks: AtomicU64::new(0),
             slots: Slots::default(),
             lasting_order: StatusOverride::default(),
             stick_id: None,
@@ -85,7 +88,8 @@ impl GroupCounters {
 
     /// Stick entries that name the group.
     pub fn sticks(&self) -> u64 {
-        self.sticks.load(Ordering::Relaxed)
+        let outdated = self.outdated_sticks.load(Ordering::Relaxed);
+        self.sticks.load(Ordering::Relaxed).saturating_sub(outdated)
     }
 
     /// When the group became Draining; `None`: it is not.
@@ -196,6 +200,20 @@ impl GroupRegistry {
             .map(|(_, counters)| counters)
         {
             counters.draining_since_ms.store(0, Ordering::Relaxed);
+        }
+    }
+
+    /// The outdated sticks of all groups.
+    pub(crate) fn outdated_sticks(&self) -> u64 {
+        let counters = self.counters.lock().unwrap_or_else(PoisonError::into_inner);
+        let outdated = counters.values().map(|it| &it.outdated_sticks);
+        outdated.map(|count| count.load(Ordering::Relaxed)).sum()
+    }
+
+    pub(crate) fn clear_outdated_sticks(&self) {
+        let counters = self.counters.lock().unwrap_or_else(PoisonError::into_inner);
+        for counters in counters.values() {
+            counters.outdated_sticks.store(0, Ordering::Relaxed);
         }
     }
 

@@ -179,9 +179,8 @@ impl SourceAddresses {
 
     /// Whether addresses are configured, and this host holds none of them.
     pub(crate) fn are_all_gone(&self) -> bool {
-        let is_gone = |error: io::Error| error.kind() == io::ErrorKind::AddrNotAvailable;
         let mut all = self.v4.iter().chain(&self.v6).peekable();
-        all.peek().is_some() && all.all(|&source| try_bind(source).is_err_and(is_gone))
+        all.peek().is_some() && all.all(|&source| is_gone(source))
     }
 
     /// Whether no source address has the IP family of this target, although some are configured.
@@ -255,6 +254,11 @@ impl Exhausted {
         self.count.store(targets.len(), Ordering::Relaxed);
         targets
     }
+}
+
+/// Whether this host does not hold the address.
+pub(crate) fn is_gone(address: IpAddr) -> bool {
+    try_bind(address).is_err_and(|error| error.kind() == io::ErrorKind::AddrNotAvailable)
 }
 
 fn try_bind(source: IpAddr) -> io::Result<()> {

@@ -440,6 +440,13 @@ impl Proxy {
         }
     }
 
+    /// Resets the connections at addresses that this host has lost, such as a virtual IP.
+    pub(crate) fn cut_unreachable(&self, end: End) {
+        for worker in &self.shared.workers {
+            worker.assign(WorkerTask::ResetUnreachable(end));
+        }
+    }
+
     /// Ends the workers and waits for them.
     pub fn quit(mut self) {
         for worker in &self.shared.workers {

@@ -407,7 +407,7 @@ impl TableReader {
     pub fn entries(&self) -> u64 {
         match self {
             TableReader::Standalone(table) => table.entries(),
-            TableReader::Replicated(node) => node.replica().entries(),
+            TableReader::Replicated(node) => node.entries(),
         }
     }
 
@@ -418,7 +418,7 @@ impl TableReader {
             TableReader::Replicated(node) => Counts {
                 hits: node.counters().hits.load(Ordering::Relaxed),
                 refusals: node.counters().refusals.load(Ordering::Relaxed),
-                ..node.replica().counts()
+                ..node.table_counts()
             },
         }
     }
@@ -427,6 +427,7 @@ impl TableReader {
     pub fn settings(&self) -> Settings {
         match self {
             TableReader::Standalone(table) => table.settings(),
+            TableReader::Replicated(node) if node.is_alone() => node.own_table().settings(),
             TableReader::Replicated(node) => {
                 let agreed = node.replica().agreed();
                 Settings {
@@ -443,7 +444,7 @@ impl TableReader {
     pub fn get(&self, key: KeyRef<'_>, now: Millis) -> Option<EntryView> {
         match self {
             TableReader::Standalone(table) => table.get(key, now),
-            TableReader::Replicated(node) => node.replica().get(key, now),
+            TableReader::Replicated(node) => node.get(key, now),
         }
     }
 
@@ -458,7 +459,7 @@ impl TableReader {
     ) -> (Vec<EntryView>, Option<Cursor>) {
         match self {
             TableReader::Standalone(table) => table.search(from, limits, now, is_wanted),
-            TableReader::Replicated(node) => node.replica().search(from, limits, now, is_wanted),
+            TableReader::Replicated(node) => node.search(from, limits, now, is_wanted),
         }
     }
 
@@ -476,10 +477,7 @@ impl TableReader {
             TableReader::Standalone(table) => {
                 table.search_address(ip, from, limits, now, is_wanted)
             }
-            TableReader::Replicated(node) => {
-                let replica = node.replica();
-                replica.search_address(ip, from, limits, now, is_wanted)
-            }
+            TableReader::Replicated(node) => node.search_address(ip, from, limits, now, is_wanted),
         }
     }
 
@@ -493,7 +491,7 @@ impl TableReader {
     ) -> BTreeMap<GroupId, Duration> {
         match self {
             TableReader::Standalone(table) => table.last_remaining(groups, most_slots, now),
-            TableReader::Replicated(node) => node.replica().last_remaining(groups, most_slots, now),
+            TableReader::Replicated(node) => node.last_remaining(groups, most_slots, now),
         }
     }
 }

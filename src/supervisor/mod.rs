@@ -98,6 +98,8 @@ enum Ending {
 impl Supervisor {
     /// Carries out orders until one ends the process. Returns the exit code.
     pub fn run(mut self, orders: Receiver<PendingOrder>) -> u8 {
+        let cluster_orders = self.mode.cluster().map(|it| it.orders().changed());
+        let cluster_orders = cluster_orders.unwrap_or_else(never);
         let ending = loop {
             self.watched.alive();
             self.save_addresses();
@@ -120,6 +122,7 @@ impl Supervisor {
                     let _busy = self.watched.busy(ORDER_TIMEOUT);
                     self.refresh_targets();
                 }
+                recv(cluster_orders) -> _ => self.save_cluster_orders(),
                 recv(self.wakeups) -> _ => {}
                 recv(address_poll) -> _ => {}
             }
@@ -166,9 +169,28 @@ impl Supervisor {
 
     fn set_status(&mut self, group: &str, status: Status, keep: bool) -> Result<Report, String> {
         let (proxy, mode) = (&self.proxy, &self.mode);
-        let wait_for_cluster = || mode.wait_until_applied(&proxy.generation());
+        let generation = proxy.generation();
+        let locked = mode.cluster().map(|cluster| cluster.orders().lock());
+        let wait_for_cluster = || {
+            if let (Some(mut orders), Ok(group)) = (locked, generation.groups.find(group)) {
+                orders.give(&generation, group, status == Status::Up);
+            }
+            mode.wait_until_applied(&generation);
+        };
         let saved_groups = &mut self.saved_groups;
-        orders::set_status(proxy, saved_groups, group, status, keep, wait_for_cluster)
+        let report = orders::set_status(proxy, saved_groups, group, status, keep, wait_for_cluster);
+        self.save_cluster_orders();
+        report
+    }
+
+    /// Saves the orders that came from other nodes, and which of this node's the log lacks.
+    fn save_cluster_orders(&mut self) {
+        if let Some(cluster) = self.mode.cluster() {
+            let _busy = self.watched.busy(Duration::MAX);
+            let generation = self.proxy.generation();
+            let unsent = cluster.orders().lock().unsent(&generation);
+            self.saved_groups.save_orders(&generation.groups, &unsent);
+        }
     }
 
     fn save_addresses(&mut self) {

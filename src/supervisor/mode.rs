@@ -8,7 +8,7 @@ use crate::control::Reply;
 use crate::health;
 use crate::proxy::{Generation, Proxy};
 use crate::stick_table::save::{self, KeyShape, TableSaver};
-use crate::stick_table::{self, EntryView, Key, StickTable, Table, TableReader};
+use crate::stick_table::{EntryView, Key, StickTable, Table, TableReader};
 use crate::supervisor::StartError;
 use crate::util::clock::{Clock, Millis};
 
@@ -36,7 +36,7 @@ impl PreparedMode {
                 parts,
             )?)));
         }
-        let table = Table::new(table_settings(parts.config), Arc::clone(&parts.registry));
+        let table = Table::new(parts.config.into(), Arc::clone(&parts.registry));
         Ok(PreparedMode::Standalone(Arc::new(table)))
     }
 
@@ -216,7 +216,7 @@ impl Mode {
     pub fn apply_config(&mut self, new: &Config) {
         match self {
             Mode::Standalone { table, saver } => {
-                table.apply(table_settings(new));
+                table.apply(new.into());
                 saver.set_save_interval(new.stick_table_save_interval);
             }
             Mode::Clustered(cluster) => cluster.apply_config(new),
@@ -248,14 +248,5 @@ pub(super) fn key_shape(config: &Config, environment: &Environment) -> KeyShape 
     KeyShape {
         key_type: environment.key_type,
         ipv6_prefix: config.key_ipv6_prefix,
-    }
-}
-
-fn table_settings(config: &Config) -> stick_table::Settings {
-    stick_table::Settings {
-        expiration: config.expiration,
-        max_entries: config.stick_table_max_entries,
-        full: config.stick_table_full,
-        balance: config.balance,
     }
 }

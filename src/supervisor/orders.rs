@@ -91,9 +91,10 @@ pub fn set_status(
         proxy
             .statuses()
             .report_change(group.id, reason, Level::Info);
-        wait_for_cluster();
     }
-    let text = describe_change(group, status_before, is_new || lasting != lasting_before);
+    wait_for_cluster();
+    let has_changed = is_new || lasting != lasting_before || group.status() != status_before;
+    let text = describe_change(group, status_before, has_changed);
     lines.extend(warnings(&generation, group, status));
     lines.extend(duration(group, lasting));
     Ok(Report { text, lines })
@@ -142,6 +143,10 @@ fn warnings(generation: &Generation, group: &Group, ordered: Status) -> Vec<Stri
             "warning: a health check keeps it {health} ({reason}); it becomes {intended} when the check \
              passes"
         ));
+    }
+    let (agreed, reason) = group.counters.cluster_status.with_reason();
+    if agreed > intended.max(health) {
+        lines.push(format!("warning: the cluster keeps it {agreed}: {reason}"));
     }
     if intended > ordered {
         lines.push(format!(

@@ -25,7 +25,7 @@ impl Supervisor {
     pub(super) fn reload(&mut self, reply: Reply) {
         self.service_manager.reloading();
         let orders = present_orders(&self.proxy.generation().groups, &self.saved_groups);
-        match self.try_reload() {
+        match self.reload_with_orders() {
             Ok(Reloaded {
                 changes,
                 renumbering,
@@ -82,6 +82,23 @@ impl Supervisor {
             lines => format!("{summary}: {}", lines.join("; ")),
         };
         self.event_log.note(EventKind::Reload, is_refused, text);
+    }
+
+    /// [`Supervisor::try_reload`]. In a cluster, the orders that it ends here end on all nodes.
+    fn reload_with_orders(&mut self) -> Result<Reloaded, Vec<String>> {
+        let Some(shared) = self.mode.cluster().map(|it| Arc::clone(it.orders())) else {
+            return self.try_reload();
+        };
+        let mut orders = shared.lock();
+        let generation = self.proxy.generation();
+        let (before, unsent) = (orders.present(&generation), orders.unsent(&generation));
+        // The reload begins with the saved orders.
+        self.saved_groups.save_orders(&generation.groups, &unsent);
+        let reloaded = self.try_reload()?;
+        orders.give_changed(&self.proxy.generation(), &before);
+        drop(orders);
+        self.save_cluster_orders();
+        Ok(reloaded)
     }
 
     /// Reads and applies the file, or returns every reason against it.

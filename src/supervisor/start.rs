@@ -193,6 +193,10 @@ pub(super) fn workers(config: &Config) -> usize {
 
 /// The log line at the end of the start.
 fn ready_line(config: &Config, workers: usize, mode: &Mode) -> String {
+    let (version, node) = (env!("CARGO_PKG_VERSION"), mode.node_name(config));
+    if config.is_witness {
+        return format!("tcpffee {version} ready: node {node}, a witness");
+    }
     let addresses: Vec<String> = config.bind_addrs.iter().map(ToString::to_string).collect();
     let groups: Vec<String> = config
         .groups
@@ -203,9 +207,7 @@ fn ready_line(config: &Config, workers: usize, mode: &Mode) -> String {
         })
         .collect();
     format!(
-        "tcpffee {} ready: node {}, {workers} workers, listening on {} ports {}, groups {}",
-        env!("CARGO_PKG_VERSION"),
-        mode.node_name(config),
+        "tcpffee {version} ready: node {node}, {workers} workers, listening on {} ports {}, groups {}",
         addresses.join(", "),
         Port::show(Port::all_of(config)),
         groups.join(", "),

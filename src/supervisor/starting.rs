@@ -216,6 +216,13 @@ impl<'a> Starting<'a> {
             votes: mode.cluster().map(Cluster::health_votes),
             watched_loops: watched_loops.clone(),
         })?;
+        if let Some(cluster) = mode.cluster() {
+            let generation = proxy.generation();
+            let unsent = self.saved_groups.unsent();
+            for group in unsent.filter_map(|id| generation.groups.get(id)) {
+                cluster.orders().lock().give(&generation, group, false);
+            }
+        }
         let is_upgrade = self.watchdog.is_some();
         mode.attach(&proxy, &health, is_upgrade)?;
 

@@ -14,6 +14,8 @@ use crate::util::event_log::EventKind;
 
 /// How often to check whether all connections have ended.
 const POLL: Duration = Duration::from_millis(20);
+/// How often to look for connections whose address has gone. They would never end by themselves.
+const ADDRESS_POLL: Duration = Duration::from_secs(1);
 /// How long the last responses of the control socket may take.
 const LAST_RESPONSES_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long workers may take to close connections that are cut.
@@ -35,11 +37,11 @@ impl Supervisor {
         self.event_log.note(EventKind::Process, false, &*text);
         reply.progress(text);
         let mut replies = vec![reply];
+        let cut_before = self.proxy.view().ended(End::Shutdown);
         let all_ended = self.await_connections(grace, &orders, &mut replies);
         // This loop has ended; each of the following steps has a time limit of its own.
         let _busy = self.watched.busy(Duration::MAX);
         let progress = self.service_manager.extend_timeout(STEP_TIMEOUT);
-        let cut_before = self.proxy.view().ended(End::Shutdown);
         if !all_ended {
             progress.step("stopping: cutting connections");
             self.proxy.cut_all(End::Shutdown);
@@ -97,6 +99,7 @@ impl Supervisor {
     ) -> bool {
         let deadline = self.clock.now() + grace;
         let mut next_report = Instant::now();
+        let mut next_look = Instant::now();
         while !self.proxy.is_quiet() {
             self.watched.alive();
             let (now, left) = (Instant::now(), deadline.since(self.clock.now()));
@@ -106,6 +109,10 @@ impl Supervisor {
             if now >= next_report {
                 next_report = now + EXTEND_EVERY;
                 self.report_progress(left);
+            }
+            if now >= next_look {
+                next_look = now + ADDRESS_POLL;
+                self.proxy.cut_unreachable(End::Shutdown);
             }
             match orders.recv_timeout(POLL) {
                 Ok(PendingOrder {

@@ -1,4 +1,4 @@
-//! What the tests of the guides in `docs/` share: the guide's three nodes, and programs that run
+//! What the tests of the guides in `docs/` share: the guide's nodes, and programs that run
 //! beside tcpffee.
 
 use std::path::PathBuf;
@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::support::Log;
 use crate::support::cluster::{ClusterConfig, TestCluster};
 use crate::support::guide::block;
 use crate::support::host::{Host, WITH_ITS_PARENT};
 use crate::support::wait::holds_within;
+use crate::support::{Log, Settings};
 
 /// The cluster whose configuration is the block of a guide that begins with this line. Nothing runs
 /// yet. The test fails if a program is missing, or hosts cannot be created.
@@ -25,6 +25,14 @@ pub fn cluster(guide: &str, first_line: &str, programs: &[&str]) -> TestCluster 
     std::fs::write(&secret, "the secret of the guide's nodes\n").unwrap();
     let secret = secret.to_str().unwrap().to_owned();
     cluster.config = cluster.config.clone().set("peer_secret_file", secret);
+    cluster
+}
+
+/// Adds a third proxy to the guide's pair, and makes the cluster strict.
+pub fn strict_trio(mut cluster: TestCluster) -> TestCluster {
+    let third = "[[peers]]\nhost = \"10.77.0.3\"\nmac_address = \"02:77:00:00:00:03\"\n";
+    let add = |settings: Settings| Settings::of_file(&(settings.text() + third));
+    cluster.config = cluster.config.clone().with(add).set("no_quorum", "refuse");
     cluster
 }
 

@@ -19,7 +19,7 @@ const CLIENTS: u32 = 40;
 /// Long enough for keepalived to run its script, and to move the address.
 const A_WHILE: Duration = Duration::from_secs(6);
 
-fn cluster() -> TestCluster {
+fn pair() -> TestCluster {
     guides::cluster(
         GUIDE,
         "# /etc/tcpffee/tcpffee.toml",
@@ -91,7 +91,7 @@ fn servers(cluster: &TestCluster) -> Vec<String> {
 #[test]
 #[ignore = "takes long, needs root"]
 fn the_virtual_ip_leaves_a_killed_node_and_clients_keep_their_servers() {
-    let mut cluster = cluster();
+    let mut cluster = guides::strict_trio(pair());
     let keepalived = start_keepalived(&cluster);
     assert!(
         !holds_within(A_WHILE, || !holders(&cluster).is_empty()),
@@ -134,7 +134,7 @@ fn the_virtual_ip_leaves_a_killed_node_and_clients_keep_their_servers() {
 #[test]
 #[ignore = "takes long, needs root"]
 fn the_virtual_ip_stays_while_all_groups_drain_and_leaves_a_node_that_refuses_clients() {
-    let mut cluster = cluster();
+    let mut cluster = guides::strict_trio(pair());
     cluster.start(&ALL);
     let keepalived = start_keepalived(&cluster);
     let first = wait_holder(&cluster, &[]);
@@ -165,4 +165,21 @@ fn the_virtual_ip_stays_while_all_groups_drain_and_leaves_a_node_that_refuses_cl
     wait_holder(&cluster, &[]);
     assert_eq!(servers(&cluster), before);
     drop(keepalived);
+}
+
+#[test]
+#[ignore = "takes long, needs root"]
+fn a_stop_of_one_of_a_pair_tells_waiting_clients_and_the_other_serves_alone() {
+    let mut cluster = pair();
+    cluster.start(&[1, 2]);
+    let _keepalived = start_keepalived(&cluster);
+    let first = wait_holder(&cluster, &[]);
+    let before = servers(&cluster);
+    let (from, to) = (network::client(0).into(), (VIRTUAL, PORTS[0]).into());
+    let clients = &cluster.network.clients;
+    let (_, waiting) = clients.run(move || client::greet(from, to)).unwrap();
+    assert_eq!(cluster.node_mut(first).process_mut().stop(), 5);
+    assert_eq!(client::drain(&waiting).1, client::StreamEnd::Reset);
+    wait_holder(&cluster, &[first]);
+    assert_eq!(servers(&cluster), before);
 }

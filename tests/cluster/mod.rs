@@ -27,6 +27,7 @@ mod membership;
 mod migrating;
 mod no_quorum;
 mod one_active_server;
+mod pair;
 mod partitions;
 mod pauses;
 mod power_loss;

@@ -153,7 +153,7 @@ fn the_traffic_is_not_left_to_a_node_that_could_not_take_its_offer_back() {
 
 #[test]
 #[ignore = "takes long, needs root"]
-fn with_assign_the_last_node_stays_ready_until_it_restarts() {
+fn with_assign_the_last_node_stays_ready_even_after_a_restart() {
     let mut cluster = start(&[1, 2], "assign");
     cluster.kill(&[2]);
     assert_stay_ready(&cluster, &[1], Duration::from_secs(8));
@@ -164,7 +164,8 @@ fn with_assign_the_last_node_stays_ready_until_it_restarts() {
     let config = cluster.config.clone();
     cluster.node_mut(1).launch(&config);
     cluster.node_mut(1).wait_ready();
-    assert_stay_ready(&cluster, &[], Duration::from_secs(1));
+    wait_ready(&cluster, &[1]);
+    assert_stay_ready(&cluster, &[1], Duration::from_secs(5));
     cluster.start(&[2]);
     wait_ready(&cluster, &[1, 2]);
 }

@@ -343,6 +343,69 @@ fn a_cluster_with_other_hosts_needs_reachable_sockets() {
 }
 
 #[test]
+fn raft_bind_addr_moves_the_sockets_that_are_not_set() {
+    let top = "raft_bind_addr = \"::\"\nraft_stick_table_logs_bind_socket = \"192.0.2.1:7\"";
+    let sockets = valid(&file(top, PEER)).raft_sockets.with_keys();
+    assert_eq!(
+        sockets.map(|(_, socket)| socket.to_string()),
+        ["[::]:2341", "192.0.2.1:7", "[::]:2343", "[::]:2344"]
+    );
+    assert_refused(
+        &file("raft_bind_addr = \"0.0.0.0:2341\"", ""),
+        &[
+            "raft_bind_addr: expected an IP address such as \"192.0.2.10\" or \"0.0.0.0\", found \"0.0.0.0:2341\"",
+        ],
+    );
+}
+
+/// Peers 1, 2, … on loopback; `true`: a witness.
+fn peers(witnesses: &[bool]) -> String {
+    let peer = |(number, witness): (u8, &bool)| {
+        format!(
+            "[[peers]]\nhost = \"127.0.0.{number}\"\nmac_address = \"02:00:00:00:00:0{number}\"\n\
+             witness = {witness}\n"
+        )
+    };
+    (1..).zip(witnesses).map(peer).collect()
+}
+
+#[test]
+fn only_a_witness_needs_no_ports_and_groups_and_ignores_those_of_its_file() {
+    let peers = peers(&[false, false, true]);
+    let on = |number, text: &str| {
+        let mut environment = tcpffee::config::Environment::default();
+        environment.mac_address = Some(tcpffee::config::MacAddress([2, 0, 0, 0, 0, number]));
+        load_in(text, &environment).map(|loaded| loaded.config)
+    };
+    let shared = file("udp_ports = [53]", &peers);
+    for text in [&peers, &shared] {
+        let config = on(3, text).unwrap();
+        assert!(config.is_witness && config.groups.is_empty());
+        assert!(config.ports.is_empty() && config.udp_ports.is_empty());
+    }
+    assert_eq!(on(1, &shared).unwrap().groups.len(), 1);
+    assert!(on(1, &peers).is_err());
+}
+
+#[test]
+fn a_strict_pair_is_told_its_choices() {
+    let strict = |witnesses: &[bool]| file("no_quorum = \"refuse\"", &peers(witnesses));
+    assert_warned(
+        &strict(&[false, false]),
+        &[
+            "warning: no_quorum: with two peers, no client is served when either is lost; use \
+           \"assign\" to let the other serve alone, or add a third peer with witness = true to keep \
+           the strict promise",
+        ],
+    );
+    assert_warned(&strict(&[false, false, true]), &[]);
+    assert_refused(
+        &strict(&[true]),
+        &["peers: every peer is a witness; at least one must serve clients"],
+    );
+}
+
+#[test]
 fn an_election_takes_at_least_two_heartbeats() {
     let errors = |top: &str| errors(&file(top, ""));
     assert_eq!(

@@ -1,4 +1,4 @@
-//! The examples of docs/CLUSTER.md, on three machines.
+//! The examples of docs/CLUSTER.md, on two machines.
 
 use super::console;
 use super::page::{Example, examples};
@@ -7,9 +7,9 @@ use crate::support::{cannot_run, eventually, netns};
 
 const PAGE: &str = "docs/CLUSTER.md";
 
-/// Three machines on a switch, with the addresses in docs/CLUSTER.md.
+/// Two machines on a switch, with the addresses in docs/CLUSTER.md.
 struct Cluster {
-    nodes: [Machine; 3],
+    nodes: [Machine; 2],
     _switch: Machine,
 }
 
@@ -21,7 +21,7 @@ impl Cluster {
             .run(|| netns::ip("link add switch type bridge"));
         bridge.unwrap();
         switch.host().ip("link set switch up");
-        let nodes = [1, 2, 3].map(|number| {
+        let nodes = [1, 2].map(|number| {
             let node = Machine::new();
             let (port, place) = (format!("node{number}"), node.host().namespace());
             switch.host().ip(format!(
@@ -75,6 +75,11 @@ impl Cluster {
             }
             "# /etc/tcpffee/tcpffee.toml" => {
                 self.nodes.iter().for_each(|node| node.configure(text));
+            }
+            "[[peers]]" => {
+                let copy =
+                    format!("cat /etc/tcpffee/tcpffee.toml - >/run/three.toml <<'END'\n{text}END");
+                succeeds(first, &format!("{copy}\ntcpffee check /run/three.toml"));
             }
             "nft -f - <<'RULES'" => self.nodes.iter().for_each(|node| succeeds(node, text)),
             "tcpffee check" => {

@@ -175,3 +175,23 @@ fn a_reload_during_a_stop_does_not_reopen_listeners() {
     drop(stream);
     assert_eq!(proxy.wait_exit(PATIENCE).code(), Some(0));
 }
+
+#[test]
+#[ignore = "needs root"]
+fn a_stop_does_not_wait_for_connections_whose_address_has_gone() {
+    support::netns::in_new_namespace(|| {
+        let fleet = Fleet::new(1);
+        let (own, shared) = (fleet.listener(PORT), "10.9.0.1".parse().unwrap());
+        support::netns::ip("address add 10.9.0.1/32 dev lo").unwrap();
+        let settings = fleet.settings.clone().bind(&[own.ip(), shared]);
+        let mut proxy = Proxy::start(&settings.set("shutdown_grace", 3_600));
+        let (_, _lost) = client::greet(fleet.block.client(1), (shared, PORT).into()).unwrap();
+        let (_, kept) = client::greet(fleet.block.client(2), own).unwrap();
+        proxy.signal(Signal::TERM);
+        support::netns::ip("address del 10.9.0.1/32 dev lo").unwrap();
+        proxy.log.wait_session("the cut", |it| it.end == "shutdown");
+        client::exchange(&kept, b"its address is still there").unwrap();
+        drop(kept);
+        assert_eq!(proxy.wait_exit(PATIENCE).code(), Some(5));
+    });
+}

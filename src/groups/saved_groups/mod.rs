@@ -18,9 +18,10 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
 
 use crate::config::{Config, GroupConfig, GroupId};
-use crate::groups::{GroupRegistry, Status};
+use crate::groups::{GroupRegistry, Groups, Status};
 use crate::net::address::Port;
 use crate::util::state_file::{self, set_aside_now, with_suffix};
 
@@ -57,6 +58,9 @@ struct SavedGroup {
     /// A lasting order of an operator.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     order: Option<LastingOrder>,
+    /// The cluster's log lacks the last order that this node was given.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_unsent: bool,
     /// It is not configured any more. Its order applies again when it comes back.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     is_gone: bool,
@@ -156,7 +160,7 @@ impl SavedGroups {
         let renumbering = Renumbering::find(&self.groups, &groups, keeps_clients);
         for (group, before) in groups.iter_mut().zip(&renumbering.before) {
             if let Some(before) = before.map(|at| &self.groups[at]) {
-                group.order = before.order;
+                (group.order, group.is_unsent) = (before.order, before.is_unsent);
                 group.addresses.clone_from(&before.addresses);
             }
         }
@@ -283,6 +287,32 @@ impl SavedGroups {
         let Some(group) = group else { return Ok(()) };
         group.order = order.and_then(LastingOrder::of);
         self.write()
+    }
+
+    /// The groups whose last orders the cluster's log lacks.
+    pub(crate) fn unsent(&self) -> impl Iterator<Item = GroupId> + '_ {
+        let unsent = self.groups.iter().filter(|it| it.is_unsent && !it.is_gone);
+        unsent.map(|group| GroupId(group.number))
+    }
+
+    /// Records the lasting orders in force, which other nodes may have given.
+    pub(crate) fn save_orders(&mut self, groups: &Groups, unsent: &BTreeSet<GroupId>) {
+        let mut has_changed = false;
+        for saved in self.groups.iter_mut().filter(|group| !group.is_gone) {
+            let Some(group) = groups.get(GroupId(saved.number)) else {
+                continue;
+            };
+            let order = group.counters.lasting_order.get();
+            let now = (order.and_then(LastingOrder::of), unsent.contains(&group.id));
+            has_changed |= now != (saved.order, saved.is_unsent);
+            (saved.order, saved.is_unsent) = now;
+        }
+        if has_changed && let Err(error) = self.write() {
+            log::error!(
+                "cannot write {}: {error}; after a restart without a leader, orders may be outdated",
+                self.path.display()
+            );
+        }
     }
 
     /// Ends the order for a group that is not configured any more, by its name or its former
@@ -414,6 +444,34 @@ fn read_file(path: &Path) -> io::Result<Vec<SavedGroup>> {
     Ok(file.groups)
 }
 
+/// What the nodes of a cluster know each group by, even while their files number it differently: its
+/// name, or else its targets, and its number only if another group has the same.
+pub(crate) fn identities(config: &Config) -> BTreeMap<GroupId, u64> {
+    // Part of the protocol between nodes.
+    let text = |group: &SavedGroup| match &group.name {
+        Some(name) => format!("name {name}"),
+        None => format!(
+            "targets {}",
+            Vec::from_iter(group.targets.clone()).join(" ")
+        ),
+    };
+    let groups = groups_of(config);
+    let mut counts: HashMap<String, usize> = HashMap::new();
+    for group in &groups {
+        *counts.entry(text(group)).or_default() += 1;
+    }
+    let identity = |group: &SavedGroup| {
+        let mut text = text(group);
+        if counts[&text] > 1 {
+            text = format!("number {}", group.number);
+        }
+        let hash = Sha256::digest(text).into_iter().take(size_of::<u64>());
+        let identity = hash.fold(0, |identity, byte| identity << 8 | u64::from(byte));
+        (GroupId(group.number), identity)
+    };
+    groups.iter().map(identity).collect()
+}
+
 fn groups_of(config: &Config) -> Vec<SavedGroup> {
     let saved = |group: &GroupConfig| SavedGroup {
         number: group.id.0,
@@ -422,6 +480,7 @@ fn groups_of(config: &Config) -> Vec<SavedGroup> {
         targets: targets(group),
         addresses: BTreeMap::new(),
         order: None,
+        is_unsent: false,
         is_gone: false,
     };
     config.groups.iter().map(saved).collect()

@@ -154,6 +154,41 @@ impl Checks {
         self.follows_votes = true;
     }
 
+    /// From now on this node's own results give the verdicts. Returns those that changed.
+    pub fn decide_alone(&mut self) -> Vec<StateChange> {
+        let mut changes = Vec::new();
+        if !std::mem::take(&mut self.follows_votes) {
+            return changes;
+        }
+        for (&id, group) in &mut self.groups {
+            for check in &mut group.checks {
+                let state = check.state();
+                check.votes.clear();
+                if std::mem::replace(&mut check.verdict, state) != state {
+                    let (title, word) = (check.definition.title(), state.as_str());
+                    changes.push(StateChange {
+                        group: id,
+                        state,
+                        reason: format!("health check {title} is {word} on this node"),
+                    });
+                }
+            }
+            group.update_status();
+        }
+        changes
+    }
+
+    /// Whether these votes would disable a group by a check that passes here.
+    pub fn would_be_disabled(&self, votes: &VoteState) -> bool {
+        self.groups.iter().any(|(&id, group)| {
+            group.checks.iter().any(|check| {
+                check.definition.fall_action == FallAction::Disabled
+                    && check.state() == CheckState::Passing
+                    && votes.verdict(check.key(id)) == Some(CheckState::Failing)
+            })
+        })
+    }
+
     /// Counts a result of a target. Returns the change if the target's state changed. A target that
     /// a reload has removed is ignored.
     pub fn note(

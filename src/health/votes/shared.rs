@@ -1,7 +1,7 @@
 //! What the threads of a node share about the votes.
 
 use std::fmt;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use arc_swap::{ArcSwap, ArcSwapOption};
@@ -30,6 +30,10 @@ struct Shared {
     applied: ArcSwapOption<VoteState>,
     /// The term in which this node leads; 0 if it does not.
     leader_term: AtomicU64,
+    /// The node serves alone, so its own checks decide.
+    is_alone: AtomicBool,
+    /// See [`SharedVotes::are_outdated`].
+    are_outdated: AtomicBool,
     disagreements: Mutex<Disagreements>,
     offer: ArcSwap<Offer>,
     /// Holds one message while the vote thread has something to do.
@@ -46,6 +50,8 @@ impl SharedVotes {
             state: ArcSwap::default(),
             applied: ArcSwapOption::empty(),
             leader_term: AtomicU64::new(0),
+            is_alone: AtomicBool::new(false),
+            are_outdated: AtomicBool::new(false),
             disagreements: Mutex::default(),
             offer: ArcSwap::default(),
             wake,
@@ -76,6 +82,30 @@ impl SharedVotes {
     /// As [`SharedVotes::applied`].
     pub(super) fn set_applied(&self, state: Arc<VoteState>) {
         self.0.applied.store(Some(state));
+    }
+
+    /// The checks follow no state of the log.
+    pub(super) fn clear_applied(&self) {
+        self.0.applied.store(None);
+    }
+
+    pub(crate) fn set_alone(&self, is_alone: bool) {
+        if self.0.is_alone.swap(is_alone, Ordering::AcqRel) != is_alone {
+            self.wake();
+        }
+    }
+
+    pub(super) fn is_alone(&self) -> bool {
+        self.0.is_alone.load(Ordering::Acquire)
+    }
+
+    /// Whether the log would disable a group that this node, being alone, finds well.
+    pub(crate) fn are_outdated(&self) -> bool {
+        self.0.are_outdated.load(Ordering::Acquire)
+    }
+
+    pub(super) fn set_outdated(&self, are_outdated: bool) {
+        self.0.are_outdated.store(are_outdated, Ordering::Release);
     }
 
     /// The term in which this node leads.

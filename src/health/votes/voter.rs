@@ -138,10 +138,25 @@ impl Voter {
                 },
                 default(TICK) => {}
             }
-            self.apply_verdicts();
+            if self.shared.is_alone() {
+                self.decide_alone();
+            } else {
+                self.apply_verdicts();
+            }
             self.report_votes();
             self.report_alive();
         }
+    }
+
+    fn decide_alone(&self) {
+        let writer = self.checks.write();
+        let changes = writer.checks().decide_alone();
+        for change in changes {
+            change.report(&self.on_change);
+        }
+        self.shared.clear_applied();
+        let are_outdated = writer.checks().would_be_disabled(&self.shared.state());
+        self.shared.set_outdated(are_outdated);
     }
 
     /// Applies new verdicts to this node's checks, but only while its log is up to date: a node
@@ -158,6 +173,7 @@ impl Voter {
         // Held until the changes are reported. Otherwise a reload could report its own changes
         // before.
         let writer = self.checks.write();
+        writer.checks().follow_votes();
         let changes = writer.checks().apply_votes(&state);
         for change in changes {
             change.report(&self.on_change);

@@ -1,5 +1,6 @@
 //! A session of either protocol, with all that the worker can ask of it.
 
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -52,6 +53,14 @@ impl AnySession {
     /// Gives back everything but the sockets, which close when the session is dropped.
     pub fn close(&mut self, cx: &mut Context, end: End) {
         either!(self, it => it.close(cx, end));
+    }
+
+    /// The address of this host that a TCP client has connected to.
+    pub fn own_ip(&self) -> Option<IpAddr> {
+        match self {
+            AnySession::Tcp(connection) => Some(connection.own_address()?.ip().to_canonical()),
+            AnySession::Udp(_) => None,
+        }
     }
 
     pub fn accepted(&self) -> Millis {

@@ -35,6 +35,8 @@ pub enum WorkerTask {
     NewGeneration,
     /// Reset every connection, for this reason.
     ResetAll(End),
+    /// The same for those at an address that this host has lost.
+    ResetUnreachable(End),
     /// Touch no socket until `Resume`.
     Pause,
     /// End a pause.

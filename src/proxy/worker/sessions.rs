@@ -1,6 +1,7 @@
 //! The sessions of one worker: runs their steps, closes them, and does what concerns them all.
 
 use std::cmp::Reverse;
+use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -10,6 +11,7 @@ use super::Context;
 use super::arena::{Arena, SessionId};
 use super::inbox::Message;
 use crate::groups::Status;
+use crate::net::bind_source;
 use crate::proxy::End;
 use crate::proxy::generation::LocalGeneration;
 use crate::proxy::session::{AnySession, Review, Session, Step, Tcp, Udp};
@@ -216,6 +218,18 @@ impl Sessions {
     pub(super) fn close_all(&mut self, cx: &mut Context, end: End) {
         for id in self.arena.ids() {
             self.close(cx, id, end);
+        }
+    }
+
+    /// Closes the connections at addresses that this host has lost.
+    pub(super) fn close_unreachable(&mut self, cx: &mut Context, end: End) {
+        let mut gone = BTreeMap::new();
+        for id in self.arena.ids() {
+            if let Some(ip) = self.get(id).and_then(AnySession::own_ip)
+                && *gone.entry(ip).or_insert_with(|| bind_source::is_gone(ip))
+            {
+                self.close(cx, id, end);
+            }
         }
     }
 

@@ -2,6 +2,7 @@
 //! needs attention. A standalone node has neither.
 
 use super::cluster_node::ClusterNode;
+use super::peers::{Peer, Peers};
 use super::raft::{Raft, RaftGroup, RaftRole};
 use crate::config::NoQuorum;
 
@@ -68,6 +69,21 @@ pub(super) fn warnings(raft: &Raft) -> Vec<String> {
         }));
     }
     warnings
+}
+
+/// Members that this node does not reach, and that no leader has heard from lately.
+pub(super) fn lost_members(raft: &Raft, peers: &Peers) -> Vec<String> {
+    let has_leader = raft.stick_table.as_ref().is_some_and(|it| it.has_lease);
+    let lost = peers.peers.iter().filter(|peer| {
+        let is_heard = peer.connected || (peer.has_session && has_leader);
+        peer.stick_table.belongs && peer.conflict.is_none() && !is_heard
+    });
+    let line = |peer: &Peer| {
+        let host = peer.host.as_ref().map(|host| format!(" ({host})"));
+        let (node, host) = (&peer.node, host.unwrap_or_default());
+        format!("node {node}{host} does not answer")
+    };
+    lost.map(line).collect()
 }
 
 fn groups(raft: &Raft) -> impl Iterator<Item = (&'static str, &RaftGroup)> {

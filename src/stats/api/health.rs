@@ -96,9 +96,15 @@ impl Statistics {
         if !self.sources.proxy.is_accepting() {
             reasons.push("the process is stopping".to_owned());
         }
-        reasons.extend(unserved_ports(&generation));
+        if !generation.config.is_witness {
+            reasons.extend(unserved_ports(&generation));
+        }
         if !is_rejoining {
             reasons.extend(cluster_health::reasons(&raft));
+        }
+        let node = self.sources.cluster.as_ref().map(|cluster| &cluster.node);
+        if node.is_some_and(|node| node.has_claims() && !node.is_alone()) {
+            reasons.push("the cluster lacks clients that this node has served alone".to_owned());
         }
         let disagreements = self.sources.health.disagreements();
         reasons.extend(limited(disagreements, |line| line, "health checks"));
@@ -148,6 +154,7 @@ impl Statistics {
             .filter(|&problem| recent.include(problem, now));
         warnings.extend(recent.map(|problem| problem.warning().to_owned()));
         warnings.extend(cluster_health::warnings(raft));
+        warnings.extend(cluster_health::lost_members(raft, &self.peers()));
         warnings
     }
 

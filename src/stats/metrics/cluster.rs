@@ -240,7 +240,7 @@ const NODE: &[Metric<ClusterNode>] = &[
     ),
     counter(
         "tcpffee_cluster_alone_yielded_total",
-        "Clients assigned without a leader that later got the group that the cluster had chosen.",
+        "Clients assigned without a leader that had another group on another node. One group gave way.",
         |node, out| out.value(node.counts.yielded),
     ),
     counter(

@@ -1,11 +1,11 @@
 //! What the nodes have agreed on, except the entries.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use tcpffee_raft::ids::{Index, NodeId};
 
-use super::command::{HealthStatus, MemberConfig, StickTableFull};
+use super::command::{HealthStatus, LoggedOrder, MemberConfig, StickTableFull};
 use crate::config::GroupId;
 use crate::groups::Status;
 
@@ -58,6 +58,16 @@ impl Agreed {
     pub fn takes_new(&self, group: GroupId) -> bool {
         self.groups.get(&group).is_some_and(|group| group.takes_new)
     }
+}
+
+/// What the log says beside [`Agreed`], about nodes and operators. Workers need none of it.
+#[derive(Debug, Default)]
+pub(crate) struct Roles {
+    /// The number of all members, with or without a configuration.
+    pub members: usize,
+    pub witnesses: BTreeSet<NodeId>,
+    /// By the identity of each group.
+    pub orders: BTreeMap<u64, LoggedOrder>,
 }
 
 /// One group as agreed.

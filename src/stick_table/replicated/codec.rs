@@ -7,12 +7,12 @@ use bytes::{BufMut, Bytes};
 use tcpffee_raft::ids::{Index, LogTime, NodeId};
 
 use super::command::{
-    AssignedEntry, Batch, BatchResult, ClientKey, HealthStatus, MAX_REASON_BYTES, MemberConfig,
-    MemberGroup, Op, Outcome, StickTableFull,
+    AssignedEntry, Batch, BatchResult, Claim, ClientKey, GroupOrder, HealthStatus,
+    MAX_REASON_BYTES, MemberConfig, MemberGroup, Op, Outcome, StickTableFull,
 };
 use crate::config::{GroupId, MAX_SLICE_END};
 use crate::groups::Status;
-use crate::stick_table::{ClientIp, Key, KeyRef};
+use crate::stick_table::{ClientIp, Key, KeyRef, Visits};
 use crate::util::bytes::{Malformed, Reader, put_bytes, put_option, put_text, put_varint};
 
 type Result<T> = std::result::Result<T, Malformed>;
@@ -145,7 +145,63 @@ fn put_op(out: &mut Vec<u8>, op: &Op) {
             entry(out, 18, key, *version);
             put_varint(out, activity.0);
         }
+        Op::Claim(claim) => {
+            out.put_u8(19);
+            put_claim(out, claim);
+        }
+        Op::Expire {
+            key,
+            serial,
+            expires,
+        } => {
+            out.put_u8(20);
+            put_key(out, key.as_ref());
+            put_varint(out, *serial);
+            put_varint(out, expires.0);
+        }
+        Op::Order { order, number } => {
+            out.put_u8(21);
+            put_order(out, *order);
+            put_varint(out, number.0.into());
+        }
+        Op::Witness => out.put_u8(22),
     }
+}
+
+pub(super) fn put_order(out: &mut Vec<u8>, order: GroupOrder) {
+    out.put_u64_le(order.group);
+    for status in [order.status, order.lasting] {
+        put_option(out, status, |out, status| out.put_u8(status as u8));
+    }
+}
+
+pub(super) fn get_order(reader: &mut Reader<'_>) -> Result<GroupOrder> {
+    Ok(GroupOrder {
+        group: reader.u64()?,
+        status: reader.option(get_status)?,
+        lasting: reader.option(get_status)?,
+    })
+}
+
+fn put_claim(out: &mut Vec<u8>, claim: &Claim) {
+    put_key(out, claim.key.as_ref());
+    put_varint(out, claim.group.0.into());
+    out.put_u8(claim.visits as u8);
+    put_option(out, claim.idle_ms, put_varint);
+    put_varint(out, claim.first_unseen);
+    put_option(out, claim.majority_since.map(|time| time.0), put_varint);
+}
+
+fn get_claim(reader: &mut Reader<'_>) -> Result<Claim> {
+    let visits = |byte: u8| Visits::ALL.get(usize::from(byte)).copied();
+    Ok(Claim {
+        key: get_key(reader)?,
+        group: get_group_id(reader)?,
+        visits: visits(reader.u8()?).ok_or(Malformed::OutOfRange)?,
+        idle_ms: reader.option(Reader::varint)?,
+        first_unseen: reader.varint()?,
+        majority_since: reader.option(get_time)?,
+    })
 }
 
 /// `kind` is that of a client with a key. One that is known by its address has the next.
@@ -227,6 +283,17 @@ fn get_op(reader: &mut Reader<'_>) -> Result<Op> {
             version: get_index(reader)?,
             activity: get_time(reader)?,
         },
+        19 => Op::Claim(Box::new(get_claim(reader)?)),
+        20 => Op::Expire {
+            key: get_key(reader)?,
+            serial: reader.varint()?,
+            expires: get_time(reader)?,
+        },
+        21 => Op::Order {
+            order: get_order(reader)?,
+            number: get_group_id(reader)?,
+        },
+        22 => Op::Witness,
         other => return Err(Malformed::UnknownKind(other)),
     })
 }

@@ -7,7 +7,7 @@ use tcpffee_raft::ids::{Index, LogTime, NodeId};
 
 use crate::config::{GroupId, MAX_SLICE_END};
 use crate::groups::Status;
-use crate::stick_table::{ClientIp, Key};
+use crate::stick_table::{ClientIp, Key, Visits};
 use crate::util::bytes::truncated;
 
 pub use crate::config::StickTableFull;
@@ -27,6 +27,12 @@ pub(super) const STATUS_HISTORY: u16 = 3;
 /// Since this version the log tells unanswered clients from others. Older commands can't have
 /// [`Op::AssignUnanswered`] and [`Op::RenewUnanswered`].
 pub(super) const UNANSWERED_CLIENTS: u16 = 3;
+
+/// Since this version the log takes [`Op::Claim`] and [`Op::Expire`].
+pub(super) const CLAIMS: u16 = 3;
+
+/// Since this version the log takes [`Op::Order`] and [`Op::Witness`].
+pub(crate) const ORDERS: u16 = 3;
 
 /// Operations of one node, applied one after the other at one index of the log.
 #[derive(Clone, Debug, PartialEq)]
@@ -158,6 +164,71 @@ pub enum Op {
         /// An upper bound of the log's time at the last activity.
         activity: LogTime,
     },
+    /// The node has served a client without a leader. The outcome is the client's entry from now
+    /// on. It counts as `created` only if it has won against another node's claim.
+    Claim(Box<Claim>),
+    /// The entry has expired on a node without a leader, while the log's time stood still. Does
+    /// nothing if the entry has changed.
+    Expire {
+        /// The entry's key.
+        key: Key,
+        /// The entry's serial.
+        serial: u64,
+        /// The entry's expiry.
+        expires: LogTime,
+    },
+    /// An operator's order, for all nodes.
+    Order {
+        /// The order.
+        order: GroupOrder,
+        /// The group in the sender's file.
+        number: GroupId,
+    },
+    /// The node is a witness: it has no configuration, and does not count for settings.
+    Witness,
+}
+
+/// What operators have ordered for a group.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct GroupOrder {
+    /// The group's identity, which does not change with its number.
+    pub(crate) group: u64,
+    pub(crate) status: Option<Status>,
+    /// The order of `--keep`, which applies when a plain one ends.
+    pub(crate) lasting: Option<Status>,
+}
+
+impl GroupOrder {
+    pub(crate) fn keeps_out(self) -> bool {
+        self.status > Some(Status::Up)
+    }
+
+    /// Whether a reload ends it.
+    pub(crate) fn is_plain(self) -> bool {
+        self.keeps_out() && self.status != self.lasting
+    }
+}
+
+/// The last order for a group.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct LoggedOrder {
+    pub order: GroupOrder,
+    pub by: NodeId,
+    pub at: Index,
+}
+
+/// What a node knows about a client that it has served without a leader.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Claim {
+    pub(super) key: Key,
+    pub(super) group: GroupId,
+    pub(super) visits: Visits,
+    /// The time since its last use; `None` if the node has crashed since.
+    pub(super) idle_ms: Option<u64>,
+    /// Entries from this serial on were made or claimed after the node had left.
+    pub(super) first_unseen: u64,
+    /// If a majority has run without the node: any use of an entry after this time was theirs.
+    pub(super) majority_since: Option<LogTime>,
 }
 
 impl Op {
@@ -166,6 +237,8 @@ impl Op {
         match self {
             Op::Returned { .. } | Op::Unreached { .. } | Op::Checked(_) => IDLE_CHECKS,
             Op::AssignUnanswered { .. } | Op::RenewUnanswered { .. } => UNANSWERED_CLIENTS,
+            Op::Claim(_) | Op::Expire { .. } => CLAIMS,
+            Op::Order { .. } | Op::Witness => ORDERS,
             _ => 1,
         }
     }
@@ -175,6 +248,10 @@ impl Op {
         match self {
             op if op.version() <= known => Some(op),
             Op::AssignUnanswered { client, group } => Some(Op::Assign { client, group }),
+            Op::Claim(claim) => Some(Op::Assign {
+                client: ClientKey::Key(claim.key),
+                group: Some(claim.group),
+            }),
             Op::RenewUnanswered {
                 key,
                 version,
@@ -204,7 +281,9 @@ impl Op {
             | Op::Release { key, .. }
             | Op::Returned { key, .. }
             | Op::Unreached { key, .. }
+            | Op::Expire { key, .. }
             | Op::Remove { key } => slice(key),
+            Op::Claim(claim) => slice(&claim.key),
             _ => 0,
         };
         size_of::<ClientIp>() + own

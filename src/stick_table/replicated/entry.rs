@@ -12,6 +12,10 @@ use crate::stick_table::{ClientIp, KeyRef, Visits};
 /// The latest time at which an entry can expire. Only [`HELD`](super::replica::HELD) is later.
 const LATEST_EXPIRY: u64 = u64::MAX - 1;
 
+/// [`Entry::maker`] of an entry that was claimed by a node which has crashed since the client's last
+/// connection.
+pub(super) const USE_UNKNOWN: u8 = u8::MAX;
+
 /// Where an entry is in its life.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::stick_table) enum EntryState {
@@ -39,7 +43,7 @@ pub(in crate::stick_table) struct Entry {
     pub slice: Option<Box<[u8]>>,
     /// The index of its creation, reassignment or last move.
     pub version: Index,
-    /// Counts creations and reassignments: a later entry has a greater serial. In a free slot, the
+    /// Counts creations, reassignments and claims: a later entry has a greater serial. In a free slot, the
     /// next free one.
     pub serial: u64,
     /// When it expires, if no node holds it.
@@ -54,6 +58,7 @@ pub(in crate::stick_table) struct Entry {
     /// [`Visits::Several`] if the client came before the log recorded visits.
     pub visits: Visits,
     /// Provisional: the slot of the member that may move it. Its bit in `nodes` is set.
+    /// Otherwise it means nothing, unless it is [`USE_UNKNOWN`].
     pub maker: u8,
     /// Which snapshot it was restored from, see `TableState::restored`.
     pub restored: u8,

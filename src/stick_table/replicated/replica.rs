@@ -12,7 +12,7 @@ use crossbeam_utils::CachePadded;
 use tcpffee_raft::ids::{Index, LogTime, NodeId};
 use tcpffee_raft::membership::MAX_MEMBERS;
 
-use super::agreed::Agreed;
+use super::agreed::{Agreed, Roles};
 use super::entry::{Entry, EntryState};
 use super::history::StatusHistory;
 use super::idle_checks::IdleChecks;
@@ -35,8 +35,11 @@ pub struct Replica {
     agreed: ArcSwap<Agreed>,
     /// Replaced before `agreed`, so it is never the older one.
     pub(super) histories: ArcSwap<BTreeMap<GroupId, StatusHistory>>,
+    /// The same.
+    pub(super) roles: ArcSwap<Roles>,
     applied: AtomicU64,
     time_ms: AtomicU64,
+    pub(super) next_serial: AtomicU64,
     counts: Mutex<Counts>,
     pub(super) idle_checks: IdleChecks,
     version: AtomicU16,
@@ -107,8 +110,10 @@ impl Replica {
             members: std::array::from_fn(|_| AtomicU64::new(0)),
             agreed: ArcSwap::default(),
             histories: ArcSwap::default(),
+            roles: ArcSwap::default(),
             applied: AtomicU64::new(0),
             time_ms: AtomicU64::new(0),
+            next_serial: AtomicU64::new(0),
             counts: Mutex::default(),
             idle_checks: IdleChecks::default(),
             version: AtomicU16::new(1),
@@ -125,7 +130,16 @@ impl Replica {
 
     /// Whether the key has an entry, and no server has answered its client.
     pub(super) fn is_unanswered(&self, key: KeyRef<'_>) -> bool {
-        self.look_at(key, |entry| entry.visits) == Some(Visits::Unanswered)
+        self.visits(key) == Some(Visits::Unanswered)
+    }
+
+    pub(super) fn visits(&self, key: KeyRef<'_>) -> Option<Visits> {
+        self.look_at(key, |entry| entry.visits)
+    }
+
+    /// Above the serial of every entry so far.
+    pub(super) fn next_serial(&self) -> u64 {
+        self.next_serial.load(Ordering::Acquire)
     }
 
     /// Whether the nodes are asked about the key's entry because it is next to be evicted.
@@ -176,6 +190,10 @@ impl Replica {
     /// What the nodes have agreed on.
     pub fn agreed(&self) -> Arc<Agreed> {
         self.agreed.load_full()
+    }
+
+    pub(crate) fn roles(&self) -> Arc<Roles> {
+        self.roles.load_full()
     }
 
     /// [`Replica::agreed`] for a short use, without counting a reference.

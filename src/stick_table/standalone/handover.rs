@@ -219,7 +219,7 @@ impl Table {
     }
 
     /// Counts an entry whatever the limit: as at a reload, a lower limit removes nothing.
-    fn count_entry(&self, group: GroupId, visits: Visits) {
+    pub(super) fn count_entry(&self, group: GroupId, visits: Visits) {
         self.count_of(visits).fetch_add(1, Ordering::Relaxed);
         self.group_counts.add(group, 1);
     }

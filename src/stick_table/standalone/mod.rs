@@ -14,6 +14,7 @@
 
 pub(super) mod entry;
 mod expiry;
+mod fallback;
 mod handover;
 mod journal_queue;
 pub(super) mod lists;
@@ -28,7 +29,7 @@ use std::time::Duration;
 
 use crossbeam_utils::CachePadded;
 
-use crate::config::{Balance, GroupId, StickTableFull};
+use crate::config::{Balance, Config, GroupId, StickTableFull};
 use crate::groups::{Group, GroupRegistry, Groups, Status};
 use crate::net::address::Port;
 use crate::util::clock::Millis;
@@ -42,6 +43,7 @@ use super::{
     StickTable, UsedEntry, Visits,
 };
 use entry::EntryState;
+pub(super) use fallback::Use;
 pub use handover::TableCopy;
 use journal_queue::JournalSignal;
 use lists::NEVER;
@@ -59,6 +61,17 @@ pub struct Settings {
     pub full: StickTableFull,
     /// How a new key gets its group.
     pub balance: Balance,
+}
+
+impl From<&Config> for Settings {
+    fn from(config: &Config) -> Settings {
+        Settings {
+            expiration: config.expiration,
+            max_entries: config.stick_table_max_entries,
+            full: config.stick_table_full,
+            balance: config.balance,
+        }
+    }
 }
 
 /// The stick table of a standalone node.

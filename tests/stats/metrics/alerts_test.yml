@@ -213,6 +213,22 @@ tests:
               description: "It cannot answer from its own table; /api/v1/raft shows the state of its cluster."
   - interval: 1m
     input_series:
+      - series: 'tcpffee_raft_member_connected{instance="a",raft="stick_table",member="b"}'
+        values: '0+0x20'
+      - series: 'tcpffee_raft_member_connected{instance="a",raft="healthchecks",member="b"}'
+        values: '0+0x20'
+      - series: 'tcpffee_raft_member_connected{instance="a",raft="stick_table",member="c"}'
+        values: '1+0x20'
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: TcpffeeClusterNodeDown
+        exp_alerts:
+          - exp_labels: { severity: warning, instance: a, raft: stick_table, member: b }
+            exp_annotations:
+              summary: "a does not reach node b"
+              description: "The next failure may stop the cluster. /api/v1/peers on the instance shows the last error."
+  - interval: 1m
+    input_series:
       - series: 'tcpffee_raft_conflicts{instance="a",raft="stick_table"}'
         values: '2+0x20'
       - series: 'tcpffee_raft_conflicts{instance="b",raft="stick_table"}'
@@ -280,7 +296,7 @@ tests:
           - exp_labels: { severity: warning, instance: a }
             exp_annotations:
               summary: "a assigns clients without a leader"
-              description: "Another node may assign the same client to another group. The cluster's choice applies once a leader answers again (no_quorum = \"assign\")."
+              description: "Another node may assign the same client to another group. One of the two applies once a leader answers again (no_quorum = \"assign\")."
   - interval: 1m
     input_series:
       - series: 'tcpffee_log_lines_lost_total{instance="a"}'

@@ -20,6 +20,7 @@ pub struct ClusterConfig {
     settings: Settings,
     peers: Vec<usize>,
     macs: BTreeMap<usize, String>,
+    witness: Option<usize>,
     is_same_everywhere: bool,
 }
 
@@ -35,6 +36,7 @@ impl ClusterConfig {
             settings,
             peers: Vec::new(),
             macs: BTreeMap::new(),
+            witness: None,
             is_same_everywhere: false,
         };
         (0..groups).fold(config, |config, group| {
@@ -48,6 +50,7 @@ impl ClusterConfig {
             settings: Settings::of_file(text),
             peers: Vec::new(),
             macs: BTreeMap::new(),
+            witness: None,
             is_same_everywhere: true,
         }
     }
@@ -66,6 +69,12 @@ impl ClusterConfig {
     /// With a MAC address for a node that its interface does not have.
     pub fn mac(mut self, node: usize, mac: &str) -> ClusterConfig {
         self.macs.insert(node, mac.to_owned());
+        self
+    }
+
+    /// With a member that only votes.
+    pub fn witness(mut self, node: usize) -> ClusterConfig {
+        self.witness = Some(node);
         self
     }
 
@@ -97,6 +106,7 @@ impl ClusterConfig {
         let own = network::address(node);
         let mut settings = self.settings.clone().bind(&[own.into()]);
         settings = settings.stats((own, STATISTICS).into());
+        // Released versions do not know `raft_bind_addr`.
         for (key, port) in [
             ("raft_healthchecks_logs_bind_socket", 2341),
             ("raft_stick_table_logs_bind_socket", 2342),
@@ -126,6 +136,9 @@ impl ClusterConfig {
         let mut entry = Table::new();
         entry.insert("host".to_owned(), network::address(peer).to_string().into());
         entry.insert("mac_address".to_owned(), mac.into());
+        if self.witness == Some(peer) {
+            entry.insert("witness".to_owned(), true.into());
+        }
         Value::Table(entry)
     }
 }

@@ -12,6 +12,7 @@ use super::queue::QueueSender;
 use super::status::Status;
 use crate::bootstrap::{FormCluster, FormRequest, FormResult};
 use crate::core::{Change, ChangeError, TransferError};
+use crate::entry::Payload;
 use crate::ids::{Index, NodeId, NodeTime, Position};
 use crate::lease::LeaseReader;
 use crate::membership::Statement;
@@ -78,6 +79,7 @@ pub(super) enum Request {
     Fence(Index, Sender<bool>),
     FormCluster(FormRequest, Sender<FormResult>),
     StepDown(Sender<bool>),
+    UnappliedCommands(Sender<Vec<Bytes>>),
     TakeSnapshot,
     Call(Box<dyn FnOnce() + Send>),
     Stop,
@@ -206,6 +208,12 @@ impl Handle {
             .unwrap_or(false)
     }
 
+    /// The commands in this node's log that it has not applied. They may or may not be committed.
+    pub fn unapplied_commands(&self) -> Vec<Bytes> {
+        self.answer_to(Request::UnappliedCommands)
+            .unwrap_or_default()
+    }
+
     /// Stops the node and waits until its threads have ended. A leader first transfers leadership,
     /// for at most the longest election timeout. Everything accepted is on disk then, and pending
     /// proposals were told that the node stops. Further calls do nothing.
@@ -313,6 +321,14 @@ impl<F: Files> Node<F> {
             }
             Request::StepDown(reply) => {
                 let _ = reply.send(self.step_down());
+            }
+            Request::UnappliedCommands(reply) => {
+                let indexes = core.applied_index().0 + 1..=core.last().index.0;
+                let body = |index| match &core.entry(Index(index))?.payload {
+                    Payload::Command(command) => Some(command.body.clone()),
+                    _ => None,
+                };
+                let _ = reply.send(indexes.filter_map(body).collect());
             }
             Request::TakeSnapshot => self.snapshots.is_requested = true,
             Request::Call(callback) => callback(),

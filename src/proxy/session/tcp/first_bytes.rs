@@ -5,7 +5,6 @@
 
 use std::net::SocketAddr;
 use std::ops::Range;
-use std::os::fd::OwnedFd;
 use std::time::Duration;
 
 use rustix::io::Errno;
@@ -244,7 +243,7 @@ impl Session<Tcp> {
         let (destination, tlvs) = match proxied {
             Some(proxied) => (proxied.destination, proxied.tlvs),
             None => {
-                let own = own_address(&self.transport.client.socket).ok_or(End::LocalError)?;
+                let own = self.own_address().ok_or(End::LocalError)?;
                 (own, Tlvs::default())
             }
         };
@@ -257,10 +256,10 @@ impl Session<Tcp> {
         to_target.put_in_front(header, &cx.shared.buffered);
         Ok(())
     }
-}
 
-/// The address that a client has connected to.
-fn own_address(socket: &OwnedFd) -> Option<SocketAddr> {
-    let name = getsockname(socket).ok()?;
-    SocketAddr::try_from(name).ok()
+    /// The address that the client has connected to.
+    pub(in crate::proxy::session) fn own_address(&self) -> Option<SocketAddr> {
+        let name = getsockname(&self.transport.client.socket).ok()?;
+        SocketAddr::try_from(name).ok()
+    }
 }

@@ -57,6 +57,8 @@ pub(super) enum Table {
     Leased,
     /// They wait for a leader.
     Waiting,
+    /// They wait for a leader, but at most for `no_quorum_after`. Then the node serves alone.
+    Starting,
     /// By `no_quorum = "assign"`.
     Assigning,
     /// They are reset: by `no_quorum = "refuse"`, or because the cluster rejects this node.
@@ -135,6 +137,7 @@ impl History {
         let longest_wait = 2 * cluster.no_quorum_after + SETTLED;
         match table {
             Table::Leased => (self.has_table, self.trouble_since) = (true, None),
+            Table::Starting => self.has_table = true,
             Table::Assigning if is_settled => (self.has_table, self.trouble_since) = (true, None),
             Table::NoLeaderAnywhere if is_settled => self.trouble_since = None,
             Table::Waiting if trouble > longest_wait => self.has_table = false,

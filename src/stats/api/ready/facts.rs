@@ -59,7 +59,10 @@ fn of_cluster(cluster: &ClusterView, generation: &Generation, health: &HealthVie
     });
     ClusterFacts {
         node: raft.node,
-        table: table(&node, &raft),
+        table: match table(&node, &raft) {
+            Table::Waiting if starts_alone(cluster, &node, &raft) => Table::Starting,
+            table => table,
+        },
         no_quorum_after: Duration::from_millis(node.policy.no_quorum_after_ms),
         groups: groups.collect(),
         are_offers_current: cluster.checks_lease().until(boot_time()).is_some(),
@@ -77,6 +80,11 @@ pub(super) fn table(node: &NodeStats, raft: &RaftStatus) -> Table {
         Some(NoQuorum::Refuse) => Table::Refusing,
         None => Table::Waiting,
     }
+}
+
+/// Whether this node has read its stored table, and will serve from it unless a leader answers.
+fn starts_alone(cluster: &ClusterView, node: &NodeStats, raft: &RaftStatus) -> bool {
+    node.policy.no_quorum == NoQuorum::Assign && raft.leader.is_none() && cluster.node.has_table()
 }
 
 /// Whether this node has no leader although it would hear any, as when the storage of all nodes hangs.

@@ -23,6 +23,7 @@ use super::{Statistics, cluster_health};
 use crate::cluster::hosts_by_id;
 use crate::config::GroupId;
 use crate::groups::Group;
+use crate::health::votes::Offer;
 use crate::stats::request::{Access, Request};
 #[cfg(test)]
 use crate::stats::response::Problem;
@@ -118,6 +119,11 @@ impl Statistics {
     pub(in crate::stats) fn decide_ready(&self) -> Ready {
         // Locked first, so that facts are judged in the order of their times.
         let mut readiness = self.readiness();
+        if self.sources.proxy.generation().config.is_witness {
+            self.sources.health.set_offer(Offer::Withdrawn);
+            let (ready, reasons) = (false, vec!["this node is a witness".to_owned()]);
+            return Ready { ready, reasons };
+        }
         if self.is_rejoining() {
             let reasons = readiness.reasons.clone().unwrap_or_default();
             let ready = reasons.is_empty();

@@ -117,7 +117,38 @@ fn ops() -> impl Strategy<Value = Op> {
             version,
             activity
         }),
+        claims().prop_map(|claim| Op::Claim(Box::new(claim))),
+        (keys(), numbers(), numbers()).prop_map(|(key, serial, expires)| Op::Expire {
+            key,
+            serial,
+            expires: LogTime(expires)
+        }),
+        (orders(), group_ids()).prop_map(|(order, number)| Op::Order { order, number }),
+        Just(Op::Witness),
     ]
+}
+
+fn claims() -> impl Strategy<Value = Claim> {
+    let visits = prop::sample::select(Visits::ALL.to_vec());
+    let maybe = || prop::option::of(numbers());
+    let parts = (keys(), group_ids(), visits, maybe(), numbers(), maybe());
+    parts.prop_map(|(key, group, visits, idle_ms, first_unseen, since)| Claim {
+        key,
+        group,
+        visits,
+        idle_ms,
+        first_unseen,
+        majority_since: since.map(LogTime),
+    })
+}
+
+fn orders() -> impl Strategy<Value = GroupOrder> {
+    let maybe = || prop::option::of(statuses());
+    (numbers(), maybe(), maybe()).prop_map(|(group, status, lasting)| GroupOrder {
+        group,
+        status,
+        lasting,
+    })
 }
 
 fn batches() -> impl Strategy<Value = Batch> {

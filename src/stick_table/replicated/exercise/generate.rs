@@ -11,10 +11,10 @@ use tcpffee_raft::wire::source::Source;
 use crate::config::GroupId;
 use crate::groups::Status;
 use crate::stick_table::replicated::command::{
-    AssignedEntry, Batch, BatchResult, ClientKey, HealthStatus, MAX_REASON_BYTES, MemberConfig,
-    MemberGroup, Op, Outcome, StickTableFull,
+    AssignedEntry, Batch, BatchResult, Claim, ClientKey, GroupOrder, HealthStatus,
+    MAX_REASON_BYTES, MemberConfig, MemberGroup, Op, Outcome, StickTableFull,
 };
-use crate::stick_table::{ClientIp, Key};
+use crate::stick_table::{ClientIp, Key, Visits};
 
 /// Generates the entries of a log, one after the other.
 pub(super) struct Generator<'a> {
@@ -127,7 +127,7 @@ impl<'a> Generator<'a> {
     }
 
     fn op(&mut self) -> Op {
-        match self.source.byte() % 34 {
+        match self.source.byte() % 40 {
             0..=4 => Op::Assign {
                 client: ClientKey::Key(self.key()),
                 group: self.maybe_group(),
@@ -201,8 +201,38 @@ impl<'a> Generator<'a> {
                     activity,
                 }
             }
+            34..=36 => Op::Claim(Box::new(self.claim())),
+            37 => Op::Expire {
+                key: self.known_entry().0,
+                serial: self.source.byte().into(),
+                expires: self.activity(),
+            },
+            38 => Op::Order {
+                order: GroupOrder {
+                    group: self.group().0.into(),
+                    status: self.maybe(Self::status),
+                    lasting: self.maybe(Self::status),
+                },
+                number: self.group(),
+            },
+            39 => Op::Witness,
             _ => Op::Passed(self.version()),
         }
+    }
+
+    fn claim(&mut self) -> Claim {
+        Claim {
+            key: self.key(),
+            group: self.group(),
+            visits: Visits::ALL[usize::from(self.source.byte()) % Visits::ALL.len()],
+            idle_ms: self.maybe(Self::number),
+            first_unseen: self.source.byte().into(),
+            majority_since: self.maybe(Self::activity),
+        }
+    }
+
+    fn maybe<T>(&mut self, value: impl FnOnce(&mut Self) -> T) -> Option<T> {
+        self.source.byte().is_multiple_of(2).then(|| value(self))
     }
 
     /// An entry, mostly one that was created or moved lately.

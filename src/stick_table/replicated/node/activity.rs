@@ -172,7 +172,8 @@ impl Node {
         let Some(record) = shard.record_mut(slot) else {
             return;
         };
-        let Some(entry) = record.entry.as_mut().filter(|entry| entry.serial == serial) else {
+        let is_reported = |entry: &&mut LocalEntry| entry.serial == serial && !entry.is_fallback();
+        let Some(entry) = record.entry.as_mut().filter(is_reported) else {
             return;
         };
         if !change(entry) {

@@ -5,27 +5,16 @@
 
 use tcpffee_raft::ids::{Index, LogTime};
 
-use super::{Node, lock};
-use crate::stick_table::{EntryRef, StickTable, UsedEntry, Visits};
+use super::Node;
+use crate::stick_table::{EntryRef, StickTable, UsedEntry};
 use crate::util::clock::Millis;
 
 impl Node {
     pub(super) fn describe_entry(&self, entry: EntryRef) -> Option<UsedEntry> {
         let shard = self.shard_of(entry)?;
         let (key, local) = shard.referenced(entry)?;
-        Some(UsedEntry {
-            key: key.clone(),
-            group: local.group,
-            version: local.version.0,
-            is_provisional: local.is_provisional,
-            is_movable: local.is_movable,
-            // The log has the visits. Only this much of them is in the record.
-            visits: if local.is_unanswered() {
-                Visits::Unanswered
-            } else {
-                Visits::Once
-            },
-        })
+        let own = self.own_table().describe(local.own);
+        Some(own.unwrap_or_else(|| local.describe(key)))
     }
 
     pub(super) fn adopt_entry(
@@ -41,9 +30,6 @@ impl Node {
             entry.is_provisional = used.is_provisional;
             entry.may_be_unanswered = used.is_provisional || !used.visits.is_answered();
             entry.is_movable = used.is_movable;
-            if entry.is_fallback() {
-                lock(&self.fallback_keys).push(used.key.clone());
-            }
         }
         let entry = shard.entry_mut(slot)?;
         match is_open {
@@ -57,8 +43,8 @@ impl Node {
         Some(shard.reference(slot, serial))
     }
 
-    /// Whether this node answers clients, and the log has every group that it has assigned.
+    /// Whether this node answers clients: alone, or by a log that has all of them.
     pub fn is_settled(&self) -> bool {
-        self.is_ready() && !self.has_offers()
+        self.uses_fallback() || (self.is_ready() && !self.has_claims())
     }
 }

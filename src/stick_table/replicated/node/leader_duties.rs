@@ -12,7 +12,7 @@ use crate::stick_table::replicated::command::{HealthStatus, Op};
 use super::{Node, Submission};
 
 /// A node that has been silent for this long is unregistered, and holds no entries.
-const REGISTRATION_TIMEOUT: Duration = Duration::from_secs(3);
+pub(super) const REGISTRATION_TIMEOUT: Duration = Duration::from_secs(3);
 /// The configuration of a node that has been silent for this long does not count any more.
 const ABSENCE_TIMEOUT: Duration = Duration::from_secs(60);
 

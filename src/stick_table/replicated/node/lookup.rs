@@ -60,27 +60,27 @@ impl StickTable for Node {
             count(&self.counters.refusals);
             return Route::Refuse(Refusal::Rejected);
         }
-        if let Some(assignment) = self.hit(request.client, now) {
+        let route = if self.uses_fallback() {
+            self.route_alone(request)
+        } else if let Some(assignment) = self.hit(request.client, now) {
             count(&self.counters.hits);
-            return Route::Group(assignment);
-        }
-        let assigned = match self.without_quorum() {
-            None => return self.ask_log(request),
-            Some(NoQuorum::Refuse) => Err(Refusal::NoQuorum),
-            Some(NoQuorum::Assign) => {
-                self.assign_fallback(request.client, request.port, request.groups)
-            }
+            Route::Group(assignment)
+        } else if self.has_lost_quorum() && self.policy.load().no_quorum == NoQuorum::Refuse {
+            Route::Refuse(Refusal::NoQuorum)
+        } else {
+            return self.ask_log(request);
         };
-        match assigned {
-            Ok(assignment) => Route::Group(assignment),
-            Err(refusal) => {
-                self.count_refusal(refusal, request.port);
-                Route::Refuse(refusal)
-            }
+        if let Route::Refuse(refusal) = route {
+            self.count_refusal(refusal, request.port);
         }
+        route
     }
 
-    fn still_holds(&self, entry: EntryRef, _: &Groups, _: Millis) -> bool {
+    fn still_holds(&self, entry: EntryRef, groups: &Groups, at: Millis) -> bool {
+        let own = self.with_own(entry, at, |table, it| table.still_holds(it.own, groups, at));
+        if let Some(holds) = own {
+            return holds;
+        }
         self.shard_of(entry).is_some_and(|shard| {
             let local = shard.referenced(entry);
             local.is_some_and(|(key, local)| {
@@ -89,7 +89,19 @@ impl StickTable for Node {
         })
     }
 
+    fn prolong(&self, entry: EntryRef, groups: &Groups, at: Millis) -> bool {
+        let own = self.with_own(entry, at, |table, it| table.prolong(it.own, groups, at));
+        own.unwrap_or_else(|| self.still_holds(entry, groups, at))
+    }
+
     fn note_unanswered(&self, entry: EntryRef, groups: &Groups, at: Millis) -> bool {
+        let own = self.with_own(entry, at, |table, it| {
+            it.has_sender = true;
+            table.note_unanswered(it.own, groups, at)
+        });
+        if let Some(holds) = own {
+            return holds;
+        }
         if self.replica.version() < UNANSWERED_CLIENTS {
             return self.prolong(entry, groups, at);
         }
@@ -109,13 +121,18 @@ impl StickTable for Node {
     }
 
     fn is_served(&self, group: GroupId, groups: &Groups) -> bool {
-        match self.uses_fallback() {
-            true => self.is_usable(group, groups),
-            false => self.replica.agreed_ref().is_usable(group),
+        if self.is_alone() {
+            self.own_table().is_served(group, groups)
+        } else {
+            self.replica.agreed_ref().is_usable(group)
         }
     }
 
-    fn established(&self, entry: EntryRef, _: &Groups, at: Millis) -> Result<(), Stale> {
+    fn established(&self, entry: EntryRef, groups: &Groups, at: Millis) -> Result<(), Stale> {
+        let own = self.with_own(entry, at, |table, it| it.establish_in(table, groups, at));
+        if let Some(result) = own {
+            return result;
+        }
         let now = self.runtime.boot_time();
         let mut shard = self.shard_of(entry).ok_or(Stale)?;
         let (key, local) = shard.referenced(entry).ok_or(Stale)?;
@@ -126,7 +143,7 @@ impl StickTable for Node {
         // Until the log knows that it is in use, no other node may answer by a provisional entry.
         // And until it knows of the first answer, the entry is among the first to be evicted.
         let is_first_use = local.is_provisional || local.is_unanswered();
-        let first_use_of = (is_first_use && !local.is_fallback()).then(|| key.clone());
+        let first_use_of = is_first_use.then(|| key.clone());
         let activity = self.lease.latest_time(now);
         let local = shard.referenced_mut(entry).ok_or(Stale)?;
         local.end_connecting();
@@ -136,9 +153,7 @@ impl StickTable for Node {
         local.note_activity(activity);
         local.is_provisional = false;
         let (serial, version, activity) = (local.serial, local.version, local.activity);
-        if !local.is_fallback() {
-            shard.mark_due(entry.slot);
-        }
+        shard.mark_due(entry.slot);
         drop(shard);
         if let Some(key) = first_use_of {
             self.queue_report(key, serial, version, Report::Activity(activity));
@@ -178,15 +193,20 @@ impl StickTable for Node {
     }
 
     fn is_ready(&self) -> bool {
-        self.has_lease() && self.registration.is_stated()
+        (self.has_lease() && self.registration.is_stated()) || self.uses_fallback()
     }
 
     fn standing(&self, entry: EntryRef, key: KeyRef<'_>, group: GroupId) -> Standing {
         self.standing_of(entry, key, group)
     }
 
-    fn note_silence(&self, entry: EntryRef, silence: Silence, _: Millis) {
-        self.count_silence(entry, silence);
+    fn note_silence(&self, entry: EntryRef, silence: Silence, at: Millis) {
+        let own = self.with_own(entry, at, |table, it| {
+            it.note_silence_in(table, silence, at)
+        });
+        if own.is_none() {
+            self.count_silence(entry, silence);
+        }
     }
 
     fn position(&self) -> Position {
@@ -201,13 +221,20 @@ impl StickTable for Node {
         Some(Millis(self.cut_off_at_ms.load(Ordering::Acquire)))
     }
 
-    fn abandoned(&self, entry: EntryRef, _: Millis) {
-        if let Some(mut shard) = self.shard_of(entry) {
+    fn abandoned(&self, entry: EntryRef, at: Millis) {
+        let own = self.with_own(entry, at, |table, it| it.abandon_in(table, at));
+        if own.is_none()
+            && let Some(mut shard) = self.shard_of(entry)
+        {
             self.leave(&mut shard, entry);
         }
     }
 
-    fn closed(&self, entry: EntryRef, _: Millis) {
+    fn closed(&self, entry: EntryRef, at: Millis) {
+        let own = self.with_own(entry, at, |table, it| it.close_in(table, at));
+        if own.is_some() {
+            return;
+        }
         let activity = self.lease.latest_time(self.runtime.boot_time());
         let Some(mut shard) = self.shard_of(entry) else {
             return;
@@ -241,9 +268,6 @@ impl Node {
         local.has_sender = true;
         local.is_movable = false;
         let was_provisional = std::mem::take(&mut local.is_provisional);
-        if local.is_fallback() {
-            return Some(());
-        }
         if was_provisional {
             self.report(&mut shard, entry.slot);
         } else {
@@ -262,22 +286,11 @@ impl Node {
         self.lease.until(self.runtime.boot_time()).is_some()
     }
 
-    /// Whether this node assigns groups without a leader now.
-    pub(super) fn uses_fallback(&self) -> bool {
-        self.without_quorum() == Some(NoQuorum::Assign)
-    }
-
-    /// What happens to clients now, if no leader answers; `None` if one does.
-    fn without_quorum(&self) -> Option<NoQuorum> {
-        if mutated!(SkipsTheLog) {
-            return Some(NoQuorum::Assign);
-        }
-        let is_lost = self.has_lost_quorum();
-        is_lost.then(|| self.policy.load().no_quorum)
-    }
-
     /// Answers by an entry of the replica, if this node may.
     pub(super) fn hit(&self, client: Client<'_>, now: NodeTime) -> Option<Assignment> {
+        if self.unclaimed(client).is_some() {
+            return None;
+        }
         // Read before the entry: what is applied in between may be missing from the entry.
         let applied = self.replica.applied();
         match client {
@@ -305,7 +318,7 @@ impl Node {
         }
         let (ip_hash, mut shard) = self.lock_shard(key);
         let is_provisional = seen.made_by.is_some();
-        if is_provisional && !shard.has_own_changes(applied) && !self.uses_fallback() {
+        if (is_provisional && !shard.has_own_changes(applied)) || applied < shard.claimed_at {
             return None;
         }
         let slot = shard.find_or_insert(ip_hash, key);
@@ -321,8 +334,7 @@ impl Node {
         entry.known_at = entry.known_at.max(applied);
         let is_unanswered = !seen.returned && self.replica.is_unanswered(key);
         entry.may_be_unanswered |= is_unanswered;
-        // Not without a leader, or the queue would grow with every connection.
-        if !seen.returned && !is_unanswered && !entry.is_return_reported && !self.uses_fallback() {
+        if !seen.returned && !is_unanswered && !entry.is_return_reported {
             entry.is_return_reported = true;
             self.queue.push(QueuedOp {
                 op: Op::Returned {
@@ -348,6 +360,7 @@ impl Node {
             }
             if entry.is_fallback() && entry.group == new.group {
                 entry.version = new.version;
+                entry.own = EntryRef::STALE;
                 entry.expires = new.expires;
                 entry.acknowledged = LogTime(0);
                 entry.is_movable = false;
@@ -355,9 +368,6 @@ impl Node {
                 entry.may_be_unanswered |= new.is_provisional;
                 shard.mark_due(slot);
                 return;
-            }
-            if entry.is_fallback() {
-                self.note_yielded(record.key.as_ref(), entry.group, new.group);
             }
         }
         if let Some(entry) = shard.assign(slot, new.group, new.version, new.expires) {
@@ -369,10 +379,10 @@ impl Node {
     /// Whether this node may answer by an entry of its replica now.
     fn may_hit(&self, seen: &ReplicaEntry, now: NodeTime) -> bool {
         // Until something was connected on an entry, the node that created it may move it or give
-        // it up: other nodes ask the log. Without a leader entries are used as they are.
+        // it up: other nodes ask the log.
         let is_settled =
             seen.made_by.is_none_or(|node| node == self.identity.node) || mutated!(HitsProvisional);
-        (is_settled || self.uses_fallback()) && self.is_valid(seen, now)
+        is_settled && self.is_valid(seen, now)
     }
 
     /// Whether an entry of the replica may be used now.
@@ -380,9 +390,6 @@ impl Node {
         let agreed = self.replica.agreed_ref();
         if seen.removed || !agreed.is_usable(seen.group) {
             return false;
-        }
-        if self.uses_fallback() {
-            return true;
         }
         // Unless it is registered in the log, this node could not report its connections.
         let is_registered = self.registration.is_stated() && self.is_registered(&agreed);
@@ -412,7 +419,7 @@ impl Node {
 
     /// The last check, with the target connected: whether data may flow by this entry.
     fn may_relay(&self, key: KeyRef<'_>, entry: &LocalEntry, now: NodeTime) -> bool {
-        if self.uses_fallback() || mutated!(BeginsUnchecked) {
+        if mutated!(BeginsUnchecked) {
             return true;
         }
         if entry.is_fallback() {

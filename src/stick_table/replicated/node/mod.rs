@@ -7,7 +7,7 @@
 //!                              group ◀──── answer ◀──┘
 //! the group cannot be used ─▶ another group, if the key may have one               reassign
 //! connected, closed ─▶ holds, renewals and releases, in batches                    activity
-//! no leader answers ─▶ refused, or assigned by hash, as `no_quorum` says           fallback
+//! no leader answers ─▶ refused, or served alone, as `no_quorum` says               fallback
 //! ```
 //!
 //! The [`Replica`] is what the log says about all entries. The `records` are what this node knows
@@ -36,7 +36,7 @@ macro_rules! mutated {
 const NEVER_MUTATED: bool = false;
 
 mod activity; // reports the use of entries to the log
-mod fallback; // assigns groups without a leader
+mod fallback; // serves alone while no leader answers
 mod handover; // connections that move to the new process of an upgrade
 mod leader_duties; // what the leader writes into the log
 mod lookup; // answers connections
@@ -54,7 +54,7 @@ mod tick; // what is due regularly
 #[cfg(test)]
 mod tests;
 
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicU64, AtomicUsize};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use arc_swap::{ArcSwap, ArcSwapOption};
@@ -69,16 +69,19 @@ use crate::groups::{GroupRegistry, Groups};
 use crate::net::address::Port;
 use crate::stick_table::balance::{Balancer, awaits_first_checks};
 use crate::stick_table::store::{KeyHasher, SHARDS, shard_of};
-use crate::stick_table::{EntryRef, Key, KeyRef, Refusal, Route, Ticket};
+use crate::stick_table::{EntryRef, KeyRef, Refusal, Route, Ticket};
 use crate::util::clock::Millis;
 
 use super::replica::Replica;
+pub(crate) use fallback::Absence;
 pub use leader_duties::{LeaderDuties, leader_duties};
+pub(crate) use quorum::StoredTable;
 pub use registration::RegistrationSync;
 pub use stats::{Counters, NodeCounts, NodeStats};
 pub use submit::Submission;
 pub use tick::{TICK_MS, TickState};
 
+use fallback::Fallback;
 use proposals::ProposalQueue;
 use quorum::{Moment, Quorum};
 use records::{Shard, Waiter};
@@ -99,6 +102,10 @@ pub trait Runtime: Send + Sync {
     fn with_groups(&self, look: &mut dyn FnMut(&Groups));
     /// Logs something that people should know.
     fn note(&self, is_warning: bool, text: String);
+    /// The commands at the end of this node's log that it has not applied.
+    fn unapplied_commands(&self) -> Vec<Bytes> {
+        Vec::new()
+    }
 }
 
 /// The configuration of a node's decisions. Times are in milliseconds.
@@ -144,8 +151,9 @@ pub struct Node {
     registration: Registration,
     /// Why the cluster rejects this node.
     rejection: ArcSwapOption<String>,
-    /// Keys assigned without a leader, to be offered to the next one.
-    fallback_keys: Mutex<Vec<Key>>,
+    fallback: Fallback,
+    /// Claims that wait for the log's answer.
+    claims_out: AtomicUsize,
     /// In [`Millis`]: when this process last had no lease, no quorum or no registration.
     cut_off_at_ms: AtomicU64,
     counters: Counters,
@@ -169,6 +177,7 @@ impl Node {
             this: Weak::clone(this),
             identity,
             replica,
+            fallback: Fallback::new(Arc::clone(&registry), policy.max_entries),
             registry,
             lease,
             runtime,
@@ -180,7 +189,7 @@ impl Node {
             quorum: Quorum::new(now),
             registration: Registration::new(),
             rejection: ArcSwapOption::empty(),
-            fallback_keys: Mutex::default(),
+            claims_out: AtomicUsize::new(0),
             cut_off_at_ms: AtomicU64::new(now.running.0),
             counters: Counters::default(),
             latency: Latency::default(),

@@ -14,6 +14,9 @@ use crate::util::clock::in_ms;
 
 impl Node {
     pub(super) fn standing_of(&self, entry: EntryRef, key: KeyRef<'_>, group: GroupId) -> Standing {
+        if self.is_alone() {
+            return self.standing_alone(key, group);
+        }
         let has_lease = self.has_lease();
         if !has_lease && mutated!(RelaysWithoutLease) {
             return Standing::Valid;
@@ -55,14 +58,12 @@ impl Node {
             return;
         };
         local.note_activity(activity);
-        let (from, to) = match silence {
-            Silence::Begins => (&mut local.open, &mut local.connecting),
-            Silence::Lasts => return shard.mark_due(entry.slot),
-            Silence::Ends => (&mut local.connecting, &mut local.open),
-        };
-        *from = from.saturating_sub(1);
-        *to += 1;
-        self.report(&mut shard, entry.slot);
+        local.count_silence(silence);
+        if silence == Silence::Lasts {
+            shard.mark_due(entry.slot);
+        } else {
+            self.report(&mut shard, entry.slot);
+        }
     }
 
     pub(super) fn group_past(&self, group: GroupId, after: Index, age: Duration) -> GroupPast {

@@ -40,17 +40,11 @@ impl Node {
         let entry = record.entry.as_ref();
         // The result of a move or a give-up has to come first.
         let is_deferred = entry.is_some_and(|entry| entry.is_moving);
-        let proposed = match entry.filter(|entry| entry.is_fallback()) {
-            _ if is_deferred => None,
-            Some(fallback) => {
-                let counters = self.registry.counters(fallback.group);
-                counters.sticks.fetch_add(1, Ordering::Relaxed);
-                Some(fallback.group)
-            }
-            None => {
-                let at = (ask.port, ask.slot_in);
-                self.choose_group(ask.groups, at, key, Some(ask.now))
-            }
+        let proposed = if is_deferred {
+            None
+        } else {
+            let at = (ask.port, ask.slot_in);
+            self.choose_group(ask.groups, at, key, Some(ask.now))
         };
         record.lookups[kind as usize] = Some(PendingLookup {
             waiters: vec![waiter],
@@ -106,6 +100,10 @@ impl Node {
     }
 
     fn queue_lookup(&self, key: Key, kind: LookupKind, port: Port, group: Option<GroupId>) {
+        if let Some(unclaimed) = self.unclaimed(kind.client(&key)) {
+            self.defer_lookup(&key, kind);
+            return self.claim_now(&unclaimed);
+        }
         count(&self.counters.asks);
         let client = match kind {
             LookupKind::Key => ClientKey::Key(key.clone()),
@@ -147,7 +145,8 @@ impl Node {
     /// Gives the log's entry to the connections that wait for it, once this node has a lease to use
     /// it.
     fn answer_waiters(&self, index: Index, asked: &Key, kind: LookupKind, given: &AssignedEntry) {
-        if !self.has_lease() && !self.uses_fallback() {
+        let is_own = self.uses_fallback() || self.unclaimed(kind.client(asked)).is_some();
+        if !self.has_lease() || is_own {
             return self.defer_lookup(asked, kind);
         }
         let Some(lookup) = self.take_lookup(asked, kind) else {
@@ -255,6 +254,16 @@ impl Node {
         }
     }
 
+    pub(super) fn retry_if_deferred(&self, key: &Key, kind: LookupKind) {
+        let is_deferred = self.find(key.as_ref()).is_some_and(|(shard, slot)| {
+            let lookup = shard.lookup(slot, kind);
+            lookup.is_some_and(|lookup| lookup.is_deferred)
+        });
+        if is_deferred {
+            self.retry_lookup(key, kind);
+        }
+    }
+
     /// Sends a deferred lookup again.
     pub(super) fn retry_lookup(&self, key: &Key, kind: LookupKind) {
         let Some(mut lookup) = self.take_lookup(key, kind) else {
@@ -297,7 +306,10 @@ impl Node {
 
     /// Whether the log may have an entry for the key, so that a lookup without a group makes sense.
     fn may_have_entry(&self, key: &Key) -> bool {
-        self.replica.entry(key.as_ref()).is_some() || self.replica.latest_of(key.ip).is_some()
+        let is_absent = self.absence().is_some(); // the replica may not have a claim yet
+        is_absent
+            || self.replica.entry(key.as_ref()).is_some()
+            || self.replica.latest_of(key.ip).is_some()
     }
 }
 

@@ -13,6 +13,7 @@ use crossbeam_channel::Sender;
 use tcpffee_raft::ids::{Index, NodeTime};
 use tcpffee_raft::proposals::ProposalError;
 
+use crate::config::GroupId;
 use crate::logging::RateLimit;
 use crate::stick_table::Key;
 use crate::stick_table::replicated::command::{Batch, BatchResult, Op, Outcome};
@@ -62,12 +63,14 @@ pub(super) enum Purpose {
         serial: u64,
         report: Report,
     },
-    /// A key that was assigned without a leader.
-    FallbackOffer { key: Key, serial: u64 },
+    /// A client that was served alone, with this group.
+    Claim { key: Key, group: GroupId },
     /// A [`Submission`](super::Submission).
     Submission(Sender<Outcome>),
     /// Nothing depends on the result.
     Notice,
+    /// The same, but it is sent until the log has it.
+    Repeated,
 }
 
 #[derive(Debug, Default)]
@@ -241,10 +244,10 @@ impl Node {
                 serial,
                 report,
             } => self.report_done(index, key.as_ref(), serial, report, &outcome),
-            Purpose::FallbackOffer { key, serial } => self.offer_done(&key, serial, outcome),
+            Purpose::Claim { key, group } => self.claim_done(&key, group, Some((index, outcome))),
             // The one who submitted it may have stopped waiting.
             Purpose::Submission(sender) => drop(sender.send(outcome)),
-            Purpose::Notice => {}
+            Purpose::Notice | Purpose::Repeated => {}
         }
     }
 
@@ -261,7 +264,8 @@ impl Node {
                 serial,
                 report,
             } => self.report_failed(key.as_ref(), serial, report),
-            Purpose::FallbackOffer { key, .. } => self.offer_again(key),
+            Purpose::Claim { key, group } => self.claim_done(&key, group, None),
+            Purpose::Repeated => self.queue.push(QueuedOp { op, purpose }),
             Purpose::Submission(_) | Purpose::Notice => {}
         }
     }

@@ -58,8 +58,11 @@ struct Observations {
     proposals: BTreeMap<u64, Millis>,
     next_number: u64,
     quorum: QuorumState,
-    /// Before the first lease there is no quorum to be lost: connections wait for it.
+    /// Before the first lease there is no quorum to be lost, unless the node has a stored table.
     had_lease: bool,
+    stored: StoredTable,
+    /// Answers do not end a loss yet.
+    is_held_back: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -70,6 +73,17 @@ enum QuorumState {
     Lost(Millis),
     /// It was lost before this process was paused. The pause ended at this time.
     Unknown(Millis),
+}
+
+/// What a process could serve from before its first lease.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum StoredTable {
+    /// Nothing, or a leader is bringing it up to date.
+    None,
+    /// The replica has all that this node has stored.
+    Read,
+    /// The same, and the process before an upgrade was serving alone.
+    InUse,
 }
 
 /// What a tick has found.
@@ -91,6 +105,8 @@ impl Quorum {
                 next_number: 0,
                 quorum: QuorumState::Present,
                 had_lease: false,
+                stored: StoredTable::None,
+                is_held_back: false,
             }),
         }
     }
@@ -98,6 +114,25 @@ impl Quorum {
     /// Whether it is lost now. Right after a pause, before the next tick, it is not known to be.
     pub fn is_lost(&self, now: impl FnOnce() -> Moment) -> bool {
         self.is_lost.load(Ordering::Acquire) && !self.was_paused(now())
+    }
+
+    /// Whether a leader answers, or has not been silent for long.
+    pub fn is_present(&self) -> bool {
+        self.lock().quorum == QuorumState::Present
+    }
+
+    pub fn set_stored_table(&self, stored: StoredTable) {
+        self.lock().stored = stored;
+    }
+
+    pub fn may_be_lost(&self) -> bool {
+        let state = self.lock();
+        state.had_lease || state.stored != StoredTable::None
+    }
+
+    /// While this is set, a quorum that is lost stays lost.
+    pub fn hold_back(&self, is_held_back: bool) {
+        self.lock().is_held_back = is_held_back;
     }
 
     /// Whether the process was paused since the last tick.
@@ -147,7 +182,10 @@ impl Quorum {
         }
         let before = state.quorum;
         let change = match before {
-            QuorumState::Lost(since) if state.answered_at > since => Some(QuorumChange::Regained),
+            QuorumState::Lost(_) if state.is_held_back => None,
+            QuorumState::Lost(since) if state.answered_at > since.max(now - timeout) => {
+                Some(QuorumChange::Regained)
+            }
             QuorumState::Unknown(since) if has_lease || state.answered_at > since => {
                 Some(QuorumChange::Regained)
             }
@@ -158,7 +196,13 @@ impl Quorum {
                     None => state.answered_at.max(state.leased_at),
                 };
                 let is_silent = now.since(silent_since) > timeout;
-                (state.had_lease && is_silent).then_some(QuorumChange::Lost)
+                let is_lost = match state.stored {
+                    _ if state.had_lease => is_silent,
+                    StoredTable::None => false,
+                    StoredTable::Read => is_silent,
+                    StoredTable::InUse => true,
+                };
+                is_lost.then_some(QuorumChange::Lost)
             }
         };
         match change {

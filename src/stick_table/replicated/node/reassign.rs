@@ -27,6 +27,9 @@ impl Node {
         tried: &[GroupId],
         refused: bool,
     ) -> Route {
+        if let Some(route) = self.reassign_alone(ask, answer, tried, refused) {
+            return route;
+        }
         let keeps_group = Route::Refuse(Refusal::ConnectFailed);
         let Some(mut shard) = self.shard_of(answer.stick) else {
             return keeps_group;
@@ -40,12 +43,7 @@ impl Node {
             };
         };
         let key = key.clone();
-        let is_movable = entry.is_movable_by(answer);
-        if is_movable && entry.is_fallback() {
-            drop(shard);
-            let moved = self.move_fallback(answer.stick, key.as_ref(), ask, tried);
-            return moved.map_or(keeps_group, Route::Group);
-        }
+        let is_movable = entry.is_movable_by(answer) && !self.uses_fallback();
         let next = is_movable.then(|| {
             let balance = self.policy.load().balance;
             let balancer = &self.balancer;
@@ -100,7 +98,7 @@ impl Node {
         ask: &RouteRequest<'_>,
         tried: &[GroupId],
     ) -> bool {
-        let is_idle = entry.open == 0 && entry.hold == Hold::No && !entry.is_fallback();
+        let is_idle = entry.open == 0 && entry.hold == Hold::No;
         let seen = self.replica.entry(key);
         let is_settled = |seen: &ReplicaEntry| {
             seen.made_by.is_none() || self.replica.version() >= STATUS_HISTORY
@@ -143,6 +141,10 @@ impl Node {
     ) {
         let (mut shard, slot) = self.find_or_insert(key.as_ref());
         shard.note_changed(index);
+        if shard.entry(slot).is_some_and(LocalEntry::is_fallback) {
+            drop(shard);
+            return self.complete(waiter, Route::Refuse(Refusal::ConnectFailed));
+        }
         if shard.entry(slot).is_none_or(|entry| entry.serial == serial)
             && let Some(entry) = shard.assign(slot, given.group, given.version, given.expires)
         {
@@ -224,16 +226,10 @@ impl Node {
         if let Some(record) = shard.record_mut(slot) {
             record.entry.take_if(|entry| entry.serial == serial);
         }
-        let deferred = LookupKind::ALL.map(|kind| {
-            let lookup = shard.lookup(slot, kind);
-            lookup.is_some_and(|lookup| lookup.is_deferred)
-        });
         shard.remove_if_unused(slot);
         drop(shard);
-        for (kind, is_deferred) in LookupKind::ALL.into_iter().zip(deferred) {
-            if is_deferred {
-                self.retry_lookup(key, kind);
-            }
+        for kind in LookupKind::ALL {
+            self.retry_if_deferred(key, kind);
         }
     }
 }

@@ -1,20 +1,21 @@
 //! What this node knows about the keys of its own connections: the entry each key uses, how many
 //! connections are open on it, and what of that the log knows.
 
+use std::collections::HashSet;
+
 use tcpffee_raft::ids::{Index, LogTime};
 
 use crate::config::GroupId;
 use crate::net::address::Port;
 use crate::stick_table::index::SlotIndex;
 use crate::stick_table::store::{KeyHasher, SHARDS};
-use crate::stick_table::{Assignment, EntryRef, Key, KeyRef, Ticket};
+use crate::stick_table::{
+    Assignment, Client, EntryRef, Key, KeyRef, Silence, Ticket, UsedEntry, Visits,
+};
 use crate::util::clock::Millis;
 
 /// The version of entries that this node assigned without a leader: the log does not know them.
 pub(super) const FALLBACK: Index = Index(0);
-
-/// [`LocalEntry::acknowledged`] of a fallback entry that is not offered to the next leader.
-pub(super) const NEVER_OFFERED: LogTime = LogTime(u64::MAX);
 
 /// The limit of activity times reported before anything is known of the log's time. It leaves room
 /// for later activity.
@@ -28,6 +29,8 @@ pub(super) struct LocalEntry {
     pub group: GroupId,
     /// The entry's version in the log, or [`FALLBACK`].
     pub version: Index,
+    /// The entry in the own table that counts the same connections. Only for a fallback entry.
+    pub own: EntryRef,
     /// When it expires, by the log's last answer to this node.
     pub expires: LogTime,
     /// The last index of the log that this node knew when a connection was last given the entry.
@@ -48,7 +51,7 @@ pub(super) struct LocalEntry {
     pub acknowledged: LogTime,
     /// As far as the log knows, nothing was ever connected on the entry.
     pub is_provisional: bool,
-    /// The log may count the client as unanswered. Of a fallback entry: a UDP session created it.
+    /// The log may count the client as unanswered.
     pub may_be_unanswered: bool,
     /// One of this node's connections was established.
     pub is_answered: bool,
@@ -74,10 +77,9 @@ pub(super) enum Hold {
 impl LocalEntry {
     /// Whether no connection uses it and the log knows all there is to know.
     fn is_unused(&self) -> bool {
-        // A fallback entry is kept until it was offered to a leader.
-        let is_settled = !self.is_fallback() || self.acknowledged == NEVER_OFFERED;
         let has_connections = self.open > 0 || self.connecting > 0 || self.hold != Hold::No;
-        is_settled && !self.is_moving && !has_connections && self.acknowledged >= self.activity
+        let is_reported = self.is_fallback() || self.acknowledged >= self.activity;
+        !self.is_moving && !has_connections && is_reported
     }
 
     /// A connection is active. `latest` is the latest that the log's time may be.
@@ -102,6 +104,34 @@ impl LocalEntry {
     pub fn end_connecting(&mut self) {
         self.connecting = self.connecting.saturating_sub(1);
         self.has_sender &= self.connecting > 0;
+    }
+
+    /// While its server is silent, an established connection counts as one that is being made.
+    pub fn count_silence(&mut self, silence: Silence) {
+        let (from, to) = match silence {
+            Silence::Begins => (&mut self.open, &mut self.connecting),
+            Silence::Lasts => return,
+            Silence::Ends => (&mut self.connecting, &mut self.open),
+        };
+        *from = from.saturating_sub(1);
+        *to += 1;
+    }
+
+    /// The entry for another table.
+    pub fn describe(&self, key: &Key) -> UsedEntry {
+        UsedEntry {
+            key: key.clone(),
+            group: self.group,
+            version: self.version.0,
+            is_provisional: self.is_provisional,
+            is_movable: self.is_movable,
+            // The log has the visits. Only this much of them is in the record.
+            visits: if self.is_unanswered() {
+                Visits::Unanswered
+            } else {
+                Visits::Once
+            },
+        }
     }
 
     /// Whether the connection that was given this answer may move the entry.
@@ -152,6 +182,14 @@ pub(super) enum LookupKind {
 
 impl LookupKind {
     pub const ALL: [LookupKind; 2] = [LookupKind::Key, LookupKind::Latest];
+
+    /// The client that a lookup in the record of this key is about.
+    pub fn client(self, key: &Key) -> Client<'_> {
+        match self {
+            LookupKind::Key => Client::Key(key.as_ref()),
+            LookupKind::Latest => Client::LatestOf(key.ip),
+        }
+    }
 }
 
 /// One key.
@@ -184,9 +222,13 @@ pub(super) struct Shard {
     pub due: Vec<u32>,
     /// Lookups to be sent again.
     pub deferred: Vec<(u32, LookupKind)>,
+    /// Keys whose entries in the replica do not count, because the own table has decided about them.
+    pub replaced: HashSet<Key>,
     next_serial: u64,
     /// The index in the log at which this node last moved an entry of the shard, or gave one up.
     changed_at: Index,
+    /// The index of this node's last claim of an entry of the shard.
+    pub claimed_at: Index,
 }
 
 impl Shard {
@@ -199,8 +241,10 @@ impl Shard {
             free: Vec::new(),
             due: Vec::new(),
             deferred: Vec::new(),
+            replaced: HashSet::new(),
             next_serial: SHARDS as u64 + u64::from(number),
             changed_at: Index(0),
+            claimed_at: Index(0),
         }
     }
 
@@ -298,6 +342,7 @@ impl Shard {
             serial,
             group,
             version,
+            own: EntryRef::STALE,
             expires,
             known_at: version,
             is_movable: false,

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use tcpffee_raft::ids::Index;
 
-use crate::stick_table::replicated::command::{MemberConfig, Op};
+use crate::stick_table::replicated::command::{MemberConfig, ORDERS, Op};
 use crate::stick_table::replicated::{Agreed, AgreedMember};
 
 use super::records::Hold;
@@ -57,6 +57,16 @@ impl RegistrationSync {
             self.pending = None;
         } else if self.pending.as_ref().is_none_or(Submission::is_done) {
             self.pending = Some(node.submit(vec![Op::SetConfig(wanted)]));
+        }
+    }
+
+    /// Makes sure that the log knows this node as a witness, if the log can.
+    pub(crate) fn set_witness(&mut self, node: &Node) {
+        let witnesses = &node.replica.roles().witnesses;
+        let is_known = witnesses.contains(&node.identity.node) || node.replica.version() < ORDERS;
+        node.set_stated(is_known);
+        if !is_known && self.pending.as_ref().is_none_or(Submission::is_done) {
+            self.pending = Some(node.submit(vec![Op::Witness]));
         }
     }
 }

@@ -53,7 +53,7 @@ counters! {
     refusals,
     /// Clients assigned without a leader.
     alone,
-    /// Clients assigned without a leader that later got the group that the cluster had chosen.
+    /// Clients assigned without a leader that had another group on another node. One group gave way.
     yielded,
     /// Renewals acknowledged by the log.
     renewals,

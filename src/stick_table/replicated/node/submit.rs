@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use crossbeam_channel::{Receiver, RecvTimeoutError, TryRecvError, bounded};
 
-use crate::stick_table::Key;
 use crate::stick_table::replicated::command::{Op, Outcome};
+use crate::stick_table::{Client, Key};
 
 use super::Node;
 use super::proposals::{Purpose, QueuedOp};
@@ -45,6 +45,13 @@ impl Node {
     /// # Errors
     /// What is known about the entry instead, for the operator.
     pub fn remove(&self, key: Key) -> Result<(), String> {
+        if self.is_alone() {
+            self.remove_alone(&key);
+            return Ok(());
+        }
+        if self.unclaimed(Client::Key(key.as_ref())).is_some() {
+            return Err("this node is rejoining the cluster; try again in a moment".to_owned());
+        }
         let Some(seen) = self
             .replica
             .entry(key.as_ref())
@@ -96,6 +103,9 @@ impl Node {
     /// The process stops: reports everything about its connections, and waits a moment until the
     /// log has it.
     pub fn report_last(&self) {
+        if self.has_lost_quorum() {
+            return;
+        }
         self.report_all();
         let deadline = self.runtime.running_time() + LAST_REPORTS_TIMEOUT;
         while self.queue.lengths() != (0, 0) && self.runtime.running_time() < deadline {

@@ -8,6 +8,7 @@ use tcpffee_raft::ids::{Index, NodeTime};
 use crate::config::NoQuorum;
 use crate::stick_table::replicated::command::Op;
 
+use super::fallback::ClaimProgress;
 use super::pending::{awaited_lookups, deferred_lookups};
 use super::proposals::{MAX_UNANSWERED, batch_length};
 use super::quorum::QuorumChange;
@@ -21,8 +22,9 @@ const REPORTS_PER_EXPIRATION: u64 = 6;
 const PROBE_MS: u64 = 200;
 /// Deferred lookups are sent again when something agreed on has changed, and this often.
 const RETRY_MS: u64 = 100;
-/// While this many operations wait, no fallback assignments are offered.
-const MAX_WAITING_FOR_OFFERS: usize = 512;
+/// A lease that is not renewed for this long is followed by one such proposal. So `no_quorum_after`
+/// begins at once, and not at the end of the lease.
+const FIRST_PROBE_MS: u64 = 250;
 
 /// What [`Node::tick`] remembers between two calls.
 #[derive(Debug, Default)]
@@ -31,6 +33,9 @@ pub struct TickState {
     was_stated: bool,
     reported_at: NodeTime,
     probed_at: NodeTime,
+    /// The end of the last lease, and when it was first seen.
+    lease: Option<(NodeTime, NodeTime)>,
+    claims: ClaimProgress,
     retried_at: NodeTime,
     /// The last change of what is agreed on after which lookups were sent again.
     retried_after: Index,
@@ -49,6 +54,7 @@ impl Node {
             self.note_unregistered(own.unregistered_at);
         }
         self.watch_quorum(state, now);
+        self.follow_quorum();
         let is_lost = self.has_lost_quorum();
         if is_lost || !self.has_lease() {
             self.note_cut_off();
@@ -63,10 +69,7 @@ impl Node {
             self.retry_lookups(is_lost);
         }
         let is_stated = self.registration.is_stated();
-        let has_room = self.queue.lengths().0 < MAX_WAITING_FOR_OFFERS;
-        if !is_lost && has_room && is_stated && self.has_offers() {
-            self.offer_fallback_entries();
-        }
+        self.claim_some(&mut state.claims);
         let interval = (agreed.expiration_ms / REPORTS_PER_EXPIRATION).max(TICK_MS);
         state.was_stated |= is_stated;
         if state.was_stated && now.since(state.reported_at) >= interval {
@@ -107,6 +110,7 @@ impl Node {
     fn watch_quorum(&self, state: &mut TickState, now: NodeTime) {
         let policy = **self.policy.load();
         let timeout = Duration::from_millis(policy.no_quorum_after_ms);
+        self.quorum.hold_back(!self.may_rejoin());
         let change = self
             .quorum
             .tick(moment(&*self.runtime), self.has_lease(), timeout);
@@ -115,8 +119,8 @@ impl Node {
                 count(&self.counters.quorum_losses);
                 let consequence = match policy.no_quorum {
                     NoQuorum::Assign => {
-                        "known clients keep their groups, new ones get a group by hash (no_quorum = \
-                         \"assign\")"
+                        "this node serves alone; known clients keep their groups, new ones get a \
+                         group by hash (no_quorum = \"assign\")"
                     }
                     NoQuorum::Refuse => "clients are reset until one does (no_quorum = \"refuse\")",
                 };
@@ -129,7 +133,18 @@ impl Node {
             }
             None => {}
         }
-        if self.has_lost_quorum() && now.since(state.probed_at) >= PROBE_MS {
+        if let Some(until) = self.lease.until(now)
+            && state.lease.is_none_or(|(known, _)| known != until)
+        {
+            state.lease = Some((until, now));
+        }
+        let is_overdue = |(_, at)| state.probed_at <= at && now.since(at) >= FIRST_PROBE_MS;
+        let is_due = if self.has_lost_quorum() {
+            now.since(state.probed_at) >= PROBE_MS
+        } else {
+            policy.no_quorum == NoQuorum::Assign && state.lease.is_some_and(is_overdue)
+        };
+        if is_due {
             state.probed_at = now;
             if !self.quorum.has_proposals() {
                 self.propose_now(Vec::new());

@@ -11,10 +11,10 @@ use tcpffee_raft::membership::MAX_MEMBERS;
 use crate::stick_table::listing::ListedEntry;
 use crate::stick_table::replicated::agreed::AgreedGroup;
 use crate::stick_table::replicated::codec::{
-    get_full, get_group_id, get_health_statuses, get_index, get_key, get_member_config, get_status,
-    get_time, put_full, put_health_statuses, put_key, put_member_config,
+    get_full, get_group_id, get_health_statuses, get_index, get_key, get_member_config, get_order,
+    get_status, get_time, put_full, put_health_statuses, put_key, put_member_config, put_order,
 };
-use crate::stick_table::replicated::command::{IDLE_CHECKS, STATUS_HISTORY};
+use crate::stick_table::replicated::command::{IDLE_CHECKS, LoggedOrder, STATUS_HISTORY};
 use crate::stick_table::replicated::entry::{Entry, EntryState};
 use crate::stick_table::replicated::history::{Drain, MAX_DRAINS, StatusHistory};
 use crate::stick_table::replicated::idle_checks::LaggingNodes;
@@ -34,8 +34,8 @@ pub(in super::super) const FORMAT: u8 = 1;
 /// The format of a state with idle checks. Written only when every member understands them.
 const FORMAT_WITH_CHECKS: u8 = 2;
 
-/// The same for a state with the past statuses of groups, and with unanswered clients. This is the
-/// newest format.
+/// The same for a state with the past statuses of groups, unanswered clients, witnesses and
+/// orders. This is the newest format.
 pub(super) const FORMAT_WITH_HISTORY: u8 = 3;
 
 /// Most bytes of a header.
@@ -124,6 +124,7 @@ fn put_header_parts(
                 put_history(out, &group.history);
             }
             put_varint(out, evictions_due);
+            put_roles(out, agreement);
         }
     });
 }
@@ -151,9 +152,37 @@ pub(super) fn get_header(bytes: &[u8], format: u8) -> Result<Header> {
             group.history = get_history(&mut reader)?;
         }
         header.evictions_due = reader.varint()?;
+        get_roles(&mut reader, &mut header.agreement)?;
     }
     reader.finish()?;
     Ok(header)
+}
+
+fn put_roles(out: &mut Vec<u8>, agreement: &Agreement) {
+    for member in agreement.members.values() {
+        out.push(member.is_witness.into());
+    }
+    put_varint(out, agreement.orders.len() as u64);
+    for logged in agreement.orders.values() {
+        put_order(out, logged.order);
+        out.extend_from_slice(&logged.by.0.to_le_bytes());
+        put_varint(out, logged.at.0);
+    }
+}
+
+fn get_roles(reader: &mut Reader<'_>, agreement: &mut Agreement) -> Result<()> {
+    for member in agreement.members.values_mut() {
+        member.is_witness = reader.flag()?;
+    }
+    for _ in 0..reader.varint_count(MAX_GROUPS)? {
+        let order = get_order(reader)?;
+        let (by, at) = (NodeId(reader.u64()?), get_index(reader)?);
+        let logged = LoggedOrder { order, by, at };
+        if agreement.orders.insert(order.group, logged).is_some() {
+            return Err(Malformed::Disorder);
+        }
+    }
+    Ok(())
 }
 
 fn put_history(out: &mut Vec<u8>, history: &StatusHistory) {
@@ -283,6 +312,7 @@ fn get_agreement(reader: &mut Reader<'_>) -> Result<Agreement> {
         settings,
         expiration_fence,
         groups,
+        orders: BTreeMap::new(),
         agreed: Arc::default(),
     })
 }
@@ -309,6 +339,7 @@ fn get_member(reader: &mut Reader<'_>) -> Result<(NodeId, Member)> {
         unregistered_at: get_index(reader)?,
         config: reader.option(get_member_config)?.map(Arc::new),
         checked: Index(0),
+        is_witness: false,
     };
     match usize::from(member.slot) < MAX_MEMBERS {
         true => Ok((node, member)),

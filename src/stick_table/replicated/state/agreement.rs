@@ -9,8 +9,12 @@ use tcpffee_raft::ids::{Index, NodeId};
 use super::entries::Entries;
 use crate::config::GroupId;
 use crate::groups::Status;
-use crate::stick_table::replicated::agreed::{Agreed, AgreedGroup, AgreedMember, MAX_FENCES};
-use crate::stick_table::replicated::command::{HealthStatus, MemberConfig, StickTableFull};
+use crate::stick_table::replicated::agreed::{
+    Agreed, AgreedGroup, AgreedMember, MAX_FENCES, Roles,
+};
+use crate::stick_table::replicated::command::{
+    HealthStatus, LoggedOrder, MemberConfig, StickTableFull,
+};
 use crate::stick_table::replicated::history::StatusHistory;
 
 /// One member of the cluster.
@@ -20,6 +24,7 @@ pub(in super::super) struct Member {
     /// [`Entry::nodes`](crate::stick_table::replicated::entry::Entry::nodes).
     pub slot: u8,
     pub voter: bool,
+    pub is_witness: bool,
     /// The process that sent its configuration last.
     pub boot: u64,
     /// None before it has sent one.
@@ -70,6 +75,8 @@ pub(in super::super) struct Agreement {
     /// The last change of `expiration`, until every node knows it.
     pub expiration_fence: Option<Index>,
     pub groups: BTreeMap<GroupId, Group>,
+    /// By the identity of each group.
+    pub orders: BTreeMap<u64, LoggedOrder>,
     /// As last published.
     pub agreed: Arc<Agreed>,
 }
@@ -145,6 +152,15 @@ impl Agreement {
             members: members.collect(),
             health_statuses: self.health_statuses.clone(),
             fences: self.fences(entries),
+        }
+    }
+
+    pub fn roles(&self) -> Roles {
+        let witnesses = self.members.iter().filter(|(_, member)| member.is_witness);
+        Roles {
+            members: self.members.len(),
+            witnesses: witnesses.map(|(&node, _)| node).collect(),
+            orders: self.orders.clone(),
         }
     }
 
@@ -303,7 +319,7 @@ struct Values<T> {
     by_voters: BTreeMap<T, usize>,
     smallest: Option<T>,
     largest: Option<T>,
-    /// All voters of the cluster.
+    /// All voters of the cluster, except witnesses.
     voters: usize,
 }
 
@@ -316,7 +332,10 @@ impl<T: Ord + Copy> Values<T> {
             by_voters: BTreeMap::new(),
             smallest: None,
             largest: None,
-            voters: members.values().filter(|member| member.voter).count(),
+            voters: members
+                .values()
+                .filter(|it| it.voter && !it.is_witness)
+                .count(),
         };
         for member in members.values().filter(|member| member.present) {
             let Some(value) = member.config.as_deref().and_then(&value) else {

@@ -35,6 +35,7 @@ impl TableState {
                 self.entries.replica.idle_checks.checked(node, now.index);
             }
             member.boot = boot;
+            member.is_witness = false;
             member.present = true;
             member.is_registered = true;
             if member.config.as_deref() != Some(&config) {
@@ -42,6 +43,17 @@ impl TableState {
             }
         }
         self.update_agreement(now)
+    }
+
+    /// The node may have been a proxy before.
+    pub(super) fn set_witness(&mut self, now: Now, node: NodeId) -> Outcome {
+        self.end_registration(now, node);
+        if let Some(member) = self.agreement.members.get_mut(&node) {
+            (member.is_witness, member.present, member.config) = (true, false, None);
+        }
+        self.update_agreement(now);
+        self.publish();
+        Outcome::Done
     }
 
     /// The leader has not heard from the process for a while.
@@ -114,6 +126,7 @@ impl TableState {
         let member = Member {
             slot,
             voter,
+            is_witness: false,
             boot: 0,
             config: None,
             present: false,

@@ -4,13 +4,16 @@
 //! node's configuration, or anything in an order that could differ between nodes.
 
 pub(super) mod agreement; // settings and groups, as the members' configurations agree
+mod claims; // what nodes have served alone
 pub(super) mod entries; // all entries, with the order in which they expire
 mod members; // who belongs to the cluster, and what it holds
 mod operations; // on entries: assign, move, hold, renew, release, remove
+mod orders; // what operators have ordered
 #[cfg(test)]
 pub(super) mod tests;
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use tcpffee_raft::ids::{Index, LogTime, NodeId};
 use tcpffee_raft::membership::Membership;
@@ -176,6 +179,14 @@ impl TableState {
             }),
             Op::Unreached { key, version } => self.unreached(now, sender, &key, version),
             Op::Checked(upto) => self.checked(now, sender, upto),
+            Op::Order { order, number } => self.order(now, sender, order, number),
+            Op::Witness => self.set_witness(now, from),
+            Op::Claim(claim) => self.claim(now, sender, &claim),
+            Op::Expire {
+                key,
+                serial,
+                expires,
+            } => self.expire(&key, serial, expires),
         }
     }
 
@@ -192,6 +203,7 @@ impl TableState {
         self.entries.replica.set_version(version);
         self.set_members(now, membership);
         self.update_agreement(now);
+        self.publish();
     }
 
     /// Called when everything of one index is applied.
@@ -213,12 +225,15 @@ impl TableState {
         let groups = self.agreement.groups.iter();
         let histories = groups.map(|(&id, group)| (id, group.history.clone()));
         replica.histories.store(Arc::new(histories.collect()));
+        replica.roles.store(Arc::new(self.agreement.roles()));
         replica.publish(Arc::clone(&self.agreement.agreed));
     }
 
     /// Shows workers how far the log is applied.
     pub fn publish_applied(&self) {
         let (replica, counts) = (&self.entries.replica, self.entries.counts);
+        let next_serial = self.entries.next_serial;
+        replica.next_serial.store(next_serial, Ordering::Release);
         replica.set_applied(self.index, self.time, counts);
     }
 

@@ -169,7 +169,7 @@ impl TableState {
         });
     }
 
-    fn new_entry(
+    pub(super) fn new_entry(
         &mut self,
         now: Now,
         sender: Sender,
@@ -411,7 +411,7 @@ fn new_key(client: &ClientKey) -> KeyRef<'_> {
     }
 }
 
-fn assigned(entry: &Entry, slice: Option<Box<[u8]>>, created: bool) -> AssignedEntry {
+pub(super) fn assigned(entry: &Entry, slice: Option<Box<[u8]>>, created: bool) -> AssignedEntry {
     AssignedEntry {
         slice,
         group: entry.group,

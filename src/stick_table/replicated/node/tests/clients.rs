@@ -21,8 +21,6 @@ const MAX_REROUTES: u8 = 4;
 const WAIT_MS: u64 = 8_000;
 /// How often a session without an answer tells the table so.
 const NOTE_EVERY_MS: u64 = 250;
-/// The stick table of a cluster does not use the proxy's clock.
-const UNUSED: Millis = Millis(0);
 
 /// A connection without a server yet.
 #[derive(Clone)]
@@ -78,21 +76,21 @@ impl Connection {
     }
 }
 
-fn ask<'a>(attempt: &Attempt, token: u64, groups: &'a Groups) -> RouteRequest<'a> {
+fn ask<'a>(attempt: &Attempt, token: u64, groups: &'a Groups, now: Millis) -> RouteRequest<'a> {
     RouteRequest {
         client: Client::Key(key(attempt.key)),
         port: attempt.port(),
         groups,
         slot_in: None,
         ticket: Ticket { worker: 0, token },
-        now: UNUSED,
+        now,
     }
 }
 
 impl World {
     /// Bursts of connections of one key to different nodes.
     pub(super) fn arrivals(&mut self) {
-        if !self.rng.percent(15) {
+        if self.keys == 0 || !self.rng.percent(15) {
             return;
         }
         // Now and then the same key again.
@@ -102,6 +100,7 @@ impl World {
         let key = self.last_key;
         for _ in 0..self.rng.between(1, 3) {
             let host = self.rng.below(self.hosts.len() as u64) as usize;
+            let host = self.traffic.unwrap_or(host);
             if self.hosts[host].paused.is_some() {
                 self.hosts[host].accept_queue.push(key);
             } else if self.is_up(host) {
@@ -117,6 +116,46 @@ impl World {
             self.send(host, key, lasts_ms, is_answered);
         } else {
             self.begin(host, key, None);
+        }
+    }
+
+    /// The proxy's clock on a node.
+    fn clock(&self, host: usize) -> Millis {
+        Millis(self.now - self.hosts[host].paused_ms)
+    }
+
+    /// Connects a client and closes again. Returns its group, if it was served.
+    pub fn visit(&mut self, host: usize, key: u32) -> Option<GroupId> {
+        self.connect_for(host, key, 0)
+    }
+
+    /// Connects a client until [`World::close_all`].
+    pub fn open(&mut self, host: usize, key: u32) -> GroupId {
+        let group = self.connect_for(host, key, u64::MAX);
+        group.expect("the client is served")
+    }
+
+    pub fn close_all(&mut self, host: usize) {
+        for connection in self.hosts[host].connections.values_mut() {
+            if let Connection::Open { until, .. } = connection {
+                *until = 0;
+            }
+        }
+    }
+
+    fn connect_for(&mut self, host: usize, key: u32, end: u64) -> Option<GroupId> {
+        let token = self.next_token;
+        self.begin(host, key, None);
+        loop {
+            if let Connection::Open { answer, until, .. } =
+                self.hosts[host].connections.get_mut(&token)?
+            {
+                let group = answer.group;
+                *until = end;
+                self.step();
+                return Some(group);
+            }
+            self.step();
         }
     }
 
@@ -193,6 +232,7 @@ impl World {
     }
 
     fn completed(&mut self, number: usize, ticket: Ticket, route: Route) {
+        let now = self.clock(number);
         let host = &mut self.hosts[number];
         match (host.connections.remove(&ticket.token), route) {
             (Some(Connection::Waiting { attempt, .. }), Route::Group(answer)) => {
@@ -204,7 +244,7 @@ impl World {
                     host.connections.insert(ticket.token, connection);
                 }
                 if let Route::Group(answer) = route {
-                    host.node.abandoned(answer.stick, UNUSED);
+                    host.node.abandoned(answer.stick, now);
                 }
             }
         }
@@ -215,7 +255,7 @@ impl World {
         let groups = Arc::clone(&host.groups);
         let ask = RouteRequest {
             slot_in: host.kept.get(&token).map(|answer| answer.group),
-            ..ask(&attempt, token, &groups)
+            ..ask(&attempt, token, &groups, self.clock(number))
         };
         match host.node.route(&ask) {
             Route::Group(answer) => self.connect(number, token, attempt, answer),
@@ -232,20 +272,22 @@ impl World {
 
     /// A connection ends without a group.
     fn refused(&mut self, number: usize, token: u64) {
+        let now = self.clock(number);
         self.history.refused += 1;
         let host = &mut self.hosts[number];
         if let Some(kept) = host.kept.remove(&token) {
-            host.node.abandoned(kept.stick, UNUSED);
+            host.node.abandoned(kept.stick, now);
         }
     }
 
     fn connect(&mut self, number: usize, token: u64, attempt: Attempt, answer: Assignment) {
+        let now = self.clock(number);
         let mut takes = self.rng.gap(20);
         let host = &mut self.hosts[number];
         match host.kept.remove(&token) {
             // Not earlier: with no connection left, the node would give up the entry it was just
             // given.
-            Some(before) => host.node.abandoned(before.stick, UNUSED),
+            Some(before) => host.node.abandoned(before.stick, now),
             None if self.rng.percent(self.odds.queues_percent) => {
                 takes = self.rng.between(10, 2 * EXPIRATION_MS);
                 host.queued.insert(token);
@@ -263,6 +305,7 @@ impl World {
     }
 
     fn next_step(&mut self, number: usize, token: u64) {
+        let now = self.clock(number);
         let host = &mut self.hosts[number];
         let Some(connection) = host.connections.remove(&token) else {
             return;
@@ -271,13 +314,13 @@ impl World {
         match connection {
             Connection::Waiting { .. } => self.refused(number, token),
             Connection::Open { answer, visit, .. } => {
-                host.node.closed(answer.stick, UNUSED);
+                host.node.closed(answer.stick, now);
                 // The cluster knows of no activity on a node after it was cut off.
                 self.history
                     .ended(visit, host.cut_since.unwrap_or(self.now));
             }
             Connection::Connecting { answer, .. } if self.rng.percent(self.odds.leaves_percent) => {
-                self.hosts[number].node.abandoned(answer.stick, UNUSED);
+                self.hosts[number].node.abandoned(answer.stick, now);
             }
             Connection::Connecting {
                 attempt, answer, ..
@@ -308,10 +351,9 @@ impl World {
 
     /// The server has taken the datagrams of a session, and has not answered.
     fn deliver(&mut self, number: usize, token: u64, attempt: Attempt, answer: Assignment) {
+        let now = self.clock(number);
         let host = &mut self.hosts[number];
-        let holds = host
-            .node
-            .note_unanswered(answer.stick, &host.groups, UNUSED);
+        let holds = host.node.note_unanswered(answer.stick, &host.groups, now);
         if holds {
             self.history.began(Visit {
                 key: attempt.key,
@@ -323,7 +365,7 @@ impl World {
         }
         let has_ended = |it: Sending| !it.is_answered && self.now >= it.until;
         if attempt.sending.is_some_and(has_ended) {
-            host.node.abandoned(answer.stick, UNUSED);
+            host.node.abandoned(answer.stick, now);
         } else if holds {
             let connecting = Connection::Connecting {
                 attempt,
@@ -346,12 +388,13 @@ impl World {
         answer: Assignment,
     ) -> Route {
         let host = &self.hosts[number];
-        let ask = ask(attempt, token, &host.groups);
+        let ask = ask(attempt, token, &host.groups, self.clock(number));
         host.node.connect_failed(&ask, answer, &attempt.tried)
     }
 
     /// The connection has a slot now, or another group has one.
     fn leave_queue(&mut self, number: usize, token: u64, mut attempt: Attempt, answer: Assignment) {
+        let now = self.clock(number);
         let node = Arc::clone(&self.hosts[number].node);
         let groups = Arc::clone(&self.hosts[number].groups);
         if self.rng.percent(30) && node.is_movable(answer) {
@@ -362,7 +405,7 @@ impl World {
                 Route::Refuse(_) => self.route(number, token, attempt),
                 Route::Wait => self.wait(number, token, attempt),
             }
-        } else if node.still_holds(answer.stick, &groups, UNUSED) {
+        } else if node.still_holds(answer.stick, &groups, now) {
             attempt.tried.clear();
             let connecting = Connection::Connecting {
                 attempt,
@@ -380,8 +423,9 @@ impl World {
     }
 
     fn establish(&mut self, number: usize, token: u64, mut attempt: Attempt, answer: Assignment) {
+        let now = self.clock(number);
         let host = &self.hosts[number];
-        let established = host.node.established(answer.stick, &host.groups, UNUSED);
+        let established = host.node.established(answer.stick, &host.groups, now);
         if established.is_err() {
             if attempt.reroutes == MAX_REROUTES {
                 self.history.unsettled += 1;

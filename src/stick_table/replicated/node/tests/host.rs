@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use bytes::Bytes;
 use tcpffee_raft::ids::{NodeId, NodeTime};
@@ -20,7 +21,7 @@ use crate::stick_table::replicated::node::{
 };
 use crate::stick_table::replicated::{Replica, machine};
 use crate::stick_table::tests::fixtures::{Cluster, Wanted, up};
-use crate::stick_table::{Assignment, Route, Ticket};
+use crate::stick_table::{Assignment, Cursor, Remaining, RestoredEntry, Route, Settings, Ticket};
 use crate::util::clock::Millis;
 
 /// What a node sees and sends.
@@ -31,6 +32,7 @@ pub struct TestRuntime {
     /// Commands with their versions and deadlines.
     pub proposals: Mutex<VecDeque<(Bytes, u16, u64, ReplyCallback)>>,
     pub completed: Mutex<VecDeque<(Ticket, Route)>>,
+    pub unapplied: Mutex<Vec<Bytes>>,
     groups: Mutex<Arc<Groups>>,
 }
 
@@ -65,6 +67,10 @@ impl Runtime for Arc<TestRuntime> {
     }
 
     fn note(&self, _: bool, _: String) {}
+
+    fn unapplied_commands(&self) -> Vec<Bytes> {
+        self.unapplied.lock().unwrap().clone()
+    }
 }
 
 pub struct Host {
@@ -136,6 +142,10 @@ impl Host {
             policy,
             Box::new(Arc::clone(&runtime)),
         );
+        node.configure_own_table(Settings {
+            expiration: Duration::from_millis(EXPIRATION_MS),
+            ..node.own_table().settings()
+        });
         let mut host = Host {
             id,
             boot,
@@ -166,6 +176,27 @@ impl Host {
         };
         host.reload(statuses);
         host
+    }
+
+    /// Reads what a crashed process has served alone.
+    pub fn restore_own_table(&self, crashed: &Host, now: u64) {
+        let (table, mut saved) = (crashed.node.own_table(), (Vec::new(), Vec::new()));
+        for used in table.uses(Cursor::START, usize::MAX, Millis(now)).0 {
+            let list = if used.visits.is_answered() {
+                &mut saved.0
+            } else {
+                &mut saved.1
+            };
+            list.push(RestoredEntry {
+                key: used.key,
+                group: used.group,
+                remaining: Remaining::Full,
+                returned: true,
+            });
+        }
+        self.runtime.set_time(now, 0);
+        self.node
+            .restore_own_table(saved, false, crashed.node.absence());
     }
 
     /// Applies a configuration with these statuses.

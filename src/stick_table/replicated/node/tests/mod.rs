@@ -4,6 +4,7 @@ mod clients; // what clients do
 mod history; // what they got, and whether it was right
 mod host; // one node
 pub(super) mod mutation; // faults injected on purpose
+mod pair; // two nodes, with and without a witness
 mod unanswered; // clients whose servers do not answer
 mod world; // the cluster: log, leader, faults
 
@@ -254,12 +255,10 @@ fn without_a_leader_no_client_of_a_dead_server_asks_the_log_for_another() {
     world.lose_leader();
     world.run(5_000);
     for _ in 0..10 {
-        world.arrive(0, CLIENT);
-        world.run(100);
+        assert!(world.visit(0, CLIENT).is_some());
     }
     let ops = world.undelivered();
     assert!(!ops.iter().any(|op| matches!(op, Op::Unreached { .. })));
-    assert!(world.history.refused >= 9, "{}", world.history.refused);
 }
 
 #[test]

@@ -21,9 +21,9 @@ use super::host::Host;
 use crate::config::{GroupId, NoQuorum};
 use crate::groups::Status;
 use crate::stick_table::replicated::command::{Batch, HealthStatus, Op, VERSION};
-use crate::stick_table::replicated::node::{LeaderDuties, leader_duties};
+use crate::stick_table::replicated::node::{LeaderDuties, StoredTable, leader_duties};
 use crate::stick_table::tests::fixtures::{ip, key};
-use crate::util::clock::LONGEST_STEP;
+use crate::util::clock::{LONGEST_STEP, Millis};
 use tcpffee_test_support::rng::Rng;
 
 /// How long an entry outlives its last activity, in milliseconds.
@@ -126,6 +126,9 @@ pub struct World {
     pub history: History,
     /// The newest version that all members understand. To be set before the first step.
     pub version: u16,
+    /// The only node that clients come to by themselves; `None`: all.
+    pub traffic: Option<usize>,
+    pub witness: Option<usize>,
     pub(super) odds: Odds,
     pub(super) hosts: Vec<Host>,
     log: Vec<LogEntry>,
@@ -156,6 +159,8 @@ impl World {
             rng: Rng::new(seed),
             history: History::default(),
             version: VERSION,
+            traffic: None,
+            witness: None,
             odds,
             hosts: Vec::new(),
             log: Vec::new(),
@@ -176,16 +181,16 @@ impl World {
         };
         world.history.only_open_ones_count = odds.room > 0 || odds.dies > 0;
         for number in 0..nodes {
-            let host = world.new_process(number);
+            let host = world.new_process_at(number, world.now);
             world.hosts.push(host);
         }
         world
     }
 
-    fn new_process(&mut self, number: usize) -> Host {
+    fn new_process_at(&mut self, number: usize, start: u64) -> Host {
         let (id, boot) = (NodeId(number as u64 + 1), self.next_boot);
         self.next_boot += 1;
-        Host::new(id, boot, self.now, self.odds.no_quorum, self.wanted)
+        Host::new(id, boot, start, self.odds.no_quorum, self.wanted)
     }
 
     /// Lets time pass by one step.
@@ -227,6 +232,24 @@ impl World {
     /// A leader is elected again.
     pub fn regain_leader(&mut self) {
         self.no_leader_until = 0;
+    }
+
+    pub fn leader_at(&mut self, host: usize) {
+        self.leader = Some(host);
+    }
+
+    /// Cuts a node off for so long.
+    pub fn cut(&mut self, host: usize, lasts_ms: u64) {
+        self.hosts[host].cut_until = self.now + lasts_ms;
+    }
+
+    /// A machine loses power for so long. It keeps its log, and what it has served alone.
+    pub fn switch_off(&mut self, number: usize, lasts_ms: u64) {
+        let old = self.end_process(number, self.now + lasts_ms);
+        self.hosts[number].cut_until = old.cut_until;
+        self.hosts[number].restore_own_table(&old, self.now + lasts_ms);
+        self.apply_log(number, old.applied);
+        self.hosts[number].node.set_stored_table(StoredTable::Read);
     }
 
     /// The server of a known key refuses new connections from now on.
@@ -354,7 +377,10 @@ impl World {
     }
 
     fn elect(&mut self) {
-        let is_lost = |&leader: &usize| !self.is_connected(leader);
+        let is_pair = self.hosts.len() == 2;
+        let is_lost = |&leader: &usize| {
+            !self.is_connected(leader) || (is_pair && !self.is_connected(1 - leader))
+        };
         if self.leader.as_ref().is_some_and(is_lost) {
             // The others notice, and elect another one.
             self.leader = None;
@@ -382,6 +408,11 @@ impl World {
 
     fn kill(&mut self, number: usize) {
         let down_until = self.now + self.rng.between(100, 6_000);
+        self.end_process(number, down_until);
+    }
+
+    /// Returns the process that has ended.
+    fn end_process(&mut self, number: usize, down_until: u64) -> Host {
         self.history.lost(number, self.now, down_until);
         for connection in self.hosts[number].connections.values() {
             if let Connection::Open { visit, .. } = connection {
@@ -389,7 +420,7 @@ impl World {
             }
         }
         // What is on its way to the old process is lost. What it has proposed may still be applied.
-        let new = self.new_process(number);
+        let new = self.new_process_at(number, down_until);
         let old = std::mem::replace(&mut self.hosts[number], new);
         let host = &mut self.hosts[number];
         host.down_until = down_until;
@@ -399,6 +430,7 @@ impl World {
             self.leader = None;
             self.no_leader_until = self.now + self.rng.between(300, 1_200);
         }
+        old
     }
 
     /// The process stands still for a while, unless the leader has only just been elected.
@@ -531,19 +563,29 @@ impl World {
             let is_slow = self.now < self.hosts[number].slow_until;
             // Followers often learn after the answer that a command is committed.
             let is_late = self.leader != Some(number) && self.rng.percent(70);
-            if self.is_connected(number) && !is_slow && !is_late {
-                self.apply_log(number);
+            // Without a leader, no node of a pair learns what is committed.
+            let is_stuck = self.hosts.len() == 2 && self.leader.is_none();
+            if self.is_connected(number) && !is_slow && !is_late && !is_stuck {
+                self.apply_log(number, u64::MAX);
+            }
+            if is_stuck {
+                let host = &self.hosts[number];
+                let unapplied = self.log[host.applied as usize..].iter();
+                let commands = unapplied.filter_map(|entry| entry.body.clone());
+                *host.runtime.unapplied.lock().unwrap() = commands.collect();
             }
         }
     }
 
-    fn apply_log(&mut self, number: usize) {
+    fn apply_log(&mut self, number: usize, upto: u64) {
         let membership = match self.hosts[number].applied {
             0 => self.membership(),
             _ => Membership::default(),
         };
         let host = &mut self.hosts[number];
-        while let Some(entry) = self.log.get(host.applied as usize) {
+        while let Some(entry) = self.log.get(host.applied as usize)
+            && host.applied < upto
+        {
             let index = host.applied + 1;
             let event = match &entry.body {
                 Some(body) => Event::Command {
@@ -637,13 +679,24 @@ impl World {
                 continue;
             }
             let agreed = host.replica.agreed();
+            let is_alone = host.node.is_alone();
+            host.node
+                .own_table()
+                .sweep(Millis(self.now - host.paused_ms));
             for group in host.groups.iter() {
-                let agreed = agreed.groups.get(&group.id);
+                let fails = is_alone && health_statuses.iter().any(|it| it.group == group.id);
+                let health = if fails { Status::Draining } else { Status::Up };
+                group.health.set(health, "");
+                let agreed = agreed.groups.get(&group.id).filter(|_| !is_alone);
                 let status = agreed.map_or(Status::Up, |group| group.status);
                 group.counters.cluster_status.set(status, "");
             }
             let config = host.config(self.odds.room);
-            host.registration.set_config(&host.node, &agreed, config);
+            if self.witness == Some(number) {
+                host.registration.set_witness(&host.node);
+            } else {
+                host.registration.set_config(&host.node, &agreed, config);
+            }
             if self.leader != Some(number) {
                 host.duties = LeaderDuties::default();
                 continue;

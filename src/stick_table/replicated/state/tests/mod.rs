@@ -1,5 +1,6 @@
 mod agreement;
 mod assign;
+mod claims;
 mod expiry;
 pub mod fixtures;
 mod idle_checks;

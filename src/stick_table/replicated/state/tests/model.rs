@@ -265,6 +265,10 @@ impl Model {
             Op::Returned { .. }
             | Op::Unreached { .. }
             | Op::Checked(_)
+            | Op::Claim(_)
+            | Op::Order { .. }
+            | Op::Witness
+            | Op::Expire { .. }
             | Op::AssignUnanswered { .. }
             | Op::RenewUnanswered { .. } => Outcome::Stale,
         }

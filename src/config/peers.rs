@@ -1,0 +1,33 @@
+//! This node's place among the `[[peers]]`.
+
+use mac_address::{MacAddressError, MacAddressIterator};
+
+use super::addresses::MacAddress;
+use super::environment::Environment;
+use super::table::Table;
+
+/// The addresses of this host's network interfaces, in ascending order.
+pub(crate) fn interface_macs() -> Result<Vec<MacAddress>, MacAddressError> {
+    let all = MacAddressIterator::new()?.map(|mac| MacAddress(mac.bytes()));
+    // Loopback and some tunnels have the address 0.
+    let mut found: Vec<MacAddress> = all.filter(|mac| mac.0 != [0; 6]).collect();
+    found.sort_unstable();
+    found.dedup();
+    Ok(found)
+}
+
+/// Whether this node's own entry has `witness = true`. Mistakes are reported when the peers are read.
+pub(super) fn is_witness(top: &Table<'_>, env: &Environment) -> bool {
+    let is_own = |mac| match env.mac_address {
+        Some(own) => own == mac,
+        None => interface_macs().is_ok_and(|own| own.contains(&mac)),
+    };
+    let peers = top.get("peers").and_then(|entry| entry.elements());
+    let mut peers = peers.iter().flatten().filter_map(|peer| peer.as_table());
+    peers.any(|peer| {
+        let value = |key| peer.get(key).map(|entry| entry.value.get_ref());
+        let mac = value("mac_address").and_then(|value| MacAddress::parse(value.as_str()?));
+        let mac = mac.map(|(mac, _)| mac);
+        value("witness").and_then(|value| value.as_bool()) == Some(true) && mac.is_some_and(is_own)
+    })
+}

@@ -1,0 +1,233 @@
+//! Connections of a node that serves alone.
+//!
+//! They refer to records as always. A fallback record passes each of their events on to its entry
+//! in the own table, so both count the same connections. That is why open connections need no
+//! change when the node leaves the cluster or returns to it.
+
+use tcpffee_raft::ids::LogTime;
+
+use crate::config::GroupId;
+use crate::groups::Groups;
+use crate::stick_table::listing::Sharded;
+use crate::stick_table::replicated::node::records::{FALLBACK, Hold, LocalEntry, LookupKind};
+use crate::stick_table::replicated::node::{Node, Shard, count};
+use crate::stick_table::{
+    Assignment, Client, EntryRef, Key, KeyRef, Refusal, Route, RouteRequest, Silence, Stale,
+    Standing, StickTable, Table, UsedEntry, Visits,
+};
+use crate::util::clock::Millis;
+
+impl Node {
+    /// Answers a connection by the own table.
+    pub(in super::super) fn route_alone(&self, request: &RouteRequest<'_>) -> Route {
+        let (table, key) = (&self.fallback.table, request.client.new_key());
+        let (ip_hash, mut shard) = self.lock_shard(key);
+        let latest = match request.client {
+            Client::LatestOf(ip) if !table.has_slices(ip) => self.replica.latest_of(ip),
+            _ => None,
+        };
+        for key in latest.iter().map(|(key, _)| key.as_ref()).chain([key]) {
+            if let Some(slot) = shard.find(ip_hash, key) {
+                self.link(&mut shard, slot, request.now);
+            }
+            if let Some((group, visits)) = self.replace(&mut shard, key) {
+                table.add_known(key, group, visits, request.now);
+            }
+        }
+        // A free slot must not decide: other nodes without a leader would choose differently.
+        let route = table.route(&RouteRequest {
+            slot_in: None,
+            ..*request
+        });
+        match route {
+            Route::Group(own) if own.created => count(&self.counters.alone),
+            Route::Group(_) => count(&self.counters.hits),
+            Route::Refuse(_) | Route::Wait => {}
+        }
+        self.record_route(&mut shard, route)
+    }
+
+    /// Counts the connection of an answer of the own table in the record of its key.
+    fn record_route(&self, shard: &mut Shard, route: Route) -> Route {
+        let Route::Group(own) = route else {
+            return route;
+        };
+        let answer = self.fallback.table.describe(own.stick).and_then(|used| {
+            let slot = shard.find_or_insert(self.hasher.ip(used.key.ip), used.key.as_ref());
+            if shard.entry(slot).is_none_or(|it| it.own != own.stick) {
+                shard.assign(slot, own.group, FALLBACK, LogTime(0))?.own = own.stick;
+            }
+            shard.answer(slot, own.created)
+        });
+        answer.map_or(Route::Refuse(Refusal::NoGroup), Route::Group)
+    }
+
+    /// Moves a record's entry into the own table, with its connections. An entry that the log has
+    /// replaced, or is moving, stays as it is.
+    pub(super) fn link(&self, shard: &mut Shard, slot: u32, now: Millis) {
+        let record = shard.record(slot);
+        let Some((key, entry)) = record.and_then(|it| Some((&it.key, it.entry.as_ref()?))) else {
+            return;
+        };
+        let is_current = || {
+            let seen = self.newest_view(key.as_ref(), entry);
+            seen.is_some_and(|seen| !seen.removed) && !entry.is_moving
+        };
+        if entry.own != EntryRef::STALE || !(entry.is_fallback() || is_current()) {
+            return;
+        }
+        let (table, mut used) = (&self.fallback.table, entry.describe(key));
+        let key = used.key.as_ref();
+        if table.get(key, now).is_some_and(|it| it.group != used.group) {
+            return;
+        }
+        if self.fallback.is_absent()
+            && let Some((_, visits)) = self.replace(shard, key)
+        {
+            used.visits = used.visits.max(visits);
+        }
+        if !used.is_provisional {
+            table.add_known(key, used.group, used.visits, now);
+        }
+        if let Some(entry) = shard.entry_mut(slot) {
+            entry.count_in(table, &used, now);
+        }
+    }
+
+    /// Calls `pass_on` with a connection's entry, if that is in the own table.
+    pub(in super::super) fn with_own<T>(
+        &self,
+        stick: EntryRef,
+        now: Millis,
+        pass_on: impl FnOnce(&Table, &mut LocalEntry) -> T,
+    ) -> Option<T> {
+        // Without an absence no record uses the own table, and no shard need be locked.
+        if !self.fallback.is_absent() && !mutated!(SkipsTheLog) {
+            return None;
+        }
+        let mut shard = self.shard_of(stick)?;
+        if self.uses_fallback() && shard.referenced(stick).is_some() {
+            self.link(&mut shard, stick.slot, now);
+        }
+        let entry = shard.referenced_mut(stick).filter(|it| it.is_fallback())?;
+        let result = pass_on(&self.fallback.table, entry);
+        shard.remove_if_unused(stick.slot);
+        Some(result)
+    }
+
+    /// Another group by the own table, if the connection's entry is there or the node is alone.
+    pub(in super::super) fn reassign_alone(
+        &self,
+        ask: &RouteRequest<'_>,
+        failed: Assignment,
+        tried: &[GroupId],
+        refused: bool,
+    ) -> Option<Route> {
+        let mut shard = self.shard_of(failed.stick)?;
+        let slot = failed.stick.slot;
+        let is_alone = self.uses_fallback();
+        if is_alone && shard.referenced(failed.stick).is_some() {
+            self.link(&mut shard, slot, ask.now);
+        }
+        let stick = match shard.referenced_mut(failed.stick) {
+            Some(entry) if entry.is_fallback() => {
+                entry.end_connecting();
+                entry.own
+            }
+            None if is_alone => self.fallback.table.stale_entry_of(ask.client),
+            _ => return None,
+        };
+        let (table, own) = (&self.fallback.table, Assignment { stick, ..failed });
+        let route = if refused {
+            table.connect_failed(ask, own, tried)
+        } else {
+            table.cannot_serve(ask, own, tried)
+        };
+        let route = self.record_route(&mut shard, route);
+        shard.remove_if_unused(slot);
+        Some(route)
+    }
+
+    /// The cluster may have other plans, so nothing is valid for certain.
+    pub(in super::super) fn standing_alone(&self, key: KeyRef<'_>, group: GroupId) -> Standing {
+        match self.fallback.table.standing(EntryRef::STALE, key, group) {
+            Standing::Moved => Standing::Moved,
+            _ => Standing::Unknown,
+        }
+    }
+
+    /// Removes a client for an operator.
+    pub(in super::super) fn remove_alone(&self, key: &Key) {
+        let (_, mut shard) = self.lock_shard(key.as_ref());
+        self.replace(&mut shard, key.as_ref());
+        let now = self.runtime.running_time();
+        self.fallback.table.remove(key.as_ref(), now);
+    }
+
+    /// Answers the connections that wait for a lookup as `no_quorum` says. The lookup stays at the
+    /// log: its answer shows that a leader is back.
+    pub(in super::super) fn answer_without_quorum(&self, key: &Key, kind: LookupKind) {
+        let waiters = self.find(key.as_ref()).and_then(|(mut shard, slot)| {
+            let lookup = shard.record_mut(slot)?.lookups[kind as usize].as_mut()?;
+            Some(std::mem::take(&mut lookup.waiters))
+        });
+        for waiter in waiters.unwrap_or_default() {
+            let route = self.with_groups(|groups| {
+                self.uses_fallback().then(|| {
+                    self.route_alone(&RouteRequest {
+                        client: kind.client(key),
+                        port: waiter.port,
+                        groups,
+                        slot_in: None,
+                        ticket: waiter.ticket,
+                        now: self.runtime.running_time(),
+                    })
+                })
+            });
+            let refused = Route::Refuse(Refusal::NoQuorum);
+            self.complete(waiter, route.flatten().unwrap_or(refused));
+        }
+    }
+}
+
+/// The events of a connection whose entry is in the own table.
+impl LocalEntry {
+    fn count_in(&mut self, table: &Table, used: &UsedEntry, now: Millis) {
+        for number in 0..self.open + self.connecting {
+            self.own = table.adopt(used, number < self.open, now);
+        }
+        self.version = FALLBACK;
+        self.hold = Hold::No;
+        (self.activity, self.sent, self.acknowledged) = Default::default();
+        self.is_provisional = false;
+        self.may_be_unanswered = used.visits == Visits::Unanswered;
+    }
+
+    pub(in super::super) fn establish_in(
+        &mut self,
+        table: &Table,
+        groups: &Groups,
+        now: Millis,
+    ) -> Result<(), Stale> {
+        self.end_connecting();
+        table.established(self.own, groups, now)?;
+        self.open += 1;
+        self.is_answered = true;
+        Ok(())
+    }
+
+    pub(in super::super) fn abandon_in(&mut self, table: &Table, now: Millis) {
+        self.end_connecting();
+        table.abandoned(self.own, now);
+    }
+
+    pub(in super::super) fn close_in(&mut self, table: &Table, now: Millis) {
+        self.open = self.open.saturating_sub(1);
+        table.closed(self.own, now);
+    }
+
+    pub(in super::super) fn note_silence_in(&mut self, table: &Table, what: Silence, now: Millis) {
+        self.count_silence(what);
+        table.note_silence(self.own, what, now);
+    }
+}

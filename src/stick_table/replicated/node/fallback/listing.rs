@@ -1,0 +1,142 @@
+//! The replica and the own table as one, for statistics and commands. Pages list what is left of the
+//! replica first.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use crate::config::GroupId;
+use crate::stick_table::listing::Sharded;
+use crate::stick_table::replicated::node::Node;
+use crate::stick_table::store::SHARDS;
+use crate::stick_table::{ClientIp, Counts, Cursor, EntryView, KeyRef, PageLimits};
+use crate::util::clock::Millis;
+
+/// Added to the shard of a position in the own table.
+const OWN_SHARDS: u32 = SHARDS as u32;
+/// Before the first position in the own table.
+const OWN_START: Cursor = Cursor {
+    shard: 2 * OWN_SHARDS,
+    slot: 0,
+};
+
+type Page = (Vec<EntryView>, Option<Cursor>);
+
+/// The methods are those of [`TableReader`](crate::stick_table::TableReader).
+impl Node {
+    pub(in crate::stick_table) fn entries(&self) -> u64 {
+        if !self.fallback.is_absent() {
+            return self.replica.entries();
+        }
+        let outdated = self.registry.outdated_sticks();
+        self.replica.entries().saturating_sub(outdated) + self.fallback.table.entries()
+    }
+
+    /// Hits and refusals are counted by the node.
+    pub(in crate::stick_table) fn table_counts(&self) -> Counts {
+        let (agreed, own) = (self.replica.counts(), self.fallback.table.counts());
+        Counts {
+            entries: self.entries(),
+            assignments: agreed.assignments + own.assignments,
+            reassignments: agreed.reassignments + own.reassignments,
+            moves: agreed.moves + own.moves,
+            expiries: agreed.expiries + own.expiries,
+            evictions: agreed.evictions + own.evictions,
+            ..agreed
+        }
+    }
+
+    pub(in crate::stick_table) fn get(&self, key: KeyRef<'_>, now: Millis) -> Option<EntryView> {
+        let own = self.fallback.table.get(key, now);
+        own.or_else(|| self.if_current(self.replica.get(key, now)?, now))
+    }
+
+    pub(in crate::stick_table) fn search(
+        &self,
+        from: Cursor,
+        limits: PageLimits,
+        now: Millis,
+        is_wanted: impl Fn(KeyRef<'_>, GroupId) -> bool,
+    ) -> Page {
+        let (replica, table) = (&self.replica, &self.fallback.table);
+        self.both(
+            (Some(from), limits, now),
+            |from| replica.search(from.unwrap_or_default(), limits, now, &is_wanted),
+            |from, limits| table.search(from.unwrap_or_default(), limits, now, &is_wanted),
+        )
+    }
+
+    pub(in crate::stick_table) fn search_address(
+        &self,
+        ip: ClientIp,
+        from: Option<Cursor>,
+        limits: PageLimits,
+        now: Millis,
+        is_wanted: impl Fn(KeyRef<'_>, GroupId) -> bool,
+    ) -> Page {
+        let (replica, table) = (&self.replica, &self.fallback.table);
+        self.both(
+            (from, limits, now),
+            |from| replica.search_address(ip, from, limits, now, &is_wanted),
+            |from, limits| table.search_address(ip, from, limits, now, &is_wanted),
+        )
+    }
+
+    pub(in crate::stick_table) fn last_remaining(
+        &self,
+        groups: &BTreeSet<GroupId>,
+        most_slots: usize,
+        now: Millis,
+    ) -> BTreeMap<GroupId, Duration> {
+        if !self.is_alone() {
+            return self.replica.last_remaining(groups, most_slots, now);
+        }
+        let of_replica = self.replica_left(self.fallback.state());
+        let mut last = self.fallback.table.last_remaining(groups, most_slots, now);
+        last.values_mut().for_each(|it| *it = of_replica.max(*it));
+        last
+    }
+
+    fn both(
+        &self,
+        (from, limits, now): (Option<Cursor>, PageLimits, Millis),
+        of_replica: impl FnOnce(Option<Cursor>) -> Page,
+        of_own: impl FnOnce(Option<Cursor>, PageLimits) -> Page,
+    ) -> Page {
+        if !self.fallback.is_absent() {
+            return of_replica(from);
+        }
+        let in_own = from.filter(|from| from.shard >= OWN_SHARDS);
+        let mut entries = Vec::new();
+        let has_lapsed = self.is_alone() && self.fallback.state().absence.has_lapsed;
+        if in_own.is_none() && !has_lapsed {
+            let (found, next) = of_replica(from);
+            entries.extend(found.into_iter().filter_map(|it| self.if_current(it, now)));
+            if next.is_some() || entries.len() >= limits.limit {
+                return (entries, next.or(Some(OWN_START)));
+            }
+        }
+        let shift = |at: Cursor, shard| Cursor { shard, ..at };
+        let from = in_own.filter(|&from| from != OWN_START);
+        let from = from.map(|from| shift(from, from.shard - OWN_SHARDS));
+        let limit = limits.limit - entries.len();
+        let (found, next) = of_own(from, PageLimits { limit, ..limits });
+        entries.extend(found);
+        (entries, next.map(|it| shift(it, it.shard + OWN_SHARDS)))
+    }
+
+    /// An entry of the replica as it counts on this node.
+    fn if_current(&self, entry: EntryView, now: Millis) -> Option<EntryView> {
+        if !self.is_alone() {
+            let own = self.fallback.table.get(entry.key.as_ref(), now);
+            return own.is_none().then_some(entry);
+        }
+        let left = self.replica_left(self.fallback.state());
+        let (_, shard) = self.lock_shard(entry.key.as_ref());
+        let is_current = !left.is_zero() && !shard.replaced.contains(&entry.key);
+        is_current.then_some(EntryView {
+            expires_in: Some(left),
+            connections: 0,
+            ..entry
+        })
+    }
+}

@@ -1,0 +1,338 @@
+//! Without a leader and with `no_quorum = "assign"`, a node serves alone, from a standalone
+//! [`Table`] of its own.
+//!
+//! ```text
+//! with the cluster ──no leader──▶ alone ──a leader──▶ claiming ──own table empty──▶ with the cluster
+//!                                   ▲─────no leader──────┘
+//! ```
+//!
+//! The own table has only the clients that were served alone. A client that the replica knows is
+//! copied into it at its first connection. The log's time stands still without a leader, so the
+//! replica counts for one `expiration`, as a saved table does after a crash. Then it has lapsed.
+
+mod claims; // gives the own table to the log when a leader answers again
+mod connections; // routes by the own table, and reports connections to it
+mod listing; // both tables as one, for statistics
+
+use std::collections::{BTreeMap, HashMap};
+use std::ops::ControlFlow;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use tcpffee_raft::ids::LogTime;
+
+use crate::config::{Balance, GroupId, NoQuorum, StickTableFull};
+use crate::groups::GroupRegistry;
+use crate::stick_table::listing::{Shard as _, Sharded};
+use crate::stick_table::replicated::command::{Batch, ClientKey, Op};
+use crate::stick_table::replicated::entry::Entry;
+use crate::stick_table::store::SLOTS_PER_LOCK;
+use crate::stick_table::{Cursor, Key, KeyRef, RestoredEntry, Settings, Table, Visits};
+use crate::util::clock::Millis;
+
+use super::{Node, Shard, StoredTable, for_each_slot, lock};
+pub(super) use claims::ClaimProgress;
+
+/// Where the log stood when a node began to serve alone. It is saved beside the own table.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Absence {
+    /// The serial of the log's next entry.
+    serial: u64,
+    log_time_ms: u64,
+    /// The node has been alone for an `expiration`, so no entry of its replica is valid.
+    has_lapsed: bool,
+}
+
+#[derive(Debug)]
+pub(super) struct Fallback {
+    table: Arc<Table>,
+    /// The own table is ready to answer all connections.
+    is_serving: AtomicBool,
+    /// From the start of an absence until the log has the own table.
+    is_absent: AtomicBool,
+    /// Something else must agree with the cluster before this node returns to it.
+    is_held_back: AtomicBool,
+    state: Mutex<State>,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct State {
+    absence: Absence,
+    /// When this process last began to serve alone, or read the own table.
+    since: Millis,
+    /// When the own table was read after a crash. Nobody knows when those entries were used.
+    crashed_at: Option<Millis>,
+    /// The first lease of this absence, and whether a majority has run without this node.
+    contact: Option<(Millis, bool)>,
+}
+
+impl Fallback {
+    pub fn new(registry: Arc<GroupRegistry>, max_entries: usize) -> Fallback {
+        // Until [`Node::configure_own_table`].
+        let settings = Settings {
+            expiration: Duration::from_secs(300),
+            max_entries,
+            full: StickTableFull::Refuse,
+            balance: Balance::Hash,
+        };
+        Fallback {
+            table: Arc::new(Table::new(settings, registry)),
+            is_serving: AtomicBool::new(false),
+            is_absent: AtomicBool::new(false),
+            is_held_back: AtomicBool::new(false),
+            state: Mutex::default(),
+        }
+    }
+
+    fn is_absent(&self) -> bool {
+        self.is_absent.load(Ordering::Acquire)
+    }
+
+    fn state(&self) -> State {
+        *lock(&self.state)
+    }
+}
+
+/// For the process around the node.
+impl Node {
+    /// The table of the clients that this node has served alone. Its owner saves and sweeps it.
+    pub(crate) fn own_table(&self) -> &Arc<Table> {
+        &self.fallback.table
+    }
+
+    /// New clients get their groups by hash, so that all nodes without a leader choose alike.
+    pub(crate) fn configure_own_table(&self, settings: Settings) {
+        let balance = Balance::Hash;
+        self.fallback.table.apply(Settings {
+            balance,
+            ..settings
+        });
+    }
+
+    /// Continues with what an earlier process has saved: answered and unanswered clients.
+    pub(crate) fn restore_own_table(
+        &self,
+        (answered, unanswered): (Vec<RestoredEntry>, Vec<RestoredEntry>),
+        was_clean: bool,
+        absence: Option<Absence>,
+    ) {
+        let (table, now) = (&self.fallback.table, self.runtime.running_time());
+        table.restore_with_unanswered(answered, unanswered, now);
+        // The connections of an upgrade have come before the table.
+        self.link_records(false, now);
+        *lock(&self.fallback.state) = State {
+            absence: absence.unwrap_or_default(),
+            since: now,
+            crashed_at: (!was_clean).then_some(now),
+            contact: None,
+        };
+        let is_absent = absence.is_some() || table.entries() > 0;
+        self.fallback.is_absent.store(is_absent, Ordering::Release);
+    }
+
+    /// `None` once the log has everything that this node has served alone.
+    pub(crate) fn absence(&self) -> Option<Absence> {
+        let fallback = &self.fallback;
+        fallback.is_absent().then(|| fallback.state().absence)
+    }
+
+    /// Whether this node serves alone. A pause does not end that, though connections wait after it.
+    pub(crate) fn is_alone(&self) -> bool {
+        self.fallback.is_serving.load(Ordering::Acquire)
+    }
+
+    /// With a stored table, the node may serve alone although it never had a lease.
+    pub(crate) fn set_stored_table(&self, stored: StoredTable) {
+        self.quorum
+            .set_stored_table(match self.policy.load().no_quorum {
+                NoQuorum::Assign => stored,
+                NoQuorum::Refuse => StoredTable::None,
+            });
+    }
+
+    /// Whether this process has had a lease, or has a stored table.
+    pub(crate) fn has_table(&self) -> bool {
+        self.quorum.may_be_lost()
+    }
+
+    /// See [`Node::may_rejoin`].
+    pub(crate) fn hold_back(&self, is_held_back: bool) {
+        let flag = &self.fallback.is_held_back;
+        flag.store(is_held_back, Ordering::Release);
+    }
+}
+
+/// The start and the end of serving alone.
+impl Node {
+    /// Whether connections are answered by the own table now.
+    pub(super) fn uses_fallback(&self) -> bool {
+        mutated!(SkipsTheLog) || (self.is_alone() && self.should_be_alone())
+    }
+
+    fn should_be_alone(&self) -> bool {
+        self.has_lost_quorum() && self.policy.load().no_quorum == NoQuorum::Assign
+    }
+
+    /// To be called at each tick, after the quorum's.
+    pub(super) fn follow_quorum(&self) {
+        let assigns = self.policy.load().no_quorum == NoQuorum::Assign;
+        if !self.is_alone() && self.should_be_alone() {
+            self.begin_alone();
+        } else if self.is_alone() && (!assigns || self.quorum.is_present()) {
+            self.fallback.is_serving.store(false, Ordering::Release);
+            self.registry.clear_outdated_sticks();
+        }
+        let state = self.fallback.state();
+        if self.is_alone() && !state.absence.has_lapsed && self.replica_left(state).is_zero() {
+            self.let_replica_lapse();
+        }
+    }
+
+    fn begin_alone(&self) {
+        let (fallback, now) = (&self.fallback, self.runtime.running_time());
+        let absence = {
+            let mut state = lock(&fallback.state);
+            let (serial, time) = (self.replica.next_serial(), self.replica.time());
+            // If the log has moved on, the replica has entries that are valid.
+            state.absence.has_lapsed &= serial <= state.absence.serial;
+            if !fallback.is_absent() || state.absence == Absence::default() {
+                state.absence = Absence {
+                    serial,
+                    log_time_ms: time.0,
+                    has_lapsed: false,
+                };
+            }
+            (state.since, state.contact) = (now, None);
+            state.absence
+        };
+        fallback.is_absent.store(true, Ordering::Release);
+        self.registry.clear_outdated_sticks();
+        for shard in &self.shards {
+            lock(shard).replaced.clear();
+        }
+        if absence.has_lapsed {
+            self.let_replica_lapse();
+        } else {
+            self.replace_known_keys(now);
+            self.copy_unapplied(now);
+        }
+        self.link_records(true, now);
+        fallback.is_serving.store(true, Ordering::Release);
+    }
+
+    /// How much longer the entries of the replica are valid.
+    fn replica_left(&self, state: State) -> Duration {
+        if state.absence.has_lapsed {
+            return Duration::ZERO;
+        }
+        let end = state.since + self.fallback.table.settings().expiration;
+        end.since(self.runtime.running_time())
+    }
+
+    fn let_replica_lapse(&self) {
+        lock(&self.fallback.state).absence.has_lapsed = true;
+        for shard in &self.shards {
+            lock(shard).replaced = Default::default();
+        }
+        let mut sticks: BTreeMap<GroupId, u64> = BTreeMap::new();
+        let mut next = Some(Cursor::START);
+        while let Some(from) = next {
+            next = self.visit_replica(from, |entry| *sticks.entry(entry.group).or_default() += 1);
+        }
+        for (group, sticks) in sticks {
+            let outdated = &self.registry.counters(group).outdated_sticks;
+            outdated.store(sticks, Ordering::Relaxed);
+        }
+    }
+
+    /// Visits some entries from a position on, and returns the next position.
+    fn visit_replica(&self, from: Cursor, mut visit: impl FnMut(&Entry)) -> Option<Cursor> {
+        let (_, next) = self.replica.visit(from, SLOTS_PER_LOCK, |shard, slot| {
+            visit(&shard.store()[slot]);
+            ControlFlow::Continue(())
+        });
+        next
+    }
+
+    /// The own table's entries replace those of the replica.
+    fn replace_known_keys(&self, now: Millis) {
+        let mut next = Some(Cursor::START);
+        while let Some(from) = next {
+            let uses;
+            (uses, next) = self.fallback.table.uses(from, SLOTS_PER_LOCK, now);
+            for used in uses {
+                let key = used.key.as_ref();
+                self.replace(&mut self.lock_shard(key).1, key);
+            }
+        }
+    }
+
+    /// From now on only the own table decides about a key. Returns the group and the visits that
+    /// the replica has for it, if those were valid until now.
+    fn replace(&self, shard: &mut Shard, key: KeyRef<'_>) -> Option<(GroupId, Visits)> {
+        let seen = self.replica.entry(key)?;
+        if self.fallback.state().absence.has_lapsed || !shard.replaced.insert(key.to_key()) {
+            return None;
+        }
+        let outdated = &self.registry.counters(seen.group).outdated_sticks;
+        outdated.fetch_add(1, Ordering::Relaxed);
+        let is_valid = !seen.removed && seen.expires > self.replica.time();
+        is_valid.then_some((seen.group, self.replica.visits(key)?))
+    }
+
+    /// The last entries of this node's log may have been committed without its knowledge, and
+    /// another node may have served those clients.
+    fn copy_unapplied(&self, now: Millis) {
+        let batches = self.runtime.unapplied_commands().into_iter();
+        let batches = batches.filter_map(|body| Batch::decode(&body).ok());
+        let of_others = batches.filter(|batch| batch.boot != self.identity.boot);
+        let mut assigned: HashMap<Key, (GroupId, Visits)> = HashMap::new();
+        for op in of_others.flat_map(|batch| batch.ops) {
+            let (client, group, visits) = match op {
+                Op::Assign { client, group } => (client, group, Visits::Once),
+                Op::AssignUnanswered { client, group } => (client, group, Visits::Unanswered),
+                Op::Move { key, to, .. } => {
+                    assigned.insert(key, (to, Visits::Once));
+                    continue;
+                }
+                _ => continue,
+            };
+            let key = match client {
+                ClientKey::Key(key) => key,
+                ClientKey::LatestOf(ip) if self.replica.latest_of(ip).is_some() => continue,
+                ClientKey::LatestOf(ip) => Key { ip, slice: None },
+            };
+            let (seen, agreed) = (self.replica.entry(key.as_ref()), self.replica.agreed_ref());
+            let keeps_group = seen.is_some_and(|seen| agreed.is_usable(seen.group));
+            if let Some(group) = group.filter(|_| !keeps_group) {
+                assigned.entry(key).or_insert((group, visits));
+            }
+        }
+        for (key, (group, visits)) in assigned {
+            let key = key.as_ref();
+            self.replace(&mut self.lock_shard(key).1, key);
+            self.fallback.table.add_known(key, group, visits, now);
+        }
+    }
+
+    /// Counts the connections of records in the own table. `all`: also those that use an entry of
+    /// the log.
+    fn link_records(&self, all: bool, now: Millis) {
+        for shard in &self.shards {
+            for_each_slot(shard, |shard, slot| {
+                if shard.entry(slot).is_some_and(|it| all || it.is_fallback()) {
+                    self.link(shard, slot, now);
+                    shard.remove_if_unused(slot);
+                }
+            });
+        }
+    }
+}
+
+impl Absence {
+    fn log_time(self) -> LogTime {
+        LogTime(self.log_time_ms)
+    }
+}

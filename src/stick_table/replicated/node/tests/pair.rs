@@ -1,0 +1,306 @@
+//! Two nodes behind one virtual address, with and without a witness.
+
+use super::world::{EXPIRATION_MS, Odds, World};
+use super::{CALM, assert_no_violation, seeds};
+use crate::config::{GroupId, NoQuorum};
+use crate::groups::Status;
+use crate::stick_table::tests::fixtures::key;
+use crate::stick_table::{Cursor, PageLimits};
+use crate::util::clock::Millis;
+
+/// Until a node without a leader serves alone.
+const ALONE_MS: u64 = 3_500;
+/// Until a node that has returned has joined, and all claims are decided.
+const REJOIN_MS: u64 = 1_000;
+const FOREVER: u64 = 1 << 40;
+const CLIENT: u32 = 100;
+/// These worlds last longer than the others, so fewer of them run.
+const SEED_STEP: usize = 5;
+
+/// No client comes by itself.
+fn pair() -> World {
+    let mut world = World::new(0, 2, 0, CALM);
+    world.run(1_000);
+    world
+}
+
+fn split() -> World {
+    let mut world = pair();
+    world.cut(1, FOREVER);
+    world.run(ALONE_MS);
+    world
+}
+
+/// The group that one connection of the client gets.
+fn visit(world: &mut World, host: usize, client: u32) -> GroupId {
+    world.visit(host, client).expect("the client is served")
+}
+
+/// The client's group on a node, as statistics show it.
+fn shown(world: &World, host: usize, client: u32) -> Option<GroupId> {
+    let entry = world.hosts[host].node.get(key(client), Millis(world.now));
+    entry.map(|entry| entry.group)
+}
+
+/// Makes a node that is alone give the client another group than `from`.
+fn move_away(world: &mut World, host: usize, from: GroupId) -> GroupId {
+    let mut statuses = [Status::Up; 3];
+    statuses[from.0 as usize] = Status::Disabled;
+    world.hosts[host].reload(statuses);
+    let to = visit(world, host, CLIENT);
+    world.hosts[host].reload([Status::Up; 3]);
+    assert_ne!(to, from);
+    to
+}
+
+fn assert_joined_with(world: &mut World, group: GroupId) {
+    world.run(REJOIN_MS);
+    for host in 0..2 {
+        assert!(!world.hosts[host].node.is_alone(), "node {host}");
+        assert_eq!(shown(world, host, CLIENT), Some(group), "node {host}");
+    }
+}
+
+fn conflicts(world: &World) -> u64 {
+    let hosts = world.hosts.iter();
+    hosts.map(|host| host.node.stats().counts.yielded).sum()
+}
+
+/// One machine fails after the other, for more than a minute. Returns whether any node was alone.
+fn fail_in_turn(world: &mut World) -> bool {
+    let mut was_alone = false;
+    for _ in 0..4 {
+        let active = world.traffic.expect("one node has the address");
+        let (lost, lasts) = (world.rng.below(2) as usize, world.rng.between(500, 15_000));
+        let survivor = 1 - lost;
+        if lost != active && world.rng.percent(30) {
+            world.cut(lost, lasts + 10_000);
+        } else {
+            world.switch_off(lost, lasts + 10_000);
+        }
+        world.traffic = Some(survivor);
+        world.run(lasts);
+        if world.hosts.len() == 2 && world.rng.percent(50) {
+            let off_ms = world.rng.between(10, 1_000);
+            world.switch_off(survivor, off_ms);
+        }
+        world.run(9_000);
+        was_alone |= world.hosts[survivor].node.is_alone();
+        world.run(1_000 + REJOIN_MS + 1_000);
+    }
+    was_alone
+}
+
+#[test]
+#[ignore = "takes long"]
+fn clients_of_a_pair_keep_their_groups_through_failures_restarts_and_returns() {
+    for seed in seeds().step_by(SEED_STEP) {
+        let odds = Odds {
+            connect_fails_percent: 8,
+            leaves_percent: 8,
+            udp_percent: seed % 2 * 40,
+            ..CALM
+        };
+        let mut world = World::new(seed, 2, 12, odds);
+        world.traffic = Some(0);
+        world.run(2_000);
+        assert!(fail_in_turn(&mut world));
+        assert_no_violation(seed, &world);
+        assert!(world.history.refused * 5 < world.history.visits() as u64);
+        assert_eq!(conflicts(&world), 0, "STICK_SEED={seed}");
+        world.traffic = None;
+        world.keys = 0;
+        world.run(30_000);
+        for host in &world.hosts {
+            let left = (host.node.absence(), host.node.entries());
+            assert_eq!(left, (None, 0), "STICK_SEED={seed}");
+            assert!(host.groups.iter().all(|it| it.counters.sticks() == 0));
+        }
+    }
+}
+
+#[test]
+#[ignore = "takes long"]
+fn with_a_witness_a_strict_pair_serves_through_the_loss_of_either_proxy() {
+    for seed in seeds().step_by(SEED_STEP) {
+        let no_quorum = NoQuorum::Refuse;
+        let mut world = World::new(seed, 3, 12, Odds { no_quorum, ..CALM });
+        (world.traffic, world.witness) = (Some(0), Some(2));
+        world.run(2_000);
+        assert!(!fail_in_turn(&mut world));
+        assert_no_violation(seed, &world);
+        assert_eq!(world.history.refused, 0, "STICK_SEED={seed}");
+        assert_eq!(world.hosts[0].replica.agreed().members.len(), 2);
+    }
+}
+
+#[test]
+fn a_survivor_serves_after_no_quorum_after_even_if_no_client_has_waited() {
+    let mut world = pair();
+    world.switch_off(0, FOREVER);
+    world.run(3_400);
+    assert!(world.hosts[1].node.is_alone());
+}
+
+#[test]
+fn a_client_that_the_survivor_has_not_applied_yet_keeps_its_group() {
+    for client in CLIENT..CLIENT + 5 {
+        let mut world = pair();
+        world.leader_at(0);
+        world.hosts[1].slow_until = world.now + 500;
+        let group = visit(&mut world, 0, client);
+        assert_eq!(world.hosts[1].replica.entry(key(client)), None);
+        world.switch_off(0, FOREVER);
+        world.run(ALONE_MS);
+        assert_eq!(visit(&mut world, 1, client), group);
+    }
+}
+
+#[test]
+fn a_client_of_a_dead_server_moves_on_a_node_that_is_alone() {
+    let mut world = pair();
+    let before = visit(&mut world, 0, CLIENT);
+    world.lose_server_of(CLIENT);
+    world.switch_off(1, FOREVER);
+    world.run(ALONE_MS);
+    assert_ne!(visit(&mut world, 0, CLIENT), before);
+}
+
+#[test]
+fn a_stale_entry_does_not_beat_a_live_one_even_if_a_dead_node_held_it() {
+    let mut world = pair();
+    let before = world.open(1, CLIENT);
+    world.run(EXPIRATION_MS);
+    world.switch_off(1, ALONE_MS + 1_000);
+    world.run(ALONE_MS);
+    let moved = move_away(&mut world, 0, before);
+    world.run(1_000);
+    assert_joined_with(&mut world, moved);
+    assert_eq!(conflicts(&world), 0);
+}
+
+#[test]
+fn of_two_nodes_that_were_alone_the_one_that_served_the_client_last_wins() {
+    for (mover, mover_is_last) in [(0, true), (0, false), (1, true), (1, false)] {
+        let mut world = pair();
+        let before = visit(&mut world, 0, CLIENT);
+        world.cut(1, FOREVER);
+        world.run(ALONE_MS);
+        assert_eq!(visit(&mut world, 1 - mover, CLIENT), before);
+        let moved = move_away(&mut world, mover, before);
+        world.run(500);
+        let last = if mover_is_last { mover } else { 1 - mover };
+        let expected = visit(&mut world, last, CLIENT);
+        assert_eq!(expected == moved, mover_is_last);
+        world.cut(1, 0);
+        assert_joined_with(&mut world, expected);
+        assert_eq!(conflicts(&world), 1);
+    }
+}
+
+#[test]
+fn what_a_crashed_node_has_served_alone_loses_against_a_known_use() {
+    for crashed in 0..2 {
+        let mut world = split();
+        let live = visit(&mut world, 1 - crashed, CLIENT);
+        move_away(&mut world, crashed, live);
+        world.switch_off(crashed, 300);
+        world.cut(1, 0);
+        world.run(300);
+        assert_joined_with(&mut world, live);
+    }
+}
+
+#[test]
+fn a_node_that_starts_with_a_leader_claims_what_it_has_served_alone_before() {
+    let mut world = pair();
+    let before = visit(&mut world, 0, CLIENT);
+    world.switch_off(1, ALONE_MS + 1_000);
+    world.run(ALONE_MS);
+    let moved = move_away(&mut world, 0, before);
+    world.switch_off(0, 1_000);
+    world.run(1_005);
+    assert_eq!(visit(&mut world, 0, CLIENT), moved);
+    assert_joined_with(&mut world, moved);
+}
+
+#[test]
+fn entries_expire_on_a_node_that_is_alone_and_stay_expired() {
+    let mut world = pair();
+    visit(&mut world, 0, CLIENT);
+    let held = world.open(0, CLIENT + 1);
+    world.switch_off(1, 20_000);
+    world.run(ALONE_MS);
+    visit(&mut world, 0, CLIENT + 2);
+    assert_eq!(listed(&world), 3);
+    world.run(EXPIRATION_MS + 200);
+    assert_eq!(listed(&world), 1);
+    assert_eq!(shown(&world, 0, CLIENT + 1), Some(held));
+    world.switch_off(0, 100);
+    world.run(100 + ALONE_MS);
+    assert_eq!(shown(&world, 0, CLIENT), None, "after a restart");
+    world.run(20_000 - 2 * ALONE_MS - EXPIRATION_MS - 300 + REJOIN_MS + 1_000);
+    assert_eq!(world.hosts[0].node.absence(), None);
+    assert_eq!(shown(&world, 1, CLIENT), None, "in the log");
+}
+
+/// The number of entries of node 0. Its pages, its total and its groups have to agree on it.
+fn listed(world: &World) -> u64 {
+    let host = &world.hosts[0];
+    let limits = PageLimits {
+        limit: 1,
+        slice_bytes: usize::MAX,
+        slots: usize::MAX,
+    };
+    let (mut listed, mut next) = (0, Some(Cursor::START));
+    while let Some(from) = next {
+        let page;
+        (page, next) = host
+            .node
+            .search(from, limits, Millis(world.now), |_, _| true);
+        listed += page.len() as u64;
+    }
+    let of_groups: u64 = host.groups.iter().map(|it| it.counters.sticks()).sum();
+    assert_eq!((host.node.entries(), of_groups), (listed, listed));
+    listed
+}
+
+#[test]
+fn a_connection_holds_its_entry_through_an_absence_and_releases_it_afterwards() {
+    let mut world = pair();
+    let group = world.open(0, CLIENT);
+    world.run(EXPIRATION_MS);
+    world.cut(1, ALONE_MS + 2 * EXPIRATION_MS);
+    world.run(ALONE_MS + 5 * EXPIRATION_MS);
+    assert_eq!(shown(&world, 1, CLIENT), Some(group));
+    world.close_all(0);
+    world.run(EXPIRATION_MS + 1_000);
+    assert_eq!(shown(&world, 1, CLIENT), None);
+}
+
+#[test]
+fn a_client_that_an_operator_removes_on_a_node_alone_does_not_come_back() {
+    let mut world = pair();
+    visit(&mut world, 0, CLIENT);
+    world.cut(1, FOREVER);
+    world.run(ALONE_MS);
+    let removed = world.hosts[0].node.remove(key(CLIENT).to_key());
+    assert_eq!((removed, shown(&world, 0, CLIENT)), (Ok(()), None));
+    world.cut(1, 0);
+    world.run(REJOIN_MS + 800);
+    assert_eq!(shown(&world, 1, CLIENT), None);
+}
+
+#[test]
+fn a_log_with_members_of_version_2_takes_the_new_clients_of_an_absence() {
+    let mut world = World::new(0, 2, 1, CALM);
+    world.version = 2;
+    world.run(1_000);
+    world.cut(1, FOREVER);
+    world.run(ALONE_MS);
+    let group = visit(&mut world, 0, CLIENT);
+    world.cut(1, 0);
+    assert_joined_with(&mut world, group);
+    let entry = world.hosts[1].replica.entry(key(CLIENT));
+    assert_eq!(entry.unwrap().made_by, None);
+}

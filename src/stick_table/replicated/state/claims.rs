@@ -1,0 +1,127 @@
+//! What a node has served alone enters the log.
+//!
+//! A claim applies unless another side has served the client with another group meanwhile. Then a
+//! majority's group stays, as the majority keeps the strict promise. Between nodes that were both
+//! alone, the group that the client used last wins.
+
+use std::sync::Arc;
+
+use tcpffee_raft::ids::LogTime;
+
+use super::operations::assigned;
+use super::{Now, Sender, TableState};
+use crate::stick_table::Key;
+use crate::stick_table::listing::{ListedEntry, Shard as _, Sharded};
+use crate::stick_table::replicated::command::{Claim, Outcome};
+use crate::stick_table::replicated::entry::{Entry, EntryState, USE_UNKNOWN, after};
+use crate::stick_table::store::shard_of;
+
+/// Claims may fill the table to so many times its limit: it still has the entries that expired
+/// while the log's time stood still.
+const OVERFILL: u64 = 2;
+
+impl TableState {
+    pub(super) fn claim(&mut self, now: Now, sender: Sender, claim: &Claim) -> Outcome {
+        if !sender.is_current {
+            return Outcome::Stale;
+        }
+        let replica = Arc::clone(&self.entries.replica);
+        let (key, ip_hash) = (claim.key.as_ref(), replica.hasher.ip(claim.key.ip));
+        let at = shard_of(ip_hash);
+        let mut shard = replica.lock(at);
+        let left_ms = self.agreement.expiration_ms();
+        let left_ms = left_ms.saturating_sub(claim.idle_ms.unwrap_or(0));
+        let claimed = Entry {
+            state: EntryState::Active,
+            nodes: 0,
+            expires: after(now.time, left_ms),
+            maker: claim.idle_ms.map_or(USE_UNKNOWN, |_| sender.slot),
+            ..self.new_entry(now, sender, key, claim.group, claim.visits)
+        };
+        let Some(slot) = shard.store().find(ip_hash, key) else {
+            let most = self.agreement.settings.max_entries.unwrap_or(0);
+            if self.entries.counts.entries >= most.saturating_mul(OVERFILL) {
+                return Outcome::Full;
+            }
+            let slot = self.entries.insert(&mut shard, at, ip_hash, claimed);
+            return Outcome::Entry(assigned(shard.entry(slot), None, false));
+        };
+        let entry = shard.entry(slot);
+        if entry.is_removed() {
+            return Outcome::Fenced;
+        }
+        let is_contested = self.is_contested(entry, now, sender, claim);
+        let mut has_won = false;
+        if entry.group == claim.group {
+            // Other nodes may use the entry, so it keeps its version.
+            let is_newer = !is_contested || self.was_used_later(claim, entry, now);
+            let keeps_expiry = claim.majority_since.is_some() || !is_newer;
+            self.entries.change(&mut shard, at, slot, |entry| {
+                entry.visits = if entry.is_provisional() {
+                    claimed.visits
+                } else {
+                    claimed.visits.max(entry.visits)
+                };
+                entry.activate();
+                entry.keep();
+                entry.serial = claimed.serial;
+                if keeps_expiry {
+                    entry.expires = entry.expires.max(claimed.expires);
+                } else {
+                    (entry.expires, entry.maker) = (claimed.expires, claimed.maker);
+                }
+            });
+        } else if self.replaces(claim, entry, is_contested, now) {
+            has_won = is_contested;
+            self.entries
+                .change(&mut shard, at, slot, |entry| *entry = claimed);
+        }
+        Outcome::Entry(assigned(shard.entry(slot), None, has_won))
+    }
+
+    /// Whether the client may have used the entry since the claiming node left.
+    fn is_contested(&self, entry: &Entry, now: Now, sender: Sender, claim: &Claim) -> bool {
+        let of_others = entry.nodes & !sender.bit != 0;
+        if entry.has_expired(now.time) {
+            return false;
+        }
+        if entry.is_provisional() {
+            // Without a majority it comes from a proposal that has waited all the time.
+            return of_others && claim.majority_since.is_some();
+        }
+        let expiration_ms = self.agreement.expiration_ms();
+        let is_used_after = |since| of_others || entry.expires > after(since, expiration_ms);
+        entry.serial >= claim.first_unseen || claim.majority_since.is_some_and(is_used_after)
+    }
+
+    /// Whether a claim replaces an entry with another group.
+    fn replaces(&self, claim: &Claim, entry: &Entry, is_contested: bool, now: Now) -> bool {
+        let is_usable = |group| self.agreement.is_usable(group);
+        if !is_usable(claim.group) {
+            return false;
+        }
+        let is_later = claim.majority_since.is_none() && self.was_used_later(claim, entry, now);
+        !is_contested || is_later || self.agreement.may_reassign(entry.group)
+    }
+
+    fn was_used_later(&self, claim: &Claim, entry: &Entry, now: Now) -> bool {
+        let left_ms = entry.expires.0.saturating_sub(now.time.0);
+        let idle_ms = self.agreement.expiration_ms().saturating_sub(left_ms);
+        let is_later = |claimed_ms| entry.maker == USE_UNKNOWN || claimed_ms < idle_ms;
+        !entry.is_held() && claim.idle_ms.is_some_and(is_later)
+    }
+
+    /// Removes an entry that has expired on a node without a leader, unless it was used since.
+    pub(super) fn expire(&mut self, key: &Key, serial: u64, expires: LogTime) -> Outcome {
+        self.with_entry(key, |state, shard, at, slot| {
+            let entry = shard.entry(slot);
+            let is_unchanged = (entry.serial, entry.expires) == (serial, expires);
+            if !is_unchanged || entry.nodes != 0 || entry.is_removed() {
+                return Outcome::Stale;
+            }
+            state.entries.remove(shard, at, slot);
+            state.entries.counts.expiries += 1;
+            Outcome::Done
+        })
+    }
+}

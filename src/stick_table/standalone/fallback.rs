@@ -1,0 +1,111 @@
+//! What a node of a cluster needs in addition, to use this table while it serves alone.
+
+use std::ops::ControlFlow;
+
+use super::Table;
+use super::shard::Shard;
+use crate::config::GroupId;
+use crate::stick_table::listing::{Shard as _, Sharded};
+use crate::stick_table::store::{SLOTS_PER_LOCK, StoredEntry, shard_of};
+use crate::stick_table::{Client, ClientIp, Cursor, EntryRef, Key, KeyRef, Visits};
+use crate::util::clock::Millis;
+
+/// How a client has used its group.
+#[derive(Clone, Debug)]
+pub(in crate::stick_table) struct Use {
+    pub key: Key,
+    pub group: GroupId,
+    pub visits: Visits,
+    /// Now, while a connection is open.
+    pub active_at: Millis,
+    pub has_expired: bool,
+}
+
+impl Table {
+    /// Adds a client that has a group already, whatever the limit. A key that has an entry keeps it.
+    pub(in crate::stick_table) fn add_known(
+        &self,
+        key: KeyRef<'_>,
+        group: GroupId,
+        visits: Visits,
+        now: Millis,
+    ) {
+        let ip_hash = self.hasher.ip(key.ip);
+        let mut shard = self.lock(shard_of(ip_hash));
+        if shard.store.find(ip_hash, key).is_none() {
+            let now = shard.advance(now);
+            shard.restore(ip_hash, key, group, visits, now);
+            self.count_entry(group, visits);
+        }
+    }
+
+    /// Whether the address has an entry with a slice.
+    pub(in crate::stick_table) fn has_slices(&self, ip: ClientIp) -> bool {
+        let key = self.key_of(Client::LatestOf(ip));
+        key.is_some_and(|key| key.slice.is_some())
+    }
+
+    /// The key of the client's entry, valid or not.
+    pub(in crate::stick_table) fn key_of(&self, client: Client<'_>) -> Option<Key> {
+        let key = client.new_key();
+        let ip_hash = self.hasher.ip(key.ip);
+        let shard = self.lock(shard_of(ip_hash));
+        let latest = match client {
+            Client::Key(_) => None,
+            Client::LatestOf(ip) => shard.of_address(ip_hash, ip).next(),
+        };
+        let slot = latest.or_else(|| shard.store.find(ip_hash, key))?;
+        Some(shard.store[slot].key().to_key())
+    }
+
+    /// A stale reference in the client's shard.
+    pub(in crate::stick_table) fn stale_entry_of(&self, client: Client<'_>) -> EntryRef {
+        let shard = shard_of(self.hasher.ip(client.new_key().ip)) as u32;
+        EntryRef {
+            shard,
+            ..EntryRef::STALE
+        }
+    }
+
+    pub(in crate::stick_table) fn use_of(&self, key: KeyRef<'_>, now: Millis) -> Option<Use> {
+        let ip_hash = self.hasher.ip(key.ip);
+        let shard = self.lock(shard_of(ip_hash));
+        Some(use_at(&shard, shard.store.find(ip_hash, key)?, now))
+    }
+
+    /// Up to `limit` entries from a position on, and where to continue.
+    pub(in crate::stick_table) fn uses(
+        &self,
+        from: Cursor,
+        limit: usize,
+        now: Millis,
+    ) -> (Vec<Use>, Option<Cursor>) {
+        let (mut uses, mut next) = (Vec::new(), Some(from));
+        while let Some(from) = next.filter(|_| uses.len() < limit) {
+            (_, next) = self.visit(from, SLOTS_PER_LOCK, |shard, slot| {
+                uses.push(use_at(shard, slot, now));
+                if uses.len() < limit {
+                    ControlFlow::Continue(())
+                } else {
+                    ControlFlow::Break(())
+                }
+            });
+        }
+        (uses, next)
+    }
+}
+
+fn use_at(shard: &Shard, slot: u32, now: Millis) -> Use {
+    let entry = &shard.store[slot];
+    Use {
+        key: entry.key().to_key(),
+        group: entry.group,
+        visits: entry.visits,
+        active_at: if entry.open > 0 {
+            now
+        } else {
+            entry.last_activity
+        },
+        has_expired: !entry.is_valid(now, shard.settings.expiration),
+    }
+}
