@@ -428,7 +428,7 @@ fn peers(top: &Table<'_>, config: &Config) {
 fn roles(top: &Table<'_>, peers: &Entry<'_>, config: &Config) {
     let roles = &config.peer_roles;
     if !roles.is_empty() && roles.iter().all(|role| role.witness) {
-        peers.error_at_key("every peer is a witness; at least one must serve clients");
+        peers.warn_at_key("every peer is a witness, so no client is served");
     }
     if let Some(entry) = top.get("no_quorum")
         && config.no_quorum == NoQuorum::Refuse

@@ -118,6 +118,12 @@ pub fn diff(old: &Config, new: &Config) -> Changes {
     }
     let ports = Protocol::ALL.map(Protocol::ports_key);
     changes.compare(top_settings(old, &ports), top_settings(new, &ports));
+    if old.raft_bind_addr != new.raft_bind_addr {
+        // The sockets follow from it.
+        let sockets = new.raft_sockets.with_keys();
+        let is_socket = |change: &Change| sockets.iter().any(|(key, _)| change.key == *key);
+        changes.needs_restart.retain(|change| !is_socket(change));
+    }
     changes.groups(old, new);
     changes.compare_elements("peers", &peers(old), &peers(new), peer_settings);
     changes

@@ -4,7 +4,7 @@ use mac_address::{MacAddressError, MacAddressIterator};
 
 use super::addresses::MacAddress;
 use super::environment::Environment;
-use super::table::Table;
+use super::table::{Entry, Table};
 
 /// The addresses of this host's network interfaces, in ascending order.
 pub(crate) fn interface_macs() -> Result<Vec<MacAddress>, MacAddressError> {
@@ -16,15 +16,19 @@ pub(crate) fn interface_macs() -> Result<Vec<MacAddress>, MacAddressError> {
     Ok(found)
 }
 
-/// Whether this node's own entry has `witness = true`. Mistakes are reported when the peers are read.
+/// The entries that are tables. Others are reported when the peers are read.
+pub(super) fn tables<'a>(top: &Table<'a>) -> Vec<Table<'a>> {
+    let peers = top.get("peers").and_then(|entry| entry.elements());
+    peers.iter().flatten().filter_map(Entry::as_table).collect()
+}
+
+/// Whether this node's own entry has `witness = true`.
 pub(super) fn is_witness(top: &Table<'_>, env: &Environment) -> bool {
     let is_own = |mac| match env.mac_address {
         Some(own) => own == mac,
         None => interface_macs().is_ok_and(|own| own.contains(&mac)),
     };
-    let peers = top.get("peers").and_then(|entry| entry.elements());
-    let mut peers = peers.iter().flatten().filter_map(|peer| peer.as_table());
-    peers.any(|peer| {
+    tables(top).iter().any(|peer| {
         let value = |key| peer.get(key).map(|entry| entry.value.get_ref());
         let mac = value("mac_address").and_then(|value| MacAddress::parse(value.as_str()?));
         let mac = mac.map(|(mac, _)| mac);

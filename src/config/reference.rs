@@ -71,7 +71,10 @@ mod tests {
         assert!(!names_below("").contains(&"weight"));
         assert!(names_below("groups.N").contains(&"healthchecks"));
         assert!(names_below("groups.N.healthchecks[]").contains(&"http_status"));
-        assert_eq!(names_below("peers[]"), ["host", "mac_address", "ports"]);
+        assert_eq!(
+            names_below("peers[]"),
+            ["host", "mac_address", "witness", "ports"]
+        );
         assert_eq!(names_below("peers[].ports").len(), 4);
     }
 }

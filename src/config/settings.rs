@@ -25,7 +25,7 @@ use super::key::{
 use super::portmap::{Listened, Portmap};
 use super::table::Table;
 use super::value::{self, PerSecond, Setting, Show, Value};
-use super::{groups, lists};
+use super::{groups, lists, peers};
 
 pub(super) const PORT: ValueType = integer(1, 65535);
 const PORTS: ValueType = other(
@@ -295,7 +295,7 @@ settings! {
         /// The nodes of the cluster, this one included; empty: a standalone node.
         peers: Vec<Peer> = tables(table, "peers", Peer::read);
         /// Further settings of these peers, in the same order.
-        peer_roles: Vec<PeerRole> = tables(table, "peers", PeerRole::read);
+        peer_roles: Vec<PeerRole> = peers::tables(table).iter().filter_map(PeerRole::read).collect();
     }
 }
 

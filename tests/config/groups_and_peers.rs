@@ -353,7 +353,7 @@ fn raft_bind_addr_moves_the_sockets_that_are_not_set() {
     assert_refused(
         &file("raft_bind_addr = \"0.0.0.0:2341\"", ""),
         &[
-            "raft_bind_addr: expected an IP address such as \"192.0.2.10\" or \"0.0.0.0\", found \"0.0.0.0:2341\"",
+            "raft_bind_addr: found \"0.0.0.0:2341\", expected an IP address such as \"192.0.2.10\" or \"0.0.0.0\"",
         ],
     );
 }
@@ -399,9 +399,9 @@ fn a_strict_pair_is_told_its_choices() {
         ],
     );
     assert_warned(&strict(&[false, false, true]), &[]);
-    assert_refused(
+    assert_warned(
         &strict(&[true]),
-        &["peers: every peer is a witness; at least one must serve clients"],
+        &["warning: peers: every peer is a witness, so no client is served"],
     );
 }
 

@@ -167,8 +167,8 @@ pub enum Op {
     /// The node has served a client without a leader. The outcome is the client's entry from now
     /// on. It counts as `created` only if it has won against another node's claim.
     Claim(Box<Claim>),
-    /// The entry has expired on a node without a leader, while the log's time stood still. Does
-    /// nothing if the entry has changed.
+    /// The entry has expired on a node without a leader, while the log's time stood still. It ends
+    /// soon, unless it has changed or is used again.
     Expire {
         /// The entry's key.
         key: Key,

@@ -19,6 +19,8 @@ use crate::stick_table::store::shard_of;
 /// Claims may fill the table to so many times its limit: it still has the entries that expired
 /// while the log's time stood still.
 const OVERFILL: u64 = 2;
+/// How long a node may still answer by an older copy. It is part of the rules of the log.
+const LEASE_MS: u64 = 1_500;
 
 impl TableState {
     pub(super) fn claim(&mut self, now: Now, sender: Sender, claim: &Claim) -> Outcome {
@@ -111,16 +113,17 @@ impl TableState {
         !entry.is_held() && claim.idle_ms.is_some_and(is_later)
     }
 
-    /// Removes an entry that has expired on a node without a leader, unless it was used since.
-    pub(super) fn expire(&mut self, key: &Key, serial: u64, expires: LogTime) -> Outcome {
+    /// An entry has expired on a node without a leader. Some node may just have answered by it, so it
+    /// lives until that would be reported.
+    pub(super) fn expire(&mut self, now: Now, key: &Key, serial: u64, expires: LogTime) -> Outcome {
+        let end = after(now.time, self.agreement.expiration_ms() / 4 + LEASE_MS);
         self.with_entry(key, |state, shard, at, slot| {
             let entry = shard.entry(slot);
-            let is_unchanged = (entry.serial, entry.expires) == (serial, expires);
-            if !is_unchanged || entry.nodes != 0 || entry.is_removed() {
+            if (entry.serial, entry.expires) != (serial, expires) || entry.nodes != 0 {
                 return Outcome::Stale;
             }
-            state.entries.remove(shard, at, slot);
-            state.entries.counts.expiries += 1;
+            let entries = &mut state.entries;
+            entries.change(shard, at, slot, |entry| entry.expires = expires.min(end));
             Outcome::Done
         })
     }

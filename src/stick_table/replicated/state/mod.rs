@@ -186,7 +186,7 @@ impl TableState {
                 key,
                 serial,
                 expires,
-            } => self.expire(&key, serial, expires),
+            } => self.expire(now, &key, serial, expires),
         }
     }
 

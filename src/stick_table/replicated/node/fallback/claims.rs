@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use tcpffee_raft::ids::{Index, LogTime};
 
-use super::State;
+use super::{Contact, State};
 use crate::config::GroupId;
 use crate::groups::{Group, Groups};
 use crate::logging::RateLimit;
@@ -22,7 +22,7 @@ use crate::stick_table::replicated::node::{Node, Shard, count, lock};
 use crate::stick_table::standalone::Use;
 use crate::stick_table::store::StoredEntry;
 use crate::stick_table::{Client, Cursor, Key, KeyRef};
-use crate::util::clock::{Millis, in_ms};
+use crate::util::clock::in_ms;
 
 /// No further claims are queued while so many operations wait, or batches have no answer. New
 /// clients must not wait behind all of them.
@@ -31,8 +31,6 @@ const MAX_QUEUED: (usize, usize) = (512, 8);
 const PER_TICK: usize = 2_048;
 /// How long a node stays alone after its first lease, at most, until the cluster agrees with it.
 const MAX_HOLD_BACK: Duration = Duration::from_secs(30);
-/// Other nodes get so long to claim their clients, before this one says that they have expired.
-const EXPIRY_DELAY: Duration = Duration::from_secs(1);
 /// The leader has ended the holds of a lost node within this time. That is no use of an entry.
 const HOLDS_END_WITHIN: Duration = REGISTRATION_TIMEOUT.saturating_add(Duration::from_secs(2));
 
@@ -45,8 +43,8 @@ pub(in super::super) enum ClaimProgress {
     NotBegun,
     /// At this position of the own table; `None`: waits for the answers of a pass.
     Claiming(Option<Cursor>),
-    /// Since this time the log has all clients. At this position of the replica.
-    Expiring(Millis, Cursor),
+    /// The log has all clients. At this position of the replica.
+    Expiring(Cursor),
 }
 
 impl Node {
@@ -58,7 +56,7 @@ impl Node {
         if !self.is_alone() {
             return true;
         }
-        let Some((since, had_majority)) = self.contact() else {
+        let Some(contact) = self.contact() else {
             return false;
         };
         let agreed = self.replica.agreed();
@@ -67,25 +65,26 @@ impl Node {
             let are_same = self.with_groups(|groups: &Groups| groups.iter().all(is_same));
             are_same == Some(true) && !self.fallback.is_held_back.load(Ordering::Acquire)
         };
-        had_majority || agrees() || self.runtime.running_time().since(since) >= MAX_HOLD_BACK
+        let waited = self.runtime.running_time().since(contact.at);
+        contact.had_majority || agrees() || waited >= MAX_HOLD_BACK
     }
 
-    /// While this node has a lease: since when, and whether a majority has run without it. The
-    /// log's time passes only with a majority.
-    fn contact(&self) -> Option<(Millis, bool)> {
+    /// `None` without a lease.
+    fn contact(&self) -> Option<Contact> {
         if !self.has_lease() {
             return None;
         }
         let now = self.runtime.running_time();
         let mut state = lock(&self.fallback.state);
         let absent_ms = in_ms(now.since(state.since)) + self.policy.load().no_quorum_after_ms;
-        let passed_ms = self
-            .replica
-            .time()
-            .0
-            .saturating_sub(state.absence.log_time_ms);
-        let had_majority = self.replica.roles().members > 2 && passed_ms > absent_ms / 2;
-        Some(*state.contact.get_or_insert((now, had_majority)))
+        // The log's time passes only with a majority.
+        let log_time = self.replica.time();
+        let passed_ms = log_time.0.saturating_sub(state.absence.log_time_ms);
+        Some(*state.contact.get_or_insert_with(|| Contact {
+            at: now,
+            log_time,
+            had_majority: self.replica.roles().members > 2 && passed_ms > absent_ms / 2,
+        }))
     }
 
     /// Whether the log lacks clients that this node has served alone.
@@ -107,7 +106,7 @@ impl Node {
         }
         let (waiting, unanswered) = self.queue.lengths();
         let is_busy = waiting >= MAX_QUEUED.0 || unanswered >= MAX_QUEUED.1;
-        let Some((_, had_majority)) = self.contact() else {
+        let Some(contact) = self.contact() else {
             return;
         };
         if is_busy || !self.registration.is_stated() {
@@ -125,19 +124,15 @@ impl Node {
                 ClaimProgress::Claiming(next)
             }
             ClaimProgress::Claiming(None) if !self.has_claims() => {
-                ClaimProgress::Expiring(now, Cursor::START)
+                ClaimProgress::Expiring(Cursor::START)
             }
             ClaimProgress::Claiming(None) if self.claims_out.load(Ordering::Acquire) == 0 => {
                 ClaimProgress::Claiming(Some(Cursor::START))
             }
-            ClaimProgress::Expiring(since, from) if now.since(since) >= EXPIRY_DELAY => {
-                // With a majority, the log's own time has expired them.
-                let is_needed = !had_majority && self.replica.version() >= CLAIMS;
-                match is_needed.then(|| self.expire_some(from)).flatten() {
-                    Some(next) => ClaimProgress::Expiring(since, next),
-                    None => self.end_absence(),
-                }
-            }
+            ClaimProgress::Expiring(from) => match self.expire_some(from, contact) {
+                Some(next) => ClaimProgress::Expiring(next),
+                None => self.end_absence(),
+            },
             unchanged => unchanged,
         };
     }
@@ -175,12 +170,13 @@ impl Node {
     fn queue_claim(&self, used: Use) {
         let (state, now) = (self.fallback.state(), self.runtime.running_time());
         if used.has_expired {
-            let (_, _locked) = self.lock_shard(used.key.as_ref());
+            let (_, mut shard) = self.lock_shard(used.key.as_ref());
+            shard.replaced.remove(&used.key);
             self.fallback.table.remove(used.key.as_ref(), now);
             return;
         }
         let is_known = state.crashed_at.is_none_or(|at| used.active_at > at);
-        let had_majority = state.contact.is_some_and(|(_, had_majority)| had_majority);
+        let had_majority = state.contact.is_some_and(|it| it.had_majority);
         let holds_ended = LogTime(state.absence.log_time_ms + in_ms(HOLDS_END_WITHIN));
         let claim = Claim {
             key: used.key.clone(),
@@ -289,9 +285,12 @@ impl Node {
 
     /// Tells the log about entries from before the absence that have ended here. Returns where to
     /// continue.
-    fn expire_some(&self, from: Cursor) -> Option<Cursor> {
+    fn expire_some(&self, from: Cursor, contact: Contact) -> Option<Cursor> {
+        if contact.had_majority {
+            return None; // the log's own time has expired them
+        }
         let absence = self.fallback.state().absence;
-        let lapsed_at = absence.log_time().0 + self.replica.agreed_ref().expiration_ms;
+        let lapsed_at = contact.log_time.0 + self.replica.agreed_ref().expiration_ms;
         let (mut old, mut next) = (Vec::new(), Some(from));
         let mut passed = 0;
         while let Some(from) = next.filter(|_| passed < PER_TICK) {
@@ -303,17 +302,20 @@ impl Node {
             });
         }
         for (key, serial, expires) in old {
-            let has_lapsed = absence.has_lapsed && expires.0 <= lapsed_at;
-            if has_lapsed || self.lock_shard(key.as_ref()).1.replaced.contains(&key) {
-                self.queue.push(QueuedOp {
-                    op: Op::Expire {
-                        key,
-                        serial,
-                        expires,
-                    },
-                    purpose: Purpose::Notice,
-                });
-            }
+            // An operator has removed it here, or a full table has.
+            let op = if self.lock_shard(key.as_ref()).1.replaced.contains(&key) {
+                Op::Remove { key }
+            } else if absence.has_lapsed && expires.0 <= lapsed_at {
+                Op::Expire {
+                    key,
+                    serial,
+                    expires,
+                }
+            } else {
+                continue;
+            };
+            let purpose = Purpose::Notice;
+            self.queue.push(QueuedOp { op, purpose });
         }
         next
     }

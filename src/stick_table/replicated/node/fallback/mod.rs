@@ -64,8 +64,16 @@ struct State {
     since: Millis,
     /// When the own table was read after a crash. Nobody knows when those entries were used.
     crashed_at: Option<Millis>,
-    /// The first lease of this absence, and whether a majority has run without this node.
-    contact: Option<(Millis, bool)>,
+    contact: Option<Contact>,
+}
+
+/// The first lease of an absence.
+#[derive(Clone, Copy, Debug)]
+struct Contact {
+    at: Millis,
+    log_time: LogTime,
+    /// A majority has run without this node.
+    had_majority: bool,
 }
 
 impl Fallback {
@@ -328,11 +336,5 @@ impl Node {
                 }
             });
         }
-    }
-}
-
-impl Absence {
-    fn log_time(self) -> LogTime {
-        LogTime(self.log_time_ms)
     }
 }

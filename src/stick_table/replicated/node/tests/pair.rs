@@ -239,8 +239,11 @@ fn entries_expire_on_a_node_that_is_alone_and_stay_expired() {
     world.switch_off(0, 100);
     world.run(100 + ALONE_MS);
     assert_eq!(shown(&world, 0, CLIENT), None, "after a restart");
-    world.run(20_000 - 2 * ALONE_MS - EXPIRATION_MS - 300 + REJOIN_MS + 1_000);
-    assert_eq!(world.hosts[0].node.absence(), None);
+    while world.hosts[0].node.absence().is_some() {
+        assert!(world.now < 2_000_000, "it never rejoins");
+        world.step();
+    }
+    world.run(EXPIRATION_MS * 5 / 6);
     assert_eq!(shown(&world, 1, CLIENT), None, "in the log");
 }
 
@@ -287,7 +290,7 @@ fn a_client_that_an_operator_removes_on_a_node_alone_does_not_come_back() {
     let removed = world.hosts[0].node.remove(key(CLIENT).to_key());
     assert_eq!((removed, shown(&world, 0, CLIENT)), (Ok(()), None));
     world.cut(1, 0);
-    world.run(REJOIN_MS + 800);
+    world.run(REJOIN_MS + 1_000);
     assert_eq!(shown(&world, 1, CLIENT), None);
 }
 

@@ -90,6 +90,31 @@ fn a_claim_for_a_disabled_group_leaves_a_usable_entry() {
 }
 
 #[test]
+fn an_entry_that_has_expired_on_a_node_alone_ends_soon_unless_it_is_used() {
+    for is_used in [false, true] {
+        let mut log = newest();
+        connect(&mut log);
+        let expires = |log: &TestLog| {
+            let replica = &log.state.entries.replica;
+            replica.entry(key(1).as_ref()).map(|seen| seen.expires)
+        };
+        let before = expires(&log).unwrap();
+        let expire = Op::Expire {
+            key: key(1),
+            serial: log.state.entries.next_serial - 1,
+            expires: before,
+        };
+        assert_eq!(log.op(A, expire), Outcome::Done);
+        log.pass(before.0 / 6);
+        if is_used {
+            connect(&mut log);
+        }
+        log.pass(before.0 / 2);
+        assert_eq!(expires(&log).is_some(), is_used);
+    }
+}
+
+#[test]
 fn enable_overrides_what_a_dead_node_has_stated() {
     let mut log = newest();
     let mut config = config_of(&[1, 2, 3]);
