@@ -34,10 +34,11 @@ use tcpffee_raft::ids::NodeId;
 use tcpffee_raft::lease::LeaseReader;
 use tcpffee_raft::wire::hello::SharedSettings;
 
-use crate::config::{Config, KeyType};
+use crate::config::{Config, KeyType, NoQuorum};
 use crate::health::votes::{HealthVotes, SharedVotes};
 use crate::proxy::{Completer, Generation, Statuses, View};
 use crate::stick_table::Key;
+use crate::stick_table::replicated::command::ORDERS;
 use crate::stick_table::replicated::node::{Node, Policy, TICK_MS, TickState};
 use crate::util::clock::{Clock, in_ms};
 use crate::util::event_log::EventLog;
@@ -134,6 +135,9 @@ impl Cluster {
         health_statuses: HealthStatuses,
         is_upgrade: bool,
     ) -> Result<(), StartError> {
+        if !is_upgrade {
+            self.node.await_claims();
+        }
         self.runtime.attach_proxy(completer, view.clone());
         let (node, is_stopping) = (Arc::clone(&self.node), Arc::clone(&self.is_stopping));
         // Both threads turn several times a second: the watchdog need not wake them.
@@ -235,7 +239,9 @@ impl Cluster {
         let deadline = clock.now() + APPLY_TIMEOUT;
         let is_applied = || {
             let agreed = self.node.replica().agreed();
-            !self.orders.lock().has_unsent() && sync::is_applied(&agreed, self.own, generation)
+            let is_sent =
+                self.node.replica().version() < ORDERS || !self.orders.lock().has_unsent();
+            is_sent && sync::is_applied(&agreed, self.own, generation)
         };
         while !is_applied() && !self.node.is_alone() && clock.now() < deadline {
             std::thread::sleep(Duration::from_millis(5));
@@ -324,7 +330,12 @@ impl ClusterView {
 fn policy(config: &Config) -> Policy {
     Policy {
         balance: config.balance,
-        no_quorum: config.no_quorum,
+        // A witness has no clients to serve alone.
+        no_quorum: if config.is_witness {
+            NoQuorum::Refuse
+        } else {
+            config.no_quorum
+        },
         no_quorum_after_ms: in_ms(config.no_quorum_after),
         connect_timeout_ms: in_ms(config.connect_timeout),
         max_entries: config.stick_table_max_entries,

@@ -33,6 +33,9 @@ pub(crate) struct Orders {
 pub(crate) struct OrderState {
     /// By the group's identity: the order, and the last one for that group in the log.
     unsent: BTreeMap<u64, (GroupOrder, Option<Index>)>,
+    /// Identities that a reload has removed with their orders. If the group comes back or has another
+    /// name now, this node gives its order again.
+    ended: BTreeSet<u64>,
     sending: Option<Submission>,
     /// The log's orders as last followed; `None` until this process has had a lease.
     followed: Option<BTreeMap<u64, LoggedOrder>>,
@@ -76,8 +79,10 @@ impl Orders {
         let unsent_before = state.unsent.len();
         let mut has_changed = false;
         if node.replica().version() < ORDERS {
-            // Until all nodes know orders, each one has only its own.
-            state.unsent.clear();
+            // Until all nodes know orders, each one has only its own. But an older order in the log
+            // must not win then.
+            let is_logged = |group: &u64| roles.orders.contains_key(group);
+            state.unsent.retain(|group, _| is_logged(group));
         } else {
             let followed = state.followed.take();
             let mut ops = Vec::new();
@@ -98,6 +103,20 @@ impl Orders {
                     has_changed |= follow(group, logged.order, is_news, statuses);
                 }
             }
+            state.ended.retain(|group| {
+                roles
+                    .orders
+                    .get(group)
+                    .is_some_and(|it| it.order.keeps_out())
+            });
+            ops.extend(state.ended.iter().map(|&group| Op::Order {
+                order: GroupOrder {
+                    group,
+                    status: None,
+                    lasting: None,
+                },
+                number: GroupId(0),
+            }));
             state.followed = Some(roles.orders.clone());
             if !ops.is_empty() && state.sending.as_ref().is_none_or(Submission::is_done) {
                 ops.truncate(MAX_SENT);
@@ -143,6 +162,8 @@ impl OrderState {
             }
         }
         self.unsent.retain(|group, _| configured.contains(group));
+        self.ended.extend(before.keys());
+        self.ended.retain(|group| !configured.contains(group));
     }
 
     /// The groups whose orders the log lacks.

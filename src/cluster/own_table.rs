@@ -44,8 +44,13 @@ impl OwnTable {
         let (path, shape) = files(parts.config, parts.environment);
         let absence_path = path.with_file_name("absence");
         let (restored, unanswered) = save::load_with_unanswered(&path, &shape, SystemTime::now())?;
-        let absence = read_absence(&absence_path);
-        node.restore_own_table((restored.entries, unanswered), restored.clean, absence);
+        // Without an absence the log has them all, and may have decided otherwise.
+        let saved = if absence_path.exists() {
+            (restored.entries, unanswered)
+        } else {
+            Default::default()
+        };
+        node.restore_own_table(saved, restored.clean, read_absence(&absence_path));
         let saver = TableSaver::start(
             Arc::clone(node.own_table()),
             &path,
@@ -102,7 +107,7 @@ fn files(config: &Config, environment: &Environment) -> (PathBuf, KeyShape) {
     (environment.raft_path.join("alone/stick_table"), shape)
 }
 
-/// Without this file the clients are still claimed, but lose against every entry of the log.
+/// If this file is damaged, the clients are still claimed, but lose against every entry of the log.
 fn read_absence(path: &Path) -> Option<Absence> {
     let read = fs::read(path).and_then(|bytes| Ok(serde_json::from_slice(&bytes)?));
     let why = match read {

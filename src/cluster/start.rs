@@ -234,6 +234,7 @@ impl PreparedCluster {
             raft_group::set_standalone_table_aside(&parts.standalone_path);
         }
         let health_votes = SharedVotes::new(own);
+        health_votes.set_alone(node.decides_alone());
         let shared_votes = health_votes.clone();
         let make_machine = Box::new(move || health_machine(&shared_votes));
         let lease = raft_group::lease(RaftGroup::HealthChecks, config);

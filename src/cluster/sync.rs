@@ -156,7 +156,7 @@ impl ClusterSync {
             let agreed = self.node.replica().agreed();
             let status = self.raft.status();
             self.follow_absence(&agreed, &status);
-            if self.node.is_alone() {
+            if self.node.decides_alone() {
                 self.apply_own_statuses();
             } else {
                 self.apply(&agreed);
@@ -207,7 +207,7 @@ impl ClusterSync {
             StoredTable::Read
         };
         self.node.set_stored_table(stored);
-        self.votes.set_alone(self.node.is_alone());
+        self.votes.set_alone(self.node.decides_alone());
         self.node.hold_back(self.votes.are_outdated());
         if std::mem::replace(&mut self.state.absence, absence) != absence {
             // Cannot fail: the receiver ends after this thread.

@@ -8,7 +8,6 @@ use std::path::Path;
 
 use toml::de::DeTable;
 
-use super::choices::NoQuorum;
 use super::environment::Environment;
 use super::key_type::KeyType;
 use super::peers;
@@ -106,10 +105,6 @@ pub(super) fn load_with(
         let top = Table::top(&report, &values);
         report_unknown_keys(&top, "");
         let mut config = Config::read(&top, peers::is_witness(&top, env))?;
-        if config.is_witness {
-            // It has no clients to serve alone.
-            config.no_quorum = NoQuorum::Refuse;
-        }
         authorities::read_all(&top, &mut config);
         if env.key_type == KeyType::None {
             // Otherwise a quiet night would bring everybody back to the former server.

@@ -135,7 +135,16 @@ impl Supervisor {
 
     /// Carries out one order.
     fn carry_out(&mut self, PendingOrder { order, reply }: PendingOrder) -> ControlFlow<Ending> {
+        let is_witness = self.proxy.generation().config.is_witness;
         let result = match &order {
+            Order::Drain { .. }
+            | Order::Disable { .. }
+            | Order::Enable { .. }
+            | Order::SticksRemove { .. }
+                if is_witness =>
+            {
+                Err("this node is a witness, and has no groups; use one of the proxies".to_owned())
+            }
             Order::Stop => return ControlFlow::Break(Ending::Stop(reply)),
             Order::Upgrade => return self.upgrade(reply),
             Order::Reload => {

@@ -93,6 +93,27 @@ fn after_a_power_cut_of_both_either_node_starts_with_the_newest_clients() {
 
 #[test]
 #[ignore = "takes long, needs root"]
+fn a_group_that_was_enabled_alone_keeps_its_clients_and_connections() {
+    let config = config().group_set(0, "on_disabled", "reset");
+    let mut cluster = TestCluster::started_with(config, 2);
+    order(&cluster, 2, &["disable", "0", "--keep"]);
+    cluster.wait_status(&BOTH, 0, "Disabled");
+    cluster.kill(&[2]);
+    wait_alone(&cluster, 1);
+    order(&cluster, 1, &["enable", "0"]);
+    let client = cluster.clients_of(0, 1)[0];
+    cluster.sleep(Duration::from_secs(1)); // a crash may lose the last 0.1 s
+    restart_alone(&mut cluster, 1);
+    let (group, open) = cluster.open(client, 1);
+    assert_eq!(group, 0);
+    cluster.start(&[2]);
+    cluster.wait_healthy(&BOTH);
+    assert_eq!(cluster.group_of(client, 2), 0);
+    client::expect_silence(&open);
+}
+
+#[test]
+#[ignore = "takes long, needs root"]
 fn the_checks_of_a_survivor_decide_and_a_reload_applies() {
     let check = "interval = 0.2\nfall = 2".parse::<Table>().unwrap();
     let config = config().group_set(0, "healthchecks", vec![Value::Table(check)]);

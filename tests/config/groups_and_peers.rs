@@ -373,8 +373,10 @@ fn peers(witnesses: &[bool]) -> String {
 fn only_a_witness_needs_no_ports_and_groups_and_ignores_those_of_its_file() {
     let peers = peers(&[false, false, true]);
     let on = |number, text: &str| {
-        let mut environment = tcpffee::config::Environment::default();
-        environment.mac_address = Some(tcpffee::config::MacAddress([2, 0, 0, 0, 0, number]));
+        let environment = tcpffee::config::Environment {
+            mac_address: Some(tcpffee::config::MacAddress([2, 0, 0, 0, 0, number])),
+            ..Default::default()
+        };
         load_in(text, &environment).map(|loaded| loaded.config)
     };
     let shared = file("udp_ports = [53]", &peers);

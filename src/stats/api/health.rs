@@ -106,6 +106,9 @@ impl Statistics {
         if node.is_some_and(|node| node.has_claims() && !node.is_alone()) {
             reasons.push("the cluster lacks clients that this node has served alone".to_owned());
         }
+        if node.is_some_and(|node| node.is_behind_other()) {
+            reasons.push("the other node has not passed on what it has served alone".to_owned());
+        }
         let disagreements = self.sources.health.disagreements();
         reasons.extend(limited(disagreements, |line| line, "health checks"));
         Health {

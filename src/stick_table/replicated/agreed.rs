@@ -66,6 +66,8 @@ pub(crate) struct Roles {
     /// The number of all members, with or without a configuration.
     pub members: usize,
     pub witnesses: BTreeSet<NodeId>,
+    /// The nodes that have served clients alone which the log lacks.
+    pub claiming: BTreeSet<NodeId>,
     /// By the identity of each group.
     pub orders: BTreeMap<u64, LoggedOrder>,
 }

@@ -165,6 +165,7 @@ fn put_op(out: &mut Vec<u8>, op: &Op) {
             put_varint(out, number.0.into());
         }
         Op::Witness => out.put_u8(22),
+        Op::Claiming(has_claims) => out.put_slice(&[23, u8::from(*has_claims)]),
     }
 }
 
@@ -294,6 +295,7 @@ fn get_op(reader: &mut Reader<'_>) -> Result<Op> {
             number: get_group_id(reader)?,
         },
         22 => Op::Witness,
+        23 => Op::Claiming(reader.flag()?),
         other => return Err(Malformed::UnknownKind(other)),
     })
 }

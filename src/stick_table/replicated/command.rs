@@ -28,7 +28,7 @@ pub(super) const STATUS_HISTORY: u16 = 3;
 /// [`Op::AssignUnanswered`] and [`Op::RenewUnanswered`].
 pub(super) const UNANSWERED_CLIENTS: u16 = 3;
 
-/// Since this version the log takes [`Op::Claim`] and [`Op::Expire`].
+/// Since this version the log takes [`Op::Claim`], [`Op::Claiming`] and [`Op::Expire`].
 pub(super) const CLAIMS: u16 = 3;
 
 /// Since this version the log takes [`Op::Order`] and [`Op::Witness`].
@@ -186,6 +186,8 @@ pub enum Op {
     },
     /// The node is a witness: it has no configuration, and does not count for settings.
     Witness,
+    /// Whether the node has clients that it has not claimed yet.
+    Claiming(bool),
 }
 
 /// What operators have ordered for a group.
@@ -237,7 +239,7 @@ impl Op {
         match self {
             Op::Returned { .. } | Op::Unreached { .. } | Op::Checked(_) => IDLE_CHECKS,
             Op::AssignUnanswered { .. } | Op::RenewUnanswered { .. } => UNANSWERED_CLIENTS,
-            Op::Claim(_) | Op::Expire { .. } => CLAIMS,
+            Op::Claim(_) | Op::Claiming(_) | Op::Expire { .. } => CLAIMS,
             Op::Order { .. } | Op::Witness => ORDERS,
             _ => 1,
         }

@@ -60,6 +60,7 @@ fn of_cluster(cluster: &ClusterView, generation: &Generation, health: &HealthVie
     ClusterFacts {
         node: raft.node,
         table: match table(&node, &raft) {
+            _ if cluster.node.is_behind_other() => Table::Refusing,
             Table::Waiting if starts_alone(cluster, &node, &raft) => Table::Starting,
             table => table,
         },

@@ -125,6 +125,7 @@ fn ops() -> impl Strategy<Value = Op> {
         }),
         (orders(), group_ids()).prop_map(|(order, number)| Op::Order { order, number }),
         Just(Op::Witness),
+        any::<bool>().prop_map(Op::Claiming),
     ]
 }
 

@@ -127,7 +127,7 @@ impl<'a> Generator<'a> {
     }
 
     fn op(&mut self) -> Op {
-        match self.source.byte() % 40 {
+        match self.source.byte() % 41 {
             0..=4 => Op::Assign {
                 client: ClientKey::Key(self.key()),
                 group: self.maybe_group(),
@@ -216,6 +216,7 @@ impl<'a> Generator<'a> {
                 number: self.group(),
             },
             39 => Op::Witness,
+            40 => Op::Claiming(self.source.byte().is_multiple_of(2)),
             _ => Op::Passed(self.version()),
         }
     }

@@ -210,11 +210,18 @@ impl StickTable for Node {
     }
 
     fn position(&self) -> Position {
+        if self.is_alone() {
+            return Position(self.fallback.left_at.load(Ordering::Acquire));
+        }
         Position(self.replica.agreed_ref().index.0)
     }
 
     fn past_of(&self, group: GroupId, after: Position, age: Duration) -> GroupPast {
-        self.group_past(group, Index(after.0), age)
+        if self.is_alone() {
+            return GroupPast::default();
+        }
+        let outdated_upto = self.fallback.outdated_upto.load(Ordering::Acquire);
+        self.group_past(group, Index(after.0.max(outdated_upto)), age)
     }
 
     fn cut_off_at(&self) -> Option<Millis> {
@@ -288,7 +295,7 @@ impl Node {
 
     /// Answers by an entry of the replica, if this node may.
     pub(super) fn hit(&self, client: Client<'_>, now: NodeTime) -> Option<Assignment> {
-        if self.unclaimed(client).is_some() {
+        if self.awaits_claims() || self.unclaimed(client).is_some() {
             return None;
         }
         // Read before the entry: what is applied in between may be missing from the entry.

@@ -92,7 +92,7 @@ impl Node {
     }
 
     /// The log has answered, or will not be asked: the proposed group no longer counts the extra stick.
-    fn settle_proposed(&self, proposed: Option<GroupId>) {
+    pub(super) fn settle_proposed(&self, proposed: Option<GroupId>) {
         if let Some(group) = proposed {
             let counters = self.registry.counters(group);
             counters.sticks.fetch_sub(1, Ordering::Relaxed);
@@ -100,6 +100,9 @@ impl Node {
     }
 
     fn queue_lookup(&self, key: Key, kind: LookupKind, port: Port, group: Option<GroupId>) {
+        if self.awaits_claims() {
+            return self.defer_lookup(&key, kind);
+        }
         if let Some(unclaimed) = self.unclaimed(kind.client(&key)) {
             self.defer_lookup(&key, kind);
             return self.claim_now(&unclaimed);

@@ -130,6 +130,12 @@ impl Quorum {
         state.had_lease || state.stored != StoredTable::None
     }
 
+    /// Counts the quorum as lost, whatever was answered so far.
+    pub fn lose(&self, now: Millis) {
+        self.lock().quorum = QuorumState::Lost(now);
+        self.is_lost.store(true, Ordering::Release);
+    }
+
     /// While this is set, a quorum that is lost stays lost.
     pub fn hold_back(&self, is_held_back: bool) {
         self.lock().is_held_back = is_held_back;

@@ -8,7 +8,7 @@ use tcpffee_raft::ids::{Index, NodeTime};
 use crate::config::NoQuorum;
 use crate::stick_table::replicated::command::Op;
 
-use super::fallback::ClaimProgress;
+use super::fallback::{ClaimProgress, StartState};
 use super::pending::{awaited_lookups, deferred_lookups};
 use super::proposals::{MAX_UNANSWERED, batch_length};
 use super::quorum::QuorumChange;
@@ -36,6 +36,7 @@ pub struct TickState {
     /// The end of the last lease, and when it was first seen.
     lease: Option<(NodeTime, NodeTime)>,
     claims: ClaimProgress,
+    start: StartState,
     retried_at: NodeTime,
     /// The last change of what is agreed on after which lookups were sent again.
     retried_after: Index,
@@ -54,6 +55,7 @@ impl Node {
             self.note_unregistered(own.unregistered_at);
         }
         self.watch_quorum(state, now);
+        self.follow_start(&mut state.start);
         self.follow_quorum();
         let is_lost = self.has_lost_quorum();
         if is_lost || !self.has_lease() {

@@ -161,6 +161,7 @@ pub(super) fn get_header(bytes: &[u8], format: u8) -> Result<Header> {
 fn put_roles(out: &mut Vec<u8>, agreement: &Agreement) {
     for member in agreement.members.values() {
         out.push(member.is_witness.into());
+        out.push(member.has_claims.into());
     }
     put_varint(out, agreement.orders.len() as u64);
     for logged in agreement.orders.values() {
@@ -173,6 +174,7 @@ fn put_roles(out: &mut Vec<u8>, agreement: &Agreement) {
 fn get_roles(reader: &mut Reader<'_>, agreement: &mut Agreement) -> Result<()> {
     for member in agreement.members.values_mut() {
         member.is_witness = reader.flag()?;
+        member.has_claims = reader.flag()?;
     }
     for _ in 0..reader.varint_count(MAX_GROUPS)? {
         let order = get_order(reader)?;
@@ -340,6 +342,7 @@ fn get_member(reader: &mut Reader<'_>) -> Result<(NodeId, Member)> {
         config: reader.option(get_member_config)?.map(Arc::new),
         checked: Index(0),
         is_witness: false,
+        has_claims: false,
     };
     match usize::from(member.slot) < MAX_MEMBERS {
         true => Ok((node, member)),

@@ -25,6 +25,8 @@ pub(in super::super) struct Member {
     pub slot: u8,
     pub voter: bool,
     pub is_witness: bool,
+    /// It has served clients alone that the log lacks.
+    pub has_claims: bool,
     /// The process that sent its configuration last.
     pub boot: u64,
     /// None before it has sent one.
@@ -156,10 +158,14 @@ impl Agreement {
     }
 
     pub fn roles(&self) -> Roles {
-        let witnesses = self.members.iter().filter(|(_, member)| member.is_witness);
+        let nodes_that = |have: fn(&Member) -> bool| {
+            let members = self.members.iter().filter(|(_, member)| have(member));
+            members.map(|(&node, _)| node).collect()
+        };
         Roles {
             members: self.members.len(),
-            witnesses: witnesses.map(|(&node, _)| node).collect(),
+            witnesses: nodes_that(|member| member.is_witness),
+            claiming: nodes_that(|member| member.has_claims),
             orders: self.orders.clone(),
         }
     }

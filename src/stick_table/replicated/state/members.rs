@@ -45,6 +45,14 @@ impl TableState {
         self.update_agreement(now)
     }
 
+    pub(super) fn set_claiming(&mut self, node: NodeId, has_claims: bool) -> Outcome {
+        if let Some(member) = self.agreement.members.get_mut(&node) {
+            member.has_claims = has_claims;
+        }
+        self.publish();
+        Outcome::Done
+    }
+
     /// The node may have been a proxy before.
     pub(super) fn set_witness(&mut self, now: Now, node: NodeId) -> Outcome {
         self.end_registration(now, node);
@@ -127,6 +135,7 @@ impl TableState {
             slot,
             voter,
             is_witness: false,
+            has_claims: false,
             boot: 0,
             config: None,
             present: false,

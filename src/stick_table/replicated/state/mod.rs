@@ -181,6 +181,7 @@ impl TableState {
             Op::Checked(upto) => self.checked(now, sender, upto),
             Op::Order { order, number } => self.order(now, sender, order, number),
             Op::Witness => self.set_witness(now, from),
+            Op::Claiming(has_claims) => self.set_claiming(from, has_claims),
             Op::Claim(claim) => self.claim(now, sender, &claim),
             Op::Expire {
                 key,

@@ -30,7 +30,8 @@ const MAX_QUEUED: (usize, usize) = (512, 8);
 /// The most entries of one tick.
 const PER_TICK: usize = 2_048;
 /// How long a node stays alone after its first lease, at most, until the cluster agrees with it.
-const MAX_HOLD_BACK: Duration = Duration::from_secs(30);
+/// That is longer than the configuration of a dead node counts.
+const MAX_HOLD_BACK: Duration = Duration::from_secs(75);
 /// The leader has ended the holds of a lost node within this time. That is no use of an entry.
 const HOLDS_END_WITHIN: Duration = REGISTRATION_TIMEOUT.saturating_add(Duration::from_secs(2));
 
@@ -100,7 +101,7 @@ impl Node {
 
     /// Continues with the claims, if there are any. To be called at each tick.
     pub(in super::super) fn claim_some(&self, progress: &mut ClaimProgress) {
-        if !self.fallback.is_absent() || self.is_alone() {
+        if !self.fallback.is_absent() || self.decides_alone() {
             *progress = ClaimProgress::NotBegun;
             return;
         }
@@ -159,7 +160,7 @@ impl Node {
     /// Claims one key ahead of its turn, because a connection waits for it.
     pub(in super::super) fn claim_now(&self, key: &Key) {
         let now = self.runtime.running_time();
-        if !self.is_alone()
+        if !self.decides_alone()
             && self.contact().is_some()
             && let Some(used) = self.fallback.table.use_of(key.as_ref(), now)
         {

@@ -169,6 +169,7 @@ impl Node {
     pub(in super::super) fn answer_without_quorum(&self, key: &Key, kind: LookupKind) {
         let waiters = self.find(key.as_ref()).and_then(|(mut shard, slot)| {
             let lookup = shard.record_mut(slot)?.lookups[kind as usize].as_mut()?;
+            self.settle_proposed(lookup.proposed.take());
             Some(std::mem::take(&mut lookup.waiters))
         });
         for waiter in waiters.unwrap_or_default() {

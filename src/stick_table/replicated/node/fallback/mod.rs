@@ -13,10 +13,11 @@
 mod claims; // gives the own table to the log when a leader answers again
 mod connections; // routes by the own table, and reports connections to it
 mod listing; // both tables as one, for statistics
+mod start; // which node of a pair waits for the other
 
 use std::collections::{BTreeMap, HashMap};
 use std::ops::ControlFlow;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -34,6 +35,7 @@ use crate::util::clock::Millis;
 
 use super::{Node, Shard, StoredTable, for_each_slot, lock};
 pub(super) use claims::ClaimProgress;
+pub(super) use start::StartState;
 
 /// Where the log stood when a node began to serve alone. It is saved beside the own table.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -54,6 +56,13 @@ pub(super) struct Fallback {
     is_absent: AtomicBool,
     /// Something else must agree with the cluster before this node returns to it.
     is_held_back: AtomicBool,
+    /// The earlier process was absent, and this one has neither served alone nor had a lease.
+    is_resuming: AtomicBool,
+    awaits_claims: AtomicBool,
+    /// The index of what was agreed on when this node last began to serve alone.
+    pub left_at: AtomicU64,
+    /// Statuses in the log up to this index are older than those that this node has served by.
+    pub outdated_upto: AtomicU64,
     state: Mutex<State>,
 }
 
@@ -90,6 +99,10 @@ impl Fallback {
             is_serving: AtomicBool::new(false),
             is_absent: AtomicBool::new(false),
             is_held_back: AtomicBool::new(false),
+            is_resuming: AtomicBool::new(false),
+            awaits_claims: AtomicBool::new(false),
+            left_at: AtomicU64::new(0),
+            outdated_upto: AtomicU64::new(0),
             state: Mutex::default(),
         }
     }
@@ -138,6 +151,8 @@ impl Node {
         };
         let is_absent = absence.is_some() || table.entries() > 0;
         self.fallback.is_absent.store(is_absent, Ordering::Release);
+        let is_resuming = &self.fallback.is_resuming;
+        is_resuming.store(absence.is_some(), Ordering::Release);
     }
 
     /// `None` once the log has everything that this node has served alone.
@@ -189,7 +204,11 @@ impl Node {
         if !self.is_alone() && self.should_be_alone() {
             self.begin_alone();
         } else if self.is_alone() && (!assigns || self.quorum.is_present()) {
-            self.fallback.is_serving.store(false, Ordering::Release);
+            let (fallback, index) = (&self.fallback, self.replica.agreed_ref().index);
+            if fallback.state().contact.is_some_and(|it| !it.had_majority) {
+                fallback.outdated_upto.store(index.0, Ordering::Release);
+            }
+            fallback.is_serving.store(false, Ordering::Release);
             self.registry.clear_outdated_sticks();
         }
         let state = self.fallback.state();
@@ -215,6 +234,8 @@ impl Node {
             (state.since, state.contact) = (now, None);
             state.absence
         };
+        let left_at = self.replica.agreed_ref().index;
+        fallback.left_at.store(left_at.0, Ordering::Release);
         fallback.is_absent.store(true, Ordering::Release);
         self.registry.clear_outdated_sticks();
         for shard in &self.shards {

@@ -225,6 +225,20 @@ fn a_node_that_starts_with_a_leader_claims_what_it_has_served_alone_before() {
 }
 
 #[test]
+fn a_node_that_returns_answers_nobody_before_the_other_has_claimed_its_clients() {
+    let mut world = pair();
+    let before = visit(&mut world, 0, CLIENT);
+    world.switch_off(1, ALONE_MS + 1_000);
+    world.run(ALONE_MS);
+    let moved = move_away(&mut world, 0, before);
+    world.hosts[0].node.hold_back(true);
+    world.run(2_000);
+    assert!(world.hosts[0].node.is_alone() && world.hosts[1].node.is_behind_other());
+    world.hosts[0].node.hold_back(false);
+    assert_eq!(visit(&mut world, 1, CLIENT), moved);
+}
+
+#[test]
 fn entries_expire_on_a_node_that_is_alone_and_stay_expired() {
     let mut world = pair();
     visit(&mut world, 0, CLIENT);

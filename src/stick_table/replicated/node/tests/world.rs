@@ -249,6 +249,7 @@ impl World {
         self.hosts[number].cut_until = old.cut_until;
         self.hosts[number].restore_own_table(&old, self.now + lasts_ms);
         self.apply_log(number, old.applied);
+        self.hosts[number].node.await_claims();
         self.hosts[number].node.set_stored_table(StoredTable::Read);
     }
 

@@ -268,6 +268,7 @@ impl Model {
             | Op::Claim(_)
             | Op::Order { .. }
             | Op::Witness
+            | Op::Claiming(_)
             | Op::Expire { .. }
             | Op::AssignUnanswered { .. }
             | Op::RenewUnanswered { .. } => Outcome::Stale,
