@@ -94,6 +94,11 @@ fn groups(raft: &Raft) -> impl Iterator<Item = (&'static str, &RaftGroup)> {
 
 /// Why clients wait or are served without the leader of the stick table.
 fn missing_leader(node: &ClusterNode, group: &RaftGroup) -> Option<String> {
+    if node.quorum_lost && node.has_lease && node.no_quorum == NoQuorum::Assign {
+        let text =
+            "this node serves alone until the cluster agrees with it on the groups' statuses";
+        return Some(text.to_owned());
+    }
     if node.quorum_lost {
         let policy = match node.no_quorum {
             NoQuorum::Assign => {

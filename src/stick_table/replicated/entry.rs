@@ -43,8 +43,8 @@ pub(in crate::stick_table) struct Entry {
     pub slice: Option<Box<[u8]>>,
     /// The index of its creation, reassignment or last move.
     pub version: Index,
-    /// Counts creations, reassignments and claims: a later entry has a greater serial. In a free slot, the
-    /// next free one.
+    /// Counts creations, reassignments and claims: a later entry has a greater serial. In a free
+    /// slot, the next free one.
     pub serial: u64,
     /// When it expires, if no node holds it.
     pub expires: LogTime,

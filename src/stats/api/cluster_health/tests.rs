@@ -47,6 +47,9 @@ fn without_a_quorum_the_reason_names_the_policy() {
              get a group by rendezvous hash (no_quorum = \"assign\")"
         ]
     );
+    let mut returning = lost.clone();
+    returning.has_lease = true;
+    assert!(reasons(&raft(sound(), returning, &[]))[0].starts_with("this node serves alone until"));
     lost.policy.no_quorum = NoQuorum::Refuse;
     let reasons = reasons(&raft(sound(), lost, &[]));
     assert!(reasons[0].ends_with("clients are reset until one does (no_quorum = \"refuse\")"));

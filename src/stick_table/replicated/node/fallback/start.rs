@@ -11,6 +11,8 @@ use crate::util::clock::Millis;
 
 /// How long after the first lease the other node may still announce claims.
 const ANNOUNCED_WITHIN: Duration = Duration::from_millis(200);
+/// A node whose claims never end must not keep the other from serving.
+const MAX_WAIT: Duration = Duration::from_secs(120);
 
 /// What [`Node::follow_start`] remembers.
 #[derive(Debug, Default)]
@@ -62,7 +64,7 @@ impl Node {
         if self.awaits_claims() && (has_lease || self.is_alone()) {
             let waited = now.since(*state.first_lease.get_or_insert(now));
             let is_clear = waited >= ANNOUNCED_WITHIN && !self.has_other_claims();
-            if !is_pair || is_clear || self.is_alone() {
+            if !is_pair || is_clear || waited >= MAX_WAIT || self.is_alone() {
                 fallback.awaits_claims.store(false, Ordering::Release);
             }
         }
