@@ -22,6 +22,10 @@ fn remove_keeps_configuration_and_state_and_purge_leaves_nothing() {
     let before = everything(&machine);
     machine.install(&package);
     machine.await_active();
+    // On a busy machine, the second installation takes longer than the example's sticks last.
+    let file = "/etc/tcpffee/tcpffee.toml";
+    machine.replace(file, "expiration = 10", "expiration = 3600");
+    machine.ok("systemctl reload tcpffee");
     machine.write("/etc/tcpffee/peer_secret", "not to be left behind\n");
     let _servers = machine.servers();
     machine.ask(1, 5280).unwrap();
