@@ -9,7 +9,7 @@ use std::collections::HashSet;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
@@ -440,10 +440,11 @@ impl Proxy {
         }
     }
 
-    /// Resets the connections at addresses that this host has lost, such as a virtual IP.
-    pub(crate) fn cut_unreachable(&self, end: End) {
+    /// Resets the connections at addresses that this host has lost, such as a virtual IP, and
+    /// adds their number to `count`.
+    pub(crate) fn cut_unreachable(&self, count: &Arc<AtomicU64>) {
         for worker in &self.shared.workers {
-            worker.assign(WorkerTask::ResetUnreachable(end));
+            worker.assign(WorkerTask::ResetUnreachable(Arc::clone(count)));
         }
     }
 

@@ -1,5 +1,7 @@
 //! Stops the process: open connections get `shutdown_grace` to end, then the state is saved.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, RecvTimeoutError};
@@ -37,17 +39,20 @@ impl Supervisor {
         self.event_log.note(EventKind::Process, false, &*text);
         reply.progress(text);
         let mut replies = vec![reply];
-        let cut_before = self.proxy.view().ended(End::Shutdown);
-        let all_ended = self.await_connections(grace, &orders, &mut replies);
+        let unreachable = Arc::new(AtomicU64::new(0));
+        let all_ended = self.await_connections(grace, &orders, &mut replies, &unreachable);
         // This loop has ended; each of the following steps has a time limit of its own.
         let _busy = self.watched.busy(Duration::MAX);
         let progress = self.service_manager.extend_timeout(STEP_TIMEOUT);
+        // UDP sessions have ended with this reason too, but were not cut.
+        let cut_before = self.proxy.view().ended(End::Shutdown);
         if !all_ended {
             progress.step("stopping: cutting connections");
             self.proxy.cut_all(End::Shutdown);
             self.await_cut();
         }
         let cut = self.proxy.view().ended(End::Shutdown) - cut_before;
+        let cut = cut + unreachable.load(Ordering::Acquire);
         self.log_totals();
         progress.step("stopping: saving the states of health checks");
         let states_saved = self.health.stop();
@@ -91,11 +96,13 @@ impl Supervisor {
 
     /// Waits until all connections have ended. False: `grace` has passed, or a second signal came.
     /// Further `tcpffee stop` commands wait too: their replies are added to `replies`.
+    /// `unreachable` counts the connections that are cut because their address has gone.
     fn await_connections(
         &self,
         grace: Duration,
         orders: &Receiver<PendingOrder>,
         replies: &mut Vec<Reply>,
+        unreachable: &Arc<AtomicU64>,
     ) -> bool {
         let deadline = self.clock.now() + grace;
         let mut next_report = Instant::now();
@@ -112,7 +119,7 @@ impl Supervisor {
             }
             if now >= next_look {
                 next_look = now + ADDRESS_POLL;
-                self.proxy.cut_unreachable(End::Shutdown);
+                self.proxy.cut_unreachable(unreachable);
             }
             match orders.recv_timeout(POLL) {
                 Ok(PendingOrder {

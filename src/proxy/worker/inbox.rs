@@ -4,7 +4,7 @@ use std::collections::HashSet;
 use std::io;
 use std::net::SocketAddr;
 use std::os::fd::OwnedFd;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use crossbeam_channel::{Receiver, Sender};
@@ -35,8 +35,8 @@ pub enum WorkerTask {
     NewGeneration,
     /// Reset every connection, for this reason.
     ResetAll(End),
-    /// The same for those at an address that this host has lost.
-    ResetUnreachable(End),
+    /// For a stop: reset and count those at an address that this host has lost.
+    ResetUnreachable(Arc<AtomicU64>),
     /// Touch no socket until `Resume`.
     Pause,
     /// End a pause.

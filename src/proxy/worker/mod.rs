@@ -245,7 +245,7 @@ impl Worker {
                 self.sessions.review(cx);
             }
             WorkerTask::ResetAll(end) => self.sessions.close_all(cx, end),
-            WorkerTask::ResetUnreachable(end) => self.sessions.close_unreachable(cx, end),
+            WorkerTask::ResetUnreachable(count) => self.sessions.close_unreachable(cx, &count),
             WorkerTask::Pause => self.is_paused = true,
             WorkerTask::Resume => self.is_paused = false,
             WorkerTask::Call(call) => call(self),

@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use super::Context;
@@ -222,13 +222,14 @@ impl Sessions {
     }
 
     /// Closes the connections at addresses that this host has lost.
-    pub(super) fn close_unreachable(&mut self, cx: &mut Context, end: End) {
+    pub(super) fn close_unreachable(&mut self, cx: &mut Context, count: &AtomicU64) {
         let mut gone = BTreeMap::new();
         for id in self.arena.ids() {
             if let Some(ip) = self.get(id).and_then(AnySession::own_ip)
                 && *gone.entry(ip).or_insert_with(|| bind_source::is_gone(ip))
             {
-                self.close(cx, id, end);
+                count.fetch_add(1, Ordering::AcqRel);
+                self.close(cx, id, End::Shutdown);
             }
         }
     }
