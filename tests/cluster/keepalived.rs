@@ -18,6 +18,8 @@ const ALL: [usize; 3] = [1, 2, 3];
 const CLIENTS: u32 = 40;
 /// Long enough for keepalived to run its script, and to move the address.
 const A_WHILE: Duration = Duration::from_secs(6);
+/// Longer than between two advertisements.
+const SETTLED: Duration = Duration::from_millis(1_500);
 
 fn pair() -> TestCluster {
     guides::cluster(
@@ -31,8 +33,8 @@ fn pair() -> TestCluster {
 fn start_keepalived(cluster: &TestCluster) -> Vec<Program> {
     let start = |node: usize| {
         let text = block(GUIDE, "# /etc/keepalived/keepalived.conf");
-        assert_eq!(text.matches("priority 103").count(), 1);
-        let text = text.replace("priority 103", &format!("priority {}", 104 - node));
+        assert_eq!(text.matches("priority 200").count(), 1);
+        let text = text.replace("priority 200", &format!("priority {}", 250 - 50 * node));
         let node = cluster.node(node);
         let file = node.path("keepalived.conf");
         std::fs::write(&file, text).unwrap();
@@ -59,13 +61,15 @@ fn holders(cluster: &TestCluster) -> Vec<usize> {
     ALL.into_iter().filter(holds).collect()
 }
 
-/// Waits until exactly one node has the address, and none of `not`.
+/// Waits until exactly one node has the address, and none of `not`. On a busy machine two nodes may
+/// take it at once, so the holder has to keep it for a moment.
 fn wait_holder(cluster: &TestCluster, not: &[usize]) -> usize {
     eventually_some("one node has the virtual IP", || {
-        match holders(cluster).as_slice() {
-            [holder] if !not.contains(holder) => Some(*holder),
-            _ => None,
-        }
+        let [holder] = holders(cluster)[..] else {
+            return None;
+        };
+        let moves = || holds_within(SETTLED, || holders(cluster) != [holder]);
+        (!not.contains(&holder) && !moves()).then_some(holder)
     })
 }
 
