@@ -185,7 +185,8 @@ fn debug_symbols_are_in_a_separate_package() {
         .replace(".deb", ".ddeb");
     let mut list = Command::new("dpkg-deb");
     let list = succeed(list.arg("--contents").arg(package.with_file_name(symbols)));
-    // Debuggers look there for the file that the link names.
-    let expected = "/usr/lib/debug/usr/bin/tcpffee.debug";
-    assert!(list.contains(expected), "{list}");
+    // Debuggers look for the file that the link names, and for one named after the build id.
+    let by_link = list.contains("/usr/lib/debug/usr/bin/tcpffee.debug");
+    let by_id = list.contains("/usr/lib/debug/.build-id/") && list.trim().ends_with(".debug");
+    assert!(by_link || by_id, "{list}");
 }

@@ -399,19 +399,22 @@ impl Proxy {
         process::descriptors(self.pid())
     }
 
-    /// The number of open descriptors, once it has not changed for half a second: some files are
-    /// opened in the background after the start.
+    /// The number of descriptors that stay open. Some files are opened in the background after the
+    /// start, and health checks have one for a moment.
     pub fn settled_descriptors(&self) -> usize {
-        let mut last = self.descriptors();
-        let mut since = Instant::now();
+        let fewest = || {
+            let samples = (0..25).map(|_| {
+                std::thread::sleep(Duration::from_millis(10));
+                self.descriptors()
+            });
+            samples.min().expect("there are samples")
+        };
+        let mut last = [0, fewest(), fewest()];
         eventually("the number of descriptors settles", || {
-            let now = self.descriptors();
-            if now != last {
-                (last, since) = (now, Instant::now());
-            }
-            since.elapsed() > Duration::from_millis(500)
+            last = [last[1], last[2], fewest()];
+            last == [last[2]; 3]
         });
-        last
+        last[2]
     }
 
     /// Resident memory in bytes.
