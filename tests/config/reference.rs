@@ -45,7 +45,7 @@ const SECTIONS: &[(&str, &str, &str)] = &[
     ),
     ("stats_bind_socket", "Statistics", ""),
     (
-        "raft_healthchecks_logs_bind_socket",
+        "raft_bind_addr",
         "Cluster",
         "Up to 64 tables `[[peers]]`, one for each node including this one, see docs/CLUSTER.md. \
          Without any, the node is standalone; changing that needs a restart.",
