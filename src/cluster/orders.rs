@@ -4,7 +4,7 @@
 //! groups follow the log. So every node has each order itself, and keeps it when the others are gone.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use crossbeam_channel::{Receiver, Sender, bounded};
 use log::Level;
@@ -14,6 +14,7 @@ use crate::config::GroupId;
 use crate::groups::saved_groups::identities;
 use crate::groups::{Group, Status, override_reason};
 use crate::proxy::{Generation, Statuses, View};
+use crate::stick_table::replicated::Roles;
 use crate::stick_table::replicated::command::{GroupOrder, LoggedOrder, ORDERS, Op};
 use crate::stick_table::replicated::node::{Node, Submission};
 
@@ -38,7 +39,7 @@ pub(crate) struct OrderState {
     ended: BTreeSet<u64>,
     sending: Option<Submission>,
     /// The log's orders as last followed; `None` until this process has had a lease.
-    followed: Option<BTreeMap<u64, LoggedOrder>>,
+    followed: Option<Arc<Roles>>,
     /// A generation's number, and the identities of its groups.
     identities: Option<(u64, BTreeMap<GroupId, u64>)>,
 }
@@ -89,7 +90,7 @@ impl Orders {
             for group in generation.groups.iter() {
                 let own = state.order_of(&generation, group);
                 let logged = roles.orders.get(&own.group);
-                let before = followed.as_ref().map(|all| all.get(&own.group));
+                let before = followed.as_ref().map(|it| it.orders.get(&own.group));
                 let ends_here = is_restart && before.is_none();
                 let is_own_plain = |it: &LoggedOrder| it.by == self.own && it.order.is_plain();
                 if logged.map_or(own.keeps_out(), |it| ends_here && is_own_plain(it)) {
@@ -117,7 +118,7 @@ impl Orders {
                 },
                 number: GroupId(0),
             }));
-            state.followed = Some(roles.orders.clone());
+            state.followed = Some(roles);
             if !ops.is_empty() && state.sending.as_ref().is_none_or(Submission::is_done) {
                 ops.truncate(MAX_SENT);
                 state.sending = Some(node.submit(ops));
@@ -138,7 +139,10 @@ impl OrderState {
         if is_enable {
             order.status = Some(Status::Up);
         }
-        let logged = self.followed.as_ref().and_then(|all| all.get(&order.group));
+        let logged = self
+            .followed
+            .as_ref()
+            .and_then(|it| it.orders.get(&order.group));
         let last = logged.map(|logged| logged.at);
         self.unsent.insert(order.group, (order, last));
     }

@@ -100,10 +100,7 @@ pub(super) fn check(config: &Config, environment: &Environment) -> Result<(), St
 }
 
 fn files(config: &Config, environment: &Environment) -> (PathBuf, KeyShape) {
-    let shape = KeyShape {
-        key_type: environment.key_type,
-        ipv6_prefix: config.key_ipv6_prefix,
-    };
+    let shape = KeyShape::of(config, environment.key_type);
     (environment.raft_path.join("alone/stick_table"), shape)
 }
 

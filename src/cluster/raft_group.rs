@@ -220,10 +220,7 @@ pub(super) fn statement(group: RaftGroup, peers: &[Peer]) -> Statement {
 
 /// What must be the same on all nodes, or they would make different keys of one client.
 pub(super) fn shared_settings(config: &Config, key_type: KeyType) -> SharedSettings {
-    let shape = KeyShape {
-        key_type,
-        ipv6_prefix: config.key_ipv6_prefix,
-    };
+    let shape = KeyShape::of(config, key_type);
     let list = |networks: &[IpNetwork]| {
         let mut networks: Vec<String> = networks
             .iter()

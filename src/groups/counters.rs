@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU32, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use crossbeam_utils::CachePadded;
 
@@ -193,7 +193,7 @@ impl GroupRegistry {
     /// Ends the draining of groups that are `gone`. If they are configured again, their
     /// `drain_timeout` restarts.
     pub fn forget_draining(&self, gone: impl Fn(GroupId) -> bool) {
-        let counters = self.counters.lock().unwrap_or_else(PoisonError::into_inner);
+        let counters = self.lock_counters();
         for counters in counters
             .iter()
             .filter(|(id, _)| gone(**id))
@@ -203,15 +203,19 @@ impl GroupRegistry {
         }
     }
 
+    fn lock_counters(&self) -> MutexGuard<'_, HashMap<GroupId, Arc<GroupCounters>>> {
+        self.counters.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     /// The outdated sticks of all groups.
     pub(crate) fn outdated_sticks(&self) -> u64 {
-        let counters = self.counters.lock().unwrap_or_else(PoisonError::into_inner);
+        let counters = self.lock_counters();
         let outdated = counters.values().map(|it| &it.outdated_sticks);
         outdated.map(|count| count.load(Ordering::Relaxed)).sum()
     }
 
     pub(crate) fn clear_outdated_sticks(&self) {
-        let counters = self.counters.lock().unwrap_or_else(PoisonError::into_inner);
+        let counters = self.lock_counters();
         for counters in counters.values() {
             counters.outdated_sticks.store(0, Ordering::Relaxed);
         }
@@ -242,7 +246,7 @@ impl GroupRegistry {
 
     /// The counters of the group with this stick id, created if missing.
     pub fn counters(&self, id: GroupId) -> Arc<GroupCounters> {
-        let mut counters = self.counters.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut counters = self.lock_counters();
         let made = || {
             Arc::new(GroupCounters {
                 stick_id: Some(id),
@@ -254,7 +258,7 @@ impl GroupRegistry {
 
     /// Open connections with the group with this stick id.
     pub fn connections(&self, id: GroupId) -> u64 {
-        let counters = self.counters.lock().unwrap_or_else(PoisonError::into_inner);
+        let counters = self.lock_counters();
         counters
             .get(&id)
             .map_or(0, |counters| counters.connections())

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use crate::cluster::{self, Cluster, PreparedCluster};
-use crate::config::{Config, Environment};
+use crate::config::Config;
 use crate::control::Reply;
 use crate::health;
 use crate::proxy::{Generation, Proxy};
@@ -75,7 +75,7 @@ impl PreparedMode {
         let saver = TableSaver::start(
             Arc::clone(&table),
             path,
-            key_shape(config, parts.environment),
+            KeyShape::of(config, parts.environment.key_type),
             config.stick_table_save_interval,
             clock,
             &parts.watched_loops,
@@ -240,13 +240,5 @@ impl Mode {
                 Ok(())
             }
         }
-    }
-}
-
-/// The form of the keys in the saved stick table.
-pub(super) fn key_shape(config: &Config, environment: &Environment) -> KeyShape {
-    KeyShape {
-        key_type: environment.key_type,
-        ipv6_prefix: config.key_ipv6_prefix,
     }
 }

@@ -7,7 +7,7 @@ use std::time::SystemTime;
 
 use crossbeam_channel::{Receiver, bounded};
 
-use super::mode::{PreparedMode, key_shape};
+use super::mode::PreparedMode;
 use super::systemd::watchdog::Watchdog;
 use super::{Start, StartError, Supervisor, addresses_of};
 use crate::cluster::{self, Cluster};
@@ -20,7 +20,7 @@ use crate::health::{self, HandedChecks};
 use crate::net::resolve::Resolver;
 use crate::proxy::{self, InheritedListeners, Proxy};
 use crate::stats::{self, Statistics};
-use crate::stick_table::save;
+use crate::stick_table::save::{self, KeyShape};
 use crate::util::clock::Clock;
 use crate::util::state_file::PathLock;
 use crate::util::watched_loops::WatchedLoops;
@@ -109,7 +109,7 @@ impl<'a> Starting<'a> {
         let parts = &mut self.parts;
         self.groups.restore_addresses(&parts.registry);
         let path = &parts.standalone_path;
-        let shape = key_shape(parts.config, parts.environment);
+        let shape = KeyShape::of(parts.config, parts.environment.key_type);
         let (restored, unanswered) = save::load_with_unanswered(path, &shape, SystemTime::now())?;
         let mut entries = restored.entries;
         if let Some(table) = self.mode.table() {

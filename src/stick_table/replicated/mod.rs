@@ -31,6 +31,7 @@ pub mod node; // what a node answers its connections, and reports to the log
 #[cfg(any(test, feature = "testing"))]
 pub mod exercise; // checks for arbitrary bytes, for tests and fuzz targets
 
+pub(crate) use agreed::Roles;
 pub use agreed::{Agreed, AgreedGroup, AgreedMember};
 pub use codec::encode;
 pub use idle_checks::IdleCheck;

@@ -16,7 +16,6 @@ use std::{fs, iter};
 use rustix::fs::{major, minor, statvfs};
 
 use super::files::{self, Folder};
-use super::mode::key_shape;
 use super::start::workers;
 use crate::config::{self, Config, Environment, StateDir};
 use crate::control::ControlSocket;
@@ -24,7 +23,7 @@ use crate::control::pid_file::PidFile;
 use crate::groups::saved_groups::SavedGroups;
 use crate::net::bind_source::SourceAddresses;
 use crate::proxy::sockets::transparent::{self, TransparentError};
-use crate::stick_table::save;
+use crate::stick_table::save::{self, KeyShape};
 use crate::util::state_file::{self, LockError, lock_file_path};
 use crate::{cluster, health, proxy, stats};
 use service::Service;
@@ -93,7 +92,7 @@ fn unusable_files(config: &Config, environment: &Environment, has_its_rights: bo
     errors.extend(PidFile::check_content(pid).err().map(Box::from));
     errors.extend(ControlSocket::check_path(pid).err().map(Box::from));
     errors.extend(SavedGroups::check_readable(table).err().map(Box::from));
-    match save::inspect(table, key_shape(config, environment)) {
+    match save::inspect(table, KeyShape::of(config, environment.key_type)) {
         Ok(set_aside) => errors.extend(set_aside.into_iter().map(Box::from)),
         Err(error) => errors.push(error.into()),
     }

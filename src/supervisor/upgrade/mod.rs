@@ -38,6 +38,7 @@ use crate::health::HandedChecks;
 use crate::net::channel::{ByteRange, Descriptor};
 use crate::proxy::{HandedListeners, HandedProxy, HandedSessions};
 use crate::stats::HandedStatistics;
+use crate::stick_table::save::KeyShape;
 use crate::util::event_log::HandedEvents;
 
 pub use new::{OldProcess, TakeOverError};
@@ -157,7 +158,7 @@ fn fixed_settings(
         ("workers", workers.to_string()),
         (
             "keys",
-            super::mode::key_shape(config, environment).to_string(),
+            KeyShape::of(config, environment.key_type).to_string(),
         ),
         ("stats_bind_socket", config.stats_bind_socket.to_string()),
     ];

@@ -54,7 +54,7 @@ mod tick; // what is due regularly
 #[cfg(test)]
 mod tests;
 
-use std::sync::atomic::{AtomicU64, AtomicUsize};
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use arc_swap::{ArcSwap, ArcSwapOption};
@@ -152,8 +152,6 @@ pub struct Node {
     /// Why the cluster rejects this node.
     rejection: ArcSwapOption<String>,
     fallback: Fallback,
-    /// Claims that wait for the log's answer.
-    claims_out: AtomicUsize,
     /// In [`Millis`]: when this process last had no lease, no quorum or no registration.
     cut_off_at_ms: AtomicU64,
     counters: Counters,
@@ -189,7 +187,6 @@ impl Node {
             quorum: Quorum::new(now),
             registration: Registration::new(),
             rejection: ArcSwapOption::empty(),
-            claims_out: AtomicUsize::new(0),
             cut_off_at_ms: AtomicU64::new(now.running.0),
             counters: Counters::default(),
             latency: Latency::default(),

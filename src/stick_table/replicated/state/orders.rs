@@ -27,7 +27,9 @@ impl TableState {
         if orders.len() > MAX_GROUPS {
             let logged = orders.values();
             let oldest = logged.min_by_key(|it| (it.order.keeps_out(), it.at, it.order.group));
-            oldest.map(|it| it.order.group).map(|it| orders.remove(&it));
+            if let Some(group) = oldest.map(|it| it.order.group) {
+                orders.remove(&group);
+            }
         }
         if order.status == Some(Status::Up) {
             self.enable_everywhere(number);

@@ -34,7 +34,7 @@ mod tests;
 
 use std::fmt;
 
-use crate::config::KeyType;
+use crate::config::{Config, KeyType};
 
 pub use load::{LoadError, Restored, load};
 pub(crate) use load::{inspect, load_with_unanswered};
@@ -47,6 +47,15 @@ pub struct KeyShape {
     pub key_type: KeyType,
     /// `key_ipv6_prefix`, 1 to 128.
     pub ipv6_prefix: u8,
+}
+
+impl KeyShape {
+    pub(crate) fn of(config: &Config, key_type: KeyType) -> KeyShape {
+        KeyShape {
+            key_type,
+            ipv6_prefix: config.key_ipv6_prefix,
+        }
+    }
 }
 
 impl fmt::Display for KeyShape {

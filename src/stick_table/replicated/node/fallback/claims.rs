@@ -127,7 +127,9 @@ impl Node {
             ClaimProgress::Claiming(None) if !self.has_claims() => {
                 ClaimProgress::Expiring(Cursor::START)
             }
-            ClaimProgress::Claiming(None) if self.claims_out.load(Ordering::Acquire) == 0 => {
+            ClaimProgress::Claiming(None)
+                if self.fallback.claims_out.load(Ordering::Acquire) == 0 =>
+            {
                 ClaimProgress::Claiming(Some(Cursor::START))
             }
             ClaimProgress::Expiring(from) => match self.expire_some(from, contact) {
@@ -149,9 +151,7 @@ impl Node {
     }
 
     fn end_absence(&self) -> ClaimProgress {
-        for shard in &self.shards {
-            lock(shard).replaced = Default::default();
-        }
+        self.forget_replaced();
         *lock(&self.fallback.state) = State::default();
         self.fallback.is_absent.store(false, Ordering::Release);
         ClaimProgress::NotBegun
@@ -187,7 +187,7 @@ impl Node {
             first_unseen: state.absence.serial,
             majority_since: had_majority.then_some(holds_ended),
         };
-        self.claims_out.fetch_add(1, Ordering::AcqRel);
+        self.fallback.claims_out.fetch_add(1, Ordering::AcqRel);
         self.queue.push(QueuedOp {
             op: Op::Claim(Box::new(claim)),
             purpose: Purpose::Claim {
@@ -204,7 +204,7 @@ impl Node {
         group: GroupId,
         answer: Option<(Index, Outcome)>,
     ) {
-        self.claims_out.fetch_sub(1, Ordering::AcqRel);
+        self.fallback.claims_out.fetch_sub(1, Ordering::AcqRel);
         let (index, given) = match answer {
             Some((index, Outcome::Entry(given))) => (index, Some(given)),
             Some((index, Outcome::Done | Outcome::NotUp | Outcome::Full)) => (index, None),
@@ -236,10 +236,10 @@ impl Node {
 
     /// Makes the record use the log's entry. It keeps its connections if the group is the same.
     fn use_claimed(&self, shard: &mut Shard, slot: u32, given: &AssignedEntry, used: &Use) {
-        let has_claims = self.replica.version() >= CLAIMS;
+        let log_knows_claims = self.replica.version() >= CLAIMS;
         if given.group != used.group {
             self.note_conflict(used.key.as_ref(), used.group, Some(given.group));
-        } else if given.created && has_claims {
+        } else if given.created && log_knows_claims {
             self.note_conflict(used.key.as_ref(), used.group, None);
         }
         if shard
@@ -248,9 +248,8 @@ impl Node {
         {
             return;
         }
-        let is_provisional = false;
         let new = LogEntry {
-            is_provisional,
+            is_provisional: false,
             ..given.into()
         };
         self.use_entry(shard, slot, new);
@@ -260,7 +259,7 @@ impl Node {
         entry.may_be_unanswered = !used.visits.is_answered();
         entry.is_answered |= used.visits.is_answered();
         // An older log has taken the claim for a new connection, whose entry is provisional.
-        if !has_claims || entry.open > 0 {
+        if !log_knows_claims || entry.open > 0 {
             entry.note_activity(self.lease.latest_time(self.runtime.boot_time()));
             self.report(shard, slot);
         }

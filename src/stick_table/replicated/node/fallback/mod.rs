@@ -17,7 +17,7 @@ mod start; // which node of a pair waits for the other
 
 use std::collections::{BTreeMap, HashMap};
 use std::ops::ControlFlow;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -59,6 +59,8 @@ pub(super) struct Fallback {
     /// The earlier process was absent, and this one has neither served alone nor had a lease.
     is_resuming: AtomicBool,
     awaits_claims: AtomicBool,
+    /// Claims that wait for the log's answer.
+    claims_out: AtomicUsize,
     /// The index of what was agreed on when this node last began to serve alone.
     pub left_at: AtomicU64,
     /// Statuses in the log up to this index are older than those that this node has served by.
@@ -101,6 +103,7 @@ impl Fallback {
             is_held_back: AtomicBool::new(false),
             is_resuming: AtomicBool::new(false),
             awaits_claims: AtomicBool::new(false),
+            claims_out: AtomicUsize::new(0),
             left_at: AtomicU64::new(0),
             outdated_upto: AtomicU64::new(0),
             state: Mutex::default(),
@@ -238,9 +241,7 @@ impl Node {
         fallback.left_at.store(left_at.0, Ordering::Release);
         fallback.is_absent.store(true, Ordering::Release);
         self.registry.clear_outdated_sticks();
-        for shard in &self.shards {
-            lock(shard).replaced.clear();
-        }
+        self.forget_replaced();
         if absence.has_lapsed {
             self.let_replica_lapse();
         } else {
@@ -262,9 +263,7 @@ impl Node {
 
     fn let_replica_lapse(&self) {
         lock(&self.fallback.state).absence.has_lapsed = true;
-        for shard in &self.shards {
-            lock(shard).replaced = Default::default();
-        }
+        self.forget_replaced();
         let mut sticks: BTreeMap<GroupId, u64> = BTreeMap::new();
         let mut next = Some(Cursor::START);
         while let Some(from) = next {
@@ -309,6 +308,12 @@ impl Node {
         outdated.fetch_add(1, Ordering::Relaxed);
         let is_valid = !seen.removed && seen.expires > self.replica.time();
         is_valid.then_some((seen.group, self.replica.visits(key)?))
+    }
+
+    fn forget_replaced(&self) {
+        for shard in &self.shards {
+            lock(shard).replaced = Default::default();
+        }
     }
 
     /// The last entries of this node's log may have been committed without its knowledge, and
