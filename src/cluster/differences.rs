@@ -4,14 +4,19 @@ use std::fmt;
 use std::time::Duration;
 
 use super::peers::NodeNames;
+use crate::config::GroupId;
 use crate::stick_table::replicated::command::{MemberConfig, MemberGroup};
 use crate::stick_table::replicated::{Agreed, AgreedGroup};
 
 /// The most differences that are listed. The others are counted.
 const MAX_DIFFERENCES: usize = 100;
 
-/// The differences, a line for each.
-pub(super) fn differences(agreed: &Agreed, names: &NodeNames) -> Vec<String> {
+/// The differences, a line for each. `number` gives the number to show for a stick id.
+pub(super) fn differences(
+    agreed: &Agreed,
+    names: &NodeNames,
+    number: impl Fn(GroupId) -> GroupId,
+) -> Vec<String> {
     let Some(member) = agreed.members.get(&names.own()) else {
         return Vec::new();
     };
@@ -20,9 +25,10 @@ pub(super) fn differences(agreed: &Agreed, names: &NodeNames) -> Vec<String> {
     for (&id, group) in &agreed.groups {
         match own.group(id) {
             None if group.status.is_usable() => lines.push(format!(
-                "group {id} is missing from this node's file but present on other nodes"
+                "group {} is missing from this node's file but present on other nodes",
+                number(id)
             )),
-            Some(own) => lines.extend(different_group_settings(own, group)),
+            Some(own) => lines.extend(different_group_settings(number(id), own, group)),
             None => {}
         }
     }
@@ -32,7 +38,7 @@ pub(super) fn differences(agreed: &Agreed, names: &NodeNames) -> Vec<String> {
         lines.extend(missing.map(|group| {
             format!(
                 "group {} is missing from the file of {}: it gets no new clients",
-                group.id,
+                number(group.id),
                 names.name(node)
             )
         }));
@@ -70,8 +76,12 @@ fn different_settings(agreed: &Agreed, own: &MemberConfig) -> Vec<String> {
         .collect()
 }
 
-fn different_group_settings(own: &MemberGroup, agreed: &AgreedGroup) -> Vec<String> {
-    let key = |name: &str| format!("groups.{}.{name}", own.id);
+fn different_group_settings(
+    number: GroupId,
+    own: &MemberGroup,
+    agreed: &AgreedGroup,
+) -> Vec<String> {
+    let key = |name: &str| format!("groups.{number}.{name}");
     let mut lines = Vec::new();
     if own.weight != agreed.weight {
         lines.push(difference(&key("weight"), &own.weight, &agreed.weight));
@@ -94,7 +104,7 @@ mod tests {
     use tcpffee_raft::ids::{Index, NodeId};
 
     use super::*;
-    use crate::config::{GroupId, StickTableFull};
+    use crate::config::StickTableFull;
     use crate::groups::Status;
     use crate::stick_table::replicated::AgreedMember;
 
@@ -147,11 +157,11 @@ mod tests {
     fn every_difference_has_a_line() {
         let same = member(60_000, vec![group(1, 1)]);
         let agreed_on = agreed(same.clone(), same);
-        assert!(differences(&agreed_on, &NodeNames::example()).is_empty());
+        assert!(differences(&agreed_on, &NodeNames::example(), |id| id).is_empty());
         let own = member(2_500, vec![group(1, 1), group(3, 1), group(4, 1)]);
         let other = member(60_000, vec![group(1, 2), group(2, 1), group(3, 1)]);
         assert_eq!(
-            differences(&agreed(own, other), &NodeNames::example()),
+            differences(&agreed(own, other), &NodeNames::example(), |id| id),
             [
                 "expiration is 2.5 s in this node's file; the cluster has agreed on 60 s",
                 "groups.1.weight is 1 in this node's file; the cluster has agreed on 2",
@@ -167,7 +177,7 @@ mod tests {
     fn very_many_differences_are_cut_off_and_counted() {
         let own = member(60_000, Vec::new());
         let other = member(60_000, (0..500).map(|id| group(id, 1)).collect());
-        let lines = differences(&agreed(own, other), &NodeNames::example());
+        let lines = differences(&agreed(own, other), &NodeNames::example(), |id| id);
         assert_eq!(lines.len(), MAX_DIFFERENCES + 1);
         assert_eq!(lines[MAX_DIFFERENCES], "400 more differences");
     }

@@ -12,6 +12,7 @@
 //! health ──▶ votes ──▶ Raft "health checks"
 //! ```
 
+mod addresses; // all nodes use the same address of a host name
 mod differences; // where this node's configuration differs from the cluster's
 mod events; // what happens in the cluster, for people
 mod form_command; // `tcpffee cluster form`
@@ -23,6 +24,7 @@ mod peers; // names and addresses of the peers
 mod raft_group; // how each Raft group is started
 mod runtime; // connects the stick table's node to Raft and the proxy
 mod start; // starts the node
+mod stick_ids; // all nodes know a group by the same id, whatever its number
 mod sync; // keeps the configuration, the log and the groups' statuses in line
 
 use std::sync::Arc;
@@ -30,11 +32,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use crossbeam_channel::Receiver;
 use tcpffee_raft::ids::NodeId;
 use tcpffee_raft::lease::LeaseReader;
 use tcpffee_raft::wire::hello::SharedSettings;
 
 use crate::config::{Config, KeyType, NoQuorum};
+use crate::groups::GroupRegistry;
+use crate::groups::saved_groups::KnownGroups;
 use crate::health::votes::{HealthVotes, SharedVotes};
 use crate::proxy::{Completer, Generation, Statuses, View};
 use crate::stick_table::Key;
@@ -49,6 +54,7 @@ use identity::{LocalMacs, node_id, own_peer};
 use own_table::OwnTable;
 use peers::{NodeNames, PeerAddresses};
 use runtime::NodeRuntime;
+use stick_ids::StickIds;
 use sync::{ClusterSync, HealthStatuses, SyncHandle};
 
 pub use form_command::{FormTarget, form};
@@ -58,6 +64,7 @@ pub use peers::{hosts_by_id, names_to_resolve};
 pub use raft_group::{RaftMember, SecretFileError};
 pub use start::{Parts, PreparedCluster, StartError};
 pub(crate) use start::{THREADS, check_stores, descriptors, start_errors};
+pub(crate) use stick_ids::shown_number;
 
 /// How long an operator's command waits until the cluster has applied it.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(2);
@@ -72,6 +79,8 @@ pub struct Cluster {
     node: Arc<Node>,
     own_table: OwnTable,
     orders: Arc<Orders>,
+    stick_ids: Arc<StickIds>,
+    registry: Arc<GroupRegistry>,
     stick_table: RaftMember,
     healthchecks: RaftMember,
     health_votes: SharedVotes,
@@ -94,6 +103,22 @@ impl Cluster {
 
     pub(crate) fn orders(&self) -> &Arc<Orders> {
         &self.orders
+    }
+
+    /// The groups in the log, if all nodes can state them.
+    pub(crate) fn known_groups(&self) -> Option<KnownGroups> {
+        stick_ids::known_groups(&self.node)
+    }
+
+    /// Gets a message when the groups need other stick ids, or their first ones from the log.
+    pub(crate) fn stick_ids_due(&self) -> Receiver<()> {
+        self.stick_ids.due()
+    }
+
+    /// The groups in force have stick ids from the log.
+    pub(crate) fn confirm_stick_ids(&self) {
+        self.stick_ids.confirm();
+        self.sync.wake();
     }
 
     /// This node's id.
@@ -167,6 +192,8 @@ impl Cluster {
             absences: self.own_table.absences(),
             is_upgrade,
             orders: Arc::clone(&self.orders),
+            stick_ids: Arc::clone(&self.stick_ids),
+            registry: Arc::clone(&self.registry),
             checks_raft: self.healthchecks.handle.clone(),
             state: sync::SyncState::default(),
         };
@@ -250,8 +277,7 @@ impl Cluster {
 
     /// Whether the table has an entry for the key that is not being removed.
     pub fn has_entry(&self, key: &Key) -> bool {
-        let seen = self.node.replica().entry(key.as_ref());
-        seen.is_some_and(|seen| !seen.removed) || self.node.absence().is_some()
+        self.node.has_entry(key.as_ref())
     }
 
     /// Removes an entry for an operator, and waits for the result.

@@ -97,7 +97,7 @@ impl Orders {
                     state.unsent.entry(own.group).or_insert((own, None));
                 }
                 if let Some(order) = state.still_unsent(own.group, logged) {
-                    let number = group.id;
+                    let number = group.stick_id();
                     ops.push(Op::Order { order, number });
                 } else if let Some(logged) = logged {
                     let is_news = before.is_some_and(|before| before != Some(logged));

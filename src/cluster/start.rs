@@ -252,6 +252,8 @@ impl PreparedCluster {
             node,
             own_table,
             orders: Arc::new(Orders::new(own)),
+            stick_ids: Arc::default(),
+            registry: parts.registry,
             stick_table,
             healthchecks,
             health_votes,

@@ -15,12 +15,14 @@ use tcpffee_raft::core::Role;
 use tcpffee_raft::driver::{Conflict, Handle, Status, Trouble, boot_time};
 use tcpffee_raft::ids::{Index, LogTime, NodeId};
 
+use super::addresses::AddressSync;
 use super::differences::differences;
 use super::events::MemberChanges;
 use super::orders::Orders;
 use super::peers::{NodeNames, PeerAddresses};
+use super::stick_ids::{LabelSync, StickIds, shown_number};
 use crate::config::GroupId;
-use crate::groups;
+use crate::groups::{self, GroupRegistry};
 use crate::health::votes::SharedVotes;
 use crate::proxy::{Generation, Statuses, View};
 use crate::stick_table::StickTable;
@@ -116,6 +118,8 @@ pub(super) struct ClusterSync {
     pub watched: WatchedLoop,
     pub is_upgrade: bool,
     pub orders: Arc<Orders>,
+    pub stick_ids: Arc<StickIds>,
+    pub registry: Arc<GroupRegistry>,
     /// The health checks' Raft group.
     pub checks_raft: Handle,
     pub state: SyncState,
@@ -125,6 +129,10 @@ pub(super) struct ClusterSync {
 #[derive(Default)]
 pub(super) struct SyncState {
     registration: RegistrationSync,
+    labels: LabelSync,
+    addresses: AddressSync,
+    /// Until then, the replica may lack the stick ids of the groups.
+    has_had_lease: bool,
     /// What the cluster had agreed on when differences were last looked for.
     compared: Option<Arc<Agreed>>,
     /// The log has the configuration of this process. Everything before that is old: each start goes
@@ -171,7 +179,7 @@ impl ClusterSync {
         }
     }
 
-    /// Makes sure that the log has this node's orders and configuration.
+    /// Makes sure that the log has this node's addresses, orders and configuration.
     fn state_config(&mut self, agreed: &Agreed) {
         if self.view.generation().config.is_witness {
             for raft in [&self.raft, &self.checks_raft] {
@@ -182,16 +190,28 @@ impl ClusterSync {
             return self.state.registration.set_witness(&self.node);
         }
         let has_lease = self.raft.lease().until(boot_time()).is_some();
+        self.state.has_had_lease |= has_lease;
+        let generation = self.view.generation();
+        // An upgrade continues with the ids of a process that has had a lease.
+        let may_state = self.state.has_had_lease || self.is_upgrade;
+        let labels = &mut self.state.labels;
+        let has_ids = may_state && labels.has_agreed_ids(&self.node, &generation, &self.stick_ids);
+        // Before the node is registered, and serves its first client.
+        let (addresses, now) = (&mut self.state.addresses, self.clock.now());
+        addresses.sync(&self.node, &self.registry, has_ids && has_lease, now);
+        if !has_ids {
+            return;
+        }
         let (orders, view) = (&self.orders, &self.view);
         let is_current =
             has_lease && orders.sync(&self.node, view, &self.statuses, !self.is_upgrade);
-        let generation = self.view.generation();
         // An order may have ended while this node was away. Stating it would bring it back.
         let has_order = |group: &groups::Group| group.status_override.get().is_some();
         if is_current || !generation.groups.iter().any(has_order) {
             let wanted = member_config(&generation);
+            let labels = self.state.labels.unstated();
             let registration = &mut self.state.registration;
-            registration.set_config(&self.node, agreed, wanted);
+            registration.set_config_with(&self.node, agreed, wanted, labels);
         }
     }
 
@@ -238,8 +258,8 @@ impl ClusterSync {
             return; // an outdated status from the log could reset open connections
         }
         for group in self.view.generation().groups.iter() {
-            let (status, reason) = agreed_status(agreed, group.id);
-            if let Some(known) = agreed.groups.get(&group.id) {
+            let (status, reason) = agreed_status(agreed, group.stick_id());
+            if let Some(known) = agreed.groups.get(&group.stick_id()) {
                 group
                     .counters
                     .set_cluster_weight(known.weight, known.backup);
@@ -281,7 +301,9 @@ impl ClusterSync {
 
     /// Logs new differences between this node's configuration and the cluster's.
     fn record_differences(&self, agreed: &Agreed) {
-        let now = Arc::new(differences(agreed, &self.names));
+        let (generation, roles) = (self.view.generation(), self.node.replica().roles());
+        let number = |id| shown_number(&generation.groups, &roles, id);
+        let now = Arc::new(differences(agreed, &self.names, number));
         let before = self.handle.differences.swap(Arc::clone(&now));
         for line in now.iter().filter(|line| !before.contains(line)) {
             log::warn!("{line}");
@@ -320,7 +342,8 @@ impl ClusterSync {
             duties: LeaderDuties::default(),
         });
         liveness.update(now, agreed.members.keys(), status);
-        let has_checks = !self.view.generation().config.is_witness;
+        // Neither a witness is registered, nor a node whose stick ids may be wrong.
+        let has_checks = self.node.own_registration(agreed).is_some();
         let is_current = has_checks && now.since(*since) >= HEALTH_DELAY;
         duties.submit(&self.node, || {
             let health_statuses = (self.health_statuses)().filter(|_| is_current).map(sorted);
@@ -375,7 +398,7 @@ pub(super) fn is_applied(agreed: &Agreed, own: NodeId, generation: &Generation) 
     let own = agreed.members.get(&own);
     let is_stated = own.is_some_and(|own| *own.config == member_config(generation));
     let is_current = |group: &groups::Group| {
-        group.counters.cluster_status.status() == agreed_status(agreed, group.id).0
+        group.counters.cluster_status.status() == agreed_status(agreed, group.stick_id()).0
     };
     is_stated && generation.groups.iter().all(is_current)
 }
@@ -384,16 +407,18 @@ pub(super) fn is_applied(agreed: &Agreed, own: NodeId, generation: &Generation) 
 fn member_config(generation: &Generation) -> MemberConfig {
     let config = &generation.config;
     let groups = generation.groups.iter().map(|group| MemberGroup {
-        id: group.id,
+        id: group.stick_id(),
         status: group.intended_status(),
         weight: group.weight,
         backup: group.backup,
     });
+    let mut groups: Vec<MemberGroup> = groups.collect();
+    groups.sort_by_key(|group| group.id);
     MemberConfig {
         expiration_ms: in_ms(config.expiration),
         max_entries: config.stick_table_max_entries as u64,
         full: config.stick_table_full,
-        groups: groups.collect(),
+        groups,
     }
 }
 

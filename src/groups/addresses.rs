@@ -5,7 +5,8 @@
 //! with an open connection at one address gets its next connection there too.
 //!
 //! The addresses stand in a line, and the first one is in use. New addresses and those that fail go to
-//! the end. So the address in use changes only if it fails, or if the name loses it.
+//! the end. So the address in use changes only if it fails, or if the name loses it. In a
+//! cluster, `cluster::addresses` makes all nodes use the same one.
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
@@ -86,13 +87,13 @@ impl NameAddresses {
         self.change(|order| order.sort_by_key(|ip| failed.iter().position(|it| it == ip)));
     }
 
-    /// Continues with the order of another process. Addresses that it did not have come last.
-    pub(super) fn prefer(&self, before: &[IpAddr]) {
+    /// Puts these addresses first, as another process or node has them.
+    pub(crate) fn prefer(&self, before: &[IpAddr]) {
         self.change(|order| order.sort_by_key(|&ip| place(before, ip)));
     }
 
     /// All addresses, the one in use first.
-    pub(super) fn order(&self) -> Vec<IpAddr> {
+    pub(crate) fn order(&self) -> Vec<IpAddr> {
         self.order.load().to_vec()
     }
 

@@ -280,7 +280,7 @@ impl GroupRegistry {
     }
 
     /// All host names in use, by stick id and name.
-    pub(super) fn names(&self) -> HashMap<(GroupId, String), Arc<NameAddresses>> {
+    pub(crate) fn names(&self) -> HashMap<(GroupId, String), Arc<NameAddresses>> {
         let names = self.names.lock().unwrap_or_else(PoisonError::into_inner);
         names.clone()
     }

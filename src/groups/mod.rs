@@ -25,6 +25,7 @@ use crate::net::address::Port;
 use crate::util::clock::Millis;
 
 pub use addresses::AddressClaim;
+pub(crate) use addresses::NameAddresses;
 pub use counters::{GroupCounters, GroupRegistry};
 pub use handover::HandedGroup;
 pub use slots::{MAX_QUEUED, SlotResult, Waiter};
@@ -76,6 +77,11 @@ impl Groups {
             (None, None) => id,
             (None, Some(_)) => GroupId(u32::MAX),
         }
+    }
+
+    /// The stick id for an id that [`Groups::id_for_stick_id`] has returned.
+    pub(crate) fn stick_id_for(&self, id: GroupId) -> GroupId {
+        self.get(id).map_or(id, Group::stick_id)
     }
 
     /// The group with this id, if configured.

@@ -29,6 +29,7 @@ pub mod votes; // how the nodes of a cluster agree on the state of a check
 #[cfg(test)]
 mod test_support;
 
+use std::collections::HashMap;
 use std::io;
 use std::net::IpAddr;
 use std::path::Path;
@@ -37,13 +38,14 @@ use std::thread::JoinHandle;
 
 use crossbeam_channel::{Receiver, Sender};
 
+use crate::config::GroupId;
 use crate::groups::TargetState;
 use crate::net::resolve::Resolver;
 use crate::util::clock::Clock;
 use crate::util::state_file::{LockError, PathLock, lock_path};
 use crate::util::watched_loops::WatchedLoops;
 
-use checks::{Checks, SaveMode, SharedChecks, Writer};
+use checks::{Checks, ClusterIds, SaveMode, SharedChecks, Writer};
 use pool::MAX_THREADS;
 use save::Saver;
 use scheduler::{Change, Reloaded};
@@ -239,6 +241,14 @@ impl Health {
             writer,
             next,
             plan,
+        }
+    }
+
+    /// Votes by other stick ids from now on. See [`Plan::with_cluster_ids`].
+    pub(crate) fn set_cluster_ids(&self, ids: HashMap<GroupId, GroupId>) {
+        self.checks.write().checks().cluster_ids = ClusterIds(ids);
+        if let Some(votes) = &self.votes {
+            votes.shared.wake();
         }
     }
 

@@ -11,12 +11,14 @@ use crate::groups::own_listeners::OwnListeners;
 use crate::net::bind_source::SourceAddresses;
 
 use super::check_id::CheckId;
+use super::checks::ClusterIds;
 
 /// The checks of a configuration, before they start.
 #[derive(Debug)]
 pub struct Plan {
     pub(super) groups: BTreeMap<GroupId, PlannedGroup>,
     pub(super) connect: ConnectOptions,
+    pub(super) cluster_ids: ClusterIds,
 }
 
 /// How checks connect to their targets.
@@ -74,6 +76,14 @@ impl Plan {
         self
     }
 
+    /// Sets the stick ids of a cluster, if they differ from the ids in the file.
+    pub(crate) fn with_cluster_ids(self, cluster_ids: HashMap<GroupId, GroupId>) -> Plan {
+        Plan {
+            cluster_ids: ClusterIds(cluster_ids),
+            ..self
+        }
+    }
+
     /// The status that a group's checks lead to. It changes with their results while the plan is in
     /// force.
     pub fn status(&self, group: GroupId) -> Arc<SharedStatus> {
@@ -96,6 +106,7 @@ impl From<&Config> for Plan {
         let groups = groups.map(|group| (group.id, planned(group, config)));
         Plan {
             groups: groups.collect(),
+            cluster_ids: ClusterIds::default(),
             connect: ConnectOptions {
                 own_listeners: Arc::new(OwnListeners::of(config)),
                 own_udp_listeners: Arc::new(OwnListeners::of_udp(config)),

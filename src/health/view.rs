@@ -11,7 +11,7 @@ use crate::util::clock::Clock;
 
 use super::Health;
 use super::check_id::CheckId;
-use super::checks::{Check, CheckedTarget, SharedChecks};
+use super::checks::{Check, CheckedTarget, Checks, SharedChecks};
 use super::history::{CheckResult, Durations, PastCheck};
 use super::streak::{CheckState, Streak};
 use super::votes::{Offer, Offers, SharedVotes, Vote};
@@ -102,7 +102,8 @@ impl Health {
 }
 
 impl HealthView {
-    /// The groups that are not Up because of their checks, each with the reason.
+    /// The groups that are not Up because of their checks, each with the reason. In a cluster they
+    /// are named by their stick ids.
     pub fn statuses(&self) -> Vec<(GroupId, Status, String)> {
         self.checks.read().statuses()
     }
@@ -120,7 +121,9 @@ impl HealthView {
             let checks = self.checks.read();
             let now = self.clock.now();
             found.extend(acting(checks.checks_of(group)).filter_map(|check| {
-                votes.disagreement(check.key(group), &check.definition, check.state(), now)
+                let key = checks.cluster_ids.key(group, check);
+                let message = votes.disagreement(key, &check.definition, check.state(), now)?;
+                Some(format!("group {group}, {message}"))
             }));
             last = Some(group);
         }
@@ -132,9 +135,14 @@ impl HealthView {
     pub(crate) fn failing_here(&self, group: GroupId) -> Option<Duration> {
         let state = self.votes.as_ref()?.state();
         let passes = |vote: Vote| vote.counts && vote.state == CheckState::Passing;
-        acting(self.checks.read().checks_of(group))
+        let checks = self.checks.read();
+        acting(checks.checks_of(group))
             .filter(|check| check.state() == CheckState::Failing)
-            .filter(|check| state.votes(check.key(group)).any(passes))
+            .filter(|check| {
+                state
+                    .votes(checks.cluster_ids.key(group, check))
+                    .any(passes)
+            })
             .map(|check| longest_lag(&check.definition))
             .min()
     }
@@ -193,14 +201,22 @@ impl HealthView {
         });
         let views = checks_of_group.iter();
         let mut views: Vec<CheckView> = views
-            .map(|check| self.check(group, check, most, limits.is_some()))
+            .map(|check| self.check(&checks, group, check, most, limits.is_some()))
             .collect();
         drop(checks);
         views.sort_by_key(|check| check.id);
         views
     }
 
-    fn check(&self, group: GroupId, check: &Check, most: usize, with_history: bool) -> CheckView {
+    fn check(
+        &self,
+        checks: &Checks,
+        group: GroupId,
+        check: &Check,
+        most: usize,
+        with_history: bool,
+    ) -> CheckView {
+        let key = checks.cluster_ids.key(group, check);
         let votes = self.votes.as_ref().map(|votes| votes.state());
         let targets = check.targets.iter().take(most);
         CheckView {
@@ -209,7 +225,7 @@ impl HealthView {
             definition: Arc::clone(&check.definition),
             observation: check.state(),
             verdict: check.verdict,
-            votes: votes.map_or_else(Vec::new, |votes| votes.votes(check.key(group)).collect()),
+            votes: votes.map_or_else(Vec::new, |votes| votes.votes(key).collect()),
             targets: targets
                 .map(|target| self.target(target, with_history))
                 .collect(),

@@ -102,8 +102,19 @@ pub enum Route {
     Group(Assignment),
     /// There is no group for it, and nothing more to report.
     Refuse(Refusal),
-    /// The answer comes later, with the request's ticket.
+    /// The answer comes later, with the request's ticket. It names its group by the stick id, as a
+    /// reload may renumber the groups meanwhile.
     Wait,
+}
+
+impl Route {
+    /// Replaces the stick id of the group by its id among these groups.
+    pub(crate) fn numbered_by(mut self, groups: &Groups) -> Route {
+        if let Route::Group(assignment) = &mut self {
+            assignment.group = groups.id_for_stick_id(assignment.group);
+        }
+        self
+    }
 }
 
 /// The group of a connection.

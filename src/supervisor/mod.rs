@@ -25,13 +25,13 @@ use std::time::Duration;
 
 use crossbeam_channel::{Receiver, after, never, select};
 
-use crate::cluster;
+use crate::cluster::{self, Cluster};
 use crate::config::{Config, Environment, TargetAddr};
 use crate::control::pid_file::PidFile;
 use crate::control::{ControlSocket, Order, PendingOrder, Reply};
-use crate::groups::saved_groups::SavedGroups;
+use crate::groups::saved_groups::{GroupUpdate, SavedGroups};
 use crate::groups::{GroupRegistry, Status};
-use crate::health::Health;
+use crate::health::{Health, Plan};
 use crate::net::address::Port;
 use crate::net::resolve::Resolver;
 use crate::proxy::Proxy;
@@ -100,6 +100,10 @@ impl Supervisor {
     pub fn run(mut self, orders: Receiver<PendingOrder>) -> u8 {
         let cluster_orders = self.mode.cluster().map(|it| it.orders().changed());
         let cluster_orders = cluster_orders.unwrap_or_else(never);
+        let stick_ids_due = self
+            .mode
+            .cluster()
+            .map_or_else(never, Cluster::stick_ids_due);
         let ending = loop {
             self.watched.alive();
             self.save_addresses();
@@ -123,6 +127,7 @@ impl Supervisor {
                     self.refresh_targets();
                 }
                 recv(cluster_orders) -> _ => self.save_cluster_orders(),
+                recv(stick_ids_due) -> _ => self.take_stick_ids(),
                 recv(self.wakeups) -> _ => {}
                 recv(address_poll) -> _ => {}
             }
@@ -202,6 +207,36 @@ impl Supervisor {
         }
     }
 
+    /// Gives the groups the stick ids that the cluster has for them.
+    fn take_stick_ids(&mut self) {
+        let cluster = self.mode.cluster();
+        let Some((cluster, known)) = cluster.zip(cluster.and_then(Cluster::known_groups)) else {
+            return;
+        };
+        let _busy = self.watched.busy(Duration::MAX);
+        let mut orders = cluster.orders().lock();
+        let generation = self.proxy.generation();
+        // The groups begin with the saved orders.
+        let unsent = orders.unsent(&generation);
+        self.saved_groups.save_orders(&generation.groups, &unsent);
+        let mut groups = self.saved_groups.compare(&generation.config);
+        let before = groups.cluster_ids();
+        groups.follow(&known);
+        if groups.cluster_ids() != before {
+            log::info!(
+                "other nodes have numbered the groups differently; clients keep their servers"
+            );
+            groups.register(&generation.config, &self.registry);
+            self.health.set_cluster_ids(groups.cluster_ids());
+            let names = &self.names;
+            self.proxy
+                .refresh_targets(&|host| addresses_of(names, host));
+        }
+        drop(orders);
+        cluster.confirm_stick_ids();
+        self.saved_groups.save(groups);
+    }
+
     fn save_addresses(&mut self) {
         // A disk that hangs is no reason for the watchdog to end the connections.
         let _busy = self.watched.busy(Duration::MAX);
@@ -216,6 +251,12 @@ impl Supervisor {
             .refresh_targets(&|host| addresses_of(&names, host));
         self.mode.refresh_peers(&self.proxy.generation().config);
     }
+}
+
+/// The health checks of a configuration.
+fn check_plan(config: &Config, groups: &GroupUpdate) -> Plan {
+    let plan = Plan::from(config).with_stick_ids(&groups.stick_ids());
+    plan.with_cluster_ids(groups.cluster_ids())
 }
 
 /// All host names in a configuration.

@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use super::orders::{describe_after_reload, keep_lasting, present_orders};
-use super::{Supervisor, addresses_of, host_names, look_up_names};
+use super::{Supervisor, addresses_of, check_plan, host_names, look_up_names};
+use crate::cluster::Cluster;
 use crate::config::{self, Change, Config};
 use crate::control::Reply;
 use crate::groups::saved_groups::Renumbering;
-use crate::health;
 use crate::proxy;
 use crate::util::counted;
 use crate::util::event_log::EventKind;
@@ -131,7 +131,7 @@ impl Supervisor {
         self.mode
             .check_config(&old.config, &new)
             .map_err(|reason| vec![reason])?;
-        let groups = self.saved_groups.compare(&new);
+        let mut groups = self.saved_groups.compare(&new);
         if changes.is_empty() {
             let renumbering = self.saved_groups.save(groups);
             keep_lasting(&self.proxy, &self.saved_groups);
@@ -143,7 +143,12 @@ impl Supervisor {
             });
         }
         look_up_names(&self.names, &new);
-        let plan = health::Plan::from(&new).with_stick_ids(&groups.stick_ids());
+        if self.saved_groups.has_cluster_ids()
+            && let Some(known) = self.mode.cluster().and_then(Cluster::known_groups)
+        {
+            groups.follow(&known);
+        }
+        let plan = check_plan(&new, &groups);
         let change = self.health.prepare_reload(plan);
         let checks = proxy::Health {
             of: &|id| change.plan().status(id),

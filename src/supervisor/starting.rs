@@ -9,7 +9,7 @@ use crossbeam_channel::{Receiver, bounded};
 
 use super::mode::PreparedMode;
 use super::systemd::watchdog::Watchdog;
-use super::{Start, StartError, Supervisor, addresses_of};
+use super::{Start, StartError, Supervisor, addresses_of, check_plan};
 use crate::cluster::{self, Cluster};
 use crate::config::Environment;
 use crate::control::ControlSocket;
@@ -87,7 +87,7 @@ impl<'a> Starting<'a> {
         };
         let groups = saved_groups.compare(config);
         groups.register(config, &parts.registry);
-        let plan = health::Plan::from(config).with_stick_ids(&groups.stick_ids());
+        let plan = check_plan(config, &groups);
         Ok(Starting {
             mode: PreparedMode::new(&parts)?,
             parts,
@@ -217,6 +217,9 @@ impl<'a> Starting<'a> {
             watched_loops: watched_loops.clone(),
         })?;
         if let Some(cluster) = mode.cluster() {
+            if self.saved_groups.has_cluster_ids() {
+                cluster.confirm_stick_ids();
+            }
             let generation = proxy.generation();
             let unsent = self.saved_groups.unsent();
             for group in unsent.filter_map(|id| generation.groups.get(id)) {

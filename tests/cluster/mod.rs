@@ -34,6 +34,7 @@ mod power_loss;
 mod random;
 mod ready;
 mod reloads;
+mod same_servers;
 mod secrets;
 mod slow_start;
 mod udp;

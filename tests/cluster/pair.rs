@@ -1,7 +1,9 @@
 //! Two nodes: one serves alone while the other is gone, or a witness keeps the majority.
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
+use tcpffee::config::KeyType;
+use tcpffee::stick_table::save::{self, KeyShape};
 use toml::{Table, Value};
 
 use crate::support::cluster::{ClusterConfig, TestCluster, api};
@@ -30,7 +32,25 @@ fn wait_alone(cluster: &TestCluster, node: usize) {
     });
 }
 
-fn restart_alone(cluster: &mut TestCluster, node: usize) {
+/// The entries that a crash would leave of what a node has served alone.
+fn saved_alone(cluster: &TestCluster, node: usize) -> u64 {
+    let copy = tempfile::tempdir().unwrap();
+    let files = std::fs::read_dir(cluster.node(node).raft_path().join("alone"));
+    for file in files.unwrap().flatten() {
+        // A save removes files meanwhile.
+        let _ = std::fs::copy(file.path(), copy.path().join(file.file_name()));
+    }
+    let shape = KeyShape {
+        key_type: KeyType::Ip,
+        ipv6_prefix: 128,
+    };
+    let saved = save::load(&copy.path().join("stick_table"), &shape, SystemTime::now());
+    saved.map_or(0, |saved| saved.entries.len() as u64)
+}
+
+/// Kills and starts a node, once so many entries are on its disk.
+fn restart_alone(cluster: &mut TestCluster, node: usize, entries: u64) {
+    eventually("it has saved", || saved_alone(cluster, node) == entries);
     let config = cluster.config.clone();
     cluster.kill(&[node]);
     cluster.node_mut(node).launch(&config);
@@ -58,8 +78,7 @@ fn a_survivor_keeps_its_clients_through_a_crash_an_upgrade_and_the_return_of_the
     let alone = groups(&mut cluster, 40, 2);
     assert!(known.contains(&0) && !alone.contains(&0) && !alone[20..].contains(&1));
     order(&cluster, 2, &["enable", "0"]);
-    cluster.sleep(Duration::from_secs(1)); // a crash may lose the last 0.1 s
-    restart_alone(&mut cluster, 2);
+    restart_alone(&mut cluster, 2, 40);
     assert_eq!(groups(&mut cluster, 40, 2), alone);
     assert_eq!(cluster.node(2).entries(), 40);
 
@@ -102,8 +121,8 @@ fn a_group_that_was_enabled_alone_keeps_its_clients_and_connections() {
     wait_alone(&cluster, 1);
     order(&cluster, 1, &["enable", "0"]);
     let client = cluster.clients_of(0, 1)[0];
-    cluster.sleep(Duration::from_secs(1)); // a crash may lose the last 0.1 s
-    restart_alone(&mut cluster, 1);
+    let entries = cluster.node(1).entries();
+    restart_alone(&mut cluster, 1, entries);
     let (group, open) = cluster.open(client, 1);
     assert_eq!(group, 0);
     cluster.start(&[2]);

@@ -35,7 +35,7 @@ const SECTIONS: &[(&str, &str, &str)] = &[
         "groups.N.portmap",
         "Groups",
         "1 to 4,096 tables `[groups.N]`, with at most 1,000,000 targets together. N is 0 to \
-         4294967295. Do not change or reuse it: in a cluster, sticks belong to the number.",
+         4294967295. A group that gets another number keeps its clients.",
     ),
     (
         "groups.N.healthchecks[].fall",

@@ -3,12 +3,10 @@
 #![allow(clippy::unwrap_used, reason = "in a test it is an assertion")]
 
 use std::collections::BTreeSet;
-use std::fs;
 use std::net::{IpAddr, SocketAddr, TcpStream};
-use std::path::PathBuf;
-use std::process::Command;
 
 use crate::support;
+pub use support::HostNames;
 use support::host::Host;
 use support::{Backend, Fleet, client};
 
@@ -17,36 +15,6 @@ pub fn on_a_host(body: impl FnOnce() + Send + 'static) {
     match Host::new() {
         Ok(host) => host.run(body),
         Err(reason) => support::cannot_run(format_args!("no host: {reason}")),
-    }
-}
-
-/// The host names of the calling thread's host.
-pub struct HostNames {
-    _directory: tempfile::TempDir,
-    file: PathBuf,
-}
-
-impl HostNames {
-    /// No names yet.
-    pub fn new() -> HostNames {
-        let directory = tempfile::tempdir().unwrap();
-        let file = directory.path().join("hosts");
-        fs::write(&file, "").unwrap();
-        let mut mount = Command::new("mount");
-        mount.arg("--bind").arg(&file).arg("/etc/hosts");
-        assert!(mount.status().unwrap().success());
-        HostNames {
-            _directory: directory,
-            file,
-        }
-    }
-
-    /// Replaces all names. The file stays the same one, since it is mounted.
-    pub fn set<A: Into<IpAddr> + Copy>(&self, names: &[(&str, A)]) {
-        let lines = names
-            .iter()
-            .map(|&(name, address)| format!("{} {name}\n", address.into()));
-        fs::write(&self.file, lines.collect::<String>()).unwrap();
     }
 }
 

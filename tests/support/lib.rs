@@ -16,6 +16,7 @@ pub mod fleet; // the usual setup: groups with echo servers
 pub mod guide; // examples in docs/
 pub mod health; // servers for health checks
 pub mod host; // a network and mounts of its own
+mod host_names;
 pub mod http; // a client of the statistics server
 pub mod log; // the log of a process
 pub mod netns; // network namespaces
@@ -36,6 +37,7 @@ pub use backend::{Backend, Transfer};
 pub use block::AddressBlock;
 pub use fleet::{Fleet, parallel};
 pub use health::HealthServer;
+pub use host_names::HostNames;
 pub use log::{Log, Session};
 pub use proxy::{Builder, Proxy};
 pub use settings::Settings;

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, HashMap};
 
-use super::SavedGroup;
+use super::{Label, SavedGroup};
 use crate::config::GroupId;
 
 /// Groups that a warning lists by name.
@@ -20,7 +20,7 @@ pub struct Renumbering {
 }
 
 impl Renumbering {
-    /// `keeps_clients`: the clients of a renumbered group stay with it, as on a standalone node.
+    /// `keeps_clients`: the clients of a renumbered group stay with it.
     pub(super) fn find(old: &[SavedGroup], new: &[SavedGroup], keeps_clients: bool) -> Renumbering {
         let before = match_groups(old, new);
         let pairs = new.iter().zip(&before);
@@ -42,68 +42,87 @@ impl Renumbering {
     }
 }
 
-/// Finds the old group for each new one. The strongest criterion wins: the same number together
-/// with the same name or targets, then the same targets, then the same name, then the number alone.
+/// Finds the old group for each new one: by name or targets, or else by the number alone.
 fn match_groups(old: &[SavedGroup], new: &[SavedGroup]) -> Vec<Option<usize>> {
-    let (old_names, new_names) = (unique_names(old), unique_names(new));
-    let name_of = |names: &HashMap<&str, usize>, group: &SavedGroup| {
-        let name = group.name.as_deref()?;
-        names.get(name).copied()
-    };
-    let mut at_number = HashMap::new();
-    let mut at_targets: HashMap<_, Vec<usize>> = HashMap::new();
-    for (at, group) in old.iter().enumerate() {
-        if !group.is_gone {
-            at_number.insert(group.number, at);
+    let [old_labels, new_labels] =
+        [old, new].map(|groups| Vec::from_iter(groups.iter().map(SavedGroup::label)));
+    let mut matches = Matches::by_name_or_targets(&old_labels, |at| old[at].is_gone, &new_labels);
+    matches.add(&new_labels, |matches, group| {
+        let at = *matches.at_number.get(&group.number)?;
+        let old_name = old_labels[at].name;
+        let has_other_name = group.name.is_some() && old_name.is_some() && group.name != old_name;
+        (!has_other_name).then_some(at)
+    });
+    matches.before
+}
+
+/// The old groups that were found for new ones so far.
+pub(super) struct Matches {
+    /// For each new group the index of the old one.
+    pub before: Vec<Option<usize>>,
+    is_taken: Vec<bool>,
+    /// The first old group with each number.
+    at_number: HashMap<GroupId, usize>,
+}
+
+impl Matches {
+    /// The strongest criterion wins: the same number together with the same name or targets, then
+    /// the same targets, then the same name. An old group that `is_gone` has no number.
+    pub fn by_name_or_targets(
+        old: &[Label],
+        is_gone: impl Fn(usize) -> bool,
+        new: &[Label],
+    ) -> Matches {
+        let mut matches = Matches {
+            before: vec![None; new.len()],
+            is_taken: vec![false; old.len()],
+            at_number: HashMap::new(),
+        };
+        let mut at_targets: HashMap<u64, Vec<usize>> = HashMap::new();
+        for (at, group) in old.iter().enumerate() {
+            if !is_gone(at) {
+                matches.at_number.entry(group.number).or_insert(at);
+            }
+            at_targets.entry(group.targets).or_default().push(at);
         }
-        at_targets.entry(&group.targets).or_default().push(at);
+        let (old_names, new_names) = (unique_names(old), unique_names(new));
+        let by_name = |group: &Label| {
+            let name = group.name.filter(|name| new_names.contains_key(name))?;
+            old_names.get(&name).copied()
+        };
+        matches.add(new, |matches, group| {
+            let at = *matches.at_number.get(&group.number)?;
+            let is_same = old[at].targets == group.targets || by_name(group) == Some(at);
+            is_same.then_some(at)
+        });
+        matches.add(new, |matches, group| {
+            let same = at_targets.get(&group.targets)?.iter().copied();
+            let mut free = same.filter(|&at| !matches.is_taken[at]);
+            let named = free.clone().find(|&at| old[at].name == group.name);
+            named.or_else(|| free.next())
+        });
+        matches.add(new, |_, group| by_name(group));
+        matches
     }
-    let has_unique_name = |group: &SavedGroup| name_of(&new_names, group).is_some();
-    let by_name = |group: &SavedGroup| {
-        let found = has_unique_name(group).then(|| name_of(&old_names, group));
-        found.flatten()
-    };
-    let mut before = vec![None; new.len()];
-    let mut is_taken = vec![false; old.len()];
-    type Find<'f> = &'f dyn Fn(&SavedGroup, &[bool]) -> Option<usize>;
-    let same_number: Find<'_> = &|group, _| {
-        let at = *at_number.get(&group.number)?;
-        let is_same = old[at].targets == group.targets || by_name(group) == Some(at);
-        is_same.then_some(at)
-    };
-    let same_targets: Find<'_> = &|group, is_taken| {
-        let free = at_targets.get(&group.targets)?.iter().copied();
-        let free: Vec<usize> = free.filter(|&at| !is_taken[at]).collect();
-        let mut named = free
-            .iter()
-            .copied()
-            .filter(|&at| old[at].name == group.name);
-        named.next().or(free.first().copied())
-    };
-    let same_name: Find<'_> = &|group, _| by_name(group);
-    let number_alone: Find<'_> = &|group, _| {
-        let at = *at_number.get(&group.number)?;
-        let has_other_name = group.name.is_some() && old[at].name.is_some();
-        (!has_other_name || group.name == old[at].name).then_some(at)
-    };
-    for find in [same_number, same_targets, same_name, number_alone] {
-        for (place, group) in before.iter_mut().zip(new) {
-            if place.is_none()
-                && let Some(at) = find(group, &is_taken).filter(|&at| !is_taken[at])
+
+    /// Gives each new group without a match the old one that `find` names, if that is free.
+    fn add(&mut self, new: &[Label], find: impl Fn(&Matches, &Label) -> Option<usize>) {
+        for (index, group) in new.iter().enumerate() {
+            if self.before[index].is_none()
+                && let Some(at) = find(self, group).filter(|&at| !self.is_taken[at])
             {
-                *place = Some(at);
-                is_taken[at] = true;
+                self.before[index] = Some(at);
+                self.is_taken[at] = true;
             }
         }
     }
-    before
 }
 
 /// Names that only one group has.
-fn unique_names(groups: &[SavedGroup]) -> HashMap<&str, usize> {
-    let mut names: HashMap<&str, Option<usize>> = HashMap::new();
+fn unique_names(groups: &[Label]) -> HashMap<u64, usize> {
+    let mut names: HashMap<u64, Option<usize>> = HashMap::new();
     for (at, group) in groups.iter().enumerate() {
-        if let Some(name) = &group.name {
+        if let Some(name) = group.name {
             names
                 .entry(name)
                 .and_modify(|place| *place = None)
@@ -134,9 +153,9 @@ fn warn_renumbered(known: &[(&SavedGroup, &SavedGroup)], keeps_clients: bool) ->
             "Their clients stay with them; commands, statistics and metrics go by the new numbers"
         }
         false => {
-            "In a cluster clients belong to a number, so theirs are sent to other servers. To let them \
-             keep their servers, give each group the number that it had, and leave unused the numbers \
-             of groups that are gone"
+            "In a cluster with nodes of an older version, clients belong to a number, so theirs are \
+             sent to other servers. To let them keep their servers, give each group the number that it \
+             had, until all nodes are upgraded"
         }
     };
     Some(format!(

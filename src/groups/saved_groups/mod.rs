@@ -3,12 +3,13 @@
 //!
 //! The stick table refers to a group by its *stick id*: the number that the group had when it got
 //! its first client. This file, `<stick table>.groups`, records the groups that were last in force.
-//! When the configuration renumbers them, a standalone node finds each group by its name or its
-//! targets, and its clients and orders stay with it.
+//! When the configuration renumbers them, the node finds each group by its name or its targets, and
+//! its clients and orders stay with it.
 //!
-//! In a cluster all nodes must use the same numbers, those of the configuration. There, the file
-//! only keeps the stick ids for the table that the node had as a standalone one.
+//! In a cluster all nodes must use the same stick ids, so the log has the last word. The file keeps
+//! them apart from those of the table that the node had as a standalone one.
 
+mod labels; // the stick ids of a cluster
 mod matching; // which group of the new configuration is which old one
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -18,13 +19,14 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
-use sha2::{Digest, Sha256};
 
 use crate::config::{Config, GroupConfig, GroupId};
 use crate::groups::{GroupRegistry, Groups, Status};
 use crate::net::address::Port;
 use crate::util::state_file::{self, set_aside_now, with_suffix};
 
+pub use labels::Label;
+pub(crate) use labels::{KnownGroups, hash, identities, labels};
 pub use matching::Renumbering;
 
 /// The version of the format.
@@ -48,6 +50,10 @@ struct SavedGroup {
     /// Its id in the stick table, if it differs from the number.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     stick_id: Option<u32>,
+    /// Its id in the stick table of a cluster. Without one, as beside nodes of an older version, the
+    /// number is the id.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    cluster_id: Option<GroupId>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     name: Option<String>,
     /// Its targets: a host, or `host:port` if the port differs from the listened one.
@@ -155,7 +161,8 @@ impl SavedGroups {
 
     /// Finds the present groups in another configuration, without changing anything yet.
     pub fn compare(&self, config: &Config) -> GroupUpdate {
-        let keeps_clients = config.peers.is_empty();
+        let has_cluster_ids = !config.peers.is_empty() && self.has_cluster_ids();
+        let keeps_clients = config.peers.is_empty() || has_cluster_ids;
         let mut groups = groups_of(config);
         let renumbering = Renumbering::find(&self.groups, &groups, keeps_clients);
         for (group, before) in groups.iter_mut().zip(&renumbering.before) {
@@ -165,6 +172,14 @@ impl SavedGroups {
             }
         }
         self.assign_stick_ids(&mut groups, &renumbering.before);
+        if has_cluster_ids {
+            let known = self.groups.iter().filter(|group| !group.is_gone);
+            let known = KnownGroups {
+                labels: known.map(|it| (it.cluster_id(), it.label())).collect(),
+                own: BTreeSet::new(),
+            };
+            assign_cluster_ids(&mut groups, &known);
+        }
         let is_waiting = |&(at, group): &(usize, &SavedGroup)| {
             group.order.is_some() && !renumbering.before.contains(&Some(at))
         };
@@ -172,6 +187,7 @@ impl SavedGroups {
         let mut gone: Vec<SavedGroup> = waiting
             .map(|(_, group)| SavedGroup {
                 is_gone: true,
+                cluster_id: None,
                 ..group.clone()
             })
             .collect();
@@ -181,6 +197,11 @@ impl SavedGroups {
             groups,
             renumbering,
         }
+    }
+
+    /// Whether the stick ids of the groups come from the log of a cluster.
+    pub(crate) fn has_cluster_ids(&self) -> bool {
+        self.groups.iter().any(|group| group.cluster_id.is_some())
     }
 
     /// Groups that were configured before keep their stick ids. New ones get their own number, if
@@ -366,35 +387,55 @@ impl GroupUpdate {
         }
     }
 
-    /// The stick ids that differ from the configured ids, on a standalone node.
-    pub fn stick_ids(&self) -> HashMap<GroupId, GroupId> {
-        stick_ids(&self.groups)
+    /// Gives the groups the stick ids that the cluster has for them.
+    pub(crate) fn follow(&mut self, known: &KnownGroups) {
+        assign_cluster_ids(&mut self.groups, known);
     }
 
-    /// Converts a stick id of a standalone node's table to the configured id, for a cluster that
-    /// takes over the table. `None`: the group is gone, and another one has this id.
+    /// The stick ids that differ from the configured ids, in a cluster.
+    pub(crate) fn cluster_ids(&self) -> HashMap<GroupId, GroupId> {
+        stick_ids(&self.groups, SavedGroup::cluster_id)
+    }
+
+    /// The stick ids that differ from the configured ids, on a standalone node.
+    pub fn stick_ids(&self) -> HashMap<GroupId, GroupId> {
+        stick_ids(&self.groups, |group| GroupId(group.stick_id()))
+    }
+
+    /// Converts a stick id of a standalone node's table to that of a cluster that takes over the
+    /// table. `None`: the group is gone, and another one has this id.
     pub fn number_for_cluster(&self, stick_id: GroupId) -> Option<GroupId> {
         let in_force = || self.groups.iter().filter(|group| !group.is_gone);
         if let Some(group) = in_force().find(|group| group.stick_id() == stick_id.0) {
-            return Some(GroupId(group.number));
+            return Some(group.cluster_id());
         }
-        let is_taken = in_force().any(|group| group.number == stick_id.0);
+        let is_taken = in_force().any(|group| group.cluster_id() == stick_id);
         (!is_taken).then_some(stick_id)
     }
 }
 
-fn stick_ids(groups: &[SavedGroup]) -> HashMap<GroupId, GroupId> {
+/// The ids that differ from the numbers, by number.
+fn stick_ids(groups: &[SavedGroup], id: fn(&SavedGroup) -> GroupId) -> HashMap<GroupId, GroupId> {
     let in_force = groups.iter().filter(|group| !group.is_gone);
-    let renumbered =
-        in_force.filter_map(|group| Some((GroupId(group.number), GroupId(group.stick_id?))));
-    renumbered.collect()
+    let ids = in_force.map(|group| (GroupId(group.number), id(group)));
+    ids.filter(|(number, id)| number != id).collect()
+}
+
+fn assign_cluster_ids(groups: &mut [SavedGroup], known: &KnownGroups) {
+    let mut in_force: Vec<_> = groups.iter_mut().filter(|group| !group.is_gone).collect();
+    in_force.sort_by_key(|group| group.number);
+    let so_far = in_force.iter().map(|it| (it.label(), it.cluster_id));
+    let ids = known.ids_for(&so_far.collect::<Vec<_>>());
+    for (group, id) in in_force.into_iter().zip(ids) {
+        group.cluster_id = Some(id);
+    }
 }
 
 fn register(groups: &[SavedGroup], config: &Config, registry: &GroupRegistry) {
-    registry.renumber(match config.peers.is_empty() {
-        true => stick_ids(groups),
-        // All nodes use the configured ids.
-        false => HashMap::new(),
+    registry.renumber(if config.peers.is_empty() {
+        stick_ids(groups, |group| GroupId(group.stick_id()))
+    } else {
+        stick_ids(groups, SavedGroup::cluster_id)
     });
     for group in groups.iter().filter(|group| !group.is_gone) {
         let order = group.order.map(LastingOrder::status);
@@ -406,6 +447,10 @@ fn register(groups: &[SavedGroup], config: &Config, registry: &GroupRegistry) {
 impl SavedGroup {
     fn stick_id(&self) -> u32 {
         self.stick_id.unwrap_or(self.number)
+    }
+
+    fn cluster_id(&self) -> GroupId {
+        self.cluster_id.unwrap_or(GroupId(self.number))
     }
 }
 
@@ -444,38 +489,11 @@ fn read_file(path: &Path) -> io::Result<Vec<SavedGroup>> {
     Ok(file.groups)
 }
 
-/// What the nodes of a cluster know each group by, even while their files number it differently: its
-/// name, or else its targets, and its number only if another group has the same.
-pub(crate) fn identities(config: &Config) -> BTreeMap<GroupId, u64> {
-    // Part of the protocol between nodes.
-    let text = |group: &SavedGroup| match &group.name {
-        Some(name) => format!("name {name}"),
-        None => format!(
-            "targets {}",
-            Vec::from_iter(group.targets.clone()).join(" ")
-        ),
-    };
-    let groups = groups_of(config);
-    let mut counts: HashMap<String, usize> = HashMap::new();
-    for group in &groups {
-        *counts.entry(text(group)).or_default() += 1;
-    }
-    let identity = |group: &SavedGroup| {
-        let mut text = text(group);
-        if counts[&text] > 1 {
-            text = format!("number {}", group.number);
-        }
-        let hash = Sha256::digest(text).into_iter().take(size_of::<u64>());
-        let identity = hash.fold(0, |identity, byte| identity << 8 | u64::from(byte));
-        (GroupId(group.number), identity)
-    };
-    groups.iter().map(identity).collect()
-}
-
 fn groups_of(config: &Config) -> Vec<SavedGroup> {
     let saved = |group: &GroupConfig| SavedGroup {
         number: group.id.0,
         stick_id: None,
+        cluster_id: None,
         name: group.name.clone(),
         targets: targets(group),
         addresses: BTreeMap::new(),

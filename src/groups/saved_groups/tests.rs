@@ -8,6 +8,7 @@ fn groups(lines: &[&str]) -> Vec<SavedGroup> {
             addresses: BTreeMap::new(),
             number: words[0].parse().unwrap(),
             stick_id: None,
+            cluster_id: None,
             name: (words[1] != "-").then(|| words[1].to_owned()),
             targets: words[2..].iter().map(|&word| word.to_owned()).collect(),
             order: None,
@@ -233,4 +234,76 @@ fn a_damaged_file_is_set_aside_and_an_unreadable_one_stays() {
     std::fs::create_dir(&path).unwrap();
     let error = SavedGroups::load(&save).unwrap_err();
     assert!(error.to_string().contains("sticks.groups"), "{error}");
+}
+
+/// The ids of a node's groups. Both lists are `stick id: group`; the node's ids may be `?`.
+fn cluster_ids(known: &[&str], own: &[u32], node: &[&str]) -> Vec<u32> {
+    let read = |line: &&str| {
+        let (id, group) = line.split_once(": ").unwrap();
+        (groups(&[group])[0].label(), id.parse().ok().map(GroupId))
+    };
+    let labels = known.iter().map(read);
+    let known = KnownGroups {
+        labels: labels.map(|(label, id)| (id.unwrap(), label)).collect(),
+        own: own.iter().copied().map(GroupId).collect(),
+    };
+    let mut node: Vec<_> = node.iter().map(read).collect();
+    let ids = known.ids_for(&node);
+    for (group, id) in node.iter_mut().zip(&ids) {
+        group.1 = Some(*id);
+    }
+    assert_eq!(known.ids_for(&node), ids, "the ids settle at once");
+    ids.iter().map(|id| id.0).collect()
+}
+
+#[test]
+fn every_node_finds_the_ids_that_the_cluster_has_for_its_groups() {
+    // One node has the new file, and another still has A as group 0.
+    let known = ["1: 0 - B", "2: 1 - C", "0: 0 - A"];
+    let all = [0, 1, 2];
+    for (own, node, ids) in [
+        // A new node, with either file.
+        (&[][..], &["0: 0 - B", "1: 1 - C"][..], &[1, 2][..]),
+        (&[], &["0: 0 - A", "1: 1 - B", "2: 2 - C"], &[0, 1, 2]),
+        // Another server in place of C, and one more.
+        (&[], &["?: 0 - B", "?: 1 - X", "?: 7 - Y"], &[1, 2, 7]),
+        // The node has replaced and renumbered C while it was alone.
+        (&all, &["1: 0 - B", "2: 5 - X"], &[1, 2]),
+        // A wiped node must not take the id of C for its group 2.
+        (&[], &["0: 0 - B", "1: 1 - C", "2: 2 - X"], &[1, 2, 1 << 30]),
+    ] {
+        let found = cluster_ids(&known, own, node);
+        let found: Vec<u32> = found.iter().map(|&id| id.min(1 << 30)).collect();
+        assert_eq!(found, ids, "{node:?}");
+    }
+    assert_eq!(cluster_ids(&[], &[], &["?: 3 - A", "?: 4 - B"]), [3, 4]);
+}
+
+#[test]
+fn two_nodes_that_gave_one_group_two_ids_take_the_later_one() {
+    let known = ["4: 2 oak D", "3: 2 oak D"];
+    assert_eq!(cluster_ids(&known, &[3], &["3: 2 oak D"]), [4]);
+    assert_eq!(cluster_ids(&known, &[4], &["4: 2 oak D"]), [4]);
+}
+
+#[test]
+fn the_ids_of_a_cluster_are_saved_and_follow_a_renumbering() {
+    let folder = tempfile::tempdir().unwrap();
+    let save = folder.path().join("sticks");
+    let file = |servers: &[u32]| {
+        let group = |(at, server)| format!("[groups.{at}]\nportmap = \"10.0.0.{server}\"\n");
+        let groups: String = servers.iter().enumerate().map(group).collect();
+        config(&format!(
+            "{groups}[[peers]]\nhost = \"localhost\"\nmac_address = \"02:00:00:00:00:01\"\n"
+        ))
+    };
+    let mut saved = SavedGroups::load(&save).unwrap();
+    let mut update = saved.compare(&file(&[1, 2, 3]));
+    update.follow(&KnownGroups::default());
+    saved.save(update);
+
+    let update = SavedGroups::load(&save).unwrap().compare(&file(&[2, 3]));
+    let ids = [(0, 1), (1, 2)].map(|(number, id)| (GroupId(number), GroupId(id)));
+    assert_eq!(update.cluster_ids(), HashMap::from(ids));
+    assert!(update.warnings()[0].contains("Their clients stay with them"));
 }

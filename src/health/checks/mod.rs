@@ -62,8 +62,26 @@ pub(super) struct Checks {
     last_key: u64,
     /// Whether verdicts come from the cluster's votes.
     follows_votes: bool,
+    pub cluster_ids: ClusterIds,
     /// Of all checks since the start, removed ones included.
     pub durations: Durations,
+}
+
+/// The ids by which the nodes of a cluster vote on groups, if they differ from those in the file.
+#[derive(Clone, Debug, Default)]
+pub(super) struct ClusterIds(pub HashMap<GroupId, GroupId>);
+
+impl ClusterIds {
+    fn of(&self, group: GroupId) -> GroupId {
+        self.0.get(&group).copied().unwrap_or(group)
+    }
+
+    pub fn key(&self, group: GroupId, check: &Check) -> CheckKey {
+        CheckKey {
+            group: self.of(group),
+            check: check.id,
+        }
+    }
 }
 
 /// Where a target is found in [`Checks::groups`].
@@ -184,7 +202,7 @@ impl Checks {
             group.checks.iter().any(|check| {
                 check.definition.fall_action == FallAction::Disabled
                     && check.state() == CheckState::Passing
-                    && votes.verdict(check.key(id)) == Some(CheckState::Failing)
+                    && votes.verdict(self.cluster_ids.key(id, check)) == Some(CheckState::Failing)
             })
         })
     }
@@ -245,7 +263,7 @@ impl Checks {
         for (&id, group) in &mut self.groups {
             let mut has_news = false;
             for check in &mut group.checks {
-                let key = check.key(id);
+                let key = self.cluster_ids.key(id, check);
                 let Some(verdict) = votes.verdict(key) else {
                     continue;
                 };
@@ -281,15 +299,16 @@ impl Checks {
         let groups = self.groups.iter();
         let checks = groups.flat_map(|(&id, group)| group.checks.iter().map(move |it| (id, it)));
         checks
-            .map(|(group, check)| (check.key(group), check.state()))
+            .map(|(group, check)| (self.cluster_ids.key(group, check), check.state()))
             .collect()
     }
 
-    /// The groups that are not Up because of their checks, each with the reason.
+    /// The groups that are not Up because of their checks, by their ids in the cluster, each with
+    /// the reason.
     pub fn statuses(&self) -> Vec<(GroupId, Status, String)> {
         let groups = self.groups.iter().map(|(&id, group)| {
             let (status, reason) = group.status.with_reason();
-            (id, status, reason.to_string())
+            (self.cluster_ids.of(id), status, reason.to_string())
         });
         groups
             .filter(|(_, status, _)| *status != Status::Up)
@@ -407,13 +426,6 @@ impl CheckedGroup {
 }
 
 impl Check {
-    pub fn key(&self, group: GroupId) -> CheckKey {
-        CheckKey {
-            group,
-            check: self.id,
-        }
-    }
-
     /// The state on this node: failing if any target is.
     pub fn state(&self) -> CheckState {
         match self.failing_target() {

@@ -30,6 +30,7 @@ impl Checks {
         let mut next = Checks {
             last_key: self.last_key,
             follows_votes: self.follows_votes,
+            cluster_ids: plan.cluster_ids.clone(),
             durations: self.durations.clone(),
             ..Checks::default()
         };

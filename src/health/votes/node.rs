@@ -115,9 +115,9 @@ impl Disagreements {
         if !votes.any(|vote| vote.counts && vote.node != node && vote.state == verdict) {
             return None;
         }
-        let CheckKey { group, check: id } = key;
+        let id = key.check;
         Some(format!(
-            "group {group}, health check {} ({id}): {} on this node for {} s, but {} by the \
+            "health check {} ({id}): {} on this node for {} s, but {} by the \
              cluster's vote ({}); check the connection from this node to the server",
             check.title(),
             seen.as_str(),

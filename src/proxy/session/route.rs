@@ -115,6 +115,7 @@ impl<T: Transport> Session<T> {
         if let (State::Routing { is_move: true, .. }, Route::Group(_)) = (&self.state, route) {
             cx.counters().moves.add(1);
         }
+        let route = route.numbered_by(&self.generation.groups);
         self.follow(cx, route)
     }
 

@@ -12,7 +12,8 @@ use utoipa::ToSchema;
 use super::Statistics;
 use super::cluster_node::ClusterNode;
 use super::peers::HostNames;
-use crate::cluster::RaftMember;
+use crate::cluster::{RaftMember, shown_number};
+use crate::config::GroupId;
 use crate::stats::request::Request;
 use crate::stats::response::Response;
 #[cfg(test)]
@@ -281,15 +282,17 @@ impl Statistics {
             let status = observed.status();
             RaftGroup::new(&status, observed.leader_changes(), &hosts, boot_time())
         };
+        let replica = cluster.node.replica();
+        let (agreed, differences) = (replica.agreed(), cluster.differences());
+        let mut node = ClusterNode::new(cluster.node.stats(), &agreed, &differences, &hosts);
+        let (generation, roles) = (self.sources.proxy.generation(), replica.roles());
+        for group in &mut node.agreed.groups {
+            group.id = shown_number(&generation.groups, &roles, GroupId(group.id)).0;
+        }
         Raft {
             stick_table: Some(group(&cluster.stick_table)),
             healthchecks: Some(group(&cluster.healthchecks)),
-            node: Some(ClusterNode::new(
-                cluster.node.stats(),
-                &cluster.node.replica().agreed_ref(),
-                &cluster.differences(),
-                &hosts,
-            )),
+            node: Some(node),
         }
     }
 }

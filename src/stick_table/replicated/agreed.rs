@@ -1,13 +1,15 @@
 //! What the nodes have agreed on, except the entries.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use tcpffee_raft::ids::{Index, NodeId};
 
-use super::command::{HealthStatus, LoggedOrder, MemberConfig, StickTableFull};
+use super::command::{GroupName, HealthStatus, Logged, LoggedOrder, MemberConfig, StickTableFull};
 use crate::config::GroupId;
 use crate::groups::Status;
+use crate::groups::saved_groups::Label;
 
 /// Most fences that are listed. The others follow when the first have passed.
 pub(super) const MAX_FENCES: usize = 1024;
@@ -60,7 +62,7 @@ impl Agreed {
     }
 }
 
-/// What the log says beside [`Agreed`], about nodes and operators. Workers need none of it.
+/// What the log says beside [`Agreed`], about nodes, operators and servers. Workers need none of it.
 #[derive(Debug, Default)]
 pub(crate) struct Roles {
     /// The number of all members, with or without a configuration.
@@ -70,6 +72,24 @@ pub(crate) struct Roles {
     pub claiming: BTreeSet<NodeId>,
     /// By the identity of each group.
     pub orders: BTreeMap<u64, LoggedOrder>,
+    pub labels: Labels,
+    pub addresses: Addresses,
+}
+
+/// The label that was last stated for each stick id.
+pub(crate) type Labels = Arc<BTreeMap<GroupId, Logged<Label>>>;
+
+/// The address in use of each host name.
+pub(crate) type Addresses = Arc<BTreeMap<GroupName, Logged<IpAddr>>>;
+
+/// The most host names whose addresses one node has the cluster agree on.
+pub(crate) const MAX_NAMES: usize = 8_192;
+
+impl Roles {
+    /// The number to show for a stick id: that in the file that has last stated it.
+    pub fn number_of(&self, id: GroupId) -> GroupId {
+        self.labels.get(&id).map_or(id, |label| label.value.number)
+    }
 }
 
 /// One group as agreed.

@@ -3,15 +3,18 @@
 //! Numbers are little-endian, or varints if they are mostly small. Every length has a limit, which
 //! is checked before anything is allocated.
 
+use std::net::IpAddr;
+
 use bytes::{BufMut, Bytes};
 use tcpffee_raft::ids::{Index, LogTime, NodeId};
 
 use super::command::{
-    AssignedEntry, Batch, BatchResult, Claim, ClientKey, GroupOrder, HealthStatus,
+    AssignedEntry, Batch, BatchResult, Claim, ClientKey, GroupName, GroupOrder, HealthStatus,
     MAX_REASON_BYTES, MemberConfig, MemberGroup, Op, Outcome, StickTableFull,
 };
 use crate::config::{GroupId, MAX_SLICE_END};
 use crate::groups::Status;
+use crate::groups::saved_groups::Label;
 use crate::stick_table::{ClientIp, Key, KeyRef, Visits};
 use crate::util::bytes::{Malformed, Reader, put_bytes, put_option, put_text, put_varint};
 
@@ -166,7 +169,56 @@ fn put_op(out: &mut Vec<u8>, op: &Op) {
         }
         Op::Witness => out.put_u8(22),
         Op::Claiming(has_claims) => out.put_slice(&[23, u8::from(*has_claims)]),
+        Op::Labels(labels) => {
+            out.put_u8(24);
+            put_varint(out, labels.len() as u64);
+            for &(id, label) in labels {
+                put_label(out, id, label);
+            }
+        }
+        Op::Address { name, ip, seen } => {
+            out.put_u8(25);
+            put_address(out, *name, *ip);
+            put_varint(out, seen.0);
+        }
     }
+}
+
+pub(super) fn put_label(out: &mut Vec<u8>, id: GroupId, label: Label) {
+    put_varint(out, id.0.into());
+    put_varint(out, label.number.0.into());
+    put_option(out, label.name, BufMut::put_u64_le);
+    out.put_u64_le(label.targets);
+}
+
+pub(super) fn get_label(reader: &mut Reader<'_>) -> Result<(GroupId, Label)> {
+    let id = get_group_id(reader)?;
+    let label = Label {
+        number: get_group_id(reader)?,
+        name: reader.option(Reader::u64)?,
+        targets: reader.u64()?,
+    };
+    Ok((id, label))
+}
+
+pub(super) fn put_address(out: &mut Vec<u8>, name: GroupName, ip: IpAddr) {
+    put_varint(out, name.group.0.into());
+    out.put_u64_le(name.host);
+    out.put_u8(ip.is_ipv6().into());
+    match ip {
+        IpAddr::V4(ip) => out.put_slice(&ip.octets()),
+        IpAddr::V6(ip) => out.put_slice(&ip.octets()),
+    }
+}
+
+pub(super) fn get_address(reader: &mut Reader<'_>) -> Result<(GroupName, IpAddr)> {
+    let (group, host) = (get_group_id(reader)?, reader.u64()?);
+    let ip = if reader.flag()? {
+        IpAddr::from(reader.array::<16>()?)
+    } else {
+        IpAddr::from(reader.array::<4>()?)
+    };
+    Ok((GroupName { group, host }, ip))
 }
 
 pub(super) fn put_order(out: &mut Vec<u8>, order: GroupOrder) {
@@ -296,6 +348,11 @@ fn get_op(reader: &mut Reader<'_>) -> Result<Op> {
         },
         22 => Op::Witness,
         23 => Op::Claiming(reader.flag()?),
+        24 => Op::Labels(get_list(reader, MAX_GROUPS, get_label)?),
+        25 => {
+            let ((name, ip), seen) = (get_address(reader)?, get_index(reader)?);
+            Op::Address { name, ip, seen }
+        }
         other => return Err(Malformed::UnknownKind(other)),
     })
 }

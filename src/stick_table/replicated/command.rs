@@ -3,10 +3,13 @@
 //! A node collects its operations in a [`Batch`], which is one command. The [`BatchResult`] has one
 //! [`Outcome`] for each operation, in the same order.
 
+use std::net::IpAddr;
+
 use tcpffee_raft::ids::{Index, LogTime, NodeId};
 
 use crate::config::{GroupId, MAX_SLICE_END};
 use crate::groups::Status;
+use crate::groups::saved_groups::Label;
 use crate::stick_table::{ClientIp, Key, Visits};
 use crate::util::bytes::truncated;
 
@@ -33,6 +36,9 @@ pub(super) const CLAIMS: u16 = 3;
 
 /// Since this version the log takes [`Op::Order`] and [`Op::Witness`].
 pub(crate) const ORDERS: u16 = 3;
+
+/// Since this version the log takes [`Op::Labels`] and [`Op::Address`].
+pub(crate) const LABELS: u16 = 3;
 
 /// Operations of one node, applied one after the other at one index of the log.
 #[derive(Clone, Debug, PartialEq)]
@@ -181,13 +187,39 @@ pub enum Op {
     Order {
         /// The order.
         order: GroupOrder,
-        /// The group in the sender's file.
+        /// The group's stick id.
         number: GroupId,
     },
     /// The node is a witness: it has no configuration, and does not count for settings.
     Witness,
     /// Whether the node has clients that it has not claimed yet.
     Claiming(bool),
+    /// What the node's file says about each stick id of its configuration.
+    Labels(Vec<(GroupId, Label)>),
+    /// All nodes are to use this address of a host name.
+    Address {
+        /// The name.
+        name: GroupName,
+        /// The address.
+        ip: IpAddr,
+        /// It applies only if the log has not changed the name's address after this index.
+        seen: Index,
+    },
+}
+
+/// A host name among the targets of one group.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct GroupName {
+    pub(crate) group: GroupId,
+    /// The hash of the name.
+    pub(crate) host: u64,
+}
+
+/// A value in the log, with the index at which it was last stated.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Logged<T> {
+    pub value: T,
+    pub at: Index,
 }
 
 /// What operators have ordered for a group.
@@ -241,6 +273,7 @@ impl Op {
             Op::AssignUnanswered { .. } | Op::RenewUnanswered { .. } => UNANSWERED_CLIENTS,
             Op::Claim(_) | Op::Claiming(_) | Op::Expire { .. } => CLAIMS,
             Op::Order { .. } | Op::Witness => ORDERS,
+            Op::Labels(_) | Op::Address { .. } => LABELS,
             _ => 1,
         }
     }

@@ -31,8 +31,8 @@ pub mod node; // what a node answers its connections, and reports to the log
 #[cfg(any(test, feature = "testing"))]
 pub mod exercise; // checks for arbitrary bytes, for tests and fuzz targets
 
-pub(crate) use agreed::Roles;
 pub use agreed::{Agreed, AgreedGroup, AgreedMember};
+pub(crate) use agreed::{Labels, MAX_NAMES, Roles};
 pub use codec::encode;
 pub use idle_checks::IdleCheck;
 pub use machine::{Listener, machine};

@@ -163,7 +163,7 @@ fn a_node_reports_a_long_disagreement_with_other_live_nodes() {
     assert_eq!(
         message(&disagreements, &votes, 17).as_deref(),
         Some(
-            "group 1, health check TCP (0000000000000001): failing on this node for 17 s, but \
+            "health check TCP (0000000000000001): failing on this node for 17 s, but \
              passing by the cluster's vote (failing on 00:00:00:00:00:01; passing on \
              00:00:00:00:00:02, 00:00:00:00:00:03); check the connection from this node to the \
              server"

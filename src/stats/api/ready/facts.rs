@@ -49,7 +49,7 @@ fn of_cluster(cluster: &ClusterView, generation: &Generation, health: &HealthVie
         let has_addresses = group.targets().values().all(Target::has_endpoint);
         let unresolved = (!has_addresses).then_some(LOOKUP_LAG);
         GroupFacts {
-            id: group.id,
+            id: group.stick_id(),
             status: group.status(),
             is_out_by_checks: group.health.status() != Status::Up,
             is_backup: group.is_backup(),

@@ -163,7 +163,7 @@ impl Statistics {
                 let host = hosts_by_id(&generation.config.peers).remove(&node);
                 let node = host.unwrap_or_else(|| node.to_string());
                 let line = |id| {
-                    let title = generation.groups.get(id).map(Group::title);
+                    let title = generation.groups.by_stick_id(id).map(Group::title);
                     let title = title.unwrap_or_else(|| format!("group {id}"));
                     format!("this node cannot reach {title}, but node {node} can")
                 };

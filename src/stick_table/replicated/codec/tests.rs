@@ -126,7 +126,21 @@ fn ops() -> impl Strategy<Value = Op> {
         (orders(), group_ids()).prop_map(|(order, number)| Op::Order { order, number }),
         Just(Op::Witness),
         any::<bool>().prop_map(Op::Claiming),
+        prop::collection::vec((group_ids(), labels()), 0..4).prop_map(Op::Labels),
+        (group_ids(), numbers(), any::<IpAddr>(), indexes()).prop_map(|(group, host, ip, seen)| {
+            let name = GroupName { group, host };
+            Op::Address { name, ip, seen }
+        }),
     ]
+}
+
+fn labels() -> impl Strategy<Value = Label> {
+    let parts = (group_ids(), prop::option::of(numbers()), numbers());
+    parts.prop_map(|(number, name, targets)| Label {
+        number,
+        name,
+        targets,
+    })
 }
 
 fn claims() -> impl Strategy<Value = Claim> {

@@ -10,8 +10,9 @@ use tcpffee_raft::wire::source::Source;
 
 use crate::config::GroupId;
 use crate::groups::Status;
+use crate::groups::saved_groups::Label;
 use crate::stick_table::replicated::command::{
-    AssignedEntry, Batch, BatchResult, Claim, ClientKey, GroupOrder, HealthStatus,
+    AssignedEntry, Batch, BatchResult, Claim, ClientKey, GroupName, GroupOrder, HealthStatus,
     MAX_REASON_BYTES, MemberConfig, MemberGroup, Op, Outcome, StickTableFull,
 };
 use crate::stick_table::{ClientIp, Key, Visits};
@@ -127,7 +128,7 @@ impl<'a> Generator<'a> {
     }
 
     fn op(&mut self) -> Op {
-        match self.source.byte() % 41 {
+        match self.source.byte() % 43 {
             0..=4 => Op::Assign {
                 client: ClientKey::Key(self.key()),
                 group: self.maybe_group(),
@@ -217,7 +218,24 @@ impl<'a> Generator<'a> {
             },
             39 => Op::Witness,
             40 => Op::Claiming(self.source.byte().is_multiple_of(2)),
+            41 => Op::Labels(vec![(self.group(), self.label())]),
+            42 => Op::Address {
+                name: GroupName {
+                    group: self.group(),
+                    host: (self.source.byte() % 2).into(),
+                },
+                ip: self.ip().ip(),
+                seen: self.version(),
+            },
             _ => Op::Passed(self.version()),
+        }
+    }
+
+    fn label(&mut self) -> Label {
+        Label {
+            number: self.group(),
+            name: self.maybe(Self::number),
+            targets: self.number(),
         }
     }
 

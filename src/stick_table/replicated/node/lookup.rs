@@ -73,7 +73,7 @@ impl StickTable for Node {
         if let Route::Refuse(refusal) = route {
             self.count_refusal(refusal, request.port);
         }
-        route
+        route.numbered_by(request.groups)
     }
 
     fn still_holds(&self, entry: EntryRef, groups: &Groups, at: Millis) -> bool {
@@ -124,7 +124,9 @@ impl StickTable for Node {
         if self.is_alone() {
             self.own_table().is_served(group, groups)
         } else {
-            self.replica.agreed_ref().is_usable(group)
+            self.replica
+                .agreed_ref()
+                .is_usable(groups.stick_id_for(group))
         }
     }
 
@@ -168,10 +170,12 @@ impl StickTable for Node {
         tried: &[GroupId],
     ) -> Route {
         self.reassign(ask, answer, tried, true)
+            .numbered_by(ask.groups)
     }
 
     fn cannot_serve(&self, ask: &RouteRequest<'_>, answer: Assignment, tried: &[GroupId]) -> Route {
         self.reassign(ask, answer, tried, false)
+            .numbered_by(ask.groups)
     }
 
     fn share_activity(&self, entry: EntryRef, at: Millis) -> Millis {

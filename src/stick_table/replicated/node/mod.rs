@@ -203,6 +203,10 @@ impl Node {
         &self.replica
     }
 
+    pub(crate) fn id(&self) -> NodeId {
+        self.identity.node
+    }
+
     /// Whether no leader has answered for `no_quorum_after`.
     pub fn has_lost_quorum(&self) -> bool {
         self.quorum.is_lost(|| moment(&*self.runtime))

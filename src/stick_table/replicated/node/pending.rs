@@ -88,7 +88,7 @@ impl Node {
         let balance = self.policy.load().balance;
         let group = self.balancer.choose_with(balance, groups, at, key, now)?;
         group.counters.sticks.fetch_add(1, Ordering::Relaxed);
-        Some(group.id)
+        Some(group.stick_id())
     }
 
     /// The log has answered, or will not be asked: the proposed group no longer counts the extra stick.

@@ -8,6 +8,7 @@
 use tcpffee_raft::ids::{Index, LogTime};
 
 use crate::config::GroupId;
+use crate::groups::Group;
 use crate::stick_table::replicated::command::{AssignedEntry, IDLE_CHECKS, Op, STATUS_HISTORY};
 use crate::stick_table::replicated::replica::{HELD, ReplicaEntry};
 use crate::stick_table::{
@@ -30,6 +31,7 @@ impl Node {
         if let Some(route) = self.reassign_alone(ask, answer, tried, refused) {
             return route;
         }
+        let failed = ask.groups.stick_id_for(answer.group);
         let keeps_group = Route::Refuse(Refusal::ConnectFailed);
         let Some(mut shard) = self.shard_of(answer.stick) else {
             return keeps_group;
@@ -37,7 +39,7 @@ impl Node {
         let Some((key, entry)) = shard.referenced(answer.stick) else {
             drop(shard);
             // Another connection of the client may have got another group in the meantime.
-            return match refused && self.is_dead(answer.group) {
+            return match refused && self.is_dead(failed) {
                 true => self.ask_log(ask),
                 false => keeps_group,
             };
@@ -49,18 +51,18 @@ impl Node {
             let balancer = &self.balancer;
             balancer.choose(balance, ask.groups, ask.port, key.as_ref(), tried, ask.now)
         });
-        let Some(to) = next.flatten().map(|group| group.id) else {
+        let Some(to) = next.flatten().map(Group::stick_id) else {
             let has_lost_server = refused && self.has_lost_server(entry, key.as_ref(), ask, tried);
             let version = entry.version;
             // Another node may have found the server dead first.
             let seen = self.replica.entry(key.as_ref());
-            let has_left =
-                seen.is_some_and(|it| it.version > version && !tried.contains(&it.group));
+            let is_tried = |group| tried.contains(&ask.groups.id_for_stick_id(group));
+            let has_left = seen.is_some_and(|it| it.version > version && !is_tried(it.group));
             self.leave(&mut shard, answer.stick);
             drop(shard);
             return if has_lost_server {
                 self.ask_for_another(ask, &key, version)
-            } else if refused && has_left && self.is_dead(answer.group) {
+            } else if refused && has_left && self.is_dead(failed) {
                 self.ask_log(ask)
             } else {
                 keeps_group

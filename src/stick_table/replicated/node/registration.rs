@@ -51,12 +51,26 @@ pub struct RegistrationSync {
 impl RegistrationSync {
     /// Makes sure that the log has this node's configuration.
     pub fn set_config(&mut self, node: &Node, agreed: &Agreed, wanted: MemberConfig) {
+        self.set_config_with(node, agreed, wanted, None);
+    }
+
+    /// The same, together with `labels` that the log lacks.
+    pub(crate) fn set_config_with(
+        &mut self,
+        node: &Node,
+        agreed: &Agreed,
+        wanted: MemberConfig,
+        labels: Option<Op>,
+    ) {
         let own = node.own_registration(agreed);
         node.set_stated(own.is_some());
-        if own.is_some_and(|own| *own.config == wanted) {
+        let is_stated = own.is_some_and(|own| *own.config == wanted);
+        let config = (!is_stated).then_some(Op::SetConfig(wanted));
+        let ops: Vec<Op> = config.into_iter().chain(labels).collect();
+        if ops.is_empty() {
             self.pending = None;
         } else if self.pending.as_ref().is_none_or(Submission::is_done) {
-            self.pending = Some(node.submit(vec![Op::SetConfig(wanted)]));
+            self.pending = Some(node.submit(ops));
         }
     }
 

@@ -11,10 +11,11 @@ use tcpffee_raft::membership::MAX_MEMBERS;
 use crate::stick_table::listing::ListedEntry;
 use crate::stick_table::replicated::agreed::AgreedGroup;
 use crate::stick_table::replicated::codec::{
-    get_full, get_group_id, get_health_statuses, get_index, get_key, get_member_config, get_order,
-    get_status, get_time, put_full, put_health_statuses, put_key, put_member_config, put_order,
+    get_address, get_full, get_group_id, get_health_statuses, get_index, get_key, get_label,
+    get_member_config, get_order, get_status, get_time, put_address, put_full, put_health_statuses,
+    put_key, put_label, put_member_config, put_order,
 };
-use crate::stick_table::replicated::command::{IDLE_CHECKS, LoggedOrder, STATUS_HISTORY};
+use crate::stick_table::replicated::command::{IDLE_CHECKS, Logged, LoggedOrder, STATUS_HISTORY};
 use crate::stick_table::replicated::entry::{Entry, EntryState};
 use crate::stick_table::replicated::history::{Drain, MAX_DRAINS, StatusHistory};
 use crate::stick_table::replicated::idle_checks::LaggingNodes;
@@ -22,6 +23,7 @@ use crate::stick_table::replicated::state::TableState;
 use crate::stick_table::replicated::state::agreement::{
     Agreement, Group, Member, Settings, Unusable,
 };
+use crate::stick_table::replicated::state::servers::MAX_ADDRESSES;
 use crate::stick_table::store::{PAGE_SLOTS, StoredEntry};
 use crate::stick_table::{Counts, Key, Visits};
 use crate::util::bytes::{Malformed, Reader, put_option, put_text, put_varint};
@@ -169,6 +171,16 @@ fn put_roles(out: &mut Vec<u8>, agreement: &Agreement) {
         out.extend_from_slice(&logged.by.0.to_le_bytes());
         put_varint(out, logged.at.0);
     }
+    put_varint(out, agreement.labels.len() as u64);
+    for (&id, logged) in agreement.labels.iter() {
+        put_label(out, id, logged.value);
+        put_varint(out, logged.at.0);
+    }
+    put_varint(out, agreement.addresses.len() as u64);
+    for (&name, logged) in agreement.addresses.iter() {
+        put_address(out, name, logged.value);
+        put_varint(out, logged.at.0);
+    }
 }
 
 fn get_roles(reader: &mut Reader<'_>, agreement: &mut Agreement) -> Result<()> {
@@ -184,7 +196,26 @@ fn get_roles(reader: &mut Reader<'_>, agreement: &mut Agreement) -> Result<()> {
             return Err(Malformed::Disorder);
         }
     }
+    agreement.labels = get_logged(reader, MAX_HEADER_BYTES as usize, get_label)?;
+    agreement.addresses = get_logged(reader, MAX_ADDRESSES, get_address)?;
     Ok(())
+}
+
+/// Keys in ascending order, each with its value and index.
+fn get_logged<K: Ord, V>(
+    reader: &mut Reader<'_>,
+    limit: usize,
+    get: fn(&mut Reader<'_>) -> Result<(K, V)>,
+) -> Result<Arc<BTreeMap<K, Logged<V>>>> {
+    let mut map = BTreeMap::new();
+    for _ in 0..reader.varint_count(limit)? {
+        let ((key, value), at) = (get(reader)?, get_index(reader)?);
+        if map.last_key_value().is_some_and(|(last, _)| *last >= key) {
+            return Err(Malformed::Disorder);
+        }
+        map.insert(key, Logged { value, at });
+    }
+    Ok(Arc::new(map))
 }
 
 fn put_history(out: &mut Vec<u8>, history: &StatusHistory) {
@@ -315,6 +346,8 @@ fn get_agreement(reader: &mut Reader<'_>) -> Result<Agreement> {
         expiration_fence,
         groups,
         orders: BTreeMap::new(),
+        labels: Arc::default(),
+        addresses: Arc::default(),
         agreed: Arc::default(),
     })
 }

@@ -10,7 +10,7 @@ use super::entries::Entries;
 use crate::config::GroupId;
 use crate::groups::Status;
 use crate::stick_table::replicated::agreed::{
-    Agreed, AgreedGroup, AgreedMember, MAX_FENCES, Roles,
+    Addresses, Agreed, AgreedGroup, AgreedMember, Labels, MAX_FENCES, Roles,
 };
 use crate::stick_table::replicated::command::{
     HealthStatus, LoggedOrder, MemberConfig, StickTableFull,
@@ -79,6 +79,8 @@ pub(in super::super) struct Agreement {
     pub groups: BTreeMap<GroupId, Group>,
     /// By the identity of each group.
     pub orders: BTreeMap<u64, LoggedOrder>,
+    pub labels: Labels,
+    pub addresses: Addresses,
     /// As last published.
     pub agreed: Arc<Agreed>,
 }
@@ -121,6 +123,7 @@ impl Agreement {
     pub fn update(&mut self, index: Index, entries: &Entries) -> bool {
         self.update_settings(index);
         self.update_groups(index, entries);
+        self.forget_servers_of_gone_groups();
         let agreed = self.to_agreed(self.agreed.index, entries);
         let has_changed = agreed != *self.agreed;
         if has_changed {
@@ -167,6 +170,8 @@ impl Agreement {
             witnesses: nodes_that(|member| member.is_witness),
             claiming: nodes_that(|member| member.has_claims),
             orders: self.orders.clone(),
+            labels: Arc::clone(&self.labels),
+            addresses: Arc::clone(&self.addresses),
         }
     }
 

@@ -9,6 +9,7 @@ pub(super) mod entries; // all entries, with the order in which they expire
 mod members; // who belongs to the cluster, and what it holds
 mod operations; // on entries: assign, move, hold, renew, release, remove
 mod orders; // what operators have ordered
+pub(super) mod servers; // which server a stick id stands for
 #[cfg(test)]
 pub(super) mod tests;
 
@@ -180,6 +181,8 @@ impl TableState {
             Op::Unreached { key, version } => self.unreached(now, sender, &key, version),
             Op::Checked(upto) => self.checked(now, sender, upto),
             Op::Order { order, number } => self.order(now, sender, order, number),
+            Op::Labels(labels) => self.set_labels(now, sender, labels),
+            Op::Address { name, ip, seen } => self.set_address(now, sender, (name, ip), seen),
             Op::Witness => self.set_witness(now, from),
             Op::Claiming(has_claims) => self.set_claiming(from, has_claims),
             Op::Claim(claim) => self.claim(now, sender, &claim),

@@ -10,7 +10,7 @@ use crate::stick_table::replicated::codec::MAX_GROUPS;
 use crate::stick_table::replicated::command::{GroupOrder, LoggedOrder, Outcome};
 
 impl TableState {
-    /// `number`: that of the group in the sender's file.
+    /// `number`: the group's stick id.
     pub(super) fn order(
         &mut self,
         now: Now,

@@ -61,7 +61,8 @@ impl Node {
             return false;
         };
         let agreed = self.replica.agreed();
-        let is_same = |group: &Group| group.status().is_usable() == agreed.is_usable(group.id);
+        let is_same =
+            |group: &Group| group.status().is_usable() == agreed.is_usable(group.stick_id());
         let agrees = || {
             let are_same = self.with_groups(|groups: &Groups| groups.iter().all(is_same));
             are_same == Some(true) && !self.fallback.is_held_back.load(Ordering::Acquire)
@@ -271,7 +272,9 @@ impl Node {
         let Some(left_out) = YIELDED.admit(self.runtime.running_time()) else {
             return;
         };
-        match agreed {
+        let roles = self.replica.roles();
+        let own = roles.number_of(own);
+        match agreed.map(|id| roles.number_of(id)) {
             Some(agreed) => log::warn!(
                 "{key} was assigned to group {own} without a leader; the cluster has agreed on \
                  group {agreed}, which applies from now on{left_out}"

@@ -55,7 +55,7 @@ impl Node {
         let answer = self.fallback.table.describe(own.stick).and_then(|used| {
             let slot = shard.find_or_insert(self.hasher.ip(used.key.ip), used.key.as_ref());
             if shard.entry(slot).is_none_or(|it| it.own != own.stick) {
-                shard.assign(slot, own.group, FALLBACK, LogTime(0))?.own = own.stick;
+                shard.assign(slot, used.group, FALLBACK, LogTime(0))?.own = own.stick;
             }
             shard.answer(slot, own.created)
         });

@@ -50,6 +50,13 @@ impl Node {
         own.or_else(|| self.if_current(self.replica.get(key, now)?, now))
     }
 
+    /// Whether there is an entry for the key that is not being removed.
+    pub(crate) fn has_entry(&self, key: KeyRef<'_>) -> bool {
+        let now = self.runtime.running_time();
+        let is_logged = self.replica.entry(key).is_some_and(|seen| !seen.removed);
+        self.fallback.table.get(key, now).is_some() || (is_logged && self.get(key, now).is_some())
+    }
+
     pub(in crate::stick_table) fn search(
         &self,
         from: Cursor,

@@ -8,7 +8,7 @@ use crate::groups::Status;
 use crate::stick_table::Visits;
 use crate::stick_table::replicated::command::{Claim, GroupOrder, Op, Outcome, VERSION};
 
-fn newest() -> TestLog {
+pub(super) fn newest() -> TestLog {
     let mut log = TestLog::new();
     log.state.use_version(VERSION);
     log

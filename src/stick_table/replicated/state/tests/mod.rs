@@ -8,5 +8,6 @@ mod members;
 mod model;
 mod operations;
 mod random;
+mod servers;
 mod speed;
 mod unanswered;

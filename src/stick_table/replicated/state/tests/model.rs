@@ -268,6 +268,8 @@ impl Model {
             | Op::Claim(_)
             | Op::Order { .. }
             | Op::Witness
+            | Op::Labels(_)
+            | Op::Address { .. }
             | Op::Claiming(_)
             | Op::Expire { .. }
             | Op::AssignUnanswered { .. }

@@ -1,0 +1,289 @@
+//! All nodes use the same address of a host name, as its addresses may belong to several servers.
+//!
+//! A node changes to another address at once if the one in use fails or leaves the name. It then
+//! proposes the new one, and the others follow. Of two proposals, the first in the log wins.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::time::Duration;
+
+use tcpffee_raft::ids::Index;
+
+use crate::config::GroupId;
+use crate::groups::saved_groups::hash;
+use crate::groups::{GroupRegistry, NameAddresses};
+use crate::stick_table::replicated::MAX_NAMES;
+use crate::stick_table::replicated::command::{GroupName, LABELS, Logged, Op};
+use crate::stick_table::replicated::node::{Node, Submission};
+use crate::util::clock::Millis;
+
+/// The most addresses in one proposal.
+const MAX_SENT: usize = 256;
+
+/// A node that has left an address twice within this time does not return to it for as long. Nodes
+/// that reach different addresses would send each other to the wrong one all the time.
+const AVOID_FOR: Duration = Duration::from_secs(60);
+
+/// What the sync thread remembers.
+#[derive(Default)]
+pub(super) struct AddressSync {
+    names: BTreeMap<(GroupId, String), (GroupName, Choice)>,
+    was_current: bool,
+    sending: Option<Submission>,
+}
+
+/// How a node stands with its cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Contact {
+    /// It has the log as it is now.
+    Current,
+    /// It waits for a leader.
+    Waiting,
+    /// It is one of a pair and serves alone, so its clients are at its own address.
+    Survivor,
+    /// It serves alone, and a majority may serve without it.
+    Minority,
+}
+
+/// This node's choice among the addresses of one name.
+#[derive(Debug, Default)]
+struct Choice {
+    /// The address in use at the last look.
+    address: Option<IpAddr>,
+    /// That address is to be proposed, unless the log has changed after this index.
+    unsent_since: Option<Index>,
+    /// It has been proposed. Nodes whose lookups have nothing in common must not go on for ever.
+    was_proposed: bool,
+    left: Option<Left>,
+}
+
+/// The address that this node has last left by itself.
+#[derive(Clone, Copy, Debug)]
+struct Left {
+    address: IpAddr,
+    at: Millis,
+    is_repeated: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Action {
+    Propose { ip: IpAddr, seen: Index },
+    Follow(IpAddr),
+}
+
+impl AddressSync {
+    /// `is_current`: the node has a lease, and the stick ids of the log.
+    pub fn sync(&mut self, node: &Node, registry: &GroupRegistry, is_current: bool, now: Millis) {
+        if node.replica().version() < LABELS {
+            return;
+        }
+        let roles = node.replica().roles();
+        // One more look as a node that is alone, in case it has only just read its log.
+        let was_current = std::mem::replace(&mut self.was_current, is_current);
+        let is_alone = node.decides_alone() && !(is_current && was_current);
+        let contact = match (is_alone, is_current) {
+            (true, _) if roles.members <= 2 => Contact::Survivor,
+            (true, _) => Contact::Minority,
+            (false, true) => Contact::Current,
+            (false, false) => Contact::Waiting,
+        };
+        let names = BTreeMap::from_iter(registry.names());
+        self.names.retain(|key, _| names.contains_key(key));
+        let mut ops = Vec::new();
+        for ((group, host), addresses) in names.into_iter().take(MAX_NAMES) {
+            let entry = self.names.entry((group, host));
+            let (name, choice) = entry.or_insert_with_key(|(_, host)| {
+                let host = hash(host);
+                (GroupName { group, host }, Choice::default())
+            });
+            // A removed group may still have connections.
+            if roles.labels.contains_key(&group) {
+                let logged = roles.addresses.get(name).copied();
+                let action = choice.decide(&addresses.order(), logged, contact, now);
+                ops.extend(action.and_then(|action| action.apply(*name, &addresses)));
+            }
+        }
+        if !ops.is_empty() && self.sending.as_ref().is_none_or(Submission::is_done) {
+            ops.truncate(MAX_SENT);
+            self.sending = Some(node.submit(ops));
+        }
+    }
+}
+
+impl Action {
+    fn apply(self, name: GroupName, addresses: &NameAddresses) -> Option<Op> {
+        match self {
+            Action::Propose { ip, seen } => return Some(Op::Address { name, ip, seen }),
+            Action::Follow(ip) => addresses.prefer(&[ip]),
+        }
+        None
+    }
+}
+
+impl Choice {
+    /// `order`: the name's addresses on this node, the one in use first.
+    fn decide(
+        &mut self,
+        order: &[IpAddr],
+        logged: Option<Logged<IpAddr>>,
+        contact: Contact,
+        now: Millis,
+    ) -> Option<Action> {
+        let &ip = order.first()?;
+        let logged_at = logged.map_or(Index(0), |logged| logged.at);
+        if let Some(before) = self.address.replace(ip).filter(|&before| before != ip) {
+            self.note_left(before, order, now);
+            self.propose_after(logged_at);
+        }
+        match contact {
+            Contact::Current => {}
+            Contact::Waiting => return None,
+            Contact::Survivor | Contact::Minority => {
+                self.unsent_since = (contact == Contact::Survivor).then_some(logged_at);
+                return None;
+            }
+        }
+        let Some(Logged { value: agreed, .. }) = logged else {
+            return Some(Action::Propose { ip, seen: Index(0) });
+        };
+        self.unsent_since
+            .take_if(|since| agreed == ip || logged_at > *since);
+        if agreed == ip {
+            return None;
+        }
+        if !order.contains(&agreed) && !self.was_proposed {
+            self.propose_after(logged_at);
+        }
+        if let Some(seen) = self.unsent_since {
+            return Some(Action::Propose { ip, seen });
+        }
+        if !order.contains(&agreed) || self.avoids(agreed, now) {
+            return None;
+        }
+        (self.address, self.was_proposed) = (Some(agreed), false);
+        Some(Action::Follow(agreed))
+    }
+
+    fn propose_after(&mut self, index: Index) {
+        (self.unsent_since, self.was_proposed) = (Some(index), true);
+    }
+
+    fn note_left(&mut self, address: IpAddr, order: &[IpAddr], at: Millis) {
+        let is_same = |left: Left| left.address == address && at.since(left.at) < AVOID_FOR;
+        let is_repeated = self.left.is_some_and(is_same);
+        let has_failed = order.contains(&address);
+        self.left = has_failed.then_some(Left {
+            address,
+            at,
+            is_repeated,
+        });
+    }
+
+    fn avoids(&self, address: IpAddr, now: Millis) -> bool {
+        self.left.is_some_and(|left| {
+            left.address == address && left.is_repeated && now.since(left.at) < AVOID_FOR
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const A: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(192, 0, 2, 1));
+    const B: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(192, 0, 2, 2));
+
+    /// Two nodes and their log.
+    struct Pair {
+        nodes: [(Choice, Vec<IpAddr>, Contact); 2],
+        logged: Option<Logged<IpAddr>>,
+        proposals: u64,
+        now: Millis,
+    }
+
+    impl Pair {
+        fn new(orders: [&[IpAddr]; 2]) -> Pair {
+            let mut pair = Pair {
+                nodes: orders.map(|order| (Choice::default(), order.to_vec(), Contact::Current)),
+                logged: None,
+                proposals: 0,
+                now: Millis(1),
+            };
+            pair.settle();
+            pair
+        }
+
+        /// Both nodes look at the same log, ten times. Returns their addresses.
+        fn settle(&mut self) -> [IpAddr; 2] {
+            for _ in 0..10 {
+                let logged = self.logged;
+                for (choice, order, contact) in &mut self.nodes {
+                    match choice.decide(order, logged, *contact, self.now) {
+                        Some(Action::Follow(ip)) => order.sort_by_key(|&it| it != ip),
+                        Some(Action::Propose { ip: value, seen }) => {
+                            self.proposals += 1;
+                            if self.logged.is_none_or(|it| it.at <= seen) {
+                                let at = Index(self.proposals);
+                                self.logged = Some(Logged { value, at });
+                            }
+                        }
+                        None => {}
+                    }
+                }
+            }
+            [0, 1].map(|node| self.nodes[node].1[0])
+        }
+
+        fn change(&mut self, node: usize, order: &[IpAddr]) -> [IpAddr; 2] {
+            self.nodes[node].1 = order.to_vec();
+            self.settle()
+        }
+    }
+
+    #[test]
+    fn nodes_follow_the_first_proposal_and_every_failure() {
+        let mut pair = Pair::new([&[B, A], &[A, B]]);
+        assert_eq!(pair.settle(), [B, B]);
+        assert_eq!(pair.change(1, &[A, B]), [A, A]);
+        assert_eq!(pair.change(0, &[B, A]), [B, B]);
+    }
+
+    #[test]
+    fn a_new_address_of_the_name_moves_nobody() {
+        let mut pair = Pair::new([&[B], &[B]]);
+        pair.nodes[1].0 = Choice::default();
+        assert_eq!(pair.change(1, &[A, B]), [B, B]);
+    }
+
+    #[test]
+    fn different_lookups_lead_to_a_common_address_or_to_silence() {
+        assert_eq!(Pair::new([&[A, B], &[B]]).settle(), [B, B]);
+        let mut pair = Pair::new([&[A], &[B]]);
+        let proposals = pair.proposals;
+        assert_eq!((pair.settle(), pair.proposals), ([A, B], proposals));
+    }
+
+    #[test]
+    fn the_address_of_a_survivor_wins_and_that_of_a_minority_does_not() {
+        for (contact, winner) in [(Contact::Survivor, B), (Contact::Minority, A)] {
+            let mut pair = Pair::new([&[A, B], &[A, B]]);
+            pair.nodes[0].2 = contact;
+            // It has restarted since the address failed.
+            pair.nodes[1] = (Choice::default(), vec![B, A], contact);
+            assert_eq!(pair.settle(), [A, B]);
+            (pair.nodes[0].2, pair.nodes[1].2) = (Contact::Current, Contact::Current);
+            assert_eq!(pair.settle(), [winner; 2]);
+        }
+    }
+
+    #[test]
+    fn nodes_that_reach_different_addresses_keep_their_own_for_a_while() {
+        let mut pair = Pair::new([&[A, B], &[A, B]]);
+        pair.change(0, &[B, A]);
+        pair.change(1, &[A, B]);
+        pair.change(0, &[B, A]);
+        assert_eq!(pair.change(1, &[A, B]), [B, A]);
+        pair.now = pair.now + AVOID_FOR;
+        assert_eq!(pair.settle(), [A, A]);
+    }
+}

@@ -1,0 +1,122 @@
+//! What the nodes of a cluster know a group by, even while their files number it differently.
+//!
+//! The log has a [`Label`] for each stick id in use. Each node finds its own groups among these
+//! labels, as a standalone node finds them among those of its last file, and takes their ids.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+
+use sha2::{Digest, Sha256};
+
+use super::matching::Matches;
+use super::{SavedGroup, groups_of};
+use crate::config::{Config, GroupId};
+
+/// Ids from here on are derived from labels. Files seldom have such numbers.
+const FIRST_DERIVED: u32 = 1 << 30;
+
+/// A group as a file describes it. The hashes are part of the protocol between nodes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Label {
+    pub(crate) number: GroupId,
+    pub(crate) name: Option<u64>,
+    pub(crate) targets: u64,
+}
+
+/// The groups that a cluster has.
+#[derive(Debug, Default)]
+pub(crate) struct KnownGroups {
+    /// With their stick ids, the one that was stated last first.
+    pub labels: Vec<(GroupId, Label)>,
+    /// The stick ids that this node has stated.
+    pub own: BTreeSet<GroupId>,
+}
+
+impl SavedGroup {
+    pub(super) fn label(&self) -> Label {
+        let targets = Vec::from_iter(self.targets.iter().map(String::as_str)).join(" ");
+        Label {
+            number: GroupId(self.number),
+            name: self.name.as_ref().map(|name| hash(&format!("name {name}"))),
+            targets: hash(&format!("targets {targets}")),
+        }
+    }
+}
+
+impl Label {
+    fn identity(self) -> u64 {
+        self.name.unwrap_or(self.targets)
+    }
+}
+
+/// The same number for a text on all nodes.
+pub(crate) fn hash(text: &str) -> u64 {
+    let bytes = Sha256::digest(text).into_iter().take(size_of::<u64>());
+    bytes.fold(0, |hash, byte| hash << 8 | u64::from(byte))
+}
+
+/// The labels of the configured groups, in the order of their numbers.
+pub(crate) fn labels(config: &Config) -> Vec<Label> {
+    let mut labels: Vec<Label> = groups_of(config).iter().map(SavedGroup::label).collect();
+    labels.sort_by_key(|label| label.number);
+    labels
+}
+
+/// What an operator's order belongs to: the group's name, or else its targets, and its number only
+/// if another group has the same. A server that replaces another gets its stick id, but not this.
+pub(crate) fn identities(config: &Config) -> BTreeMap<GroupId, u64> {
+    let labels = labels(config);
+    let mut counts: HashMap<u64, usize> = HashMap::new();
+    for label in &labels {
+        *counts.entry(label.identity()).or_default() += 1;
+    }
+    let identity = |label: &Label| match counts[&label.identity()] {
+        1 => (label.number, label.identity()),
+        _ => (label.number, hash(&format!("number {}", label.number))),
+    };
+    labels.iter().map(identity).collect()
+}
+
+impl KnownGroups {
+    /// The stick id for each of a node's groups, which comes with the id that it had so far.
+    ///
+    /// The first of these rules that gives a free id applies:
+    ///
+    /// 1. The id of the known group with the same name or targets.
+    /// 2. Its id so far, unless only other nodes have stated that one.
+    /// 3. The id of the known group with the same number, whose server it replaces.
+    /// 4. Its number, or else an id that all nodes derive alike.
+    pub fn ids_for(&self, groups: &[(Label, Option<GroupId>)]) -> Vec<GroupId> {
+        let known: Vec<Label> = self.labels.iter().map(|(_, label)| *label).collect();
+        let own: Vec<Label> = groups.iter().map(|(label, _)| *label).collect();
+        let matches = Matches::by_name_or_targets(&known, |_| false, &own);
+        let id_at = |at: &Option<usize>| at.map(|at| self.labels[at].0);
+        let mut ids: Vec<Option<GroupId>> = matches.before.iter().map(id_at).collect();
+        let mut taken: BTreeSet<GroupId> = ids.iter().flatten().copied().collect();
+
+        let in_use: BTreeSet<GroupId> = self.labels.iter().map(|(id, _)| *id).collect();
+        let by_number = self.labels.iter().rev().map(|(id, it)| (it.number, *id));
+        let by_number: HashMap<GroupId, GroupId> = by_number.collect();
+        type Rule<'r> = &'r dyn Fn(Label, Option<GroupId>) -> Option<GroupId>;
+        let rules: [Rule<'_>; 3] = [
+            &|_, so_far| so_far.filter(|id| self.own.contains(id) || !in_use.contains(id)),
+            &|label, _| by_number.get(&label.number).copied(),
+            &|label, _| Some(label.number).filter(|id| !in_use.contains(id)),
+        ];
+        for rule in rules {
+            for (id, &(label, so_far)) in ids.iter_mut().zip(groups) {
+                if id.is_none() {
+                    *id = rule(label, so_far).filter(|&id| taken.insert(id));
+                }
+            }
+        }
+        let mut derived = |label: Label| {
+            let first = FIRST_DERIVED + (label.identity() % u64::from(FIRST_DERIVED)) as u32;
+            let mut ids = (first..u32::MAX).map(GroupId);
+            let free = ids.find(|id| !in_use.contains(id) && taken.insert(*id));
+            free.unwrap_or(label.number)
+        };
+        let ids = ids.into_iter().zip(own);
+        ids.map(|(id, label)| id.unwrap_or_else(|| derived(label)))
+            .collect()
+    }
+}
