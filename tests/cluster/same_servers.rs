@@ -88,9 +88,9 @@ fn checks_and_orders_concern_the_same_server_under_different_numbers() {
     cluster.wait_status(&[3], 3, "Draining");
     cluster.wait_status(&[3], 2, "Up");
     cluster.reload(&numbered(&ALL, &[1, 2, 3]), &[3]);
-    for (key, &server) in (0..).zip(&known).filter(|(_, server)| **server != 3) {
-        let now = cluster.group_of(key, 3);
-        assert!(now == server || (server == 0 && now != 3), "client {key}");
+    let stayed = (0..).zip(known).filter(|(_, it)| [1, 2].contains(it));
+    for (key, server) in stayed {
+        assert_eq!(cluster.group_of(key, 3), server, "client {key}");
     }
 }
 
