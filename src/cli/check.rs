@@ -9,8 +9,8 @@ use std::sync::Arc;
 use super::Exit;
 use super::output::{print, print_error};
 use crate::config::{
-    self, Config, GroupConfig, GroupUdp, HealthCheck, IdleScope, KeyType, Problems, Protocol,
-    StateDir, show_ports, show_ranges,
+    self, Config, GroupConfig, GroupId, GroupUdp, HealthCheck, IdleScope, KeyType, Origin,
+    Problems, Protocol, StateDir, show_ports, show_ranges,
 };
 use crate::groups::saved_groups::SavedGroups;
 use crate::groups::{GroupRegistry, SharedStatus, Status};
@@ -72,6 +72,35 @@ fn print_problems(name: &str, problems: &Problems) {
 }
 
 fn summary(path: &Path, config: &Config, key_type: KeyType, warnings: &[String]) -> String {
+    let mut lines = vec![format!("{} is valid\n", path.display())];
+    if config.is_witness {
+        lines.push(row("role", "witness: it votes, and serves no clients"));
+    } else if config.services.is_empty() || !config.ports.is_empty() || !config.udp_ports.is_empty()
+    {
+        lines.extend(service_lines(config, config, key_type));
+    } else {
+        lines.extend(peers(config).map(|(name, value)| row(name, &value)));
+    }
+    let mut services = Vec::from_iter(&config.services);
+    services.sort_by_key(|service| &service.service_name);
+    for service in services {
+        if lines.len() > 1 {
+            lines.push(String::new());
+        }
+        lines.extend(service.service_name.iter().map(|name| row("service", name)));
+        lines.extend(service_lines(config, service, key_type));
+    }
+    lines.push(counted_or_none(warnings.len(), "warning"));
+    lines.extend(warnings.iter().map(|warning| format!("  {warning}")));
+    lines.join("\n")
+}
+
+fn row(name: &str, value: &str) -> String {
+    format!("{name:<10}{value}")
+}
+
+/// One service of the `file`, with its groups.
+fn service_lines(file: &Config, config: &Config, key_type: KeyType) -> Vec<String> {
     let mut rows = vec![("addresses", joined(&config.bind_addrs))];
     if !config.ports.is_empty() {
         rows.push(("ports", show_ports(config.ports.iter().copied())));
@@ -86,42 +115,52 @@ fn summary(path: &Path, config: &Config, key_type: KeyType, warnings: &[String])
             format!("{ports}; sessions end after {seconds} s of silence{answers}"),
         ));
     }
+    let key = config.key.as_ref().map_or_else(
+        || key(key_type, config.key_ipv6_prefix),
+        ToString::to_string,
+    );
+    let sticks = if !config.sticky {
+        "none: each connection is balanced".to_owned()
+    } else if config.key.as_ref().is_some_and(|key| key.is_everybody()) {
+        "one, which does not expire".to_owned()
+    } else {
+        format!(
+            "kept for {} s after the last activity, at most {}",
+            config.expiration.as_secs_f64(),
+            config.stick_table_max_entries
+        )
+    };
     rows.extend([
-        ("key", key(key_type, config.key_ipv6_prefix)),
-        (
-            "sticks",
-            format!(
-                "kept for {} s after the last activity, at most {}",
-                config.expiration.as_secs_f64(),
-                config.stick_table_max_entries
-            ),
-        ),
+        ("key", key),
+        ("sticks", sticks),
         ("balance", config.balance.to_string()),
     ]);
     rows.extend(optional_rows(config));
-    rows.push(("groups", config.groups.len().to_string()));
-    if config.is_witness {
-        rows = vec![(
-            "role",
-            "witness: it votes, and serves no clients".to_owned(),
-        )];
-    }
-    let mut lines = vec![format!("{} is valid\n", path.display())];
-    lines.extend(
-        rows.iter()
-            .map(|(name, value)| format!("{name:<10}{value}")),
-    );
-    for group in &config.groups {
-        lines.push(format!("  {}", group_line(group, config.udp_of(group.id))));
+    let groups = file
+        .groups
+        .iter()
+        .filter(|it| file.place_of(it.id).service == config.service);
+    let mut groups = Vec::from_iter(groups);
+    let number = |group: &GroupConfig| {
+        (file.place_of(group.id).origin == Origin::Numbered).then_some(group.id)
+    };
+    groups.sort_by_key(|group| (number(group).is_none(), number(group), &group.name));
+    rows.push(("groups", groups.len().to_string()));
+    let mut lines: Vec<String> = rows.iter().map(|(name, value)| row(name, value)).collect();
+    for group in groups {
+        let mut line = group_line(group, number(group), file.udp_of(group.id));
+        let clients = &file.place_of(group.id).clients.clients;
+        if !clients.is_empty() {
+            let _ = write!(line, ", only for {}", first_of(clients));
+        }
+        lines.push(format!("  {line}"));
         let targets = Protocol::ALL
             .into_iter()
             .flat_map(|it| target_lines(group, it));
         let checks = group.healthchecks.iter().map(check_line);
         lines.extend(targets.chain(checks).map(|line| format!("      {line}")));
     }
-    lines.push(counted_or_none(warnings.len(), "warning"));
-    lines.extend(warnings.iter().map(|warning| format!("  {warning}")));
-    lines.join("\n")
+    lines
 }
 
 /// Rows for settings that most configurations do not have.
@@ -164,11 +203,22 @@ fn optional_rows(config: &Config) -> Vec<(&'static str, String)> {
     if !config.bind_source.is_empty() {
         rows.push(("source", first_of(&config.bind_source)));
     }
-    if !config.peers.is_empty() {
-        let hosts: Vec<&str> = config.peers.iter().map(|peer| peer.host.as_str()).collect();
-        rows.push(("peers", joined(&hosts)));
+    if config.failback {
+        rows.push((
+            "failback",
+            "clients leave backup groups when another is Up".to_owned(),
+        ));
     }
+    if let Some(name) = &config.discover {
+        rows.push(("discover", format!("a group for each address of {name}")));
+    }
+    rows.extend(peers(config));
     rows
+}
+
+fn peers(config: &Config) -> Option<(&'static str, String)> {
+    let hosts: Vec<&str> = config.peers.iter().map(|peer| peer.host.as_str()).collect();
+    (!hosts.is_empty()).then(|| ("peers", joined(&hosts)))
 }
 
 fn joined(values: &[impl Display]) -> String {
@@ -206,11 +256,12 @@ fn answers_per_datagram(responses: u32) -> String {
     format!("{answers} to each datagram")
 }
 
-fn group_line(group: &GroupConfig, udp: GroupUdp) -> String {
-    let mut line = group.id.to_string();
-    if let Some(name) = &group.name {
-        let _ = write!(line, " {name}");
-    }
+fn group_line(group: &GroupConfig, number: Option<GroupId>, udp: GroupUdp) -> String {
+    let words = number
+        .map(|id| id.to_string())
+        .into_iter()
+        .chain(group.name.clone());
+    let mut line = Vec::from_iter(words).join(" ");
     let status = match (group.disabled, group.drain) {
         (true, _) => Status::Disabled,
         (false, true) => Status::Draining,

@@ -133,7 +133,12 @@ fn row(entry: &Value) -> Vec<String> {
         Some(0.0) => "expired".to_owned(),
         Some(seconds) => duration(seconds.ceil()),
     };
-    vec![text("key"), text("group"), expires, text("connections")]
+    let group = if entry["group_name"].is_null() {
+        "group"
+    } else {
+        "group_name"
+    };
+    vec![text("key"), text(group), expires, text("connections")]
 }
 
 #[cfg(test)]

@@ -10,12 +10,12 @@ use std::time::Duration;
 use tcpffee_raft::ids::Index;
 
 use crate::config::GroupId;
-use crate::groups::saved_groups::hash;
 use crate::groups::{GroupRegistry, NameAddresses};
 use crate::stick_table::replicated::MAX_NAMES;
 use crate::stick_table::replicated::command::{GroupName, LABELS, Logged, Op};
 use crate::stick_table::replicated::node::{Node, Submission};
 use crate::util::clock::Millis;
+use crate::util::stable_hash;
 
 /// The most addresses in one proposal.
 const MAX_SENT: usize = 256;
@@ -93,7 +93,7 @@ impl AddressSync {
         for ((group, host), addresses) in names.into_iter().take(MAX_NAMES) {
             let entry = self.names.entry((group, host));
             let (name, choice) = entry.or_insert_with_key(|(_, host)| {
-                let host = hash(host);
+                let host = stable_hash(host);
                 (GroupName { group, host }, Choice::default())
             });
             // A removed group may still have connections.

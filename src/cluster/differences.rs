@@ -11,11 +11,11 @@ use crate::stick_table::replicated::{Agreed, AgreedGroup};
 /// The most differences that are listed. The others are counted.
 const MAX_DIFFERENCES: usize = 100;
 
-/// The differences, a line for each. `number` gives the number to show for a stick id.
+/// The differences, a line for each. `number` gives the text to show for a stick id.
 pub(super) fn differences(
     agreed: &Agreed,
     names: &NodeNames,
-    number: impl Fn(GroupId) -> GroupId,
+    number: impl Fn(GroupId) -> String,
 ) -> Vec<String> {
     let Some(member) = agreed.members.get(&names.own()) else {
         return Vec::new();
@@ -28,7 +28,7 @@ pub(super) fn differences(
                 "group {} is missing from this node's file but present on other nodes",
                 number(id)
             )),
-            Some(own) => lines.extend(different_group_settings(number(id), own, group)),
+            Some(own) => lines.extend(different_group_settings(&number(id), own, group)),
             None => {}
         }
     }
@@ -76,11 +76,7 @@ fn different_settings(agreed: &Agreed, own: &MemberConfig) -> Vec<String> {
         .collect()
 }
 
-fn different_group_settings(
-    number: GroupId,
-    own: &MemberGroup,
-    agreed: &AgreedGroup,
-) -> Vec<String> {
+fn different_group_settings(number: &str, own: &MemberGroup, agreed: &AgreedGroup) -> Vec<String> {
     let key = |name: &str| format!("groups.{number}.{name}");
     let mut lines = Vec::new();
     if own.weight != agreed.weight {
@@ -157,11 +153,12 @@ mod tests {
     fn every_difference_has_a_line() {
         let same = member(60_000, vec![group(1, 1)]);
         let agreed_on = agreed(same.clone(), same);
-        assert!(differences(&agreed_on, &NodeNames::example(), |id| id).is_empty());
+        assert!(differences(&agreed_on, &NodeNames::example(), |id| id.to_string()).is_empty());
         let own = member(2_500, vec![group(1, 1), group(3, 1), group(4, 1)]);
         let other = member(60_000, vec![group(1, 2), group(2, 1), group(3, 1)]);
         assert_eq!(
-            differences(&agreed(own, other), &NodeNames::example(), |id| id),
+            differences(&agreed(own, other), &NodeNames::example(), |id| id
+                .to_string()),
             [
                 "expiration is 2.5 s in this node's file; the cluster has agreed on 60 s",
                 "groups.1.weight is 1 in this node's file; the cluster has agreed on 2",
@@ -177,7 +174,9 @@ mod tests {
     fn very_many_differences_are_cut_off_and_counted() {
         let own = member(60_000, Vec::new());
         let other = member(60_000, (0..500).map(|id| group(id, 1)).collect());
-        let lines = differences(&agreed(own, other), &NodeNames::example(), |id| id);
+        let lines = differences(&agreed(own, other), &NodeNames::example(), |id| {
+            id.to_string()
+        });
         assert_eq!(lines.len(), MAX_DIFFERENCES + 1);
         assert_eq!(lines[MAX_DIFFERENCES], "400 more differences");
     }

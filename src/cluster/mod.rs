@@ -43,8 +43,8 @@ use crate::groups::saved_groups::KnownGroups;
 use crate::health::votes::{HealthVotes, SharedVotes};
 use crate::proxy::{Completer, Generation, Statuses, View};
 use crate::stick_table::Key;
-use crate::stick_table::replicated::command::ORDERS;
-use crate::stick_table::replicated::node::{Node, Policy, TICK_MS, TickState};
+use crate::stick_table::replicated::command::{Discovered, ORDERS, Op, SERVICES};
+use crate::stick_table::replicated::node::{Node, Policy, Submission, TICK_MS, TickState};
 use crate::util::clock::{Clock, in_ms};
 use crate::util::event_log::EventLog;
 use crate::util::threads;
@@ -80,6 +80,7 @@ pub struct Cluster {
     own_table: OwnTable,
     orders: Arc<Orders>,
     stick_ids: Arc<StickIds>,
+    discovered: Option<Submission>,
     registry: Arc<GroupRegistry>,
     stick_table: RaftMember,
     healthchecks: RaftMember,
@@ -119,6 +120,43 @@ impl Cluster {
     pub(crate) fn confirm_stick_ids(&self) {
         self.stick_ids.confirm();
         self.sync.wake();
+    }
+
+    /// What the other running nodes have discovered. A node that is alone has only its own answers.
+    pub(crate) fn discovered_by_others(&self) -> Vec<Discovered> {
+        let (roles, is_alone) = (self.node.replica().roles(), self.node.decides_alone());
+        let others = roles
+            .discovered
+            .iter()
+            .filter(|(node, _)| **node != self.own && !is_alone);
+        others
+            .flat_map(|(_, found)| found.iter().copied())
+            .collect()
+    }
+
+    /// Whether the log has discovered addresses of this node, or cannot tell yet.
+    pub(crate) fn has_discovered(&self) -> bool {
+        let roles = self.node.replica().roles();
+        roles
+            .discovered
+            .get(&self.own)
+            .is_none_or(|it| !it.is_empty())
+    }
+
+    /// Makes sure that the log has what this node has discovered.
+    pub(crate) fn state_discovered(&mut self, own: Vec<Discovered>) {
+        let replica = self.node.replica();
+        let is_outdated = replica
+            .roles()
+            .discovered
+            .get(&self.own)
+            .is_some_and(|it| **it != own);
+        if is_outdated
+            && replica.version() >= SERVICES
+            && self.discovered.as_ref().is_none_or(Submission::is_done)
+        {
+            self.discovered = Some(self.node.submit(vec![Op::Discovered(own)]));
+        }
     }
 
     /// This node's id.

@@ -253,6 +253,7 @@ impl PreparedCluster {
             own_table,
             orders: Arc::new(Orders::new(own)),
             stick_ids: Arc::default(),
+            discovered: None,
             registry: parts.registry,
             stick_table,
             healthchecks,

@@ -20,7 +20,7 @@ use super::differences::differences;
 use super::events::MemberChanges;
 use super::orders::Orders;
 use super::peers::{NodeNames, PeerAddresses};
-use super::stick_ids::{LabelSync, StickIds, shown_number};
+use super::stick_ids::{LabelSync, StickIds};
 use crate::config::GroupId;
 use crate::groups::{self, GroupRegistry};
 use crate::health::votes::SharedVotes;
@@ -302,7 +302,10 @@ impl ClusterSync {
     /// Logs new differences between this node's configuration and the cluster's.
     fn record_differences(&self, agreed: &Agreed) {
         let (generation, roles) = (self.view.generation(), self.node.replica().roles());
-        let number = |id| shown_number(&generation.groups, &roles, id);
+        let number = |id| {
+            let own = generation.groups.by_stick_id(id);
+            own.map_or_else(|| roles.number_of(id).to_string(), groups::Group::handle)
+        };
         let now = Arc::new(differences(agreed, &self.names, number));
         let before = self.handle.differences.swap(Arc::clone(&now));
         for line in now.iter().filter(|line| !before.contains(line)) {

@@ -3,7 +3,7 @@
 //! An IPv4 address written as an IPv6 one (`::ffff:192.0.2.1`) is always read as the IPv4 address.
 
 use std::fmt;
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv6Addr, SocketAddr, SocketAddrV6};
 use std::path::Path;
 use std::sync::Arc;
 
@@ -15,6 +15,44 @@ pub fn canonical(address: SocketAddr) -> SocketAddr {
         IpAddr::V4(ip) => SocketAddr::from((ip, address.port())),
         IpAddr::V6(_) => address,
     }
+}
+
+/// A socket address. `scope`: the index of the interface of a link-local address, else 0.
+pub(super) fn in_scope(ip: IpAddr, port: u16, scope: u32) -> SocketAddr {
+    match ip {
+        IpAddr::V6(ip) => SocketAddrV6::new(ip, port, 0, scope).into(),
+        IpAddr::V4(_) => SocketAddr::new(ip, port),
+    }
+}
+
+/// A link-local address and the index of its interface: `fe80::1%eth0`, or `fe80::1%2`.
+pub(super) fn link_local(text: &str) -> Option<(Ipv6Addr, u32)> {
+    let (ip, interface) = text.split_once('%')?;
+    let ip = ip.parse().ok().filter(Ipv6Addr::is_unicast_link_local)?;
+    let by_name = || {
+        let socket = std::os::unix::net::UnixDatagram::unbound().ok()?;
+        rustix::net::netdevice::name_to_index(socket, interface).ok()
+    };
+    Some((ip, by_name().or_else(|| interface.parse().ok())?))
+}
+
+/// The interface that a text names for a link-local address, if this host has no such interface.
+pub(super) fn missing_interface(text: &str) -> Option<&str> {
+    let scoped = text.trim_start_matches('[').split(']').next()?;
+    let (ip, interface) = scoped.split_once('%')?;
+    let is_link_local = ip
+        .parse()
+        .is_ok_and(|ip: Ipv6Addr| ip.is_unicast_link_local());
+    (is_link_local && link_local(scoped).is_none()).then_some(interface)
+}
+
+/// `ip:port`, `[ip]:port` or `[ip%interface]:port`.
+pub(super) fn socket_address(text: &str) -> Option<SocketAddr> {
+    text.parse().ok().or_else(|| {
+        let (scoped, port) = text.strip_prefix('[')?.split_once("]:")?;
+        let (ip, scope) = link_local(scoped)?;
+        Some(in_scope(ip.into(), self::port(port)?, scope))
+    })
 }
 
 /// A port, in decimal without sign or leading zero.
@@ -58,6 +96,8 @@ pub fn show_ports(ports: impl IntoIterator<Item = u16>) -> String {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Host {
     Ip(IpAddr),
+    /// With the index of its interface.
+    LinkLocal(Ipv6Addr, u32),
     Name(String),
 }
 
@@ -70,10 +110,21 @@ impl Host {
         is_host_name(text).then(|| Host::Name(text.to_owned()))
     }
 
+    /// The same for a server, whose address may be link-local, or stand in brackets.
+    pub fn of_server(text: &str) -> Option<Host> {
+        let bare = text
+            .strip_prefix('[')
+            .and_then(|rest| rest.strip_suffix(']'));
+        let text = bare.filter(|it| it.contains(':')).unwrap_or(text);
+        let scoped = link_local(text).map(|(ip, scope)| Host::LinkLocal(ip, scope));
+        scoped.or_else(|| Host::parse(text))
+    }
+
     /// The target at a port of this host.
     pub fn at(&self, port: u16) -> TargetAddr {
         match self {
             Host::Ip(ip) => TargetAddr::Socket(SocketAddr::new(*ip, port)),
+            Host::LinkLocal(ip, scope) => TargetAddr::Socket(in_scope((*ip).into(), port, *scope)),
             Host::Name(name) => TargetAddr::Name {
                 host: name.clone(),
                 port,
@@ -85,6 +136,7 @@ impl Host {
     pub fn is_loopback(&self) -> bool {
         match self {
             Host::Ip(ip) => ip.to_canonical().is_loopback(),
+            Host::LinkLocal(..) => false,
             Host::Name(name) => {
                 let name = plain_name(name);
                 name == "localhost" || name.ends_with(".localhost")
@@ -106,6 +158,7 @@ impl fmt::Display for Host {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Host::Ip(ip) => ip.fmt(f),
+            Host::LinkLocal(ip, scope) => write!(f, "{ip}%{scope}"),
             Host::Name(name) => f.write_str(name),
         }
     }
@@ -161,7 +214,7 @@ impl TargetAddr {
         if let Some(path) = UnixPath::parse(text) {
             return Some(TargetAddr::Unix(path));
         }
-        if let Ok(address) = text.parse().map(canonical) {
+        if let Some(address) = socket_address(text).map(canonical) {
             let is_usable = address.port() != 0 && is_connectable(address.ip());
             return is_usable.then_some(TargetAddr::Socket(address));
         }

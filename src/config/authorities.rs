@@ -11,9 +11,8 @@ use rustls::RootCertStore;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 
-use super::checks::{table_of_group, tables_of};
+use super::healthchecks::HealthCheck;
 use super::load::{MAX_FILE_BYTES, too_large};
-use super::settings::Config;
 use super::table::Table;
 use crate::util::counted;
 
@@ -48,26 +47,26 @@ impl fmt::Display for Authorities {
     }
 }
 
-/// Gives every check that verifies certificates its authorities. Each file is read once.
-pub(super) fn read_all(top: &Table<'_>, config: &mut Config) {
-    let mut files = HashMap::new();
-    for group in &mut config.groups {
-        let entry = table_of_group(top, group.id).and_then(|table| table.get("healthchecks"));
-        for (check, table) in tables_of(entry, &mut group.healthchecks) {
-            let Some(http) = check
-                .http
-                .as_mut()
-                .filter(|http| http.tls && http.tls_verify)
-            else {
-                continue;
-            };
-            let file = files.entry(http.tls_ca_file.clone());
-            match file.or_insert_with_key(|path| read(path.clone())) {
-                Ok(authorities) => http.authorities = Some(Arc::clone(authorities)),
-                Err(sentence) => {
-                    let entry = table.get("http_tls_ca_file").or(table.get("http_tls"));
-                    entry.expect("http_tls is set").error(sentence.clone());
-                }
+/// The files that were read, so that each is read once. `None` is the system's.
+#[derive(Default)]
+pub(super) struct AuthorityFiles(HashMap<Option<PathBuf>, Result<Arc<Authorities>, String>>);
+
+impl AuthorityFiles {
+    /// Gives a check its authorities, if it verifies certificates.
+    pub fn read(&mut self, table: &Table<'_>, check: &mut HealthCheck) {
+        let Some(http) = check
+            .http
+            .as_mut()
+            .filter(|http| http.tls && http.tls_verify)
+        else {
+            return;
+        };
+        let file = self.0.entry(http.tls_ca_file.clone());
+        match file.or_insert_with_key(|path| read(path.clone())) {
+            Ok(authorities) => http.authorities = Some(Arc::clone(authorities)),
+            Err(sentence) => {
+                let entry = table.get("http_tls_ca_file").or(table.get("http_tls"));
+                entry.expect("http_tls is set").error(sentence.clone());
             }
         }
     }

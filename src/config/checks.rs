@@ -6,26 +6,54 @@ use std::time::Duration;
 
 use tcpffee_raft::settings::MAX_HEARTBEAT_MS;
 
-use super::addresses::{Host, IpNetwork, TargetAddr, show_ports};
-use super::choices::{NoQuorum, Protocol, ProxyHeader};
-use super::environment::Environment;
-use super::healthchecks::{HealthCheck, HttpCheck};
-use super::settings::{Config, GroupConfig, GroupId, Peer};
-use super::sockets;
-use super::steps::Step;
+use super::addresses::{Host, IpNetwork, show_ports};
+use super::choices::{Balance, NoQuorum};
+use super::client_key::ClientKey;
+use super::groups::WholeGroup;
+use super::peer_settings::Peer;
+use super::services::INHERITED_KEYS;
+use super::settings::Config;
 use super::table::{Entry, Table};
 
-pub(super) fn check(top: &Table<'_>, config: &Config, env: &Environment) {
-    sockets::report_conflicts(top, config);
+/// Checks the settings of the process.
+pub(super) fn check(top: &Table<'_>, config: &Config) {
     networks(top, config);
-    if !config.is_witness {
-        limits(top, config);
-        first_message(top, config, env);
-        unused_settings(top, config);
-        groups(top, config);
-    }
     elections(top, config);
     peers(top, config);
+}
+
+/// Checks the settings of one service, which may be the top level.
+pub(super) fn check_service(
+    table: &Table<'_>,
+    config: &Config,
+    key: &ClientKey,
+    groups: Vec<&WholeGroup>,
+) {
+    networks(table, config);
+    limits(table, config, &groups);
+    first_message(table, config, key);
+    unused_settings(table, config);
+    if let Some(entry) = table.get("failback").filter(|_| config.failback) {
+        if !config.sticky {
+            entry.warn("without effect: with sticky = false, new connections return by themselves");
+        } else if !groups.iter().any(|group| group.config.backup) {
+            entry.warn("without effect: no group has backup = true");
+        }
+    }
+    let uses_key = config.sticky
+        || config.balance == Balance::Hash
+        || groups.iter().any(|it| !it.place.clients.clients.is_empty());
+    if let Some(entry) = table.get("key").filter(|_| !uses_key) {
+        entry.warn(
+            "without effect: with sticky = false, only balance = \"hash\" and clients use the key",
+        );
+    }
+}
+
+/// The table's own value for a key. If named services inherit it, it may have an effect there.
+fn uninherited<'a>(table: &Table<'a>, key: &str) -> Option<Entry<'a>> {
+    let is_passed_on = table.own("services").is_some() && INHERITED_KEYS.contains(&key);
+    table.own(key).filter(|_| !is_passed_on)
 }
 
 /// `accept_proxy_from`, `allow` and `deny`.
@@ -77,7 +105,7 @@ fn is_everybody(network: &IpNetwork) -> bool {
 }
 
 /// Limits that are never reached, and a `queue_timeout` that has no effect or is too long.
-fn limits(top: &Table<'_>, config: &Config) {
+fn limits(top: &Table<'_>, config: &Config, groups: &[&WholeGroup]) {
     if let (Some(all), Some(each), Some(entry)) = (
         config.max_connections,
         config.max_connections_per_client,
@@ -88,10 +116,9 @@ fn limits(top: &Table<'_>, config: &Config) {
             "never reached: all clients together have at most {all} connections (max_connections)"
         ));
     }
-    let mut groups = config.groups.iter();
-    let has_queue = groups.any(|group| group.max_connections.is_some());
+    let has_queue = groups.iter().any(|it| it.config.max_connections.is_some());
     let queue_timeout = top.get("queue_timeout");
-    if let (Some(entry), false) = (&queue_timeout, has_queue) {
+    if let (Some(entry), false) = (uninherited(top, "queue_timeout"), has_queue) {
         entry.warn("without effect: no group has max_connections, so no connection waits");
     }
     if let Some(entry) = queue_timeout.or(top.get("expiration"))
@@ -122,24 +149,30 @@ fn unused_settings(top: &Table<'_>, config: &Config) {
             has_optional,
         ),
     ] {
-        if let Some(entry) = top.get(key).filter(|_| !is_set) {
+        if let Some(entry) = uninherited(top, key).filter(|_| !is_set) {
             entry.warn(format!("without effect: {needed} is not set"));
         }
     }
 }
 
-/// Settings of the key slice.
-fn first_message(top: &Table<'_>, config: &Config, env: &Environment) {
-    if env.key_type.slice().is_none() {
+/// Settings of the message that has the key.
+fn first_message(top: &Table<'_>, config: &Config, key: &ClientKey) {
+    if key.message.is_none() {
+        let why = match config.key {
+            Some(_) => format!("the key is \"{key}\""),
+            None => format!("TCPFFEE_KEY_TYPE is {}", key.key_type().name()),
+        };
         for name in ["first_message_timeout", "first_message_ports"] {
-            if let Some(entry) = top.get(name) {
-                entry.warn(
-                    format!("without effect: TCPFFEE_KEY_TYPE is {}, so no slice of the first message is read", env.key_type.name())
-                );
+            if let Some(entry) = uninherited(top, name) {
+                entry.warn(format!(
+                    "without effect: {why}, so no slice of the first message is read"
+                ));
             }
         }
     }
-    let is_listened = |port: &u16| config.ports.binary_search(port).is_ok();
+    let is_listened = |port: &u16| {
+        config.ports.binary_search(port).is_ok() || config.udp_ports.binary_search(port).is_ok()
+    };
     let ports = config.first_message_ports.iter().flatten().copied();
     let not_listened = show_ports(ports.filter(|port| !is_listened(port)));
     if let Some(entry) = top.get("first_message_ports")
@@ -152,201 +185,8 @@ fn first_message(top: &Table<'_>, config: &Config, env: &Environment) {
     }
 }
 
-/// The table of a group in the file.
-pub(super) fn table_of_group<'a>(top: &Table<'a>, id: GroupId) -> Option<Table<'a>> {
-    top.get("groups")?
-        .as_table()?
-        .get(&id.to_string())?
-        .as_table()
-}
-
-fn groups(top: &Table<'_>, config: &Config) {
-    for (at, group) in config.groups.iter().enumerate() {
-        let Some(table) = table_of_group(top, group.id) else {
-            continue;
-        };
-        let same_name = |other: &&GroupConfig| group.name.is_some() && other.name == group.name;
-        if let Some(other) = config.groups[..at].iter().find(same_name)
-            && let Some(entry) = table.get("name")
-        {
-            entry.warn(format!("groups.{} has the same name", other.id));
-        }
-        if let (Some(all), Some(own), Some(entry)) = (
-            config.max_connections,
-            group.max_connections,
-            table.get("max_connections"),
-        ) && own > all as u64
-        {
-            entry.warn(format!(
-                "never reached: all groups together have at most {all} connections (max_connections)"
-            ));
-        }
-        if let Some(entry) = table.get("send_proxy")
-            && group.send_proxy == Some(ProxyHeader::V1)
-            && !group.udp_targets.is_empty()
-        {
-            entry.reject_for(
-                "\"v2\" or \"off\": the group has UDP targets, and version 1 is only for TCP",
-            );
-        }
-        udp_header(&table, config, group);
-        unix_socket(&table, group);
-        healthchecks(&table, config, group);
-    }
-}
-
-/// Servers differ in which datagrams they expect a PROXY protocol header.
-fn udp_header(table: &Table<'_>, config: &Config, group: &GroupConfig) {
-    let has_header = group.send_proxy == Some(ProxyHeader::V2) && !group.udp_targets.is_empty();
-    let mut udp_checks = group
-        .healthchecks
-        .iter()
-        .filter(|it| it.protocol == Protocol::Udp);
-    let is_used = has_header || udp_checks.any(|check| check.header(group.send_proxy).is_some());
-    match (table.get("send_proxy_udp"), table.get("send_proxy")) {
-        (Some(entry), _) if !is_used && config.udp_of(group.id).header.is_some() => {
-            entry.warn("without effect: it needs UDP targets and send_proxy = \"v2\"");
-        }
-        (None, Some(entry)) if has_header => entry.warn(
-            "only the first datagram of a UDP session gets the header, but most servers expect it in \
-             all; set send_proxy_udp = \"every\", or \"first\" to keep this",
-        ),
-        _ => {}
-    }
-}
-
-/// Settings that a Unix socket among the targets rules out.
-fn unix_socket(table: &Table<'_>, group: &GroupConfig) {
-    let mut targets = group.targets.values();
-    let Some(unix) = targets.find(|target| matches!(target, TargetAddr::Unix(_))) else {
-        return;
-    };
-    if let Some(entry) = table.get("transparent").filter(|_| group.transparent) {
-        entry.error(format!(
-            "{unix} in portmap cannot see a client's address; use send_proxy instead, or targets with \
-             IP addresses"
-        ));
-    }
-    for (check, table) in tables_of(table.get("healthchecks"), &group.healthchecks) {
-        let is_asked = check.targets(group).values().any(|target| target == unix);
-        if let Some(entry) = table
-            .get("port")
-            .filter(|_| check.port.is_some() && is_asked)
-        {
-            entry.error(format!(
-                "{unix} in portmap has no ports; remove this key, and the socket itself is checked"
-            ));
-        }
-    }
-}
-
-fn healthchecks(table: &Table<'_>, config: &Config, group: &GroupConfig) {
-    let Some(entry) = table.get("healthchecks") else {
-        return;
-    };
-    for (check, table) in tables_of(Some(entry.clone()), &group.healthchecks) {
-        if let Some(entry) = table
-            .get("timeout")
-            .filter(|_| check.timeout > check.interval)
-        {
-            let seconds = check.interval.as_secs_f64();
-            entry.reject_for(format!("at most the interval, {seconds} seconds"));
-        }
-        check_protocol(&table, group, check);
-        if let Some(http) = &check.http {
-            unused_tls_keys(&table, http);
-        }
-    }
-    for protocol in Protocol::ALL {
-        checked_range(&entry, config, group, protocol);
-    }
-}
-
-/// Settings that the protocol of a check rules out.
-fn check_protocol(table: &Table<'_>, group: &GroupConfig, check: &HealthCheck) {
-    let error = |key: &str, sentence: &str| {
-        if let Some(entry) = table.get(key) {
-            entry.error(sentence);
-        }
-    };
-    if check.http.is_some() && !check.steps.is_empty() {
-        error(
-            "steps",
-            "a check has either steps or http_ keys; write two checks",
-        );
-    }
-    let has_targets = |protocol| !group.targets_of(protocol).is_empty();
-    if table.get("port").is_none()
-        && !has_targets(check.protocol)
-        && has_targets(check.protocol.other())
-    {
-        let protocol = check.protocol.as_str().to_uppercase();
-        table.missing(
-            "port",
-            format!("the port to check, as the group has no {protocol} targets"),
-        );
-    }
-    if check.protocol == Protocol::Tcp {
-        return;
-    }
-    if check.http.is_some() {
-        error(
-            "protocol",
-            "HTTP checks use TCP; remove this key, or the http_ keys",
-        );
-    }
-    if let Some(Step::Expect(_)) = check.steps.first() {
-        error(
-            "steps",
-            "a UDP server cannot speak first; begin with a send step",
-        );
-    }
-    if check.header(None) == Some(ProxyHeader::V1) {
-        error(
-            "send_proxy",
-            "version 1 is only for TCP; use \"v2\" or \"off\"",
-        );
-    }
-}
-
-fn unused_tls_keys(table: &Table<'_>, http: &HttpCheck) {
-    let warn = |key: &str, switch: &str| {
-        if let Some(entry) = table.get(key) {
-            entry.warn(format!("without effect: {switch} is false"));
-        }
-    };
-    if !http.tls {
-        for key in ["http_tls_name", "http_tls_ca_file", "http_tls_verify"] {
-            warn(key, "http_tls");
-        }
-    } else if !http.tls_verify {
-        warn("http_tls_ca_file", "http_tls_verify");
-    }
-}
-
-/// Not every port of a range may always be open.
-fn checked_range(entry: &Entry<'_>, config: &Config, group: &GroupConfig, protocol: Protocol) {
-    let targets = group.targets_of(protocol);
-    let checks_targets = |check: &HealthCheck| check.port.is_none() && check.protocol == protocol;
-    if targets.len() > 1
-        && group.healthchecks.iter().any(checks_targets)
-        && !targets
-            .keys()
-            .any(|port| config.single_ports_of(protocol).contains(port))
-        && !targets
-            .values()
-            .any(|target| matches!(target, TargetAddr::Unix(_)))
-    {
-        entry.warn(format!(
-            "all {} {}ports of the range are checked, and a single closed one takes the group out; set \
-             port in the check unless all of them are always open",
-            targets.len(), protocol.label()
-        ));
-    }
-}
-
 /// The elements of an array of tables, each with its table in the file.
-pub(super) fn tables_of<'a, T>(
+fn tables_of<'a, T>(
     entry: Option<Entry<'a>>,
     elements: impl IntoIterator<Item = T, IntoIter: ExactSizeIterator>,
 ) -> impl Iterator<Item = (T, Table<'a>)> {
@@ -509,7 +349,7 @@ fn unreachable_sockets(entry: &Entry<'_>, config: &Config) {
         local.join(", ")
     );
     match other {
-        Host::Ip(_) => entry.error(sentence),
+        Host::Ip(_) | Host::LinkLocal(..) => entry.error(sentence),
         Host::Name(_) => entry.warn_at_key(sentence),
     }
 }

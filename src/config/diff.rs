@@ -5,17 +5,24 @@ use std::fmt;
 
 use super::addresses::show_ports;
 use super::choices::Protocol;
+use super::group_settings::{GroupConfig, GroupId};
+use super::groups::{Origin, WholeGroup};
 use super::healthchecks::{HealthCheck, HttpCheck};
 use super::key::TakesEffect;
+use super::peer_settings::{Peer, PeerRole};
 use super::portmap::show_targets;
-use super::settings::{Config, GroupConfig, GroupId, Peer, PeerRole};
+use super::services::{INHERITED_KEYS, OWN_KEYS};
+use super::settings::Config;
 use super::value::Setting;
 
 /// Every setting that applies except `ports`, as logs and pages may show it.
 pub fn shown_settings(config: &Config) -> Vec<(String, String)> {
     let mut settings = top_settings(config, &["ports"]);
+    for service in &config.services {
+        settings.extend(service_settings(service, &[]));
+    }
     for group in &config.groups {
-        let path = format!("groups.{}.", group.id);
+        let path = format!("{}.", config.path_of(group));
         settings.extend(group.settings(&path).into_iter().map(|mut setting| {
             if setting.key.name() == "portmap" {
                 setting.shown = show_targets(&group.targets, &group.udp_targets);
@@ -23,6 +30,7 @@ pub fn shown_settings(config: &Config) -> Vec<(String, String)> {
             setting
         }));
         settings.extend(config.udp_of(group.id).settings(&path));
+        settings.extend(config.place_of(group.id).clients.settings(&path));
         for (at, check) in group.healthchecks.iter().enumerate() {
             settings.extend(check_settings(&format!("{path}healthchecks[{at}]."), check));
         }
@@ -38,6 +46,16 @@ fn top_settings(config: &Config, except: &[&str]) -> Vec<Setting> {
     let mut settings = config.settings("");
     settings.retain(|setting| !except.contains(&setting.key.pattern));
     settings.extend(config.raft_sockets.settings(""));
+    settings
+}
+
+/// The settings that a named service can have for itself.
+fn service_settings(service: &Config, except: &[&str]) -> Vec<Setting> {
+    let mut settings = service.settings(&service.prefix());
+    settings.retain(|Setting { key, .. }| {
+        let is_own = OWN_KEYS.contains(&key.pattern) && key.pattern != "max_connections";
+        (is_own || INHERITED_KEYS.contains(&key.pattern)) && !except.contains(&key.pattern)
+    });
     settings
 }
 
@@ -124,6 +142,8 @@ pub fn diff(old: &Config, new: &Config) -> Changes {
         let is_socket = |change: &Change| sockets.iter().any(|(key, _)| change.key == *key);
         changes.needs_restart.retain(|change| !is_socket(change));
     }
+    changes.service(old, new);
+    changes.named_services(old, new);
     changes.groups(old, new);
     changes.compare_elements("peers", &peers(old), &peers(new), peer_settings);
     changes
@@ -188,7 +208,12 @@ impl Changes {
         let mut add = |ports: BTreeSet<u16>, change: fn(String) -> [Option<String>; 2]| {
             if !ports.is_empty() {
                 let [from, to] = change(show_ports(ports));
-                self.add(protocol.ports_key(), TakesEffect::Live, from, to);
+                self.add(
+                    new.prefix() + protocol.ports_key(),
+                    TakesEffect::Live,
+                    from,
+                    to,
+                );
             }
         };
         add(&old_ports - &new_ports, |ports| [Some(ports), None]);
@@ -211,10 +236,84 @@ impl Changes {
         });
     }
 
+    fn named_services(&mut self, old: &Config, new: &Config) {
+        let by_name = |config: &Config| -> BTreeMap<String, usize> {
+            let names = config
+                .services
+                .iter()
+                .filter_map(|it| it.service_name.clone());
+            names.zip(0..).collect()
+        };
+        let (olds, news) = (by_name(old), by_name(new));
+        for name in olds.keys().chain(news.keys()).collect::<BTreeSet<_>>() {
+            let old = olds.get(name).map(|&at| &old.services[at]);
+            let new = news.get(name).map(|&at| &new.services[at]);
+            let (Some(old), Some(new)) = (old, new) else {
+                let ports = |it: &Config| {
+                    summary(
+                        service_settings(it, &[])
+                            .into_iter()
+                            .filter(|it| it.key.pattern.ends_with("ports") && it.value.is_some())
+                            .collect(),
+                    )
+                };
+                self.add(
+                    format!("services.{name}"),
+                    TakesEffect::Live,
+                    old.map(ports),
+                    new.map(ports),
+                );
+                continue;
+            };
+            for protocol in Protocol::ALL {
+                self.ports(protocol, old, new);
+            }
+            let except = ["ports", "udp_ports", "key"];
+            self.compare(
+                service_settings(old, &except),
+                service_settings(new, &except),
+            );
+            if old.key != new.key {
+                let [from, to] = [old, new].map(|it| it.key.as_ref().map(ToString::to_string));
+                self.add(new.prefix() + "key", TakesEffect::NewConnections, from, to);
+            }
+            self.service(old, new);
+        }
+    }
+
+    /// What a service has besides its keys.
+    fn service(&mut self, old: &Config, new: &Config) {
+        if old.bind_scopes != new.bind_scopes && old.bind_addrs == new.bind_addrs {
+            let [from, to] = [old, new].map(|it| Some(format!("interfaces {:?}", it.bind_scopes)));
+            self.add(new.prefix() + "bind_addr", TakesEffect::Live, from, to);
+        }
+        if let (Some(from), Some(to)) = (&old.discovery, &new.discovery) {
+            self.group(&(new.prefix() + "discover"), from, to);
+        }
+    }
+
+    /// Compares the settings of a group, except its targets.
+    fn group(&mut self, path: &str, old: &WholeGroup, new: &WholeGroup) {
+        let settings = |group: &WholeGroup| {
+            let path = format!("{path}.");
+            let mut settings = group.config.settings(&path);
+            settings.retain(|setting| setting.key.pattern != "groups.N.portmap");
+            settings.extend(group.udp.settings(&path));
+            settings.extend(group.place.clients.settings(&path));
+            settings
+        };
+        self.compare(settings(old), settings(new));
+        let (old, new) = (&old.config.healthchecks, &new.config.healthchecks);
+        self.compare_elements(&format!("{path}.healthchecks"), old, new, check_settings);
+    }
+
     fn groups<'c>(&mut self, old: &'c Config, new: &'c Config) {
         let by_id = |config: &'c Config| -> BTreeMap<GroupId, &'c GroupConfig> {
             let groups = config.groups.iter();
-            groups.map(|group| (group.id, group)).collect()
+            let is_discovered =
+                |id| matches!(config.place_of(id).origin, Origin::Discovered { .. });
+            let in_file = groups.filter(|group| !is_discovered(group.id));
+            in_file.map(|group| (group.id, group)).collect()
         };
         let (old_groups, new_groups) = (by_id(old), by_id(new));
         let ids: BTreeSet<GroupId> = old_groups
@@ -229,29 +328,24 @@ impl Changes {
             )
         };
         for id in ids {
-            let path = format!("groups.{id}");
-            match (old_groups.get(&id), new_groups.get(&id)) {
-                (Some(old_group), Some(new_group)) if old_group == new_group => {}
-                (Some(old_group), Some(new_group)) => {
-                    self.portmap(&path, (old, old_group), (new, new_group));
-                    let settings = |group: &GroupConfig| {
-                        let mut settings = group.settings(&format!("{path}."));
-                        settings.retain(|setting| setting.key.pattern != "groups.N.portmap");
-                        settings
-                    };
-                    self.compare(settings(old_group), settings(new_group));
-                    self.compare_elements(
-                        &format!("{path}.healthchecks"),
-                        &old_group.healthchecks,
-                        &new_group.healthchecks,
-                        check_settings,
-                    );
-                }
-                (old, new) => self.add(path, TakesEffect::Live, old.map(shown), new.map(shown)),
-            }
-            if let (Some(old), Some(new)) = (old.group_udp.get(&id), new.group_udp.get(&id)) {
-                let path = format!("groups.{id}.");
-                self.compare(old.settings(&path), new.settings(&path));
+            let (from, to) = (old_groups.get(&id), new_groups.get(&id));
+            let path = to
+                .map(|it| new.path_of(it))
+                .or(from.map(|it| old.path_of(it)));
+            let path = path.unwrap_or_default();
+            let (Some(&from), Some(&to)) = (from, to) else {
+                self.add(path, TakesEffect::Live, from.map(shown), to.map(shown));
+                continue;
+            };
+            let rest = |config: &'c Config| (config.udp_of(id), config.place_of(id));
+            if from != to || rest(old) != rest(new) {
+                self.portmap(&path, (old.service_of(id), from), (new.service_of(id), to));
+                let [from, to] = [(old, from), (new, to)].map(|(config, group)| WholeGroup {
+                    config: group.clone(),
+                    udp: config.udp_of(id),
+                    place: config.place_of(id).clone(),
+                });
+                self.group(&path, &from, &to);
             }
         }
     }

@@ -1,12 +1,20 @@
-//! `[groups.N]`: the groups of a file.
+//! The groups of a service: its tables `[groups.N]` and `[groups.NAME]`, the entries of `servers`, and
+//! the addresses that `discover` finds.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
+use std::net::{IpAddr, SocketAddr};
 
-use super::checks::table_of_group;
+use super::addresses::{Host, TargetAddr};
+use super::authorities::AuthorityFiles;
+use super::client_key::{ClientKey, ClientPattern};
+use super::group_checks::{check_group, same_name};
+use super::group_settings::{GroupClients, GroupConfig, GroupId, GroupUdp};
 use super::healthchecks::HealthCheck;
 use super::portmap::{Listened, Portmap};
-use super::settings::{GroupConfig, GroupId, GroupUdp, tables};
+use super::services::ServiceId;
+use super::settings::{Config, tables};
 use super::table::{Entry, Table};
+use crate::util::stable_hash;
 
 /// Groups in one configuration.
 const MAX_GROUPS: usize = 4096;
@@ -16,53 +24,405 @@ const MAX_TARGETS: usize = 1_000_000;
 
 const EXPECTED_GROUPS: &str = "tables of groups such as [groups.0], at least one";
 
-/// All groups, in ascending order of their ids.
-pub(super) fn read(top: &Table<'_>, listened: Listened<'_>) -> Vec<GroupConfig> {
-    let Some(entry) = top.get("groups") else {
-        top.missing("groups", EXPECTED_GROUPS);
-        return Vec::new();
-    };
-    let members = entry.members(EXPECTED_GROUPS);
-    if members.is_empty() && entry.value.get_ref().is_table() {
-        entry.reject_for(EXPECTED_GROUPS);
-    }
-    let (count, port_count) = (members.len(), listened.tcp.len() + listened.udp.len());
-    if count > MAX_GROUPS {
-        entry.error_at_key(format!("{count} groups, expected at most {MAX_GROUPS}"));
-        return Vec::new();
-    }
-    if count * port_count > MAX_TARGETS {
-        entry.error_at_key(format!(
-            "{count} groups on {port_count} ports, expected at most {MAX_TARGETS} targets in all"
-        ));
-        return Vec::new();
-    }
-    let group = |(name, member): &(&str, Entry<'_>)| {
-        let id = id(name, member)?;
-        let expected = "a group's table, such as [groups.0] with portmap = \"192.0.2.20\"";
-        let table = member.expect_table(expected)?.with_keys(GroupConfig::KEYS);
-        let portmap = Portmap::read(&table, listened);
-        let checks = tables(&table, "healthchecks", |check| {
-            HealthCheck::read(check, &portmap)
-        });
-        GroupConfig::read(&table, id, portmap, checks)
-    };
-    let mut groups: Vec<GroupConfig> = members.iter().filter_map(group).collect();
-    groups.sort_by_key(|group| group.id);
-    groups
+/// The keys of a group that a service can set for all its groups. So can a named service with
+/// `max_connections`, which at the top level limits the process.
+pub(super) const SHARED_KEYS: &[&str] = &[
+    "weight",
+    "drain",
+    "disabled",
+    "slow_start",
+    "on_disabled",
+    "drain_timeout",
+    "send_proxy",
+    "send_proxy_udp",
+    "transparent",
+];
+
+/// Where a group stands in the file, and whom it serves.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct GroupPlace {
+    pub(crate) service: ServiceId,
+    pub(crate) origin: Origin,
+    pub(crate) clients: GroupClients,
 }
 
-/// The UDP settings of these groups.
-pub(super) fn read_udp(top: &Table<'_>, groups: &[GroupConfig]) -> BTreeMap<GroupId, GroupUdp> {
-    let read = |id| Some((id, GroupUdp::read(&table_of_group(top, id)?)?));
-    groups.iter().filter_map(|group| read(group.id)).collect()
+/// How the file gives a group.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Origin {
+    /// `[groups.N]` at the top level. All others get an id that follows from service and name.
+    #[default]
+    Numbered,
+    Named,
+    /// An entry of `servers`.
+    Listed,
+    /// An address of `discover`.
+    Discovered {
+        ip: IpAddr,
+        has_left: bool,
+    },
 }
 
-fn id(name: &str, member: &Entry<'_>) -> Option<GroupId> {
-    let id = name.parse::<u32>().ok().filter(|id| id.to_string() == name);
-    if id.is_none() {
-        let expected = format!("a group's id, an integer from 0 to {}", u32::MAX);
+/// One group with all its settings.
+#[derive(Clone, Debug, PartialEq)]
+pub struct WholeGroup {
+    pub(super) config: GroupConfig,
+    pub(super) udp: GroupUdp,
+    pub(super) place: GroupPlace,
+}
+
+/// Collects the groups of all services.
+#[derive(Default)]
+pub(super) struct GroupReader {
+    groups: Vec<WholeGroup>,
+    /// The groups of `discover`, with the name as their target.
+    models: Vec<WholeGroup>,
+    targets: usize,
+    authorities: AuthorityFiles,
+}
+
+/// The place of one group in the file.
+struct Source<'a> {
+    table: Table<'a>,
+    portmap: Option<Entry<'a>>,
+    origin: Origin,
+    number: Option<u32>,
+    name: Option<String>,
+}
+
+impl GroupReader {
+    /// Reads and checks the groups of one service.
+    pub fn read(&mut self, service: &Table<'_>, config: &mut Config, key: &ClientKey) {
+        let sources = sources(service, config);
+        let ports = config.ports.len() + config.udp_ports.len();
+        let count = self.groups.len() + sources.len();
+        self.targets += sources.len() * ports;
+        let mut entries = ["groups", "servers"]
+            .iter()
+            .filter_map(|key| service.get(key));
+        if let Some(entry) = entries.next() {
+            if count > MAX_GROUPS {
+                return entry
+                    .error_at_key(format!("{count} groups, expected at most {MAX_GROUPS}"));
+            }
+            if self.targets > MAX_TARGETS {
+                return entry.error_at_key(format!(
+                    "{count} groups on {ports} ports, expected at most {MAX_TARGETS} targets in all"
+                ));
+            }
+        }
+        let mut names = BTreeMap::new();
+        for source in &sources {
+            let Some(group) = self.read_group(source, service, config, key) else {
+                continue;
+            };
+            same_name(&source.table, &group, &mut names);
+            self.groups.push(group);
+        }
+        if let Some(source) = discovered(service, config) {
+            config.discovery = self.read_group(&source, service, config, key).map(Box::new);
+            self.models.extend(config.discovery.as_deref().cloned());
+        }
+    }
+
+    fn read_group(
+        &mut self,
+        source: &Source<'_>,
+        service: &Table<'_>,
+        config: &Config,
+        key: &ClientKey,
+    ) -> Option<WholeGroup> {
+        let table = &source.table;
+        let (tcp, udp) = (&config.ports[..], &config.udp_ports[..]);
+        let portmap = match &source.portmap {
+            Some(entry) => Portmap::read(entry, Listened { tcp, udp }),
+            None => {
+                table.missing_setting("portmap");
+                Portmap::default()
+            }
+        };
+        let check_tables =
+            [service, table].map(|it| tables(it, "healthchecks", |it| Some(it.clone())));
+        let check_tables = check_tables.concat();
+        let read_check = |table| HealthCheck::read(table, &portmap);
+        let mut checks: Vec<HealthCheck> = check_tables.iter().filter_map(read_check).collect();
+        for (check, table) in checks.iter_mut().zip(&check_tables) {
+            self.authorities.read(table, check);
+        }
+        let id = GroupId(source.number.unwrap_or_default());
+        let mut group = WholeGroup {
+            config: GroupConfig::read(table, id, portmap, checks)?,
+            udp: GroupUdp::read(table)?,
+            place: GroupPlace {
+                service: config.service,
+                origin: source.origin,
+                clients: GroupClients::read(table)?,
+            },
+        };
+        if source.name.is_some() {
+            if let Some(entry) = table.get("name") {
+                entry.error("the group has the name of its table; remove this key");
+            }
+            group.config.name.clone_from(&source.name);
+        }
+        if key.message.as_ref().is_some_and(|it| it.ignores_case()) {
+            for pattern in &mut group.place.clients.clients {
+                if let ClientPattern::Key(pattern) = pattern {
+                    *pattern = pattern.trim_end_matches('.').to_lowercase();
+                }
+            }
+        }
+        check_group((service, table), &check_tables, config, key, &group);
+        Some(group)
+    }
+
+    /// The groups of a service so far, and the model of those that it discovers.
+    pub fn of(&self, service: ServiceId) -> Vec<&WholeGroup> {
+        let all = self.groups.iter().chain(&self.models);
+        all.filter(|group| group.place.service == service).collect()
+    }
+
+    pub fn put_into(self, config: &mut Config) {
+        config.add_groups(self.groups);
+    }
+}
+
+/// The tables of `groups` and the entries of `servers`.
+fn sources<'a>(service: &Table<'a>, config: &Config) -> Vec<Source<'a>> {
+    let mut sources = Vec::new();
+    let has_others = ["servers", "discover"]
+        .iter()
+        .any(|it| service.get(it).is_some());
+    match service.get("groups") {
+        None if has_others => {}
+        None if config.service_name.is_some() => {
+            service.with_keys(Config::KEYS).missing_setting("servers")
+        }
+        None => service.missing("groups", EXPECTED_GROUPS),
+        Some(entry) => {
+            let members = entry.members(EXPECTED_GROUPS);
+            if members.is_empty() && entry.value.get_ref().is_table() {
+                entry.reject_for(EXPECTED_GROUPS);
+            }
+            let read = |(name, member): &(&str, Entry<'a>)| of_table(name, member, service, config);
+            sources.extend(members.iter().filter_map(read));
+        }
+    }
+    let mut names: HashSet<String> = sources.iter().filter_map(|it| it.name.clone()).collect();
+    let servers = service.with_keys(Config::KEYS).get("servers");
+    for element in servers.iter().flat_map(Entry::one_or_more) {
+        let name = element.text().map(plain_server);
+        if name
+            .as_ref()
+            .is_some_and(|name| !names.insert(name.clone()))
+        {
+            element.error("the service has this server already; list each once, or set weight in a table of its own");
+        } else if name.is_some() {
+            sources.push(of_entry(element, Origin::Listed, name, service, config));
+        }
+    }
+    sources
+}
+
+fn of_table<'a>(
+    name: &str,
+    member: &Entry<'a>,
+    service: &Table<'a>,
+    config: &Config,
+) -> Option<Source<'a>> {
+    let number = name.parse::<u32>().ok().filter(|id| id.to_string() == name);
+    let is_name = !name
+        .trim_start_matches(['-', '+'])
+        .bytes()
+        .all(|it| it.is_ascii_digit())
+        && name.chars().count() <= 64
+        && name
+            .chars()
+            .all(|it| it.is_alphanumeric() || "-_.:".contains(it));
+    if number.is_none() && !is_name {
+        let expected = format!(
+            "a group's id, an integer from 0 to {}, or a name of up to 64 letters, digits, and - _ . :",
+            u32::MAX
+        );
         member.reject_name(name, expected);
+        return None;
     }
-    id.map(GroupId)
+    let number = number.filter(|_| config.service_name.is_none());
+    let expected = "a group's table, such as [groups.0] with portmap = \"192.0.2.20\"";
+    let table = in_service(&member.expect_table(expected)?, service, config);
+    Some(Source {
+        portmap: table.get("portmap"),
+        table,
+        origin: number.map_or(Origin::Named, |_| Origin::Numbered),
+        number,
+        name: number.is_none().then(|| name.to_owned()),
+    })
+}
+
+/// A group that has nothing but an address, and the settings of its service.
+fn of_entry<'a>(
+    entry: Entry<'a>,
+    origin: Origin,
+    name: Option<String>,
+    service: &Table<'a>,
+    config: &Config,
+) -> Source<'a> {
+    Source {
+        table: in_service(&entry.as_empty_table(), service, config),
+        portmap: Some(entry),
+        origin,
+        number: None,
+        name,
+    }
+}
+
+fn in_service<'a>(group: &Table<'a>, service: &Table<'a>, config: &Config) -> Table<'a> {
+    let is_shared: fn(&str) -> bool = match config.service_name {
+        Some(_) => |key| SHARED_KEYS.contains(&key) || key == "max_connections",
+        None => |key| SHARED_KEYS.contains(&key),
+    };
+    group
+        .with_defaults(service, is_shared)
+        .with_keys(GroupConfig::KEYS)
+}
+
+/// The one spelling of a server's address.
+fn plain_server(text: &str) -> String {
+    match (Host::parse(text), TargetAddr::parse(text)) {
+        (Some(Host::Ip(ip)), _) => ip.to_canonical().to_string(),
+        (_, Some(TargetAddr::Socket(address))) if !text.contains('%') => address.to_string(),
+        (Some(Host::Name(_)), _) | (_, Some(TargetAddr::Name { .. })) => text.to_ascii_lowercase(),
+        _ => text.to_owned(),
+    }
+}
+
+fn discovered<'a>(service: &Table<'a>, config: &Config) -> Option<Source<'a>> {
+    let name = config.discover.as_deref().map(plain_server)?;
+    Some(of_entry(
+        service.get("discover")?,
+        Origin::Listed,
+        Some(name),
+        service,
+        config,
+    ))
+}
+
+/// Whether a text is a host name, with a port or without.
+pub(super) fn is_discoverable(text: &str) -> bool {
+    matches!(Host::parse(text), Some(Host::Name(_)))
+        || matches!(TargetAddr::parse(text), Some(TargetAddr::Name { .. }))
+}
+
+impl WholeGroup {
+    /// The group for one address of the name that this model has as its target.
+    fn at(&self, ip: IpAddr, has_left: bool) -> WholeGroup {
+        let mut group = self.clone();
+        let config = &mut group.config;
+        for target in config
+            .targets
+            .values_mut()
+            .chain(config.udp_targets.values_mut())
+        {
+            *target = TargetAddr::Socket(SocketAddr::new(ip, target.port().unwrap_or_default()));
+        }
+        let port = config
+            .name
+            .as_deref()
+            .and_then(TargetAddr::parse)
+            .and_then(|it| it.port());
+        config.name =
+            Some(port.map_or(ip.to_string(), |port| SocketAddr::new(ip, port).to_string()));
+        group.place.origin = Origin::Discovered { ip, has_left };
+        group
+    }
+}
+
+impl GroupId {
+    /// Ids from here on follow from a group's service and name, so they are the same on all nodes.
+    const FIRST_DERIVED: u32 = 1 << 31;
+
+    /// The ids to try in turn for a name with this hash. The greatest id stands for a group that is gone.
+    pub(crate) fn derived_from(hash: u64) -> impl Iterator<Item = GroupId> {
+        let ids = GroupId::FIRST_DERIVED..u32::MAX;
+        let first = ids.start + (hash % u64::from(ids.end - ids.start)) as u32;
+        (first..ids.end).chain(ids).map(GroupId)
+    }
+
+    /// Whether it may follow from a name.
+    pub(crate) fn may_be_derived(self) -> bool {
+        self.0 >= GroupId::FIRST_DERIVED
+    }
+}
+
+/// The groups of a file.
+impl Config {
+    pub(crate) fn place_of(&self, group: GroupId) -> &GroupPlace {
+        static NUMBERED: GroupPlace = GroupPlace {
+            service: ServiceId::UNNAMED,
+            origin: Origin::Numbered,
+            clients: GroupClients {
+                clients: Vec::new(),
+            },
+        };
+        self.group_places.get(&group).unwrap_or(&NUMBERED)
+    }
+
+    /// A group as the file has it: `groups.0`, `services.mail.groups.alder`, `servers."192.0.2.1"`.
+    pub(crate) fn path_of(&self, group: &GroupConfig) -> String {
+        let prefix = self.service_of(group.id).prefix();
+        let name = group.name.as_deref().unwrap_or_default();
+        match self.place_of(group.id).origin {
+            Origin::Numbered => format!("groups.{}", group.id),
+            Origin::Named => format!("{prefix}groups.{name}"),
+            Origin::Listed => format!("{prefix}servers.{name:?}"),
+            Origin::Discovered { .. } => format!("{prefix}discover.{name:?}"),
+        }
+    }
+
+    /// The host name that this service discovers its servers by.
+    pub(crate) fn discovered_name(&self) -> Option<String> {
+        let name = plain_server(self.discover.as_deref()?);
+        Some(name.split(':').next()?.to_owned())
+    }
+
+    /// The same file with a group for each of these addresses of a service, in place of those that it
+    /// has discovered before. The flag says that the address has left the name.
+    pub(crate) fn with_discovered(
+        &self,
+        addresses: impl Iterator<Item = (ServiceId, IpAddr, bool)>,
+    ) -> Config {
+        let mut config = self.clone();
+        let is_discovered = |id| matches!(self.place_of(id).origin, Origin::Discovered { .. });
+        config.groups.retain(|group| !is_discovered(group.id));
+        config.group_udp.retain(|&id, _| !is_discovered(id));
+        config.group_places.retain(|&id, _| !is_discovered(id));
+        let named = |group: &GroupConfig| (self.place_of(group.id).service, group.name.clone());
+        let in_file: HashSet<_> = config.groups.iter().map(named).collect();
+        let groups = addresses.filter_map(|(service, ip, has_left)| {
+            let of_service = Some(self.of_service(service)).filter(|it| it.service == service)?;
+            let group = of_service.discovery.as_ref()?.at(ip, has_left);
+            (!in_file.contains(&(service, group.config.name.clone()))).then_some(group)
+        });
+        let room = MAX_GROUPS.saturating_sub(config.groups.len());
+        config.add_groups(groups.take(room).collect());
+        config
+    }
+
+    /// Gives ids to the groups that have no number. The order of the file makes no difference.
+    fn add_groups(&mut self, mut groups: Vec<WholeGroup>) {
+        let is_derived = |group: &WholeGroup| group.place.origin != Origin::Numbered;
+        groups.sort_by_cached_key(|it| (is_derived(it), it.place.service, it.config.name.clone()));
+        for mut group in groups {
+            if is_derived(&group) {
+                let name = group.config.name.as_deref().unwrap_or_default();
+                let hash = stable_hash(&format!("group {} {name}", group.place.service.0));
+                let mut ids = GroupId::derived_from(hash);
+                let free = ids.find(|id| !self.group_places.contains_key(id));
+                group.config.id = free.expect("there are more ids than groups");
+            }
+            self.group_udp.insert(group.config.id, group.udp);
+            self.group_places.insert(group.config.id, group.place);
+            self.groups.push(group.config);
+        }
+        self.groups.sort_by_key(|group| group.id);
+    }
 }

@@ -12,6 +12,7 @@ use super::addresses::{
     self, HostPattern, IpNetwork, IpRange, MAX_SOURCES, MacAddress, show_ports,
 };
 use super::choices::Protocol;
+use super::client_key::ClientPattern;
 use super::table::{Entry, Table};
 use super::value::{Show, Value, show_as_displayed};
 
@@ -21,7 +22,7 @@ show_as_displayed!(SocketAddr, MacAddress);
 impl Value for SocketAddr {
     fn read(entry: &Entry<'_>) -> Option<SocketAddr> {
         entry.parsed(|text| {
-            let address: SocketAddr = text.parse().ok()?;
+            let address = addresses::socket_address(text)?;
             (address.port() != 0 && !address.ip().is_multicast()).then_some(address)
         })
     }
@@ -47,7 +48,11 @@ impl Value for MacAddress {
 impl Value for Vec<u16> {
     fn read(entry: &Entry<'_>) -> Option<Vec<u16>> {
         const EXPECTED: &str = "a port from 1 to 65535 or a range such as \"6000-6099\"";
-        let elements = entry.expect_array()?;
+        let elements = if is_one_port(entry) {
+            vec![entry.clone()]
+        } else {
+            entry.expect_array()?
+        };
         if elements.is_empty() && !entry.may_be_empty() {
             entry.reject_for("at least one port");
         }
@@ -109,6 +114,11 @@ fn report_repeated(element: &Entry<'_>, earlier: &Entry<'_>, value: impl Display
     ));
 }
 
+/// Whether a list of ports is written without brackets.
+fn is_one_port(entry: &Entry<'_>) -> bool {
+    entry.value.get_ref().is_integer() || port_range(entry).is_some()
+}
+
 /// The ports of an element: `6000` or `"6000-6099"`.
 fn port_range(element: &Entry<'_>) -> Option<(u16, u16)> {
     match element.value.get_ref() {
@@ -127,7 +137,7 @@ fn port_ranges<'a>(
 ) -> impl Iterator<Item = (Entry<'a>, (u16, u16))> {
     let elements = table
         .get(protocol.ports_key())
-        .and_then(|entry| entry.elements());
+        .map(|entry| entry.elements().unwrap_or_else(|| vec![entry]));
     let elements = elements.into_iter().flatten();
     elements.filter_map(|element| port_range(&element).map(|range| (element, range)))
 }
@@ -176,8 +186,26 @@ impl Value for Vec<IpAddr> {
 }
 
 fn listener_address(text: &str) -> Option<IpAddr> {
-    let ip: IpAddr = text.parse().ok()?;
+    let scoped = addresses::link_local(text).map(|(ip, _)| ip.into());
+    let ip: IpAddr = scoped.or_else(|| text.parse().ok())?;
     (!ip.is_multicast()).then(|| ip.to_canonical())
+}
+
+/// The interfaces of the link-local addresses in `bind_addr`.
+pub(super) fn bind_scopes(table: &Table<'_>) -> BTreeMap<IpAddr, u32> {
+    let texts = texts(table, "bind_addr");
+    let scoped = texts.iter().filter_map(|text| addresses::link_local(text));
+    scoped.map(|(ip, scope)| (ip.into(), scope)).collect()
+}
+
+/// The strings of a list, in ascending order. Nothing is reported.
+pub(super) fn texts(table: &Table<'_>, key: &str) -> Vec<String> {
+    let elements = table
+        .get(key)
+        .map(|it| it.elements().unwrap_or_else(|| vec![it]));
+    let elements = elements.into_iter().flatten();
+    let texts = elements.filter_map(|it| it.value.get_ref().as_str().map(str::to_owned));
+    texts.collect::<BTreeSet<_>>().into_iter().collect()
 }
 
 /// The element of `bind_addr` that lists an address.
@@ -300,7 +328,14 @@ macro_rules! show_lists_of {
         }
     )+};
 }
-show_lists_of!(IpAddr, IpNetwork, IpRange, HostPattern);
+show_lists_of!(
+    String,
+    ClientPattern,
+    IpAddr,
+    IpNetwork,
+    IpRange,
+    HostPattern
+);
 
 fn joined(values: &[impl Display]) -> String {
     let shown: Vec<String> = values.iter().map(ToString::to_string).collect();

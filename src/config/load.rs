@@ -9,15 +9,13 @@ use std::path::Path;
 use toml::de::DeTable;
 
 use super::environment::Environment;
-use super::key_type::KeyType;
-use super::peers;
 use super::problems::{Fault, Problem, Problems, Report};
-use super::settings::{Config, LONGEST_EXPIRATION};
+use super::services;
+use super::settings::Config;
 use super::sockets::OutgoingPorts;
 use super::table::Table;
 use super::text;
 use super::unknown_names::report_unknown_keys;
-use super::{authorities, checks};
 
 /// The largest file that is read, in bytes.
 pub const MAX_FILE_BYTES: u64 = 4 << 20;
@@ -104,13 +102,7 @@ pub(super) fn load_with(
     let config = parse(text, &report).and_then(|values| {
         let top = Table::top(&report, &values);
         report_unknown_keys(&top, "");
-        let mut config = Config::read(&top, peers::is_witness(&top, env))?;
-        authorities::read_all(&top, &mut config);
-        if env.key_type == KeyType::None {
-            // Otherwise a quiet night would bring everybody back to the former server.
-            config.expiration = LONGEST_EXPIRATION;
-        }
-        checks::check(&top, &config, env);
+        let config = services::read(&top, env)?;
         if let Some(outgoing) = outgoing {
             outgoing.warn(&top, &config);
         }

@@ -7,7 +7,8 @@
 //! 2. `table`: the parsed file, its values read by type.
 //! 3. `settings`: every setting, declared once. A declaration makes the field of [`Config`], the code that
 //!    reads and shows it, and its row in the [`mod@reference`].
-//! 4. `checks` and `sockets`: settings that do not go together.
+//! 4. `services` and `groups`: each service with its groups, and the defaults that they inherit.
+//! 5. `checks` and `sockets`: settings that do not go together.
 //!
 //! Each step adds to one list of `problems`. [`diff()`] lists what a reload changes.
 
@@ -15,19 +16,24 @@ mod addresses; // ports, hosts, targets, networks, MAC addresses
 mod authorities; // CA files of HTTPS checks
 mod checks; // settings that depend on each other
 mod choices; // settings with a fixed choice of words
+mod client_key; // what identifies the clients of a service
 mod defaults_file; // /etc/default/tcpffee
 mod diff; // what a reload changes
 pub mod environment; // environment variables
-mod groups; // [groups.N]
+mod group_checks; // settings of a group that depend on each other
+mod group_settings; // the settings of a group
+mod groups; // [groups.N], servers, discover
 mod healthchecks; // the settings of a health check
 mod key; // what is known of a key; the macro that declares settings
-mod key_type; // what identifies a client
+mod key_type; // TCPFFEE_KEY_TYPE
 mod lists; // lists of ports and addresses
 mod load; // from a file to a Config
+mod peer_settings; // the settings of peers
 mod peers; // this node's place among the [[peers]]
 mod portmap; // the targets of a group
 mod problems; // error messages with their place
 pub mod reference; // every key, for messages, documentation and tests
+mod services; // the top level and [services.NAME], read by the same code
 mod settings; // every setting, declared once
 mod sockets; // listeners that collide, or whose port may be taken
 mod state_dir; // --state: one folder for all files that the process writes
@@ -46,17 +52,24 @@ pub use choices::{
     Balance, CheckHeader, FallAction, HttpMethod, IdleScope, NoQuorum, OnDisabled, Protocol,
     ProxyHeader, StickTableFull, UdpHeader,
 };
+pub use client_key::{ClientKey, ClientPattern, KeyRegex, MessagePart};
 pub use diff::{Change, Changes, diff, shown_settings};
 pub use environment::{Environment, MAX_SLICE_END};
+pub use group_settings::{GroupConfig, GroupId, GroupUdp};
+pub(crate) use groups::Origin;
 pub use healthchecks::{HealthCheck, HttpCheck};
 pub use key_type::KeyType;
 #[cfg(test)]
 pub use load::valid;
 pub use load::{Loaded, MAX_FILE_BYTES, load, read};
+pub use peer_settings::{Peer, PeerPorts};
 pub(crate) use peers::interface_macs;
 pub use portmap::show_ranges;
 pub use problems::{Place, Problem, Problems};
-pub use settings::{Config, GroupConfig, GroupId, GroupUdp, Peer, PeerPorts};
+pub use services::ServiceId;
+pub(crate) use services::{MAX_SERVICE_NAME, is_service_name};
+pub use settings::Config;
+pub(crate) use settings::LONGEST_EXPIRATION;
 pub use state_dir::{StateDir, StateDirError};
 pub use steps::{Pattern, Step, quoted_bytes};
 pub use value::PerSecond;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::addresses::{self, Host, TargetAddr, show_ports};
 use super::choices::Protocol;
-use super::table::{Entry, Table};
+use super::table::Entry;
 use super::value::Show;
 
 /// How the path of a Unix socket begins; no host name does.
@@ -30,6 +30,13 @@ pub(super) struct Listened<'a> {
 }
 
 impl<'a> Listened<'a> {
+    /// Whether all ports have the same number, as those of a name server have.
+    fn has_one_number(self) -> bool {
+        let mut ports = self.tcp.iter().chain(self.udp);
+        let first = ports.next();
+        ports.all(|port| Some(port) == first)
+    }
+
     fn of(self, protocol: Protocol) -> &'a [u16] {
         match protocol {
             Protocol::Tcp => self.tcp,
@@ -46,14 +53,11 @@ pub(super) struct Portmap {
 }
 
 impl Portmap {
-    pub fn read(group: &Table<'_>, listened: Listened<'_>) -> Portmap {
-        let Some(entry) = group.get("portmap") else {
-            group.missing_setting("portmap");
-            return Portmap::default();
-        };
+    /// Reads a `portmap`, or an entry of `servers`.
+    pub fn read(entry: &Entry<'_>, listened: Listened<'_>) -> Portmap {
         let portmap = match entry.value.get_ref().is_table() {
-            true => by_port(&entry, listened),
-            false => one_host(&entry, listened).unwrap_or_default(),
+            true => by_port(entry, listened),
+            false => one_host(entry, listened).unwrap_or_default(),
         };
         let mut udp = portmap.udp.iter();
         if let Some((port, unix)) = udp.find(|(_, target)| target.port().is_none()) {
@@ -74,13 +78,14 @@ fn one_host(entry: &Entry<'_>, listened: Listened<'_>) -> Option<Portmap> {
         Some(Portmap { tcp, udp })
     };
     let text = entry.text()?;
-    if let Some(host) = Host::parse(text) {
+    if let Some(host) = Host::of_server(text) {
         return for_all(&|port| host.at(port));
     }
     match TargetAddr::parse(text) {
         Some(unix @ TargetAddr::Unix(_)) => return for_all(&|_| unix.clone()),
+        Some(target) if listened.has_one_number() => return for_all(&|_| target.clone()),
         Some(_) => entry.reject_for(
-            "a host without a port, or a table such as portmap = { 5280 = \"192.0.2.20:80\" }",
+            "a host without a port, as there are several ports, or a table such as portmap = { 5280 = \"192.0.2.20:80\" }",
         ),
         None if text.starts_with(UNIX) => entry.reject_for(EXPECTED_UNIX),
         None => entry.reject_for(
@@ -110,7 +115,10 @@ impl<'a> Mapping<'a> {
             entry.reject_name(name, EXPECTED_PORTS);
         }
         let text = entry.text_for(|| EXPECTED_TARGET)?;
-        let Some((target, count)) = target_ports(text) else {
+        let same_ports = ports.zip(Host::of_server(text));
+        let same_ports =
+            same_ports.map(|((_, first, last), host)| (host.at(first), last - first + 1));
+        let Some((target, count)) = same_ports.or_else(|| target_ports(text)) else {
             entry.reject_for(match ports {
                 _ if text.starts_with(UNIX) => EXPECTED_UNIX,
                 Some((_, first, last)) if first < last => EXPECTED_RANGE,

@@ -247,7 +247,11 @@ impl<'a> Report<'a> {
             key: (!key.is_empty()).then(|| key.to_owned()),
             fault,
         };
-        self.problems.borrow_mut().push((span.start, problem));
+        // A value that several services or groups inherit is read once for each.
+        let (mut problems, found) = (self.problems.borrow_mut(), (span.start, problem));
+        if !problems.contains(&found) {
+            problems.push(found);
+        }
     }
 
     /// Line and column of a place in the text, both from 1.

@@ -2,10 +2,14 @@
 
 use std::sync::LazyLock;
 
+use super::group_settings::{GroupClients, GroupConfig, GroupUdp};
+use super::groups::SHARED_KEYS;
 use super::healthchecks::{HealthCheck, HttpCheck};
-use super::settings::{Config, GroupConfig, GroupUdp, Peer, PeerPorts, PeerRole, RaftSockets};
+use super::peer_settings::{Peer, PeerPorts, PeerRole, RaftSockets};
+use super::settings::Config;
 
 pub use super::key::{Absent, Key, TakesEffect};
+pub use super::services::{INHERITED_KEYS, OWN_KEYS};
 
 /// Every key. The tables of the file stand between the keys at its top.
 pub static KEYS: LazyLock<Vec<Key>> = LazyLock::new(|| {
@@ -16,6 +20,7 @@ pub static KEYS: LazyLock<Vec<Key>> = LazyLock::new(|| {
             [
                 GroupConfig::KEYS,
                 GroupUdp::KEYS,
+                GroupClients::KEYS,
                 HealthCheck::KEYS,
                 HttpCheck::KEYS,
             ]
@@ -38,6 +43,11 @@ pub static KEYS: LazyLock<Vec<Key>> = LazyLock::new(|| {
 /// `peers[]`), in the order of the documentation.
 pub(super) fn names_below(pattern: &str) -> Vec<&'static str> {
     let mut names = Vec::new();
+    match pattern {
+        "services" => return vec!["N"],
+        "services.N" => return [OWN_KEYS, INHERITED_KEYS].concat(),
+        _ => {}
+    }
     for key in KEYS.iter() {
         let below = match pattern {
             "" => Some(key.pattern),
@@ -49,7 +59,20 @@ pub(super) fn names_below(pattern: &str) -> Vec<&'static str> {
         let name = below.and_then(|below| below.split(['.', '[']).next());
         names.extend(name.filter(|name| !names.contains(name)));
     }
+    if pattern.is_empty() {
+        names.extend(SHARED_KEYS.iter().chain(&["healthchecks", "services"]));
+    }
     names
+}
+
+/// The pattern of a key in the table with this pattern. A service has the tables of the top level, and
+/// both have the health checks of a group.
+pub(super) fn pattern_below(pattern: &str, name: &str) -> String {
+    match (pattern, name) {
+        ("" | "services.N", "healthchecks") => "groups.N.healthchecks".to_owned(),
+        ("" | "services.N", _) => name.to_owned(),
+        _ => format!("{pattern}.{name}"),
+    }
 }
 
 #[cfg(test)]

@@ -1,4 +1,5 @@
-//! Every setting of the configuration file, declared once; those of checks are in `healthchecks`.
+//! Every setting of the configuration file, declared once; those of groups, checks and peers are in
+//! `group_settings`, `healthchecks` and `peer_settings`.
 //!
 //! To add one, add it here and use its field: [`settings!`](super::key) explains a declaration. A
 //! test asks for its line in `tcpffee.toml`, and `UPDATE_DOCS=1` writes the manual. The limits in
@@ -10,30 +11,30 @@ use std::path::PathBuf;
 use std::sync::LazyLock;
 use std::time::Duration;
 
-use super::addresses::{Host, HostPattern, IpNetwork, IpRange, MacAddress, TargetAddr};
-use super::choices::{
-    Balance, IdleScope, NoQuorum, OnDisabled, Protocol, ProxyHeader, SEND_PROXY, StickTableFull,
-    UdpHeader,
-};
-use super::healthchecks::HealthCheck;
+use super::addresses::{Host, HostPattern, IpNetwork, IpRange, in_scope};
+use super::choices::{Balance, IdleScope, NoQuorum, Protocol, StickTableFull};
+use super::client_key::{ClientKey, EXPECTED_KEY};
+use super::group_settings::{GroupConfig, GroupId, GroupUdp};
+use super::groups::{GroupPlace, WholeGroup};
 use super::key::Absent::{Empty, Required, Toml, Unset};
 use super::key::ValueType::{Bool, Choice};
 use super::key::{
     DAY_MS, HOUR_MS, Key, TakesEffect, ValueType, YEAR_MS, integer, list, other, seconds, settings,
     text,
 };
-use super::portmap::{Listened, Portmap};
+use super::peer_settings::{Peer, PeerRole, RaftSockets};
+use super::services::{Role, ServiceId};
 use super::table::Table;
 use super::value::{self, PerSecond, Setting, Show, Value};
 use super::{groups, lists, peers};
 
 pub(super) const PORT: ValueType = integer(1, 65535);
 const PORTS: ValueType = other(
-    "array",
+    "integer, string or array",
     r#"a list of ports from 1 to 65535 and ranges such as "6000-6099", each port once"#,
 );
-const UDP_RESPONSES: ValueType = integer(1, 1_000_000);
-const SOCKET: ValueType = other(
+pub(super) const UDP_RESPONSES: ValueType = integer(1, 1_000_000);
+pub(super) const SOCKET: ValueType = other(
     "string",
     "a socket address such as \"127.0.0.1:2340\" or \"[::1]:2340\"",
 );
@@ -44,7 +45,7 @@ const CLIENT_NETWORKS: ValueType = list(
 
 settings! {
     /// A checked configuration: what the file says, and defaults for the rest.
-    pub struct Config in "", read(table, witness: bool) {
+    pub struct Config in "", read(table, role: Role<'_>) {
         // Listening
         /// Addresses to listen on.
         ///
@@ -63,12 +64,12 @@ settings! {
         /// a file descriptor for each port and address.
         ports: Vec<u16> =
             PORTS, Unset("required unless there are `udp_ports`"), r#"[5280, "6000-6099"]"#, Live,
-            by if witness { Vec::new() } else { lists::tcp_ports(table) };
+            by if role.has_ports { lists::tcp_ports(table) } else { Vec::new() };
         /// UDP ports to listen on, see docs/UDP.md.
         ///
         /// A port may be in both lists.
         udp_ports: Vec<u16> = PORTS, Empty("[]", "none"), r#"[5060, "10000-10099"]"#, Live,
-            by table.get("udp_ports").filter(|_| !witness).and_then(|it| Value::read(&it)).unwrap_or_default();
+            by table.get("udp_ports").filter(|_| role.has_ports).and_then(|it| Value::read(&it)).unwrap_or_default();
         /// Connections that may wait at each listener, up to `net.core.somaxconn`.
         ///
         /// Raise both for bursts of thousands.
@@ -92,10 +93,25 @@ settings! {
         /// How long a stick outlasts its client's last byte and last connection. In a cluster at
         /// least 3.
         ///
-        /// Choose more than the longest pause within a session. With `TCPFFEE_KEY_TYPE=NONE` it is
-        /// always a year.
+        /// Choose more than the longest pause within a session. It is one value for all services.
+        /// The stick of `key = "everybody"` does not expire.
         expiration: Duration = seconds(1, YEAR_MS), Required, "10", Live,
-            by table.setting("expiration", &witness.then_some(LONGEST_EXPIRATION)).unwrap_or(LONGEST_EXPIRATION);
+            by table.setting("expiration", &(!role.expires).then_some(LONGEST_EXPIRATION)).unwrap_or(LONGEST_EXPIRATION);
+        /// What identifies a client, see docs/SERVICES.md.
+        ///
+        /// A named service's key may change at a reload. Its clients then count as new ones.
+        key: Option<ClientKey> =
+            other("string, table or array", EXPECTED_KEY),
+            Unset("`\"address\"`; at the top level, that of `TCPFFEE_KEY_TYPE`"), r#""mqtt-client-id""#, Restart;
+        /// With `false`, each connection is balanced by itself, and no client is remembered.
+        ///
+        /// `balance = "least-sticks"` then takes the groups in turn.
+        sticky: bool = Bool, Toml("true"), "false", NewConnections;
+        /// Clients leave backup groups when another group is Up again, see docs/SERVICES.md.
+        ///
+        /// A client returns with its first connection after all its others have ended. With
+        /// `key = "everybody"`, open connections are reset first.
+        failback: bool = Bool, Toml("false"), "true", Live;
         /// How a new client gets its group; every policy respects `weight`.
         ///
         /// The group with the fewest sticks, the one with the fewest open connections, each in
@@ -106,13 +122,12 @@ settings! {
         ///
         /// With 64 a subnet is one client, which suits hosts with privacy extensions.
         key_ipv6_prefix: u8 = integer(1, 128), Toml("128"), "64", Restart;
-        /// How long to wait for a key's slice (`TCPFFEE_KEY_TYPE`); then the key is the address
-        /// alone.
+        /// How long to wait for the message that has the `key`; then the key is the address alone.
         ///
         /// If the server speaks first, every connection waits this long: leave such ports out of
         /// `first_message_ports`.
         first_message_timeout: Duration = seconds(1, HOUR_MS), Toml("5"), "2", NewConnections;
-        /// Ports on which the slice is read; for the others see docs/SERVERS.md.
+        /// Ports on which that message is read; for the others see docs/SERVERS.md.
         first_message_ports: Option<Vec<u16>> =
             other("array", r#"a list of listened ports and ranges such as "6000-6099", each port once"#),
             Unset("all ports"), "[5280]", NewConnections;
@@ -228,6 +243,20 @@ settings! {
             other("string or array", r#"an IP address or a range such as "10.0.0.2-10.0.0.9", or a list of them (at most 64 addresses, each once)"#),
             Empty("[]", "the kernel's choice"), r#""10.0.0.2-10.0.0.9""#, NewConnections;
 
+        // Servers
+        /// One group for each server, known by its address. A server without a port serves each
+        /// port under the same number.
+        servers: Vec<String> =
+            list(4096, r#"an address, a host name or "unix:/path", with a port or without, or a list of them"#),
+            Unset("none"), r#"["192.0.2.20", "192.0.2.21"]"#, NewConnections, by lists::texts(table, "servers");
+        /// One group for each address of this name, which is looked up every 5 s.
+        ///
+        /// An address that leaves is drained, then forgotten. A failed or empty answer removes
+        /// nobody.
+        discover: Option<String> =
+            text("a host name, with a port or without", groups::is_discoverable), Unset("none"),
+            r#""brokers.example.net""#, Live;
+
         // Statistics
         /// Where dashboard, API and metrics are served. Anyone who can reach it can read the stick
         /// table.
@@ -284,14 +313,23 @@ settings! {
         /// The sockets between peers.
         raft_sockets: RaftSockets = RaftSockets::read(table)?.at(raft_bind_addr?, table);
         /// This node's entry of `[[peers]]` has `witness = true`. Then it has no ports and no groups.
-        is_witness: bool = witness;
-        /// In ascending order of their ids. Only a witness has none.
-        groups: Vec<GroupConfig> = if witness { Vec::new() } else { groups::read(table, Listened {
-            tcp: ports.as_deref().unwrap_or_default(),
-            udp: udp_ports.as_deref().unwrap_or_default(),
-        }) };
+        is_witness: bool = role.is_witness;
+        /// The interfaces of link-local addresses in `bind_addr`, by their index.
+        bind_scopes: BTreeMap<IpAddr, u32> = lists::bind_scopes(table);
+        /// The name of this service; `None` at the top level.
+        service_name: Option<String> = role.name.map(str::to_owned);
+        /// It follows from the name.
+        service: ServiceId = role.name.map_or(ServiceId::UNNAMED, ServiceId::of);
+        /// At the top level: the named services, in ascending order of their ids.
+        services: Vec<Config> = Vec::new();
+        /// The model of the groups that `discover` makes.
+        discovery: Option<Box<WholeGroup>> = None;
+        /// At the top level: the groups of all services, in ascending order of their ids.
+        groups: Vec<GroupConfig> = Vec::new();
         /// Further settings of these groups; see [`Config::udp_of`].
-        group_udp: BTreeMap<GroupId, GroupUdp> = groups::read_udp(table, &groups);
+        group_udp: BTreeMap<GroupId, GroupUdp> = BTreeMap::new();
+        /// The service of each of these groups.
+        group_places: BTreeMap<GroupId, GroupPlace> = BTreeMap::new();
         /// The nodes of the cluster, this one included; empty: a standalone node.
         peers: Vec<Peer> = tables(table, "peers", Peer::read);
         /// Further settings of these peers, in the same order.
@@ -316,7 +354,7 @@ impl Config {
         }
     }
 
-    /// Every address and TCP port to listen on.
+    /// Every address and TCP port to listen on, of all services.
     pub fn listen_addresses(&self) -> Vec<SocketAddr> {
         self.addresses_of(Protocol::Tcp)
     }
@@ -327,11 +365,22 @@ impl Config {
     }
 
     fn addresses_of(&self, protocol: Protocol) -> Vec<SocketAddr> {
-        let with_ports = |&ip: &IpAddr| {
-            let ports = self.ports_of(protocol).iter();
-            ports.map(move |&port| SocketAddr::new(ip, port))
-        };
-        self.bind_addrs.iter().flat_map(with_ports).collect()
+        let listeners = self.listeners(protocol).into_iter();
+        listeners.map(|(address, _)| address).collect()
+    }
+
+    /// Every address and port to listen on, and whether it is one of IPv6 that accepts no IPv4.
+    pub(crate) fn listeners(&self, protocol: Protocol) -> Vec<(SocketAddr, bool)> {
+        let mut addresses = Vec::new();
+        for service in self.all_services() {
+            for &ip in &service.bind_addrs {
+                let scope = service.bind_scopes.get(&ip).copied().unwrap_or(0);
+                let ports = service.ports_of(protocol).iter();
+                let v6only = ip.is_ipv6() && service.is_v6only();
+                addresses.extend(ports.map(|&port| (in_scope(ip, port, scope), v6only)));
+            }
+        }
+        addresses
     }
 
     /// The UDP settings of a group.
@@ -345,234 +394,14 @@ impl Config {
     }
 }
 
-settings! {
-    /// The sockets between peers.
-    #[derive(Copy, Eq)]
-    pub struct RaftSockets in "", read(table) {
-        /// Raft messages of the health checks.
-        ///
-        /// All peers, and only they, must reach this socket and the next three. Loopback is an
-        /// error if a peer is on another machine.
-        healthchecks_logs as "raft_healthchecks_logs_bind_socket": SocketAddr =
-            SOCKET, Toml(r#""127.0.0.1:2341""#), r#""192.0.2.10:2341""#, Restart;
-        /// Raft messages of the stick table.
-        stick_table_logs as "raft_stick_table_logs_bind_socket": SocketAddr =
-            SOCKET, Toml(r#""127.0.0.1:2342""#), r#""192.0.2.10:2342""#, Restart;
-        /// Proposals for the health checks.
-        healthchecks_proposals as "raft_healthchecks_proposals_bind_socket": SocketAddr =
-            SOCKET, Toml(r#""127.0.0.1:2343""#), r#""192.0.2.10:2343""#, Restart;
-        /// Proposals for the stick table.
-        stick_table_proposals as "raft_stick_table_proposals_bind_socket": SocketAddr =
-            SOCKET, Toml(r#""127.0.0.1:2344""#), r#""192.0.2.10:2344""#, Restart;
-    }
-}
-
-impl RaftSockets {
-    /// Moves the sockets that the file does not set to this address.
-    fn at(mut self, address: IpAddr, table: &Table<'_>) -> RaftSockets {
-        let sockets = [
-            &mut self.healthchecks_logs,
-            &mut self.stick_table_logs,
-            &mut self.healthchecks_proposals,
-            &mut self.stick_table_proposals,
-        ];
-        for (key, socket) in RaftSockets::KEYS.iter().zip(sockets) {
-            if table.get(key.pattern).is_none() {
-                socket.set_ip(address);
-            }
-        }
-        self
-    }
-
-    /// Each socket with its key.
-    pub fn with_keys(&self) -> [(&'static str, SocketAddr); 4] {
-        let sockets = [
-            self.healthchecks_logs,
-            self.stick_table_logs,
-            self.healthchecks_proposals,
-            self.stick_table_proposals,
-        ];
-        std::array::from_fn(|at| (RaftSockets::KEYS[at].pattern, sockets[at]))
-    }
-
-    /// The keys of the sockets that no other host can reach.
-    pub fn on_loopback(&self) -> Vec<&'static str> {
-        let sockets = self.with_keys().into_iter();
-        let local = sockets.filter(|(_, socket)| socket.ip().to_canonical().is_loopback());
-        local.map(|(key, _)| key).collect()
-    }
-}
-
 /// The limit of `expiration`.
-pub(super) const LONGEST_EXPIRATION: Duration = Duration::from_millis(YEAR_MS);
-
-/// The id of a group, as in `[groups.N]`.
-#[derive(
-    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, serde::Serialize, serde::Deserialize,
-)]
-pub struct GroupId(pub u32);
-
-impl std::fmt::Display for GroupId {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        self.0.fmt(f)
-    }
-}
-
-settings! {
-    /// One `[groups.N]`.
-    pub struct GroupConfig in "groups.N.", read(table, id: GroupId, portmap: Portmap, checks: Vec<HealthCheck>) {
-        /// One host or Unix socket for all ports, or a target for each port or range, see
-        /// docs/SERVERS.md.
-        ///
-        /// A single host serves each port under the same number. In a table, a range leads to one
-        /// port or to a range of the same length: `30000-30099 = "192.0.2.20:40000-40099"`.
-        /// `"udp/5060"` or `"tcp/6000-6099"` overrides a line for one protocol. Ports that are left
-        /// out are not served, with a warning.
-        targets as "portmap": BTreeMap<u16, TargetAddr> =
-            other("string or table", r#"an IP address, a host name or "unix:/path", or a table of listened port = "address:port" or "unix:/path""#),
-            Required, r#""192.0.2.20""#, NewConnections, by portmap.tcp;
-        /// Name in logs, commands and statistics.
-        name: Option<String> =
-            text("a name of 1 to 64 characters without control characters", is_group_name), Unset("none"),
-            r#""alder""#, Live;
-        /// Share of new clients, relative to the other groups.
-        weight: u32 = integer(1, 1_000_000), Toml("1"), "3", Live;
-        /// Keep the group's clients, but give it no new ones.
-        drain: bool = Bool, Toml("false"), "true", Live;
-        /// Serve no clients; they get another group when they connect next.
-        disabled: bool = Bool, Toml("false"), "true", Live;
-        /// Take new clients only while no other group is Up.
-        ///
-        /// They stay until their sticks expire, even if the others are back.
-        backup: bool = Bool, Toml("false"), "true", Live;
-        /// Time over which the share of new clients rises to `weight`, after the group came back or
-        /// a reload added it.
-        ///
-        /// It rises evenly from a hundredth, with every `balance`. In a cluster each node counts
-        /// from when it saw the group Up. A node that has just started, or has no leader, gives the
-        /// full share.
-        slow_start: Option<Duration> = seconds(1, DAY_MS), Unset("none"), "60", Live;
-        /// What happens to open connections when the group becomes Disabled.
-        ///
-        /// Choose `"reset"` if a broken server may keep them open.
-        on_disabled: OnDisabled = Choice(OnDisabled::WORDS), Toml(r#""keep""#), r#""reset""#, Live;
-        /// Time after which a Draining group's connections are closed.
-        drain_timeout: Option<Duration> = seconds(1, YEAR_MS), Unset("none"), "3600", Live;
-        /// For the UDP sessions of this group.
-        udp_timeout: Option<Duration> =
-            seconds(1, YEAR_MS), Unset("the general `udp_timeout`"), "300", NewConnections;
-        /// Connections at once through this node; up to 1,024 more wait for `queue_timeout`.
-        ///
-        /// Leave room for all connections of each session, see docs/SERVERS.md.
-        max_connections: Option<u64> = integer(1, 10_000_000), Unset("none"), "500", Live;
-        /// PROXY protocol header that tells the targets the client's address. UDP targets cannot
-        /// use `"v1"`.
-        send_proxy: Option<ProxyHeader> =
-            Choice(SEND_PROXY), Toml(r#""off""#), r#""v2""#, NewConnections;
-        /// Connect from the client's own address. Needs a capability and routes, see
-        /// docs/TRANSPARENT.md.
-        transparent: bool = Bool, Toml("false"), "true", NewConnections;
-    }
-    and {
-        /// N of `[groups.N]`.
-        id: GroupId = id;
-        /// The target for each listened UDP port, never a Unix socket; `targets` has those for TCP.
-        udp_targets: BTreeMap<u16, TargetAddr> = portmap.udp;
-        /// In the order of the file.
-        healthchecks: Vec<HealthCheck> = checks;
-    }
-}
-
-impl GroupConfig {
-    /// The target for each listened port of a protocol.
-    pub fn targets_of(&self, protocol: Protocol) -> &BTreeMap<u16, TargetAddr> {
-        match protocol {
-            Protocol::Tcp => &self.targets,
-            Protocol::Udp => &self.udp_targets,
-        }
-    }
-}
-
-settings! {
-    /// The keys of `[groups.N]` that say how its servers use UDP.
-    #[derive(Copy, Default, Eq)]
-    pub struct GroupUdp in "groups.N.", read(table) {
-        /// For the UDP sessions of this group.
-        responses as "udp_responses": Option<u32> =
-            UDP_RESPONSES, Unset("the general `udp_responses`"), "2", NewConnections;
-        /// Which datagrams of a UDP session or check begin with the header of `send_proxy`.
-        ///
-        /// The protocol's specification, dnsdist, Unbound and PowerDNS want `"every"`. Servers that
-        /// were written for nginx may want `"first"`.
-        header as "send_proxy_udp": Option<UdpHeader> =
-            Choice(UdpHeader::WORDS), Unset("`\"first\"`, with a warning"), r#""every""#, NewConnections;
-    }
-}
-
-fn is_group_name(text: &str) -> bool {
-    (1..=64).contains(&text.chars().count()) && !text.chars().any(char::is_control)
-}
-
-settings! {
-    /// One `[[peers]]`.
-    #[derive(Eq)]
-    pub struct Peer in "peers[].", read(table) {
-        /// Where the other nodes reach this one: not the virtual address.
-        host: String =
-            text("an IP address or a host name", is_host), Required, r#""proxy-a.example""#, Live;
-        /// The node's id: the MAC address of one of its interfaces, or its `TCPFFEE_MAC_ADDRESS`.
-        ///
-        /// It must never change.
-        mac_address: MacAddress =
-            other("string", r#"a MAC address such as "02:00:00:00:00:01""#), Required,
-            r#""02:00:00:00:00:01""#, Live;
-    }
-    and {
-        /// Ports that differ from this node's own.
-        ports: PeerPorts = peer_ports(table);
-    }
-}
-
-settings! {
-    /// What a node of `[[peers]]` does.
-    #[derive(Copy, Eq)]
-    pub struct PeerRole in "peers[].", read(table) {
-        /// The node only votes and keeps the log: it has no proxied ports, groups or health checks.
-        ///
-        /// With a witness, a pair keeps its majority when one proxy is lost. Its file may be that of
-        /// the proxies, or have only the keys of the cluster.
-        witness: bool = Bool, Toml("false"), "true", Live;
-    }
-}
-
-settings! {
-    /// One `[peers.ports]`.
-    #[derive(Copy, Default, Eq)]
-    pub struct PeerPorts in "peers[].ports.", read(table) {
-        /// The peer's port of `raft_healthchecks_logs_bind_socket`.
-        healthchecks_logs: Option<u16> = PORT, Unset("this node's own"), "12341", Live;
-        /// The peer's port of `raft_stick_table_logs_bind_socket`.
-        stick_table_logs: Option<u16> = PORT, Unset("this node's own"), "12342", Live;
-        /// The peer's port of `raft_healthchecks_proposals_bind_socket`.
-        healthchecks_proposals: Option<u16> = PORT, Unset("this node's own"), "12343", Live;
-        /// The peer's port of `raft_stick_table_proposals_bind_socket`.
-        stick_table_proposals: Option<u16> = PORT, Unset("this node's own"), "12344", Live;
-    }
-}
-
-fn peer_ports(peer: &Table<'_>) -> PeerPorts {
-    let entry = peer.get("ports");
-    let table =
-        entry.and_then(|entry| entry.expect_table("a table such as { stick_table_logs = 2342 }"));
-    let ports = table.and_then(|table| PeerPorts::read(&table));
-    ports.unwrap_or_default()
-}
+pub(crate) const LONGEST_EXPIRATION: Duration = Duration::from_millis(YEAR_MS);
 
 /// The elements of an array of tables.
-pub(super) fn tables<T>(
-    parent: &Table<'_>,
+pub(super) fn tables<'a, T>(
+    parent: &Table<'a>,
     name: &str,
-    read: impl Fn(&Table<'_>) -> Option<T>,
+    read: impl Fn(&Table<'a>) -> Option<T>,
 ) -> Vec<T> {
     const MAX: usize = 64;
     let Some(entry) = parent.get(name) else {

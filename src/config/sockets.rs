@@ -1,10 +1,12 @@
 //! Listeners that cannot be open together, or whose port an outgoing connection may have taken.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::net::{IpAddr, SocketAddr};
 use std::ops::RangeInclusive;
 
 use super::addresses::show_ports;
+use super::choices::Protocol;
 use super::lists::{element_with_address, element_with_port};
 use super::settings::Config;
 use super::table::Table;
@@ -18,18 +20,54 @@ fn sockets(config: &Config) -> Vec<(&'static str, SocketAddr)> {
     sockets
 }
 
-/// Reports every two listeners that collide.
-pub(super) fn report_conflicts(top: &Table<'_>, config: &Config) {
-    between_bind_addrs(top, config);
+/// Reports every two listeners that collide. `named`: the named services with their tables.
+pub(super) fn report_conflicts(top: &Table<'_>, config: &Config, named: &[(Config, &Table<'_>)]) {
     let sockets = sockets(config);
     for (at, socket) in sockets.iter().enumerate() {
         for earlier in &sockets[..at] {
             between_sockets(top, earlier, socket);
         }
-        for ip in &config.bind_addrs {
-            if overlap((*ip, config.is_v6only()), (socket.1.ip(), false)) {
-                with_client_listener(top, config, *ip, socket);
+    }
+    let named = named.iter().map(|(service, table)| (service, *table));
+    let services: Vec<_> = std::iter::once((config, top)).chain(named).collect();
+    for (at, &(service, table)) in services.iter().enumerate() {
+        between_bind_addrs(table, service);
+        for socket in &sockets {
+            for ip in &service.bind_addrs {
+                if overlap((*ip, service.is_v6only()), (socket.1.ip(), false)) {
+                    with_client_listener(table, service, *ip, socket);
+                }
             }
+        }
+        for (earlier, _) in &services[..at] {
+            between_services(table, service, earlier);
+        }
+    }
+}
+
+/// Two services may have the same port at different addresses.
+fn between_services(table: &Table<'_>, service: &Config, earlier: &Config) {
+    let addresses =
+        |it: &Config| Vec::from_iter(it.bind_addrs.iter().map(|&ip| (ip, it.is_v6only())));
+    let (own, others) = (addresses(service), addresses(earlier));
+    if !own
+        .iter()
+        .any(|&own| others.iter().any(|&other| overlap(own, other)))
+    {
+        return;
+    }
+    for protocol in Protocol::ALL {
+        let is_taken = |port: &u16| earlier.ports_of(protocol).binary_search(port).is_ok();
+        let taken = show_ports(service.ports_of(protocol).iter().copied().filter(is_taken));
+        if let Some(entry) = table
+            .get(protocol.ports_key())
+            .filter(|_| !taken.is_empty())
+        {
+            entry.error(format!(
+                "{}{} has {taken} too; use other ports, or give each service its own bind_addr",
+                earlier.prefix(),
+                protocol.ports_key()
+            ));
         }
     }
 }
@@ -159,17 +197,22 @@ impl OutgoingPorts {
         self.range.contains(&port) && !self.reserved.iter().any(|range| range.contains(&port))
     }
 
+    /// Those that any service listens on, in ascending order.
+    fn among(&self, config: &Config, protocol: Protocol) -> Vec<u16> {
+        let ports = config.all_services().flat_map(|it| it.ports_of(protocol));
+        let taken: BTreeSet<u16> = ports.copied().filter(|&port| self.has(port)).collect();
+        taken.into_iter().collect()
+    }
+
     /// Warns if the configuration listens on any of them.
     pub fn warn(&self, top: &Table<'_>, config: &Config) {
-        let mut taken = config.ports.clone();
-        taken.retain(|port| self.has(*port));
+        let mut taken = self.among(config, Protocol::Tcp);
         let mut key = (!taken.is_empty()).then_some("ports");
         let mut shown = Vec::new();
         if !taken.is_empty() {
             shown.push(show_ports(taken.iter().copied()));
         }
-        let mut udp = config.udp_ports.clone();
-        udp.retain(|port| self.has(*port));
+        let udp = self.among(config, Protocol::Udp);
         if !udp.is_empty() {
             key.get_or_insert("udp_ports");
             shown.push(format!("UDP {}", show_ports(udp.iter().copied())));
@@ -190,6 +233,8 @@ impl OutgoingPorts {
             shown.join(", "),
             self.reserved_with(taken)
         );
+        let is_named = top.get(key).is_none() && key.ends_with("ports");
+        let key = if is_named { "services" } else { key };
         let span = top.get(key).map_or(0..0, |entry| entry.span());
         top.report.warning(span, key, sentence);
     }

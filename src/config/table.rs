@@ -3,16 +3,20 @@
 //! Bad values go to the [`Report`] with their position. The reader gets `None` and continues, so that
 //! one pass finds every problem.
 
+use std::rc::Rc;
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
-use super::key::{Key, ValueType};
+use super::addresses::missing_interface;
+use super::key::{DAY_MS, HOUR_MS, Key, ValueType};
 use super::problems::{Fault, Report, Span, shown, shown_key, shown_with_type};
 use super::value::Value;
 
 /// One table of the file.
+#[derive(Clone)]
 pub(super) struct Table<'a> {
     pub report: &'a Report<'a>,
     pub values: &'a DeTable<'a>,
@@ -22,6 +26,13 @@ pub(super) struct Table<'a> {
     path: String,
     /// What is known of its keys.
     keys: &'static [Key],
+    defaults: Option<Rc<Defaults<'a>>>,
+}
+
+/// The table that has the values of some missing keys.
+struct Defaults<'a> {
+    table: Table<'a>,
+    has: fn(&str) -> bool,
 }
 
 impl<'a> Table<'a> {
@@ -33,28 +44,49 @@ impl<'a> Table<'a> {
             span: 0..0,
             path: String::new(),
             keys: &[],
+            defaults: None,
         }
     }
 
     /// The same table, with the keys that are read from it.
     pub fn with_keys(&self, keys: &'static [Key]) -> Table<'a> {
         Table {
-            span: self.span.clone(),
-            path: self.path.clone(),
             keys,
-            ..*self
+            ..self.clone()
         }
+    }
+
+    /// The same table, in which a missing key has its value in `table`, if `has` says so.
+    pub fn with_defaults(&self, table: &Table<'a>, has: fn(&str) -> bool) -> Table<'a> {
+        let table = table.clone();
+        Table {
+            defaults: Some(Rc::new(Defaults { table, has })),
+            ..self.clone()
+        }
+    }
+
+    /// [`Table::get`] without the defaults.
+    pub fn own(&self, name: &str) -> Option<Entry<'a>> {
+        self.get(name).filter(|_| self.values.contains_key(name))
     }
 
     /// The value of a key, if the file has it.
     pub fn get(&self, name: &str) -> Option<Entry<'a>> {
-        let (key, value) = self.values.get_key_value(name)?;
+        let known = self.keys.iter().find(|key| key.name() == name);
+        let Some((key, value)) = self.values.get_key_value(name) else {
+            let defaults = self.defaults.as_ref().filter(|it| (it.has)(name))?;
+            let entry = defaults.table.get(name)?;
+            return Some(Entry {
+                key: known,
+                ..entry
+            });
+        };
         Some(Entry {
             report: self.report,
             value,
             key_span: key.span(),
             path: join(&self.path, name),
-            key: self.keys.iter().find(|key| key.name() == name),
+            key: known,
         })
     }
 
@@ -97,6 +129,31 @@ impl<'a> Table<'a> {
         let path = join(&self.path, name);
         let fault = Fault::Missing { expected };
         self.report.error(self.span.clone(), &path, fault);
+    }
+}
+
+/// A time with units: `500ms`, `1.5 h`, `1h30m`.
+fn milliseconds(text: &str) -> Option<u64> {
+    let (mut rest, mut sum) = (text.trim(), 0.0);
+    loop {
+        let (number, after) = rest.split_at(rest.find(|c: char| !c.is_ascii_digit() && c != '.')?);
+        let after = after.trim_start();
+        let end = after.find(|c: char| !c.is_ascii_alphabetic());
+        let (unit, after) = after.split_at(end.unwrap_or(after.len()));
+        let unit_ms = match unit.to_ascii_lowercase().as_str() {
+            "ms" => 1,
+            "s" | "sec" => 1_000,
+            // For systemd, "M" is a month.
+            "m" | "min" if unit != "M" => 60_000,
+            "h" => HOUR_MS,
+            "d" => DAY_MS,
+            _ => return None,
+        };
+        sum += number.parse::<f64>().ok()? * unit_ms as f64;
+        rest = after.trim_start();
+        if rest.is_empty() {
+            return Some(sum.round() as u64);
+        }
     }
 }
 
@@ -154,6 +211,11 @@ impl<'a> Entry<'a> {
 
     /// Reports that the value is not what is expected.
     pub fn reject_for(&self, expected: impl Into<String>) {
+        if let Some(interface) = self.value.get_ref().as_str().and_then(missing_interface) {
+            return self.error(format!(
+                "this host has no interface {interface:?}; see `ip link`"
+            ));
+        }
         let (found, expected) = (self.found(shown), expected.into());
         let fault = Fault::Value { found, expected };
         self.report.error(self.span(), &self.path, fault);
@@ -255,13 +317,30 @@ impl<'a> Entry<'a> {
             ValueType::Seconds { min_ms, max_ms } => {
                 self.seconds_within(min_ms, max_ms, &takes.expected())
             }
+            ValueType::WholeSeconds { min, max } if self.value.get_ref().is_str() => {
+                let time = self.seconds_within(min * 1000, max * 1000, &takes.expected())?;
+                if time.subsec_millis() != 0 {
+                    self.reject();
+                }
+                Some(time)
+            }
             _ => self.integer().map(Duration::from_secs),
         }
     }
 
     pub fn seconds_within(&self, min_ms: u64, max_ms: u64, expected: &str) -> Option<Duration> {
-        self.thousandths_within(min_ms, max_ms, expected)
-            .map(Duration::from_millis)
+        let Some(text) = self.value.get_ref().as_str() else {
+            let ms = self.thousandths_within(min_ms, max_ms, expected);
+            return ms.map(Duration::from_millis);
+        };
+        match milliseconds(text) {
+            Some(ms) if (min_ms..=max_ms).contains(&ms) => return Some(Duration::from_millis(ms)),
+            Some(_) => self.reject_for(expected),
+            None => self.reject_type(format!(
+                "{expected}, or a time such as \"30s\" (ms, s, m, h, d)"
+            )),
+        }
+        None
     }
 
     /// A number, in thousandths and within bounds in thousandths.
@@ -313,7 +392,18 @@ impl<'a> Entry<'a> {
             span: self.key_span.clone(),
             path: self.path.clone(),
             keys: &[],
+            defaults: None,
         })
+    }
+
+    /// A table without values in the place of this one.
+    pub fn as_empty_table(&self) -> Table<'a> {
+        static EMPTY: LazyLock<DeTable<'static>> = LazyLock::new(DeTable::new);
+        Table {
+            span: self.key_span.clone(),
+            path: self.path.clone(),
+            ..Table::top(self.report, &EMPTY)
+        }
     }
 
     /// The value as a table; anything else is reported.

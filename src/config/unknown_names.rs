@@ -2,7 +2,7 @@
 
 use super::choices::{nearest, normalized};
 use super::problems::Fault;
-use super::reference::{KEYS, names_below};
+use super::reference::{KEYS, names_below, pattern_below};
 use super::table::Table;
 use super::variables::{RUST_LOG, VARIABLES};
 
@@ -24,15 +24,14 @@ const USUAL_NAMES: &[(&str, &str, &[&str])] = &[
     ),
     (
         "",
-        "backend backends pool pools server servers service services target targets upstream \
-         upstreams",
-        &["groups"],
+        "backend backends pool pools server target targets upstream upstreams",
+        &["servers", "groups"],
     ),
     ("", "portmap proxy_pass", &["groups.N.portmap"]),
     (
         "",
-        "check checks health health_check health_checks healthcheck healthchecks",
-        &["groups.N.healthchecks"],
+        "check checks health health_check health_checks healthcheck",
+        &["healthchecks"],
     ),
     ("", "timeout timeouts", &["connect_timeout", "idle_timeout"]),
     (
@@ -63,7 +62,7 @@ const USUAL_NAMES: &[(&str, &str, &[&str])] = &[
     ("", "cluster members nodes replicas seeds", &["peers"]),
     (
         "",
-        "affinity expire expires persistence session_timeout stick stickiness sticky ttl",
+        "affinity expire expires persistence session_timeout stick stickiness ttl",
         &["expiration"],
     ),
     ("", "whitelist", &["allow"]),
@@ -73,7 +72,7 @@ const USUAL_NAMES: &[(&str, &str, &[&str])] = &[
         "proxy_protocol",
         &["accept_proxy_from", "groups.N.send_proxy"],
     ),
-    ("", "key password psk secret", &["peer_secret_file"]),
+    ("", "password psk secret", &["peer_secret_file"]),
     (
         "groups.N",
         "addr address addresses backend backends destination endpoint host hostname hosts ip \
@@ -149,8 +148,14 @@ pub(super) fn report_unknown_keys(table: &Table<'_>, pattern: &str) {
         return; // the names in this table are values, such as ports
     }
     for (name, entry) in table.entries() {
-        // Groups have numbers in the file.
+        // Groups and services have numbers or names in the file.
         let Some(found) = known.iter().find(|&&known| known == name || known == "N") else {
+            if pattern == "services.N" && name != "services" && names_below("").contains(&name) {
+                entry.error_at_key(
+                    "this is one value for the whole process, not for a service; set it at the top of the file",
+                );
+                continue;
+            }
             // Problems that are only counted need no explanation.
             let is_shown = !table.report.is_full();
             entry.fault_at_key(Fault::Unknown {
@@ -164,10 +169,7 @@ pub(super) fn report_unknown_keys(table: &Table<'_>, pattern: &str) {
         if !value.is_table() && !value.is_array() {
             continue;
         }
-        let pattern = match pattern {
-            "" => (*found).to_owned(),
-            _ => format!("{pattern}.{found}"),
-        };
+        let pattern = pattern_below(pattern, found);
         if let Some(table) = entry.as_table() {
             report_unknown_keys(&table, &pattern);
         }
@@ -198,7 +200,8 @@ fn suggested_key(name: &str, table: &str) -> Option<String> {
     if let Some(known) = here.iter().find(|known| normalized(known) == plain) {
         return Some(quoted(&[known]));
     }
-    let mut usual = USUAL_NAMES.iter().filter(|(of, _, _)| *of == table);
+    let like = if table == "services.N" { "" } else { table };
+    let mut usual = USUAL_NAMES.iter().filter(|(of, _, _)| *of == like);
     if let Some((_, _, keys)) = usual.find(|(_, names, _)| names.split(' ').any(|it| it == plain)) {
         return Some(quoted(keys));
     }

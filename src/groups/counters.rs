@@ -163,7 +163,8 @@ impl GroupCounters {
     }
 }
 
-/// The state of every group since the start of the process, and of all targets in use.
+/// The state of every numbered group since the start of the process, and of all other groups and
+/// targets in use.
 #[derive(Debug)]
 pub struct GroupRegistry {
     workers: usize,
@@ -201,6 +202,20 @@ impl GroupRegistry {
         {
             counters.draining_since_ms.store(0, Ordering::Relaxed);
         }
+    }
+
+    /// Removes the counters of groups that the files gave no number, once nothing uses them.
+    pub(crate) fn forget_unused_counters(&self) {
+        let mut all = self.lock_counters();
+        let unused = all.extract_if(|id, it| id.may_be_derived() && Arc::strong_count(it) == 1);
+        // A table may have counted an entry in between.
+        let needed = unused.filter_map(|(id, counters)| match Arc::try_unwrap(counters) {
+            Ok(counters) if counters.sticks.load(Ordering::Relaxed) == 0 => None,
+            Ok(counters) => Some((id, Arc::new(counters))),
+            Err(counters) => Some((id, counters)),
+        });
+        let needed: Vec<_> = needed.collect();
+        all.extend(needed);
     }
 
     fn lock_counters(&self) -> MutexGuard<'_, HashMap<GroupId, Arc<GroupCounters>>> {

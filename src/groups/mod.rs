@@ -8,19 +8,22 @@
 
 mod addresses; // which address of a host name is used
 mod counters; // counts and state that outlive a reload
+pub(crate) mod discovery; // the addresses that `discover` has groups for
 mod handover; // their state at an upgrade
 pub mod own_listeners; // the proxy's own listeners as targets
 pub mod saved_groups; // recognises renumbered groups after a reload or a restart; lasting orders
+mod service; // what a group has from its service; reserved groups
 mod slots; // max_connections, and the queue for it
 mod status; // Up, Draining, Disabled, and who decides
 mod target; // where a group's connections go
 mod udp; // what UDP sessions and health checks find out about the server
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::config::{GroupConfig, GroupId, OnDisabled, ProxyHeader};
+use crate::config::{GroupConfig, GroupId, OnDisabled, Origin, ProxyHeader, ServiceId};
 use crate::net::address::Port;
 use crate::util::clock::Millis;
 
@@ -28,6 +31,7 @@ pub use addresses::AddressClaim;
 pub(crate) use addresses::NameAddresses;
 pub use counters::{GroupCounters, GroupRegistry};
 pub use handover::HandedGroup;
+pub(crate) use service::Membership;
 pub use slots::{MAX_QUEUED, SlotResult, Waiter};
 pub(crate) use status::FirstCheck;
 pub use status::{SharedStatus, Status, StatusOverride, override_reason};
@@ -46,6 +50,8 @@ pub struct Groups {
     list: Vec<Group>,
     /// Indices in the list by stick id, in ascending order; empty if all stick ids equal the ids.
     by_stick_id: Vec<(GroupId, usize)>,
+    /// Some group is reserved, or has `failback`.
+    has_preferences: bool,
 }
 
 impl Groups {
@@ -57,7 +63,28 @@ impl Groups {
             by_stick_id.extend(list.iter().map(Group::stick_id).zip(0..));
             by_stick_id.sort();
         }
-        Groups { list, by_stick_id }
+        let is_special = |it: &Group| it.membership.is_reserved() || it.membership.failback;
+        Groups {
+            has_preferences: list.iter().any(is_special),
+            list,
+            by_stick_id,
+        }
+    }
+
+    /// Whether a known client may have to leave a working group for a better one.
+    pub(crate) fn has_preferences(&self) -> bool {
+        self.has_preferences
+    }
+
+    pub(crate) fn of_service(&self, service: ServiceId) -> impl Iterator<Item = &Group> + Clone {
+        self.iter()
+            .filter(move |it| it.membership.service == service)
+    }
+
+    /// Whether a group of the service is reserved for a network with this address.
+    pub(crate) fn reserve_for(&self, service: ServiceId, ip: IpAddr) -> bool {
+        let lists = |group: &Group| group.membership.lists(Some(ip), None);
+        self.has_preferences && self.of_service(service).any(lists)
     }
 
     /// The group with this [stick id](Group::stick_id).
@@ -92,7 +119,7 @@ impl Groups {
             .map(|at| &self.list[at])
     }
 
-    /// Finds the group with this id or name.
+    /// Finds the group with this id, name, or `SERVICE/NAME`.
     ///
     /// # Errors
     /// When there is none, or more than one with this name.
@@ -101,8 +128,13 @@ impl Groups {
         if let Some(group) = id.and_then(|id| self.get(id)) {
             return Ok(group);
         }
-        let is_named = |group: &&Group| group.name.as_deref() == Some(wanted);
-        let found: Vec<&Group> = self.iter().filter(is_named).collect();
+        let mut found: Vec<&Group> = self
+            .iter()
+            .filter(|it| it.full_name() == Some(wanted.into()))
+            .collect();
+        if found.is_empty() {
+            found.extend(self.iter().filter(|it| it.name.as_deref() == Some(wanted)));
+        }
         match found[..] {
             [group] => Ok(group),
             [] => Err(format!(
@@ -110,8 +142,13 @@ impl Groups {
                 list(self.iter())
             )),
             _ => Err(format!(
-                "more than one group is called {wanted:?}: {}; use the id instead",
-                list(found.into_iter())
+                "more than one group is called {wanted:?}: {}; use {} instead",
+                list(found.iter().copied()),
+                if found.iter().all(|it| it.is_numbered()) {
+                    "the id"
+                } else {
+                    "one of these"
+                }
             )),
         }
     }
@@ -130,8 +167,20 @@ impl Groups {
 
     /// The ports among these for which no group that is Up has a target.
     pub fn unserved(&self, ports: impl Iterator<Item = Port>) -> BTreeSet<Port> {
+        self.unserved_in(ServiceId::UNNAMED, ports)
+    }
+
+    /// The same for any service.
+    pub(crate) fn unserved_in(
+        &self,
+        service: ServiceId,
+        ports: impl Iterator<Item = Port>,
+    ) -> BTreeSet<Port> {
         let mut missing: BTreeSet<Port> = ports.collect();
-        for group in self.iter().filter(|group| group.status() == Status::Up) {
+        for group in self
+            .of_service(service)
+            .filter(|group| group.status() == Status::Up)
+        {
             let targets = group.targets().iter();
             for (port, _) in targets.filter(|(_, target)| target.has_endpoint()) {
                 missing.remove(port);
@@ -156,13 +205,7 @@ impl Groups {
 /// `0 (alder), 1 (birch)`.
 fn list<'g>(groups: impl ExactSizeIterator<Item = &'g Group>) -> String {
     let left_out = groups.len().saturating_sub(MAX_LISTED);
-    let mut names: Vec<String> = groups
-        .take(MAX_LISTED)
-        .map(|group| match &group.name {
-            Some(name) => format!("{} ({name})", group.id),
-            None => group.id.to_string(),
-        })
-        .collect();
+    let mut names: Vec<String> = groups.take(MAX_LISTED).map(Group::label).collect();
     if left_out > 0 {
         names.push(format!("and {left_out} more"));
     }
@@ -201,6 +244,7 @@ pub struct Group {
     pub health: Arc<SharedStatus>,
     /// An operator's order; a reload ends it, unless it is a lasting one.
     pub status_override: Arc<StatusOverride>,
+    pub(crate) membership: Membership,
     configured: Status,
     targets: BTreeMap<Port, Target>,
 }
@@ -235,6 +279,7 @@ impl Group {
             status_override: Arc::new(counters.lasting_order.get().into()),
             counters,
             health,
+            membership: Membership::default(),
             configured,
             targets,
         }
@@ -343,12 +388,38 @@ impl Group {
         reasons.join("; ")
     }
 
-    /// Its name in logs: `group 1 (birch)`.
+    /// Its name in logs: `group 1 (birch)`, `group mail/birch`.
     pub fn title(&self) -> String {
-        match &self.name {
-            Some(name) => format!("group {} ({name})", self.id),
-            None => format!("group {}", self.id),
+        format!("group {}", self.label())
+    }
+
+    /// `1 (birch)`, or its full name if the file gives it no number.
+    pub(crate) fn label(&self) -> String {
+        match self.full_name() {
+            Some(name) if self.is_numbered() => format!("{} ({name})", self.id),
+            Some(name) => name,
+            None => self.id.to_string(),
         }
+    }
+
+    /// How commands and log fields name it: its number, or else its full name.
+    pub(crate) fn handle(&self) -> String {
+        let name = self.full_name().filter(|_| !self.is_numbered());
+        name.unwrap_or_else(|| self.id.to_string())
+    }
+
+    /// Its name, after that of its service.
+    fn full_name(&self) -> Option<String> {
+        let (name, service) = (self.name.as_ref()?, self.membership.service_name.as_ref());
+        Some(service.map_or_else(|| name.clone(), |service| format!("{service}/{name}")))
+    }
+
+    pub(crate) fn origin(&self) -> (ServiceId, Origin) {
+        (self.membership.service, self.membership.origin)
+    }
+
+    pub(crate) fn is_numbered(&self) -> bool {
+        self.membership.origin == Origin::Numbered
     }
 
     /// Whether it has a usable target for the listened `port`. It has none if the port is not in

@@ -3,15 +3,14 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use crate::config::Config;
+use crate::config::{Config, Protocol};
 use crate::net::sys;
 
 /// The addresses at which this proxy listens.
 #[derive(Debug)]
 pub struct OwnListeners {
-    listening: Vec<SocketAddr>,
-    /// `[::]` does not accept IPv4.
-    v6only: bool,
+    /// Each address, and whether `[::]` accepts no IPv4 there.
+    listening: Vec<(SocketAddr, bool)>,
     /// The addresses of this host's interfaces.
     host: Vec<IpAddr>,
 }
@@ -23,10 +22,8 @@ impl OwnListeners {
             log::warn!("cannot list this host's addresses: {error}");
             Vec::new()
         });
-        let v6only = config.is_v6only();
         OwnListeners {
-            listening: config.listen_addresses(),
-            v6only,
+            listening: config.listeners(Protocol::Tcp),
             host,
         }
     }
@@ -34,7 +31,7 @@ impl OwnListeners {
     /// The same for UDP.
     pub fn of_udp(config: &Config) -> OwnListeners {
         OwnListeners {
-            listening: config.udp_listen_addresses(),
+            listening: config.listeners(Protocol::Udp),
             ..OwnListeners::of(config)
         }
     }
@@ -45,11 +42,11 @@ impl OwnListeners {
         let is_own = ip.is_loopback() || ip.is_unspecified() || self.host.contains(&ip);
         self.listening
             .iter()
-            .filter(|listening| listening.port() == target.port())
-            .any(|listening| {
+            .filter(|(listening, _)| listening.port() == target.port())
+            .any(|(listening, v6only)| {
                 let bound = listening.ip().to_canonical();
                 let takes_family = bound.is_ipv4() == ip.is_ipv4()
-                    || (listening.is_ipv6() && ip.is_ipv4() && !self.v6only);
+                    || (listening.is_ipv6() && ip.is_ipv4() && !v6only);
                 // Connecting to the unspecified address reaches this host.
                 bound == ip
                     || (is_own && takes_family && (bound.is_unspecified() || ip.is_unspecified()))

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 
 use crate::config::{
-    Config, GroupConfig, GroupId, HealthCheck, ProxyHeader, TargetAddr, UdpHeader,
+    Config, GroupConfig, GroupId, HealthCheck, Origin, ProxyHeader, TargetAddr, UdpHeader,
 };
 use crate::groups::SharedStatus;
 use crate::groups::own_listeners::OwnListeners;
@@ -29,7 +29,15 @@ pub(super) struct ConnectOptions {
     /// The same for UDP checks.
     pub own_udp_listeners: Arc<OwnListeners>,
     /// The source addresses of checks.
-    pub sources: Arc<SourceAddresses>,
+    sources: Arc<SourceAddresses>,
+    /// Those of the groups of named services.
+    own_sources: HashMap<GroupId, Arc<SourceAddresses>>,
+}
+
+impl ConnectOptions {
+    pub fn sources_of(&self, group: GroupId) -> Arc<SourceAddresses> {
+        Arc::clone(self.own_sources.get(&group).unwrap_or(&self.sources))
+    }
 }
 
 /// The checks of one group.
@@ -39,6 +47,8 @@ pub(super) struct PlannedGroup {
     pub stick_id: GroupId,
     /// The status that follows from the checks, shared with the proxy.
     pub status: Arc<SharedStatus>,
+    /// Its address has left the name of `discover`. That counts like a check that drains it.
+    pub has_left: bool,
     /// In the order of the file, without duplicates.
     pub checks: Vec<PlannedCheck>,
 }
@@ -104,6 +114,19 @@ impl From<&Config> for Plan {
     fn from(config: &Config) -> Plan {
         let groups = config.groups.iter();
         let groups = groups.map(|group| (group.id, planned(group, config)));
+        let mut own_sources = HashMap::new();
+        for service in config
+            .services
+            .iter()
+            .filter(|it| it.bind_source != config.bind_source)
+        {
+            let sources = Arc::new(SourceAddresses::of(service));
+            let own = config
+                .group_places
+                .iter()
+                .filter(|(_, it)| it.service == service.service);
+            own_sources.extend(own.map(|(&id, _)| (id, Arc::clone(&sources))));
+        }
         Plan {
             groups: groups.collect(),
             cluster_ids: ClusterIds::default(),
@@ -111,6 +134,7 @@ impl From<&Config> for Plan {
                 own_listeners: Arc::new(OwnListeners::of(config)),
                 own_udp_listeners: Arc::new(OwnListeners::of_udp(config)),
                 sources: Arc::new(SourceAddresses::of(config)),
+                own_sources,
             },
         }
     }
@@ -121,7 +145,10 @@ fn planned(group: &GroupConfig, config: &Config) -> PlannedGroup {
     for definition in &group.healthchecks {
         let id = CheckId::of(definition);
         if checks.iter().any(|check| check.id == id) {
-            log::debug!("groups.{}: ignoring a duplicate health check", group.id);
+            log::debug!(
+                "{}: ignoring a duplicate health check",
+                config.path_of(group)
+            );
             continue;
         }
         checks.push(PlannedCheck {
@@ -132,12 +159,18 @@ fn planned(group: &GroupConfig, config: &Config) -> PlannedGroup {
             targets: checked_targets(
                 group,
                 definition,
-                config.single_ports_of(definition.protocol),
+                config
+                    .service_of(group.id)
+                    .single_ports_of(definition.protocol),
             ),
         });
     }
     PlannedGroup {
         stick_id: group.id,
+        has_left: matches!(
+            config.place_of(group.id).origin,
+            Origin::Discovered { has_left: true, .. }
+        ),
         status: Arc::new(SharedStatus::up()),
         checks,
     }

@@ -251,7 +251,7 @@ impl Scheduler {
                 probe,
                 endpoints,
                 udp,
-                sources: Arc::clone(&self.connect.sources),
+                sources: self.connect.sources_of(group),
                 clock: self.clock,
                 submitted: Stopwatch::start(self.clock),
             }),

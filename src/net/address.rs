@@ -5,7 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use rustix::net::AddressFamily;
 
-use crate::config::{Config, GroupConfig, TargetAddr, UnixPath, show_ports};
+use crate::config::{Config, GroupConfig, Protocol, TargetAddr, UnixPath, show_ports};
 
 /// A listened port. It is shown as in a portmap: `5060`, `udp/5060`.
 #[derive(
@@ -19,7 +19,7 @@ pub enum Port {
 }
 
 impl Port {
-    /// All ports of a configuration, ascending.
+    /// All ports of one service, ascending.
     pub fn all_of(config: &Config) -> impl Iterator<Item = Port> {
         let tcp = config.ports.iter().copied().map(Port::Tcp);
         tcp.chain(config.udp_ports.iter().copied().map(Port::Udp))
@@ -47,6 +47,14 @@ impl Port {
     pub fn number(self) -> u16 {
         let (Port::Tcp(number) | Port::Udp(number)) = self;
         number
+    }
+
+    pub(crate) fn protocol(self) -> Protocol {
+        if self.is_udp() {
+            Protocol::Udp
+        } else {
+            Protocol::Tcp
+        }
     }
 
     /// Whether it is one of `udp_ports`.

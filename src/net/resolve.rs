@@ -36,6 +36,10 @@ pub struct Change {
 /// Addresses of one name that are used; further ones are ignored.
 const MAX_ADDRESSES: usize = 64;
 
+/// The same for a name whose addresses are servers of their own, and the time between its look-ups.
+const MAX_DISCOVERED: usize = 1_024;
+const DISCOVERY_INTERVAL: Duration = Duration::from_secs(5);
+
 /// Intervals and limits.
 #[derive(Clone, Copy, Debug)]
 pub struct ResolverSettings {
@@ -150,12 +154,26 @@ impl Resolver {
             busy: false,
             attempted: !known.is_empty(),
             suspect: false,
+            is_discovered: table.discovered.contains(host),
             failed_before: false,
             warned: RateLimit::every(self.shared.settings.warning),
         };
         table.entries.insert(host.to_owned(), entry);
         self.shared.changed.notify_all();
         Ok(name)
+    }
+
+    /// Looks up these names of `discover` more often, and keeps more of their addresses.
+    pub(crate) fn set_discovered(&self, hosts: BTreeSet<String>) {
+        let mut table = self.shared.table();
+        for (host, entry) in &mut table.entries {
+            let was_discovered = std::mem::replace(&mut entry.is_discovered, hosts.contains(host));
+            if entry.is_discovered && !was_discovered {
+                entry.due = Instant::now();
+            }
+        }
+        table.discovered = hosts;
+        self.shared.changed.notify_all();
     }
 
     /// Looks up a name at once because a server at one of its addresses has failed: the name may
@@ -265,6 +283,7 @@ struct Shared {
 #[derive(Default)]
 struct Table {
     entries: HashMap<String, Entry>,
+    discovered: BTreeSet<String>,
     threads: usize,
     ended: bool,
 }
@@ -278,6 +297,7 @@ struct Entry {
     attempted: bool,
     /// Its addresses became suspect during the present look-up.
     suspect: bool,
+    is_discovered: bool,
     /// Its latest look-up failed.
     failed_before: bool,
     warned: RateLimit,
@@ -328,18 +348,26 @@ impl Shared {
     /// Publishes the result of a look-up and schedules the next one.
     fn publish(&self, name: &Arc<ResolvedName>, found: io::Result<Vec<IpAddr>>) {
         let before = name.addresses();
-        let found = found.and_then(|ips| in_stable_order(&before, &ips));
         let mut table = self.table();
         let entry = table.entries.get_mut(&name.host);
         // The name was removed meanwhile, or removed and added again.
         let Some(entry) = entry.filter(|entry| Arc::ptr_eq(&entry.name, name)) else {
             return;
         };
+        let most = if entry.is_discovered {
+            MAX_DISCOVERED
+        } else {
+            MAX_ADDRESSES
+        };
+        let found = found.and_then(|ips| in_stable_order(&before, &ips, most));
         let is_resolved = !before.is_empty() || found.is_ok();
         let mut pause = match is_resolved {
             true => self.settings.resolved,
             false => self.settings.unresolved,
         };
+        if entry.is_discovered {
+            pause = pause.min(DISCOVERY_INTERVAL);
+        }
         let has_failed_again = std::mem::replace(&mut entry.failed_before, found.is_err());
         let change = match found {
             Ok(to) if before == to => None,
@@ -375,11 +403,11 @@ impl Shared {
 
 /// The result of a look-up in a stable order, as name servers shuffle their answers: addresses that
 /// the name had before come first, in their old order, then new ones.
-fn in_stable_order(before: &[IpAddr], found: &[IpAddr]) -> io::Result<Vec<IpAddr>> {
+fn in_stable_order(before: &[IpAddr], found: &[IpAddr], most: usize) -> io::Result<Vec<IpAddr>> {
     let kept = before.iter().filter(|ip| found.contains(ip));
     let mut ordered: Vec<IpAddr> = Vec::new();
     for &ip in kept.chain(found) {
-        if ordered.len() < MAX_ADDRESSES && !ordered.contains(&ip) {
+        if ordered.len() < most && !ordered.contains(&ip) {
             ordered.push(ip);
         }
     }

@@ -22,13 +22,14 @@ use crate::net::address::Port;
 use crate::net::sys;
 use crate::util::clock::Millis;
 
-use super::generation::LocalGeneration;
+use super::generation::{Generation, LocalGeneration};
 use super::handover::Listening;
 use super::session::{AnySession, Session};
 use super::sockets::listener::{self, ListenOptions};
 use super::udp;
 use super::worker::arena::Subject;
 use super::worker::{Context, Ready, Sessions};
+use crate::config::{Protocol, ServiceId};
 
 /// Connections accepted from one listener in one turn.
 const TURN_ACCEPTS: usize = 64;
@@ -85,6 +86,17 @@ struct Listener {
     /// The latest generation with this port. Clients that are still queued when the port closes are
     /// routed by it: the groups of the next one have no targets for the port.
     generation: Rc<LocalGeneration>,
+    /// The port's service in that generation.
+    service: ServiceId,
+}
+
+/// The service of a listener. After a change of `bind_addr`, a closing one still belongs to the top level.
+fn service_of(generation: &Generation, address: SocketAddr) -> Option<ServiceId> {
+    let service = generation.config.service_at(Protocol::Tcp, address);
+    let is_unnamed = || generation.listens_on(Port::Tcp(address.port()));
+    service
+        .map(|it| it.service)
+        .or_else(|| is_unnamed().then_some(ServiceId::UNNAMED))
 }
 
 impl Listeners {
@@ -182,8 +194,14 @@ impl Listeners {
                         log::warn!("accepting a last client on {address}, which closes: {error}");
                     }
                     let (id, peer) = (sessions.next_id(cx), canonical(peer));
-                    let connection =
-                        Session::accepted(cx, id, socket, peer, port, &listener.generation);
+                    let connection = Session::accepted(
+                        cx,
+                        id,
+                        socket,
+                        peer,
+                        (listener.service, port),
+                        &listener.generation,
+                    );
                     sessions.insert(AnySession::Tcp(connection));
                     let early = reads_early.then_some(|has_sent| listener.early.learn(has_sent));
                     sessions.step_tcp(cx, id, |connection, cx| connection.begin(cx, early));
@@ -277,7 +295,8 @@ impl Listeners {
             if listener.closes_at.is_some() {
                 continue;
             }
-            if generation.listens_on(Port::Tcp(listener.address.port())) {
+            if let Some(service) = service_of(generation, listener.address) {
+                listener.service = service;
                 listener.generation = Rc::clone(generation);
             }
             if listener.options != options {
@@ -337,6 +356,7 @@ impl Listeners {
             closes_at: None,
             is_closing: false,
             generation: Rc::clone(&cx.generation),
+            service: service_of(&cx.generation, address).unwrap_or_default(),
         });
     }
 

@@ -74,6 +74,7 @@ reasons! {
     UdpDisplaced = "udp_displaced":
         "a limit was reached, and a new session or connection needed the room",
     UdpAnswered = "udp_answered": "each datagram has had its answers (udp_responses)",
+    Failback = "failback": "everybody returns from the backup group (failback)",
 }
 
 impl std::fmt::Display for End {

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
-use crate::config::{Config, GroupConfig, GroupId, TargetAddr};
+use crate::config::{Config, GroupConfig, GroupId, ServiceId, TargetAddr};
 use crate::groups::own_listeners::OwnListeners;
-use crate::groups::{Group, GroupRegistry, Groups, SharedStatus, Target, TargetState};
+use crate::groups::{Group, GroupRegistry, Groups, Membership, SharedStatus, Target, TargetState};
 use crate::net::address::Port;
 use crate::net::bind_source::SourceAddresses;
 
@@ -29,6 +29,8 @@ pub struct Generation {
     pub optional_balancers: Networks,
     /// The source addresses of connections to targets.
     pub sources: SourceAddresses,
+    /// The same for each named service, in the order of `config.services`. Their groups are above.
+    services: Vec<Generation>,
 }
 
 impl Generation {
@@ -36,21 +38,24 @@ impl Generation {
     /// client's address although they should, and targets without a source in `bind_source`.
     pub fn warnings(&self) -> Vec<String> {
         let mut warnings = Vec::new();
-        for group in self.groups.iter() {
+        for (group, config) in self.groups.iter().zip(&self.config.groups) {
+            let service = self.service(group.membership.service);
+            let path =
+                || self.config.path_of(config) + if group.is_numbered() { ".portmap" } else { "" };
             let mut addresses = group.targets().values().flat_map(Target::addresses);
-            let has_no_source = |address: &&SocketAddr| self.sources.leave_out(**address);
+            let has_no_source = |address: &&SocketAddr| service.sources.leave_out(**address);
             if let Some(address) = addresses.find(has_no_source)
                 && !group.transparent
             {
-                let id = group.id;
+                let path = path();
                 warnings.push(format!(
-                    "groups.{id}.portmap: no address of bind_source has the IP family of {address}; \
+                    "{path}: no address of bind_source has the IP family of {address}; \
                      the kernel chooses the source of connections there"
                 ));
             }
             for (port, target) in group.targets() {
                 let addresses = target.addresses();
-                let is_unseen = |&address: &SocketAddr| !self.has_clients_like(address);
+                let is_unseen = |&address: &SocketAddr| !service.has_clients_like(address);
                 let problem = if target.is_own_listener() {
                     "which is a listener of this proxy itself; it is never connected to"
                 } else if group.transparent
@@ -62,9 +67,9 @@ impl Generation {
                 } else {
                     continue;
                 };
-                let (id, configured) = (group.id, &target.configured);
+                let (path, configured) = (path(), &target.configured);
                 warnings.push(format!(
-                    "groups.{id}.portmap: port {port} leads to {configured}, {problem}"
+                    "{path}: port {port} leads to {configured}, {problem}"
                 ));
             }
         }
@@ -119,16 +124,24 @@ impl Generation {
                 let state = registry.target(group.id, configured);
                 (port, target(state, own, lookup))
             });
-            Group::new(
+            let mut built = Group::new(
                 group,
                 targets.collect::<BTreeMap<_, _>>(),
                 registry.of_configured(group.id),
                 health(group.id),
-            )
+            );
+            built.membership = Membership::of(&config, group.id);
+            built
         };
         let groups = Groups::new(config.groups.iter().map(build).collect());
+        Generation::with_groups(number, config, groups)
+    }
+
+    fn with_groups(number: u64, config: Config, groups: Groups) -> Generation {
+        let service = |it: &Config| Generation::with_groups(number, it.clone(), Groups::default());
         Generation {
             number,
+            services: config.services.iter().map(service).collect(),
             access: Access::new(&config.allow, &config.deny),
             balancers: Networks::new(
                 &[
@@ -170,12 +183,41 @@ impl Generation {
         }
     }
 
-    /// Whether the port is in the configuration. Groups have targets for these ports only.
+    /// Whether the top level has the port. Groups have targets for their service's ports only.
     pub fn listens_on(&self, port: Port) -> bool {
-        match port {
-            Port::Tcp(port) => self.config.ports.binary_search(&port).is_ok(),
-            Port::Udp(port) => self.config.udp_ports.binary_search(&port).is_ok(),
-        }
+        let ports = self.config.ports_of(port.protocol());
+        ports.binary_search(&port.number()).is_ok()
+    }
+
+    /// The settings of a service; those of the top level if there is no such service.
+    pub(crate) fn service(&self, id: ServiceId) -> &Generation {
+        let at = self
+            .services
+            .binary_search_by_key(&id, |it| it.config.service);
+        at.map_or(self, |at| &self.services[at])
+    }
+
+    /// Whether this service exists, and has the port.
+    pub(crate) fn serves(&self, service: ServiceId, port: Port) -> bool {
+        let found = self.service(service);
+        found.config.service == service && found.listens_on(port)
+    }
+
+    /// For each service, the ports for which no group that is Up has a target, and their number:
+    /// `21, udp/53`, `5432 of service db`.
+    pub(crate) fn unserved(&self) -> Vec<(String, usize)> {
+        let of_service = |service: &Config| {
+            let ports = self
+                .groups
+                .unserved_in(service.service, Port::all_of(service));
+            let name = service
+                .service_name
+                .as_ref()
+                .map(|name| format!(" of service {name}"));
+            let count = ports.len();
+            (count > 0).then(|| (Port::show(ports) + &name.unwrap_or_default(), count))
+        };
+        self.config.all_services().filter_map(of_service).collect()
     }
 }
 

@@ -5,7 +5,7 @@
 //! told to apply it. The start is no exception: it replaces a configuration without groups,
 //! which has no ports either, or those of the old process of an upgrade.
 
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashSet};
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -17,10 +17,10 @@ use arc_swap::ArcSwap;
 use crossbeam_channel::{Receiver, Sender};
 use mio::Poll;
 
-use crate::config::{Config, KeyType};
+use crate::config::{Config, GroupId, KeyType, Protocol};
 use crate::groups::{GroupRegistry, TargetState};
 use crate::net::bind_source::{BindSourceError, SourceAddresses};
-use crate::stick_table::{Route, StickTable, Ticket};
+use crate::stick_table::{Route, StickTable, Sticks, Ticket};
 use crate::util::clock::Clock;
 use crate::util::event_log::EventLog;
 use crate::util::watched_loops::WatchedLoops;
@@ -127,6 +127,8 @@ pub struct Proxy {
     statuses: Arc<Statuses>,
     threads: Vec<JoinHandle<()>>,
     descriptors: Descriptors,
+    /// The TCP listeners, as in [`Config::listeners`].
+    listening: Vec<(SocketAddr, bool)>,
     pub(super) udp_ports: UdpPorts,
 }
 
@@ -175,6 +177,7 @@ impl Proxy {
             bind_addrs: parts.inherited.distinct(SocketAddr::ip),
             udp_ports: Vec::new(),
             groups: Vec::new(),
+            services: Vec::new(),
             bind_source: Vec::new(),
             ..config.clone()
         };
@@ -182,7 +185,7 @@ impl Proxy {
         let wakers = workers.iter().map(WorkerHandle::waker).collect();
         let shared = Arc::new(Shared {
             generation: ArcSwap::from_pointee(empty),
-            sticks: parts.sticks,
+            sticks: Sticks::new(parts.sticks),
             registry: parts.registry,
             key_type: parts.key_type,
             clock: parts.clock,
@@ -207,6 +210,7 @@ impl Proxy {
             statuses: Arc::new(statuses),
             threads: Vec::new(),
             descriptors,
+            listening: parts.inherited.listeners(),
             udp_ports: UdpPorts::default(),
         };
         let max_pipes = budget.pipes / parts.workers;
@@ -256,37 +260,44 @@ impl Proxy {
         transparent::check(&config)?;
         let old = self.generation();
         let is_start = old.number == 0;
-        for (key, ports, before) in [
-            ("ports", &config.ports, &old.config.ports),
-            ("udp_ports", &config.udp_ports, &old.config.udp_ports),
-        ] {
+        for (key, protocol) in [("ports", Protocol::Tcp), ("udp_ports", Protocol::Udp)] {
+            let [ports, before] = [&config, &old.config].map(|config| {
+                let ports = config.all_services().flat_map(|it| it.ports_of(protocol));
+                Vec::from_iter(ports.copied().collect::<BTreeSet<u16>>())
+            });
             if !is_start
                 && ports != before
-                && let Some(range) = outgoing_ports::whole_range_in(ports)
+                && let Some(range) = outgoing_ports::whole_range_in(&ports)
             {
                 let (&first, &last) = (range.start(), range.end());
                 return Err(ApplyError::NoOutgoingPort { key, first, last });
             }
         }
         let workers = self.shared.workers.len();
-        let before = old.config.listen_addresses();
-        let after = config.listen_addresses();
+        let after = config.listeners(Protocol::Tcp);
         let budget = usable_budget(self.descriptors, &config, workers, health.descriptors)?;
-        if config.bind_source != old.config.bind_source {
-            SourceAddresses::of(&config).probe(config.freebind)?;
+        for service in config.all_services() {
+            if service.bind_source != old.config.of_service(service.service).bind_source {
+                SourceAddresses::of(service).probe(service.freebind)?;
+            }
         }
         let udp_ports = self.udp_ports.open(&config, workers)?;
         // Whether an IPv6 socket accepts IPv4 too cannot be changed after bind(2).
-        let v6only_changes = old.config.is_v6only() != config.is_v6only();
-        let missing_in = |list: &[SocketAddr], other: &[SocketAddr]| -> Vec<SocketAddr> {
-            let other: HashSet<SocketAddr> = other.iter().copied().collect();
-            let stays = |address| other.contains(address) && !(v6only_changes && address.is_ipv6());
-            let list = list.iter().filter(|address| !stays(address));
-            list.copied().collect()
+        let missing_in = |list: &[(SocketAddr, bool)], other: &[(SocketAddr, bool)]| {
+            let key = |&(at, v6only): &(SocketAddr, bool)| (at, v6only && at.ip().is_unspecified());
+            let other: HashSet<_> = other.iter().map(key).collect();
+            let missing = list
+                .iter()
+                .filter(|listener| !other.contains(&key(listener)));
+            missing.map(|(address, _)| *address).collect::<Vec<_>>()
         };
-        let opening = missing_in(&after, &before);
-        let closing = missing_in(&before, &after);
-        let own = [before, self.shared.listeners.closing()].concat();
+        let opening = missing_in(&after, &self.listening);
+        let closing = missing_in(&self.listening, &after);
+        let own = [
+            missing_in(&self.listening, &[]),
+            self.shared.listeners.closing(),
+        ]
+        .concat();
         let sockets = opening.len() * workers;
         let closes_first =
             !self.await_room(&budget, sockets) && !closing.is_empty() && !opening.is_empty();
@@ -313,6 +324,7 @@ impl Proxy {
             self.close_listeners(&closing); // before new ones of the same address are added
         }
         self.add_listeners(opened, options);
+        self.listening = after;
         self.set_udp_ports(udp_ports);
         Ok(())
     }
@@ -326,6 +338,19 @@ impl Proxy {
             &self.shared.registry,
             lookup,
         );
+        self.publish(&old, generation);
+    }
+
+    /// Applies the same configuration with other discovered groups. Operators' orders stay.
+    pub(crate) fn change_groups(
+        &mut self,
+        config: Config,
+        health: HealthOf<'_>,
+        lookup: Lookup<'_>,
+    ) {
+        let (old, registry) = (self.generation(), &self.shared.registry);
+        let mut generation = Generation::new(old.number + 1, config, registry, health, lookup);
+        generation.groups.keep_overrides_of(&old.groups);
         self.publish(&old, generation);
     }
 
@@ -344,6 +369,9 @@ impl Proxy {
         self.shared.generation.store(Arc::clone(&generation));
         self.shared.lift_slot_limits(&generation, old);
         registry.forget_unused_targets();
+        registry.forget_unused_counters();
+        let is_gone = |id: GroupId| id.may_be_derived() && generation.groups.get(id).is_none();
+        self.shared.cells.forget_groups(is_gone);
         for worker in &self.shared.workers {
             worker.assign(WorkerTask::NewGeneration);
         }

@@ -11,7 +11,7 @@ use crossbeam_channel::Sender;
 
 use crate::config::KeyType;
 use crate::groups::{Group, GroupCounters, GroupRegistry, TargetState, Waiter};
-use crate::stick_table::StickTable;
+use crate::stick_table::Sticks;
 use crate::util::clock::Clock;
 
 use super::counters::{Cells, WorkerCounters};
@@ -27,7 +27,7 @@ use super::worker::inbox::{Message, WorkerHandle};
 pub struct Shared {
     /// The configuration in force.
     pub generation: ArcSwap<Generation>,
-    pub sticks: Arc<dyn StickTable>,
+    pub sticks: Sticks,
     pub registry: Arc<GroupRegistry>,
     pub key_type: KeyType,
     pub clock: Clock,

@@ -43,6 +43,11 @@ impl<'g> Upstream<'g> {
         })
     }
 
+    /// The settings of the group's service.
+    pub fn service(&self) -> &'g Generation {
+        self.generation.service(self.group.membership.service)
+    }
+
     /// Whether the client's address can be seen there, if it has to be.
     fn suits(&self, address: SocketAddr) -> bool {
         self.client
@@ -135,6 +140,6 @@ impl<'g> Upstream<'g> {
 
     /// Whether the configuration, and not the kernel, chooses the source of connections to there.
     pub fn has_source(&self, address: SocketAddr) -> bool {
-        self.client.is_some() || !self.generation.sources.towards(address).is_empty()
+        self.client.is_some() || !self.service().sources.towards(address).is_empty()
     }
 }

@@ -17,8 +17,8 @@ impl StatusSource for Statistics {
     fn status(&self) -> Box<dyn Iterator<Item = Response> + '_> {
         let mut next = Some(None);
         let pages = std::iter::from_fn(move || {
-            let (groups, has_more) = self.groups_page(GROUPS_PER_PAGE, next?);
-            let last = groups.last().map(|group| group.id).filter(|_| has_more);
+            let (groups, has_more) = self.groups_with_services(GROUPS_PER_PAGE, next?);
+            let last = groups.last().map(|it| it.group.id).filter(|_| has_more);
             next = last.map(Some);
             Some(groups)
         });

@@ -1,7 +1,7 @@
 //! Chooses the group for a new client, by the `balance` policy.
 
 use std::collections::HashMap;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 
 use crate::config::{Balance, GroupId};
@@ -9,7 +9,8 @@ use crate::groups::{FirstCheck, Group, Groups, Status};
 use crate::net::address::Port;
 use crate::util::clock::Millis;
 
-use super::key::KeyRef;
+use super::RouteRequest;
+use super::key::{ClientIp, KeyRef};
 use super::rendezvous;
 
 /// One new key, in the units of [`Balancer::allowances`].
@@ -24,6 +25,8 @@ pub(super) struct Balancer {
     allowances: Mutex<HashMap<GroupId, u64>>,
     /// When a group was last chosen, in [`Millis`], for callers without a clock.
     asked_ms: AtomicU64,
+    /// The policy that is asked for applies to named services too.
+    pub has_one_policy: AtomicBool,
 }
 
 impl Balancer {
@@ -38,7 +41,7 @@ impl Balancer {
         now: Millis,
     ) -> Option<&'g Group> {
         let with_slot = slot_in.and_then(|id| {
-            let candidates = candidates(groups, port, &[]);
+            let candidates = candidates_for(groups, port, key, &[]);
             candidates.into_iter().find(|group| group.id == id)
         });
         with_slot.or_else(|| self.choose(policy, groups, port, key, &[], now))
@@ -58,20 +61,12 @@ impl Balancer {
         tried: &[GroupId],
         now: Millis,
     ) -> Option<&'g Group> {
-        let mut candidates = candidates(groups, port, tried);
-        // Each group is checked once, because other workers take and free slots meanwhile.
-        let mut with_room = 0;
-        for at in 0..candidates.len() {
-            if candidates[at].counters.slots.has_room() {
-                candidates[with_room] = candidates[at];
-                with_room += 1;
-            }
-        }
-        if with_room > 0 {
-            candidates.truncate(with_room);
-        }
+        let candidates = with_room(candidates_for(groups, port, key, tried));
+        let membership = &candidates.first()?.membership;
+        let of_service = membership.service_name.as_ref().map(|_| membership.policy);
+        let of_service = of_service.filter(|_| !self.has_one_policy.load(Ordering::Relaxed));
         let candidates = candidates.iter().copied();
-        match policy {
+        match of_service.unwrap_or(policy) {
             Balance::LeastSticks => self.least_loaded(groups, candidates, now, |group| {
                 let sticks = group.counters.sticks();
                 [0, sticks]
@@ -85,6 +80,32 @@ impl Balancer {
             Balance::RoundRobin => self.next_in_turn(groups, candidates, now),
             Balance::Hash => highest_score(candidates, key, now),
         }
+    }
+
+    /// The group for a connection that gets no entry. Groups with the same load take turns.
+    pub fn choose_for_connection<'g>(
+        &self,
+        request: &RouteRequest<'g>,
+        tried: &[GroupId],
+    ) -> Option<&'g Group> {
+        let (groups, key, now) = (request.groups, request.client.new_key(), request.now);
+        let candidates = candidates_for(groups, request.port, key, tried);
+        if let Some(group) = candidates.iter().find(|it| Some(it.id) == request.slot_in) {
+            return Some(group);
+        }
+        let mut candidates = with_room(candidates);
+        match candidates.first()?.membership.policy {
+            Balance::Hash => return highest_score(candidates.into_iter(), key, now),
+            Balance::LeastConnections => {
+                let load = |it: &Group| it.counters.connections() as f64 / it.parts(now) as f64;
+                let loads: Vec<f64> = candidates.iter().map(|it| load(it)).collect();
+                let least = loads.iter().copied().fold(f64::INFINITY, f64::min);
+                let mut loads = loads.into_iter();
+                candidates.retain(|_| loads.next() <= Some(least));
+            }
+            Balance::LeastSticks | Balance::RoundRobin => {}
+        }
+        self.next_in_turn(groups, candidates.into_iter(), now)
     }
 
     /// `now`, or the last time given here.
@@ -174,10 +195,37 @@ impl Balancer {
     }
 }
 
-/// The groups that take a new client on a listening port, except those in `tried`, ascending. They
-/// may be full.
+/// Those with room for a connection, or else all.
+fn with_room(mut candidates: Vec<&Group>) -> Vec<&Group> {
+    // Each group is checked once, because other workers take and free slots meanwhile.
+    let mut with_room = 0;
+    for at in 0..candidates.len() {
+        if candidates[at].counters.slots.has_room() {
+            candidates[with_room] = candidates[at];
+            with_room += 1;
+        }
+    }
+    if with_room > 0 {
+        candidates.truncate(with_room);
+    }
+    candidates
+}
+
+/// The groups of the top level that take any new client on a listening port, except those in `tried`,
+/// ascending. They may be full.
 pub fn candidates<'g>(groups: &'g Groups, port: Port, tried: &[GroupId]) -> Vec<&'g Group> {
-    let mut candidates: Vec<&Group> = up_on(groups, port).collect();
+    let (ip, slice) = (ClientIp::NONE, None);
+    candidates_for(groups, port, KeyRef { ip, slice }, tried)
+}
+
+/// The same for the client with this key, in its service.
+pub(crate) fn candidates_for<'g>(
+    groups: &'g Groups,
+    port: Port,
+    key: KeyRef<'_>,
+    tried: &[GroupId],
+) -> Vec<&'g Group> {
+    let mut candidates = up_for(groups, port, key);
     keep_trusted(&mut candidates);
     let ordinary = candidates.iter().any(|group| !group.is_backup());
     let mut tried = tried.to_vec();
@@ -187,14 +235,55 @@ pub fn candidates<'g>(groups: &'g Groups, port: Port, tried: &[GroupId]) -> Vec<
     candidates
 }
 
-fn up_on(groups: &Groups, port: Port) -> impl Iterator<Item = &Group> {
-    let groups = groups.iter();
-    groups.filter(move |group| group.status() == Status::Up && group.serves(port))
+/// The groups that are Up and reserved for the client, or else those for anybody.
+fn up_for<'g>(groups: &'g Groups, port: Port, key: KeyRef<'_>) -> Vec<&'g Group> {
+    let of_service = groups.of_service(key.ip.service());
+    let up = of_service.filter(|group| group.status() == Status::Up && group.serves(port));
+    let mut up: Vec<&Group> = up.collect();
+    if groups.has_preferences() {
+        let best = up.iter().map(|group| fit(group, key)).min();
+        up.retain(|group| Some(fit(group, key)) == best && best != Some(Fit::ForOthers));
+    }
+    up
 }
 
-/// Whether new clients of a port have to wait for the first results of health checks.
-pub(crate) fn awaits_first_checks(groups: &Groups, port: Port) -> bool {
-    trusted(up_on(groups, port)).is_none()
+/// How well a group suits a client, the best first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Fit {
+    Reserved,
+    ForAnybody,
+    ForOthers,
+}
+
+fn fit(group: &Group, key: KeyRef<'_>) -> Fit {
+    if !group.membership.is_reserved() {
+        return Fit::ForAnybody;
+    }
+    let parts = key.parts();
+    if group
+        .membership
+        .lists(parts.address.map(ClientIp::ip), parts.message)
+    {
+        Fit::Reserved
+    } else {
+        Fit::ForOthers
+    }
+}
+
+/// Whether a known client is to leave its group for one that suits it better: a reserved one, or with
+/// `failback` one that is no backup.
+pub(crate) fn is_outranked(groups: &Groups, group: &Group, port: Port, key: KeyRef<'_>) -> bool {
+    let rank = |it: &Group| (fit(it, key), it.membership.failback && it.is_backup());
+    // A group that has never passed its checks takes no client from one that works.
+    let is_better = |other: &&Group| {
+        rank(other) < rank(group) && other.health.first_check() == FirstCheck::Passed
+    };
+    groups.has_preferences() && candidates_for(groups, port, key, &[]).iter().any(is_better)
+}
+
+/// Whether a new client has to wait for the first results of health checks.
+pub(crate) fn awaits_first_checks(groups: &Groups, port: Port, key: KeyRef<'_>) -> bool {
+    trusted(up_for(groups, port, key).into_iter()).is_none()
 }
 
 /// Keeps the groups that have passed their checks once; all, if every one has failed; none while new

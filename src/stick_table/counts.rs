@@ -2,8 +2,8 @@
 
 use std::collections::HashMap;
 use std::ops::AddAssign;
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, Weak};
 
 use arc_swap::ArcSwap;
 
@@ -60,11 +60,11 @@ impl AddAssign<ShardCounts> for Counts {
 }
 
 /// The number of entries of each group, counted in the group registry. Keeps a copy of the
-/// registry's map, to count without its lock; groups are never removed from the registry.
+/// registry's map, to count without its lock.
 #[derive(Debug)]
 pub(super) struct GroupCounts {
     registry: Arc<GroupRegistry>,
-    known: ArcSwap<HashMap<GroupId, Arc<GroupCounters>>>,
+    known: ArcSwap<HashMap<GroupId, Weak<GroupCounters>>>,
 }
 
 impl GroupCounts {
@@ -89,13 +89,14 @@ impl GroupCounts {
     }
 
     fn with(&self, group: GroupId, change: impl FnOnce(&GroupCounters)) {
-        if let Some(counters) = self.known.load().get(&group) {
-            return change(counters);
+        if let Some(counters) = self.known.load().get(&group).and_then(Weak::upgrade) {
+            return change(&counters);
         }
         let counters = self.registry.counters(group);
         self.known.rcu(|known| {
             let mut known = HashMap::clone(known);
-            known.insert(group, Arc::clone(&counters));
+            known.retain(|_, counters| counters.strong_count() > 0);
+            known.insert(group, Arc::downgrade(&counters));
             known
         });
         change(&counters);

@@ -2,6 +2,8 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
+use super::service_key::KeyParts;
+use crate::config::is_service_name;
 use crate::util::bytes::hex_digit;
 
 /// A client's address as the key uses it: IPv4 in its IPv4-mapped form, IPv6 cut to
@@ -107,7 +109,7 @@ impl<'a> KeyRef<'a> {
         }
     }
 
-    fn has_address(self) -> bool {
+    pub(super) fn has_address(self) -> bool {
         self.ip != KeyRef::without_address(self.slice).ip
     }
 
@@ -148,11 +150,9 @@ impl Key {
 
     /// The key of the same client if only the first `ipv6_prefix` bits of an IPv6 address count.
     pub fn cut_to(self, ipv6_prefix: u8) -> Key {
-        if !self.as_ref().has_address() {
-            return self;
-        }
-        let ip = ClientIp::new(self.ip.ip(), ipv6_prefix);
-        Key { ip, ..self }
+        let parts = self.as_ref().parts();
+        let address = parts.address.map(|it| ClientIp::new(it.ip(), ipv6_prefix));
+        KeyParts { address, ..parts }.to_key()
     }
 
     /// Reads a key as [`KeyRef`] displays it.
@@ -164,17 +164,21 @@ impl Key {
             Some((address, slice)) => (address, Some(slice)),
             None => (text, None),
         };
-        if address == ANY_ADDRESS {
-            let slice = slice.map(parse_slice).transpose()?;
-            return Ok(KeyRef::without_address(slice.as_deref()).to_key());
-        }
-        let ip: IpAddr = address
-            .parse()
-            .map_err(|_| KeyError::Address(shown(address)))?;
-        Ok(Key {
-            ip: ClientIp::new(ip, 128),
-            slice: slice.map(parse_slice).transpose()?.map(Vec::into),
-        })
+        let named = address
+            .split_once('@')
+            .filter(|(name, _)| is_service_name(name));
+        let (service, address) = named.map_or((None, address), |(name, rest)| (Some(name), rest));
+        let ip = (address != ANY_ADDRESS)
+            .then(|| address.parse::<IpAddr>())
+            .transpose();
+        let ip = ip.map_err(|_| KeyError::Address(shown(address)))?;
+        let message = slice.map(parse_slice).transpose()?;
+        let parts = KeyParts {
+            service,
+            address: ip.map(ClientIp::from),
+            message: message.as_deref(),
+        };
+        Ok(parts.to_key())
     }
 }
 
@@ -237,12 +241,19 @@ fn parse_slice(text: &str) -> Result<Vec<u8>, KeyError> {
     Ok(bytes)
 }
 
-/// `ip`, or `ip/slice`. In the slice, bytes that are not printable ASCII characters are written as
+/// `ip`, or `ip/slice`, after `service@` in a named service. In the slice, bytes that are not printable ASCII characters are written as
 /// `\xNN`, and the backslash as `\\`. So a key is one word in a log line.
 impl std::fmt::Display for KeyRef<'_> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        self.address().fmt(f)?;
-        let Some(slice) = self.slice else {
+        let parts = self.parts();
+        if let Some(service) = parts.service {
+            write!(f, "{service}@")?;
+        }
+        match parts.address {
+            Some(address) => address.fmt(f)?,
+            None => f.write_str(ANY_ADDRESS)?,
+        }
+        let Some(slice) = parts.message else {
             return Ok(());
         };
         f.write_str("/")?;

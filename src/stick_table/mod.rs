@@ -16,12 +16,14 @@
 mod index; // finds slots by the hash of their key
 pub mod key; // what identifies a client
 mod listing; // reads entries: of one key, of an address, page by page
+mod service_key; // the keys of named services
 mod store; // keeps entries, in shards and slots
 
 mod balance; // which group a new client gets
 mod counts; // entries and decisions, in total and per group
 mod open; // what open connections ask and report
 mod rendezvous; // a hash by which all nodes choose the same group
+mod unsticky; // connections without an entry
 mod visits; // which clients a full table evicts first
 
 pub mod replicated; // the table of a cluster
@@ -37,14 +39,16 @@ use crate::groups::Groups;
 use crate::net::address::Port;
 use crate::util::clock::Millis;
 
-pub(crate) use balance::awaits_first_checks;
 pub use balance::candidates;
+pub(crate) use balance::{awaits_first_checks, candidates_for, is_outranked};
 pub use counts::Counts;
 pub use key::{ClientIp, Key, KeyError, KeyRef};
 pub use listing::{AddressFilter, Cursor, EntryView, PageLimits, TableReader};
 pub(crate) use open::Permit;
 pub use open::{GroupPast, Position, Silence, Standing};
+pub(crate) use service_key::KeyParts;
 pub use standalone::{Remaining, RestoredEntry, Settings, Table, TableCopy, save};
+pub(crate) use unsticky::Sticks;
 pub(crate) use visits::Visits;
 
 /// A connection asks for its group.

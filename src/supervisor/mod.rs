@@ -4,6 +4,7 @@
 //! [orders](crate::control::Order) from operators and signals, and carries them out one at a time,
 //! until it stops the process.
 
+mod discover; // groups that come and go with the addresses of a name
 pub mod files; // the files that the process writes
 mod mode; // standalone node or member of a cluster
 mod orders; // drain, disable, enable, sticks remove
@@ -29,6 +30,7 @@ use crate::cluster::{self, Cluster};
 use crate::config::{Config, Environment, TargetAddr};
 use crate::control::pid_file::PidFile;
 use crate::control::{ControlSocket, Order, PendingOrder, Reply};
+use crate::groups::discovery::Discovery;
 use crate::groups::saved_groups::{GroupUpdate, SavedGroups};
 use crate::groups::{GroupRegistry, Status};
 use crate::health::{Health, Plan};
@@ -54,7 +56,8 @@ const FIRST_LOOKUP_TIMEOUT: Duration = Duration::from_secs(3);
 /// reload waits 3 s for host names, a group's order 2 s for the cluster, the removal of a stick 16
 /// s, and forming a cluster 5 s for each Raft group.
 const ORDER_TIMEOUT: Duration = Duration::from_secs(60);
-/// How often to look whether the workers have changed to another address of a host name.
+/// How often to look whether the workers have changed to another address of a host name, and what
+/// has been discovered.
 const ADDRESS_POLL: Duration = Duration::from_millis(250);
 
 /// A running tcpffee.
@@ -69,6 +72,7 @@ pub struct Supervisor {
     /// Receives a message when the address of a host name has changed.
     names_changed: Receiver<()>,
     saved_groups: SavedGroups,
+    discovery: Discovery,
     registry: Arc<GroupRegistry>,
     event_log: Arc<EventLog>,
     statistics: Arc<Statistics>,
@@ -106,8 +110,12 @@ impl Supervisor {
             .map_or_else(never, Cluster::stick_ids_due);
         let ending = loop {
             self.watched.alive();
+            self.discover();
             self.save_addresses();
-            let address_poll = if self.saved_groups.has_several_addresses() {
+            // The log may have what this node discovered under an earlier file.
+            let discovers = discover::is_configured(&self.proxy.generation().config)
+                || self.mode.cluster().is_some_and(Cluster::has_discovered);
+            let address_poll = if discovers || self.saved_groups.has_several_addresses() {
                 after(ADDRESS_POLL)
             } else {
                 never()
@@ -207,6 +215,17 @@ impl Supervisor {
         }
     }
 
+    /// Finds the present groups, and those of the cluster, in another configuration.
+    fn match_groups(&self, config: &Config) -> GroupUpdate {
+        let mut groups = self.saved_groups.compare(config);
+        if self.saved_groups.has_cluster_ids()
+            && let Some(known) = self.mode.cluster().and_then(Cluster::known_groups)
+        {
+            groups.follow(&known);
+        }
+        groups
+    }
+
     /// Gives the groups the stick ids that the cluster has for them.
     fn take_stick_ids(&mut self) {
         let cluster = self.mode.cluster();
@@ -268,6 +287,14 @@ fn host_names(config: &Config) -> BTreeSet<String> {
     });
     of_targets
         .chain(cluster::names_to_resolve(config))
+        .chain(discovered_names(config))
+        .collect()
+}
+
+fn discovered_names(config: &Config) -> BTreeSet<String> {
+    config
+        .all_services()
+        .filter_map(Config::discovered_name)
         .collect()
 }
 
@@ -275,6 +302,7 @@ fn host_names(config: &Config) -> BTreeSet<String> {
 /// addresses.
 fn look_up_names(names: &Resolver, config: &Config) {
     let hosts = host_names(config);
+    names.set_discovered(discovered_names(config));
     if hosts.is_empty() {
         return;
     }

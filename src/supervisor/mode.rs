@@ -128,6 +128,13 @@ impl Mode {
         }
     }
 
+    pub fn cluster_mut(&mut self) -> Option<&mut Cluster> {
+        match self {
+            Mode::Standalone { .. } => None,
+            Mode::Clustered(cluster) => Some(cluster),
+        }
+    }
+
     pub fn table_reader(&self) -> TableReader {
         match self {
             Mode::Standalone { table, .. } => TableReader::Standalone(Arc::clone(table)),

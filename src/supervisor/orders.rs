@@ -13,7 +13,6 @@ use log::Level;
 use crate::config::GroupId;
 use crate::groups::saved_groups::SavedGroups;
 use crate::groups::{Group, Groups, Status, override_reason};
-use crate::net::address::Port;
 use crate::proxy::{Generation, Proxy};
 use crate::stick_table::{EntryView, Key};
 use crate::util::counted;
@@ -151,7 +150,7 @@ fn warnings(generation: &Generation, group: &Group, ordered: Status) -> Vec<Stri
     if intended > ordered {
         lines.push(format!(
             "warning: the configuration keeps it {intended}; `tcpffee enable {}` overrides that",
-            group.id
+            group.handle()
         ));
     }
     if ordered != Status::Up
@@ -165,25 +164,26 @@ fn warnings(generation: &Generation, group: &Group, ordered: Status) -> Vec<Stri
 
 /// The warning if there are ports for which no group takes new clients.
 fn warn_unserved(generation: &Generation) -> Option<String> {
-    let all = || Port::all_of(&generation.config);
-    let ports = generation.groups.unserved(all());
-    match ports.len() {
-        0 => None,
-        count if count == all().count() => {
-            Some("no group takes new clients any more: they are reset until one does".to_owned())
-        }
-        _ => Some(format!(
-            "no group takes new clients on ports {} any more: they are reset there until one \
-             does",
-            Port::show(ports)
-        )),
+    let ports =
+        Vec::from_iter(generation.unserved().into_iter().map(|(ports, _)| ports)).join("; ");
+    let mut groups = generation.groups.iter();
+    if ports.is_empty() {
+        None
+    } else if groups
+        .all(|it| it.status() != Status::Up || !it.targets().keys().any(|&port| it.serves(port)))
+    {
+        Some("no group takes new clients any more: they are reset until one does".to_owned())
+    } else {
+        Some(format!(
+            "no group takes new clients on ports {ports} any more: they are reset there until one does"
+        ))
     }
 }
 
 /// How long the order applies.
 fn duration(group: &Group, lasting: Option<Status>) -> Option<String> {
     let ordered = group.status_override.get()?;
-    let id = group.id;
+    let id = group.handle();
     Some(match (ordered, lasting) {
         (ordered, Some(lasting)) if ordered == lasting => {
             format!("this applies through reloads and restarts, until `tcpffee enable {id}`")
@@ -274,8 +274,8 @@ pub fn describe_after_reload(
                 previous.title
             );
         };
-        let (title, id, command) = (group.title(), group.id, command(previous.status));
-        match saved_groups.order(id) {
+        let (title, id, command) = (group.title(), group.handle(), command(previous.status));
+        match saved_groups.order(group.id) {
             Some(lasting) if lasting == previous.status => {
                 format!("{title} stays {lasting}, as ordered by `tcpffee {command} --keep`")
             }
@@ -305,11 +305,13 @@ pub fn remove_stick(
 ) -> Result<Report, String> {
     let key = Key::parse(text).map_err(|error| error.to_string())?;
     let key = key.cut_to(generation.config.key_ipv6_prefix);
-    let (shown, ip) = (key.as_ref().to_string(), key.ip);
+    let shown = key.as_ref().to_string();
+    let hint = match key.as_ref().parts().address {
+        Some(ip) => format!("`tcpffee sticks --ip {ip}` lists those of its address"),
+        None => "`tcpffee sticks` lists them".to_owned(),
+    };
     let Some(removed) = remove(key)? else {
-        return Err(format!(
-            "no stick entry has the key {shown}; `tcpffee sticks --ip {ip}` lists those of its address"
-        ));
+        return Err(format!("no stick entry has the key {shown}; {hint}"));
     };
     let group = match generation.groups.by_stick_id(removed.group) {
         Some(group) => group.title(),

@@ -3,8 +3,7 @@
 use std::sync::Arc;
 
 use super::orders::{describe_after_reload, keep_lasting, present_orders};
-use super::{Supervisor, addresses_of, check_plan, host_names, look_up_names};
-use crate::cluster::Cluster;
+use super::{Supervisor, addresses_of, check_plan, discovered_names, host_names, look_up_names};
 use crate::config::{self, Change, Config};
 use crate::control::Reply;
 use crate::groups::saved_groups::Renumbering;
@@ -60,8 +59,9 @@ impl Supervisor {
             }
             Err(reasons) => {
                 // Ends look-ups of names that only the refused file has.
-                self.names
-                    .retain(&host_names(&self.proxy.generation().config));
+                let config = &self.proxy.generation().config;
+                self.names.retain(&host_names(config));
+                self.names.set_discovered(discovered_names(config));
                 let summary = "reload refused; the running configuration stays as it is";
                 log::error!("{summary}");
                 for reason in &reasons {
@@ -131,8 +131,8 @@ impl Supervisor {
         self.mode
             .check_config(&old.config, &new)
             .map_err(|reason| vec![reason])?;
-        let mut groups = self.saved_groups.compare(&new);
         if changes.is_empty() {
+            let groups = self.saved_groups.compare(&old.config);
             let renumbering = self.saved_groups.save(groups);
             keep_lasting(&self.proxy, &self.saved_groups);
             // The file with the peers' secret may have changed.
@@ -143,11 +143,10 @@ impl Supervisor {
             });
         }
         look_up_names(&self.names, &new);
-        if self.saved_groups.has_cluster_ids()
-            && let Some(known) = self.mode.cluster().and_then(Cluster::known_groups)
-        {
-            groups.follow(&known);
-        }
+        let mut discovery = self.discovery.clone();
+        self.update_discovery(&mut discovery, &new);
+        let new = discovery.expand(&new);
+        let groups = self.match_groups(&new);
         let plan = check_plan(&new, &groups);
         let change = self.health.prepare_reload(plan);
         let checks = proxy::Health {
@@ -164,6 +163,7 @@ impl Supervisor {
             })?;
         let renumbering = self.saved_groups.save(groups);
         change.apply();
+        self.discovery = discovery;
         self.mode.apply_config(&new);
         self.names.retain(&host_names(&new));
         Ok(Reloaded {

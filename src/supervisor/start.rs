@@ -14,12 +14,14 @@ use super::mode::Mode;
 use super::starting::{Names, Starting};
 use super::systemd::{STEP_TIMEOUT, ServiceManager};
 use super::upgrade::{OldProcess, Program, TakeOverError};
-use super::{Supervisor, look_up_names};
+use super::{Supervisor, discover, look_up_names};
 use crate::config::{Config, Environment};
 use crate::control::pid_file::{PidFile, PidFileError};
 use crate::control::{ControlError, ControlSocket, PendingOrder};
+use crate::groups::Group;
 use crate::groups::saved_groups::{self, SavedGroups};
 use crate::net::address::Port;
+use crate::proxy::Generation;
 use crate::proxy::{self, InheritedListeners};
 use crate::stick_table::save;
 use crate::util::event_log::EventKind;
@@ -93,13 +95,13 @@ impl Supervisor {
     /// When a part cannot start. Those that have started are stopped again.
     pub fn start(start: Start, old: Option<&mut OldProcess>) -> Result<Supervisor, StartError> {
         match old {
-            None => Supervisor::start_cold(&start),
-            Some(old) => Supervisor::take_over(&start, old),
+            None => Supervisor::start_cold(start),
+            Some(old) => Supervisor::take_over(start, old),
         }
     }
 
-    fn start_cold(start: &Start) -> Result<Supervisor, StartError> {
-        let (config, environment) = (&start.config, &start.environment);
+    fn start_cold(mut start: Start) -> Result<Supervisor, StartError> {
+        let (config, environment) = (&mut start.config, &start.environment);
         let pid_file = PidFile::acquire(environment.pid_path())?;
         let control = ControlSocket::open(&pid_file, start.orders.clone())?;
         let progress = start.service_manager.extend_timeout(STEP_TIMEOUT);
@@ -111,7 +113,10 @@ impl Supervisor {
         progress.step("starting: restoring the stick table");
         let path_lock = lock_path(&environment.stick_table_save_path)?;
         let saved_groups = SavedGroups::load(&environment.stick_table_save_path)?;
-        let mut starting = Starting::new(start, workers(config), names, saved_groups)?;
+        let discovery = discover::at_start(config, &saved_groups, &names.resolver);
+        let config = &start.config;
+        let mut starting =
+            Starting::new(&start, workers(config), names, (saved_groups, discovery))?;
         starting.restore_sticks()?;
 
         progress.step("starting: restoring the health checks");
@@ -126,8 +131,8 @@ impl Supervisor {
         Ok(supervisor)
     }
 
-    fn take_over(start: &Start, old: &mut OldProcess) -> Result<Supervisor, StartError> {
-        let (config, environment) = (&start.config, &start.environment);
+    fn take_over(mut start: Start, old: &mut OldProcess) -> Result<Supervisor, StartError> {
+        let (config, environment) = (&mut start.config, &start.environment);
 
         // Everything that may fail, while the old process can still continue.
         let mut pid_file = old.pid_file(environment.pid_path())?;
@@ -135,8 +140,10 @@ impl Supervisor {
         let names = Names::new();
         old.look_up_names(&names.resolver, config)?;
         let saved_groups = SavedGroups::read(&environment.stick_table_save_path);
+        let discovery = discover::at_start(config, &saved_groups, &names.resolver);
+        let config = &start.config;
         let workers = config.workers.unwrap_or(old.workers());
-        let mut starting = Starting::new(start, workers, names, saved_groups)?;
+        let mut starting = Starting::new(&start, workers, names, (saved_groups, discovery))?;
         old.check(config, environment, starting.mode.node())?;
         let (inherited, statistics_listener) = old.receive_copy(starting.mode.table())?;
         let listening = starting.listen(inherited, statistics_listener)?;
@@ -174,8 +181,7 @@ impl Supervisor {
 
     fn report_ready(&mut self, upgraded_from: Option<&str>) {
         self.statistics_server.serve(Arc::clone(&self.statistics));
-        let config = &self.proxy.generation().config;
-        let mut ready = ready_line(config, self.proxy.workers(), &self.mode);
+        let mut ready = ready_line(&self.proxy.generation(), self.proxy.workers(), &self.mode);
         if let Some(version) = upgraded_from {
             ready += &format!("; upgraded from {version}");
         }
@@ -192,24 +198,32 @@ pub(super) fn workers(config: &Config) -> usize {
 }
 
 /// The log line at the end of the start.
-fn ready_line(config: &Config, workers: usize, mode: &Mode) -> String {
+fn ready_line(generation: &Generation, workers: usize, mode: &Mode) -> String {
+    let config = &generation.config;
     let (version, node) = (env!("CARGO_PKG_VERSION"), mode.node_name(config));
     if config.is_witness {
         return format!("tcpffee {version} ready: node {node}, a witness");
     }
-    let addresses: Vec<String> = config.bind_addrs.iter().map(ToString::to_string).collect();
-    let groups: Vec<String> = config
-        .groups
-        .iter()
-        .map(|group| match &group.name {
-            Some(name) => format!("{} ({name})", group.id),
-            None => group.id.to_string(),
+    let service = |service: &Config| {
+        let addresses: Vec<String> = service.bind_addrs.iter().map(ToString::to_string).collect();
+        let name = service
+            .service_name
+            .as_ref()
+            .map(|name| format!(" for {name}"));
+        let ports = Port::show(Port::all_of(service));
+        (!ports.is_empty()).then(|| {
+            format!(
+                "{} ports {ports}{}",
+                addresses.join(", "),
+                name.unwrap_or_default()
+            )
         })
-        .collect();
+    };
+    let services: Vec<String> = config.all_services().filter_map(service).collect();
+    let groups: Vec<String> = generation.groups.iter().map(Group::label).collect();
     format!(
-        "tcpffee {version} ready: node {node}, {workers} workers, listening on {} ports {}, groups {}",
-        addresses.join(", "),
-        Port::show(Port::all_of(config)),
+        "tcpffee {version} ready: node {node}, {workers} workers, listening on {}, groups {}",
+        services.join("; "),
         groups.join(", "),
     )
 }

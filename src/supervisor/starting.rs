@@ -14,6 +14,7 @@ use crate::cluster::{self, Cluster};
 use crate::config::Environment;
 use crate::control::ControlSocket;
 use crate::control::pid_file::PidFile;
+use crate::groups::discovery::Discovery;
 use crate::groups::saved_groups::{GroupUpdate, SavedGroups};
 use crate::groups::{GroupRegistry, TargetState};
 use crate::health::{self, HandedChecks};
@@ -53,6 +54,7 @@ pub(super) struct Starting<'a> {
     names_changed: Receiver<()>,
     saved_groups: SavedGroups,
     groups: GroupUpdate,
+    discovery: Discovery,
     checks: health::Prepared,
     /// Only an upgrade starts it before the other parts.
     watchdog: Option<Watchdog>,
@@ -72,7 +74,7 @@ impl<'a> Starting<'a> {
         start: &'a Start,
         workers: usize,
         names: Names,
-        saved_groups: SavedGroups,
+        (saved_groups, discovery): (SavedGroups, Discovery),
     ) -> Result<Starting<'a>, StartError> {
         let (config, environment) = (&start.config, &start.environment);
         let parts = cluster::Parts {
@@ -98,6 +100,7 @@ impl<'a> Starting<'a> {
             names_changed: names.changed,
             saved_groups,
             groups,
+            discovery,
             checks: health::Prepared::new(plan, &environment.healthcheck_save_path)?,
             watchdog: None,
         })
@@ -231,7 +234,7 @@ impl<'a> Starting<'a> {
 
         let statistics = Arc::new(Statistics::new(stats::Sources {
             clock,
-            key_type: start.environment.key_type,
+            key_type: start.config.key_type(start.environment.key_type),
             config_path: start.config_path.clone(),
             proxy: proxy.view(),
             health: health.view(),
@@ -255,6 +258,7 @@ impl<'a> Starting<'a> {
             names,
             names_changed: self.names_changed,
             saved_groups: self.saved_groups,
+            discovery: self.discovery,
             registry,
             event_log,
             statistics,

@@ -17,3 +17,10 @@ pub fn counted(count: u64, noun: &str) -> String {
         _ => format!("{count} {noun}s"),
     }
 }
+
+/// The same number for a text on all nodes and in all versions.
+pub(crate) fn stable_hash(text: &str) -> u64 {
+    let bytes = <sha2::Sha256 as sha2::Digest>::digest(text).into_iter();
+    let bytes = bytes.take(size_of::<u64>());
+    bytes.fold(0, |hash, byte| hash << 8 | u64::from(byte))
+}

@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use super::Exit;
 use super::client::{Failure, RunningProcess};
 use super::output::{Table, bytes, duration, escaped, left, print, print_error, right};
-use crate::config::StateDir;
+use crate::config::{GroupId, StateDir};
 use crate::control::Command;
 use crate::util::counted;
 use cluster::Cluster;
@@ -190,6 +190,7 @@ struct Health {
 struct Group {
     id: u32,
     name: Option<String>,
+    service: Option<String>,
     status: String,
     reason: String,
     sticks: u64,
@@ -276,25 +277,44 @@ impl Node {
     }
 
     fn group_table(&self, rates: Option<&Rates<'_>>) -> Vec<String> {
-        let mut columns = vec![right("GROUP"), left("NAME"), left("STATUS")];
+        // An id that follows from a name tells nobody anything.
+        let number = |it: &Group| {
+            Some(it.id).filter(|&id| !GroupId(id).may_be_derived() || it.name.is_none())
+        };
+        let has_services = self.groups.iter().any(|it| it.service.is_some());
+        let has_numbers =
+            self.groups.is_empty() || self.groups.iter().any(|it| number(it).is_some());
+        let mut columns = Vec::from_iter(has_services.then(|| left("SERVICE")));
+        if has_numbers {
+            columns.extend([right("GROUP"), left("NAME")]);
+        } else {
+            columns.push(left("GROUP"));
+        }
+        columns.push(left("STATUS"));
         columns.extend(["STICKS", "CONNECTIONS"].map(right));
         if rates.is_some() {
             columns.extend(["NEW/S", "IN/S", "OUT/S"].map(right));
         }
         columns.push(left("REASON"));
         let row = |group: &Group| {
-            let mut row = vec![
-                group.id.to_string(),
+            let service = || escaped(group.service.as_deref().unwrap_or("-"));
+            let mut row = Vec::from_iter(has_services.then(service));
+            row.extend(
+                has_numbers.then(|| number(group).map_or("-".to_owned(), |id| id.to_string())),
+            );
+            row.extend([
                 escaped(group.name.as_deref().unwrap_or("")),
                 escaped(&group.status),
                 group.sticks.to_string(),
                 group.connections.to_string(),
-            ];
+            ]);
             row.extend(rates.iter().flat_map(|rates| rates.of_group(group)));
             row.push(group.reason());
             row
         };
-        let rows: Vec<Vec<String>> = self.groups.iter().map(row).collect();
+        let mut groups = Vec::from_iter(&self.groups);
+        groups.sort_by_key(|it| (&it.service, number(it).is_none(), number(it), &it.name));
+        let rows: Vec<Vec<String>> = groups.into_iter().map(row).collect();
         Table::new(columns).lines(&rows)
     }
 }

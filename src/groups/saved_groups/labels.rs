@@ -5,14 +5,10 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
-use sha2::{Digest, Sha256};
-
 use super::matching::Matches;
 use super::{SavedGroup, groups_of};
 use crate::config::{Config, GroupId};
-
-/// Ids from here on are derived from labels. Files seldom have such numbers.
-const FIRST_DERIVED: u32 = 1 << 30;
+use crate::util::stable_hash;
 
 /// A group as a file describes it. The hashes are part of the protocol between nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -34,10 +30,12 @@ pub(crate) struct KnownGroups {
 impl SavedGroup {
     pub(super) fn label(&self) -> Label {
         let targets = Vec::from_iter(self.targets.iter().map(String::as_str)).join(" ");
+        let service = self.service.as_ref().map(|name| format!("service {name} "));
+        let hash = |text: String| stable_hash(&(service.clone().unwrap_or_default() + &text));
         Label {
             number: GroupId(self.number),
-            name: self.name.as_ref().map(|name| hash(&format!("name {name}"))),
-            targets: hash(&format!("targets {targets}")),
+            name: self.name.as_ref().map(|name| hash(format!("name {name}"))),
+            targets: hash(format!("targets {targets}")),
         }
     }
 }
@@ -46,12 +44,6 @@ impl Label {
     fn identity(self) -> u64 {
         self.name.unwrap_or(self.targets)
     }
-}
-
-/// The same number for a text on all nodes.
-pub(crate) fn hash(text: &str) -> u64 {
-    let bytes = Sha256::digest(text).into_iter().take(size_of::<u64>());
-    bytes.fold(0, |hash, byte| hash << 8 | u64::from(byte))
 }
 
 /// The labels of the configured groups, in the order of their numbers.
@@ -71,7 +63,10 @@ pub(crate) fn identities(config: &Config) -> BTreeMap<GroupId, u64> {
     }
     let identity = |label: &Label| match counts[&label.identity()] {
         1 => (label.number, label.identity()),
-        _ => (label.number, hash(&format!("number {}", label.number))),
+        _ => (
+            label.number,
+            stable_hash(&format!("number {}", label.number)),
+        ),
     };
     labels.iter().map(identity).collect()
 }
@@ -99,7 +94,13 @@ impl KnownGroups {
         type Rule<'r> = &'r dyn Fn(Label, Option<GroupId>) -> Option<GroupId>;
         let rules: [Rule<'_>; 3] = [
             &|_, so_far| so_far.filter(|id| self.own.contains(id) || !in_use.contains(id)),
-            &|label, _| by_number.get(&label.number).copied(),
+            // Two names may have the same hash, and be different servers.
+            &|label, _| {
+                by_number
+                    .get(&label.number)
+                    .copied()
+                    .filter(|_| !label.number.may_be_derived())
+            },
             &|label, _| Some(label.number).filter(|id| !in_use.contains(id)),
         ];
         for rule in rules {
@@ -110,8 +111,7 @@ impl KnownGroups {
             }
         }
         let mut derived = |label: Label| {
-            let first = FIRST_DERIVED + (label.identity() % u64::from(FIRST_DERIVED)) as u32;
-            let mut ids = (first..u32::MAX).map(GroupId);
+            let mut ids = GroupId::derived_from(label.identity());
             let free = ids.find(|id| !in_use.contains(id) && taken.insert(*id));
             free.unwrap_or(label.number)
         };

@@ -135,7 +135,11 @@ fn unique_names(groups: &[Label]) -> HashMap<u64, usize> {
 
 /// Warns about groups whose numbers have changed.
 fn warn_renumbered(known: &[(&SavedGroup, &SavedGroup)], keeps_clients: bool) -> Option<String> {
-    let mut moved = known.iter().filter(|(old, new)| old.number != new.number);
+    let is_numbered = |group: &SavedGroup| !GroupId(group.number).may_be_derived();
+    let numbered = known
+        .iter()
+        .filter(|(old, new)| !keeps_clients || (is_numbered(old) && is_numbered(new)));
+    let mut moved = numbered.filter(|(old, new)| old.number != new.number);
     let named: Vec<String> = moved
         .by_ref()
         .take(MAX_LISTED)

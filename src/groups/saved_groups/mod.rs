@@ -20,13 +20,13 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
-use crate::config::{Config, GroupConfig, GroupId};
+use crate::config::{Config, GroupConfig, GroupId, Origin, ServiceId};
 use crate::groups::{GroupRegistry, Groups, Status};
 use crate::net::address::Port;
 use crate::util::state_file::{self, set_aside_now, with_suffix};
 
 pub use labels::Label;
-pub(crate) use labels::{KnownGroups, hash, identities, labels};
+pub(crate) use labels::{KnownGroups, identities, labels};
 pub use matching::Renumbering;
 
 /// The version of the format.
@@ -56,6 +56,11 @@ struct SavedGroup {
     cluster_id: Option<GroupId>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     name: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    service: Option<String>,
+    /// Its address, if `discover` has found it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    discovered: Option<IpAddr>,
     /// Its targets: a host, or `host:port` if the port differs from the listened one.
     targets: BTreeSet<String>,
     /// By host name: its addresses, the one in use first.
@@ -216,7 +221,7 @@ impl SavedGroups {
         let numbers = groups.iter().map(|group| group.number);
         let known = self.groups.iter().map(SavedGroup::stick_id);
         let highest = numbers.chain(known).max().unwrap_or(0);
-        let mut spare = highest.saturating_add(1)..=u32::MAX;
+        let mut spare = highest.saturating_add(1)..u32::MAX;
         for (group, before) in groups.iter_mut().zip(before) {
             let id = match in_force(before) {
                 Some(before) => before.stick_id(),
@@ -290,6 +295,15 @@ impl SavedGroups {
         register(&self.groups, config, registry);
     }
 
+    /// The addresses that `discover` had found, each with its service.
+    pub(crate) fn discovered(&self) -> impl Iterator<Item = (ServiceId, IpAddr)> + '_ {
+        let in_force = self.groups.iter().filter(|group| !group.is_gone);
+        in_force.filter_map(|group| {
+            let service = group.service.as_deref().map(ServiceId::of);
+            Some((service.unwrap_or_default(), group.discovered?))
+        })
+    }
+
     /// The lasting order for a group.
     pub fn order(&self, id: GroupId) -> Option<Status> {
         let mut groups = self.groups.iter();
@@ -341,7 +355,8 @@ impl SavedGroups {
     pub fn end_order_of_removed(&mut self, wanted: &str) -> Option<io::Result<()>> {
         let is_wanted = |group: &SavedGroup| {
             let number = group.number.to_string();
-            group.is_gone && (group.name.as_deref() == Some(wanted) || number == wanted)
+            let names = [group.name.clone(), group.full_name(), Some(number)];
+            group.is_gone && names.contains(&Some(wanted.to_owned()))
         };
         let before = self.groups.len();
         self.groups.retain(|group| !is_wanted(group));
@@ -449,6 +464,14 @@ impl SavedGroup {
         self.stick_id.unwrap_or(self.number)
     }
 
+    fn full_name(&self) -> Option<String> {
+        Some(format!(
+            "{}/{}",
+            self.service.as_ref()?,
+            self.name.as_ref()?
+        ))
+    }
+
     fn cluster_id(&self) -> GroupId {
         self.cluster_id.unwrap_or(GroupId(self.number))
     }
@@ -495,6 +518,11 @@ fn groups_of(config: &Config) -> Vec<SavedGroup> {
         stick_id: None,
         cluster_id: None,
         name: group.name.clone(),
+        service: config.service_of(group.id).service_name.clone(),
+        discovered: match config.place_of(group.id).origin {
+            Origin::Discovered { ip, .. } => Some(ip),
+            _ => None,
+        },
         targets: targets(group),
         addresses: BTreeMap::new(),
         order: None,

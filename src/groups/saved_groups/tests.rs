@@ -9,6 +9,8 @@ fn groups(lines: &[&str]) -> Vec<SavedGroup> {
             number: words[0].parse().unwrap(),
             stick_id: None,
             cluster_id: None,
+            service: None,
+            discovered: None,
             name: (words[1] != "-").then(|| words[1].to_owned()),
             targets: words[2..].iter().map(|&word| word.to_owned()).collect(),
             order: None,
@@ -270,10 +272,10 @@ fn every_node_finds_the_ids_that_the_cluster_has_for_its_groups() {
         // The node has replaced and renumbered C while it was alone.
         (&all, &["1: 0 - B", "2: 5 - X"], &[1, 2]),
         // A wiped node must not take the id of C for its group 2.
-        (&[], &["0: 0 - B", "1: 1 - C", "2: 2 - X"], &[1, 2, 1 << 30]),
+        (&[], &["0: 0 - B", "1: 1 - C", "2: 2 - X"], &[1, 2, 1 << 31]),
     ] {
         let found = cluster_ids(&known, own, node);
-        let found: Vec<u32> = found.iter().map(|&id| id.min(1 << 30)).collect();
+        let found: Vec<u32> = found.iter().map(|&id| id.min(1 << 31)).collect();
         assert_eq!(found, ids, "{node:?}");
     }
     assert_eq!(cluster_ids(&[], &[], &["?: 3 - A", "?: 4 - B"]), [3, 4]);

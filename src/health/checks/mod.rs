@@ -96,6 +96,7 @@ struct Position {
 struct CheckedGroup {
     /// As in [`PlannedGroup`](super::plan::PlannedGroup).
     stick_id: GroupId,
+    has_left: bool,
     status: Arc<SharedStatus>,
     checks: Vec<Check>,
 }
@@ -405,6 +406,12 @@ impl CheckedGroup {
             if status > worst.0 {
                 worst = (status, Some(check));
             }
+        }
+        if self.has_left && worst.0 < Status::Disabled {
+            return self.status.set(
+                Status::Draining,
+                "its address has left the name of discover",
+            );
         }
         let reason = worst.1.map(Check::reason).unwrap_or_default();
         self.status.set(worst.0, &reason);

@@ -46,6 +46,7 @@ impl Checks {
             });
             let group = CheckedGroup {
                 stick_id: planned.stick_id,
+                has_left: planned.has_left,
                 status: Arc::clone(&planned.status),
                 checks: checks.collect(),
             };

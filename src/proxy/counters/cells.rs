@@ -1,10 +1,10 @@
 //! The cells of ports and groups: where workers find them, and their sums.
 //!
 //! Cells live as long as the process, so that no count is lost when a port or group is removed and
-//! comes back. A worker looks for a cell once. Readers take the lock only to get the list of cells
+//! comes back. Only those of groups without a number go with their group, into one cell for all. A worker looks for a cell once. Readers take the lock only to get the list of cells
 //! and add them up without it, so no worker waits for a sum.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::hash::Hash;
 use std::ops::AddAssign;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -16,6 +16,7 @@ use crate::net::address::Port;
 use crate::proxy::End;
 use crate::util::histogram::Histogram;
 
+use super::handover::Named;
 use super::{CONNECT_BOUNDS_US, GroupCell, PortCell, SESSION_BOUNDS_US};
 
 /// Ports with cells of their own; further ones share [`OTHER_PORT`]'s.
@@ -149,7 +150,35 @@ impl Cells {
     }
 
     pub fn for_each_group_cell(&self, look: impl FnMut(&GroupCell)) {
-        self.groups.all().values().copied().for_each(look);
+        self.groups
+            .all()
+            .values()
+            .map(|cell| &**cell)
+            .for_each(look);
+    }
+
+    /// Adds the cells of groups that are gone to one for them all, once no worker or session has them.
+    pub fn forget_groups(&self, is_gone: impl Fn(GroupId) -> bool) {
+        const FORGOTTEN: (Option<GroupId>, usize) = (None, usize::MAX);
+        let mut cells = self.groups.lock();
+        let by_key = Arc::make_mut(&mut cells.by_key);
+        let mut unused = Vec::new();
+        by_key.retain(|(id, _), cell| {
+            let is_unused = id.is_some_and(&is_gone) && Arc::strong_count(cell) == 1;
+            unused.extend(is_unused.then(|| Arc::clone(cell)));
+            !is_unused
+        });
+        if unused.is_empty() {
+            return;
+        }
+        // A new cell: somebody who has the former list must not count anything twice.
+        let sum = GroupCell::default();
+        for cell in unused.iter().chain(by_key.get(&FORGOTTEN)) {
+            sum.add(&cell.values());
+        }
+        by_key.insert(FORGOTTEN, Arc::new(sum));
+        let ids: BTreeSet<GroupId> = by_key.keys().filter_map(|(id, _)| *id).collect();
+        cells.keys = ids.len();
     }
 }
 
@@ -157,8 +186,8 @@ impl Cells {
 #[derive(Debug, Default)]
 pub struct WorkerCells {
     worker: usize,
-    ports: HashMap<Port, &'static PortCell, RandomState>,
-    groups: HashMap<GroupId, &'static GroupCell, RandomState>,
+    ports: HashMap<Port, Arc<PortCell>, RandomState>,
+    groups: HashMap<GroupId, Arc<GroupCell>, RandomState>,
 }
 
 impl WorkerCells {
@@ -169,45 +198,50 @@ impl WorkerCells {
         }
     }
 
+    /// Lets go of the cells of groups, some of which may be gone.
+    pub fn forget_groups(&mut self) {
+        self.groups.clear();
+    }
+
     /// The worker's cell of a port.
-    pub fn port(&mut self, cells: &Cells, port: Port) -> &'static PortCell {
+    pub fn port(&mut self, cells: &Cells, port: Port) -> Arc<PortCell> {
         find(&mut self.ports, &cells.ports, port, self.worker)
     }
 
     /// The worker's cell of a group.
-    pub fn group(&mut self, cells: &Cells, id: GroupId) -> &'static GroupCell {
+    pub fn group(&mut self, cells: &Cells, id: GroupId) -> Arc<GroupCell> {
         find(&mut self.groups, &cells.groups, id, self.worker)
     }
 }
 
 fn find<K: Copy + Ord + Hash, C: Default>(
-    found: &mut HashMap<K, &'static C, RandomState>,
+    found: &mut HashMap<K, Arc<C>, RandomState>,
     cells: &CellMap<K, C>,
     key: K,
     worker: usize,
-) -> &'static C {
+) -> Arc<C> {
     if let Some(cell) = found.get(&key) {
-        return cell;
+        return Arc::clone(cell);
     }
     let cell = cells.get(Some(key), worker);
     if found.len() >= cells.max_keys {
         found.clear(); // those in use are found again at once
     }
-    found.insert(key, cell);
+    found.insert(key, Arc::clone(&cell));
     cell
 }
 
 /// Cells by key and worker. The key `None` stands for all keys beyond the limit.
-type ByKey<K, C> = BTreeMap<(Option<K>, usize), &'static C>;
+type ByKey<K, C> = BTreeMap<(Option<K>, usize), Arc<C>>;
 
 #[derive(Debug)]
-pub(super) struct CellMap<K, C: 'static> {
+pub(super) struct CellMap<K, C> {
     max_keys: usize,
     cells: Mutex<KnownCells<K, C>>,
 }
 
 #[derive(Debug)]
-struct KnownCells<K, C: 'static> {
+struct KnownCells<K, C> {
     keys: usize,
     by_key: Arc<ByKey<K, C>>,
 }
@@ -223,9 +257,9 @@ impl<K: Copy + Ord, C: Default> CellMap<K, C> {
         }
     }
 
-    /// The cell of a key for a worker, made at the first call. It is never freed: there is one for
+    /// The cell of a key for a worker, made at the first call. There is one for
     /// each worker and key, up to the limit.
-    pub fn get(&self, key: Option<K>, worker: usize) -> &'static C {
+    pub fn get(&self, key: Option<K>, worker: usize) -> Arc<C> {
         let mut cells = self.lock();
         let mut same_key = cells.by_key.range((key, 0)..=(key, usize::MAX));
         let is_known = same_key.next().is_some();
@@ -235,11 +269,11 @@ impl<K: Copy + Ord, C: Default> CellMap<K, C> {
         }
         let key = (key.filter(|_| has_own), worker);
         if let Some(cell) = cells.by_key.get(&key) {
-            return cell;
+            return Arc::clone(cell);
         }
-        let cell: &'static C = Box::leak(Box::default());
+        let cell: Arc<C> = Arc::default();
         // This copies the map if somebody is reading it.
-        Arc::make_mut(&mut cells.by_key).insert(key, cell);
+        Arc::make_mut(&mut cells.by_key).insert(key, Arc::clone(&cell));
         cell
     }
 

@@ -55,7 +55,7 @@ impl HandedCounters {
 }
 
 /// Counts with names. Each implementation names all fields, so that a new one is not forgotten.
-trait Named {
+pub(super) trait Named {
     fn visit(&self, visit: &mut Visit<'_>);
 
     fn values(&self) -> Values {
@@ -73,13 +73,14 @@ trait Named {
     }
 }
 
-type Visit<'a> = dyn FnMut(&str, &Count) + 'a;
+pub(super) type Visit<'a> = dyn FnMut(&str, &Count) + 'a;
 
 impl Named for WorkerCounters {
     fn visit(&self, visit: &mut Visit<'_>) {
         let WorkerCounters {
             accept_pauses,
             slice_timeouts,
+            keys_missing,
             connect_failures,
             moves,
             buffer_pressure,
@@ -90,6 +91,7 @@ impl Named for WorkerCounters {
         } = self;
         visit("accept_pauses", accept_pauses);
         visit("slice_timeouts", slice_timeouts);
+        visit("keys_missing", keys_missing);
         visit("connect_failures", connect_failures);
         visit("moves", moves);
         visit("buffer_pressure", buffer_pressure);

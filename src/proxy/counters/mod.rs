@@ -49,6 +49,7 @@ pub const SESSION_BOUNDS_US: &[u64] = &[
 pub struct WorkerCounters {
     pub accept_pauses: Count,
     pub slice_timeouts: Count,
+    pub keys_missing: Count,
     pub connect_failures: Count,
     pub moves: Count,
     pub buffer_pressure: Count,

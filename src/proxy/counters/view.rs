@@ -101,6 +101,11 @@ impl View {
         self.shared.clients.tracked()
     }
 
+    /// First messages without a key.
+    pub(crate) fn keys_missing(&self) -> u64 {
+        self.sum(|worker| &worker.keys_missing)
+    }
+
     /// Clients whose rate was forgotten early, because there were too many.
     pub fn client_rates_forgotten(&self) -> u64 {
         self.shared.client_rates.forgotten()

@@ -86,6 +86,15 @@ impl InheritedListeners {
         self.tcp.len() + self.udp.values().map(Vec::len).sum::<usize>()
     }
 
+    /// The TCP addresses, each with whether it is one of IPv6 that accepts no IPv4.
+    pub(in crate::proxy) fn listeners(&self) -> Vec<(SocketAddr, bool)> {
+        let listeners = self.tcp.iter().map(|(_, it)| {
+            let v6only = || rustix::net::sockopt::ipv6_v6only(&it.socket) == Ok(true);
+            (it.address, it.address.is_ipv6() && v6only())
+        });
+        Vec::from_iter(listeners.collect::<BTreeMap<_, _>>())
+    }
+
     /// The distinct parts of the TCP addresses, in ascending order.
     pub(in crate::proxy) fn distinct<T: Ord>(&self, part: fn(&SocketAddr) -> T) -> Vec<T> {
         let mut parts: Vec<T> = self.tcp.iter().map(|(_, it)| part(&it.address)).collect();

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use crossbeam_channel::Receiver;
 
 use super::{HandedSessions, result_of};
+use crate::config::ServiceId;
 use crate::groups::SlotResult;
 use crate::net::channel::{Incoming, invalid};
 use crate::proxy::Proxy;
@@ -42,7 +43,7 @@ impl<'a> Adoption<'a> {
         }
         let sessions = handed.sessions.into_iter();
         let sessions: Vec<_> = sessions
-            .map(|it| (self.generation_with(it.timeouts), it))
+            .map(|it| (self.generation_with(it.service, it.timeouts), it))
             .collect();
         let udp_ports = Arc::clone(&self.udp_ports);
         self.jobs
@@ -56,13 +57,14 @@ impl<'a> Adoption<'a> {
         Ok(())
     }
 
-    fn generation_with(&mut self, timeouts: Timeouts) -> Arc<Generation> {
+    fn generation_with(&mut self, service: ServiceId, timeouts: Timeouts) -> Arc<Generation> {
         let mut known = self.generations.iter();
-        if let Some(same) = known.find(|it| Timeouts::of(&it.config) == timeouts) {
+        if let Some(same) = known.find(|it| Timeouts::of(it.config.of_service(service)) == timeouts)
+        {
             return Arc::clone(same);
         }
         let (in_force, registry) = (&self.generations[0], &self.proxy.shared.registry);
-        let config = timeouts.applied_to(&in_force.config);
+        let config = timeouts.applied_to(&in_force.config, service);
         let copy = Arc::new(in_force.rebuilt(in_force.number, config, registry, self.lookup));
         self.generations.push(Arc::clone(&copy));
         copy

@@ -9,6 +9,7 @@ use std::time::Duration;
 use super::{Session, Step, Transport};
 use crate::proxy::End;
 use crate::proxy::worker::Context;
+use crate::stick_table::ClientIp;
 
 /// For this long after a pause of the process, clients that came during it may exceed their rate.
 const AFTER_PAUSE: Duration = Duration::from_secs(2);
@@ -16,19 +17,20 @@ const AFTER_PAUSE: Duration = Duration::from_secs(2);
 impl<T: Transport> Session<T> {
     /// Checks the client's address and limits. From here on the session counts as the client's.
     pub(super) fn admit_client(&mut self, cx: &mut Context) -> Step {
-        if !cx.generation.access.admits(self.client_address.ip()) {
+        let service = self.service_in_force(cx);
+        if !service.access.admits(self.client_address.ip()) {
             return Err(self.refuse_address(cx));
         }
-        let config = &cx.generation.config;
-        if let Some(max) = config.max_connections_per_client {
-            let client = self.client_ip();
+        let rate = service.config.max_new_connections_per_second_per_client;
+        if let Some(max) = service.config.max_connections_per_client {
+            let client = self.limited_client();
             if !cx.shared.clients.enter(client, max) {
                 return Err(self.refuse(cx, End::ClientConnections));
             }
-            self.counted_client = Some(client);
+            self.is_counted = true;
         }
-        if let Some(rate) = config.max_new_connections_per_second_per_client {
-            let client = self.client_ip();
+        if let Some(rate) = rate {
+            let client = self.limited_client();
             // After a pause of this process all who came meanwhile are accepted at once.
             let pause = cx.shared.clock.recent_pause(AFTER_PAUSE);
             let paused = pause.map_or(Duration::ZERO, |pause| pause.length);
@@ -40,9 +42,14 @@ impl<T: Transport> Session<T> {
         Ok(())
     }
 
+    /// Whose limits it counts for. Each service has its own.
+    pub(super) fn limited_client(&self) -> ClientIp {
+        self.client_ip().in_service(self.service)
+    }
+
     pub(super) fn refuse_address(&self, cx: &Context) -> End {
         let ip = self.client_address.ip();
-        let why = if cx.generation.access.denies(ip) {
+        let why = if self.service_in_force(cx).access.denies(ip) {
             " (it is in deny)"
         } else {
             " (it is not in allow)"
@@ -52,17 +59,21 @@ impl<T: Transport> Session<T> {
 
     /// Counts an admitted session for `max_connections_per_client`, unless it is counted already.
     pub(super) fn count_client(&mut self, cx: &Context) {
-        let is_limited = cx.generation.config.max_connections_per_client.is_some();
-        if is_limited && self.counted_client.is_none() {
-            let client = self.client_ip();
+        let is_limited = self
+            .service_in_force(cx)
+            .config
+            .max_connections_per_client
+            .is_some();
+        if is_limited && !self.is_counted {
+            let client = self.limited_client();
             cx.shared.clients.count_existing(client);
-            self.counted_client = Some(client);
+            self.is_counted = true;
         }
     }
 
     pub(super) fn uncount_client(&mut self, cx: &Context) {
-        if let Some(client) = self.counted_client.take() {
-            cx.shared.clients.leave(client);
+        if std::mem::take(&mut self.is_counted) {
+            cx.shared.clients.leave(self.limited_client());
         }
     }
 }

@@ -76,7 +76,7 @@ impl AnySession {
 
     pub fn has(&self, need: &Need) -> bool {
         either!(self, it => match need {
-            &Need::OfClient(client, port) => it.counted_client == Some(client) && it.port == port,
+            &Need::OfClient(client, port) => it.is_counted && it.limited_client() == client && it.port == port,
             Need::Slot(group) => it.slot.as_ref().is_some_and(|slot| Arc::ptr_eq(&slot.1, group)),
         })
     }

@@ -3,10 +3,12 @@
 use std::fmt::{self, Display};
 
 use super::{Session, Transport};
+use crate::groups::Group;
 use crate::logging::RateLimit;
 use crate::proxy::End;
 use crate::proxy::counters::SESSION_BOUNDS_US;
 use crate::proxy::worker::Context;
+use crate::stick_table::StickTable;
 use crate::util::clock::Millis;
 
 /// One for each reason, so that a flood of one hides no other.
@@ -65,7 +67,7 @@ impl<T: Transport> Session<T> {
 
     fn count_end(&self, cx: &Context, end: End, was_connected: bool) {
         self.port_cell.closed.add(1);
-        let Some(cell) = self.group_cell else {
+        let Some(cell) = &self.group_cell else {
             return cx.counters().ended(end).add(1);
         };
         cell.ended(end).add(1);
@@ -81,19 +83,29 @@ impl<T: Transport> Session<T> {
             return;
         }
         let (key, (sent, received)) = (self.key(), self.transport.bytes());
+        let service = self
+            .config()
+            .service_name
+            .as_ref()
+            .map(|name| format!(" service={name}"));
+        let group = self.group().map(|id| {
+            let group = self.generation.groups.get(id);
+            group.map_or_else(|| id.to_string(), Group::handle)
+        });
         let connect_ms = connected.map(|at| at.since(self.accepted).as_millis());
         log::info!(
             target: TARGET,
             "client={} key={key} port={} group={} target={} in={sent} out={received} \
-             queued_ms={} connect_ms={} duration_ms={} end={end}{}",
+             queued_ms={} connect_ms={} duration_ms={} end={end}{}{}",
             self.client_address,
             self.port,
-            OrDash(self.group()),
+            OrDash(group),
             OrDash(self.endpoint()),
             self.queued_ms,
             OrDash(connect_ms),
             now.since(self.accepted).as_millis(),
             if T::IS_UDP { " protocol=udp" } else { "" },
+            service.unwrap_or_default(),
         );
     }
 }

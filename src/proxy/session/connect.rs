@@ -6,6 +6,7 @@
 
 use std::net::{IpAddr, SocketAddr};
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use rustix::io::Errno;
@@ -23,7 +24,7 @@ use crate::proxy::sockets::connector::{self, Progress, Source, Started};
 use crate::proxy::sockets::stream::{Stream, Watch};
 use crate::proxy::upstream::Upstream;
 use crate::proxy::worker::Context;
-use crate::stick_table::Assignment;
+use crate::stick_table::{Assignment, StickTable};
 use crate::util::clock::Millis;
 
 use super::{AfterPause, Session, State, Step, Transport};
@@ -48,11 +49,12 @@ impl<T: Transport> Session<T> {
         // One that asks again and gets the same group is no further connection.
         if self
             .group_cell
-            .replace(cell)
-            .is_none_or(|before| !std::ptr::eq(before, cell))
+            .as_ref()
+            .is_none_or(|before| !Arc::ptr_eq(before, &cell))
         {
             cell.connections.add(1);
         }
+        self.group_cell = Some(cell);
         // Only after the new answer: both may name the same entry, and the table may forget an entry
         // in which no connection counts.
         if let Some(before) = before {
@@ -106,7 +108,7 @@ impl<T: Transport> Session<T> {
         let upstream = upstream.ok_or(End::NoTarget)?;
         let deadline = match &self.retry {
             Some(retry) if retry.group == upstream.group.id => retry.until,
-            _ => cx.now + generation.config.connect_timeout,
+            _ => cx.now + self.config().connect_timeout,
         };
         if let Some(Endpoint::Unix(path)) = upstream.target.endpoint() {
             self.attempt = Some(Attempt::new(Endpoint::Unix(path.clone()), 1, deadline).into());
@@ -169,7 +171,7 @@ impl<T: Transport> Session<T> {
     pub(super) fn await_connect(&mut self, cx: &mut Context, started: Instant) -> Step {
         let attempt = self.attempt.as_ref().ok_or(End::NoTarget)?;
         let unreachable = self.group_in_force(cx).and_then(Group::unreachable_since);
-        let dead_at = unreachable.map(|since| since + self.generation.config.connect_timeout);
+        let dead_at = unreachable.map(|since| since + self.config().connect_timeout);
         let deadline = attempt.address_deadline(dead_at, cx.now);
         self.wait_in(cx, State::Connecting { deadline, started })?;
         self.watch_target(cx, Watch::Both)
@@ -184,7 +186,7 @@ impl<T: Transport> Session<T> {
         upstream: &Upstream<'_>,
     ) -> Result<Started, Fault> {
         let client = self.client_ip().ip();
-        let sources = &upstream.generation.sources;
+        let sources = &upstream.service().sources;
         sources.connect_client(client, address, |source| {
             let opened = self
                 .transport
@@ -271,7 +273,7 @@ impl<T: Transport> Session<T> {
             return self.connect_to(cx, upstream, elsewhere);
         }
         let assignment = self.assignment.ok_or(End::NoGroup)?;
-        if let Some(cell) = self.group_cell.filter(|_| !upstream.is_udp) {
+        if let Some(cell) = self.group_cell.as_ref().filter(|_| !upstream.is_udp) {
             cell.connect_time.note(CONNECT_BOUNDS_US, started.elapsed());
         }
         self.note_history(cx);

@@ -15,7 +15,7 @@ use crate::proxy::End;
 use crate::proxy::decide::failover::{Addresses, Affinity, Attempt, Blame, NextAddress, Retry};
 use crate::proxy::upstream::Upstream;
 use crate::proxy::worker::Context;
-use crate::stick_table::{Assignment, Route};
+use crate::stick_table::{Assignment, Route, StickTable};
 
 use super::{AfterPause, Session, Step, Transport};
 
@@ -59,7 +59,7 @@ impl<T: Transport> Session<T> {
             in_use: upstream.target.session_of(client),
             can_probe: !T::IS_UDP,
             is_transparent: upstream.client.is_some(),
-            has_several_sources: upstream.generation.sources.towards(failed).len() > 1,
+            has_several_sources: upstream.service().sources.towards(failed).len() > 1,
         };
         let next = match attempt.after_failure(fault, &addresses, cx.now)? {
             NextAddress::Probe(address) => return Some(address),
@@ -218,7 +218,7 @@ impl<T: Transport> Session<T> {
         };
         const WIDEN: &str = "widen net.ipv4.ip_local_port_range";
         let sources = match endpoint {
-            Endpoint::Ip(address) => upstream.generation.sources.towards(*address).len(),
+            Endpoint::Ip(address) => upstream.service().sources.towards(*address).len(),
             Endpoint::Unix(_) => 0,
         };
         let why = match (upstream.client, source) {

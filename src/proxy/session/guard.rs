@@ -12,14 +12,14 @@
 
 use std::time::Duration;
 
-use super::{MessageKey, Session, State, Step, Transport};
+use super::{Session, State, Step, Transport};
 use crate::config::{NoQuorum, OnDisabled};
 use crate::groups::Group;
 use crate::proxy::End;
 use crate::proxy::decide::silence::Probed;
 use crate::proxy::decide::stay::Open;
 use crate::proxy::worker::Context;
-use crate::stick_table::{Permit, Position, Silence, Standing};
+use crate::stick_table::{Client, Permit, Position, Silence, Standing, StickTable};
 use crate::util::clock::Millis;
 
 /// Limits of the time between two questions for a permit. It is a quarter of the wait so far.
@@ -28,6 +28,10 @@ const PERMIT_POLL: (Duration, Duration) = (Duration::from_millis(10), Duration::
 const RESET_PATIENCE: Duration = Duration::from_secs(5);
 /// The first probes of a worker's sessions are spread over this time.
 const PROBE_SPREAD_MS: u32 = 128;
+
+/// How often everybody's connections to a backup look for a better group. One that passes its first
+/// check does not change its status.
+const FAILBACK_POLL: Duration = Duration::from_millis(500);
 
 #[derive(Debug, Default)]
 pub struct Guard {
@@ -74,6 +78,9 @@ impl<T: Transport> Session<T> {
             std::mem::replace(&mut self.position, newest)
         });
         if let Some(group) = self.group_in_force(cx) {
+            if self.fails_back(&cx.generation.groups, group) {
+                return Err(End::Failback);
+            }
             let resets = group.on_disabled == OnDisabled::Reset;
             let after = after.filter(|_| resets || group.drain_timeout.is_some());
             let (sticks, age) = (&cx.shared.sticks, cx.now.since(connected));
@@ -106,10 +113,14 @@ impl<T: Transport> Session<T> {
         let Some(group) = self.group_in_force(cx) else {
             return;
         };
-        let needs_permit = group.on_disabled == OnDisabled::Reset
+        let may_fail_back = self.may_fail_back(group);
+        let needs_permit = (group.on_disabled == OnDisabled::Reset || may_fail_back)
             && cx.generation.config.no_quorum == NoQuorum::Refuse
             && cx.shared.sticks.cut_off_at().is_some();
         let needs_probe = group.fails_checks() && T::is_established(self);
+        if may_fail_back {
+            cx.review_by(cx.now + FAILBACK_POLL);
+        }
         if !needs_permit && !needs_probe && self.guard.is_none() {
             return;
         }
@@ -137,7 +148,7 @@ impl<T: Transport> Session<T> {
             .standing(assignment.stick, self.key(), group.stick_id())
         {
             // Its entry had the key of another connection, which cannot be looked up any more.
-            Standing::Lost if matches!(self.message_key, MessageKey::Latest) => Standing::Moved,
+            Standing::Lost if matches!(self.client(), Client::LatestOf(_)) => Standing::Moved,
             standing => standing,
         }
     }
@@ -160,7 +171,7 @@ impl<T: Transport> Session<T> {
         }
         let mut permit = self.guard.as_ref().and_then(|guard| guard.permit);
         let standing = permit.as_mut().map_or(Standing::Valid, |permit| {
-            permit.check(&*cx.shared.sticks, cx.now, || self.standing(cx))
+            permit.check(&cx.shared.sticks, cx.now, || self.standing(cx))
         });
         let (Some(guard), State::Own(_)) = (&mut self.guard, &self.state) else {
             return Ok(standing == Standing::Valid); // it asks the stick table already

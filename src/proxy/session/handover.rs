@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use super::tcp::{Flush, Relay};
 use super::udp::HandedUdpClient;
 use super::{AfterPause, AnySession, MessageKey, Proxied, Session, State, Step, Tcp, Transport};
-use crate::config::{Config, GroupId, UnixPath};
+use crate::config::{Config, GroupId, ServiceId, UnixPath};
 use crate::groups::{GroupCounters, Waiter};
 use crate::net::address::{Endpoint, Port};
 use crate::net::channel::{Incoming, Outgoing, invalid};
@@ -24,7 +24,7 @@ use crate::proxy::sockets::stream::{HandedStream, Stream, Watch};
 use crate::proxy::sockets::udp_ports::UdpPortsByKey;
 use crate::proxy::worker::Context;
 use crate::proxy::worker::arena::SessionId;
-use crate::stick_table::{Assignment, EntryRef, Position, UsedEntry};
+use crate::stick_table::{Assignment, EntryRef, Position, StickTable, UsedEntry};
 use crate::util::clock::{Millis, in_ms};
 
 /// Between two looks at a stick table that is not ready.
@@ -49,6 +49,8 @@ pub struct HandedSession {
     pub timeouts: Timeouts,
     #[serde(default)]
     position: Position,
+    #[serde(default)]
+    pub service: ServiceId,
 }
 
 /// Where a session goes on. Pauses between connects are not kept: it tries again at once.
@@ -94,6 +96,8 @@ pub struct HandedTarget {
 #[derive(Debug, Serialize, Deserialize)]
 pub struct HandedAssignment {
     pub stick_id: GroupId,
+    #[serde(default)]
+    needs_no_entry: bool,
     pub entry: Option<UsedEntry>,
     pub created: bool,
 }
@@ -115,13 +119,18 @@ impl Timeouts {
         }
     }
 
-    pub fn applied_to(self, config: &Config) -> Config {
-        Config {
-            idle_timeout: self.idle_ms.map(Duration::from_millis),
-            half_closed_timeout: Duration::from_millis(self.half_closed_ms),
-            tcp_keepalive: Duration::from_millis(self.keepalive_ms),
-            ..config.clone()
-        }
+    /// The configuration with these timeouts in one service.
+    pub fn applied_to(self, config: &Config, service: ServiceId) -> Config {
+        let mut config = config.clone();
+        let at = config.services.iter().position(|it| it.service == service);
+        let own = match at {
+            Some(at) => &mut config.services[at],
+            None => &mut config,
+        };
+        own.idle_timeout = self.idle_ms.map(Duration::from_millis);
+        own.half_closed_timeout = Duration::from_millis(self.half_closed_ms);
+        own.tcp_keepalive = Duration::from_millis(self.keepalive_ms);
+        config
     }
 }
 
@@ -163,7 +172,7 @@ impl AnySession {
         attached: &mut Incoming,
     ) -> io::Result<(AnySession, Option<Queued>)> {
         let directions = [handed.to_target, handed.to_client];
-        let (address, port) = (handed.client_address, handed.port);
+        let (address, port) = (handed.client_address, (handed.service, handed.port));
         match &handed.client {
             HandedClient::Tcp(client) => {
                 let transport = Tcp::take_over(cx, *client, directions, attached)?;
@@ -234,11 +243,13 @@ impl<T: HandedTransport> Session<T> {
                 stick_id: group.map_or(assignment.group, |group| group.stick_id()),
                 entry: cx.shared.sticks.describe(assignment.stick),
                 created: assignment.created,
+                needs_no_entry: assignment.stick == EntryRef::NONE,
             }),
             slot: self.slot.as_deref().and_then(|(_, group)| group.stick_id()),
             accepted: self.accepted,
             queued_ms: self.queued_ms,
-            timeouts: Timeouts::of(&self.generation.config),
+            service: self.service,
+            timeouts: Timeouts::of(self.config()),
             position: self.position,
         }
     }
@@ -282,6 +293,7 @@ impl<T: HandedTransport> Session<T> {
                 .shared
                 .sticks
                 .adopt(entry, T::is_established(self), cx.now),
+            None if handed.needs_no_entry => EntryRef::NONE,
             None => EntryRef::STALE,
         };
         self.assignment = Some(Assignment {
@@ -361,7 +373,7 @@ impl<T: Transport> Session<T> {
     /// A socket that the server may have accepted is kept: some ports take only one connection.
     pub(super) fn continue_connect(&mut self, cx: &mut Context, since: Millis) -> Step {
         if !cx.shared.sticks.is_ready() {
-            let config = &cx.generation.config;
+            let config = &self.service_in_force(cx).config;
             if cx.now.since(since) >= config.no_quorum_after + config.connect_timeout {
                 return Err(End::Unanswered);
             }

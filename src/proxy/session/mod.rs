@@ -14,6 +14,7 @@ mod close;
 mod connect;
 mod failover;
 mod guard; // whether a connected session may go on
+mod key; // what identifies the client
 mod route;
 mod slots;
 
@@ -27,14 +28,14 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use crate::config::{GroupId, IdleScope};
+use crate::config::{Config, GroupId, IdleScope, ServiceId};
 use crate::groups::{AddressClaim, Group, GroupCounters, Groups};
 use crate::logging::RateLimit;
 use crate::net::address::{Endpoint, Port};
 use crate::net::fault::Fault;
 use crate::net::proxy_protocol::Tlvs;
 use crate::net::sys::PeerState;
-use crate::stick_table::{Assignment, ClientIp, EntryRef, KeyRef, Position};
+use crate::stick_table::{Assignment, EntryRef, Position, StickTable, candidates_for};
 use crate::util::clock::Millis;
 
 use super::End;
@@ -47,6 +48,8 @@ use super::sockets::transparent::TransparentClient;
 use super::upstream::Upstream;
 use super::worker::arena::{SessionId, Subject};
 use super::worker::{Context, Ready};
+
+use key::MessageKey;
 
 pub use any::AnySession;
 pub use guard::Review;
@@ -191,19 +194,20 @@ pub struct Session<T: Transport> {
     client_address: SocketAddr,
     /// What else that header said, until the target is connected.
     proxied: Option<Box<Proxied>>,
+    service: ServiceId,
     /// The listened port.
     port: u16,
     /// This worker's counters for the port.
-    port_cell: &'static PortCell,
-    /// The client among whose connections it counts, if those are limited.
-    counted_client: Option<ClientIp>,
+    port_cell: Arc<PortCell>,
+    /// It counts among the connections of its client, as those are limited.
+    is_counted: bool,
     /// What the key has besides the client's address.
     message_key: MessageKey,
 
     /// The group that the stick table has chosen, as long as this session counts in the entry.
     assignment: Option<Assignment>,
     /// This worker's counters for the group that the session was last given to.
-    group_cell: Option<&'static GroupCell>,
+    group_cell: Option<Arc<GroupCell>>,
     /// The group of which it has a slot, if the group's connections are limited.
     slot: Option<Box<(GroupId, Arc<GroupCounters>)>>,
     /// How long it has waited for slots so far. The present wait is added when it ends.
@@ -236,21 +240,6 @@ struct Proxied {
     tlvs: Tlvs,
 }
 
-/// What makes a key besides the client's address.
-#[derive(Clone, Debug, serde::Serialize, serde::Deserialize)]
-enum MessageKey {
-    /// Nothing.
-    None,
-    /// No message is read on this port: the client's latest entry with a slice decides.
-    Latest,
-    /// A slice of the first message.
-    Slice(Box<[u8]>),
-    /// The same, and the address does not count.
-    SliceAlone(Box<[u8]>),
-    /// Not even the address: everybody is one client.
-    Everybody,
-}
-
 impl<Stage> State<Stage> {
     /// When waiting ends, in the states that both protocols have.
     fn deadline(&self) -> Option<Millis> {
@@ -273,7 +262,7 @@ impl<T: Transport> Session<T> {
         id: SessionId,
         transport: T,
         client_address: SocketAddr,
-        port: Port,
+        (service, port): (ServiceId, Port),
         generation: Rc<LocalGeneration>,
     ) -> Session<T> {
         Session {
@@ -287,9 +276,10 @@ impl<T: Transport> Session<T> {
             accepted: cx.now,
             client_address,
             proxied: None,
+            service,
             port: port.number(),
             port_cell: cx.cells.port(&cx.shared.cells, port),
-            counted_client: None,
+            is_counted: false,
             message_key: MessageKey::None,
             assignment: None,
             group_cell: None,
@@ -389,7 +379,24 @@ impl<T: Transport> Session<T> {
 
     /// The generation that routes it from now on.
     fn generation_in_force(&self, cx: &Context) -> Rc<LocalGeneration> {
-        cx.generation_for(self.listened(), &self.generation)
+        cx.generation_for((self.service, self.listened()), &self.generation)
+    }
+
+    /// The settings of its service, as they were when it was routed.
+    fn config(&self) -> &Config {
+        self.generation.config.of_service(self.service)
+    }
+
+    /// Its service as it is now, or as it was if a reload has removed it.
+    fn service_in_force<'s>(&'s self, cx: &'s Context) -> &'s Generation {
+        let in_force = Some(cx.generation.service(self.service));
+        let in_force = in_force.filter(|it| it.config.service == self.service);
+        in_force.unwrap_or_else(|| self.generation.service(self.service))
+    }
+
+    /// The groups that would take it as a new client, except these.
+    fn candidates<'g>(&self, groups: &'g Groups, tried: &[GroupId]) -> Vec<&'g Group> {
+        candidates_for(groups, self.listened(), self.key(), tried)
     }
 
     /// Its group in the generation in force, where the group may have another number.
@@ -423,28 +430,6 @@ impl<T: Transport> Session<T> {
         attempted.or(self.connected_to.as_ref())
     }
 
-    /// The client's address as keys use it.
-    fn client_ip(&self) -> ClientIp {
-        ClientIp::new(
-            self.client_address.ip(),
-            self.generation.config.key_ipv6_prefix,
-        )
-    }
-
-    /// Its key in the stick table, unless the client's latest entry decides.
-    fn key(&self) -> KeyRef<'_> {
-        let with_address = |slice| KeyRef {
-            ip: self.client_ip(),
-            slice,
-        };
-        match &self.message_key {
-            MessageKey::None | MessageKey::Latest => with_address(None),
-            MessageKey::Slice(slice) => with_address(Some(slice)),
-            MessageKey::SliceAlone(slice) => KeyRef::without_address(Some(slice)),
-            MessageKey::Everybody => KeyRef::without_address(None),
-        }
-    }
-
     /// The group that the stick table has chosen, as in the session's generation.
     fn assigned_group(&self) -> Option<&Group> {
         self.generation.groups.get(self.assignment?.group)
@@ -461,7 +446,7 @@ impl<T: Transport> Session<T> {
     fn count_bytes(&self, before: (u64, u64)) -> bool {
         let now = self.transport.bytes();
         let (bytes_in, bytes_out) = (now.0 - before.0, now.1 - before.1);
-        if let Some(cell) = self.group_cell {
+        if let Some(cell) = &self.group_cell {
             cell.bytes_in.add(bytes_in);
             cell.bytes_out.add(bytes_out);
         }
@@ -471,7 +456,7 @@ impl<T: Transport> Session<T> {
     /// Notes that a session moved data `at` that time. Returns the time from which `idle_timeout`
     /// counts.
     fn share_activity(&self, cx: &Context, at: Millis) -> Millis {
-        if cx.generation.config.idle_timeout_scope == IdleScope::Client
+        if self.service_in_force(cx).config.idle_timeout_scope == IdleScope::Client
             && let Some(assignment) = self.assignment
         {
             return cx.shared.sticks.share_activity(assignment.stick, at);

@@ -14,7 +14,7 @@ use crate::config::GroupId;
 use crate::groups::{GroupCounters, SlotResult, Waiter};
 use crate::proxy::End;
 use crate::proxy::worker::Context;
-use crate::stick_table::candidates;
+use crate::stick_table::StickTable;
 use crate::util::clock::Millis;
 
 impl<T: Transport> Session<T> {
@@ -58,7 +58,7 @@ impl<T: Transport> Session<T> {
             SlotResult::Queued => {
                 let since = cx.now;
                 // All waits of a session together are no longer than `queue_timeout`.
-                let timeout = generation.config.queue_timeout;
+                let timeout = self.config().queue_timeout;
                 let deadline = since + timeout.saturating_sub(self.queued());
                 self.wait_for_slot(cx, since, deadline)?;
                 Ok(false)
@@ -176,7 +176,7 @@ impl<T: Transport> Session<T> {
         let tried: Vec<GroupId> = self.tried.iter().copied().map(number_now).collect();
         let mut passed_over = tried.clone();
         passed_over.push(number_now(assignment.group));
-        let others = candidates(&generation.groups, self.listened(), &passed_over);
+        let others = self.candidates(&generation.groups, &passed_over);
         if !others.iter().any(|group| group.counters.slots.has_room()) {
             return Ok(false);
         }

@@ -10,7 +10,7 @@ use std::time::Duration;
 use rustix::net::sockopt;
 use socket2::{Domain, Protocol, SockFilter, SockRef, Socket, Type};
 
-use crate::config::Config;
+use crate::config::{self, Config};
 use crate::net::sys;
 
 use super::outgoing_ports::{self, overlap};
@@ -28,7 +28,9 @@ pub struct BindOptions {
 }
 
 impl BindOptions {
-    pub fn of(config: &Config) -> BindOptions {
+    /// Those of the service that listens there.
+    pub fn of(config: &Config, protocol: config::Protocol, address: SocketAddr) -> BindOptions {
+        let config = config.service_at(protocol, address).unwrap_or(config);
         BindOptions {
             freebind: config.freebind,
             v6only: config.is_v6only(),
@@ -199,7 +201,7 @@ pub fn open(
     workers: usize,
     own: &[SocketAddr],
 ) -> Result<BoundSockets, ListenError> {
-    let options = BindOptions::of(config);
+    let options = |address| BindOptions::of(config, config::Protocol::Tcp, address);
     let mut own_by_port: HashMap<u16, Vec<SocketAddr>> = HashMap::new();
     for &own in own {
         own_by_port.entry(own.port()).or_default().push(own);
@@ -207,7 +209,7 @@ pub fn open(
     let bind = |&address: &SocketAddr| {
         let own = own_by_port.get(&address.port()).into_iter().flatten();
         let is_new = !own.into_iter().any(|&own| overlap(own, address));
-        let mut sockets = bind_all(address, workers.max(1), options, is_new)?;
+        let mut sockets = bind_all(address, workers.max(1), options(address), is_new)?;
         sockets.truncate(workers);
         Ok((address, sockets))
     };
@@ -226,7 +228,12 @@ pub fn open(
 /// Checks that [`open`] could bind an address. The socket never listens, so it takes no client, and is
 /// in nobody's way.
 pub(crate) fn try_bind(address: SocketAddr, config: &Config) -> io::Result<()> {
-    bind_one(address, BindOptions::of(config), true).map(drop)
+    bind_one(
+        address,
+        BindOptions::of(config, config::Protocol::Tcp, address),
+        true,
+    )
+    .map(drop)
 }
 
 /// Makes other tcpffee processes wait with opening listeners until the result is dropped. A port counts

@@ -14,7 +14,7 @@ use std::sync::{Arc, Weak};
 
 use socket2::{Domain, SockFilter, SockRef, Socket, Type};
 
-use crate::config::Config;
+use crate::config::{Config, Protocol};
 use crate::net::sys;
 
 use super::datagrams;
@@ -74,22 +74,21 @@ impl UdpPorts {
         for port in self.iter() {
             by_number.entry(port.address.port()).or_default().push(port);
         }
-        let options = BindOptions::of(config);
-        let _lock = (!config.udp_ports.is_empty()).then(lock_opening);
-        let open = |address: SocketAddr| {
-            let v6only = address.is_ipv6() && config.is_v6only();
+        let _lock = config.has_ports(Protocol::Udp).then(lock_opening);
+        let open = |(address, v6only): UdpPortKey| {
             let mut own = by_number.get(&address.port()).into_iter().flatten();
             let is_same = |own: &&Arc<UdpPort>| own.key() == (address, v6only);
             if let Some(port) = own.clone().find(is_same) {
                 return Ok(Arc::clone(port));
             }
             let is_new = !own.any(|own| overlap(own.address, address));
+            let options = BindOptions::of(config, Protocol::Udp, address);
             let sockets = bind_all(address, workers, options, is_new);
             let sockets = sockets.map_err(|source| ListenError::of_udp(address, source))?;
             Ok(self.add((address, v6only), sockets))
         };
         config
-            .udp_listen_addresses()
+            .listeners(Protocol::Udp)
             .into_iter()
             .map(open)
             .collect()
@@ -122,11 +121,16 @@ impl UdpPorts {
 /// Tries to bind each address as [`UdpPorts::open`] does. That takes the port for a moment, so a process
 /// that is opening its ports waits.
 pub(crate) fn try_bind_all(config: &Config) -> Vec<(SocketAddr, io::Result<()>)> {
-    let _lock = (!config.udp_ports.is_empty()).then(lock_opening);
+    let _lock = config.has_ports(Protocol::Udp).then(lock_opening);
     let bind = |address| {
         (
             address,
-            bind_one(address, BindOptions::of(config), true).map(drop),
+            bind_one(
+                address,
+                BindOptions::of(config, Protocol::Udp, address),
+                true,
+            )
+            .map(drop),
         )
     };
     config

@@ -3,8 +3,9 @@
 //! A port that is no longer configured starts no sessions, and closes when its last one has ended.
 
 use std::collections::{HashMap, VecDeque};
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::os::fd::AsRawFd;
+use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -13,7 +14,7 @@ use mio::Interest;
 use mio::event::Event;
 use mio::unix::SourceFd;
 
-use crate::net::address::Port;
+use crate::config::{Protocol, ServiceId};
 use crate::net::sys;
 use crate::proxy::accept::LISTENERS_PER_TURN;
 use crate::proxy::session::{AnySession, Session};
@@ -24,6 +25,7 @@ use crate::proxy::worker::{Context, Ready, Sessions};
 use crate::util::clock::Millis;
 
 use super::room::make_room;
+use super::{Flow, Tag};
 
 /// How often closing ports are checked for sessions, which may be those of other workers.
 const CLOSE_POLL: Duration = Duration::from_millis(100);
@@ -58,6 +60,7 @@ struct Ends {
     client: SocketAddr,
     local: SocketAddr,
     interface: u32,
+    tag: Tag,
 }
 
 impl Ends {
@@ -67,7 +70,12 @@ impl Ends {
             client,
             local: SocketAddr::new(packet.local?, port.address.port()),
             interface: packet.interface,
+            tag: Tag::default(),
         })
+    }
+
+    fn flow(self) -> Flow {
+        (self.client, self.local, self.tag)
     }
 }
 
@@ -104,12 +112,28 @@ impl Listeners {
         if has_more && !std::mem::replace(&mut listener.is_ready, true) {
             cx.reactor.push_ready(Ready::UdpListener(number));
         }
+        let generation = Rc::clone(&cx.generation);
+        let service = generation.config.service_at(Protocol::Udp, port.address);
+        let part = service.and_then(|it| Tag::part_at(it, port.address.port()));
         for at in 0..received.unwrap_or(0) {
             let packet = receiver.packet(at);
             let Some(ends) = Ends::of(receiver.sender(at), packet, port) else {
                 continue;
             };
-            match cx.udp_table.find((ends.client, ends.local)) {
+            if let Some(part) = part {
+                for datagram in packet.datagrams() {
+                    let tag = Tag::of(part, datagram.bytes);
+                    Self::pass_on(
+                        sessions,
+                        cx,
+                        port,
+                        Ends { tag, ..ends },
+                        std::iter::once(datagram),
+                    );
+                }
+                continue;
+            }
+            match cx.udp_table.find(ends.flow()) {
                 Some(id) => self.arrivals.push((id, at, ends)),
                 None => Self::start_session(sessions, cx, port, ends, packet.datagrams()),
             }
@@ -131,51 +155,57 @@ impl Listeners {
         cx.buffers.receiver = Some(receiver);
     }
 
+    /// Gives datagrams to their session at once, or starts it.
+    fn pass_on<'d>(
+        sessions: &mut Sessions,
+        cx: &mut Context,
+        port: &Arc<UdpPort>,
+        ends: Ends,
+        datagrams: impl Iterator<Item = Datagram<'d>> + Clone,
+    ) {
+        if let Some(id) = cx.udp_table.find(ends.flow()) {
+            // The session may end here, and the datagrams then start the next.
+            sessions.step_udp(cx, id, |it, cx| it.expect_datagrams(cx, ends.interface));
+        }
+        Self::start_session(sessions, cx, port, ends, datagrams);
+    }
+
     fn start_session<'d>(
         sessions: &mut Sessions,
         cx: &mut Context,
         port: &Arc<UdpPort>,
-        Ends {
-            client,
-            local,
-            interface,
-        }: Ends,
+        ends: Ends,
         mut datagrams: impl Iterator<Item = Datagram<'d>> + Clone,
     ) {
-        if let Some(id) = cx.udp_table.find((client, local)) {
+        if let Some(id) = cx.udp_table.find(ends.flow()) {
             return deliver(sessions, cx, id, datagrams); // its first one was displaced in this turn
         }
         sessions.refresh_generation(cx);
         // The answers to this proxy's own listener would go round for ever.
-        let is_loop = client == local;
-        if is_loop
-            || !Self::takes_sessions(cx, port, local)
-            || !make_room(sessions, cx, (client, local))
-        {
+        let service = Self::service_of(cx, port, ends.local).filter(|_| ends.client != ends.local);
+        let Some(service) = service.filter(|&it| make_room(sessions, cx, ends.flow(), it)) else {
             return cx.count_dropped(datagrams.count());
-        }
+        };
         let first = datagrams.next().unwrap_or_default();
         let id = sessions.next_id(cx);
-        let session = Session::received(cx, id, Arc::clone(port), client, local);
+        let session = Session::received(cx, id, Arc::clone(port), ends.flow(), service);
         sessions.insert(AnySession::Udp(session));
-        sessions.step_udp(cx, id, |session, cx| session.begin(cx, first, interface));
+        sessions.step_udp(cx, id, |session, cx| {
+            session.begin(cx, first, ends.interface)
+        });
         if datagrams.clone().next().is_some() {
             deliver(sessions, cx, id, datagrams);
         }
     }
 
-    /// Whether new clients are served at an address. After a change of `bind_addr`, a closing socket
-    /// may still get the datagrams that are meant for its successor.
-    fn takes_sessions(cx: &Context, port: &UdpPort, local: SocketAddr) -> bool {
-        let config = &cx.generation.config;
-        let covers = |bound: &IpAddr| match (bound.is_unspecified(), bound) {
-            (false, _) => bound.to_canonical() == local.ip(),
-            (true, IpAddr::V4(_)) => local.is_ipv4(),
-            (true, IpAddr::V6(_)) => local.is_ipv6() || !config.is_v6only(),
-        };
-        cx.shared.is_accepting.load(Ordering::Relaxed)
-            && cx.generation.listens_on(Port::Udp(local.port()))
-            && (!port.is_closing.load(Ordering::SeqCst) || config.bind_addrs.iter().any(covers))
+    /// The service that takes new clients at an address. After a change of `bind_addr`, a closing
+    /// socket may still get the datagrams that are meant for its successor.
+    fn service_of(cx: &Context, port: &UdpPort, local: SocketAddr) -> Option<ServiceId> {
+        let at = |address| cx.generation.config.service_at(Protocol::Udp, address);
+        let is_open = !port.is_closing.load(Ordering::SeqCst);
+        let service = at(local).or_else(|| at(port.address).filter(|_| is_open))?;
+        let is_accepting = cx.shared.is_accepting.load(Ordering::Relaxed);
+        is_accepting.then_some(service.service)
     }
 }
 
@@ -203,7 +233,7 @@ fn read_errors(
     let count = receiver.receive_errors(&port.sockets[cx.index]);
     for error in (0..count).filter_map(|at| receiver.icmp_error(at)) {
         let local = SocketAddr::new(error.from.unwrap_or(port.address.ip()), port.address.port());
-        if let Some(id) = cx.udp_table.find((error.to, local)) {
+        if let Some(id) = cx.udp_table.find((error.to, local, Tag::default())) {
             sessions.step_udp(cx, id, Session::client_unreachable);
         }
     }

@@ -1,5 +1,6 @@
 //! What a worker has for UDP besides its sessions, which are in `session::udp`.
 
+mod flow; // which session a datagram belongs to
 mod listeners; // in place of `accept`: a datagram that belongs to no session starts one
 mod ranks; // which session is least likely to be needed
 mod room; // finds sessions, and makes room for new ones
@@ -10,6 +11,7 @@ mod target_sockets; // sockets towards servers, and their local ports
 
 pub use absent_clients::AbsentClients;
 pub use coalescing::Coalescing;
+pub use flow::{Flow, Tag};
 pub use listeners::Listeners;
 pub use ranks::Rank;
 pub use room::{

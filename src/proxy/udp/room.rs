@@ -14,7 +14,9 @@ use std::time::Duration;
 
 use foldhash::quality::RandomState;
 
+use super::Flow;
 use super::ranks::{Rank, Ranks};
+use crate::config::{Protocol, ServiceId};
 use crate::groups::GroupCounters;
 use crate::logging::RateLimit;
 use crate::proxy::session::{AnySession, Session};
@@ -87,13 +89,10 @@ pub enum Need {
     Slot(Arc<GroupCounters>),
 }
 
-/// The client's address, and the one that it writes to.
-type Addresses = (SocketAddr, SocketAddr);
-
 /// The UDP sessions of one worker.
 #[derive(Debug, Default)]
 pub struct Table {
-    by_addresses: HashMap<Addresses, SessionId, RandomState>,
+    by_addresses: HashMap<Flow, SessionId, RandomState>,
     ranks: Ranks,
     /// Sessions that have found no local port in this turn.
     without_port: usize,
@@ -104,16 +103,16 @@ pub struct Table {
 }
 
 impl Table {
-    pub fn find(&self, addresses: Addresses) -> Option<SessionId> {
+    pub fn find(&self, addresses: Flow) -> Option<SessionId> {
         self.by_addresses.get(&addresses).copied()
     }
 
-    pub fn insert(&mut self, all: &UdpSessions, addresses: Addresses, id: SessionId) {
+    pub fn insert(&mut self, all: &UdpSessions, addresses: Flow, id: SessionId) {
         self.by_addresses.insert(addresses, id);
         all.open.fetch_add(1, Ordering::Relaxed);
     }
 
-    pub fn remove(&mut self, all: &UdpSessions, addresses: Addresses, id: SessionId) {
+    pub fn remove(&mut self, all: &UdpSessions, addresses: Flow, id: SessionId) {
         self.by_addresses.remove(&addresses);
         all.open.fetch_sub(1, Ordering::Relaxed);
         all.recount(self.ranks.remove(id), None);
@@ -145,9 +144,10 @@ impl Table {
 pub(super) fn make_room(
     sessions: &mut Sessions,
     cx: &mut Context,
-    (client, local): Addresses,
+    (client, local, _): Flow,
+    service: ServiceId,
 ) -> bool {
-    make_room_for_client(sessions, cx, client, local.port());
+    make_room_for_client(sessions, cx, client, (service, local.port()));
     let why = if limit_unanswered(sessions, cx) {
         limit_ports(sessions, cx);
         if enter(sessions, cx) {
@@ -164,12 +164,17 @@ pub(super) fn make_room(
 }
 
 /// At its limit, a client's own finished session on the same port gives way.
-fn make_room_for_client(sessions: &mut Sessions, cx: &mut Context, client: SocketAddr, port: u16) {
-    let config = &cx.generation.config;
+fn make_room_for_client(
+    sessions: &mut Sessions,
+    cx: &mut Context,
+    client: SocketAddr,
+    (service, port): (ServiceId, u16),
+) {
+    let config = cx.generation.config.of_service(service);
     let Some(max) = config.max_connections_per_client else {
         return;
     };
-    let client = ClientIp::new(client.ip(), config.key_ipv6_prefix);
+    let client = ClientIp::new(client.ip(), config.key_ipv6_prefix).in_service(service);
     if cx.shared.clients.count(client) >= max {
         give_way(sessions, cx, &Need::OfClient(client, port));
     }
@@ -210,7 +215,7 @@ fn limit_ports(sessions: &mut Sessions, cx: &mut Context) {
 
 fn enter(sessions: &mut Sessions, cx: &mut Context) -> bool {
     let max = cx.shared.connections.max();
-    let for_tcp = match cx.generation.config.ports.is_empty() {
+    let for_tcp = match !cx.generation.config.has_ports(Protocol::Tcp) {
         true => 0,
         false => max / TCP_SHARE,
     };

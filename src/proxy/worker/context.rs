@@ -7,6 +7,7 @@ use mio::Poll;
 
 use super::queue::Queue;
 use super::reactor::Reactor;
+use crate::config::ServiceId;
 use crate::net::address::Port;
 use crate::proxy::counters::{WorkerCells, WorkerCounters};
 use crate::proxy::generation::LocalGeneration;
@@ -84,8 +85,12 @@ impl Context {
 
     /// The generation that routes a client of `port`: the one in force, or `last`, the last one with
     /// targets for the port, if the port has been closed.
-    pub fn generation_for(&self, port: Port, last: &Rc<LocalGeneration>) -> Rc<LocalGeneration> {
-        let is_open = self.generation.listens_on(port);
+    pub fn generation_for(
+        &self,
+        (service, port): (ServiceId, Port),
+        last: &Rc<LocalGeneration>,
+    ) -> Rc<LocalGeneration> {
+        let is_open = self.generation.serves(service, port);
         Rc::clone(if is_open { &self.generation } else { last })
     }
 

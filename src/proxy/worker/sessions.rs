@@ -16,7 +16,7 @@ use crate::proxy::End;
 use crate::proxy::generation::LocalGeneration;
 use crate::proxy::session::{AnySession, Review, Session, Step, Tcp, Udp};
 use crate::proxy::udp;
-use crate::stick_table::Route;
+use crate::stick_table::{Route, StickTable};
 use crate::util::clock::Millis;
 
 #[derive(Default)]
@@ -152,6 +152,7 @@ impl Sessions {
         let in_force = cx.shared.generation.load();
         if in_force.number != cx.generation.number {
             cx.generation = Rc::new(LocalGeneration(Arc::clone(&in_force)));
+            cx.cells.forget_groups();
             self.count_in_limits(cx);
         }
     }

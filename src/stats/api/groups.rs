@@ -41,24 +41,24 @@ const MAX_SEARCHED_SLOTS: usize = 4 << 20;
             description = "Only groups with larger ids"),
     ),
     responses(
-        (status = 200, description = "A page of groups", body = Vec<Group>,
+        (status = 200, description = "A page of groups", body = Vec<ServiceGroup>,
             headers(("Link" = Option<String>, description = "The next page, if there is one"))),
         Refused, Busy)))]
 pub fn groups(request: &Request<'_>) -> Result<Response, Response> {
     let mut query = Query::parse(request.query)?;
     let (limit, after) = (query.limit()?, query.number("after", 0..=u32::MAX)?);
     query.finish()?;
-    let page = request.statistics.groups_page(limit, after);
+    let page = request.statistics.groups_with_services(limit, after);
     Ok(page_response("/api/v1/groups", page, limit, |group| {
-        group.id
+        group.group.id
     }))
 }
 
 /// One server group
 #[cfg_attr(test, utoipa::path(get, path = "/api/v1/groups/{id}", tag = "groups",
-    params(("id" = u64, Path, minimum = 0, maximum = 4294967295_u64, description = "N of `[groups.N]`")),
+    params(("id" = u64, Path, minimum = 0, maximum = 4294967295_u64, description = "N of `[groups.N]`, or the id that follows from a name")),
     responses(
-        (status = 200, description = "The group", body = Group),
+        (status = 200, description = "The group", body = ServiceGroup),
         (status = 404, description = "The configuration has no such group",
             body = Problem, content_type = "application/problem+json"),
         Refused, Busy)))]
@@ -67,7 +67,10 @@ pub fn group(request: &Request<'_>) -> Result<Response, Response> {
     let id = request.path_parameter;
     let has_only_digits = id.bytes().all(|byte| byte.is_ascii_digit());
     let id = id.parse().ok().filter(|_| has_only_digits);
-    match id.and_then(|id| request.statistics.group(id)) {
+    match id
+        .and_then(|id| request.statistics.group(id))
+        .map(|it| request.statistics.with_service(it))
+    {
         Some(group) => Ok(Response::json(&group)),
         None => {
             let id = quoted(request.path_parameter);
@@ -170,7 +173,41 @@ pub struct Target {
     pub connect_failures: u64,
 }
 
+/// A group with its service.
+#[derive(Clone, Debug, Serialize)]
+#[cfg_attr(test, derive(ToSchema))]
+pub(crate) struct ServiceGroup {
+    #[serde(flatten)]
+    pub group: Group,
+    /// The name of its service; absent for the top level of the file.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub service: Option<String>,
+}
+
 impl Statistics {
+    fn with_service(&self, group: Group) -> ServiceGroup {
+        let generation = self.sources.proxy.generation();
+        let service = generation
+            .config
+            .service_of(GroupId(group.id))
+            .service_name
+            .clone();
+        ServiceGroup { group, service }
+    }
+
+    /// [`Statistics::groups_page`] as the API shows it.
+    pub(in crate::stats) fn groups_with_services(
+        &self,
+        limit: usize,
+        after: Option<u32>,
+    ) -> (Vec<ServiceGroup>, bool) {
+        let (groups, has_more) = self.groups_page(limit, after);
+        (
+            groups.into_iter().map(|it| self.with_service(it)).collect(),
+            has_more,
+        )
+    }
+
     /// One group.
     pub fn group(&self, id: u32) -> Option<Group> {
         let generation = self.sources.proxy.generation();

@@ -12,7 +12,6 @@ use super::raft::Raft;
 use super::{Statistics, cluster_health};
 use crate::config;
 use crate::groups::{Group, MAX_QUEUED, Status};
-use crate::net::address::Port;
 use crate::proxy::{End, Generation};
 use crate::stats::request::{Access, Request};
 #[cfg(test)]
@@ -195,12 +194,11 @@ fn unserved_ports(generation: &Generation) -> Option<String> {
     if groups.all(|group| group.status() != Status::Up) {
         return Some("no group is Up".to_owned());
     }
-    let unserved = generation.groups.unserved(Port::all_of(&generation.config));
-    if unserved.is_empty() {
+    let (ports, counts): (Vec<_>, Vec<_>) = generation.unserved().into_iter().unzip();
+    let (ports, count) = (ports.join("; "), counts.into_iter().sum::<usize>());
+    if count == 0 {
         return None;
     }
-    let count = unserved.len();
-    let ports = Port::show(unserved);
     let ports = match ports.char_indices().nth(200) {
         Some((cut, _)) => format!("{}… ({count} in all)", &ports[..cut]),
         None => ports,
@@ -223,6 +221,17 @@ fn groups_not_up(generation: &Generation) -> Vec<String> {
 /// Host names of targets that have never had an address.
 fn unresolved_names(generation: &Generation) -> Vec<String> {
     let mut lines = BTreeSet::new();
+    for service in generation.config.all_services() {
+        let mut groups = generation.groups.of_service(service.service);
+        if let Some(host) = service.discovered_name()
+            && !groups.any(|it| matches!(it.origin(), (_, config::Origin::Discovered { .. })))
+        {
+            lines.insert(format!(
+                "{}discover: {host} does not resolve",
+                service.prefix()
+            ));
+        }
+    }
     for group in generation.groups.iter() {
         let targets = group.targets().values();
         let without_address =

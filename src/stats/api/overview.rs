@@ -233,7 +233,11 @@ impl Statistics {
             slice_timeouts: totals.slice_timeouts,
             connect_failures: totals.connect_failures,
             udp: Udp {
-                ports: generation.config.udp_ports.len() as u64,
+                ports: generation
+                    .config
+                    .all_services()
+                    .map(|it| it.udp_ports.len() as u64)
+                    .sum(),
                 sessions: proxy.udp_sessions(),
                 unanswered: proxy.udp_unanswered(),
                 datagrams_in: totals.datagrams_in,

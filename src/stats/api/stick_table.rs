@@ -90,7 +90,8 @@ pub struct StickPage {
 #[derive(Clone, Debug, PartialEq, Serialize)]
 #[cfg_attr(test, derive(ToSchema))]
 pub struct Stick {
-    /// The key: the address, followed by a slash and the slice if it has one.
+    /// The key: the address, followed by a slash and the slice if it has one. In a named service it begins
+    /// with that name and `@`.
     #[cfg_attr(test, schema(example = "192.0.2.77/LOGIN\\x00"))]
     pub key: String,
     /// The client's address, or its network with `key_ipv6_prefix`; `*` if the key has none.
@@ -99,6 +100,12 @@ pub struct Stick {
     pub slice: Option<String>,
     /// The client's group.
     pub group: u32,
+    /// The name of that group, if the file gives it no number; otherwise absent.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub group_name: Option<String>,
+    /// The client's service; absent for the top level of the file.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub service: Option<String>,
     /// When the stick expires; null while the client has a connection, 0 if it has expired and is not
     /// removed yet.
     pub expires_in_seconds: Option<f64>,
@@ -141,12 +148,20 @@ impl Statistics {
             None => table.search(from, limits, now, |_, of| has_group(of)),
             Some(AddressFilter::One(ip)) => {
                 let ip = ClientIp::new(ip, generation.config.key_ipv6_prefix);
-                let is_wanted = |_: KeyRef<'_>, of| has_group(of);
-                table.search_address(ip, selection.after, limits, now, is_wanted)
+                let is_wanted =
+                    |key: KeyRef<'_>, of| key.parts().address == Some(ip) && has_group(of);
+                // Each service has the client's entries in another place.
+                if generation.config.services.is_empty() {
+                    table.search_address(ip, selection.after, limits, now, |_, of| has_group(of))
+                } else {
+                    table.search(from, limits, now, is_wanted)
+                }
             }
             Some(AddressFilter::Network(network)) => {
                 let network = KeyNetwork::new(network);
-                let is_wanted = |key: KeyRef<'_>, of| network.contains(key.ip) && has_group(of);
+                let is_wanted = |key: KeyRef<'_>, of| {
+                    key.parts().address.is_some_and(|ip| network.contains(ip)) && has_group(of)
+                };
                 table.search(from, limits, now, is_wanted)
             }
         };
@@ -174,8 +189,15 @@ fn shown(entry: &EntryView, groups: &Groups) -> Stick {
     let key = entry.key.as_ref().to_string();
     // An address has no slash.
     let slice = key.split_once('/').map(|(_, slice)| slice.to_owned());
+    let (parts, group) = (entry.key.as_ref().parts(), groups.by_stick_id(entry.group));
     Stick {
-        ip: entry.key.as_ref().address().to_string(),
+        ip: parts
+            .address
+            .map_or_else(|| "*".to_owned(), |ip| ip.to_string()),
+        group_name: group
+            .filter(|it| !it.is_numbered())
+            .and_then(|it| it.name.clone()),
+        service: parts.service.map(str::to_owned),
         slice,
         key,
         group: groups.id_for_stick_id(entry.group).0,

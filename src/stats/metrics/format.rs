@@ -1,5 +1,6 @@
 //! Prometheus' text format 0.0.4: metrics with HELP and TYPE, series with labels.
 
+use std::collections::HashMap;
 use std::fmt::{Display, Write};
 
 use crate::util::histogram::Histogram;
@@ -103,6 +104,8 @@ pub struct Text {
     out: String,
     /// Metrics with series that were summed, and how many.
     left_out: Vec<(&'static str, usize)>,
+    /// By the id of each group of a named service. Its series get the label `service`.
+    pub services: HashMap<String, String>,
 }
 
 impl Text {
@@ -220,7 +223,10 @@ impl Series<'_> {
         let out = &mut self.text.out;
         out.push_str(self.name);
         out.push_str(suffix);
-        let all = self.labels.iter().chain(labels);
+        let group = labels.iter().find(|(name, _)| *name == "group");
+        let service = group.and_then(|(_, id)| self.text.services.get(*id));
+        let service = service.map(|name| ("service", name.as_str()));
+        let all = self.labels.iter().chain(&service).chain(labels);
         let mut separator = '{';
         for (name, value) in all {
             out.push(separator);

@@ -23,7 +23,7 @@ use super::response::Response;
 use super::spec::document::{Busy, Refused};
 use crate::health::Durations;
 use crate::net::address::Port;
-use crate::proxy::{End, GroupTraffic, PortTraffic};
+use crate::proxy::{End, GroupTraffic, PortTraffic, View};
 use format::Text;
 
 pub use format::MAX_SERIES;
@@ -37,7 +37,8 @@ pub use format::MAX_SERIES;
 pub(super) fn metrics(request: &Request<'_>) -> Result<Response, Response> {
     request.expect_no_query()?;
     let is_ready = request.statistics.decide_ready().ready;
-    let text = Snapshot::take(request.statistics).text(is_ready);
+    let text =
+        Snapshot::take(request.statistics).text(is_ready, Some(&request.statistics.sources.proxy));
     let content_type = "text/plain; version=0.0.4; charset=utf-8";
     Ok(Response::ok(content_type, text.into_bytes()))
 }
@@ -86,13 +87,23 @@ impl Snapshot {
     /// The metrics in Prometheus' text format. Readiness is no part of a snapshot, as it depends on
     /// the past: here a healthy node counts as ready.
     pub fn to_text(&self) -> String {
-        self.text(self.is_healthy)
+        self.text(self.is_healthy, None)
     }
 
-    fn text(&self, is_ready: bool) -> String {
+    fn text(&self, is_ready: bool, proxy: Option<&View>) -> String {
         let mut text = Text::default();
+        if let Some(generation) = proxy.map(View::generation) {
+            let groups = generation.groups.iter();
+            let named = groups
+                .filter_map(|it| Some((it.id.to_string(), it.membership.service_name.clone()?)));
+            text.services = named.collect();
+        }
         text.write(node::READY, &[(&[], &is_ready)]);
         text.write(node::METRICS, &[(&[], self)]);
+        text.write(
+            node::KEYS_MISSING,
+            &[(&[], &proxy.map_or(0, View::keys_missing))],
+        );
         groups::write(self, &mut text);
         text.write(checks::METRICS, &[(&[], self)]);
         cluster::write(&self.raft, &mut text);

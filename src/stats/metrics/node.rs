@@ -247,3 +247,9 @@ fn unix_seconds(time: Timestamp) -> f64 {
     let since_1970 = time.0.duration_since(SystemTime::UNIX_EPOCH);
     since_1970.unwrap_or_default().as_secs_f64()
 }
+
+pub(super) const KEYS_MISSING: &[Metric<u64>] = &[counter(
+    "tcpffee_keys_missing_total",
+    "Connections and UDP sessions whose first message had no key; their key is the address alone.",
+    |&count, out| out.value(count),
+)];

@@ -6,7 +6,9 @@ use std::sync::Arc;
 
 use tcpffee_raft::ids::{Index, NodeId};
 
-use super::command::{GroupName, HealthStatus, Logged, LoggedOrder, MemberConfig, StickTableFull};
+use super::command::{
+    Discovered, GroupName, HealthStatus, Logged, LoggedOrder, MemberConfig, StickTableFull,
+};
 use crate::config::GroupId;
 use crate::groups::Status;
 use crate::groups::saved_groups::Label;
@@ -74,6 +76,8 @@ pub(crate) struct Roles {
     pub orders: BTreeMap<u64, LoggedOrder>,
     pub labels: Labels,
     pub addresses: Addresses,
+    /// What each running node has discovered.
+    pub discovered: BTreeMap<NodeId, Arc<[Discovered]>>,
 }
 
 /// The label that was last stated for each stick id.

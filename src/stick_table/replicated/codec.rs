@@ -9,10 +9,10 @@ use bytes::{BufMut, Bytes};
 use tcpffee_raft::ids::{Index, LogTime, NodeId};
 
 use super::command::{
-    AssignedEntry, Batch, BatchResult, Claim, ClientKey, GroupName, GroupOrder, HealthStatus,
-    MAX_REASON_BYTES, MemberConfig, MemberGroup, Op, Outcome, StickTableFull,
+    AssignedEntry, Batch, BatchResult, Claim, ClientKey, Discovered, GroupName, GroupOrder,
+    HealthStatus, MAX_REASON_BYTES, MemberConfig, MemberGroup, Op, Outcome, StickTableFull,
 };
-use crate::config::{GroupId, MAX_SLICE_END};
+use crate::config::{GroupId, MAX_SLICE_END, ServiceId};
 use crate::groups::Status;
 use crate::groups::saved_groups::Label;
 use crate::stick_table::{ClientIp, Key, KeyRef, Visits};
@@ -181,6 +181,18 @@ fn put_op(out: &mut Vec<u8>, op: &Op) {
             put_address(out, *name, *ip);
             put_varint(out, seen.0);
         }
+        Op::Leave {
+            key,
+            version,
+            at_once,
+        } => {
+            entry(out, 26, key, *version);
+            out.put_u8((*at_once).into());
+        }
+        Op::Discovered(addresses) => {
+            out.put_u8(27);
+            put_discovered(out, addresses);
+        }
     }
 }
 
@@ -204,6 +216,36 @@ pub(super) fn get_label(reader: &mut Reader<'_>) -> Result<(GroupId, Label)> {
 pub(super) fn put_address(out: &mut Vec<u8>, name: GroupName, ip: IpAddr) {
     put_varint(out, name.group.0.into());
     out.put_u64_le(name.host);
+    put_ip_addr(out, ip);
+}
+
+pub(super) fn get_address(reader: &mut Reader<'_>) -> Result<(GroupName, IpAddr)> {
+    let (group, host) = (get_group_id(reader)?, reader.u64()?);
+    Ok((GroupName { group, host }, get_ip_addr(reader)?))
+}
+
+pub(super) fn put_discovered(out: &mut Vec<u8>, addresses: &[Discovered]) {
+    put_varint(out, addresses.len() as u64);
+    for address in addresses {
+        put_varint(out, address.service.0.into());
+        put_ip_addr(out, address.ip);
+        put_varint(out, address.group.0.into());
+        out.put_u8(address.is_listed.into());
+    }
+}
+
+pub(super) fn get_discovered(reader: &mut Reader<'_>) -> Result<Vec<Discovered>> {
+    get_list(reader, MAX_GROUPS, |reader| {
+        Ok(Discovered {
+            service: ServiceId(reader.varint32()?),
+            ip: get_ip_addr(reader)?,
+            group: get_group_id(reader)?,
+            is_listed: reader.flag()?,
+        })
+    })
+}
+
+fn put_ip_addr(out: &mut Vec<u8>, ip: IpAddr) {
     out.put_u8(ip.is_ipv6().into());
     match ip {
         IpAddr::V4(ip) => out.put_slice(&ip.octets()),
@@ -211,14 +253,12 @@ pub(super) fn put_address(out: &mut Vec<u8>, name: GroupName, ip: IpAddr) {
     }
 }
 
-pub(super) fn get_address(reader: &mut Reader<'_>) -> Result<(GroupName, IpAddr)> {
-    let (group, host) = (get_group_id(reader)?, reader.u64()?);
-    let ip = if reader.flag()? {
+fn get_ip_addr(reader: &mut Reader<'_>) -> Result<IpAddr> {
+    Ok(if reader.flag()? {
         IpAddr::from(reader.array::<16>()?)
     } else {
         IpAddr::from(reader.array::<4>()?)
-    };
-    Ok((GroupName { group, host }, ip))
+    })
 }
 
 pub(super) fn put_order(out: &mut Vec<u8>, order: GroupOrder) {
@@ -353,6 +393,12 @@ fn get_op(reader: &mut Reader<'_>) -> Result<Op> {
             let ((name, ip), seen) = (get_address(reader)?, get_index(reader)?);
             Op::Address { name, ip, seen }
         }
+        26 => Op::Leave {
+            key: get_key(reader)?,
+            version: get_index(reader)?,
+            at_once: reader.flag()?,
+        },
+        27 => Op::Discovered(get_discovered(reader)?),
         other => return Err(Malformed::UnknownKind(other)),
     })
 }

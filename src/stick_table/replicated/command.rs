@@ -7,7 +7,7 @@ use std::net::IpAddr;
 
 use tcpffee_raft::ids::{Index, LogTime, NodeId};
 
-use crate::config::{GroupId, MAX_SLICE_END};
+use crate::config::{GroupId, MAX_SLICE_END, ServiceId};
 use crate::groups::Status;
 use crate::groups::saved_groups::Label;
 use crate::stick_table::{ClientIp, Key, Visits};
@@ -39,6 +39,10 @@ pub(crate) const ORDERS: u16 = 3;
 
 /// Since this version the log takes [`Op::Labels`] and [`Op::Address`].
 pub(crate) const LABELS: u16 = 3;
+
+/// Since this version the log takes [`Op::Leave`] and [`Op::Discovered`], and the entry of
+/// `key = "everybody"` lasts a year, whatever `expiration` is.
+pub(crate) const SERVICES: u16 = 3;
 
 /// Operations of one node, applied one after the other at one index of the log.
 #[derive(Clone, Debug, PartialEq)]
@@ -205,6 +209,29 @@ pub enum Op {
         /// It applies only if the log has not changed the name's address after this index.
         seen: Index,
     },
+    /// Another group suits a known client better. The next [`Op::Assign`] gives it the group that is
+    /// proposed there, if no node has an open connection of it.
+    Leave {
+        /// The entry's key.
+        key: Key,
+        /// The entry's version.
+        version: Index,
+        /// Even with open connections, which stay where they are.
+        at_once: bool,
+    },
+    /// The addresses that this node has groups for by `discover`.
+    Discovered(Vec<Discovered>),
+}
+
+/// An address of a service's `discover`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Discovered {
+    pub(crate) service: ServiceId,
+    pub(crate) ip: IpAddr,
+    /// The stick id of its group.
+    pub(crate) group: GroupId,
+    /// This node's last lookup has it.
+    pub(crate) is_listed: bool,
 }
 
 /// A host name among the targets of one group.
@@ -274,6 +301,7 @@ impl Op {
             Op::Claim(_) | Op::Claiming(_) | Op::Expire { .. } => CLAIMS,
             Op::Order { .. } | Op::Witness => ORDERS,
             Op::Labels(_) | Op::Address { .. } => LABELS,
+            Op::Leave { .. } | Op::Discovered(_) => SERVICES,
             _ => 1,
         }
     }
@@ -317,6 +345,7 @@ impl Op {
             | Op::Returned { key, .. }
             | Op::Unreached { key, .. }
             | Op::Expire { key, .. }
+            | Op::Leave { key, .. }
             | Op::Remove { key } => slice(key),
             Op::Claim(claim) => slice(&claim.key),
             _ => 0,

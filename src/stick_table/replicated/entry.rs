@@ -34,6 +34,8 @@ pub(in crate::stick_table) enum EntryState {
     /// Active, not held by any node, and its server is dead: the nodes are asked whether they have
     /// open connections. If none has, the client gets another group.
     Stranded,
+    /// The same, though its server works: another group suits the client better.
+    Leaving,
 }
 
 /// One entry, or a free slot.
@@ -135,7 +137,10 @@ impl Entry {
 
     /// Whether nodes are being asked if they have open connections.
     pub fn is_asked_about(&self) -> bool {
-        matches!(self.state, EntryState::Evicting | EntryState::Stranded)
+        matches!(
+            self.state,
+            EntryState::Evicting | EntryState::Stranded | EntryState::Leaving
+        )
     }
 
     /// Asks the nodes about an entry that none of them holds, from this index on.

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::config::GroupId;
+use crate::config::{GroupId, LONGEST_EXPIRATION};
 use crate::stick_table::listing::{ListedEntry, Moment};
 use crate::stick_table::store::{NO_SLOT, StoredEntry};
 use crate::stick_table::{ClientIp, KeyRef, Visits};
@@ -105,6 +105,7 @@ impl ListedEntry for Entry {
         match self.state {
             _ if self.open > 0 => None,
             EntryState::Lapsed => Some(Duration::ZERO),
+            _ if self.ip.is_everybody() => Some(LONGEST_EXPIRATION),
             _ => Some((self.last_activity + at.expiration).since(at.now)),
         }
     }
@@ -125,15 +126,18 @@ impl Entry {
         match self.state {
             EntryState::Free | EntryState::Lapsed => false,
             EntryState::Provisional | EntryState::Pinned | EntryState::Active => {
-                self.open > 0 || now < self.last_activity + expiration
+                self.open > 0 || now < self.last_activity + expiration || self.ip.is_everybody()
             }
         }
     }
 
     /// Whether it is on an idle list. An unanswered entry is not while sessions use it: in a flood,
-    /// each eviction would have to pass thousands of those.
+    /// each eviction would have to pass thousands of those. Nor is one that never ends.
     pub fn is_idle(&self) -> bool {
         let has_sessions = !self.visits.is_answered() && self.connecting > 0;
-        self.state == EntryState::Active && self.open == 0 && !has_sessions
+        self.state == EntryState::Active
+            && self.open == 0
+            && !has_sessions
+            && !self.ip.is_everybody()
     }
 }

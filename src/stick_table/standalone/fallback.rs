@@ -39,6 +39,14 @@ impl Table {
         }
     }
 
+    /// Makes `balance` apply to named services too.
+    pub(in crate::stick_table) fn with_one_policy(self) -> Table {
+        self.balancer
+            .has_one_policy
+            .store(true, std::sync::atomic::Ordering::Relaxed);
+        self
+    }
+
     /// Whether the address has an entry with a slice.
     pub(in crate::stick_table) fn has_slices(&self, ip: ClientIp) -> bool {
         let key = self.key_of(Client::LatestOf(ip));

@@ -34,7 +34,7 @@ use crate::groups::{Group, GroupRegistry, Groups, Status};
 use crate::net::address::Port;
 use crate::util::clock::Millis;
 
-use super::balance::{Balancer, awaits_first_checks};
+use super::balance::{Balancer, awaits_first_checks, is_outranked};
 use super::counts::{Counts, GroupCounts};
 use super::listing::{EntryView, ListedEntry, Moment, Shard as _, Sharded};
 use super::store::{KeyHasher, SHARDS, StoredEntry, shard_of};
@@ -309,7 +309,7 @@ impl Table {
     }
 
     /// Sends a connection to the entry's group. If the entry has expired or its group is not
-    /// usable, it gets another group first.
+    /// usable or is outranked, it gets another group first.
     fn route_known(
         &self,
         shard: &mut Shard,
@@ -319,7 +319,16 @@ impl Table {
     ) -> Route {
         let entry = &shard.store[slot];
         let is_valid = entry.is_valid(now, shard.settings.expiration);
-        if let Some(group) = usable(request.groups, entry.group).filter(|_| is_valid) {
+        let leaves = |group: &Group| {
+            // A further port of a session is no reason to move it.
+            matches!(request.client, Client::Key(_))
+                && entry.state == EntryState::Active
+                && (entry.open == 0 || group.membership.has_shared_keys)
+                && is_outranked(request.groups, group, request.port, entry.key())
+        };
+        if let Some(group) =
+            usable(request.groups, entry.group).filter(|it| is_valid && !leaves(it))
+        {
             if !group.serves(request.port) {
                 return refuse(shard, Refusal::NoTarget);
             }
@@ -639,7 +648,11 @@ fn moved(to: Option<Assignment>) -> Route {
 
 /// A connection that will wait for first checks does not count as refused.
 fn no_group(shard: &mut Shard, request: &RouteRequest<'_>) -> Route {
-    shard.counts.refusals += u64::from(!awaits_first_checks(request.groups, request.port));
+    shard.counts.refusals += u64::from(!awaits_first_checks(
+        request.groups,
+        request.port,
+        request.client.new_key(),
+    ));
     Route::Refuse(Refusal::NoGroup)
 }
 

@@ -260,6 +260,8 @@ impl Shard {
         entry.open -= 1;
         if entry.open == 0 {
             entry.last_activity = now;
+        }
+        if entry.is_idle() {
             self.idle.push(&mut self.store, slot);
         }
     }
@@ -357,7 +359,9 @@ impl Shard {
         let entry = &mut self.store[slot];
         entry.connecting = 0;
         entry.state = EntryState::Active;
-        self.idle.push(&mut self.store, slot);
+        if entry.is_idle() {
+            self.idle.push(&mut self.store, slot);
+        }
     }
 
     fn note_change(&mut self, slot: u32) {

@@ -38,7 +38,14 @@ pub(crate) fn problems(
     let service = Service::find(environment, state);
     let environment = &service.complete(environment.clone());
     let mut lines = ports::problems(config, &service);
-    lines.extend(line(SourceAddresses::of(config).probe(config.freebind)));
+    let sources = config
+        .all_services()
+        .map(|it| SourceAddresses::of(it).probe(it.freebind));
+    lines.extend(
+        sources
+            .filter_map(line)
+            .collect::<std::collections::BTreeSet<_>>(),
+    );
     match transparent::check(config) {
         Err(TransparentError::Forbidden { .. }) if !service.has_our_capabilities() => {}
         result => lines.extend(line(result)),

@@ -4,7 +4,6 @@
 //! `accept_proxy_optional_from`, anything that does not begin like a header is data.
 
 use std::net::SocketAddr;
-use std::ops::Range;
 use std::time::Duration;
 
 use rustix::io::Errno;
@@ -13,12 +12,14 @@ use rustix::net::{RecvFlags, getsockname, recv};
 use super::{Stage, Tcp};
 use crate::config::ProxyHeader;
 use crate::logging::RateLimit;
+use crate::net::first_message::{self, Found, Missing};
 use crate::net::proxy_protocol::{self, Addresses, Header, MAX_HEADER_BYTES, Tlvs};
 use crate::proxy::End;
 use crate::proxy::session::{Proxied, Session, State, Step};
-use crate::proxy::sockets::direction::Flow;
+use crate::proxy::sockets::direction::{BUFFER_BYTES, Flow};
 use crate::proxy::sockets::stream::Watch;
 use crate::proxy::worker::Context;
+use crate::stick_table::Assignment;
 
 /// From accept to the whole PROXY protocol header.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -31,12 +32,12 @@ impl Session<Tcp> {
     /// limit does, since it is no client.
     pub(super) fn expect_proxy_header(&mut self, cx: &mut Context) -> Step {
         let ip = self.client_address.ip();
-        if cx.generation.access.denies(ip) {
+        if self.service_in_force(cx).access.denies(ip) {
             return Err(self.refuse_address(cx));
         }
         let deadline = cx.now
             + if self.may_lack_header() {
-                self.generation.config.accept_proxy_optional_timeout
+                self.config().accept_proxy_optional_timeout
             } else {
                 HEADER_TIMEOUT
             };
@@ -141,6 +142,7 @@ impl Session<Tcp> {
     /// Whether its header is optional, and none has begun.
     fn may_lack_header(&self) -> bool {
         self.generation
+            .service(self.service)
             .optional_balancers
             .contains(self.client_address.ip())
             && !proxy_protocol::has_signature(self.transport.to_target.buffered())
@@ -150,22 +152,23 @@ impl Session<Tcp> {
 /// The first message.
 impl Session<Tcp> {
     pub(super) fn expect_first_message(&mut self, cx: &mut Context) -> Step {
-        let deadline = cx.now + cx.generation.config.first_message_timeout;
+        let deadline = cx.now + self.service_in_force(cx).config.first_message_timeout;
         self.wait_for_bytes(cx, Stage::FirstMessage { deadline })
     }
 
-    /// Reads up to the end of the key's slice. Routes if it is complete or the stream has ended.
+    /// Reads as much as may have the key. Routes as soon as it is known, or known to be missing.
     pub(super) fn read_first_message(&mut self, cx: &mut Context) -> Step {
-        let Some(Range { end, .. }) = cx.shared.key_type.slice() else {
+        let Some(part) = self.key_rule(cx).message.clone() else {
             return self.route(cx);
         };
         let mut has_ended = false;
         while self.transport.client.readable && !has_ended {
-            let missing = end.saturating_sub(self.transport.to_target.buffered().len());
+            let buffered = self.transport.to_target.buffered().len();
+            let missing = first_message::limit(&part).saturating_sub(buffered);
             if missing == 0 {
                 break;
             }
-            let buffer = &mut cx.buffers.bytes[..missing];
+            let buffer = &mut cx.buffers.bytes[..missing.min(BUFFER_BYTES)];
             match recv(&self.transport.client.socket, buffer, RecvFlags::empty()) {
                 Ok((0, _)) => has_ended = true,
                 Ok((len, _)) => {
@@ -177,12 +180,15 @@ impl Session<Tcp> {
                 Err(_) => return Err(End::ClientLeft),
             }
         }
-        let message = self.transport.to_target.buffered();
-        if message.len() < end && !has_ended {
+        let found = first_message::read(&part, self.transport.to_target.buffered(), has_ended);
+        if found == Err(Missing::NeedMore) {
             return Ok(());
         }
-        self.message_key = Self::key_of_message(cx, message);
-        self.route(cx)
+        let found = found.map(Found::into_owned);
+        match self.take_key(cx, found) {
+            Some(group) => self.connect(cx, Assignment::without_entry(group)),
+            None => self.route(cx),
+        }
     }
 
     /// `first_message_timeout` has passed: the key is the address alone.

@@ -16,6 +16,7 @@ use rustix::io::Errno;
 use rustix::net::{RecvFlags, recv, sockopt};
 
 use super::{Session, Side, State, Step, Transport};
+use crate::config::ServiceId;
 use crate::groups::Groups;
 use crate::net::address::Port;
 use crate::net::fault::Fault;
@@ -30,7 +31,7 @@ use crate::proxy::sockets::stream::{Stream, Watch};
 use crate::proxy::upstream::Upstream;
 use crate::proxy::worker::Context;
 use crate::proxy::worker::arena::{SessionId, Subject};
-use crate::stick_table::EntryRef;
+use crate::stick_table::{EntryRef, StickTable};
 use crate::util::clock::Millis;
 
 /// The most unanswered probes that Linux allows before it gives a connection up.
@@ -91,7 +92,7 @@ impl Session<Tcp> {
         id: SessionId,
         socket: OwnedFd,
         peer: SocketAddr,
-        port: Port,
+        port: (ServiceId, Port),
         generation: &Rc<LocalGeneration>,
     ) -> Session<Tcp> {
         let transport = Tcp {
@@ -107,7 +108,12 @@ impl Session<Tcp> {
     /// arrived.
     pub fn begin(&mut self, cx: &mut Context, early: Option<impl FnOnce(bool)>) -> Step {
         self.port_cell.accepted.add(1);
-        if self.generation.balancers.contains(self.client_address.ip()) {
+        let service = self.generation.service(self.service);
+        if service.config.tcp_keepalive != self.generation.config.tcp_keepalive {
+            // It has the top level's from its listener. A socket that is dead needs no probes.
+            let _ = set_keepalive(&self.transport.client.socket, service.config.tcp_keepalive);
+        }
+        if service.balancers.contains(self.client_address.ip()) {
             return self.expect_proxy_header(cx);
         }
         self.admit_client(cx)?;
@@ -298,7 +304,7 @@ impl Transport for Tcp {
         else {
             return;
         };
-        let keepalive = session.generation.config.tcp_keepalive;
+        let keepalive = session.config().tcp_keepalive;
         let probe_often = || {
             let patience_s = (keepalive.as_secs() * 2).max(3);
             let interval_s = patience_s.div_ceil(MAX_PROBES);

@@ -128,7 +128,7 @@ impl Session<Tcp> {
         let State::Own(Stage::Relaying(relay)) = &mut self.state else {
             return Ok(());
         };
-        let config = &self.generation.config;
+        let config = self.generation.config.of_service(self.service);
         if !relay.has_keepalive && relay.keepalive_due() <= now {
             relay.has_keepalive = true;
             if let Some(target) = self.target.as_ref().filter(|_| !is_probing) {
@@ -157,7 +157,7 @@ impl Session<Tcp> {
     /// Makes the timer fire soon enough to notice a peer that acknowledges nothing. Once everything is
     /// acknowledged, keep-alive notices it, and an idle connection needs no timer.
     pub(super) fn arm_peer_check(&mut self, cx: &mut Context) {
-        let next = cx.now + self.generation.config.tcp_keepalive / CHECKS_PER_KEEPALIVE;
+        let next = cx.now + self.config().tcp_keepalive / CHECKS_PER_KEEPALIVE;
         cx.reactor.arm_by(self.id, next);
     }
 
@@ -166,7 +166,7 @@ impl Session<Tcp> {
         let State::Own(Stage::Relaying(relay)) = &self.state else {
             return None;
         };
-        let config = &self.generation.config;
+        let config = self.config();
         let since = relay.last_activity;
         let reset = relay.reset_since.map(|reset| {
             let survivor = if self.transport.client.is_reset {

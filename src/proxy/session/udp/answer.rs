@@ -16,6 +16,7 @@ use crate::proxy::End;
 use crate::proxy::session::{Session, State, Step, Transport};
 use crate::proxy::sockets::datagrams::{BATCH, Receiver};
 use crate::proxy::worker::Context;
+use crate::stick_table::StickTable;
 
 /// After one ICMP error, those about the datagrams that were sent with it come within this time.
 const FURTHER_ERRORS: Duration = Duration::from_millis(15);
@@ -161,7 +162,8 @@ impl Session<Udp> {
         if !is_answered {
             // As a failed connect, which has begun now.
             if self.retry.is_none() {
-                attempt.deadline = cx.now + generation.config.connect_timeout;
+                attempt.deadline =
+                    cx.now + generation.config.of_service(self.service).connect_timeout;
             }
             self.transport.queue.forget_sent(&cx.shared.buffered);
             self.stop_forwarding(cx);

@@ -317,7 +317,9 @@ impl Server {
         Server {
             exchange,
             header,
-            responses: of_group.responses.or(config.udp_responses),
+            responses: of_group
+                .responses
+                .or(upstream.service().config.udp_responses),
             max_segment: u16::MAX,
             ..Server::default()
         }

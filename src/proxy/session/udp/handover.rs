@@ -16,6 +16,7 @@ use crate::proxy::session::{Session, Step};
 use crate::proxy::sockets::datagrams::{self, Datagram};
 use crate::proxy::sockets::direction::HandedDirection;
 use crate::proxy::sockets::udp_ports::{UdpPortKey, UdpPortsByKey};
+use crate::proxy::udp::Tag;
 use crate::proxy::worker::Context;
 use crate::util::clock::Millis;
 
@@ -46,6 +47,8 @@ struct Details {
     interface: u32,
     /// For each datagram of the queue.
     traffic_classes: Vec<u8>,
+    #[serde(default)]
+    tag: Tag,
 }
 
 impl HandedTransport for Udp {
@@ -73,6 +76,7 @@ impl HandedTransport for Udp {
                 repeats_header: server.header == Header::Every,
                 responses: server.responses,
                 interface: self.interface,
+                tag: self.tag,
                 traffic_classes: queue().map(|it| it.traffic_class).collect(),
             }),
         };
@@ -129,6 +133,7 @@ impl HandedUdpClient {
         let details = self.details.as_ref();
         let mut client = Box::new(Datagrams {
             interface: details.map_or(0, |it| it.interface),
+            tag: details.map(|it| it.tag).unwrap_or_default(),
             server: self.server(cx.now),
             bytes_to_target: to_target.bytes,
             bytes_to_client: to_client.bytes,

@@ -22,10 +22,11 @@ use std::time::Duration;
 use rustix::io::Errno;
 
 use super::{AfterPause, Session, State, Step, Transport, watch_failed};
-use crate::config::GroupId;
+use crate::config::{GroupId, ServiceId};
 use crate::groups::Groups;
 use crate::net::address::Port;
 use crate::net::fault::Fault;
+use crate::net::first_message;
 use crate::net::sys::PeerState;
 use crate::proxy::End;
 use crate::proxy::decide::flow::Exchange;
@@ -33,11 +34,11 @@ use crate::proxy::sockets::connector::{Source, Started};
 use crate::proxy::sockets::datagrams::Datagram;
 use crate::proxy::sockets::stream::Watch;
 use crate::proxy::sockets::udp_ports::UdpPort;
-use crate::proxy::udp::{LocalPort, Need, Rank, ask_other_workers};
+use crate::proxy::udp::{Flow, LocalPort, Need, Rank, Tag, ask_other_workers};
 use crate::proxy::upstream::Upstream;
 use crate::proxy::worker::Context;
 use crate::proxy::worker::arena::SessionId;
-use crate::stick_table::EntryRef;
+use crate::stick_table::{EntryRef, StickTable};
 use crate::util::clock::Millis;
 
 pub use handover::HandedUdpClient;
@@ -61,6 +62,8 @@ pub struct Datagrams {
     port: Arc<UdpPort>,
     /// The address that the client writes to.
     local: SocketAddr,
+    /// Tells it from the client's other sessions at that address, if each datagram has a key.
+    tag: Tag,
     /// The interface of that address, if it is link-local.
     interface: u32,
     /// When a datagram last came from either side.
@@ -135,6 +138,7 @@ impl Datagrams {
         Datagrams {
             port,
             local,
+            tag: Tag::default(),
             interface: 0,
             last_datagram: now,
             client_errors: None,
@@ -156,19 +160,15 @@ impl Session<Udp> {
         cx: &mut Context,
         id: SessionId,
         port: Arc<UdpPort>,
-        client: SocketAddr,
-        local: SocketAddr,
+        (client, local, tag): Flow,
+        service: ServiceId,
     ) -> Session<Udp> {
-        let transport = Box::new(Datagrams::new(port, local, cx.now));
-        let generation = Rc::clone(&cx.generation);
-        Session::new(
-            cx,
-            id,
-            transport,
-            client,
-            Port::Udp(local.port()),
-            generation,
-        )
+        let transport = Box::new(Datagrams {
+            tag,
+            ..Datagrams::new(port, local, cx.now)
+        });
+        let (port, generation) = (Port::Udp(local.port()), Rc::clone(&cx.generation));
+        Session::new(cx, id, transport, client, (service, port), generation)
     }
 
     /// The first step, with the first datagram.
@@ -177,13 +177,16 @@ impl Session<Udp> {
         self.port_cell.accepted.add(1);
         self.transport.interface = interface;
         self.transport.queue.push(first, &cx.shared.buffered);
-        if self.needs_first_message(cx) {
-            self.message_key = Self::key_of_message(cx, first.bytes);
+        if self.needs_first_message(cx)
+            && let Some(part) = self.key_rule(cx).message.clone()
+        {
+            self.take_key(cx, first_message::read(&part, first.bytes, true));
         }
-        let max = cx.generation.config.max_connections_per_client;
-        if max.is_some_and(|max| cx.shared.clients.count(self.client_ip()) >= max)
-            && cx.generation.access.admits(self.client_address.ip())
-            && ask_other_workers(cx, Need::OfClient(self.client_ip(), self.port))
+        let (service, client) = (self.generation.service(self.service), self.limited_client());
+        let max = service.config.max_connections_per_client;
+        if max.is_some_and(|max| cx.shared.clients.count(client) >= max)
+            && service.access.admits(self.client_address.ip())
+            && ask_other_workers(cx, Need::OfClient(client, self.port))
         {
             return self.pause(cx, cx.now + OTHER_WORKERS_TIMEOUT, AfterPause::Admit);
         }
@@ -203,7 +206,7 @@ impl Session<Udp> {
     fn register(&mut self, cx: &mut Context) {
         let client = &self.transport;
         client.port.sessions.fetch_add(1, Ordering::SeqCst);
-        let addresses = (self.client_address, client.local);
+        let addresses = (self.client_address, client.local, client.tag);
         cx.udp_table.insert(&cx.shared.udp, addresses, self.id);
         self.note_activity(cx, client.last_datagram);
     }
@@ -364,7 +367,7 @@ impl Transport for Udp {
         let client = &mut session.transport;
         cx.count_dropped(client.queue.undelivered().count());
         client.queue.clear(&cx.shared.buffered);
-        let addresses = (session.client_address, client.local);
+        let addresses = (session.client_address, client.local, client.tag);
         cx.udp_table.remove(&cx.shared.udp, addresses, session.id);
         client.port.sessions.fetch_sub(1, Ordering::SeqCst);
     }

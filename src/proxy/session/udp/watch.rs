@@ -18,7 +18,7 @@ use crate::proxy::generation::Generation;
 use crate::proxy::session::{Session, Step, Transport};
 use crate::proxy::upstream::Upstream;
 use crate::proxy::worker::Context;
-use crate::stick_table::candidates;
+use crate::stick_table::StickTable;
 use crate::util::clock::Millis;
 
 /// The longest `udp_timeout` while the process stops. No client says that it has finished, so every
@@ -129,7 +129,7 @@ impl Session<Udp> {
     /// Whether its first datagrams have not left this host yet. An error about them takes 3 s then.
     fn awaits_arp(&self, cx: &Context) -> bool {
         let server = &self.transport.server;
-        let until = server.exchange.connected() + self.generation.config.connect_timeout;
+        let until = server.exchange.connected() + self.config().connect_timeout;
         let has_unsent = |socket| sys::unsent_bytes(socket).is_ok_and(|bytes| bytes > 0);
         server.phase == Phase::Trial
             && cx.now < until
@@ -227,7 +227,7 @@ impl Session<Udp> {
             exchange.note_checks(checks.passed_at);
         }
         let of_group = self.assigned_group().and_then(|group| group.udp_timeout);
-        let udp_timeout = of_group.unwrap_or(self.generation.config.udp_timeout);
+        let udp_timeout = of_group.unwrap_or(self.config().udp_timeout);
         let is_stopping = !cx.shared.is_accepting.load(Ordering::Relaxed);
         let mut flow = Flow {
             exchange,
@@ -239,7 +239,7 @@ impl Session<Udp> {
             } else {
                 udp_timeout
             },
-            connect_timeout: self.generation.config.connect_timeout,
+            connect_timeout: self.config().connect_timeout,
             expiration: cx.generation.config.expiration,
             target_answered: history.and_then(|it| it.answered_at()),
             target_refused: history.and_then(|it| it.refused_at()),
@@ -274,7 +274,9 @@ impl Session<Udp> {
         let passed_over = [&self.tried[..], &[group.id]].concat();
         self.may_ask(cx)
             && (is_movable || group.intended_status() == Status::Up)
-            && !candidates(&cx.generation.groups, self.listened(), &passed_over).is_empty()
+            && !self
+                .candidates(&cx.generation.groups, &passed_over)
+                .is_empty()
     }
 
     /// Its target in the configuration in force.
@@ -318,7 +320,11 @@ impl Session<Udp> {
             let groups = &generation.config.groups;
             let at = groups.binary_search_by_key(&own.id, |it| it.id).ok()?;
             let (config, port) = (&groups[at], target(own)?.configured.port());
-            let is_single = generation.config.single_udp_ports.contains(&self.port);
+            let is_single = generation
+                .config
+                .service_of(own.id)
+                .single_udp_ports
+                .contains(&self.port);
             let mut checks = config.healthchecks.iter().filter(|check| {
                 check.protocol == Protocol::Udp
                     && check.port.map_or(is_single, |it| Some(it) == port)
@@ -331,7 +337,7 @@ impl Session<Udp> {
         };
         has_answered(own)
             || is_expected() == Some(true)
-            || generation.groups.iter().any(has_answered)
+            || generation.groups.of_service(self.service).any(has_answered)
     }
 
     /// Whether no TCP connection is open, and no server answers any more.

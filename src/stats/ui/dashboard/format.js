@@ -109,3 +109,14 @@ export function portRanges(ports) {
   }
   return ranges.map(([from, to]) => (from === to ? `${from}` : `${from}–${to}`)).join(", ");
 }
+
+/** From here on, the id of a group follows from its name, and tells a reader nothing. */
+const FIRST_DERIVED_ID = 2 ** 31;
+
+/** The name of a group that its file gives no number, with its service; null for other groups. */
+export function fullName({ id, name, service }) {
+  if (id < FIRST_DERIVED_ID || name === null) {
+    return null;
+  }
+  return service === undefined ? name : `${service}/${name}`;
+}

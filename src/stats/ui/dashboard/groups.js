@@ -1,7 +1,7 @@
 // The groups, those that are not Up first: status, reason, clients, targets and health checks.
 
 import { byId, el, syncChildren, mark, setText, setAttribute, setMark, show } from "./dom.js";
-import { bytes, change, clock, count, counted, drainingSentence, duration, rate } from "./format.js";
+import { bytes, change, clock, count, counted, drainingSentence, duration, fullName, rate } from "./format.js";
 import { Chart } from "./chart.js";
 import { checkView } from "./checks.js";
 import { Rate, Series } from "./series.js";
@@ -13,7 +13,8 @@ const SEVERITY = { Disabled: 0, Draining: 1, Up: 2 };
 
 /** Shows the groups as read at `now`. `since` has the time when each status began, by group id. */
 export function showGroups(now, groups, total, since) {
-  const sorted = [...groups].sort((a, b) => SEVERITY[a.status] - SEVERITY[b.status] || a.id - b.id);
+  const byName = (a, b) => (fullName(a) ?? "").localeCompare(fullName(b) ?? "", "en", { numeric: true });
+  const sorted = [...groups].sort((a, b) => SEVERITY[a.status] - SEVERITY[b.status] || byName(a, b) || a.id - b.id);
   const shown = sorted.map((group) => ({ now, group, since: since.get(group.id) ?? null }));
   syncChildren(byId("groups"), shown, ({ group }) => group.id, groupView);
   setText(byId("groups-summary"), summary(groups));
@@ -82,7 +83,7 @@ function showState(part, group, since) {
   setAttribute(part.card, "data-status", group.status);
   setAttribute(part.card, "data-level", level);
   setMark(part.sign, level);
-  setText(part.heading, titleOf(group));
+  setText(part.heading, fullName(group) ?? titleOf(group));
   setText(part.status, group.status);
   const began = since === null ? "" : `since ${clock(since)}`;
   const why = [group.reason, began, roleOf(group)].filter(Boolean);

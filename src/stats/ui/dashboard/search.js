@@ -2,7 +2,7 @@
 
 import { RequestError, request } from "./api.js";
 import { byId, el, syncChildren, setText, show } from "./dom.js";
-import { clock, count, counted, duration } from "./format.js";
+import { clock, count, counted, duration, fullName } from "./format.js";
 
 const PAGE = 50;
 /** Most sticks that are shown. The API has all. */
@@ -15,7 +15,11 @@ let titles = new Map();
 
 /** Sets the names of the groups for the results. */
 export function setGroupNames(groups) {
-  titles = new Map(groups.map(({ id, name }) => [id, name === null ? `group ${id}` : `${name} (${id})`]));
+  titles = new Map(groups.map((group) => [group.id, fullName(group) ?? numbered(group)]));
+}
+
+function numbered({ id, name }) {
+  return name === null ? `group ${id}` : `${name} (${id})`;
 }
 
 /** Connects the form. */

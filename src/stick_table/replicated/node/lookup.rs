@@ -62,6 +62,8 @@ impl StickTable for Node {
         }
         let route = if self.uses_fallback() {
             self.route_alone(request)
+        } else if let Some(route) = self.leave_if_outranked(request) {
+            return route;
         } else if let Some(assignment) = self.hit(request.client, now) {
             count(&self.counters.hits);
             Route::Group(assignment)

@@ -65,9 +65,9 @@ use tcpffee_raft::lease::LeaseReader;
 use tcpffee_raft::proposals::ReplyCallback;
 
 use crate::config::{Balance, NoQuorum};
-use crate::groups::{GroupRegistry, Groups};
+use crate::groups::{FirstCheck, GroupRegistry, Groups};
 use crate::net::address::Port;
-use crate::stick_table::balance::{Balancer, awaits_first_checks};
+use crate::stick_table::balance::Balancer;
 use crate::stick_table::store::{KeyHasher, SHARDS, shard_of};
 use crate::stick_table::{EntryRef, KeyRef, Refusal, Route, Ticket};
 use crate::util::clock::Millis;
@@ -266,8 +266,16 @@ impl Node {
 
     /// A connection that will wait for first checks does not count as refused.
     fn count_refusal(&self, refusal: Refusal, port: Port) {
-        let waits = refusal == Refusal::NoGroup
-            && self.with_groups(|groups| awaits_first_checks(groups, port)) == Some(true);
+        let is_checked = |groups: &Groups| {
+            let mut serving = groups.iter().filter(|group| group.serves(port));
+            serving.all(|it| {
+                matches!(
+                    it.health.first_check(),
+                    FirstCheck::Passed | FirstCheck::Failed
+                )
+            })
+        };
+        let waits = refusal == Refusal::NoGroup && self.with_groups(is_checked) == Some(false);
         if !waits {
             count(&self.counters.refusals);
         }

@@ -3,16 +3,20 @@
 //! - A new key, given to one connection only, is moved.
 //! - A known key stays, unless its server is dead and no connection of the client is open on any
 //!   node. Then the log assigns another group.
+//! - A known key also leaves a group that is outranked, once no connection of it is open.
 //! - If the last connection leaves an entry on which nothing was ever connected, it is given up.
 
 use tcpffee_raft::ids::{Index, LogTime};
 
 use crate::config::GroupId;
 use crate::groups::Group;
-use crate::stick_table::replicated::command::{AssignedEntry, IDLE_CHECKS, Op, STATUS_HISTORY};
+use crate::stick_table::replicated::command::{
+    AssignedEntry, IDLE_CHECKS, Op, SERVICES, STATUS_HISTORY,
+};
 use crate::stick_table::replicated::replica::{HELD, ReplicaEntry};
 use crate::stick_table::{
-    Assignment, Client, EntryRef, Key, KeyRef, Refusal, Route, RouteRequest, candidates,
+    Assignment, Client, EntryRef, Key, KeyRef, Refusal, Route, RouteRequest, candidates_for,
+    is_outranked,
 };
 
 use super::proposals::{Purpose, QueuedOp};
@@ -61,7 +65,7 @@ impl Node {
             self.leave(&mut shard, answer.stick);
             drop(shard);
             return if has_lost_server {
-                self.ask_for_another(ask, &key, version)
+                self.ask_for_another(ask, &key, |key| Op::Unreached { key, version })
             } else if refused && has_left && self.is_dead(failed) {
                 self.ask_log(ask)
             } else {
@@ -109,7 +113,7 @@ impl Node {
             && !self.uses_fallback()
             && seen.is_some_and(|seen| is_settled(&seen) && seen.expires != HELD)
             && self.is_dead(entry.group)
-            && !candidates(ask.groups, ask.port, tried).is_empty()
+            && !candidates_for(ask.groups, ask.port, key, tried).is_empty()
     }
 
     /// Whether clients of a group may leave it because failing checks took it out.
@@ -118,14 +122,40 @@ impl Node {
         is_understood && self.replica.agreed_ref().is_out_by_checks(group)
     }
 
+    /// Asks the log for another group, if one suits a known client better and the client may leave.
+    pub(super) fn leave_if_outranked(&self, ask: &RouteRequest<'_>) -> Option<Route> {
+        if !ask.groups.has_preferences() || self.replica.version() < SERVICES || !self.has_lease() {
+            return None;
+        }
+        // A further port of a session is no reason to move it.
+        let Client::Key(key) = ask.client else {
+            return None;
+        };
+        let seen = self
+            .replica
+            .entry(key)
+            .filter(|it| !it.removed && it.made_by.is_none())?;
+        let group = ask.groups.by_stick_id(seen.group)?;
+        let (version, at_once) = (seen.version, group.membership.has_shared_keys);
+        let is_open_here = || {
+            let record = self.find(key);
+            record.is_some_and(|(shard, slot)| shard.entry(slot).is_some_and(|it| it.open > 0))
+        };
+        let leaves = is_outranked(ask.groups, group, ask.port, key)
+            && (at_once || (seen.expires != HELD && !is_open_here()));
+        let leave = |key| Op::Leave {
+            key,
+            version,
+            at_once,
+        };
+        leaves.then(|| self.ask_for_another(ask, &key.to_key(), leave))
+    }
+
     /// Has the log give a client another group, unless some node has a connection of it. The
     /// connection waits for the group that the log has for it then.
-    fn ask_for_another(&self, ask: &RouteRequest<'_>, key: &Key, version: Index) -> Route {
+    fn ask_for_another(&self, ask: &RouteRequest<'_>, key: &Key, op: impl Fn(Key) -> Op) -> Route {
         self.queue.push(QueuedOp {
-            op: Op::Unreached {
-                key: key.clone(),
-                version,
-            },
+            op: op(key.clone()),
             purpose: Purpose::Notice,
         });
         let client = Client::Key(key.as_ref());

@@ -11,9 +11,9 @@ use tcpffee_raft::membership::MAX_MEMBERS;
 use crate::stick_table::listing::ListedEntry;
 use crate::stick_table::replicated::agreed::AgreedGroup;
 use crate::stick_table::replicated::codec::{
-    get_address, get_full, get_group_id, get_health_statuses, get_index, get_key, get_label,
-    get_member_config, get_order, get_status, get_time, put_address, put_full, put_health_statuses,
-    put_key, put_label, put_member_config, put_order,
+    get_address, get_discovered, get_full, get_group_id, get_health_statuses, get_index, get_key,
+    get_label, get_member_config, get_order, get_status, get_time, put_address, put_discovered,
+    put_full, put_health_statuses, put_key, put_label, put_member_config, put_order,
 };
 use crate::stick_table::replicated::command::{IDLE_CHECKS, Logged, LoggedOrder, STATUS_HISTORY};
 use crate::stick_table::replicated::entry::{Entry, EntryState};
@@ -164,6 +164,7 @@ fn put_roles(out: &mut Vec<u8>, agreement: &Agreement) {
     for member in agreement.members.values() {
         out.push(member.is_witness.into());
         out.push(member.has_claims.into());
+        put_discovered(out, &member.discovered);
     }
     put_varint(out, agreement.orders.len() as u64);
     for logged in agreement.orders.values() {
@@ -187,6 +188,7 @@ fn get_roles(reader: &mut Reader<'_>, agreement: &mut Agreement) -> Result<()> {
     for member in agreement.members.values_mut() {
         member.is_witness = reader.flag()?;
         member.has_claims = reader.flag()?;
+        member.discovered = get_discovered(reader)?.into();
     }
     for _ in 0..reader.varint_count(MAX_GROUPS)? {
         let order = get_order(reader)?;
@@ -376,6 +378,7 @@ fn get_member(reader: &mut Reader<'_>) -> Result<(NodeId, Member)> {
         checked: Index(0),
         is_witness: false,
         has_claims: false,
+        discovered: Arc::default(),
     };
     match usize::from(member.slot) < MAX_MEMBERS {
         true => Ok((node, member)),
@@ -457,6 +460,7 @@ fn put_entry(out: &mut Vec<u8>, entry: &Entry) {
         EntryState::Active => 3,
         EntryState::Evicting => 4,
         EntryState::Stranded => 5,
+        EntryState::Leaving => 6,
     };
     out.push(match entry.visits {
         Visits::Unanswered => state | UNANSWERED,
@@ -487,6 +491,7 @@ fn get_entry(reader: &mut Reader<'_>, members: u64, format: u8) -> Result<Entry>
         3 => EntryState::Active,
         4 => EntryState::Evicting,
         5 => EntryState::Stranded,
+        6 => EntryState::Leaving,
         _ => return Err(Malformed::UnknownKind(kind)),
     };
     let maker = reader.u8()?;

@@ -13,7 +13,7 @@ use crate::stick_table::replicated::agreed::{
     Addresses, Agreed, AgreedGroup, AgreedMember, Labels, MAX_FENCES, Roles,
 };
 use crate::stick_table::replicated::command::{
-    HealthStatus, LoggedOrder, MemberConfig, StickTableFull,
+    Discovered, HealthStatus, LoggedOrder, MemberConfig, StickTableFull,
 };
 use crate::stick_table::replicated::history::StatusHistory;
 
@@ -27,6 +27,7 @@ pub(in super::super) struct Member {
     pub is_witness: bool,
     /// It has served clients alone that the log lacks.
     pub has_claims: bool,
+    pub discovered: Arc<[Discovered]>,
     /// The process that sent its configuration last.
     pub boot: u64,
     /// None before it has sent one.
@@ -165,12 +166,16 @@ impl Agreement {
             let members = self.members.iter().filter(|(_, member)| have(member));
             members.map(|(&node, _)| node).collect()
         };
+        let registered = self.members.iter().filter(|(_, it)| it.is_registered);
         Roles {
             members: self.members.len(),
             witnesses: nodes_that(|member| member.is_witness),
             claiming: nodes_that(|member| member.has_claims),
             orders: self.orders.clone(),
             labels: Arc::clone(&self.labels),
+            discovered: registered
+                .map(|(&node, it)| (node, Arc::clone(&it.discovered)))
+                .collect(),
             addresses: Arc::clone(&self.addresses),
         }
     }
@@ -226,8 +231,15 @@ impl Agreement {
             let mut all = configured.clone();
             all.extend(entries.groups());
             all.extend(self.groups.keys());
+            // A dead node would keep clients from every server that is discovered after its death.
+            let found = self.members.values().flat_map(|it| it.discovered.iter());
+            let discovered: BTreeSet<GroupId> = found.map(|it| it.group).collect();
+            let mut running = configs.clone();
+            running.retain(|(node, _)| self.members[node].is_registered);
             for id in all {
-                let agreed = self.agreed_group(id, &configs);
+                let is_running = |(_, config): &(_, Arc<MemberConfig>)| config.group(id).is_some();
+                let by_running = discovered.contains(&id) && running.iter().any(is_running);
+                let agreed = self.agreed_group(id, if by_running { &running } else { &configs });
                 let group = self.groups.entry(id).or_insert_with(|| Group {
                     agreed: agreed.clone(),
                     unusable: None,

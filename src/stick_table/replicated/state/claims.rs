@@ -31,7 +31,7 @@ impl TableState {
         let (key, ip_hash) = (claim.key.as_ref(), replica.hasher.ip(claim.key.ip));
         let at = shard_of(ip_hash);
         let mut shard = replica.lock(at);
-        let left_ms = self.agreement.expiration_ms();
+        let left_ms = self.lifetime_ms(key.ip);
         let left_ms = left_ms.saturating_sub(claim.idle_ms.unwrap_or(0));
         let claimed = Entry {
             state: EntryState::Active,
@@ -91,7 +91,7 @@ impl TableState {
             // Without a majority it comes from a proposal that has waited all the time.
             return of_others && claim.majority_since.is_some();
         }
-        let expiration_ms = self.agreement.expiration_ms();
+        let expiration_ms = self.lifetime_ms(entry.ip);
         let is_used_after = |since| of_others || entry.expires > after(since, expiration_ms);
         entry.serial >= claim.first_unseen || claim.majority_since.is_some_and(is_used_after)
     }
@@ -108,7 +108,7 @@ impl TableState {
 
     fn was_used_later(&self, claim: &Claim, entry: &Entry, now: Now) -> bool {
         let left_ms = entry.expires.0.saturating_sub(now.time.0);
-        let idle_ms = self.agreement.expiration_ms().saturating_sub(left_ms);
+        let idle_ms = self.lifetime_ms(entry.ip).saturating_sub(left_ms);
         let is_later = |claimed_ms| entry.maker == USE_UNKNOWN || claimed_ms < idle_ms;
         !entry.is_held() && claim.idle_ms.is_some_and(is_later)
     }

@@ -136,6 +136,7 @@ impl TableState {
             voter,
             is_witness: false,
             has_claims: false,
+            discovered: Arc::default(),
             boot: 0,
             config: None,
             present: false,

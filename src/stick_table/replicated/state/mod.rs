@@ -183,6 +183,12 @@ impl TableState {
             Op::Order { order, number } => self.order(now, sender, order, number),
             Op::Labels(labels) => self.set_labels(now, sender, labels),
             Op::Address { name, ip, seen } => self.set_address(now, sender, (name, ip), seen),
+            Op::Leave {
+                key,
+                version,
+                at_once,
+            } => self.leave(now, &key, version, at_once),
+            Op::Discovered(found) => self.set_discovered(now, sender, found),
             Op::Witness => self.set_witness(now, from),
             Op::Claiming(has_claims) => self.set_claiming(from, has_claims),
             Op::Claim(claim) => self.claim(now, sender, &claim),

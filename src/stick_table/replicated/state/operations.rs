@@ -9,15 +9,16 @@ use tcpffee_raft::ids::{Index, LogTime};
 
 use super::entries::ExpiryKey;
 use super::{MAX_PURGED, Now, Sender, TableState};
-use crate::config::GroupId;
+use crate::config::{GroupId, LONGEST_EXPIRATION};
 use crate::stick_table::listing::{ListedEntry, Shard as _, Sharded};
 use crate::stick_table::replicated::command::{
-    AssignedEntry, ClientKey, IDLE_CHECKS, Outcome, StickTableFull,
+    AssignedEntry, ClientKey, IDLE_CHECKS, Outcome, SERVICES, StickTableFull,
 };
 use crate::stick_table::replicated::entry::{Entry, EntryState, after};
 use crate::stick_table::replicated::shard::Shard;
 use crate::stick_table::store::shard_of;
-use crate::stick_table::{Key, KeyRef, Visits};
+use crate::stick_table::{ClientIp, Key, KeyRef, Visits};
+use crate::util::clock::in_ms;
 
 /// Whether a client may use its existing entry.
 enum Standing {
@@ -69,7 +70,7 @@ impl TableState {
             return Outcome::Stale;
         };
         *slice_bytes_left = left;
-        match self.standing(shard.entry(slot), now.time) {
+        match self.standing(shard.entry(slot), proposed, now.time) {
             Standing::Valid => {
                 self.join(&mut shard, at, slot, now, sender);
                 Outcome::Entry(assigned(shard.entry(slot), slice, false))
@@ -104,13 +105,13 @@ impl TableState {
         }
     }
 
-    fn standing(&self, entry: &Entry, time: LogTime) -> Standing {
+    fn standing(&self, entry: &Entry, proposed: Option<GroupId>, time: LogTime) -> Standing {
         if entry.has_expired(time) {
             Standing::Free { has_expired: true }
         } else if entry.is_removed() {
             Standing::Fenced
         } else if self.agreement.is_usable(entry.group) {
-            self.standing_in_usable_group(entry)
+            self.standing_in_usable_group(entry, proposed)
         } else if self.agreement.may_reassign(entry.group) {
             Standing::Free { has_expired: false }
         } else {
@@ -118,10 +119,13 @@ impl TableState {
         }
     }
 
-    fn standing_in_usable_group(&self, entry: &Entry) -> Standing {
-        let has_lost_its_server = entry.state == EntryState::Stranded
-            && self.agreement.agreed.is_out_by_checks(entry.group);
-        match has_lost_its_server {
+    fn standing_in_usable_group(&self, entry: &Entry, proposed: Option<GroupId>) -> Standing {
+        let is_leaving = match entry.state {
+            EntryState::Stranded => self.agreement.agreed.is_out_by_checks(entry.group),
+            EntryState::Leaving => proposed.is_some_and(|group| group != entry.group),
+            _ => false,
+        };
+        match is_leaving {
             false => Standing::Valid,
             true if self.is_idle_since(entry.marked_at) => Standing::Free { has_expired: false },
             true => Standing::Fenced,
@@ -130,7 +134,7 @@ impl TableState {
 
     /// Gives a valid entry to one more connection.
     fn join(&mut self, shard: &mut Shard, at: usize, slot: u32, now: Now, sender: Sender) {
-        let expiration_ms = self.agreement.expiration_ms();
+        let expiration_ms = self.lifetime_ms(shard.entry(slot).ip);
         self.entries.change(shard, at, slot, |entry| {
             entry.extend(now.time, expiration_ms);
             if entry.is_provisional() {
@@ -182,7 +186,7 @@ impl TableState {
             slice: key.slice.map(Box::from),
             version: now.index,
             serial: self.entries.take_serial(),
-            expires: after(now.time, self.agreement.expiration_ms()),
+            expires: after(now.time, self.lifetime_ms(key.ip)),
             nodes: sender.bit,
             marked_at: Index(0),
             group,
@@ -190,6 +194,15 @@ impl TableState {
             visits,
             maker: sender.slot,
             restored: 0,
+        }
+    }
+
+    /// How long an entry outlasts its last activity.
+    pub(super) fn lifetime_ms(&self, ip: ClientIp) -> u64 {
+        if self.rules >= SERVICES && ip.is_everybody() {
+            in_ms(LONGEST_EXPIRATION)
+        } else {
+            self.agreement.expiration_ms()
         }
     }
 
@@ -319,7 +332,7 @@ impl TableState {
         activity: LogTime,
         note: fn(&mut Entry),
     ) -> Outcome {
-        let expiration_ms = self.agreement.expiration_ms();
+        let expiration_ms = self.lifetime_ms(key.ip);
         self.change_entry(key, version, false, |entry| {
             note(entry);
             entry.extend(activity.min(now.time), expiration_ms);
@@ -338,7 +351,7 @@ impl TableState {
         if !sender.is_current {
             return Outcome::Stale;
         }
-        let expiration_ms = self.agreement.expiration_ms();
+        let expiration_ms = self.lifetime_ms(key.ip);
         self.change_entry(key, version, true, |entry| {
             entry.note_answer();
             entry.nodes &= !sender.bit;
@@ -363,6 +376,23 @@ impl TableState {
             Outcome::Done
         });
         self.update_agreement(now)
+    }
+
+    /// Another group suits the client better.
+    pub(super) fn leave(&mut self, now: Now, key: &Key, version: Index, at_once: bool) -> Outcome {
+        let outcome = self.change_entry(key, version, false, |entry| {
+            let is_idle = entry.state == EntryState::Active && !entry.is_held();
+            if at_once {
+                entry.keep();
+                entry.marked_at = now.index;
+            } else if is_idle || entry.state == EntryState::Evicting {
+                entry.ask_about(EntryState::Leaving, now.index);
+            }
+        });
+        if at_once {
+            self.update_agreement(now);
+        }
+        outcome
     }
 
     /// Changes an entry if it has this version. One that an operator removed is changed only if

@@ -1,5 +1,5 @@
-//! Which server a stick id stands for: the label of its group, and the address in use of each host
-//! name. The log only keeps them: each node applies them to its own groups.
+//! Which server a stick id stands for: the label of its group, the address in use of each host name,
+//! and what nodes have discovered. The log only keeps them: each node applies them to its own groups.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use super::{Now, Sender, TableState};
 use crate::config::GroupId;
 use crate::groups::saved_groups::Label;
 use crate::stick_table::replicated::agreed::MAX_NAMES;
-use crate::stick_table::replicated::command::{GroupName, Logged, Outcome};
+use crate::stick_table::replicated::command::{Discovered, GroupName, Logged, Outcome};
 
 /// The most addresses. The oldest one gives way, whose name a file has most likely lost.
 pub(in super::super) const MAX_ADDRESSES: usize = 2 * MAX_NAMES;
@@ -32,6 +32,22 @@ impl TableState {
                 Arc::make_mut(&mut agreement.labels).insert(id, Logged { value, at });
             }
         }
+        self.publish();
+        Outcome::Done
+    }
+
+    pub(super) fn set_discovered(
+        &mut self,
+        now: Now,
+        sender: Sender,
+        found: Vec<Discovered>,
+    ) -> Outcome {
+        let member = self.agreement.members.get_mut(&sender.node);
+        let Some(member) = member.filter(|_| sender.is_current) else {
+            return Outcome::Stale;
+        };
+        member.discovered = found.into();
+        self.update_agreement(now);
         self.publish();
         Outcome::Done
     }

@@ -14,7 +14,7 @@
 //! only once: all of its clients count as returning. Version 2 has no unanswered clients. Since
 //! version 3 the header repeats the version, so that a checksum covers it.
 
-use crate::config::{GroupId, KeyType, MAX_SLICE_END};
+use crate::config::{GroupId, KeyType, MAX_SLICE_END, ServiceId};
 use crate::stick_table::standalone::entry::Entry;
 use crate::stick_table::store::StoredEntry;
 use crate::stick_table::{ClientIp, Key, Visits};
@@ -251,7 +251,8 @@ fn entry(reader: &mut Reader<'_>, shape: KeyShape) -> Result<SavedEntry> {
     };
     let slice = if form & FORM_SLICE != 0 {
         let length = reader.u16()?;
-        if shape.key_type.slice().is_none() || usize::from(length) > MAX_SLICE_END {
+        let has_slices = shape.key_type.slice().is_some() || ip.service() != ServiceId::UNNAMED;
+        if !has_slices || usize::from(length) > MAX_SLICE_END {
             return Err(Malformed::TooLong(length.into()));
         }
         Some(reader.take(length.into())?.into())

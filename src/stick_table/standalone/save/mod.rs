@@ -52,7 +52,7 @@ pub struct KeyShape {
 impl KeyShape {
     pub(crate) fn of(config: &Config, key_type: KeyType) -> KeyShape {
         KeyShape {
-            key_type,
+            key_type: config.key_type(key_type),
             ipv6_prefix: config.key_ipv6_prefix,
         }
     }

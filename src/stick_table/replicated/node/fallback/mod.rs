@@ -97,7 +97,7 @@ impl Fallback {
             balance: Balance::Hash,
         };
         Fallback {
-            table: Arc::new(Table::new(settings, registry)),
+            table: Arc::new(Table::new(settings, registry).with_one_policy()),
             is_serving: AtomicBool::new(false),
             is_absent: AtomicBool::new(false),
             is_held_back: AtomicBool::new(false),
@@ -301,7 +301,11 @@ impl Node {
     /// the replica has for it, if those were valid until now.
     fn replace(&self, shard: &mut Shard, key: KeyRef<'_>) -> Option<(GroupId, Visits)> {
         let seen = self.replica.entry(key)?;
-        if self.fallback.state().absence.has_lapsed || !shard.replaced.insert(key.to_key()) {
+        let has_lapsed = self.fallback.state().absence.has_lapsed;
+        if has_lapsed && key.ip.is_everybody() && !seen.removed {
+            return Some((seen.group, self.replica.visits(key)?)); // it never lapses
+        }
+        if has_lapsed || !shard.replaced.insert(key.to_key()) {
             return None;
         }
         let outdated = &self.registry.counters(seen.group).outdated_sticks;

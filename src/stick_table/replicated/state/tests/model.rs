@@ -268,6 +268,8 @@ impl Model {
             | Op::Claim(_)
             | Op::Order { .. }
             | Op::Witness
+            | Op::Leave { .. }
+            | Op::Discovered(_)
             | Op::Labels(_)
             | Op::Address { .. }
             | Op::Claiming(_)

@@ -1,0 +1,222 @@
+//! Checks of a group's settings that depend on each other, or on its service's.
+
+use std::collections::BTreeMap;
+
+use super::addresses::TargetAddr;
+use super::choices::{Protocol, ProxyHeader};
+use super::client_key::{ClientKey, ClientPattern};
+use super::group_settings::{GroupConfig, GroupUdp};
+use super::groups::{Origin, WholeGroup};
+use super::healthchecks::{HealthCheck, HttpCheck};
+use super::settings::Config;
+use super::steps::Step;
+use super::table::{Entry, Table};
+
+/// Warns if an earlier group of the service has the same name. `paths` has those, by name.
+pub(super) fn same_name(
+    table: &Table<'_>,
+    group: &WholeGroup,
+    paths: &mut BTreeMap<String, String>,
+) {
+    let Some(name) = &group.config.name else {
+        return;
+    };
+    let path = match group.place.origin {
+        Origin::Numbered => format!("groups.{}", group.config.id),
+        _ => format!("groups.{name}"),
+    };
+    if let (Some(other), Some(entry)) = (paths.get(name), table.get("name")) {
+        entry.warn(format!("{other} has the same name"));
+    }
+    paths.entry(name.clone()).or_insert(path);
+}
+
+/// `checks`: the tables of its health checks. `config`: the settings of its service.
+pub(super) fn check_group(
+    (service, table): (&Table<'_>, &Table<'_>),
+    checks: &[Table<'_>],
+    config: &Config,
+    key: &ClientKey,
+    whole: &WholeGroup,
+) {
+    let group = &whole.config;
+    if let (Some(all), Some(own), Some(entry)) = (
+        config.max_connections,
+        group.max_connections,
+        table.get("max_connections"),
+    ) && own > all as u64
+    {
+        entry.warn(format!(
+            "never reached: all groups together have at most {all} connections (max_connections)"
+        ));
+    }
+    if let Some(entry) = table.get("send_proxy")
+        && group.send_proxy == Some(ProxyHeader::V1)
+        && !group.udp_targets.is_empty()
+    {
+        entry.reject_for(
+            "\"v2\" or \"off\": the group has UDP targets, and version 1 is only for TCP",
+        );
+    }
+    let mut patterns = whole.place.clients.clients.iter();
+    if let Some(pattern) = patterns.find(|it| matches!(it, ClientPattern::Key(_)))
+        && let Some(entry) = table.get("clients").filter(|_| key.message.is_none())
+    {
+        entry.error(format!(
+            "\"{pattern}\" is no network, and the key \"{key}\" has no text to compare it with; \
+             list networks, or set key"
+        ));
+    }
+    udp_header(table, group, whole.udp);
+    unix_socket(table, checks, group);
+    if let Some(entry) = table.get("healthchecks").or(service.get("healthchecks")) {
+        healthchecks(&entry, checks, config, group);
+    }
+}
+
+/// Servers differ in which datagrams they expect a PROXY protocol header.
+fn udp_header(table: &Table<'_>, group: &GroupConfig, udp: GroupUdp) {
+    let has_header = group.send_proxy == Some(ProxyHeader::V2) && !group.udp_targets.is_empty();
+    let mut udp_checks = group
+        .healthchecks
+        .iter()
+        .filter(|it| it.protocol == Protocol::Udp);
+    let is_used = has_header || udp_checks.any(|check| check.header(group.send_proxy).is_some());
+    match (table.get("send_proxy_udp"), table.get("send_proxy")) {
+        (Some(entry), _) if table.own("send_proxy_udp").is_some() && !is_used && udp.header.is_some() => {
+            entry.warn("without effect: it needs UDP targets and send_proxy = \"v2\"");
+        }
+        (None, Some(entry)) if has_header => entry.warn(
+            "only the first datagram of a UDP session gets the header, but most servers expect it in \
+             all; set send_proxy_udp = \"every\", or \"first\" to keep this",
+        ),
+        _ => {}
+    }
+}
+
+/// Settings that a Unix socket among the targets rules out.
+fn unix_socket(table: &Table<'_>, checks: &[Table<'_>], group: &GroupConfig) {
+    let mut targets = group.targets.values();
+    let Some(unix) = targets.find(|target| matches!(target, TargetAddr::Unix(_))) else {
+        return;
+    };
+    if let Some(entry) = table.get("transparent").filter(|_| group.transparent) {
+        entry.error(format!(
+            "{unix} in portmap cannot see a client's address; use send_proxy instead, or targets with \
+             IP addresses"
+        ));
+    }
+    for (check, table) in group.healthchecks.iter().zip(checks) {
+        let is_asked = check.targets(group).values().any(|target| target == unix);
+        if let Some(entry) = table
+            .get("port")
+            .filter(|_| check.port.is_some() && is_asked)
+        {
+            entry.error(format!(
+                "{unix} in portmap has no ports; remove this key, and the socket itself is checked"
+            ));
+        }
+    }
+}
+
+fn healthchecks(entry: &Entry<'_>, checks: &[Table<'_>], config: &Config, group: &GroupConfig) {
+    for (check, table) in group.healthchecks.iter().zip(checks) {
+        if let Some(entry) = table
+            .get("timeout")
+            .filter(|_| check.timeout > check.interval)
+        {
+            let seconds = check.interval.as_secs_f64();
+            entry.reject_for(format!("at most the interval, {seconds} seconds"));
+        }
+        check_protocol(table, group, check);
+        if let Some(http) = &check.http {
+            unused_tls_keys(table, http);
+        }
+    }
+    for protocol in Protocol::ALL {
+        checked_range(entry, config, group, protocol);
+    }
+}
+
+/// Settings that the protocol of a check rules out.
+fn check_protocol(table: &Table<'_>, group: &GroupConfig, check: &HealthCheck) {
+    let error = |key: &str, sentence: &str| {
+        if let Some(entry) = table.get(key) {
+            entry.error(sentence);
+        }
+    };
+    if check.http.is_some() && !check.steps.is_empty() {
+        error(
+            "steps",
+            "a check has either steps or http_ keys; write two checks",
+        );
+    }
+    let has_targets = |protocol| !group.targets_of(protocol).is_empty();
+    if table.get("port").is_none()
+        && !has_targets(check.protocol)
+        && has_targets(check.protocol.other())
+    {
+        let protocol = check.protocol.as_str().to_uppercase();
+        table.missing(
+            "port",
+            format!("the port to check, as the group has no {protocol} targets"),
+        );
+    }
+    if check.protocol == Protocol::Tcp {
+        return;
+    }
+    if check.http.is_some() {
+        error(
+            "protocol",
+            "HTTP checks use TCP; remove this key, or the http_ keys",
+        );
+    }
+    if let Some(Step::Expect(_)) = check.steps.first() {
+        error(
+            "steps",
+            "a UDP server cannot speak first; begin with a send step",
+        );
+    }
+    if check.header(None) == Some(ProxyHeader::V1) {
+        error(
+            "send_proxy",
+            "version 1 is only for TCP; use \"v2\" or \"off\"",
+        );
+    }
+}
+
+fn unused_tls_keys(table: &Table<'_>, http: &HttpCheck) {
+    let warn = |key: &str, switch: &str| {
+        if let Some(entry) = table.get(key) {
+            entry.warn(format!("without effect: {switch} is false"));
+        }
+    };
+    if !http.tls {
+        for key in ["http_tls_name", "http_tls_ca_file", "http_tls_verify"] {
+            warn(key, "http_tls");
+        }
+    } else if !http.tls_verify {
+        warn("http_tls_ca_file", "http_tls_verify");
+    }
+}
+
+/// Not every port of a range may always be open.
+fn checked_range(entry: &Entry<'_>, config: &Config, group: &GroupConfig, protocol: Protocol) {
+    let targets = group.targets_of(protocol);
+    let checks_targets = |check: &HealthCheck| check.port.is_none() && check.protocol == protocol;
+    if targets.len() > 1
+        && group.healthchecks.iter().any(checks_targets)
+        && !targets
+            .keys()
+            .any(|port| config.single_ports_of(protocol).contains(port))
+        && !targets
+            .values()
+            .any(|target| matches!(target, TargetAddr::Unix(_)))
+    {
+        entry.warn(format!(
+            "all {} {}ports of the range are checked, and a single closed one takes the group out; set \
+             port in the check unless all of them are always open",
+            targets.len(), protocol.label()
+        ));
+    }
+}

@@ -1,0 +1,139 @@
+//! The settings of a group, declared like those in `settings`.
+
+use std::collections::BTreeMap;
+use std::sync::LazyLock;
+use std::time::Duration;
+
+use super::addresses::TargetAddr;
+use super::choices::{OnDisabled, Protocol, ProxyHeader, SEND_PROXY, UdpHeader};
+use super::client_key::ClientPattern;
+use super::healthchecks::HealthCheck;
+use super::key::Absent::{Empty, Required, Toml, Unset};
+use super::key::ValueType::{Bool, Choice};
+use super::key::{
+    DAY_MS, Key, TakesEffect, YEAR_MS, integer, list, other, seconds, settings, text,
+};
+use super::portmap::Portmap;
+use super::settings::UDP_RESPONSES;
+use super::table::Table;
+use super::value::{self, Setting, Show};
+
+/// The id of a group, as in `[groups.N]`.
+#[derive(
+    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, serde::Serialize, serde::Deserialize,
+)]
+pub struct GroupId(pub u32);
+
+impl std::fmt::Display for GroupId {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        self.0.fmt(f)
+    }
+}
+
+settings! {
+    /// One `[groups.N]`.
+    pub struct GroupConfig in "groups.N.", read(table, id: GroupId, portmap: Portmap, checks: Vec<HealthCheck>) {
+        /// One host or Unix socket for all ports, or a target for each port or range, see
+        /// docs/SERVERS.md.
+        ///
+        /// A single host serves each port under the same number; `"host:port"` suits a single port. In a
+        /// table, a range leads to a host, to one port or to a range of the same length: `30000-30099 = "192.0.2.20:40000-40099"`.
+        /// `"udp/5060"` or `"tcp/6000-6099"` overrides a line for one protocol. Ports that are left
+        /// out are not served, with a warning.
+        targets as "portmap": BTreeMap<u16, TargetAddr> =
+            other("string or table", r#"an IP address, a host name or "unix:/path", or a table of listened port = "address:port" or "unix:/path""#),
+            Required, r#""192.0.2.20""#, NewConnections, by portmap.tcp;
+        /// Name in logs, commands and statistics.
+        name: Option<String> =
+            text("a name of 1 to 64 characters without control characters", is_group_name), Unset("none"),
+            r#""alder""#, Live;
+        /// Share of new clients, relative to the other groups.
+        weight: u32 = integer(1, 1_000_000), Toml("1"), "3", Live;
+        /// Keep the group's clients, but give it no new ones.
+        drain: bool = Bool, Toml("false"), "true", Live;
+        /// Serve no clients; they get another group when they connect next.
+        disabled: bool = Bool, Toml("false"), "true", Live;
+        /// Take new clients only while no other group is Up.
+        ///
+        /// Without `failback` they stay until their sticks expire, even if the others are back.
+        backup: bool = Bool, Toml("false"), "true", Live;
+        /// Time over which the share of new clients rises to `weight`, after the group came back or
+        /// a reload added it.
+        ///
+        /// It rises evenly from a hundredth, with every `balance`. In a cluster each node counts
+        /// from when it saw the group Up. A node that has just started, or has no leader, gives the
+        /// full share.
+        slow_start: Option<Duration> = seconds(1, DAY_MS), Unset("none"), "60", Live;
+        /// What happens to open connections when the group becomes Disabled.
+        ///
+        /// Choose `"reset"` if a broken server may keep them open.
+        on_disabled: OnDisabled = Choice(OnDisabled::WORDS), Toml(r#""keep""#), r#""reset""#, Live;
+        /// Time after which a Draining group's connections are closed.
+        drain_timeout: Option<Duration> = seconds(1, YEAR_MS), Unset("none"), "3600", Live;
+        /// For the UDP sessions of this group.
+        udp_timeout: Option<Duration> =
+            seconds(1, YEAR_MS), Unset("the general `udp_timeout`"), "300", NewConnections;
+        /// Connections at once through this node; up to 1,024 more wait for `queue_timeout`.
+        ///
+        /// Leave room for all connections of each session, see docs/SERVERS.md.
+        max_connections: Option<u64> = integer(1, 10_000_000), Unset("none"), "500", Live;
+        /// PROXY protocol header that tells the targets the client's address. UDP targets cannot
+        /// use `"v1"`.
+        send_proxy: Option<ProxyHeader> =
+            Choice(SEND_PROXY), Toml(r#""off""#), r#""v2""#, NewConnections;
+        /// Connect from the client's own address. Needs a capability and routes, see
+        /// docs/TRANSPARENT.md.
+        transparent: bool = Bool, Toml("false"), "true", NewConnections;
+    }
+    and {
+        /// N of `[groups.N]`.
+        id: GroupId = id;
+        /// The target for each listened UDP port, never a Unix socket; `targets` has those for TCP.
+        udp_targets: BTreeMap<u16, TargetAddr> = portmap.udp;
+        /// In the order of the file.
+        healthchecks: Vec<HealthCheck> = checks;
+    }
+}
+
+impl GroupConfig {
+    /// The target for each listened port of a protocol.
+    pub fn targets_of(&self, protocol: Protocol) -> &BTreeMap<u16, TargetAddr> {
+        match protocol {
+            Protocol::Tcp => &self.targets,
+            Protocol::Udp => &self.udp_targets,
+        }
+    }
+}
+
+settings! {
+    /// The keys of `[groups.N]` that say how its servers use UDP.
+    #[derive(Copy, Default, Eq)]
+    pub struct GroupUdp in "groups.N.", read(table) {
+        /// For the UDP sessions of this group.
+        responses as "udp_responses": Option<u32> =
+            UDP_RESPONSES, Unset("the general `udp_responses`"), "2", NewConnections;
+        /// Which datagrams of a UDP session or check begin with the header of `send_proxy`.
+        ///
+        /// The protocol's specification, dnsdist, Unbound and PowerDNS want `"every"`. Servers that
+        /// were written for nginx may want `"first"`.
+        header as "send_proxy_udp": Option<UdpHeader> =
+            Choice(UdpHeader::WORDS), Unset("`\"first\"`, with a warning"), r#""every""#, NewConnections;
+    }
+}
+
+settings! {
+    /// The keys of `[groups.N]` that say whom it serves.
+    #[derive(Default, Eq)]
+    pub struct GroupClients in "groups.N.", read(table) {
+        /// Reserve the group for these networks and keys. They go there while such a group is Up.
+        ///
+        /// A key may begin or end with `*`. With `key = "tls-server-name"` this routes by name.
+        clients: Vec<ClientPattern> =
+            list(4096, r#"a network such as "10.9.0.0/16" or a key such as "*.lab.example.net", or a list of them"#),
+            Empty("[]", "anybody"), r#"["10.9.0.0/16"]"#, Live;
+    }
+}
+
+fn is_group_name(text: &str) -> bool {
+    (1..=64).contains(&text.chars().count()) && !text.chars().any(char::is_control)
+}

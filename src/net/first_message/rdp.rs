@@ -1,0 +1,41 @@
+//! The cookie of an RDP connection request (MS-RDPBCGR, section 2.2.1.1): a user, or a broker's routing
+//! token.
+
+use std::net::SocketAddr;
+
+use super::{Field, Found, Missing, Result, require};
+
+const TPKT_VERSION: u8 = 3;
+const CONNECTION_REQUEST: usize = 0xe0;
+
+pub(super) fn cookie(message: &[u8]) -> Result<Found<'_>> {
+    let mut packet = Field::of(message);
+    packet.expect(&[TPKT_VERSION, 0])?;
+    let length = packet.number(2)?.checked_sub(4).ok_or(Missing::None)?;
+    let mut request = packet.field(length)?;
+    request.field(1)?; // its length again
+    require(request.number(1)? & 0xf0 == CONNECTION_REQUEST)?;
+    request.field(5)?; // references and class
+    request.expect(b"Cookie: msts")?;
+    let Some(end) = request.arrived.windows(2).position(|it| it == b"\r\n") else {
+        return request.rest().and(Err(Missing::None));
+    };
+    let line = &request.arrived[..end];
+    if let Some(user) = line.strip_prefix(b"hash=") {
+        // Windows ignores the case of user names.
+        let lower = str::from_utf8(user).map(|user| user.to_lowercase().into_bytes());
+        return Ok(Found::Key(
+            lower.unwrap_or_else(|_| user.to_ascii_lowercase()).into(),
+        ));
+    }
+    let server = line.strip_prefix(b"=").and_then(server);
+    server.map(Found::Server).ok_or(Missing::None)
+}
+
+/// `201326602.15629.0000`: address and port, each with its lowest byte first.
+fn server(token: &[u8]) -> Option<SocketAddr> {
+    let mut numbers = str::from_utf8(token).ok()?.split('.');
+    let ip: u32 = numbers.next()?.parse().ok()?;
+    let port: u16 = numbers.next()?.parse().ok()?;
+    Some((ip.to_le_bytes(), port.swap_bytes()).into())
+}

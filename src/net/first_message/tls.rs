@@ -1,0 +1,54 @@
+//! The server name of a TLS ClientHello (RFC 8446, section 4.1.2, and RFC 6066, section 3).
+//!
+//! rustls would need the whole hello, and refuses those of old clients, which the servers may accept.
+
+use super::{Field, Missing, Result};
+
+const HANDSHAKE: u8 = 22;
+const MAJOR_VERSION: u8 = 3;
+const CLIENT_HELLO: u8 = 1;
+const SERVER_NAME: usize = 0;
+const HOST_NAME: u8 = 0;
+
+/// The name in lower case, without a dot at its end.
+pub(super) fn server_name(message: &[u8]) -> Result<Vec<u8>> {
+    // A hello may be spread over several records.
+    let (mut records, mut hello) = (Field::of(message), Vec::new());
+    let end = loop {
+        match record(&mut records) {
+            Ok(part) => hello.extend_from_slice(part),
+            Err(end) => break end,
+        }
+    };
+    match name_in(&hello) {
+        Ok(name) => Ok(name.strip_suffix(b".").unwrap_or(name).to_ascii_lowercase()),
+        Err(Missing::NeedMore) => Err(end),
+        Err(Missing::None) => Err(Missing::None),
+    }
+}
+
+/// As much of the next record as has arrived.
+fn record<'m>(records: &mut Field<'m>) -> Result<&'m [u8]> {
+    records.expect(&[HANDSHAKE, MAJOR_VERSION])?;
+    records.field(1)?; // minor version
+    Ok(records.sized(2)?.arrived)
+}
+
+fn name_in(handshake: &[u8]) -> Result<&[u8]> {
+    let mut handshake = Field::of(handshake);
+    handshake.expect(&[CLIENT_HELLO])?;
+    let mut hello = handshake.sized(3)?;
+    hello.field(2 + 32)?; // version and random
+    hello.sized(1)?; // session id
+    hello.sized(2)?; // cipher suites
+    hello.sized(1)?; // compression methods
+    let mut extensions = hello.sized(2)?;
+    loop {
+        let (kind, mut extension) = (extensions.number(2)?, extensions.sized(2)?);
+        if kind == SERVER_NAME {
+            let mut names = extension.sized(2)?;
+            names.expect(&[HOST_NAME])?;
+            return names.sized(2)?.rest();
+        }
+    }
+}

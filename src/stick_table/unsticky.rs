@@ -1,0 +1,168 @@
+//! Connections without an entry: those of a service with `sticky = false`, and those that name their
+//! server. The proxy reports them like all others, and they never reach the table.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::balance::Balancer;
+use super::{
+    Assignment, EntryRef, GroupPast, KeyRef, Position, Refusal, Route, RouteRequest, Silence,
+    Stale, Standing, StickTable, UsedEntry,
+};
+use crate::config::GroupId;
+use crate::groups::Groups;
+use crate::util::clock::Millis;
+
+impl EntryRef {
+    /// The connection has no entry.
+    pub(crate) const NONE: EntryRef = EntryRef {
+        slot: 1,
+        ..EntryRef::STALE
+    };
+}
+
+impl Assignment {
+    pub(crate) fn without_entry(group: GroupId) -> Assignment {
+        Assignment {
+            group,
+            stick: EntryRef::NONE,
+            created: true,
+        }
+    }
+}
+
+/// A table, and the connections that need none.
+pub struct Sticks {
+    table: Arc<dyn StickTable>,
+    balancer: Balancer,
+}
+
+impl Sticks {
+    pub(crate) fn new(table: Arc<dyn StickTable>) -> Sticks {
+        let balancer = Balancer::default();
+        Sticks { table, balancer }
+    }
+
+    /// A group for this connection alone.
+    pub(crate) fn balance(&self, request: &RouteRequest<'_>, tried: &[GroupId]) -> Route {
+        let chosen = self.balancer.choose_for_connection(request, tried);
+        match chosen {
+            Some(group) => Route::Group(Assignment::without_entry(group.id)),
+            None if tried.is_empty() => Route::Refuse(Refusal::NoGroup),
+            None => Route::Refuse(Refusal::ConnectFailed),
+        }
+    }
+
+    /// The table, if the connection has an entry in it.
+    fn of(&self, entry: EntryRef) -> Option<&dyn StickTable> {
+        (entry != EntryRef::NONE).then_some(&*self.table)
+    }
+}
+
+impl StickTable for Sticks {
+    fn route(&self, request: &RouteRequest<'_>) -> Route {
+        self.table.route(request)
+    }
+
+    fn still_holds(&self, entry: EntryRef, groups: &Groups, now: Millis) -> bool {
+        self.of(entry)
+            .is_none_or(|it| it.still_holds(entry, groups, now))
+    }
+
+    fn prolong(&self, entry: EntryRef, groups: &Groups, now: Millis) -> bool {
+        self.of(entry)
+            .is_none_or(|it| it.prolong(entry, groups, now))
+    }
+
+    fn note_unanswered(&self, entry: EntryRef, groups: &Groups, now: Millis) -> bool {
+        self.of(entry)
+            .is_none_or(|it| it.note_unanswered(entry, groups, now))
+    }
+
+    fn is_served(&self, group: GroupId, groups: &Groups) -> bool {
+        match groups.get(group).filter(|it| !it.membership.is_sticky) {
+            Some(group) => group.status().is_usable(),
+            None => self.table.is_served(group, groups),
+        }
+    }
+
+    fn is_movable(&self, assignment: Assignment) -> bool {
+        self.of(assignment.stick)
+            .is_none_or(|it| it.is_movable(assignment))
+    }
+
+    fn established(&self, entry: EntryRef, groups: &Groups, now: Millis) -> Result<(), Stale> {
+        self.of(entry)
+            .map_or(Ok(()), |it| it.established(entry, groups, now))
+    }
+
+    fn connect_failed(
+        &self,
+        request: &RouteRequest<'_>,
+        failed: Assignment,
+        tried: &[GroupId],
+    ) -> Route {
+        match self.of(failed.stick) {
+            Some(table) => table.connect_failed(request, failed, tried),
+            None => self.balance(request, tried),
+        }
+    }
+
+    fn cannot_serve(
+        &self,
+        request: &RouteRequest<'_>,
+        failed: Assignment,
+        tried: &[GroupId],
+    ) -> Route {
+        match self.of(failed.stick) {
+            Some(table) => table.cannot_serve(request, failed, tried),
+            None => self.balance(request, tried),
+        }
+    }
+
+    fn abandoned(&self, entry: EntryRef, now: Millis) {
+        self.of(entry).inspect(|it| it.abandoned(entry, now));
+    }
+
+    fn closed(&self, entry: EntryRef, now: Millis) {
+        self.of(entry).inspect(|it| it.closed(entry, now));
+    }
+
+    fn share_activity(&self, entry: EntryRef, at: Millis) -> Millis {
+        self.of(entry).map_or(at, |it| it.share_activity(entry, at))
+    }
+
+    fn describe(&self, entry: EntryRef) -> Option<UsedEntry> {
+        self.of(entry)?.describe(entry)
+    }
+
+    fn adopt(&self, used: &UsedEntry, is_open: bool, now: Millis) -> EntryRef {
+        self.table.adopt(used, is_open, now)
+    }
+
+    fn is_ready(&self) -> bool {
+        self.table.is_ready()
+    }
+
+    fn standing(&self, entry: EntryRef, key: KeyRef<'_>, group: GroupId) -> Standing {
+        self.of(entry)
+            .map_or(Standing::Valid, |it| it.standing(entry, key, group))
+    }
+
+    fn note_silence(&self, entry: EntryRef, silence: Silence, now: Millis) {
+        self.of(entry)
+            .inspect(|it| it.note_silence(entry, silence, now));
+    }
+
+    fn position(&self) -> Position {
+        self.table.position()
+    }
+
+    fn past_of(&self, group: GroupId, after: Position, age: Duration) -> GroupPast {
+        self.table.past_of(group, after, age)
+    }
+
+    fn cut_off_at(&self) -> Option<Millis> {
+        self.table.cut_off_at()
+    }
+}
