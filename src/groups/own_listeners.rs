@@ -62,10 +62,9 @@ mod tests {
     fn own_listeners_are_recognised_by_address_and_by_wildcard() {
         let own = OwnListeners {
             listening: vec![
-                "0.0.0.0:80".parse().unwrap(),
-                "192.0.2.1:81".parse().unwrap(),
+                ("0.0.0.0:80".parse().unwrap(), true),
+                ("192.0.2.1:81".parse().unwrap(), true),
             ],
-            v6only: true,
             host: vec!["198.51.100.7".parse().unwrap()],
         };
         for (target, expected) in [
@@ -86,10 +85,9 @@ mod tests {
     #[test]
     fn an_ipv6_wildcard_accepts_ipv4_only_if_it_is_dual_stack() {
         for v6only in [true, false] {
-            let listening = vec!["[::]:80".parse().unwrap()];
+            let listening = vec![("[::]:80".parse().unwrap(), v6only)];
             let own = OwnListeners {
                 listening,
-                v6only,
                 host: Vec::new(),
             };
             assert_eq!(own.contains("127.0.0.1:80".parse().unwrap()), !v6only);

@@ -227,7 +227,8 @@ fn a_new_bind_source_keeps_the_streaks() {
     running.note_all(1, "-");
     running.reload(&with("\"192.0.2.7\""));
     let target = "192.0.2.1:1000".parse().unwrap();
-    let sources = running.plan.connect.sources.towards(target);
+    let sources = running.plan.connect.sources_of(GroupId(1));
+    let sources = sources.towards(target);
     assert_eq!(sources, ["192.0.2.7".parse::<IpAddr>().unwrap()]);
     assert_eq!(running.keys(1), keys);
     running.note_all(1, "-");

@@ -12,7 +12,7 @@ fn ports_are_summed_over_all_workers() {
         for (port, accepted) in [(Port::Tcp(80), 3), (Port::Udp(80), 1)] {
             let cell = cells.port(&all, port);
             cell.accepted.add(accepted);
-            assert!(std::ptr::eq(cell, cells.port(&all, port)));
+            assert!(Arc::ptr_eq(&cell, &cells.port(&all, port)));
         }
         cells.port(&all, Port::Tcp(80)).closed.add(1);
     }
@@ -92,9 +92,9 @@ fn ports_and_groups_beyond_the_limit_are_counted_together() {
     let but_one = all.groups_except(|id| id != GroupId(1));
     assert_eq!(but_one.connections_total, beyond as u64 + 1);
     assert_eq!(all.group(GroupId(5_000)), GroupTraffic::default());
-    assert!(std::ptr::eq(
-        cells.port(&all, Port::Tcp(1)),
-        cells.port(&all, Port::Tcp(1))
+    assert!(Arc::ptr_eq(
+        &cells.port(&all, Port::Tcp(1)),
+        &cells.port(&all, Port::Tcp(1))
     ));
     assert_eq!(
         all.ports()[&Port::Tcp(1)].accepted,

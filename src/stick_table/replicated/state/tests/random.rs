@@ -192,7 +192,7 @@ fn entries_of(state: &TableState) -> Vec<Entry> {
                 EntryState::Provisional => EntryPhase::Provisional,
                 EntryState::Pinned => EntryPhase::Pinned,
                 EntryState::Active => EntryPhase::Active,
-                EntryState::Evicting | EntryState::Stranded => {
+                EntryState::Evicting | EntryState::Stranded | EntryState::Leaving => {
                     unreachable!("of the second version")
                 }
             };
