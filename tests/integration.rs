@@ -13,6 +13,7 @@ mod package;
 mod proxy;
 mod real;
 mod released;
+mod services;
 mod stats;
 mod udp;
 mod upgrade;

@@ -127,7 +127,7 @@ settings! {
         /// If the server speaks first, every connection waits this long: leave such ports out of
         /// `first_message_ports`.
         first_message_timeout: Duration = seconds(1, HOUR_MS), Toml("5"), "2", NewConnections;
-        /// Ports on which that message is read; for the others see docs/SERVERS.md.
+        /// Ports on which that message is read; for the others see docs/SERVICES.md.
         first_message_ports: Option<Vec<u16>> =
             other("array", r#"a list of listened ports and ranges such as "6000-6099", each port once"#),
             Unset("all ports"), "[5280]", NewConnections;

@@ -49,7 +49,7 @@ variables! {
     RAFT_PATH = "TCPFFEE_RAFT_PATH", "path", "/var/lib/tcpffee/raft";
     /// This node's id among the `[[peers]]`, for containers and addresses that may change.
     MAC_ADDRESS = "TCPFFEE_MAC_ADDRESS", "MAC address", "found on the interfaces";
-    /// What identifies a client, see docs/SERVERS.md. The same on all nodes.
+    /// What identifies a client, see docs/SERVICES.md. The same on all nodes.
     ///
     /// A slice of the first message tells users behind one address apart. With `NONE` everybody is
     /// one client, so one server is active.

@@ -6,7 +6,7 @@ use tcpffee::config::{self, Changes};
 use crate::config::fixtures::valid;
 
 /// Keys whose changes need a restart.
-const RESTART: &[&str] = &["workers", "key_ipv6_prefix", "stats_bind_socket", "raft_"];
+const RESTART: &[&str] = &["workers", "key", "stats_bind_socket", "raft_"];
 
 /// Keys whose changes apply only to new connections.
 const NEW_CONNECTIONS: &[&str] = &[
@@ -27,6 +27,8 @@ const NEW_CONNECTIONS: &[&str] = &[
     "bind_source",
     "groups.N.transparent",
     "groups.N.portmap",
+    "sticky",
+    "servers",
 ];
 
 fn takes_effect(pattern: &str) -> TakesEffect {

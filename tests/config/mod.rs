@@ -6,7 +6,7 @@ mod diff;
 mod encodings;
 mod environment;
 mod example;
-mod fixtures;
+pub mod fixtures;
 mod groups_and_peers;
 mod load;
 mod malformed;

@@ -10,7 +10,7 @@ use std::path::Path;
 
 use clap::CommandFactory;
 use tcpffee::cli::Arguments;
-use tcpffee::config::reference::{Absent, KEYS, Key};
+use tcpffee::config::reference::{Absent, INHERITED_KEYS, KEYS, Key, OWN_KEYS};
 
 const SETTINGS: &str = "src/config/settings.rs";
 const VARIABLES: &str = "src/config/variables.rs";
@@ -31,11 +31,12 @@ const SECTIONS: &[(&str, &str, &str)] = &[
         "The client's address",
         "See docs/SERVERS.md, `groups.N.send_proxy` and `groups.N.transparent`.",
     ),
+    ("servers", "Services", SERVICES),
     (
         "groups.N.portmap",
         "Groups",
-        "1 to 4,096 tables `[groups.N]`, with at most 1,000,000 targets together. N is 0 to \
-         4294967295. A group that gets another number keeps its clients.",
+        "Up to 4,096 groups, with at most 1,000,000 targets together. N of `[groups.N]` is a name, or \
+         0 to 4294967295. A group that gets another number keeps its clients.",
     ),
     (
         "groups.N.healthchecks[].fall",
@@ -52,13 +53,22 @@ const SECTIONS: &[(&str, &str, &str)] = &[
     ),
 ];
 
+const SERVICES: &str = "Up to 256 tables `[services.NAME]`, see docs/SERVICES.md. Each has its own OWN. \
+    These default to the top level: INHERITED.";
+
 /// Title, remark and keys of each section.
-fn sections() -> impl Iterator<Item = (&'static str, &'static str, &'static [Key])> {
+fn sections() -> impl Iterator<Item = (&'static str, String, &'static [Key])> {
+    let listed = |keys: &[&str]| format!("`{}`", keys.join("`, `"));
     let section_of = |key: &Key| SECTIONS.iter().find(|(first, ..)| *first == key.pattern);
     let chunks = KEYS.chunk_by(move |_, next| section_of(next).is_none());
     chunks.map(move |keys| {
         let (_, title, remark) = section_of(&keys[0]).expect("the first key begins a section");
-        (*title, *remark, keys)
+        let remark = remark.replace("OWN", &listed(OWN_KEYS));
+        (
+            *title,
+            remark.replace("INHERITED", &listed(INHERITED_KEYS)),
+            keys,
+        )
     })
 }
 

@@ -125,6 +125,7 @@ fn the_statistics_answer_as_printed() {
 #[ignore = "needs root"]
 fn servers_and_health_checks_are_configured_as_printed() {
     run_page("docs/SERVERS.md");
+    run_page("docs/SERVICES.md");
     run_page("docs/HEALTH_CHECKS.md");
     run_page("docs/TRANSPARENT.md");
     run_page("docs/UDP.md");

@@ -29,7 +29,13 @@ root root 644 /usr/share/doc/tcpffee/docs/CONFIGURATION.md
 root root 644 /usr/share/doc/tcpffee/docs/MIGRATING.md
 root root 644 /usr/share/doc/tcpffee/docs/TRANSPARENT.md
 root root 644 /usr/share/doc/tcpffee/examples/alerts.yml
+root root 644 /usr/share/doc/tcpffee/examples/dns.toml
+root root 644 /usr/share/doc/tcpffee/examples/freeradius.toml
+root root 644 /usr/share/doc/tcpffee/examples/ftp.toml
 root root 644 /usr/share/doc/tcpffee/examples/grafana-dashboard.json
+root root 644 /usr/share/doc/tcpffee/examples/mosquitto.toml
+root root 644 /usr/share/doc/tcpffee/examples/redis.toml
+root root 644 /usr/share/doc/tcpffee/examples/tls-by-name.toml
 root root 644 /usr/share/doc/tcpffee/examples/tcpffee-sysctl.conf
 root root 644 /usr/share/doc/tcpffee/examples/transparent.conf
 tcpffee tcpffee 750 /var/lib/tcpffee

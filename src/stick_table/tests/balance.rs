@@ -309,7 +309,7 @@ fn new_clients_go_to_groups_that_have_passed_or_wait_for_first_results() {
             .map(|it| it.id.0)
             .collect();
         assert_eq!(found, expected, "{results:?}");
-        let key = Key::parse("192.0.2.1").unwrap();
+        let key = crate::stick_table::Key::parse("192.0.2.1").unwrap();
         let waits = awaits_first_checks(&groups, PORT, key.as_ref());
         assert_eq!(waits, expected.is_empty());
     }

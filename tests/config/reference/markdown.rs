@@ -9,7 +9,7 @@ pub fn keys() -> String {
     for (title, remark, keys) in sections() {
         text += &format!("## {title}\n");
         if !remark.is_empty() {
-            text += &format!("\n{}\n", summary(remark));
+            text += &format!("\n{}\n", summary(&remark));
         }
         let rows = keys.iter().map(|key| {
             [

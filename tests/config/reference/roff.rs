@@ -7,7 +7,7 @@ use super::{default, sections, values};
 pub fn keys() -> String {
     let mut text = String::new();
     for (title, remark, keys) in sections() {
-        text += &format!(".Sh {}\n{}", title.to_uppercase(), prose(remark));
+        text += &format!(".Sh {}\n{}", title.to_uppercase(), prose(&remark));
         text += &list(keys.iter().map(|key| {
             let rows = [
                 ("Takes", values(key)),

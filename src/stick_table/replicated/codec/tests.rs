@@ -131,7 +131,23 @@ fn ops() -> impl Strategy<Value = Op> {
             let name = GroupName { group, host };
             Op::Address { name, ip, seen }
         }),
+        (named(), any::<bool>()).prop_map(|((key, version), at_once)| Op::Leave {
+            key,
+            version,
+            at_once
+        }),
+        prop::collection::vec(discovered(), 0..4).prop_map(Op::Discovered),
     ]
+}
+
+fn discovered() -> impl Strategy<Value = Discovered> {
+    let parts = (any::<u32>(), any::<IpAddr>(), group_ids(), any::<bool>());
+    parts.prop_map(|(service, ip, group, is_listed)| Discovered {
+        service: ServiceId(service),
+        ip,
+        group,
+        is_listed,
+    })
 }
 
 fn labels() -> impl Strategy<Value = Label> {

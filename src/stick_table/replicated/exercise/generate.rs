@@ -8,12 +8,12 @@ use tcpffee_raft::ids::{Index, LogTime, NodeId};
 use tcpffee_raft::membership::{Member, Membership, Role};
 use tcpffee_raft::wire::source::Source;
 
-use crate::config::GroupId;
+use crate::config::{GroupId, ServiceId};
 use crate::groups::Status;
 use crate::groups::saved_groups::Label;
 use crate::stick_table::replicated::command::{
-    AssignedEntry, Batch, BatchResult, Claim, ClientKey, GroupName, GroupOrder, HealthStatus,
-    MAX_REASON_BYTES, MemberConfig, MemberGroup, Op, Outcome, StickTableFull,
+    AssignedEntry, Batch, BatchResult, Claim, ClientKey, Discovered, GroupName, GroupOrder,
+    HealthStatus, MAX_REASON_BYTES, MemberConfig, MemberGroup, Op, Outcome, StickTableFull,
 };
 use crate::stick_table::{ClientIp, Key, Visits};
 
@@ -128,7 +128,7 @@ impl<'a> Generator<'a> {
     }
 
     fn op(&mut self) -> Op {
-        match self.source.byte() % 43 {
+        match self.source.byte() % 46 {
             0..=4 => Op::Assign {
                 client: ClientKey::Key(self.key()),
                 group: self.maybe_group(),
@@ -227,6 +227,21 @@ impl<'a> Generator<'a> {
                 ip: self.ip().ip(),
                 seen: self.version(),
             },
+            43 | 44 => {
+                let (key, version) = self.known_entry();
+                let at_once = self.source.byte().is_multiple_of(2);
+                Op::Leave {
+                    key,
+                    version,
+                    at_once,
+                }
+            }
+            45 => Op::Discovered(vec![Discovered {
+                service: ServiceId((self.source.byte() % 2).into()),
+                ip: self.ip().ip(),
+                group: self.group(),
+                is_listed: self.source.byte().is_multiple_of(2),
+            }]),
             _ => Op::Passed(self.version()),
         }
     }

@@ -1,0 +1,85 @@
+//! What the file may say about services, and the errors that it gets.
+
+use std::time::Duration;
+
+use tcpffee::config::TargetAddr;
+
+use crate::config::fixtures::{errors, valid};
+
+#[test]
+fn times_have_units() {
+    for (text, millis) in [
+        ("500ms", 500),
+        ("30s", 30_000),
+        ("5m", 300_000),
+        ("1h", 3_600_000),
+    ] {
+        let config = valid(&format!(
+            "ports = 21\nservers = '10.0.0.1'\nexpiration = '{text}'"
+        ));
+        assert_eq!(config.expiration, Duration::from_millis(millis));
+        assert_eq!(config.ports, [21]);
+    }
+}
+
+#[test]
+fn targets_are_written_in_short_forms() {
+    for (ports, portmap, port, target) in [
+        ("21", "'10.0.0.1:2121'", 21, "10.0.0.1:2121"),
+        ("['30-39']", "{ '30-39' = '10.0.0.1' }", 35, "10.0.0.1:35"),
+        ("21", "'fe80::1%lo'", 21, "[fe80::1%1]:21"),
+        ("21", "'[fe80::1%lo]:22'", 21, "[fe80::1%1]:22"),
+    ] {
+        let text = format!("ports = {ports}\nexpiration = 9\ngroups.0.portmap = {portmap}");
+        let expected = TargetAddr::Socket(target.parse().unwrap());
+        assert_eq!(valid(&text).groups[0].targets[&port], expected, "{text}");
+    }
+}
+
+#[test]
+fn a_mistake_gets_one_error_that_names_its_cause() {
+    let other = "expiration = 9\nservices.web = { ports = 80, servers = '10.0.0.1' }\n";
+    for (service, cause) in [
+        ("ports = 80\nservers = '10.0.0.2'", "80"),
+        ("ports = 81", "services.db.servers: not given"),
+        (
+            "ports = 81\nservers = ['10.0.0.2', '10.0.0.2']",
+            "list each once",
+        ),
+        (
+            "ports = [81, 82]\nservers = '10.0.0.2:99'",
+            "services.db.servers",
+        ),
+        (
+            "ports = 81\nservers = '10.0.0.2'\nexpiration = 5",
+            "top level",
+        ),
+        (
+            "ports = 81\nservers = '10.0.0.2'\nkey = 'mqtt-clientid'",
+            "mqtt-client-id",
+        ),
+        (
+            "ports = 81\nservers = '10.0.0.2'\nkey = { regex = '(' }",
+            "unclosed group",
+        ),
+        (
+            "ports = 81\nservers = '10.0.0.2'\nkey = { slice = [8, 8] }",
+            "slice",
+        ),
+        (
+            "ports = 81\nservers = '10.0.0.2'\nstiky = false",
+            "did you mean \"sticky\"",
+        ),
+        ("ports = 81\ndiscover = '10.0.0.2'", "a host name"),
+        (
+            "ports = 81\nservers = '10.0.0.2'\nidle_timeout = '5 parsecs'",
+            "5m",
+        ),
+    ] {
+        let found = errors(&format!("{other}[services.db]\n{service}"));
+        assert!(
+            found.len() == 1 && found[0].contains(cause),
+            "{service}\n{found:#?}"
+        );
+    }
+}

@@ -1,0 +1,120 @@
+//! Several services in one process: what operators see, and what lasts.
+
+use super::{Scene, distinct, mqtt};
+use crate::support::client;
+
+const THREE: &str = r#"
+expiration = "5m"
+ports = 5280
+servers = ["$a", "$b", "$c"]
+
+[services.devices]
+ports = 5281
+key = "mqtt-client-id"
+servers = ["$a", "$b", "$c"]
+
+[services.users]
+ports = 5282
+servers = ["$b:5280"]
+groups.cedar.portmap = "$c:5281"
+"#;
+
+/// The servers of some clients in each service.
+fn servers(scene: &Scene, clients: impl Iterator<Item = u32>) -> Vec<[String; 3]> {
+    let of = |client| {
+        let device = scene.ask_with(0, 5281, &mqtt(&format!("meter-{client}")));
+        [scene.ask(client, 5280), device, scene.ask(client, 5282)]
+    };
+    clients.map(of).collect()
+}
+
+#[test]
+fn clients_keep_their_servers_in_any_order_through_reload_upgrade_and_restart() {
+    let mut scene = Scene::start(THREE);
+    let mut known = servers(&scene, 0..12);
+    let used = |service: usize| distinct(known.iter().map(|it| it[service].clone())).concat();
+    assert_eq!([0, 1, 2].map(used), ["abc", "abc", "bc"]);
+    // Clients that were forgotten would get other servers in this order.
+    known.reverse();
+    let (_, open) = scene.open(0, 5281, &mqtt("meter-0"));
+
+    let turned = THREE.replace(r#""$a", "$b", "$c""#, r#""$c", "$a", "$b""#);
+    scene.reload(&turned);
+    assert_eq!(servers(&scene, (0..12).rev()), known);
+    scene.proxy.upgrade();
+    assert_eq!(servers(&scene, (0..12).rev()), known);
+    client::exchange(&open, b"it was never cut").unwrap();
+    drop(open);
+    let scene = scene.restart(THREE);
+    assert_eq!(scene.list("stick_table").len(), 36);
+    assert_eq!(servers(&scene, (0..12).rev()), known);
+}
+
+#[test]
+fn services_come_and_go_by_reload() {
+    let without = THREE.split("[services.users]").next().unwrap();
+    let mut scene = Scene::start(without);
+    let first = scene.ask(0, 5280);
+    scene.reload(THREE);
+    let (_, open) = scene.open(0, 5282, b"");
+    scene.reload(without);
+    assert!(client::connect(scene.block.client(0), scene.block.listener(5282)).is_err());
+    client::exchange(&open, b"it was never cut").unwrap();
+    assert_eq!(scene.ask(0, 5280), first);
+}
+
+#[test]
+fn commands_api_metrics_and_log_show_the_service() {
+    let scene = Scene::start(THREE);
+    let b = scene.block.backend(1);
+    scene.command(&format!("drain users/{b}:5280"));
+    assert_eq!(distinct((0..4).map(|it| scene.ask(it, 5282))), ["c"]);
+    assert_eq!(scene.proxy.subcommand(&["drain", &b.to_string()]).code, 0);
+    assert_eq!(distinct((0..4).map(|it| scene.ask(it, 5280))), ["a", "c"]);
+
+    let status = scene.command("status");
+    let row = status.lines().find(|line| line.contains("cedar")).unwrap();
+    let row = Vec::from_iter(row.split_whitespace());
+    assert_eq!(row[..3], ["users", "cedar", "Up"], "{status}");
+    let client = scene.block.client(0);
+    let sticks = scene.command(&format!("sticks --ip {client}"));
+    assert!(sticks.contains(&format!("users@{client}")), "{sticks}");
+    assert!(sticks.contains("cedar"), "{sticks}");
+
+    let groups = scene.list("groups");
+    let cedar = groups.iter().find(|it| it["name"] == "cedar").unwrap();
+    assert_eq!(cedar["service"], "users");
+    let unnamed = groups.iter().filter(|it| it.get("service").is_none());
+    assert_eq!(unnamed.count(), 3);
+    let metrics = scene.metrics();
+    let id = format!("group=\"{}\"", cedar["id"]);
+    let series = Vec::from_iter(metrics.lines().filter(|line| line.contains(&id)));
+    assert!(series.len() > 5, "{metrics}");
+    assert!(series.iter().all(|it| it.contains("service=\"users\"")));
+    let line = |line: &str| line.contains(" group=cedar ") && line.ends_with(" service=users");
+    scene.proxy.log.wait("a session of the service", line);
+
+    scene.command(&format!("sticks remove users@{client}"));
+    assert_eq!(scene.list("stick_table").len(), 7);
+}
+
+#[test]
+fn a_service_has_settings_of_its_own_and_takes_the_others_from_the_top() {
+    let scene = Scene::start(
+        r#"
+        expiration = "5m"
+        idle_timeout = "200ms"
+        max_connections_per_client = 1
+        services.short = { ports = 5280, servers = "$a" }
+        services.long = { ports = 5281, servers = "$a", idle_timeout = "1h", max_connections_per_client = 2 }
+        services.closed = { ports = 5282, servers = "$a", deny = ["127.0.0.0/8"] }
+        "#,
+    );
+    let long = [0, 0].map(|client| scene.open(client, 5281, b"").1);
+    let _short = scene.open(0, 5280, b"");
+    let session = scene.proxy.log.wait_session("idle", |_| true);
+    assert_eq!((session.port, &*session.end), (5280, "idle_timeout"));
+    client::exchange(&long[0], b"it is still open").unwrap();
+    client::expect_reset(scene.block.client(0), scene.block.listener(5281));
+    client::expect_reset(scene.block.client(1), scene.block.listener(5282));
+}
