@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use tcpffee_raft::ids::Index;
 
+use super::stick_ids::uses_labels;
 use crate::config::GroupId;
 use crate::groups::saved_groups::hash;
 use crate::groups::{GroupRegistry, NameAddresses};
@@ -74,7 +75,7 @@ enum Action {
 impl AddressSync {
     /// `is_current`: the node has a lease, and the stick ids of the log.
     pub fn sync(&mut self, node: &Node, registry: &GroupRegistry, is_current: bool, now: Millis) {
-        if node.replica().version() < LABELS {
+        if !uses_labels(node) {
             return;
         }
         let roles = node.replica().roles();
@@ -103,7 +104,8 @@ impl AddressSync {
                 ops.extend(action.and_then(|action| action.apply(*name, &addresses)));
             }
         }
-        if !ops.is_empty() && self.sending.as_ref().is_none_or(Submission::is_done) {
+        let may_send = !ops.is_empty() && node.replica().version() >= LABELS;
+        if may_send && self.sending.as_ref().is_none_or(Submission::is_done) {
             ops.truncate(MAX_SENT);
             self.sending = Some(node.submit(ops));
         }

@@ -38,8 +38,8 @@ use tcpffee_raft::lease::LeaseReader;
 use tcpffee_raft::wire::hello::SharedSettings;
 
 use crate::config::{Config, KeyType, NoQuorum};
-use crate::groups::GroupRegistry;
 use crate::groups::saved_groups::KnownGroups;
+use crate::groups::{GroupRegistry, Groups};
 use crate::health::votes::{HealthVotes, SharedVotes};
 use crate::proxy::{Completer, Generation, Statuses, View};
 use crate::stick_table::Key;
@@ -113,6 +113,14 @@ impl Cluster {
     /// Gets a message when the groups need other stick ids, or their first ones from the log.
     pub(crate) fn stick_ids_due(&self) -> Receiver<()> {
         self.stick_ids.due()
+    }
+
+    /// The groups of `before` have the stick ids of `after` from now on.
+    pub(crate) fn change_stick_ids(&self, before: &Groups, after: &Groups) {
+        let ids = before.iter().zip(after.iter());
+        let ids = ids.map(|(before, after)| (before.stick_id(), after.stick_id()));
+        let changed = ids.filter(|(before, after)| before != after);
+        self.node.change_own_ids(&changed.collect());
     }
 
     /// The groups in force have stick ids from the log.

@@ -44,12 +44,17 @@ impl StickIds {
     }
 }
 
-/// The groups in the log. `None` while a member cannot state labels: numbers are the ids then.
+/// Whether the log has labels, or takes them. It takes none while a new member's version is unknown.
+pub(super) fn uses_labels(node: &Node) -> bool {
+    node.replica().version() >= LABELS || !node.replica().roles().labels.is_empty()
+}
+
+/// The groups in the log. `None` until all members could state labels: numbers are the ids then.
 pub(super) fn known_groups(node: &Node) -> Option<KnownGroups> {
-    let replica = node.replica();
-    if replica.version() < LABELS {
+    if !uses_labels(node) {
         return None;
     }
+    let replica = node.replica();
     let (roles, agreed) = (replica.roles(), replica.agreed());
     let mut labels: Vec<_> = roles.labels.iter().collect();
     labels.sort_by_key(|(_, logged)| Reverse(logged.at));
@@ -115,8 +120,9 @@ impl LabelSync {
     }
 
     /// The operation that states the labels, if the log lacks them.
-    pub fn unstated(&mut self) -> Option<Op> {
-        let logged = self.compared.as_ref()?;
+    pub fn unstated(&mut self, node: &Node) -> Option<Op> {
+        let takes_labels = node.replica().version() >= LABELS;
+        let logged = self.compared.as_ref().filter(|_| takes_labels)?;
         let is_logged = |(id, label): &(GroupId, Label)| {
             let found = logged.get(id);
             found.is_some_and(|it| self.is_stated || it.value == *label)

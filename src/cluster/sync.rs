@@ -195,7 +195,10 @@ impl ClusterSync {
         // An upgrade continues with the ids of a process that has had a lease.
         let may_state = self.state.has_had_lease || self.is_upgrade;
         let labels = &mut self.state.labels;
-        let has_ids = may_state && labels.has_agreed_ids(&self.node, &generation, &self.stick_ids);
+        // A node that starts alone takes the ids of its stored log.
+        let has_ids = (may_state || self.node.has_table())
+            && labels.has_agreed_ids(&self.node, &generation, &self.stick_ids)
+            && may_state;
         // Before the node is registered, and serves its first client.
         let (addresses, now) = (&mut self.state.addresses, self.clock.now());
         addresses.sync(&self.node, &self.registry, has_ids && has_lease, now);
@@ -209,7 +212,7 @@ impl ClusterSync {
         let has_order = |group: &groups::Group| group.status_override.get().is_some();
         if is_current || !generation.groups.iter().any(has_order) {
             let wanted = member_config(&generation);
-            let labels = self.state.labels.unstated();
+            let labels = self.state.labels.unstated(&self.node);
             let registration = &mut self.state.registration;
             registration.set_config_with(&self.node, agreed, wanted, labels);
         }

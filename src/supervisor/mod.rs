@@ -231,6 +231,7 @@ impl Supervisor {
             let names = &self.names;
             self.proxy
                 .refresh_targets(&|host| addresses_of(names, host));
+            cluster.change_stick_ids(&generation.groups, &self.proxy.generation().groups);
         }
         drop(orders);
         cluster.confirm_stick_ids();

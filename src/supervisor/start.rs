@@ -26,6 +26,9 @@ use crate::util::event_log::EventKind;
 use crate::util::state_file::{LockError, lock_path};
 use crate::{cluster, health, stats};
 
+/// How often an upgrade looks for other work while it waits for the cluster.
+const REJOIN_POLL: Duration = Duration::from_millis(10);
+
 /// What the process is started with.
 pub struct Start {
     /// The configuration, as read.
@@ -158,18 +161,29 @@ impl Supervisor {
         if let Some(counted) = counted {
             supervisor.statistics.take_over(&counted);
         }
-        if let Some(cluster) = supervisor.mode.cluster() {
-            let _busy = supervisor.watched.busy(Duration::MAX);
-            let statistics = &supervisor.statistics;
+        if supervisor.mode.cluster().is_some() {
+            let statistics = Arc::clone(&supervisor.statistics);
             statistics.while_rejoining(|| {
-                supervisor.statistics_server.serve(Arc::clone(statistics));
-                old.await_cluster(cluster);
+                supervisor.statistics_server.serve(Arc::clone(&statistics));
+                old.await_cluster(|| supervisor.has_rejoined());
             });
         }
         supervisor.control.take_over(&supervisor.pid_file);
         supervisor.report_ready(Some(old.version()));
         old.dismiss();
         Ok(supervisor)
+    }
+
+    /// Waits a moment for the node to answer clients. The last node of a cluster to be upgraded needs
+    /// its stick ids for that.
+    fn has_rejoined(&mut self) -> bool {
+        self.watched.alive();
+        let due = self.mode.cluster().map(cluster::Cluster::stick_ids_due);
+        if due.is_some_and(|due| due.try_recv().is_ok()) {
+            self.take_stick_ids();
+        }
+        let cluster = self.mode.cluster();
+        cluster.is_none_or(|cluster| cluster.await_leases(REJOIN_POLL))
     }
 
     fn report_ready(&mut self, upgraded_from: Option<&str>) {

@@ -97,11 +97,13 @@ fn checks_and_orders_concern_the_same_server_under_different_numbers() {
 #[test]
 #[ignore = "takes long, needs root"]
 fn a_survivor_renumbers_its_groups_and_the_other_node_returns_with_the_old_file() {
-    let pair = |servers| numbered(&[1, 2], servers).set("no_quorum", "assign");
-    let mut cluster = TestCluster::started_with(pair(&[0, 1, 2, 3]), 2);
+    let mut cluster = TestCluster::started_with(assigning(&[0, 1, 2, 3]), 2);
     let half: Vec<u32> = (0..12).map(|key| cluster.group_of(key, 2)).collect();
     cluster.kill(&[2]);
-    assert_eq!(cluster.node_mut(1).reload(&pair(&[3, 0, 1, 2])).code, 0);
+    assert_eq!(
+        cluster.node_mut(1).reload(&assigning(&[3, 0, 1, 2])).code,
+        0
+    );
     let known = servers(&mut cluster, 1);
     assert_eq!(known[..12], half);
     cluster.start(&[2]);
@@ -133,6 +135,80 @@ fn a_lasting_order_follows_a_new_name_and_waits_for_a_removed_group() {
     cluster.wait_status(&ALL, 2, "Draining");
     order(&cluster, 3, &["enable", "birch"]);
     cluster.wait_status(&ALL, 2, "Up");
+}
+
+/// The servers of known clients that all wait at a node while it joins.
+fn servers_at_start(cluster: &mut TestCluster, node: usize) -> Vec<u32> {
+    let config = cluster.config.clone();
+    cluster.node_mut(node).launch(&config);
+    cluster.node_mut(node).wait_ready();
+    let streams = Vec::from_iter((0..CLIENTS).map(|key| cluster.connect(key, node)));
+    let server = |stream| client::read_line(stream).unwrap().parse().unwrap();
+    streams.iter().map(server).collect()
+}
+
+#[test]
+#[ignore = "takes long, needs root"]
+fn clients_that_wait_at_a_new_node_keep_their_renumbered_servers() {
+    let pair = |servers| numbered(&[1, 2], servers).set("connect_timeout", 30);
+    let mut cluster = TestCluster::new(3, 4, pair(&[0, 1, 2]));
+    cluster.start(&[1, 2]);
+    let known = servers(&mut cluster, 1);
+    cluster.reload(&pair(&[2, 0, 1]), &[1, 2]);
+    cluster.config = pair(&[2, 0, 1]).peers(&ALL);
+    let config = cluster.config.clone();
+    for node in [1, 2] {
+        assert_eq!(cluster.node_mut(node).reload(&config).code, 0);
+    }
+    assert_eq!(servers_at_start(&mut cluster, 3), known);
+}
+
+/// A pair that has removed server 2 while it had clients, and has lost its second node.
+fn survivor_without_server_2() -> TestCluster {
+    let mut cluster = TestCluster::started_with(assigning(&[0, 1, 2]), 2);
+    servers(&mut cluster, 1);
+    cluster.reload(&assigning(&[0, 1]), &[1, 2]);
+    cluster.kill(&[2]);
+    cluster
+}
+
+fn assigning(servers: &[u32]) -> ClusterConfig {
+    numbered(&[1, 2], servers).set("no_quorum", "assign")
+}
+
+#[test]
+#[ignore = "takes long, needs root"]
+fn clients_of_a_group_that_a_survivor_has_put_back_keep_it() {
+    let mut cluster = survivor_without_server_2();
+    cluster.node_mut(1).stop();
+    let config = assigning(&[2, 0, 1]);
+    cluster.node_mut(1).launch(&config);
+    cluster.node_mut(1).wait_ready();
+    let new = |cluster: &mut TestCluster, node| {
+        Vec::from_iter((CLIENTS..3 * CLIENTS).map(|key| cluster.group_of(key, node)))
+    };
+    let known = new(&mut cluster, 1);
+    assert!(known.contains(&2), "{known:?}");
+    cluster.config = config;
+    cluster.start(&[2]);
+    assert_eq!([2, 1].map(|node| new(&mut cluster, node)), [&known[..]; 2]);
+}
+
+#[test]
+#[ignore = "takes long, needs root"]
+fn clients_of_a_group_that_only_a_survivor_ever_had_get_another() {
+    let mut cluster = survivor_without_server_2();
+    let with_3 = assigning(&[0, 1]).with(|settings| settings.group(7, network::server(3)));
+    assert_eq!(cluster.node_mut(1).reload(&with_3).code, 0);
+    let mut key = CLIENTS;
+    eventually("the new server has a client", || {
+        key += 1;
+        cluster.group_of(key, 1) == 3
+    });
+    assert_eq!(cluster.node_mut(1).reload(&assigning(&[0, 1])).code, 0);
+    cluster.start(&[2]);
+    cluster.wait_healthy(&[1]);
+    assert!(cluster.group_of(key, 2) < 2);
 }
 
 /// Nodes whose only group is a name with the addresses of servers 0 and 1.

@@ -43,6 +43,10 @@ impl SavedGroup {
 }
 
 impl Label {
+    pub(super) fn has_other_name(self, other: Label) -> bool {
+        self.name.zip(other.name).is_some_and(|(a, b)| a != b)
+    }
+
     fn identity(self) -> u64 {
         self.name.unwrap_or(self.targets)
     }
@@ -83,7 +87,8 @@ impl KnownGroups {
     ///
     /// 1. The id of the known group with the same name or targets.
     /// 2. Its id so far, unless only other nodes have stated that one.
-    /// 3. The id of the known group with the same number, whose server it replaces.
+    /// 3. The id of the known group with the same number, whose server it replaces, unless their
+    ///    names differ.
     /// 4. Its number, or else an id that all nodes derive alike.
     pub fn ids_for(&self, groups: &[(Label, Option<GroupId>)]) -> Vec<GroupId> {
         let known: Vec<Label> = self.labels.iter().map(|(_, label)| *label).collect();
@@ -94,12 +99,15 @@ impl KnownGroups {
         let mut taken: BTreeSet<GroupId> = ids.iter().flatten().copied().collect();
 
         let in_use: BTreeSet<GroupId> = self.labels.iter().map(|(id, _)| *id).collect();
-        let by_number = self.labels.iter().rev().map(|(id, it)| (it.number, *id));
-        let by_number: HashMap<GroupId, GroupId> = by_number.collect();
+        let by_number = self.labels.iter().rev().map(|it| (it.1.number, *it));
+        let by_number: HashMap<GroupId, (GroupId, Label)> = by_number.collect();
         type Rule<'r> = &'r dyn Fn(Label, Option<GroupId>) -> Option<GroupId>;
         let rules: [Rule<'_>; 3] = [
             &|_, so_far| so_far.filter(|id| self.own.contains(id) || !in_use.contains(id)),
-            &|label, _| by_number.get(&label.number).copied(),
+            &|label, _| {
+                let (id, known) = by_number.get(&label.number)?;
+                (!label.has_other_name(*known)).then_some(*id)
+            },
             &|label, _| Some(label.number).filter(|id| !in_use.contains(id)),
         ];
         for rule in rules {

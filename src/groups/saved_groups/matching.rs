@@ -49,9 +49,7 @@ fn match_groups(old: &[SavedGroup], new: &[SavedGroup]) -> Vec<Option<usize>> {
     let mut matches = Matches::by_name_or_targets(&old_labels, |at| old[at].is_gone, &new_labels);
     matches.add(&new_labels, |matches, group| {
         let at = *matches.at_number.get(&group.number)?;
-        let old_name = old_labels[at].name;
-        let has_other_name = group.name.is_some() && old_name.is_some() && group.name != old_name;
-        (!has_other_name).then_some(at)
+        (!group.has_other_name(old_labels[at])).then_some(at)
     });
     matches.before
 }

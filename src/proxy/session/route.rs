@@ -115,6 +115,11 @@ impl<T: Transport> Session<T> {
         if let (State::Routing { is_move: true, .. }, Route::Group(_)) = (&self.state, route) {
             cx.counters().moves.add(1);
         }
+        // A node that has just joined may have given its groups other stick ids meanwhile.
+        let in_force = self.generation_in_force(cx);
+        if matches!(route, Route::Group(it) if in_force.groups.by_stick_id(it.group).is_some()) {
+            self.generation = in_force;
+        }
         let route = route.numbered_by(&self.generation.groups);
         self.follow(cx, route)
     }

@@ -1,5 +1,6 @@
 //! What a node of a cluster needs in addition, to use this table while it serves alone.
 
+use std::collections::HashMap;
 use std::ops::ControlFlow;
 
 use super::Table;
@@ -36,6 +37,22 @@ impl Table {
             let now = shard.advance(now);
             shard.restore(ip_hash, key, group, visits, now);
             self.count_entry(group, visits);
+        }
+    }
+
+    /// Replaces the stick ids of groups.
+    pub(in crate::stick_table) fn change_ids(&self, new_ids: &HashMap<GroupId, GroupId>) {
+        let mut next = Some(Cursor::START);
+        while let Some(from) = next {
+            (_, next) = self.visit(from, SLOTS_PER_LOCK, |shard, slot| {
+                let before = shard.store[slot].group;
+                if let Some(&id) = new_ids.get(&before) {
+                    shard.change_id(slot, id);
+                    self.group_counts.subtract(before, 1);
+                    self.group_counts.add(id, 1);
+                }
+                ControlFlow::Continue(())
+            });
         }
     }
 

@@ -148,6 +148,14 @@ impl Shard {
         self.counts.changes += 1;
     }
 
+    /// The group of an entry has got another stick id.
+    pub fn change_id(&mut self, slot: u32, id: GroupId) {
+        self.note_change(slot);
+        let entry = &mut self.store[slot];
+        (entry.group, entry.stored) = (id, false);
+        self.counts.changes += 1;
+    }
+
     /// Gives an entry to one more connection.
     pub fn join(&mut self, slot: u32) {
         self.add_connecting(slot);

@@ -18,7 +18,7 @@ use super::{
     ANSWER_TIMEOUT, EXIT_TIMEOUT, FORMAT, Failure, FromNew, FromOld, Process, VERSION,
     fixed_settings,
 };
-use crate::cluster::{self, Cluster};
+use crate::cluster;
 use crate::config::{Config, Environment};
 use crate::control::pid_file::PidFile;
 use crate::health::HandedChecks;
@@ -340,11 +340,14 @@ impl OldProcess {
 
     /// Waits until the node answers clients again. If it does not, the command fails, so that nobody
     /// goes on to the next node; this process keeps its connections, and keeps trying.
-    pub(in crate::supervisor) fn await_cluster(&self, cluster: &Cluster) {
-        if !cluster.await_leases(REJOIN_TIMEOUT) {
-            let reason = "no leader of the cluster has answered since the upgrade";
-            log::error!("{reason}");
-            self.report(Failure::because(reason));
+    pub(in crate::supervisor) fn await_cluster(&self, mut has_rejoined: impl FnMut() -> bool) {
+        let deadline = Instant::now() + REJOIN_TIMEOUT;
+        while !has_rejoined() {
+            if Instant::now() >= deadline {
+                let reason = "no leader of the cluster has answered since the upgrade";
+                log::error!("{reason}");
+                return self.report(Failure::because(reason));
+            }
         }
     }
 

@@ -27,6 +27,16 @@ impl TableState {
         if !sender.is_current {
             return Outcome::Stale;
         }
+        let outcome = self.decide_claim(now, sender, claim);
+        // A group that came and went while the node was alone must count as gone, or its clients
+        // would never get another.
+        if !self.agreement.groups.contains_key(&claim.group) {
+            self.update_agreement(now);
+        }
+        outcome
+    }
+
+    fn decide_claim(&mut self, now: Now, sender: Sender, claim: &Claim) -> Outcome {
         let replica = Arc::clone(&self.entries.replica);
         let (key, ip_hash) = (claim.key.as_ref(), replica.hasher.ip(claim.key.ip));
         let at = shard_of(ip_hash);

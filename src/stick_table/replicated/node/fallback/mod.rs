@@ -158,6 +158,18 @@ impl Node {
         is_resuming.store(absence.is_some(), Ordering::Release);
     }
 
+    /// Groups have got other stick ids, by their old ones. Clients served alone stay with them.
+    pub(crate) fn change_own_ids(&self, new_ids: &HashMap<GroupId, GroupId>) {
+        self.fallback.table.change_ids(new_ids);
+        for shard in &self.shards {
+            for_each_slot(shard, |shard, slot| {
+                if let Some(entry) = shard.entry_mut(slot).filter(|it| it.is_fallback()) {
+                    entry.group = *new_ids.get(&entry.group).unwrap_or(&entry.group);
+                }
+            });
+        }
+    }
+
     /// `None` once the log has everything that this node has served alone.
     pub(crate) fn absence(&self) -> Option<Absence> {
         let fallback = &self.fallback;
