@@ -91,7 +91,7 @@ mod tests {
     fn names_are_known_only_below_their_table() {
         assert!(names_below("").contains(&"groups"));
         assert!(names_below("").contains(&"peers"));
-        assert!(!names_below("").contains(&"weight"));
+        assert!(!names_below("").contains(&"backup"));
         assert!(names_below("groups.N").contains(&"healthchecks"));
         assert!(names_below("groups.N.healthchecks[]").contains(&"http_status"));
         assert_eq!(

@@ -248,7 +248,7 @@ settings! {
         /// port under the same number.
         servers: Vec<String> =
             list(4096, r#"an address, a host name or "unix:/path", with a port or without, or a list of them"#),
-            Unset("none"), r#"["192.0.2.20", "192.0.2.21"]"#, NewConnections, by lists::texts(table, "servers");
+            Unset("none"), r#"["192.0.2.20", "192.0.2.21"]"#, Live, by lists::texts(table, "servers");
         /// One group for each address of this name, which is looked up every 5 s.
         ///
         /// An address that leaves is drained, then forgotten. A failed or empty answer removes

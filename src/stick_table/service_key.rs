@@ -181,6 +181,6 @@ mod tests {
             key.slice.as_deref(),
             Some(&b"\x02db\x05\xc0\x00\x02\x01x"[..])
         );
-        assert_eq!(key.ip.to_string(), "STORED");
+        assert_eq!(key.ip.to_string(), "101:3545:a43a:0:e18:af31:2c09:ecff");
     }
 }

@@ -28,7 +28,6 @@ const NEW_CONNECTIONS: &[&str] = &[
     "groups.N.transparent",
     "groups.N.portmap",
     "sticky",
-    "servers",
 ];
 
 fn takes_effect(pattern: &str) -> TakesEffect {
@@ -116,7 +115,8 @@ fn assert_reported(key: &Key, changes: &Changes) {
     assert!(other.is_empty(), "{}: {changes:#?}", key.pattern);
     assert!(!list.is_empty(), "{} is not compared", key.pattern);
     for change in list {
-        assert_eq!(change.key, path);
+        // An entry of `servers` is a group.
+        assert_eq!(change.key.split(".\"").next(), Some(&*path));
         assert_eq!(
             change.takes_effect,
             takes_effect(key.pattern),

@@ -25,8 +25,8 @@ fn a_portmap_is_a_host_or_a_table_of_targets() {
     assert_eq!(
         refused("\"192.0.2.1:80\""),
         [
-            "groups.7.portmap: found \"192.0.2.1:80\", expected a host without a port, or a table \
-          such as portmap = { 5280 = \"192.0.2.20:80\" }"
+            "groups.7.portmap: found \"192.0.2.1:80\", expected a host without a port, as there are \
+             several ports, or a table such as portmap = { 5280 = \"192.0.2.20:80\" }"
         ]
     );
     assert_eq!(
@@ -132,9 +132,9 @@ fn ports_without_target_and_targets_without_port_give_warnings() {
 }
 
 #[test]
-fn groups_have_numbers() {
+fn groups_have_numbers_or_names() {
     let base = "ports = [1]\nexpiration = 1\n";
-    for bad in ["-1", "01", "x", "4294967296", "\"1 \"", "\"\""] {
+    for bad in ["-1", "01", "4294967296", "\"1 \"", "\"\""] {
         let text = format!("{base}[groups.{bad}]\nportmap = \"::1\"\n");
         let found = problems(&text);
         assert_eq!(found.len(), 1, "{found:#?}");

@@ -141,18 +141,18 @@ wieght = 3
 [groups.1]
   weight = 0
   drain = \"yes\"
-[groups.x]
+[groups.01]
 portmap = \"127.0.0.1\"
 ";
     let expected = [
         "tcpffee.toml:1:16: ports[1]: found \"80-70\", expected a port from 1 to 65535 or a range such as \"6000-6099\"",
         "tcpffee.toml:1:25: ports[2]: already listed in ports[0]: 5280; list each port once",
         "tcpffee.toml:2:14: expiration: found 0, expected seconds as a number from 0.001 to 31536000",
-        "tcpffee.toml:3:1: wieght: unknown key, did you mean \"groups.N.weight\"?",
+        "tcpffee.toml:3:1: wieght: unknown key, did you mean \"weight\"?",
         "tcpffee.toml:4:9: groups.1.portmap: not given, expected a line such as portmap = \"192.0.2.20\"",
         "tcpffee.toml:5:12: groups.1.weight: found 0, expected an integer from 1 to 1000000",
         "tcpffee.toml:6:11: groups.1.drain: found the string \"yes\", expected true or false",
-        "tcpffee.toml:7:9: groups.x: found \"x\", expected a group's id, an integer from 0 to 4294967295",
+        "tcpffee.toml:7:9: groups.01: found \"01\", expected a group's id, an integer from 0 to 4294967295, or a name of up to 64 letters, digits, and - _ . :",
     ];
     assert_eq!(all_lines(text), expected);
 }

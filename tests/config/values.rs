@@ -24,9 +24,13 @@ fn times_are_positive_finite_and_bounded() {
         ("1979-05-27", "the date 1979-05-27"),
     ] {
         let text = file(&format!("connect_timeout = {value}"), "");
+        let units = match value {
+            "\"5\"" => ", or a time such as \"30s\" (ms, s, m, h, d)",
+            _ => "",
+        };
         assert_refused(
             &text,
-            &[&format!("connect_timeout: found {found}, {range}")],
+            &[&format!("connect_timeout: found {found}, {range}{units}")],
         );
     }
     let text = file(
@@ -98,14 +102,14 @@ fn a_misspelled_choice_gets_a_suggestion() {
 #[test]
 fn an_unknown_key_gets_a_suggestion_or_the_known_keys() {
     let text = file(
-        "bind_adr = 1\nconect-timeout = 1\nweight = 1",
+        "bind_adr = 1\nconect-timeout = 1\nbackup = 1",
         "weigth = 1\ncolour = \"red\"",
     );
     let found = problems(&text);
     let expected = [
         "bind_adr: unknown key, did you mean \"bind_addr\"?",
         "conect-timeout: unknown key, did you mean \"connect_timeout\"?",
-        "weight: unknown key, did you mean \"groups.N.weight\"?",
+        "backup: unknown key, did you mean \"groups.N.backup\"?",
         "groups.7.weigth: unknown key, did you mean \"weight\"?",
     ];
     assert_eq!(found[..4], expected, "{found:#?}");
@@ -136,7 +140,7 @@ fn names_from_other_programs_get_the_right_key_as_suggestion() {
         &text,
         &[
             "bind: unknown key, did you mean \"bind_addr\"?",
-            "backends: unknown key, did you mean \"groups\"?",
+            "backends: unknown key, did you mean \"servers\" or \"groups\"?",
             "timeout: unknown key, did you mean \"connect_timeout\" or \"idle_timeout\"?",
             "groups.7.expiration: unknown key, did you mean \"expiration\" at the top of the file, \
              before the first [table]?",
@@ -171,7 +175,7 @@ fn each_port_is_listed_once() {
     );
     for bad in [
         "[]",
-        "5280",
+        "0",
         "[0]",
         "[65536]",
         "[\"a-b\"]",

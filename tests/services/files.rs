@@ -52,7 +52,7 @@ fn a_mistake_gets_one_error_that_names_its_cause() {
         ),
         (
             "ports = 81\nservers = '10.0.0.2'\nexpiration = 5",
-            "top level",
+            "top of the file",
         ),
         (
             "ports = 81\nservers = '10.0.0.2'\nkey = 'mqtt-clientid'",

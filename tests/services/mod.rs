@@ -91,7 +91,8 @@ impl Scene {
 
     fn list(&self, path: &str) -> Vec<Value> {
         let answer = http::json(self.proxy.statistics(), &format!("/api/v1/{path}"));
-        answer.as_array().unwrap().clone()
+        let list = answer.get("entries").unwrap_or(&answer);
+        list.as_array().unwrap().clone()
     }
 
     fn metrics(&self) -> String {

@@ -223,10 +223,14 @@ impl Series<'_> {
         let out = &mut self.text.out;
         out.push_str(self.name);
         out.push_str(suffix);
-        let group = labels.iter().find(|(name, _)| *name == "group");
+        let group = self
+            .labels
+            .iter()
+            .chain(labels)
+            .find(|(name, _)| *name == "group");
         let service = group.and_then(|(_, id)| self.text.services.get(*id));
         let service = service.map(|name| ("service", name.as_str()));
-        let all = self.labels.iter().chain(&service).chain(labels);
+        let all = self.labels.iter().chain(labels).chain(&service);
         let mut separator = '{';
         for (name, value) in all {
             out.push(separator);
