@@ -196,9 +196,9 @@ impl ClusterSync {
         let may_state = self.state.has_had_lease || self.is_upgrade;
         let labels = &mut self.state.labels;
         // A node that starts alone takes the ids of its stored log.
-        let has_ids = (may_state || self.node.has_table())
-            && labels.has_agreed_ids(&self.node, &generation, &self.stick_ids)
-            && may_state;
+        let are_agreed = (may_state || self.node.has_table())
+            && labels.has_agreed_ids(&self.node, &generation, &self.stick_ids);
+        let has_ids = are_agreed && may_state;
         // Before the node is registered, and serves its first client.
         let (addresses, now) = (&mut self.state.addresses, self.clock.now());
         addresses.sync(&self.node, &self.registry, has_ids && has_lease, now);

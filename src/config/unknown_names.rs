@@ -323,7 +323,7 @@ mod tests {
             ("", "port", "\"ports\""),
             ("", "listen", "\"ports\" or \"bind_addr\""),
             ("", "backends", "\"servers\" or \"groups\""),
-            ("", "server", "\"servers\""),
+            ("", "server", "\"servers\" or \"groups\""),
             ("", "timeout", "\"connect_timeout\" or \"idle_timeout\""),
             ("", "keepalive", "\"tcp_keepalive\""),
             ("", "backlog", "\"listen_backlog\""),

@@ -50,7 +50,7 @@ pub struct Groups {
     list: Vec<Group>,
     /// Indices in the list by stick id, in ascending order; empty if all stick ids equal the ids.
     by_stick_id: Vec<(GroupId, usize)>,
-    /// Some group is reserved, or has `failback`.
+    /// Some group is reserved, has `failback`, or has left its name.
     has_preferences: bool,
 }
 
@@ -63,7 +63,9 @@ impl Groups {
             by_stick_id.extend(list.iter().map(Group::stick_id).zip(0..));
             by_stick_id.sort();
         }
-        let is_special = |it: &Group| it.membership.is_reserved() || it.membership.failback;
+        let is_special = |Group { membership, .. }: &Group| {
+            membership.is_reserved() || membership.failback || membership.has_left()
+        };
         Groups {
             has_preferences: list.iter().any(is_special),
             list,

@@ -50,6 +50,11 @@ impl Membership {
         }
     }
 
+    /// Its address has left the name of `discover`.
+    pub fn has_left(&self) -> bool {
+        matches!(self.origin, Origin::Discovered { has_left: true, .. })
+    }
+
     pub fn is_reserved(&self) -> bool {
         !self.clients.is_empty()
     }

@@ -74,7 +74,7 @@ reasons! {
     UdpDisplaced = "udp_displaced":
         "a limit was reached, and a new session or connection needed the room",
     UdpAnswered = "udp_answered": "each datagram has had its answers (udp_responses)",
-    Failback = "failback": "everybody returns from the backup group (failback)",
+    Failback = "failback": "everybody leaves a backup group (failback), or an address that has left (discover)",
 }
 
 impl std::fmt::Display for End {

@@ -271,9 +271,16 @@ fn fit(group: &Group, key: KeyRef<'_>) -> Fit {
 }
 
 /// Whether a known client is to leave its group for one that suits it better: a reserved one, or with
-/// `failback` one that is no backup.
+/// `failback` one that is no backup. Everybody leaves an address that has left, as that stick never expires.
 pub(crate) fn is_outranked(groups: &Groups, group: &Group, port: Port, key: KeyRef<'_>) -> bool {
-    let rank = |it: &Group| (fit(it, key), it.membership.failback && it.is_backup());
+    let rank = |it: &Group| {
+        let has_left = it.membership.has_left() && key.ip.is_everybody();
+        (
+            has_left,
+            fit(it, key),
+            it.membership.failback && it.is_backup(),
+        )
+    };
     // A group that has never passed its checks takes no client from one that works.
     let is_better = |other: &&Group| {
         rank(other) < rank(group) && other.health.first_check() == FirstCheck::Passed

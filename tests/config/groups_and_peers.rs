@@ -37,11 +37,11 @@ fn a_portmap_is_a_host_or_a_table_of_targets() {
         ]
     );
     assert_eq!(
-        refused("{ 0 = \"a:1\", 5280 = \"192.0.2.1\", 5281 = 81 }"),
+        refused("{ 0 = \"a:1\", 5280 = \"192.0.2.1:\", 5281 = 81 }"),
         [
             "groups.7.portmap.0: found \"0\", expected a listened port from 1 to 65535 or a range \
              such as \"6000-6099\", alone or after \"tcp/\" or \"udp/\"",
-            "groups.7.portmap.5280: found \"192.0.2.1\", expected \"address:port\", \"[IPv6 \
+            "groups.7.portmap.5280: found \"192.0.2.1:\", expected \"address:port\", \"[IPv6 \
              address]:port\", \"host:port\" or \"unix:/path\"",
             "groups.7.portmap.5281: found the integer 81, expected \"address:port\", \"[IPv6 \
              address]:port\", \"host:port\" or \"unix:/path\"",

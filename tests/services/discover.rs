@@ -86,3 +86,18 @@ fn thousands_of_changes_leave_nothing_behind() {
         }
     });
 }
+
+#[test]
+#[ignore = "takes long, needs root"]
+fn everybody_follows_the_name_and_never_has_two_servers() {
+    on_a_host(|names| {
+        let scene = Scene::start("ports = 5280\nkey = 'everybody'\ndiscover = 'app.test'");
+        list(&names, [scene.block.backend(0)]);
+        eventually("it is found", || count(&scene, "Up") == 1);
+        let (_, open) = scene.open(0, 5280, b"");
+        list(&names, [scene.block.backend(1)]);
+        assert_eq!(client::drain(&open).1, client::StreamEnd::Reset);
+        assert_eq!(scene.ask(0, 5280), "b");
+        eventually("it is forgotten", || scene.list("groups").len() == 1);
+    });
+}

@@ -73,7 +73,7 @@ fn a_mistake_gets_one_error_that_names_its_cause() {
         ("ports = 81\ndiscover = '10.0.0.2'", "a host name"),
         (
             "ports = 81\nservers = '10.0.0.2'\nidle_timeout = '5 parsecs'",
-            "5m",
+            "30s",
         ),
     ] {
         let found = errors(&format!("{other}[services.db]\n{service}"));

@@ -142,3 +142,38 @@ fn each_datagram_of_one_socket_goes_to_the_server_of_its_key() {
         assert_eq!(servers.each_ref().map(|it| it.senders().len()), [6; 3]);
     }
 }
+
+#[test]
+fn the_answer_to_a_call_that_a_sip_server_begins_reaches_that_server() {
+    let mut scene = start("'sip-call-id'");
+    let servers = [0, 1, 2].map(|it| UdpServer::start("", scene.block.backend(it), &[5280]));
+    let phone = UdpClient::new(scene.block.client(0), scene.block.listener(5280));
+    phone.send(&sip("registration"));
+    phone.receive();
+    let registrar = servers.iter().find(|it| !it.senders().is_empty()).unwrap();
+    let calls = ["one", "two", "three"].map(sip);
+    for call in &calls {
+        registrar.send_to(call, registrar.senders()[0]);
+        assert_eq!(phone.receive(), *call);
+    }
+    scene.proxy.upgrade();
+    for call in &calls {
+        phone.send(call);
+        assert_eq!(phone.receive(), *call);
+        assert_eq!(registrar.count(call), 1);
+    }
+    assert_eq!(registrar.senders().len(), 1);
+}
+
+#[test]
+fn a_match_up_to_the_last_byte_counts_at_the_timeout() {
+    let scene = Scene::start(
+        r"expiration = '5m'
+          ports = 5280
+          servers = '$a'
+          first_message_timeout = '1s'
+          key = { regex = 'user=(\w+)' }",
+    );
+    scene.ask_with(0, 5280, b"user=alice");
+    assert_eq!(scene.proxy.log.sessions()[0].key, "*/alice");
+}

@@ -67,7 +67,7 @@ impl<T: Transport> Session<T> {
         };
         let is_target_fault = matches!(fault, Fault::Target(_));
         if let Some(left_out) = ADDRESS_FAILED.admit(cx.now) {
-            let (group, error) = (upstream.group.id, fault.errno());
+            let (group, error) = (upstream.group.handle(), fault.errno());
             match is_target_fault {
                 true => log::warn!(
                     "group {group} does not answer at {failed}: {error}; {next} is tried \
@@ -178,7 +178,7 @@ impl<T: Transport> Session<T> {
                 (Endpoint::Unix(_), Errno::TIMEDOUT) => "its backlog is full".to_owned(),
                 _ => error.to_string(),
             };
-            let group = upstream.group.id;
+            let group = upstream.group.handle();
             log::warn!("group {group} does not answer at {endpoint}: {why}{left_out}");
         }
     }

@@ -64,16 +64,15 @@ impl<T: Transport> Session<T> {
             && cx.now < self.accepted + self.config().connect_timeout
     }
 
-    /// Whether everybody is to leave this backup group now.
+    /// Whether everybody is to leave this backup group, or this former address, now.
     pub(super) fn fails_back(&self, groups: &Groups, group: &Group) -> bool {
         self.may_fail_back(group) && is_outranked(groups, group, self.listened(), self.key())
     }
 
     pub(super) fn may_fail_back(&self, group: &Group) -> bool {
         let membership = &group.membership;
-        membership.failback
+        ((membership.failback && group.is_backup()) || membership.has_left())
             && membership.is_sticky
-            && group.is_backup()
             && self.key().ip.is_everybody()
     }
 

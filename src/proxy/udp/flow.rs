@@ -20,13 +20,13 @@ pub struct Tag([u8; 8]);
 
 impl Tag {
     /// The part that each datagram to this port of the service is searched for, if any.
-    pub(super) fn part_at(service: &Config, port: u16) -> Option<&MessagePart> {
+    pub fn part_at(service: &Config, port: u16) -> Option<&MessagePart> {
         let part = service.key.as_ref()?.message.as_ref()?;
         let ports = service.first_message_ports.as_ref();
         (part.is_per_datagram() && ports.is_none_or(|it| it.contains(&port))).then_some(part)
     }
 
-    pub(super) fn of(part: &MessagePart, datagram: &[u8]) -> Tag {
+    pub fn of(part: &MessagePart, datagram: &[u8]) -> Tag {
         let Ok(Found::Key(key)) = first_message::read(part, datagram, true) else {
             return Tag::default();
         };

@@ -93,6 +93,8 @@ pub enum Need {
 #[derive(Debug, Default)]
 pub struct Table {
     by_addresses: HashMap<Flow, SessionId, RandomState>,
+    /// SIP calls that a server has begun through a session.
+    calls: HashMap<Flow, SessionId, RandomState>,
     ranks: Ranks,
     /// Sessions that have found no local port in this turn.
     without_port: usize,
@@ -104,7 +106,18 @@ pub struct Table {
 
 impl Table {
     pub fn find(&self, addresses: Flow) -> Option<SessionId> {
-        self.by_addresses.get(&addresses).copied()
+        let own = self.by_addresses.get(&addresses);
+        own.or_else(|| self.calls.get(&addresses)).copied()
+    }
+
+    pub fn add_call(&mut self, call: Flow, id: SessionId) {
+        self.calls.insert(call, id);
+    }
+
+    pub fn remove_call(&mut self, call: Flow, id: SessionId) {
+        if self.calls.get(&call) == Some(&id) {
+            self.calls.remove(&call);
+        }
     }
 
     pub fn insert(&mut self, all: &UdpSessions, addresses: Flow, id: SessionId) {

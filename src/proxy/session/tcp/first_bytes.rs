@@ -10,6 +10,7 @@ use rustix::io::Errno;
 use rustix::net::{RecvFlags, getsockname, recv};
 
 use super::{Stage, Tcp};
+use crate::config::MessagePart;
 use crate::config::ProxyHeader;
 use crate::logging::RateLimit;
 use crate::net::first_message::{self, Found, Missing};
@@ -191,8 +192,15 @@ impl Session<Tcp> {
         }
     }
 
-    /// `first_message_timeout` has passed: the key is the address alone.
+    /// `first_message_timeout` has passed: the key is the address alone, unless an expression matches
+    /// up to the last byte.
     pub(super) fn first_message_timeout(&mut self, cx: &mut Context) -> Step {
+        if let Some(part @ MessagePart::Regex(_)) = self.key_rule(cx).message.clone()
+            && let Ok(found) = first_message::read(&part, self.transport.to_target.buffered(), true)
+        {
+            self.take_key(cx, Ok(found.into_owned()));
+            return self.route(cx);
+        }
         cx.counters().slice_timeouts.add(1);
         if let Some(left_out) = SLICE_LATE.admit(cx.now) {
             let client = self.client_address;

@@ -251,6 +251,10 @@ impl Session<Udp> {
             cx.count_dropped(datagrams.count());
             return Ok(());
         }
+        self.note_calls(
+            cx,
+            (0..count).flat_map(|at| receiver.packet(at).datagrams()),
+        );
         let client = &mut self.transport;
         let is_absent = cx.absent_clients.contains(self.client_address.ip(), cx.now);
         // One datagram now and then keeps ARP asking, until the client is back or counts as gone.

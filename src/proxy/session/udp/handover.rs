@@ -49,6 +49,8 @@ struct Details {
     traffic_classes: Vec<u8>,
     #[serde(default)]
     tag: Tag,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    calls: Vec<Tag>,
 }
 
 impl HandedTransport for Udp {
@@ -77,6 +79,7 @@ impl HandedTransport for Udp {
                 responses: server.responses,
                 interface: self.interface,
                 tag: self.tag,
+                calls: self.calls.clone(),
                 traffic_classes: queue().map(|it| it.traffic_class).collect(),
             }),
         };
@@ -134,6 +137,7 @@ impl HandedUdpClient {
         let mut client = Box::new(Datagrams {
             interface: details.map_or(0, |it| it.interface),
             tag: details.map(|it| it.tag).unwrap_or_default(),
+            calls: details.map(|it| it.calls.clone()).unwrap_or_default(),
             server: self.server(cx.now),
             bytes_to_target: to_target.bytes,
             bytes_to_client: to_client.bytes,

@@ -7,6 +7,7 @@
 //! - `watch`: there is no end either, and no sign that a server is gone. `decide::flow` judges that.
 
 mod answer;
+mod calls; // SIP calls that the server begins
 mod forward;
 mod handover; // a session at an upgrade
 mod queue; // datagrams that wait for a target
@@ -64,6 +65,8 @@ pub struct Datagrams {
     local: SocketAddr,
     /// Tells it from the client's other sessions at that address, if each datagram has a key.
     tag: Tag,
+    /// The tags of calls that the server has begun, the latest last.
+    calls: Vec<Tag>,
     /// The interface of that address, if it is link-local.
     interface: u32,
     /// When a datagram last came from either side.
@@ -139,6 +142,7 @@ impl Datagrams {
             port,
             local,
             tag: Tag::default(),
+            calls: Vec::new(),
             interface: 0,
             last_datagram: now,
             client_errors: None,
@@ -208,6 +212,9 @@ impl Session<Udp> {
         client.port.sessions.fetch_add(1, Ordering::SeqCst);
         let addresses = (self.client_address, client.local, client.tag);
         cx.udp_table.insert(&cx.shared.udp, addresses, self.id);
+        for call in self.calls() {
+            cx.udp_table.add_call(call, self.id);
+        }
         self.note_activity(cx, client.last_datagram);
     }
 
@@ -364,6 +371,9 @@ impl Transport for Udp {
     fn release(session: &mut Session<Udp>, cx: &mut Context, end: End) {
         session.keep_entry(cx, end);
         session.pass_socket_on(cx);
+        for call in session.calls() {
+            cx.udp_table.remove_call(call, session.id);
+        }
         let client = &mut session.transport;
         cx.count_dropped(client.queue.undelivered().count());
         client.queue.clear(&cx.shared.buffered);
