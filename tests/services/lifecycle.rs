@@ -1,7 +1,7 @@
 //! Several services in one process: what operators see, and what lasts.
 
 use super::{Scene, distinct, mqtt};
-use crate::support::client;
+use crate::support::{client, eventually};
 
 const THREE: &str = r#"
 expiration = "5m"
@@ -58,7 +58,9 @@ fn services_come_and_go_by_reload() {
     scene.reload(THREE);
     let (_, open) = scene.open(0, 5282, b"");
     scene.reload(without);
-    assert!(client::connect(scene.block.client(0), scene.block.listener(5282)).is_err());
+    eventually("its port is closed", || {
+        client::connect(scene.block.client(0), scene.block.listener(5282)).is_err()
+    });
     client::exchange(&open, b"it was never cut").unwrap();
     assert_eq!(scene.ask(0, 5280), first);
 }
