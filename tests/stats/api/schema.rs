@@ -25,6 +25,7 @@ pub fn violations(document: &Value, schema: &Value, value: &Value) -> Vec<String
             "type" => has_type(value, rule),
             "enum" => list().any(|allowed| allowed == value),
             "minimum" => !value.is_number() || value.as_f64() >= rule.as_f64(),
+            "allOf" => list().all(|it| fits(it, value)),
             "oneOf" => {
                 list()
                     .filter(|it| violations(document, it, value).is_empty())
@@ -76,6 +77,7 @@ fn each_keyword_accepts_a_right_value_and_rejects_a_wrong_one() {
         [{"enum": ["a"]}, "a", "b"],
         [{"minimum": 0}, 0, -1],
         [{"oneOf": [text, {"type": "null"}]}, "a", 1],
+        [{"allOf": [{}, text]}, "a", 1],
         [{"oneOf": [text, {}]}, 1, "a"],
         [{"items": text}, ["a"], ["a", 1]],
         [{"required": ["a"]}, {"a": null}, {"b": 1}],
