@@ -2,10 +2,12 @@
 
 use std::path::PathBuf;
 use std::process::ExitCode;
+use std::time::Duration;
 
 use crossbeam_channel::{Receiver, Sender, bounded};
 use tcpffee::cli::demo::{Demo, DemoError};
-use tcpffee::cli::{self, Arguments, ClusterTask, Exit, SticksTask, Task};
+use tcpffee::cli::{self, Arguments, ClusterTask, ConnectionsTask, Exit, SticksTask, Task};
+use tcpffee::cluster::{self, identity::NodeIdError};
 use tcpffee::config::{self, Environment, Loaded, Problems, StateDir, StateDirError};
 use tcpffee::control::pid_file::PidFileError;
 use tcpffee::control::{MAX_PENDING_ORDERS, Order, PendingOrder};
@@ -39,6 +41,20 @@ fn main() -> ExitCode {
             task: Some(SticksTask::Remove { key }),
             ..
         } => send(Order::SticksRemove { key }),
+        Task::Sticks {
+            task: Some(SticksTask::Move { key, group, close }),
+            ..
+        } => send(Order::SticksMove { key, group, close }),
+        Task::Connections {
+            filter,
+            json,
+            task: None,
+        } => cli::connections(&state, &filter, json),
+        Task::Connections {
+            task: Some(ConnectionsTask::Close(filter)),
+            ..
+        } => send(Order::ConnectionsClose(filter)),
+        Task::Drain(drain) => cli::drain(&state, drain),
         Task::Cluster(ClusterTask::Form { yes }) => send(Order::ClusterForm { yes }),
         Task::Order(order) => send(order),
     }
@@ -54,29 +70,39 @@ fn run(
     service_manager.set_main(!OldProcess::exists());
     let old = OldProcess::exists().then(OldProcess::greet).transpose();
     let mut old = old.map_err(StartError::from)?;
-    let started = start_from_file(
-        config_path,
-        state,
-        orders.sender,
-        service_manager,
-        old.as_mut(),
-    );
+    let started = start_from_file(config_path, state, &orders, service_manager, old.as_mut());
     if let (Err(failure), Some(old)) = (&started, old) {
         old.report(failure.for_upgrade());
     }
-    Ok(started?.run(orders.receiver).into())
+    let OrderQueue { sender, receiver } = orders;
+    drop(sender);
+    Ok(started?.map_or(0, |it| it.run(receiver)).into())
 }
 
+/// `None` if it is told to stop first.
 fn start_from_file(
     config_path: Option<PathBuf>,
     state: &StateDir,
-    orders: Sender<PendingOrder>,
+    orders: &OrderQueue,
     service_manager: &ServiceManager,
     old: Option<&mut OldProcess>,
-) -> Result<Supervisor, Failure> {
-    let environment = state.environment()?;
+) -> Result<Option<Supervisor>, Failure> {
+    let mut environment = state.environment()?;
     let config_path = config_path.unwrap_or_else(|| environment.config_path.clone());
-    let loaded = config::read(&config_path, &environment)?;
+    let mut loaded = config::read(&config_path, &environment)?;
+    let mut wait = NameWait::default();
+    let wait_for_names =
+        |why: &NodeIdError, pause| old.is_none() && wait.pause(why, pause, orders, service_manager);
+    match cluster::find_by_host(&loaded.config, &environment, wait_for_names) {
+        Ok(None) => {}
+        Ok(own) => {
+            // The role of this node decides how the file is read.
+            environment.mac_address = own;
+            loaded = config::read(&config_path, &environment)?;
+        }
+        Err(_) if wait.is_stopped => return Ok(None),
+        Err(error) => return Err(StartError::from(cluster::StartError::from(error)).into()),
+    }
     state.create()?;
     let has_peers = !loaded.config.peers.is_empty();
     let start = Start {
@@ -85,12 +111,39 @@ fn start_from_file(
             loaded,
             environment.clone(),
             config_path,
-            orders,
+            orders.sender.clone(),
             service_manager,
         )?
     };
     Supervisor::start(start, old)
+        .map(Some)
         .map_err(|error| Failure::from(error).with_all_unwritable(&environment, has_peers))
+}
+
+/// A start that waits until a peer's name leads to this host.
+#[derive(Default)]
+struct NameWait {
+    has_begun: bool,
+    is_stopped: bool,
+}
+
+impl NameWait {
+    /// Returns false if the process is told to stop.
+    fn pause(
+        &mut self,
+        why: &NodeIdError,
+        pause: Duration,
+        orders: &OrderQueue,
+        manager: &ServiceManager,
+    ) -> bool {
+        if !std::mem::replace(&mut self.has_begun, true) {
+            log::warn!("waiting for the peers' names: {why}");
+        }
+        manager.progress("waiting for the peers' names");
+        let order = orders.receiver.recv_timeout(pause);
+        self.is_stopped = order.is_ok_and(|it| it.order == Order::Stop);
+        !self.is_stopped
+    }
 }
 
 /// `tcpffee demo`: the proxy with three small servers.

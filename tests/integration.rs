@@ -9,6 +9,7 @@ mod browser;
 mod cluster;
 mod config;
 mod examples;
+mod operators;
 mod package;
 mod proxy;
 mod real;

@@ -4,13 +4,14 @@
 use std::path::{Path, PathBuf};
 
 use clap::error::{ContextKind, ContextValue, ErrorKind};
-use clap::{Args, CommandFactory, Parser, Subcommand, ValueHint};
+use clap::{ArgGroup, Args, CommandFactory, Parser, Subcommand, ValueHint};
 
+use super::drain::Drain;
 use super::exit;
 use super::sticks::SticksFilter;
 use crate::config::StateDir;
 use crate::config::environment::Instance;
-use crate::control::Order;
+use crate::control::{ConnectionsFilter, Order};
 
 /// Shown at the end of `--help`.
 fn after_help() -> String {
@@ -28,7 +29,10 @@ Examples:
   tcpffee drain birch                 send no new clients to a group, until the next reload
   tcpffee drain birch --keep          the same through reloads and restarts, until `enable`
   tcpffee enable birch                undo either of them
+  tcpffee drain birch --wait          drain, and return when the group has no clients
+  tcpffee connections --group birch   show open connections
   tcpffee sticks --ip 192.0.2.0/24    show which client belongs to which group
+  tcpffee sticks move 192.0.2.7 alder give a client this group
   tcpffee sticks remove 192.0.2.7     assign a client to a group again when it connects next
   tcpffee cluster form                show what forming a cluster by hand would do, and what is lost
   tcpffee --name licences status      ask the service tcpffee@licences, one of several";
@@ -57,9 +61,37 @@ Examples:
   tcpffee sticks --ip 192.0.2.7                    every stick of an address
   tcpffee sticks --ip 192.0.2.0/24 --json          the sticks of a network, for programs";
 
+/// Shown at the end of `connections --help`.
+const CONNECTIONS_HELP: &str = "\
+Examples:
+  tcpffee connections --ip 192.0.2.7               the connections of one client
+  tcpffee connections --group birch --json         those of a group, for programs
+  tcpffee connections close --ip 192.0.2.7         close those of the client";
+
+/// Shown at the end of `drain --help`.
+const DRAIN_HELP: &str = "\
+Examples:
+  tcpffee drain birch                              by name, until the next reload or restart
+  tcpffee drain 1 --keep                           by id, until `tcpffee enable`
+  tcpffee drain birch --wait --timeout 3600        return when it is empty, or after an hour";
+
+/// What `--version` shows. `build.rs` finds the commit.
+fn long_version() -> &'static str {
+    static TEXT: std::sync::LazyLock<String> = std::sync::LazyLock::new(|| {
+        let commit = option_env!("SOURCE_COMMIT").filter(|it| !it.is_empty());
+        let commit = commit.map(|it| format!(" (commit {it:.12})"));
+        format!(
+            "{}{}",
+            env!("CARGO_PKG_VERSION"),
+            commit.unwrap_or_default()
+        )
+    });
+    &TEXT
+}
+
 /// A sticky TCP load balancer: one client, one server group, on every port.
 #[derive(Debug, Parser)]
-#[command(name = "tcpffee", version, after_help = after_help())]
+#[command(name = "tcpffee", version, long_version = long_version(), after_help = after_help())]
 pub struct Arguments {
     /// Configuration file, instead of TCPFFEE_CONFIG_PATH or /etc/tcpffee/tcpffee.toml
     #[arg(long, short, value_name = "PATH", global = true, value_hint = ValueHint::FilePath)]
@@ -89,6 +121,12 @@ pub enum Task {
     /// A command that the running process carries out.
     #[command(flatten)]
     Order(Order),
+    /// Send no new clients to a group; it keeps serving those it has
+    ///
+    /// The group becomes Draining, and `drain_timeout` begins. This holds until the next successful
+    /// reload, or a restart; with --keep, until `tcpffee enable`.
+    #[command(after_help = DRAIN_HELP)]
+    Drain(Drain),
     /// Show health, groups, clients and connections of the running process
     ///
     /// Exits with 0 if the node is healthy and with 1 if not, like /api/v1/health. Warnings do not
@@ -113,6 +151,19 @@ pub enum Task {
         #[command(subcommand)]
         task: Option<SticksTask>,
     },
+    /// Show this node's open connections and UDP sessions
+    #[command(args_conflicts_with_subcommands = true, after_help = CONNECTIONS_HELP)]
+    Connections {
+        /// Which connections.
+        #[command(flatten)]
+        filter: ConnectionsFilter,
+        /// Print one JSON object per line, with the fields of /api/v1/connections
+        #[arg(long)]
+        json: bool,
+        /// Something else than showing them.
+        #[command(subcommand)]
+        task: Option<ConnectionsTask>,
+    },
     /// Manage a cluster of several proxies
     #[command(subcommand)]
     Cluster(ClusterTask),
@@ -133,8 +184,7 @@ pub struct ConfigFile {
 pub enum SticksTask {
     /// Remove a stick: the client gets a group anew when it connects next; open connections stay
     ///
-    /// Exits with 1 if there is no such stick. If the process crashes before it saves the table
-    /// again (stick_table_save_interval), the stick may come back.
+    /// Exits with 1 if there is no such stick.
     #[command(after_help = "\
 Examples:
   tcpffee sticks remove 192.0.2.7
@@ -144,6 +194,32 @@ Examples:
         #[arg(value_hint = ValueHint::Other)]
         key: String,
     },
+    /// Give a client a group, on all nodes; the client need not have a stick
+    ///
+    /// Exits with 1 if the client has open connections to another group, unless --close is given.
+    #[command(after_help = "\
+Examples:
+  tcpffee sticks move 192.0.2.7 birch
+  tcpffee sticks move '*' writer/10.0.0.12 --close    switch the server of key = \"everybody\"")]
+    Move {
+        /// The key, as `tcpffee sticks` shows it
+        #[arg(value_hint = ValueHint::Other)]
+        key: String,
+        /// The group's id, or its name
+        #[arg(value_hint = ValueHint::Other)]
+        group: String,
+        /// First close the client's connections to other groups, on every node
+        #[arg(long)]
+        close: bool,
+    },
+}
+
+/// Changes to open connections.
+#[derive(Clone, Debug, PartialEq, Eq, Subcommand)]
+pub enum ConnectionsTask {
+    /// Reset connections of this node, and end its UDP sessions; the clients keep their groups
+    #[command(group = ArgGroup::new("which").args(["ip", "group"]).required(true).multiple(true))]
+    Close(ConnectionsFilter),
 }
 
 /// Commands for clusters.
@@ -224,9 +300,12 @@ impl Task {
         match self {
             Task::Run(_) | Task::Check(_) => None,
             Task::Demo => Some("`demo` has a configuration of its own"),
-            Task::Order(_) | Task::Status { .. } | Task::Sticks { .. } | Task::Cluster(_) => {
-                Some("the running process has its own configuration file")
-            }
+            Task::Order(_)
+            | Task::Drain(_)
+            | Task::Connections { .. }
+            | Task::Status { .. }
+            | Task::Sticks { .. }
+            | Task::Cluster(_) => Some("the running process has its own configuration file"),
         }
     }
 }

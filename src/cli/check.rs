@@ -328,11 +328,15 @@ fn check_line(check: &HealthCheck) -> String {
     if !check.steps.is_empty() {
         let _ = write!(line, ": {}", joined(&check.steps));
     }
-    if let Some(http) = check.http.as_ref().filter(|http| http.tls) {
-        if let Some(name) = &http.tls_name {
+    let tls = &check.tls;
+    if tls.is_on {
+        if let Some(name) = &tls.name {
             let _ = write!(line, ", name {name}");
         }
-        let _ = match (http.tls_verify, &http.tls_ca_file) {
+        if let Some(path) = &tls.cert_file {
+            let _ = write!(line, ", client certificate {}", path.display());
+        }
+        let _ = match (tls.verify, &tls.ca_file) {
             (false, _) => write!(line, ", certificate not verified"),
             (true, None) => write!(line, ", verified by the system's authorities"),
             (true, Some(path)) => write!(line, ", verified by {}", path.display()),

@@ -18,20 +18,16 @@ const OLDER_PROCESS: &str = "the running process may be an older version without
 
 /// Sends a command to the running process and prints the result.
 pub fn send(state: &StateDir, command: Command) -> ExitCode {
-    let process = RunningProcess::new(state);
-    match process.request(command, &mut |progress| print(&progress.text)) {
-        Ok(response) => {
-            process.lines(&response).iter().for_each(|line| print(line));
-            ExitCode::from(response.exit)
-        }
-        Err(failure) => failure.print(),
-    }
+    let result = RunningProcess::new(state).order(command);
+    result.unwrap_or_else(|failure| failure.print())
 }
 
 /// The running process, wherever its PID file may be.
 pub(super) struct RunningProcess {
     pid_paths: Vec<PathBuf>,
     instance: Option<Instance>,
+    /// The options by which the user has chosen it, if any.
+    options: Option<String>,
 }
 
 /// A command that failed.
@@ -47,7 +43,27 @@ impl RunningProcess {
         RunningProcess {
             pid_paths: state.running_pid_paths(),
             instance: state.instance().cloned(),
+            options: match state {
+                StateDir::OfInstance(instance) => Some(format!("--name {instance}")),
+                StateDir::Folder(path) => Some(format!("--state {}", shell_word(path))),
+                _ => None,
+            },
         }
+    }
+
+    /// Sends a command, and prints its progress and its result.
+    pub fn order(&self, command: Command) -> Result<ExitCode, Failure> {
+        let response = self.request(command, &mut |progress| print(&progress.text))?;
+        self.lines(&response).iter().for_each(|line| print(line));
+        Ok(ExitCode::from(response.exit))
+    }
+
+    /// A text in which the suggested commands reach this process. Copied without `--name` or `--state`,
+    /// they would change the main service.
+    pub fn with_options(&self, text: &str) -> String {
+        self.options
+            .as_ref()
+            .map_or_else(|| text.to_owned(), |options| with_options(text, options))
     }
 
     /// The last response to a command that succeeded.
@@ -93,10 +109,7 @@ impl RunningProcess {
     fn lines(&self, response: &Response) -> Vec<String> {
         let details = response.lines.iter().map(|line| format!("  {line}"));
         let lines = [response.text.clone()].into_iter().chain(details);
-        match &self.instance {
-            Some(instance) => with_name(lines, instance),
-            None => lines.collect(),
-        }
+        lines.map(|line| self.with_options(&line)).collect()
     }
 }
 
@@ -136,23 +149,31 @@ fn running_instances() -> Option<String> {
     (!names.is_empty()).then(|| format!("running instances, for --name: {}", names.join(", ")))
 }
 
-/// Adds `--name` to the commands that a response suggests. Copied without it, they would change the
-/// main service.
-fn with_name(lines: impl Iterator<Item = String>, instance: &Instance) -> Vec<String> {
+/// Adds options to the commands in a text.
+fn with_options(text: &str, options: &str) -> String {
     const PROGRAM: &str = "tcpffee ";
     let program = Arguments::command();
-    let add = |line: String| {
-        let mut parts = line.split(PROGRAM);
-        let mut named = parts.next().unwrap_or_default().to_owned();
-        for part in parts {
-            named += PROGRAM;
-            let word = part.split(|c: char| !c.is_alphanumeric()).next();
-            if word.is_some_and(|word| program.find_subcommand(word).is_some()) {
-                named += &format!("--name {instance} ");
-            }
-            named += part;
+    let mut parts = text.split(PROGRAM);
+    let mut result = parts.next().unwrap_or_default().to_owned();
+    for part in parts {
+        result += PROGRAM;
+        let word = part.split(|c: char| !c.is_alphanumeric()).next();
+        if word.is_some_and(|word| program.find_subcommand(word).is_some()) {
+            result += &format!("{options} ");
         }
-        named
-    };
-    lines.map(add).collect()
+        result += part;
+    }
+    result
+}
+
+/// A path as one word for a shell.
+fn shell_word(path: &Path) -> String {
+    let text = path.display().to_string();
+    if text
+        .chars()
+        .all(|c| c.is_alphanumeric() || "/._-+@:".contains(c))
+    {
+        return text;
+    }
+    format!("'{}'", text.replace('\'', r"'\''"))
 }

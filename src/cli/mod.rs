@@ -7,15 +7,20 @@
 mod arguments; // the command line: commands, options, help
 mod check; // tcpffee check
 mod client; // asks the running process
+mod connections; // tcpffee connections
 pub mod demo; // tcpffee demo
+mod drain; // tcpffee drain
 mod exit; // exit codes
 mod output; // lines, tables, sizes and times
+mod pages; // long lists
 mod status; // tcpffee status
 mod sticks; // tcpffee sticks
 
-pub use arguments::{Arguments, ClusterTask, SticksTask, Task};
+pub use arguments::{Arguments, ClusterTask, ConnectionsTask, SticksTask, Task};
 pub use check::check;
 pub use client::send;
+pub use connections::connections;
+pub use drain::{Drain, drain};
 pub use exit::Exit;
 pub use output::{print, print_error};
 pub use status::status;

@@ -4,9 +4,9 @@ use std::fmt;
 use std::time::Duration;
 
 use super::peers::NodeNames;
-use crate::config::GroupId;
+use crate::config::{Config, GroupId};
 use crate::stick_table::replicated::command::{MemberConfig, MemberGroup};
-use crate::stick_table::replicated::{Agreed, AgreedGroup};
+use crate::stick_table::replicated::{Agreed, AgreedGroup, Roles};
 
 /// The most differences that are listed. The others are counted.
 const MAX_DIFFERENCES: usize = 100;
@@ -28,6 +28,8 @@ pub(super) fn differences(
                 "group {} is missing from this node's file but present on other nodes",
                 number(id)
             )),
+            // While a cluster forms, no setting of a group has a majority.
+            Some(_) if agreed.members.len() == 1 => {}
             Some(own) => lines.extend(different_group_settings(&number(id), own, group)),
             None => {}
         }
@@ -47,6 +49,28 @@ pub(super) fn differences(
     lines.truncate(MAX_DIFFERENCES);
     if more > 0 {
         lines.push(format!("{more} more differences"));
+    }
+    lines
+}
+
+/// The named services whose clients would have other keys on another node.
+pub(super) fn different_keys(roles: &Roles, config: &Config, names: &NodeNames) -> Vec<String> {
+    let mut lines = Vec::new();
+    for (service, own) in config.service_keys() {
+        let others = roles
+            .service_keys
+            .iter()
+            .filter(|(node, _)| **node != names.own());
+        let mut others =
+            others.filter(|(_, keys)| keys.iter().any(|it| it.0 == service && it.1 != own));
+        lines.extend(others.next().map(|(&node, _)| {
+            format!(
+                "{}key or accept_proxy_from differs in the file of {}: a client that uses both nodes \
+                 can get two servers",
+                config.of_service(service).prefix(),
+                names.name(node)
+            )
+        }));
     }
     lines
 }

@@ -35,7 +35,28 @@ pub enum NodeIdError {
         /// The peers' addresses.
         peers: Vec<MacAddress>,
     },
-    /// Several peers have.
+    /// No peer without `mac_address` has this host's name or one of its addresses.
+    #[error(
+        "none of the [[peers]] is this node: its host name is {hostname}, and none of {} leads to one \
+         of its addresses{}; correct host in this node's entry, or give it a mac_address",
+        .hosts.join(", "), if *.may_come { " so far" } else { "" }
+    )]
+    NoHost {
+        /// This host's name.
+        hostname: String,
+        /// The peers' hosts.
+        hosts: Vec<String>,
+        /// A name may still come to lead here.
+        may_come: bool,
+    },
+    /// Several of those have.
+    #[error(
+        "more than one of the [[peers]] is this node: {}; set raft_bind_addr to the address of the \
+         right one",
+        .0.join(", ")
+    )]
+    SeveralHosts(Vec<String>),
+    /// Several peers have one of this node's MAC addresses.
     #[error(
         "more than one of the [[peers]] is this node, {}: {}; remove all but one, or set \
          TCPFFEE_MAC_ADDRESS to the mac_address of the right one",

@@ -19,6 +19,7 @@ mod form_command; // `tcpffee cluster form`
 mod handover; // the node during an upgrade
 pub mod identity; // which of the configured peers this node is
 mod orders; // operators' orders, which all nodes follow
+mod own_host; // the same for peers without a MAC address
 mod own_table; // saves what this node serves alone
 mod peers; // names and addresses of the peers
 mod raft_group; // how each Raft group is started
@@ -60,6 +61,7 @@ use sync::{ClusterSync, HealthStatuses, SyncHandle};
 pub use form_command::{FormTarget, form};
 pub use handover::{ClusterCounts, Requirements};
 pub(crate) use orders::Orders;
+pub use own_host::find_by_host;
 pub use peers::{hosts_by_id, names_to_resolve};
 pub use raft_group::{RaftMember, SecretFileError};
 pub use start::{Parts, PreparedCluster, StartError};
@@ -180,6 +182,7 @@ impl Cluster {
             stick_table: self.stick_table.clone(),
             healthchecks: self.healthchecks.clone(),
             sync: Arc::clone(&self.sync),
+            names: Arc::clone(&self.names),
         }
     }
 
@@ -334,6 +337,11 @@ impl Cluster {
         self.node.remove(key)
     }
 
+    /// Returns when what this node has served alone is safe on the disk.
+    pub(crate) fn save_own_table(&self) -> Result<(), String> {
+        self.own_table.save_now()
+    }
+
     /// Calls `act` with both Raft groups, for [`form`].
     pub fn with_raft_groups<T>(
         &mut self,
@@ -379,9 +387,15 @@ pub struct ClusterView {
     /// The health checks' Raft group.
     pub healthchecks: RaftMember,
     sync: Arc<SyncHandle>,
+    names: Arc<NodeNames>,
 }
 
 impl ClusterView {
+    /// What messages call a node.
+    pub(crate) fn name(&self, node: NodeId) -> String {
+        self.names.name(node)
+    }
+
     /// As [`Cluster::checks_lease`]. The lease in a Raft status may be outdated.
     pub(crate) fn checks_lease(&self) -> LeaseReader {
         self.healthchecks.handle.lease()

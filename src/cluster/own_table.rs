@@ -75,6 +75,10 @@ impl OwnTable {
         self.absences.clone()
     }
 
+    pub fn save_now(&self) -> Result<(), String> {
+        self.saver.save_now()
+    }
+
     pub fn apply_config(&self, config: &Config) {
         self.node.configure_own_table(Settings::from(config));
         self.saver

@@ -123,7 +123,7 @@ fn ip_of(peer: &Peer, names: &Resolver) -> Option<IpAddr> {
 }
 
 /// The address if the host is one, in brackets or not.
-fn literal_address(host: &str) -> Option<IpAddr> {
+pub(super) fn literal_address(host: &str) -> Option<IpAddr> {
     let inner = host
         .strip_prefix('[')
         .and_then(|host| host.strip_suffix(']'));

@@ -10,7 +10,7 @@ use tcpffee_raft::proposals::ReplyCallback;
 use crate::groups::Groups;
 use crate::proxy::{Completer, View};
 use crate::stick_table::replicated::node::Runtime;
-use crate::stick_table::{Route, Ticket};
+use crate::stick_table::{Question, Route, Ticket};
 use crate::util::clock::{Clock, Millis};
 use crate::util::event_log::{EventKind, EventLog};
 
@@ -86,6 +86,12 @@ impl Runtime for Arc<NodeRuntime> {
     fn unapplied_commands(&self) -> Vec<Bytes> {
         let raft = self.raft.get();
         raft.map(Handle::unapplied_commands).unwrap_or_default()
+    }
+
+    fn answer(&self, question: &Question) -> Option<u64> {
+        let (_, view) = self.proxy.get()?;
+        view.count_sessions(&question.into(), question.closes())
+            .ok()
     }
 
     fn note(&self, is_warning: bool, text: String) {

@@ -16,7 +16,7 @@ use super::peers::{NodeNames, PeerAddresses};
 use super::raft_group::RaftGroup;
 use super::runtime::NodeRuntime;
 use super::sync::SyncHandle;
-use super::{Cluster, Orders, RaftMember, SecretFileError, peers, raft_group};
+use super::{Cluster, Orders, RaftMember, SecretFileError, own_host, peers, raft_group};
 use crate::config::{Config, Environment};
 use crate::groups::GroupRegistry;
 use crate::health::votes::{SharedVotes, machine as health_machine};
@@ -91,8 +91,12 @@ fn identify(
 
 /// Checks that this node could open the stores of Raft. Another process may be using them.
 pub(crate) fn check_stores(config: &Config, environment: &Environment) -> Result<(), StartError> {
-    let (_, own) = identify(config, environment)?;
-    for group in GROUPS {
+    let own = if own_host::goes_by_host(config, environment) {
+        own_host::guess_by_host(config, environment)?.map(node_id)
+    } else {
+        Some(identify(config, environment)?.1)
+    };
+    for (group, own) in own.into_iter().flat_map(|own| GROUPS.map(|it| (it, own))) {
         let folder = environment.raft_path.join(group.folder());
         let group = group.name().to_owned();
         store::inspect(&folder, own)

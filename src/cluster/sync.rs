@@ -16,21 +16,23 @@ use tcpffee_raft::driver::{Conflict, Handle, Status, Trouble, boot_time};
 use tcpffee_raft::ids::{Index, LogTime, NodeId};
 
 use super::addresses::AddressSync;
-use super::differences::differences;
+use super::differences::{differences, different_keys};
 use super::events::MemberChanges;
 use super::orders::Orders;
 use super::peers::{NodeNames, PeerAddresses};
 use super::stick_ids::{LabelSync, StickIds};
-use crate::config::GroupId;
+use crate::config::{GroupId, ServiceId};
 use crate::groups::{self, GroupRegistry};
 use crate::health::votes::SharedVotes;
 use crate::proxy::{Generation, Statuses, View};
 use crate::stick_table::StickTable;
-use crate::stick_table::replicated::command::{HealthStatus, MemberConfig, MemberGroup};
-use crate::stick_table::replicated::node::{
-    Absence, LeaderDuties, Node, RegistrationSync, StoredTable, leader_duties,
+use crate::stick_table::replicated::command::{
+    HealthStatus, MemberConfig, MemberGroup, Op, SERVICES,
 };
-use crate::stick_table::replicated::{Agreed, Listener};
+use crate::stick_table::replicated::node::{
+    Absence, LeaderDuties, Node, RegistrationSync, StoredTable, Submission, leader_duties,
+};
+use crate::stick_table::replicated::{Agreed, Listener, Roles};
 use crate::util::clock::{Clock, Millis, in_ms};
 use crate::util::event_log::{EventKind, EventLog};
 use crate::util::liveness::Liveness;
@@ -134,7 +136,9 @@ pub(super) struct SyncState {
     /// Until then, the replica may lack the stick ids of the groups.
     has_had_lease: bool,
     /// What the cluster had agreed on when differences were last looked for.
-    compared: Option<Arc<Agreed>>,
+    compared: Option<(Arc<Agreed>, Arc<Roles>)>,
+    /// The last statement of the services' keys.
+    service_keys: Option<Submission>,
     /// The log has the configuration of this process. Everything before that is old: each start goes
     /// through the log again, and must not report it as news.
     has_caught_up: bool,
@@ -216,6 +220,21 @@ impl ClusterSync {
             let registration = &mut self.state.registration;
             registration.set_config_with(&self.node, agreed, wanted, labels);
         }
+        self.state_service_keys(generation.config.service_keys());
+    }
+
+    fn state_service_keys(&mut self, own: Vec<(ServiceId, u64)>) {
+        let (replica, sent) = (self.node.replica(), &mut self.state.service_keys);
+        let roles = replica.roles();
+        if roles
+            .service_keys
+            .get(&self.node.id())
+            .is_some_and(|it| **it != own)
+            && replica.version() >= SERVICES
+            && sent.as_ref().is_none_or(Submission::is_done)
+        {
+            *sent = Some(self.node.submit(vec![Op::ServiceKeys(own)]));
+        }
     }
 
     /// Lets the node start without a leader, and has checks and files follow while it is alone.
@@ -261,7 +280,7 @@ impl ClusterSync {
             return; // an outdated status from the log could reset open connections
         }
         for group in self.view.generation().groups.iter() {
-            let (status, reason) = agreed_status(agreed, group.stick_id());
+            let (status, reason) = agreed_status(agreed, group);
             if let Some(known) = agreed.groups.get(&group.stick_id()) {
                 group
                     .counters
@@ -284,11 +303,12 @@ impl ClusterSync {
                 self.statuses.enforce();
             }
         }
-        let compared = self.state.compared.as_ref();
-        let is_new = compared.is_none_or(|compared| !Arc::ptr_eq(compared, agreed));
-        if is_new && self.state.has_caught_up {
-            self.record_differences(agreed);
-            self.state.compared = Some(Arc::clone(agreed));
+        let (compared, roles) = (self.state.compared.as_ref(), self.node.replica().roles());
+        let is_known =
+            compared.is_some_and(|it| Arc::ptr_eq(&it.0, agreed) && Arc::ptr_eq(&it.1, &roles));
+        if !is_known && self.state.has_caught_up {
+            self.record_differences(agreed, &roles);
+            self.state.compared = Some((Arc::clone(agreed), roles));
         }
     }
 
@@ -303,13 +323,14 @@ impl ClusterSync {
     }
 
     /// Logs new differences between this node's configuration and the cluster's.
-    fn record_differences(&self, agreed: &Agreed) {
-        let (generation, roles) = (self.view.generation(), self.node.replica().roles());
+    fn record_differences(&self, agreed: &Agreed, roles: &Roles) {
+        let generation = self.view.generation();
         let number = |id| {
             let own = generation.groups.by_stick_id(id);
             own.map_or_else(|| roles.number_of(id).to_string(), groups::Group::handle)
         };
-        let now = Arc::new(differences(agreed, &self.names, number));
+        let keys = different_keys(roles, &generation.config, &self.names);
+        let now = Arc::new([keys, differences(agreed, &self.names, number)].concat());
         let before = self.handle.differences.swap(Arc::clone(&now));
         for line in now.iter().filter(|line| !before.contains(line)) {
             log::warn!("{line}");
@@ -382,7 +403,12 @@ fn sorted(statuses: Vec<(GroupId, groups::Status, String)>) -> Vec<HealthStatus>
 }
 
 /// A group's status in the cluster, with the reason if it is not Up.
-fn agreed_status(agreed: &Agreed, id: GroupId) -> (groups::Status, String) {
+fn agreed_status(agreed: &Agreed, group: &groups::Group) -> (groups::Status, String) {
+    let id = group.stick_id();
+    // Without sticks, a group need not wait until all nodes have it.
+    if !group.membership.is_sticky && !agreed.is_kept_out(id) {
+        return (groups::Status::Up, String::new());
+    }
     match agreed.groups.get(&id) {
         Some(group) if group.takes_new => (groups::Status::Up, String::new()),
         Some(group) => (
@@ -404,7 +430,7 @@ pub(super) fn is_applied(agreed: &Agreed, own: NodeId, generation: &Generation) 
     let own = agreed.members.get(&own);
     let is_stated = own.is_some_and(|own| *own.config == member_config(generation));
     let is_current = |group: &groups::Group| {
-        group.counters.cluster_status.status() == agreed_status(agreed, group.stick_id()).0
+        group.counters.cluster_status.status() == agreed_status(agreed, group).0
     };
     is_stated && generation.groups.iter().all(is_current)
 }

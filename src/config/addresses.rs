@@ -1,4 +1,4 @@
-//! Ports, hosts, targets, networks and MAC addresses, as the file writes them.
+//! Ports, hosts, targets and networks, as the file writes them.
 //!
 //! An IPv4 address written as an IPv6 one (`::ffff:192.0.2.1`) is always read as the IPv4 address.
 
@@ -158,13 +158,18 @@ impl fmt::Display for Host {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Host::Ip(ip) => ip.fmt(f),
-            Host::LinkLocal(ip, scope) => write!(f, "{ip}%{scope}"),
+            Host::LinkLocal(ip, scope) => {
+                let socket = std::os::unix::net::UnixDatagram::unbound().ok();
+                let name =
+                    socket.and_then(|it| rustix::net::netdevice::index_to_name(it, *scope).ok());
+                write!(f, "{ip}%{}", name.unwrap_or_else(|| scope.to_string()))
+            }
             Host::Name(name) => f.write_str(name),
         }
     }
 }
 
-fn plain_name(name: &str) -> String {
+pub(super) fn plain_name(name: &str) -> String {
     name.strip_suffix('.').unwrap_or(name).to_ascii_lowercase()
 }
 
@@ -251,6 +256,9 @@ impl TargetAddr {
     /// all listeners.
     pub fn host_for(&self, port: u16) -> Option<String> {
         match self {
+            TargetAddr::Socket(SocketAddr::V6(it)) if it.scope_id() != 0 => {
+                (it.port() == port).then(|| Host::LinkLocal(*it.ip(), it.scope_id()).to_string())
+            }
             TargetAddr::Socket(address) => {
                 (address.port() == port).then(|| address.ip().to_string())
             }
@@ -548,40 +556,6 @@ impl HostPattern {
 impl fmt::Display for HostPattern {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.0)
-    }
-}
-
-/// Six bytes that identify an interface.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct MacAddress(pub [u8; 6]);
-
-impl MacAddress {
-    /// A MAC address, and whether an empty part of it was ignored: the original project's example
-    /// has `00:00:00:00:00::01`.
-    pub(super) fn parse(text: &str) -> Option<(MacAddress, bool)> {
-        let separator = if text.contains(':') { ':' } else { '-' };
-        let parts = || text.split(separator).filter(|part| !part.is_empty());
-        if parts().count() != 6 {
-            return None;
-        }
-        let mut bytes = [0; 6];
-        for (byte, part) in bytes.iter_mut().zip(parts()) {
-            let is_hex = part.len() <= 2 && part.bytes().all(|digit| digit.is_ascii_hexdigit());
-            *byte = is_hex
-                .then(|| u8::from_str_radix(part, 16).ok())
-                .flatten()?;
-        }
-        Some((MacAddress(bytes), text.split(separator).count() != 6))
-    }
-}
-
-impl fmt::Display for MacAddress {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (at, byte) in self.0.iter().enumerate() {
-            let separator = if at == 0 { "" } else { ":" };
-            write!(f, "{separator}{byte:02x}")?;
-        }
-        Ok(())
     }
 }
 

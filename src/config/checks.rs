@@ -17,7 +17,9 @@ use super::table::{Entry, Table};
 
 /// Checks the settings of the process.
 pub(super) fn check(top: &Table<'_>, config: &Config) {
-    networks(top, config);
+    if config.ports.is_empty() && config.udp_ports.is_empty() {
+        networks(top, config); // otherwise `check_service` has done it
+    }
     elections(top, config);
     peers(top, config);
 }
@@ -249,12 +251,18 @@ fn peers(top: &Table<'_>, config: &Config) {
         if let Some(same) = earlier
             .iter()
             .position(|it| it.mac_address == peer.mac_address)
-            && let Some(entry) = table.get("mac_address")
         {
-            entry.error(format!(
-                "peers[{same}] has {} too; each peer needs its own address",
-                peer.mac_address
-            ));
+            if let Some(entry) = table.get("mac_address") {
+                entry.error(format!(
+                    "peers[{same}] has {} too; each peer needs its own address",
+                    peer.mac_address
+                ));
+            } else if let Some(entry) = table.get("host") {
+                entry.error(format!(
+                    "peers[{same}] has this host too; give each a mac_address, and its node the \
+                     same TCPFFEE_MAC_ADDRESS"
+                ));
+            }
         }
         if let Some(entry) = table.get("host") {
             shared_ports(&entry, config, peer, earlier);

@@ -116,6 +116,10 @@ choice!(
         Get = "GET",
         /// POST
         Post = "POST",
+        /// HEAD
+        Head = "HEAD",
+        /// OPTIONS
+        Options = "OPTIONS",
     }
 );
 

@@ -59,21 +59,35 @@ fn service_settings(service: &Config, except: &[&str]) -> Vec<Setting> {
     settings
 }
 
+/// An HTTP check shows `http_tls` and its likes, any other `tls`. The contents of a PEM file count as a
+/// part of its setting.
 fn check_settings(path: &str, check: &HealthCheck) -> Vec<Setting> {
-    let mut settings = check.settings(path);
+    let (mut settings, tls) = (check.settings(path), &check.tls);
+    let has_http_name = |key: &str| {
+        let mut of_http = HttpCheck::KEYS.iter();
+        of_http.any(|it| it.name().strip_prefix("http_") == Some(key))
+    };
+    settings.extend(tls.settings(path).into_iter().map(|setting| {
+        if !tls.is_on || (check.http.is_some() && has_http_name(setting.key.name())) {
+            Setting::none(path, setting.key)
+        } else {
+            setting
+        }
+    }));
     match &check.http {
-        Some(http) => settings.extend(http_settings(path, http)),
+        Some(http) => settings.extend(http.settings(path)),
         None => settings.extend(HttpCheck::KEYS.iter().map(|key| Setting::none(path, key))),
     }
-    settings
-}
-
-/// The contents of the CA file count as a part of its setting.
-fn http_settings(path: &str, http: &HttpCheck) -> Vec<Setting> {
-    let mut settings = http.settings(path);
     for setting in &mut settings {
-        if let ("http_tls_ca_file", Some(authorities)) = (setting.key.name(), &http.authorities) {
-            setting.shown = format!("{} ({authorities})", setting.shown);
+        let contents = match (setting.key.name(), check.http.is_some()) {
+            ("http_tls_ca_file", true) | ("tls_ca_file", false) => {
+                tls.authorities.as_ref().map(ToString::to_string)
+            }
+            ("tls_cert_file", _) => tls.certificate.as_ref().map(ToString::to_string),
+            _ => None,
+        };
+        if let Some(contents) = contents {
+            setting.shown = format!("{} ({contents})", setting.shown);
             setting.value = Some(setting.shown.clone());
         }
     }

@@ -4,10 +4,10 @@ use std::ffi::OsString;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
-use super::addresses::MacAddress;
 use super::choices::nearest;
 use super::defaults_file::DefaultsFile;
 use super::key_type::KeyType;
+use super::mac_address::MacAddress;
 use super::problems::{Fault, Place, Problem, Problems, Severity};
 use super::text::OddCharacter;
 use super::unknown_names::unknown_variable;

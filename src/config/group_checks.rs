@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 
 use super::addresses::TargetAddr;
-use super::choices::{Protocol, ProxyHeader};
+use super::choices::{HttpMethod, Protocol, ProxyHeader};
 use super::client_key::{ClientKey, ClientPattern};
 use super::group_settings::{GroupConfig, GroupUdp};
 use super::groups::{Origin, WholeGroup};
-use super::healthchecks::{HealthCheck, HttpCheck};
+use super::healthchecks::{HealthCheck, TlsCheck};
 use super::settings::Config;
 use super::steps::Step;
 use super::table::{Entry, Table};
@@ -66,6 +66,14 @@ pub(super) fn check_group(
             "\"{pattern}\" is no network, and the key \"{key}\" has no text to compare it with; \
              list networks, or set key"
         ));
+    }
+    if let Some(entry) = table
+        .get("clients")
+        .filter(|_| key.is_everybody() && config.sticky)
+    {
+        entry.warn(
+            "these clients are no part of \"everybody\", so two servers can be active at once",
+        );
     }
     udp_header(table, group, whole.udp);
     unix_socket(table, checks, group);
@@ -129,9 +137,8 @@ fn healthchecks(entry: &Entry<'_>, checks: &[Table<'_>], config: &Config, group:
             entry.reject_for(format!("at most the interval, {seconds} seconds"));
         }
         check_protocol(table, group, check);
-        if let Some(http) = &check.http {
-            unused_tls_keys(table, http);
-        }
+        check_kind(table, check);
+        unused_tls_keys(table, &check.tls);
     }
     for protocol in Protocol::ALL {
         checked_range(entry, config, group, protocol);
@@ -145,12 +152,6 @@ fn check_protocol(table: &Table<'_>, group: &GroupConfig, check: &HealthCheck) {
             entry.error(sentence);
         }
     };
-    if check.http.is_some() && !check.steps.is_empty() {
-        error(
-            "steps",
-            "a check has either steps or http_ keys; write two checks",
-        );
-    }
     let has_targets = |protocol| !group.targets_of(protocol).is_empty();
     if table.get("port").is_none()
         && !has_targets(check.protocol)
@@ -171,6 +172,9 @@ fn check_protocol(table: &Table<'_>, group: &GroupConfig, check: &HealthCheck) {
             "HTTP checks use TCP; remove this key, or the http_ keys",
         );
     }
+    if check.tls.is_on {
+        error("tls", "TLS needs TCP; remove this key, or protocol");
+    }
     if let Some(Step::Expect(_)) = check.steps.first() {
         error(
             "steps",
@@ -185,18 +189,52 @@ fn check_protocol(table: &Table<'_>, group: &GroupConfig, check: &HealthCheck) {
     }
 }
 
-fn unused_tls_keys(table: &Table<'_>, http: &HttpCheck) {
-    let warn = |key: &str, switch: &str| {
-        if let Some(entry) = table.get(key) {
-            entry.warn(format!("without effect: {switch} is false"));
+/// Keys of different kinds of checks.
+fn check_kind(table: &Table<'_>, check: &HealthCheck) {
+    let error = |keys: &[&str], sentence: &str| {
+        for entry in keys.iter().filter_map(|key| table.get(key)) {
+            entry.error(sentence);
         }
     };
-    if !http.tls {
-        for key in ["http_tls_name", "http_tls_ca_file", "http_tls_verify"] {
-            warn(key, "http_tls");
+    if check.http.is_some() && !check.steps.is_empty() {
+        let sentence = "a check has either steps or http_ keys; write two checks";
+        error(&["steps"], sentence);
+    }
+    let talks = check.http.is_some() || !check.steps.is_empty() || check.tls.is_on;
+    if check.command.is_some() && (talks || check.header(None).is_some()) {
+        let sentence = "the program does all the talking: no steps, tls, send_proxy or http_ keys";
+        error(&["command"], sentence);
+    }
+    if check
+        .http
+        .as_ref()
+        .is_some_and(|it| it.method == HttpMethod::Head)
+    {
+        let sentence = "the answer to HEAD has no body; use GET";
+        error(&["http_expect", "http_expect_regex"], sentence);
+    }
+    if check.tls.cert_file.is_none() {
+        error(
+            &["tls_key_file"],
+            "a key needs its certificate; set tls_cert_file",
+        );
+    }
+}
+
+fn unused_tls_keys(table: &Table<'_>, tls: &TlsCheck) {
+    let warn = |key: &str, switch: &str| {
+        for prefix in ["", "http_"] {
+            if let Some(entry) = table.get(&format!("{prefix}{key}")) {
+                entry.warn(format!("without effect: {prefix}{switch} is false"));
+            }
         }
-    } else if !http.tls_verify {
-        warn("http_tls_ca_file", "http_tls_verify");
+    };
+    if !tls.is_on {
+        for key in ["tls_name", "tls_ca_file", "tls_verify", "tls_cert_file"] {
+            warn(key, "tls");
+        }
+    } else if !tls.verify {
+        warn("tls_ca_file", "tls_verify");
     }
 }
 

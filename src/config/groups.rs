@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, HashSet};
 use std::net::{IpAddr, SocketAddr};
 
 use super::addresses::{Host, TargetAddr};
-use super::authorities::AuthorityFiles;
+use super::certificates::CertificateFiles;
 use super::client_key::{ClientKey, ClientPattern};
 use super::group_checks::{check_group, same_name};
 use super::group_settings::{GroupClients, GroupConfig, GroupId, GroupUdp};
@@ -77,7 +77,7 @@ pub(super) struct GroupReader {
     /// The groups of `discover`, with the name as their target.
     models: Vec<WholeGroup>,
     targets: usize,
-    authorities: AuthorityFiles,
+    certificates: CertificateFiles,
 }
 
 /// The place of one group in the file.
@@ -146,7 +146,8 @@ impl GroupReader {
         let read_check = |table| HealthCheck::read(table, &portmap);
         let mut checks: Vec<HealthCheck> = check_tables.iter().filter_map(read_check).collect();
         for (check, table) in checks.iter_mut().zip(&check_tables) {
-            self.authorities.read(table, check);
+            check.join_tls_keys(table);
+            self.certificates.read(table, check);
         }
         let id = GroupId(source.number.unwrap_or_default());
         let mut group = WholeGroup {
@@ -195,7 +196,7 @@ fn sources<'a>(service: &Table<'a>, config: &Config) -> Vec<Source<'a>> {
     match service.get("groups") {
         None if has_others => {}
         None if config.service_name.is_some() => {
-            service.with_keys(Config::KEYS).missing_setting("servers")
+            service.missing("servers", "a line such as servers = [\"10.0.0.11\"], discover, or groups; each service has its own")
         }
         None => service.missing("groups", EXPECTED_GROUPS),
         Some(entry) => {
@@ -375,6 +376,19 @@ impl Config {
             Origin::Named => format!("{prefix}groups.{name}"),
             Origin::Listed => format!("{prefix}servers.{name:?}"),
             Origin::Discovered { .. } => format!("{prefix}discover.{name:?}"),
+        }
+    }
+
+    /// How commands and messages name a group: by its number, or else as `SERVICE/NAME`.
+    pub(crate) fn handle_of(&self, group: &GroupConfig) -> String {
+        let name = group
+            .name
+            .as_ref()
+            .filter(|_| self.place_of(group.id).origin != Origin::Numbered);
+        match (name, &self.service_of(group.id).service_name) {
+            (None, _) => group.id.to_string(),
+            (Some(name), None) => name.clone(),
+            (Some(name), Some(service)) => format!("{service}/{name}"),
         }
     }
 

@@ -6,15 +6,17 @@ use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use super::addresses::TargetAddr;
-use super::authorities::Authorities;
+use super::certificates::{Authorities, ClientCertificate};
+use super::check_command::CheckCommand;
 use super::choices::{CheckHeader, FallAction, HttpMethod, Protocol, ProxyHeader, SEND_PROXY};
 use super::group_settings::GroupConfig;
+use super::http_answer::HttpStatuses;
 use super::key::Absent::{Empty, Toml, Unset};
-use super::key::ValueType::{Bool, Choice};
-use super::key::{DAY_MS, Key, TakesEffect, integer, other, seconds, settings, text};
+use super::key::ValueType::{self, Bool, Choice};
+use super::key::{DAY_MS, Key, TakesEffect, integer, list, other, seconds, settings, text};
 use super::portmap::Portmap;
 use super::settings::{PORT, is_host, is_path};
-use super::steps::Step;
+use super::steps::{MAX_STEP_BYTES, Pattern, Step};
 use super::table::Table;
 use super::value::{self, Setting, Show, Value};
 use crate::util::counted;
@@ -54,28 +56,74 @@ settings! {
         /// switched off.
         protocol: Protocol =
             Choice(Protocol::WORDS),
-            Unset("tcp; udp if the group has only UDP targets, unless the check has an `http_` key or another `port`"),
+            Unset("tcp; udp if the group has only UDP targets, unless the check has `tls`, an `http_` key or another `port`"),
             r#""udp""#, Live, by protocol(table, port.flatten(), portmap);
         /// What to send and expect, in order, all within `timeout`. Not with `http_` keys.
         steps: Vec<Step> =
             other("array", "up to 32 tables, each with one of the keys send, expect and expect_regex"),
             Empty("[]", "none"), r#"[{ send = "ping" }, { expect = "pong" }]"#, Live;
+        /// Program to run for each target, with its arguments. The target is well if it exits with 0.
+        ///
+        /// No shell is used. The environment has only `PATH` and the target: `TARGET_HOST` as
+        /// configured, `TARGET_ADDRESS`, `TARGET_PORT` and `TARGET_PROTOCOL`. In an argument,
+        /// `${TARGET_HOST}` and the like stand for their values. At `timeout` the program is killed,
+        /// with its process group.
+        command: Option<CheckCommand> =
+            other("array", "an array of a program's absolute path and up to 255 arguments"),
+            Unset("none"), r#"["/bin/true", "${TARGET_ADDRESS}"]"#, Live;
     }
     and {
         /// An HTTP check if there is any `http_` key.
         http: Option<HttpCheck> = is_http(table).then(|| HttpCheck::read(table)).flatten();
+        /// Whether and how it uses TLS, by its `tls` or `http_tls` keys.
+        tls: TlsCheck = TlsCheck::read(table)?;
     }
 }
 
 impl HealthCheck {
     /// Its name in the log: `TCP`, `UDP with 2 steps`, `HTTP GET /health`.
     pub fn title(&self) -> String {
-        let protocol = self.protocol.as_str().to_uppercase();
+        if let Some(command) = &self.command {
+            return format!("command {command}");
+        }
+        let protocol = if self.tls.is_on {
+            "TLS".to_owned()
+        } else {
+            self.protocol.as_str().to_uppercase()
+        };
         match (&self.http, self.steps.len()) {
             (Some(http), _) if http.tls => format!("HTTPS {} {}", http.method, http.target),
             (Some(http), _) => format!("HTTP {} {}", http.method, http.target),
             (None, 0) => protocol,
             (None, steps) => format!("{protocol} with {}", counted(steps as u64, "step")),
+        }
+    }
+
+    /// Gives `tls` and `http_tls`, and their likes, the value that the file has for either.
+    pub(super) fn join_tls_keys(&mut self, table: &Table<'_>) {
+        fn join<T: Clone>(table: &Table<'_>, key: &str, plain: &mut T, of_http: &mut T) {
+            match (table.get(key), table.get(&format!("http_{key}"))) {
+                (Some(entry), Some(_)) => {
+                    entry.error_at_key(format!("the same setting as http_{key}; remove one"));
+                }
+                (None, Some(_)) => plain.clone_from(of_http),
+                (_, None) => of_http.clone_from(plain),
+            }
+        }
+        let (tls, Some(http)) = (&mut self.tls, &mut self.http) else {
+            return;
+        };
+        join(table, "tls", &mut tls.is_on, &mut http.tls);
+        join(table, "tls_name", &mut tls.name, &mut http.tls_name);
+        join(
+            table,
+            "tls_ca_file",
+            &mut tls.ca_file,
+            &mut http.tls_ca_file,
+        );
+        join(table, "tls_verify", &mut tls.verify, &mut http.tls_verify);
+        if table.get("http_tls").is_some() {
+            tls.key_prefix = "http_";
         }
     }
 
@@ -101,7 +149,8 @@ impl HealthCheck {
 /// The protocol of a check. By default, a server that has only UDP ports is not asked for them by TCP.
 fn protocol(check: &Table<'_>, port: Option<u16>, portmap: &Portmap) -> Protocol {
     let is_asked = |target: &TargetAddr| port.is_none() || target.port() == port;
-    let is_udp = portmap.tcp.is_empty() && !is_http(check) && portmap.udp.values().any(is_asked);
+    let needs_tcp = is_http(check) || check.get("tls").is_some();
+    let is_udp = portmap.tcp.is_empty() && !needs_tcp && portmap.udp.values().any(is_asked);
     let given = check
         .get("protocol")
         .and_then(|entry| Protocol::read(&entry));
@@ -135,32 +184,86 @@ settings! {
             r#"{ Content-Type = "text/plain" }"#, Live;
         /// Body of the request.
         body as "http_body": Option<String> = text("a string", |_| true), Unset("none"), r#""ping""#, Live;
-        /// Status of a healthy server's answer, or of an interim one (1xx).
+        /// Statuses of a healthy server's answer, or of an interim one (1xx).
         ///
         /// Redirections are not followed.
-        status as "http_status": u16 = integer(100, 599), Toml("200"), "204", Live;
-        /// Use HTTPS, with TLS 1.2 or 1.3.
+        statuses as "http_status": HttpStatuses =
+            list(64, r#"an integer from 100 to 599, a range such as "200-399", or a list of them"#),
+            Toml("200"), r#"[204, "300-399"]"#, Live;
+        /// Text that the first 64 KiB of the answer's body must contain.
+        expect as "http_expect": Option<Pattern> =
+            text("a text of 1 to 4,096 bytes", is_pattern), Unset("any body"), r#""ready""#, Live;
+        /// Regular expression that must match there.
+        expect_regex as "http_expect_regex": Option<Pattern> =
+            text("a regular expression of 1 to 4,096 bytes", is_pattern), Unset("any body"),
+            r#""green|yellow""#, Live;
+        /// The same as `tls`.
         tls as "http_tls": bool = Bool, Toml("false"), "true", Live;
-        /// Name for SNI, the certificate, and the default Host header.
+        /// The same as `tls_name`.
         tls_name as "http_tls_name": Option<String> =
-            text("a host name or an IP address", is_host),
-            Unset("that of the Host header, else of the target"), r#""app.example.net""#, Live;
+            HOST, Unset("that of the Host header, else of the target"), r#""app.example.net""#, Live;
+        /// The same as `tls_ca_file`.
+        tls_ca_file as "http_tls_ca_file": Option<PathBuf> =
+            FILE, Unset("the system's authorities"), r#""/etc/tcpffee/ca.pem""#, Live;
+        /// The same as `tls_verify`.
+        tls_verify as "http_tls_verify": bool = Bool, Toml("true"), "false", Live;
+    }
+    and {
+        /// The lowest of `statuses`.
+        status: u16 = statuses.as_ref()?.lowest();
+        /// The same as in [`HealthCheck::tls`].
+        authorities: Option<Arc<Authorities>> = None;
+    }
+}
+
+impl HttpCheck {
+    /// What the body of the answer must contain.
+    pub(crate) fn patterns(&self) -> impl Iterator<Item = &Pattern> {
+        self.expect.iter().chain(&self.expect_regex)
+    }
+}
+
+const HOST: ValueType = text("a host name or an IP address", is_host);
+const FILE: ValueType = text("the path of a file", is_path);
+
+settings! {
+    /// The `tls` keys of a health check.
+    pub struct TlsCheck in "groups.N.healthchecks[].", read(table) {
+        /// Use TLS 1.2 or 1.3, for `steps`, for HTTP, or for a handshake alone.
+        is_on as "tls": bool = Bool, Toml("false"), "true", Live;
+        /// Name for SNI, the certificate, and the default Host header.
+        name as "tls_name": Option<String> =
+            HOST, Unset("that of the Host header, else of the target"), r#""app.example.net""#, Live;
         /// PEM file with the only authorities, or self-signed certificates, to trust. Read at each
         /// reload.
         ///
-        /// Use an absolute path that the service can read.
-        tls_ca_file as "http_tls_ca_file": Option<PathBuf> =
-            text("the path of a file", is_path), Unset("the system's authorities"),
-            r#""/etc/tcpffee/ca.pem""#, Live;
+        /// Use an absolute path that the service can read. `SSL_CERT_FILE` and `SSL_CERT_DIR` replace
+        /// the system's authorities.
+        ca_file as "tls_ca_file": Option<PathBuf> =
+            FILE, Unset("the system's authorities"), r#""/etc/tcpffee/ca.pem""#, Live;
         /// Verify the certificate's authority, name and dates.
         ///
         /// A certificate that all servers share takes all groups out when it expires.
-        tls_verify as "http_tls_verify": bool = Bool, Toml("true"), "false", Live;
+        verify as "tls_verify": bool = Bool, Toml("true"), "false", Live;
+        /// PEM file with a client certificate, followed by its chain. Read at each reload.
+        cert_file as "tls_cert_file": Option<PathBuf> =
+            FILE, Unset("none"), r#""/etc/tcpffee/check.pem""#, Live;
+        /// PEM file with the private key of that certificate, without a password.
+        key_file as "tls_key_file": Option<PathBuf> =
+            FILE, Unset("`tls_cert_file`"), r#""/etc/tcpffee/check.key""#, Live;
     }
     and {
         /// The trusted certificates, if the check verifies any. They are read after all settings.
         authorities: Option<Arc<Authorities>> = None;
+        /// The contents of `tls_cert_file` and `tls_key_file`.
+        certificate: Option<Arc<ClientCertificate>> = None;
+        /// What the file puts before the names of the keys: `http_`, or nothing.
+        key_prefix: &'static str = "";
     }
+}
+
+fn is_pattern(text: &str) -> bool {
+    (1..=MAX_STEP_BYTES).contains(&text.len())
 }
 
 fn is_http(check: &Table<'_>) -> bool {

@@ -33,7 +33,7 @@ impl Key {
 
     /// Whether its value may be a secret of the checked servers, which no log and no page shows.
     pub(super) fn is_secret(&self) -> bool {
-        ["http_headers", "http_body", "steps"].contains(&self.name())
+        ["http_headers", "http_body", "steps", "command"].contains(&self.name())
     }
 }
 

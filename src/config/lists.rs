@@ -8,11 +8,10 @@ use std::net::{IpAddr, SocketAddr};
 
 use toml::de::DeValue;
 
-use super::addresses::{
-    self, HostPattern, IpNetwork, IpRange, MAX_SOURCES, MacAddress, show_ports,
-};
+use super::addresses::{self, HostPattern, IpNetwork, IpRange, MAX_SOURCES, show_ports};
 use super::choices::Protocol;
 use super::client_key::ClientPattern;
+use super::mac_address::MacAddress;
 use super::table::{Entry, Table};
 use super::value::{Show, Value, show_as_displayed};
 

@@ -12,8 +12,9 @@
 //!
 //! Each step adds to one list of `problems`. [`diff()`] lists what a reload changes.
 
-mod addresses; // ports, hosts, targets, networks, MAC addresses
-mod authorities; // CA files of HTTPS checks
+mod addresses; // ports, hosts, targets, networks
+mod certificates; // the PEM files of checks over TLS
+mod check_command; // the program that a health check runs
 mod checks; // settings that depend on each other
 mod choices; // settings with a fixed choice of words
 mod client_key; // what identifies the clients of a service
@@ -24,10 +25,12 @@ mod group_checks; // settings of a group that depend on each other
 mod group_settings; // the settings of a group
 mod groups; // [groups.N], servers, discover
 mod healthchecks; // the settings of a health check
+mod http_answer; // what an HTTP check expects
 mod key; // what is known of a key; the macro that declares settings
 mod key_type; // TCPFFEE_KEY_TYPE
 mod lists; // lists of ports and addresses
 mod load; // from a file to a Config
+mod mac_address; // the ids of nodes
 mod peer_settings; // the settings of peers
 mod peers; // this node's place among the [[peers]]
 mod portmap; // the targets of a group
@@ -44,10 +47,10 @@ mod unknown_names; // unknown keys and variables, with suggestions
 mod value; // how each type is read and shown
 mod variables; // every environment variable, declared once
 
-pub use addresses::{
-    HostPattern, IpNetwork, MacAddress, TargetAddr, UnixPath, canonical, network, show_ports,
-};
-pub use authorities::Authorities;
+pub use addresses::{HostPattern, IpNetwork, TargetAddr, UnixPath, canonical, network, show_ports};
+pub(crate) use certificates::tls_algorithms;
+pub use certificates::{Authorities, ClientCertificate};
+pub use check_command::CheckCommand;
 pub use choices::{
     Balance, CheckHeader, FallAction, HttpMethod, IdleScope, NoQuorum, OnDisabled, Protocol,
     ProxyHeader, StickTableFull, UdpHeader,
@@ -57,11 +60,13 @@ pub use diff::{Change, Changes, diff, shown_settings};
 pub use environment::{Environment, MAX_SLICE_END};
 pub use group_settings::{GroupConfig, GroupId, GroupUdp};
 pub(crate) use groups::Origin;
-pub use healthchecks::{HealthCheck, HttpCheck};
+pub use healthchecks::{HealthCheck, HttpCheck, TlsCheck};
+pub use http_answer::HttpStatuses;
 pub use key_type::KeyType;
 #[cfg(test)]
 pub use load::valid;
 pub use load::{Loaded, MAX_FILE_BYTES, load, read};
+pub use mac_address::MacAddress;
 pub use peer_settings::{Peer, PeerPorts};
 pub(crate) use peers::interface_macs;
 pub use portmap::show_ranges;
@@ -72,4 +77,5 @@ pub use settings::Config;
 pub(crate) use settings::LONGEST_EXPIRATION;
 pub use state_dir::{StateDir, StateDirError};
 pub use steps::{Pattern, Step, quoted_bytes};
+pub(crate) use table::milliseconds;
 pub use value::PerSecond;

@@ -3,13 +3,13 @@
 use std::net::{IpAddr, SocketAddr};
 use std::sync::LazyLock;
 
-use super::addresses::MacAddress;
 use super::key::Absent::{Required, Toml, Unset};
 use super::key::ValueType::Bool;
 use super::key::{Key, TakesEffect, other, settings, text};
+use super::mac_address::MacAddress;
 use super::settings::{PORT, SOCKET, is_host};
 use super::table::Table;
-use super::value::{self, Setting, Show};
+use super::value::{self, Setting, Show, Value};
 
 settings! {
     /// The sockets between peers.
@@ -78,10 +78,11 @@ settings! {
             text("an IP address or a host name", is_host), Required, r#""proxy-a.example""#, Live;
         /// The node's id: the MAC address of one of its interfaces, or its `TCPFFEE_MAC_ADDRESS`.
         ///
-        /// It must never change.
+        /// It must never change. Without it the id follows from `host`, and the node finds itself by
+        /// its host name or its addresses, see docs/CLUSTER.md.
         mac_address: MacAddress =
-            other("string", r#"a MAC address such as "02:00:00:00:00:01""#), Required,
-            r#""02:00:00:00:00:01""#, Live;
+            other("string", r#"a MAC address such as "02:00:00:00:00:01""#), Unset("follows from `host`"),
+            r#""02:00:00:00:00:01""#, Live, by peer_id(table, host.as_deref())?;
     }
     and {
         /// Ports that differ from this node's own.
@@ -113,6 +114,13 @@ settings! {
         healthchecks_proposals: Option<u16> = PORT, Unset("this node's own"), "12343", Live;
         /// The peer's port of `raft_stick_table_proposals_bind_socket`.
         stick_table_proposals: Option<u16> = PORT, Unset("this node's own"), "12344", Live;
+    }
+}
+
+fn peer_id(peer: &Table<'_>, host: Option<&str>) -> Option<MacAddress> {
+    match peer.get("mac_address") {
+        Some(entry) => MacAddress::read(&entry),
+        None => host.map(MacAddress::of_host),
     }
 }
 

@@ -2,8 +2,8 @@
 
 use mac_address::{MacAddressError, MacAddressIterator};
 
-use super::addresses::MacAddress;
 use super::environment::Environment;
+use super::mac_address::MacAddress;
 use super::table::{Entry, Table};
 
 /// The addresses of this host's network interfaces, in ascending order.
@@ -22,16 +22,25 @@ pub(super) fn tables<'a>(top: &Table<'a>) -> Vec<Table<'a>> {
     peers.iter().flatten().filter_map(Entry::as_table).collect()
 }
 
-/// Whether this node's own entry has `witness = true`.
+/// Whether this node's own entry has `witness = true`. If it finds itself by `host`, the start gives
+/// `env` its id. Until then, a file without ports counts as that of a witness.
 pub(super) fn is_witness(top: &Table<'_>, env: &Environment) -> bool {
-    let is_own = |mac| match env.mac_address {
+    let has_ports = ["ports", "udp_ports", "services"]
+        .iter()
+        .any(|key| top.get(key).is_some());
+    let is_own = |mac: MacAddress| match env.mac_address {
         Some(own) => own == mac,
+        None if mac.is_of_host() => !has_ports,
         None => interface_macs().is_ok_and(|own| own.contains(&mac)),
     };
     tables(top).iter().any(|peer| {
         let value = |key| peer.get(key).map(|entry| entry.value.get_ref());
-        let mac = value("mac_address").and_then(|value| MacAddress::parse(value.as_str()?));
-        let mac = mac.map(|(mac, _)| mac);
+        let mac = match value("mac_address") {
+            Some(mac) => mac.as_str().and_then(MacAddress::parse).map(|(mac, _)| mac),
+            None => value("host")
+                .and_then(|it| it.as_str())
+                .map(MacAddress::of_host),
+        };
         value("witness").and_then(|value| value.as_bool()) == Some(true) && mac.is_some_and(is_own)
     })
 }

@@ -1,6 +1,7 @@
 //! `groups.N.portmap`: the target for each listened TCP and UDP port.
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 
 use super::addresses::{self, Host, TargetAddr, show_ports};
 use super::choices::Protocol;
@@ -59,6 +60,15 @@ impl Portmap {
             true => by_port(entry, listened),
             false => one_host(entry, listened).unwrap_or_default(),
         };
+        let lacks_interface = |target: &&TargetAddr| matches!(target, TargetAddr::Socket(SocketAddr::V6(it)) if it.ip().is_unicast_link_local() && it.scope_id() == 0);
+        if let Some(target) = portmap
+            .tcp
+            .values()
+            .chain(portmap.udp.values())
+            .find(lacks_interface)
+        {
+            entry.warn(format!("{target} cannot be reached: a link-local address needs its interface, as in \"fe80::1%eth0\""));
+        }
         let mut udp = portmap.udp.iter();
         if let Some((port, unix)) = udp.find(|(_, target)| target.port().is_none()) {
             entry.error(format!(
@@ -81,9 +91,16 @@ fn one_host(entry: &Entry<'_>, listened: Listened<'_>) -> Option<Portmap> {
     if let Some(host) = Host::of_server(text) {
         return for_all(&|port| host.at(port));
     }
+    let is_portmap = entry.path.ends_with("portmap");
     match TargetAddr::parse(text) {
         Some(unix @ TargetAddr::Unix(_)) => return for_all(&|_| unix.clone()),
         Some(target) if listened.has_one_number() => return for_all(&|_| target.clone()),
+        Some(_) if !is_portmap => entry.reject_for(
+            "a host without a port, as there are several ports; only the portmap of a group can map each of them",
+        ),
+        None if !is_portmap && !text.starts_with(UNIX) => entry.reject_for(
+            "an IP address that accepts connections or a host name, with a port or without, or \"unix:/path\"",
+        ),
         Some(_) => entry.reject_for(
             "a host without a port, as there are several ports, or a table such as portmap = { 5280 = \"192.0.2.20:80\" }",
         ),

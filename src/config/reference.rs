@@ -4,7 +4,7 @@ use std::sync::LazyLock;
 
 use super::group_settings::{GroupClients, GroupConfig, GroupUdp};
 use super::groups::SHARED_KEYS;
-use super::healthchecks::{HealthCheck, HttpCheck};
+use super::healthchecks::{HealthCheck, HttpCheck, TlsCheck};
 use super::peer_settings::{Peer, PeerPorts, PeerRole, RaftSockets};
 use super::settings::Config;
 
@@ -22,6 +22,7 @@ pub static KEYS: LazyLock<Vec<Key>> = LazyLock::new(|| {
                 GroupUdp::KEYS,
                 GroupClients::KEYS,
                 HealthCheck::KEYS,
+                TlsCheck::KEYS,
                 HttpCheck::KEYS,
             ]
             .concat(),

@@ -206,7 +206,9 @@ fn named_tables<'a>(top: &Table<'a>) -> Vec<(&'a str, Table<'a>)> {
 fn has_expiring_sticks(service: &Table<'_>) -> bool {
     let value = |key| service.get(key).map(|entry| entry.value.get_ref());
     value("sticky").and_then(|it| it.as_bool()) != Some(false)
-        && value("key").and_then(|it| it.as_str()) != Some("everybody")
+        && !value("key")
+            .and_then(|it| it.as_str())
+            .is_some_and(|it| it.eq_ignore_ascii_case("everybody"))
 }
 
 fn warn_of_unused(top: &Table<'_>) {
@@ -266,6 +268,57 @@ impl Config {
     /// How the keys of the top level are stored.
     pub(crate) fn key_type(&self, variable: KeyType) -> KeyType {
         self.key.as_ref().map_or(variable, ClientKey::key_type)
+    }
+
+    /// For each named service with sticks, a hash of the settings that make its keys.
+    pub(crate) fn service_keys(&self) -> Vec<(ServiceId, u64)> {
+        let hash = |service: &Config| {
+            let key = service.client_key(KeyType::Ip);
+            let lists = [
+                &service.accept_proxy_from,
+                &service.accept_proxy_optional_from,
+            ];
+            let lists = lists.map(|it| BTreeSet::from_iter(it.iter().map(ToString::to_string)));
+            stable_hash(&format!("{key} {}", serde_json::json!(lists)))
+        };
+        let sticky = self.services.iter().filter(|it| it.sticky);
+        sticky.map(|it| (it.service, hash(it))).collect()
+    }
+
+    /// Warns of each port with sticks that belongs to another service in `new`.
+    pub(crate) fn renamed_services(&self, new: &Config) -> Vec<String> {
+        let title = |it: &Config| {
+            let name = it.service_name.as_ref();
+            name.map_or_else(
+                || "the top level".to_owned(),
+                |name| format!("service {name}"),
+            )
+        };
+        let warning =
+            |old: &Config| {
+                let ports = Protocol::ALL
+                    .into_iter()
+                    .flat_map(|it| old.ports_of(it).iter().map(move |&port| (it, port)));
+                let mut places = ports.flat_map(|(protocol, port)| {
+                    old.bind_addrs
+                        .iter()
+                        .map(move |&ip| (protocol, SocketAddr::new(ip, port)))
+                });
+                places.find_map(|(protocol, address)| {
+                let now = new.service_at(protocol, address).filter(|it| it.service != old.service)?;
+                Some(format!(
+                    "port {} has moved from {} to {}: its clients get new groups, while their open \
+                     connections stay with the old ones; `tcpffee connections` lists those",
+                    address.port(),
+                    title(old),
+                    title(now)
+                ))
+            })
+            };
+        self.all_services()
+            .filter(|it| it.sticky)
+            .filter_map(warning)
+            .collect()
     }
 
     /// What the names of this service's keys begin with: `services.mail.`, or nothing.

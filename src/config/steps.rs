@@ -11,7 +11,7 @@ use crate::util::counted;
 /// The most steps of one check.
 const MAX_STEPS: usize = 32;
 /// The most bytes of one step.
-const MAX_STEP_BYTES: usize = 4096;
+pub(super) const MAX_STEP_BYTES: usize = 4096;
 /// The most memory for a compiled regular expression. It limits the time of a search too.
 const MAX_REGEX_BYTES: usize = 64 * 1024;
 /// The most bytes that [`quoted_bytes`] shows.
@@ -38,6 +38,14 @@ pub enum Pattern {
 }
 
 impl Pattern {
+    /// Its key in a step, and its value.
+    pub(crate) fn key_and_bytes(&self) -> (&'static str, &[u8]) {
+        match self {
+            Pattern::Bytes(bytes) => ("expect", bytes),
+            Pattern::Regex(written, _) => ("expect_regex", written.as_bytes()),
+        }
+    }
+
     /// The end of the first match.
     pub fn end_in(&self, answer: &[u8]) -> Option<usize> {
         match self {
@@ -88,8 +96,7 @@ impl Step {
     pub fn key_and_bytes(&self) -> (&'static str, &[u8]) {
         match self {
             Step::Send(bytes) => ("send", bytes),
-            Step::Expect(Pattern::Bytes(bytes)) => ("expect", bytes),
-            Step::Expect(Pattern::Regex(written, _)) => ("expect_regex", written.as_bytes()),
+            Step::Expect(pattern) => pattern.key_and_bytes(),
         }
     }
 }
@@ -167,7 +174,7 @@ fn too_long() -> String {
     format!("is too long, expected at most {MAX_STEP_BYTES} bytes")
 }
 
-fn regex(text: &str) -> Result<Pattern, String> {
+pub(super) fn regex(text: &str) -> Result<Pattern, String> {
     let regex = RegexBuilder::new(&latin1(text.as_bytes()))
         .size_limit(MAX_REGEX_BYTES)
         .build();

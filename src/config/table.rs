@@ -133,7 +133,7 @@ impl<'a> Table<'a> {
 }
 
 /// A time with units: `500ms`, `1.5 h`, `1h30m`.
-fn milliseconds(text: &str) -> Option<u64> {
+pub(crate) fn milliseconds(text: &str) -> Option<u64> {
     let (mut rest, mut sum) = (text.trim(), 0.0);
     loop {
         let (number, after) = rest.split_at(rest.find(|c: char| !c.is_ascii_digit() && c != '.')?);

@@ -7,7 +7,7 @@
 //!
 //! - An [`Order`] changes something. It goes into the supervisor's queue and is carried out in
 //!   turn.
-//! - [`Command::Status`] and [`Command::Sticks`] only read. The client's own thread answers them
+//! - The other commands only read. The client's own thread answers them
 //!   from a [`StatusSource`], so they work while the supervisor is busy.
 //!
 //! Clients and processes of different versions talk to each other during an upgrade. To add a
@@ -27,7 +27,8 @@ use serde_json::Value;
 use crate::util::state_file::with_suffix;
 
 pub use client::request;
-pub use order::{MAX_PENDING_ORDERS, Order, PendingOrder, Reply};
+pub use order::{ConnectionsFilter, MAX_PENDING_ORDERS, Order, PendingOrder, Reply};
+pub(crate) use order::{address_filter, address_or_network};
 pub use server::{ControlError, ControlSocket};
 
 /// The start of the response to an unknown command.
@@ -58,6 +59,20 @@ pub enum Command {
     Status,
     /// Return a page of the stick table.
     Sticks(SticksQuery),
+    /// Return a page of this node's connections.
+    Connections {
+        /// Which ones.
+        filter: ConnectionsFilter,
+        /// The `next` of the page before.
+        after: Option<String>,
+    },
+    /// Report which clients a group still has, in the whole cluster.
+    Remaining {
+        /// The group's id, or its name.
+        group: String,
+        /// From an earlier response. By it the group is found if it has got another id, or is gone.
+        stick_id: Option<u32>,
+    },
     /// Change something.
     #[serde(untagged)]
     Order(Order),
@@ -75,6 +90,8 @@ impl std::fmt::Display for Command {
         match self {
             Command::Status => f.write_str("status"),
             Command::Sticks(_) => f.write_str("sticks"),
+            Command::Connections { .. } => f.write_str("connections"),
+            Command::Remaining { .. } => f.write_str("drain --wait"),
             Command::Order(order) => order.fmt(f),
         }
     }
@@ -103,6 +120,16 @@ pub trait StatusSource: Send + Sync {
 
     /// The response to [`Command::Sticks`]: entries, and where the next page begins.
     fn sticks(&self, query: &SticksQuery) -> Response;
+
+    /// The response to [`Command::Connections`].
+    fn connections(&self, _filter: &ConnectionsFilter, _after: Option<&str>) -> Response {
+        Response::failed(UNKNOWN_COMMAND)
+    }
+
+    /// The response to [`Command::Remaining`].
+    fn remaining(&self, _group: &str, _stick_id: Option<u32>) -> Response {
+        Response::failed(UNKNOWN_COMMAND)
+    }
 }
 
 /// The line that a client sends.

@@ -8,6 +8,9 @@ use crossbeam_channel::{Receiver, Sender, bounded};
 use serde::{Deserialize, Serialize};
 
 use super::{EXIT_FAILED, Response, ResponseKind};
+use crate::groups::Groups;
+use crate::proxy::Selection;
+use crate::stick_table::AddressFilter;
 
 /// Orders that wait for the supervisor. When the queue is full, senders wait.
 pub const MAX_PENDING_ORDERS: usize = 64;
@@ -15,7 +18,7 @@ pub const MAX_PENDING_ORDERS: usize = 64;
 /// Responses that wait to be written to a client. Progress messages beyond that are dropped.
 pub(super) const MAX_PENDING_RESPONSES: usize = 64;
 
-/// Shown at the end of the help of `drain`, `disable` and `enable`.
+/// Shown at the end of the help of `disable` and `enable`.
 const GROUP_HELP: &str = "\
 Examples:
   tcpffee drain birch            by name, until the next reload or restart
@@ -37,17 +40,12 @@ pub enum Order {
     Upgrade,
     /// Stop the running process, and print how it ended
     Stop,
-    /// Send no new clients to a group; it keeps serving those it has
-    ///
-    /// The group becomes Draining, and `drain_timeout` begins. This holds until the next successful
-    /// reload, or a restart; with --keep, until `tcpffee enable`.
-    #[command(after_help = GROUP_HELP)]
+    /// `tcpffee drain`. Its command line also has options for the client alone.
+    #[command(skip)]
     Drain {
-        /// The group's id, or its name
-        #[arg(value_hint = ValueHint::Other)]
+        /// The group's id, or its name.
         group: String,
-        /// Keep it so through reloads and restarts, until `tcpffee enable`
-        #[arg(long)]
+        /// Keep it so through reloads and restarts, until `tcpffee enable`.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         keep: bool,
     },
@@ -83,6 +81,19 @@ pub enum Order {
         /// The entry's key, as `tcpffee sticks` prints it.
         key: String,
     },
+    /// `tcpffee sticks move`: give a client a group.
+    #[command(skip)]
+    SticksMove {
+        /// The client's key, as `tcpffee sticks` prints it.
+        key: String,
+        /// The group's id, or its name.
+        group: String,
+        /// Close the client's connections to other groups first.
+        close: bool,
+    },
+    /// `tcpffee connections close`.
+    #[command(skip)]
+    ConnectionsClose(ConnectionsFilter),
     /// `tcpffee cluster form`: create a cluster by hand where none forms by itself.
     #[command(skip)]
     ClusterForm {
@@ -105,8 +116,63 @@ impl std::fmt::Display for Order {
             }
             Order::Enable { group } => write!(f, "enable {group}"),
             Order::SticksRemove { key } => write!(f, "sticks remove {key}"),
+            Order::SticksMove { key, group, close } => {
+                write!(f, "sticks move {key} {group}{}", option(close, " --close"))
+            }
+            Order::ConnectionsClose(filter) => write!(f, "connections close{filter}"),
             Order::ClusterForm { yes } => write!(f, "cluster form{}", option(yes, " --yes")),
         }
+    }
+}
+
+/// Which connections a command is about.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, clap::Args)]
+#[serde(deny_unknown_fields)]
+#[command(about = None, long_about = None)]
+pub struct ConnectionsFilter {
+    /// Only connections from this address or network
+    #[arg(long, value_name = "ADDRESS[/BITS]", value_parser = address_or_network,
+          value_hint = ValueHint::Other)]
+    pub(crate) ip: Option<String>,
+    /// Only connections of this group
+    #[arg(long, value_name = "GROUP", value_hint = ValueHint::Other)]
+    pub(crate) group: Option<String>,
+}
+
+impl ConnectionsFilter {
+    pub(crate) fn selection(&self, groups: &Groups) -> Result<Selection, String> {
+        Ok(Selection {
+            address: self.ip.as_deref().map(address_filter).transpose()?,
+            group: self
+                .group
+                .as_deref()
+                .map(|it| groups.find_stick_id(it))
+                .transpose()?,
+            elsewhere: None,
+        })
+    }
+}
+
+/// As typed on the command line, each option after a space.
+impl std::fmt::Display for ConnectionsFilter {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        self.ip.iter().try_for_each(|ip| write!(f, " --ip {ip}"))?;
+        self.group
+            .iter()
+            .try_for_each(|group| write!(f, " --group {group}"))
+    }
+}
+
+/// The value of `--ip` that a client has sent.
+pub(crate) fn address_filter(text: &str) -> Result<AddressFilter, String> {
+    AddressFilter::parse(text).map_err(|expected| format!("{text:?} found, expected {expected}"))
+}
+
+/// Checks the value of `--ip` on the command line.
+pub(crate) fn address_or_network(text: &str) -> Result<String, String> {
+    match AddressFilter::parse(text) {
+        Ok(_) => Ok(text.to_owned()),
+        Err(expected) => Err(format!("expected {expected}")),
     }
 }
 

@@ -325,6 +325,16 @@ impl Server {
             Command::Sticks(query) => {
                 return self.read(stream, |source| write(stream, &source.sticks(&query)));
             }
+            Command::Connections { filter, after } => {
+                return self.read(stream, |source| {
+                    write(stream, &source.connections(&filter, after.as_deref()))
+                });
+            }
+            Command::Remaining { group, stick_id } => {
+                return self.read(stream, |source| {
+                    write(stream, &source.remaining(&group, stick_id))
+                });
+            }
         };
         log::info!("`{order}` received by the control socket");
         let (reply, responses) = Reply::new();

@@ -155,6 +155,13 @@ impl Groups {
         }
     }
 
+    /// [`Groups::find`] for a stick id. Any number counts: a group that has left the file may still have
+    /// sticks and connections.
+    pub(crate) fn find_stick_id(&self, wanted: &str) -> Result<GroupId, String> {
+        let found = self.find(wanted).map(Group::stick_id);
+        found.or_else(|error| wanted.parse().map(GroupId).map_err(|_| error))
+    }
+
     /// Gives a group a `slow_start`.
     #[cfg(test)]
     pub fn start_slowly(&mut self, id: GroupId, over: Duration) {

@@ -25,7 +25,9 @@ impl CheckId {
             send_proxy: _,
             protocol: _,
             steps: _,
+            command: _,
             http: _,
+            tls: _,
         } = check;
         let mut text = probe_text(check);
         put(&mut text, "fall", fall);
@@ -84,7 +86,10 @@ fn probe_text(check: &HealthCheck) -> String {
             method,
             headers,
             body,
-            status,
+            statuses,
+            status: _,
+            expect: _,
+            expect_regex: _,
             tls,
             tls_name,
             tls_ca_file,
@@ -100,7 +105,11 @@ fn probe_text(check: &HealthCheck) -> String {
         if let Some(body) = body {
             put(&mut text, "http_body", body);
         }
-        put(&mut text, "http_status", status);
+        put(&mut text, "http_status", statuses);
+        for pattern in http.patterns() {
+            let (key, bytes) = pattern.key_and_bytes();
+            put(&mut text, key, bytes.escape_ascii());
+        }
         if *tls {
             put(&mut text, "http_tls_verify", tls_verify);
             if let Some(name) = tls_name {
@@ -109,6 +118,18 @@ fn probe_text(check: &HealthCheck) -> String {
             if let Some(path) = tls_ca_file {
                 put(&mut text, "http_tls_ca_file", path.display());
             }
+        }
+    } else if check.tls.is_on {
+        let tls = &check.tls;
+        let settings = (tls.verify, &tls.name, &tls.ca_file);
+        put(&mut text, "tls", serde_json::json!(settings));
+    }
+    if let Some(path) = check.tls.cert_file.as_ref().filter(|_| check.tls.is_on) {
+        put(&mut text, "tls_cert_file", path.display());
+    }
+    if let Some(command) = &check.command {
+        for word in [&command.program].into_iter().chain(&command.arguments) {
+            put(&mut text, "command", word);
         }
     }
     text
@@ -162,7 +183,7 @@ mod tests {
             |check| check.http.as_mut().unwrap().method = HttpMethod::Post,
             |check| check.http.as_mut().unwrap().headers.clear(),
             |check| check.http.as_mut().unwrap().body = Some(String::new()),
-            |check| check.http.as_mut().unwrap().status = 204,
+            |check| check.http.as_mut().unwrap().statuses = 204.into(),
         ];
         let thresholds: [Edit; 5] = [
             |check| check.fall = 4,

@@ -88,6 +88,8 @@ pub struct Durations {
     pub https: Histogram,
     /// UDP checks.
     pub udp: Histogram,
+    /// Checks that run a program.
+    pub command: Histogram,
 }
 
 impl Default for Durations {
@@ -97,25 +99,34 @@ impl Default for Durations {
             http: Histogram::new(BOUNDS_US),
             https: Histogram::new(BOUNDS_US),
             udp: Histogram::new(BOUNDS_US),
+            command: Histogram::new(BOUNDS_US),
         }
     }
 }
 
 impl Durations {
     /// Each histogram with its name.
-    pub(super) fn by_protocol(&mut self) -> [(&'static str, &mut Histogram); 4] {
+    pub(super) fn by_protocol(&mut self) -> [(&'static str, &mut Histogram); 5] {
         let Durations {
             tcp,
             http,
             https,
             udp,
+            command,
         } = self;
-        [("tcp", tcp), ("http", http), ("https", https), ("udp", udp)]
+        [
+            ("tcp", tcp),
+            ("http", http),
+            ("https", https),
+            ("udp", udp),
+            ("command", command),
+        ]
     }
 
     /// Counts one check.
     pub(super) fn note(&mut self, definition: &HealthCheck, took: Duration) {
         match &definition.http {
+            None if definition.command.is_some() => self.command.note(took),
             None if definition.protocol == Protocol::Udp => self.udp.note(took),
             None => self.tcp.note(took),
             Some(http) if http.tls => self.https.note(took),

@@ -268,6 +268,7 @@ impl Health {
         drop(self.reloads);
         // A panic in a thread ends the process, so there is no error to handle here.
         let _ = self.scheduler.join();
+        probe::kill_running_commands();
         if let Some(votes) = self.votes {
             votes.stop();
         }

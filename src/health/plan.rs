@@ -49,6 +49,8 @@ pub(super) struct PlannedGroup {
     pub status: Arc<SharedStatus>,
     /// Its address has left the name of `discover`. That counts like a check that drains it.
     pub has_left: bool,
+    /// What messages call it.
+    pub handle: String,
     /// In the order of the file, without duplicates.
     pub checks: Vec<PlannedCheck>,
 }
@@ -167,6 +169,7 @@ fn planned(group: &GroupConfig, config: &Config) -> PlannedGroup {
     }
     PlannedGroup {
         stick_id: group.id,
+        handle: config.handle_of(group),
         has_left: matches!(
             config.place_of(group.id).origin,
             Origin::Discovered { has_left: true, .. }

@@ -446,7 +446,11 @@ impl Scheduler {
         let checks = self.checks.read();
         match checks.target(key) {
             Some((group, definition, target)) => {
-                format!("group {group}, {}", target.title(definition))
+                format!(
+                    "group {}, {}",
+                    checks.handle_of(group),
+                    target.title(definition)
+                )
             }
             None => "a removed health check".to_owned(),
         }

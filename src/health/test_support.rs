@@ -1,40 +1,20 @@
 //! What several tests of the health checks need.
 
-use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use crate::config::{CheckHeader, FallAction, HealthCheck, HttpCheck, HttpMethod, Protocol, valid};
+use crate::config::{HealthCheck, HttpCheck, valid};
 
 /// A TCP check with the defaults for everything but the timeout.
 pub fn tcp_check(timeout: Duration) -> HealthCheck {
     HealthCheck {
-        fall: 3,
-        rise: 5,
-        fall_action: FallAction::Draining,
-        interval: Duration::from_secs(5),
         timeout,
-        port: None,
-        send_proxy: CheckHeader::AsConnections,
-        protocol: Protocol::Tcp,
-        steps: Vec::new(),
-        http: None,
+        ..check_with("")
     }
 }
 
 /// A check by `GET /health` that expects 200, with some changes.
 pub fn http_check(timeout: Duration, edit: impl FnOnce(&mut HttpCheck)) -> HealthCheck {
-    let mut http = HttpCheck {
-        target: "/health".to_owned(),
-        method: HttpMethod::Get,
-        headers: BTreeMap::new(),
-        body: None,
-        status: 200,
-        tls: false,
-        tls_name: None,
-        tls_ca_file: None,
-        tls_verify: true,
-        authorities: None,
-    };
+    let mut http = check_with("http_target = '/health'").http.unwrap();
     edit(&mut http);
     HealthCheck {
         http: Some(http),

@@ -123,7 +123,7 @@ impl HealthView {
             found.extend(acting(checks.checks_of(group)).filter_map(|check| {
                 let key = checks.cluster_ids.key(group, check);
                 let message = votes.disagreement(key, &check.definition, check.state(), now)?;
-                Some(format!("group {group}, {message}"))
+                Some(format!("group {}, {message}", checks.handle_of(group)))
             }));
             last = Some(group);
         }

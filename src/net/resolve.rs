@@ -163,7 +163,7 @@ impl Resolver {
         Ok(name)
     }
 
-    /// Looks up these names of `discover` more often, and keeps more of their addresses.
+    /// Looks up these names of `discover` and of peers more often, and keeps more of their addresses.
     pub(crate) fn set_discovered(&self, hosts: BTreeSet<String>) {
         let mut table = self.shared.table();
         for (host, entry) in &mut table.entries {
@@ -421,6 +421,7 @@ fn warn_unresolved(entry: &Entry, before: &[IpAddr], error: &io::Error, clock: C
     let host = &entry.name.host;
     if let Some(left_out) = entry.warned.admit(clock.now()) {
         match before {
+            [] if entry.is_discovered => log::warn!("cannot resolve {host}: {error}{left_out}"),
             [] => log::warn!(
                 "cannot resolve {host}: {error}; its targets are not used until it is resolved{left_out}"
             ),

@@ -185,3 +185,24 @@ unsafe fn address_of(address: *const libc::sockaddr) -> Option<IpAddr> {
         _ => None,
     }
 }
+
+/// Keeps all descriptors but the standard ones from programs that this process starts. Its own have that
+/// flag already, but not those that it has inherited.
+pub(crate) fn close_descriptors_at_exec() {
+    // SAFETY: with this flag, close_range(2) closes nothing, and it touches no memory.
+    let result = unsafe {
+        libc::syscall(
+            libc::SYS_close_range,
+            3,
+            u32::MAX,
+            libc::CLOSE_RANGE_CLOEXEC,
+        )
+    };
+    if result != 0 {
+        // Before Linux 5.11. Inherited descriptors have low numbers.
+        for descriptor in 3..1024 {
+            // SAFETY: it only sets a flag, and fails for a number that is not open.
+            unsafe { libc::fcntl(descriptor, libc::F_SETFD, libc::FD_CLOEXEC) };
+        }
+    }
+}

@@ -75,6 +75,7 @@ reasons! {
         "a limit was reached, and a new session or connection needed the room",
     UdpAnswered = "udp_answered": "each datagram has had its answers (udp_responses)",
     Failback = "failback": "everybody leaves a backup group (failback), or an address that has left (discover)",
+    ClosedByOperator = "closed_by_operator": "an operator closed it (connections close, sticks move --close)",
 }
 
 impl std::fmt::Display for End {

@@ -38,6 +38,7 @@ mod upstream; // the target of a session and its addresses
 mod generation; // a configuration in force
 mod handover; // listeners and sessions move to the new process of an upgrade
 mod lifecycle; // start, reload, stop
+mod open_sessions; // lists, counts and closes sessions for operators
 mod shared; // what all workers share
 mod statuses; // logs changes of the groups' statuses
 
@@ -55,4 +56,5 @@ pub use handover::{Adoption, HandedListeners, HandedProxy, HandedSessions, Inher
 pub(crate) use lifecycle::check_descriptors;
 pub use lifecycle::{ApplyError, Completer, Health, Parts, Proxy};
 pub use limits::descriptors::{open_now as open_descriptors, raise_limit};
+pub(crate) use open_sessions::{OpenSession, Selection, WorkerBusy};
 pub use statuses::Statuses;

@@ -1,15 +1,17 @@
-//! Statistics for the control socket: `tcpffee status` and `tcpffee sticks` get the API's types, line
+//! Statistics for the control socket: `tcpffee status`, `sticks` and `connections` get the API's types, line
 //! by line.
 
 use serde_json::{Value, json};
 
 use super::api::Statistics;
 use super::api::stick_table::StickSelection;
-use crate::control::{Response, ResponseKind, StatusSource, SticksQuery};
-use crate::stick_table::{AddressFilter, Cursor};
+use crate::control::{
+    ConnectionsFilter, Response, ResponseKind, StatusSource, SticksQuery, address_filter,
+};
+use crate::stick_table::Cursor;
 
-/// Sticks in one response.
-const STICKS_PER_PAGE: usize = 1_000;
+/// Sticks or connections in one response.
+const ENTRIES_PER_PAGE: usize = 1_000;
 /// Groups that are read at once.
 const GROUPS_PER_PAGE: usize = 100;
 
@@ -41,31 +43,42 @@ impl StatusSource for Statistics {
         });
         line(ResponseKind::Done, page)
     }
+
+    fn connections(&self, filter: &ConnectionsFilter, after: Option<&str>) -> Response {
+        let page = || {
+            let selection = filter.selection(&self.sources.proxy.generation().groups)?;
+            let page =
+                self.connections_page(&selection, after.map(cursor).transpose()?, ENTRIES_PER_PAGE);
+            Ok(json!(page.map_err(|busy| busy.to_string())?))
+        };
+        line(ResponseKind::Done, page())
+    }
+
+    fn remaining(&self, group: &str, stick_id: Option<u32>) -> Response {
+        let remaining = self.remaining_in(group, stick_id);
+        line(ResponseKind::Done, remaining.map(|it| json!(it)))
+    }
 }
 
 impl Statistics {
     fn selection(&self, query: &SticksQuery) -> Result<StickSelection, String> {
-        let after = query.after.as_ref().map(|text| {
-            let cursor = Cursor::parse(text);
-            cursor.ok_or_else(|| format!("{text:?} is not a position in the stick table"))
-        });
         let group = query.group.as_ref().map(|wanted| {
             let generation = self.sources.proxy.generation();
             let found = generation.groups.find(wanted).map(|group| group.id.0);
             // A group that was removed from the configuration may still have entries.
             found.or_else(|error| wanted.parse().map_err(|_| error))
         });
-        let address = query.ip.as_ref().map(|text| {
-            let address = AddressFilter::parse(text);
-            address.map_err(|expected| format!("{text:?} found, expected {expected}"))
-        });
         Ok(StickSelection {
-            limit: STICKS_PER_PAGE,
-            after: after.transpose()?,
+            limit: ENTRIES_PER_PAGE,
+            after: query.after.as_deref().map(cursor).transpose()?,
             group: group.transpose()?,
-            address: address.transpose()?,
+            address: query.ip.as_deref().map(address_filter).transpose()?,
         })
     }
+}
+
+fn cursor(text: &str) -> Result<Cursor, String> {
+    Cursor::parse(text).ok_or_else(|| format!("{text:?} is not a position in the stick table"))
 }
 
 fn line(kind: ResponseKind, data: Result<Value, String>) -> Response {

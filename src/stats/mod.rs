@@ -14,6 +14,7 @@
 pub mod api; // the JSON API: one file per path
 mod control_socket; // the same for `tcpffee status` and `tcpffee sticks`
 pub mod metrics; // /metrics for Prometheus
+pub(crate) mod remaining; // which clients a draining group still has
 mod request; // what a request asks for: path parameter, query
 mod response; // what it gets: JSON, a file, an error
 mod routes; // which function answers which path

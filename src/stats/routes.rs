@@ -3,8 +3,8 @@
 //! The server has checked the method and the `Host` header already.
 
 use super::api::{
-    Statistics, config, events, groups, health, healthchecks, overview, peers, raft, ready,
-    stick_table,
+    Statistics, config, connections, events, groups, health, healthchecks, overview, peers, raft,
+    ready, stick_table,
 };
 use super::request::{Access, HEALTH_PATH, Plus, READY_PATH, Request, percent_decoded, quoted};
 use super::response::Response;
@@ -32,6 +32,7 @@ pub static ROUTES: &[Route] = &[
     route("/api/v1/groups/{id}", groups::group),
     route("/api/v1/stick_table", stick_table::stick_table),
     route("/api/v1/stick_table/{key}", stick_table::stick),
+    route("/api/v1/connections", connections::connections),
     route("/api/v1/healthchecks", healthchecks::healthchecks),
     route("/api/v1/raft", raft::raft),
     route("/api/v1/peers", peers::peers),

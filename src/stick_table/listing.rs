@@ -68,6 +68,15 @@ pub enum AddressFilter {
 }
 
 impl AddressFilter {
+    pub(crate) fn contains(self, ip: IpAddr) -> bool {
+        let address = ip.to_canonical();
+        let prefix = if address.is_ipv4() { 32 } else { 128 };
+        match self {
+            AddressFilter::One(one) => one.to_canonical() == address,
+            AddressFilter::Network(network) => network.covers(&IpNetwork { address, prefix }),
+        }
+    }
+
     /// Reads an address, or a network in CIDR notation.
     ///
     /// # Errors

@@ -22,6 +22,7 @@ mod store; // keeps entries, in shards and slots
 mod balance; // which group a new client gets
 mod counts; // entries and decisions, in total and per group
 mod open; // what open connections ask and report
+mod question; // what operators ask about all nodes' connections
 mod rendezvous; // a hash by which all nodes choose the same group
 mod unsticky; // connections without an entry
 mod visits; // which clients a full table evicts first
@@ -46,6 +47,7 @@ pub use key::{ClientIp, Key, KeyError, KeyRef};
 pub use listing::{AddressFilter, Cursor, EntryView, PageLimits, TableReader};
 pub(crate) use open::Permit;
 pub use open::{GroupPast, Position, Silence, Standing};
+pub use question::Question;
 pub(crate) use service_key::KeyParts;
 pub use standalone::{Remaining, RestoredEntry, Settings, Table, TableCopy, save};
 pub(crate) use unsticky::Sticks;
@@ -181,6 +183,12 @@ pub struct UsedEntry {
     is_movable: bool,
     #[serde(default)]
     visits: Visits,
+}
+
+impl UsedEntry {
+    pub(crate) fn key(&self) -> KeyRef<'_> {
+        self.key.as_ref()
+    }
 }
 
 /// The entry has changed while its connection was being made: ask for a group again.

@@ -21,6 +21,8 @@ pub enum Standing {
     Lost,
     /// The client has another group.
     Moved,
+    /// The same by `tcpffee sticks move --close`.
+    MovedByOperator,
 }
 
 /// The server of an established connection acknowledges nothing. Meanwhile the connection counts as

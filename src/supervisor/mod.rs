@@ -4,10 +4,11 @@
 //! [orders](crate::control::Order) from operators and signals, and carries them out one at a time,
 //! until it stops the process.
 
+mod clients; // sticks remove, sticks move, connections close
 mod discover; // groups that come and go with the addresses of a name
 pub mod files; // the files that the process writes
 mod mode; // standalone node or member of a cluster
-mod orders; // drain, disable, enable, sticks remove
+mod orders; // drain, disable, enable
 pub(crate) mod preflight; // what a start on this host would find
 mod reload; // applies a changed configuration
 pub mod signals; // signals become orders
@@ -53,7 +54,7 @@ pub use start::{Start, StartError};
 /// How long the start and a reload wait for the first addresses of host names.
 const FIRST_LOOKUP_TIMEOUT: Duration = Duration::from_secs(3);
 /// The longest time that one order may take before the watchdog considers the supervisor stuck. A
-/// reload waits 3 s for host names, a group's order 2 s for the cluster, the removal of a stick 16
+/// reload waits 3 s for host names, a group's order 2 s for the cluster, the change of a stick up to 40
 /// s, and forming a cluster 5 s for each Raft group.
 const ORDER_TIMEOUT: Duration = Duration::from_secs(60);
 /// How often to look whether the workers have changed to another address of a host name, and what
@@ -113,8 +114,14 @@ impl Supervisor {
             self.discover();
             self.save_addresses();
             // The log may have what this node discovered under an earlier file.
-            let discovers = discover::is_configured(&self.proxy.generation().config)
-                || self.mode.cluster().is_some_and(Cluster::has_discovered);
+            let generation = self.proxy.generation();
+            let cluster = self
+                .mode
+                .cluster()
+                .filter(|_| !generation.config.is_witness);
+            let discovers = discover::is_configured(&generation.config)
+                || cluster.is_some_and(Cluster::has_discovered);
+            drop(generation);
             let address_poll = if discovers || self.saved_groups.has_several_addresses() {
                 after(ADDRESS_POLL)
             } else {
@@ -154,6 +161,8 @@ impl Supervisor {
             | Order::Disable { .. }
             | Order::Enable { .. }
             | Order::SticksRemove { .. }
+            | Order::SticksMove { .. }
+            | Order::ConnectionsClose(_)
                 if is_witness =>
             {
                 Err("this node is a witness, and has no groups; use one of the proxies".to_owned())
@@ -172,11 +181,9 @@ impl Supervisor {
             Order::Drain { group, keep } => self.set_status(group, Status::Draining, *keep),
             Order::Disable { group, keep } => self.set_status(group, Status::Disabled, *keep),
             Order::Enable { group } => self.set_status(group, Status::Up, false),
-            Order::SticksRemove { key } => {
-                let generation = self.proxy.generation();
-                let remove = |key| self.mode.remove_stick(key, self.clock.now());
-                orders::remove_stick(&generation, key, remove)
-            }
+            Order::SticksRemove { key } => self.remove_stick(key),
+            Order::SticksMove { key, group, close } => self.move_stick(key, group, *close),
+            Order::ConnectionsClose(filter) => self.close_connections(filter),
         };
         match result {
             Ok(Report { text, lines }) => {
@@ -286,16 +293,14 @@ fn host_names(config: &Config) -> BTreeSet<String> {
         TargetAddr::Name { host, .. } => Some(host.clone()),
         TargetAddr::Socket(_) | TargetAddr::Unix(_) => None,
     });
-    of_targets
-        .chain(cluster::names_to_resolve(config))
-        .chain(discovered_names(config))
-        .collect()
+    of_targets.chain(changing_names(config)).collect()
 }
 
-fn discovered_names(config: &Config) -> BTreeSet<String> {
-    config
-        .all_services()
-        .filter_map(Config::discovered_name)
+/// The names that are looked up often: in containers, servers and peers get new addresses at each start.
+fn changing_names(config: &Config) -> BTreeSet<String> {
+    let discovered = config.all_services().filter_map(Config::discovered_name);
+    discovered
+        .chain(cluster::names_to_resolve(config))
         .collect()
 }
 
@@ -303,7 +308,7 @@ fn discovered_names(config: &Config) -> BTreeSet<String> {
 /// addresses.
 fn look_up_names(names: &Resolver, config: &Config) {
     let hosts = host_names(config);
-    names.set_discovered(discovered_names(config));
+    names.set_discovered(changing_names(config));
     if hosts.is_empty() {
         return;
     }
@@ -312,8 +317,13 @@ fn look_up_names(names: &Resolver, config: &Config) {
             log::error!("cannot look up {host}: {error}");
         }
     }
+    let changing = changing_names(config);
     for host in names.resolve_first(FIRST_LOOKUP_TIMEOUT) {
-        log::warn!("{host} is not resolved; targets with this name are not used until it is");
+        if changing.contains(&host) {
+            log::warn!("{host} is not resolved; it is looked up again every few seconds");
+        } else {
+            log::warn!("{host} is not resolved; targets with this name are not used until it is");
+        }
     }
 }
 

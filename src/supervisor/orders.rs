@@ -1,5 +1,4 @@
-//! Carries out the orders about groups and sticks: `tcpffee drain`, `disable`, `enable` and `sticks
-//! remove`.
+//! Carries out the orders about groups: `tcpffee drain`, `disable` and `enable`.
 //!
 //! An ordered status is kept beside the configured one
 //! ([`StatusOverride`](crate::groups::StatusOverride)) and is treated like one from a health check:
@@ -14,8 +13,6 @@ use crate::config::GroupId;
 use crate::groups::saved_groups::SavedGroups;
 use crate::groups::{Group, Groups, Status, override_reason};
 use crate::proxy::{Generation, Proxy};
-use crate::stick_table::{EntryView, Key};
-use crate::util::counted;
 
 /// The command that gives a group this status.
 fn command(status: Status) -> &'static str {
@@ -292,70 +289,4 @@ pub fn describe_after_reload(
         }
     };
     previous.iter().map(describe).collect()
-}
-
-/// Removes an entry from the stick table. `remove` returns the removed entry, if there was one.
-///
-/// # Errors
-/// When the text is not a key, there is no such entry, or it cannot be removed.
-pub fn remove_stick(
-    generation: &Generation,
-    text: &str,
-    remove: impl FnOnce(Key) -> Result<Option<EntryView>, String>,
-) -> Result<Report, String> {
-    let key = Key::parse(text).map_err(|error| error.to_string())?;
-    let key = key.cut_to(generation.config.key_ipv6_prefix);
-    let shown = key.as_ref().to_string();
-    let hint = match key.as_ref().parts().address {
-        Some(ip) => format!("`tcpffee sticks --ip {ip}` lists those of its address"),
-        None => "`tcpffee sticks` lists them".to_owned(),
-    };
-    let Some(removed) = remove(key)? else {
-        return Err(format!("no stick entry has the key {shown}; {hint}"));
-    };
-    let group = match generation.groups.by_stick_id(removed.group) {
-        Some(group) => group.title(),
-        None => format!("group {}, which is not configured any more", removed.group),
-    };
-    let text = format!("{shown} is removed from the stick table; it belonged to {group}");
-    log::info!("{text}");
-    let is_clustered = !generation.config.peers.is_empty();
-    let remaining = remaining_connections(removed.connections, is_clustered);
-    Ok(Report {
-        text,
-        lines: remaining.into_iter().collect(),
-    })
-}
-
-/// What happens to the open connections of a removed entry: see [`EntryView::connections`].
-fn remaining_connections(count: u32, is_clustered: bool) -> Option<String> {
-    match (count, is_clustered) {
-        (0, _) => None,
-        (1, false) => Some("1 open connection stays where it is".to_owned()),
-        (_, false) => Some(format!("{count} open connections stay where they are")),
-        (_, true) => {
-            let nodes = counted(count.into(), "node");
-            Some(format!("open connections on {nodes} stay where they are"))
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn in_a_cluster_the_nodes_with_connections_are_counted() {
-        let lines = [(0, true), (1, true), (3, true), (3, false)]
-            .map(|(count, is_clustered)| remaining_connections(count, is_clustered));
-        assert_eq!(
-            lines.each_ref().map(Option::as_deref),
-            [
-                None,
-                Some("open connections on 1 node stay where they are"),
-                Some("open connections on 3 nodes stay where they are"),
-                Some("3 open connections stay where they are"),
-            ]
-        );
-    }
 }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::orders::{describe_after_reload, keep_lasting, present_orders};
-use super::{Supervisor, addresses_of, check_plan, discovered_names, host_names, look_up_names};
+use super::{Supervisor, addresses_of, changing_names, check_plan, host_names, look_up_names};
 use crate::config::{self, Change, Config};
 use crate::control::Reply;
 use crate::groups::saved_groups::Renumbering;
@@ -61,7 +61,7 @@ impl Supervisor {
                 // Ends look-ups of names that only the refused file has.
                 let config = &self.proxy.generation().config;
                 self.names.retain(&host_names(config));
-                self.names.set_discovered(discovered_names(config));
+                self.names.set_discovered(changing_names(config));
                 let summary = "reload refused; the running configuration stays as it is";
                 log::error!("{summary}");
                 for reason in &reasons {
@@ -161,7 +161,10 @@ impl Supervisor {
                 self.saved_groups.register(&old.config, &self.registry);
                 vec![error.to_string()]
             })?;
-        let renumbering = self.saved_groups.save(groups);
+        let mut renumbering = self.saved_groups.save(groups);
+        renumbering
+            .warnings
+            .extend(old.config.renamed_services(&new));
         change.apply();
         self.discovery = discovery;
         self.mode.apply_config(&new);

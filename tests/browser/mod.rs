@@ -199,7 +199,18 @@ fn a_search_finds_a_client_and_shows_markup_as_text() {
     let key = browser.text("#search-rows td");
     assert_eq!(key, format!("{wanted}/{}", String::from_utf8_lossy(markup)));
     browser.wait_text("#search-rows", "held by a connection");
-    let made = "document.querySelectorAll('#search-rows script, #search-rows img').length";
+    browser.wait_text("#connections-state", "1 open connection on this node");
+    let shown = browser.text("#connections-rows");
+    let client = held[1].local_addr().unwrap();
+    for part in [
+        &format!("{client} ({key})"),
+        "5280/tcp",
+        "idle",
+        &format!("{} B in", markup.len()),
+    ] {
+        assert!(shown.contains(part), "{part} is not in {shown}");
+    }
+    let made = "document.querySelectorAll('tbody script, tbody img').length";
     assert_eq!(browser.evaluate(made), json!(0));
     browser.evaluate("document.getElementById('search-ip').select()");
     browser.type_text("no address");

@@ -5,6 +5,7 @@
 
 mod fairness;
 mod health_load;
+mod listing;
 mod stats_slow;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};

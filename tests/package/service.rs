@@ -345,3 +345,20 @@ fn root_cannot_run_with_the_state_of_the_service() {
     );
     machine.ok("systemctl start tcpffee");
 }
+
+#[test]
+#[ignore = "needs the package and a bare Debian"]
+fn a_check_runs_its_program_in_the_sandbox_without_capabilities() {
+    let machine = Machine::installed();
+    let script = "#!/bin/sh\necho $TARGET_PORT $(id -un) $(grep 'Cap[PEA]' /proc/self/status | cut -f 2 | uniq)\nexit 7\n";
+    machine.write("/usr/local/bin/probe", script);
+    let check =
+        "\n[[groups.2.healthchecks]]\nport = 27000\nfall = 1\ncommand = ['/usr/local/bin/probe']\n";
+    let path = "/etc/tcpffee/tcpffee.toml";
+    machine.write(path, &(machine.read(path) + check));
+    machine.ok("chmod 755 /usr/local/bin/probe && systemctl reload tcpffee");
+    let expected = r#"exited with 7: "27000 tcpffee 0000000000000000""#;
+    eventually("the program has run", || {
+        machine.journal().contains(expected)
+    });
+}

@@ -56,7 +56,26 @@ fn help_has_examples_exit_codes_and_every_task() {
         assert!(text.contains(part), "{part} is missing in\n{text}");
     }
     let version = concat!("tcpffee ", env!("CARGO_PKG_VERSION"), "\n");
-    assert_eq!(stdout(&tcpffee(&["--version"])), version);
+    assert_eq!(stdout(&tcpffee(&["-V"])), version);
+    let mut git = Command::new("git");
+    let head = git
+        .args(["--git-dir", ".git", "rev-parse", "HEAD"])
+        .output();
+    let head = head
+        .ok()
+        .filter(|it| it.status.success())
+        .map(|it| stdout(&it));
+    let commit = std::env::var("SOURCE_COMMIT")
+        .ok()
+        .or(head)
+        .filter(|it| !it.is_empty());
+    let commit = commit
+        .map(|it| format!(" (commit {it:.12})"))
+        .unwrap_or_default();
+    assert_eq!(
+        stdout(&tcpffee(&["--version"])),
+        format!("{}{commit}\n", version.trim())
+    );
 }
 
 #[test]

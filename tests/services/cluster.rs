@@ -10,7 +10,7 @@ use crate::support::{HostNames, Settings, eventually};
 const ALL: [usize; 3] = [1, 2, 3];
 
 /// In `services`, the servers "0" to "3" have the addresses `$0` to `$3`.
-fn config(nodes: &[usize], services: &str) -> ClusterConfig {
+pub(crate) fn config(nodes: &[usize], services: &str) -> ClusterConfig {
     let no_quorum = if nodes.len() == 2 { "assign" } else { "refuse" };
     let mut text = format!("expiration = 300\nworkers = 2\nno_quorum = '{no_quorum}'\n{services}");
     for server in 0..4 {
@@ -19,7 +19,7 @@ fn config(nodes: &[usize], services: &str) -> ClusterConfig {
     ClusterConfig::new(nodes, 0).with(|_| Settings::of_file(&text))
 }
 
-fn connect(
+pub(crate) fn connect(
     cluster: &TestCluster,
     client: u32,
     to: (usize, u16),
@@ -35,7 +35,7 @@ fn connect(
         .run(move || open(from.into(), to, &message))
 }
 
-fn ask(cluster: &TestCluster, client: u32, node: usize, port: u16) -> String {
+pub(crate) fn ask(cluster: &TestCluster, client: u32, node: usize, port: u16) -> String {
     connect(cluster, client, (node, port), Vec::new()).0
 }
 
@@ -181,4 +181,31 @@ fn nodes_with_different_answers_split_no_client() {
     ALL.into_iter().for_each(|node| list(node, &[1, 2, 3]));
     wait(&["Draining", "Up", "Up", "Up"]);
     assert_eq!(Vec::from_iter((0..known.len() as u32).map(server)), known);
+}
+
+#[test]
+#[ignore = "takes long, needs root"]
+fn a_service_without_sticks_serves_at_once_and_other_keys_are_reported() {
+    let devices = |key: &str| {
+        format!("services.devices = {{ ports = 5280, key = '{key}', servers = '$0' }}\n")
+    };
+    let mut cluster = TestCluster::started_with(config(&ALL, &devices("mqtt-client-id")), 3);
+    let more =
+        devices("rdp-user") + "services.any = { ports = 5281, sticky = false, servers = '$1' }";
+    cluster.reload(&config(&ALL, &more), &[1]);
+    let warns = |cluster: &TestCluster, node: usize| {
+        let status = cluster.node(node).subcommand(&["status"]);
+        status
+            .text
+            .contains("services.devices.key or accept_proxy_from differs")
+    };
+    eventually("all nodes warn", || {
+        ALL.iter().all(|&it| warns(&cluster, it))
+    });
+    assert_eq!(ask(&cluster, 0, 1, 5281), "1");
+    assert!(cluster.node(1).is_healthy());
+    cluster.reload(&config(&ALL, &more), &[2, 3]);
+    eventually("no node warns", || {
+        !ALL.iter().any(|&it| warns(&cluster, it))
+    });
 }

@@ -79,11 +79,16 @@ fn thousands_of_changes_leave_nothing_behind() {
         };
         let (lines, bytes) = round(0);
         // Each round adds and removes 500 addresses.
+        let mut memory = Vec::new();
         for number in 1..=crate::support::scaled(2, 10) {
             let (lines_now, bytes_now) = round(number);
+            memory.push(scene.proxy.resident_bytes());
             assert_eq!(lines_now, lines);
             assert!(bytes_now < 5 * bytes / 2, "{bytes_now} bytes after {bytes}");
         }
+        println!("memory after each round: {memory:?}");
+        let (middle, last) = (memory[memory.len() / 2], memory[memory.len() - 1]);
+        assert!(last < middle + middle / 4, "{memory:?}");
     });
 }
 

@@ -121,3 +121,29 @@ fn a_service_has_settings_of_its_own_and_takes_the_others_from_the_top() {
     client::expect_reset(scene.block.client(0), scene.block.listener(5281));
     client::expect_reset(scene.block.client(1), scene.block.listener(5282));
 }
+
+#[test]
+fn a_reload_warns_that_a_renamed_service_loses_its_clients() {
+    let mut scene = Scene::start(THREE);
+    let renamed = super::settings(
+        &scene.block,
+        &THREE.replace("services.users", "services.people"),
+    );
+    let text = scene.proxy.reload(&renamed).text;
+    assert!(
+        text.contains("warning: port 5282 has moved from service users to service people"),
+        "{text}"
+    );
+    assert_eq!(text.matches("has moved").count(), 1);
+}
+
+#[test]
+fn probable_mistakes_in_services_get_warnings() {
+    let scene = Scene::start(
+        "ports = 5280\nkey = 'Everybody'\nservers = ['$a', 'fe80::1']\n\
+         groups.lab = { portmap = '$b', clients = '10.9.0.0/16' }",
+    );
+    for warning in ["two servers can be active", "needs its interface"] {
+        scene.proxy.log.wait(warning, |line| line.contains(warning));
+    }
+}

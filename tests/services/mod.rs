@@ -1,6 +1,6 @@
 //! Services: their files, keys, servers, and the life of the process with them.
 
-mod cluster;
+pub(crate) mod cluster;
 mod discover;
 mod examples;
 mod files;
@@ -17,15 +17,15 @@ use crate::support::settings::PORTS;
 use crate::support::{AddressBlock, Backend, Proxy, Settings, client, http};
 
 /// The servers "a", "b" and "c" behind a proxy. In files their addresses are `$a`, `$b` and `$c`.
-struct Scene {
-    block: AddressBlock,
+pub(crate) struct Scene {
+    pub block: AddressBlock,
     servers: Vec<Backend>,
-    proxy: Proxy,
+    pub proxy: Proxy,
 }
 
 const SERVERS: [&str; 3] = ["a", "b", "c"];
 
-fn settings(block: &AddressBlock, text: &str) -> Settings {
+pub(crate) fn settings(block: &AddressBlock, text: &str) -> Settings {
     let mut text = text.to_owned();
     for (number, name) in (0..).zip(SERVERS) {
         text = text.replace(&format!("${name}"), &block.backend(number).to_string());
@@ -35,7 +35,7 @@ fn settings(block: &AddressBlock, text: &str) -> Settings {
 }
 
 impl Scene {
-    fn start(text: &str) -> Scene {
+    pub fn start(text: &str) -> Scene {
         let block = AddressBlock::claim();
         let server = |(number, name)| Backend::echo(name, block.backend(number), &PORTS);
         Scene {
@@ -45,17 +45,17 @@ impl Scene {
         }
     }
 
-    fn reload(&mut self, text: &str) {
+    pub fn reload(&mut self, text: &str) {
         self.proxy.reload_ok(&settings(&self.block, text));
     }
 
-    fn restart(mut self, text: &str) -> Scene {
+    pub fn restart(mut self, text: &str) -> Scene {
         assert_eq!(self.proxy.stop(), 0);
         self.proxy = self.proxy.start_again(&settings(&self.block, text));
         self
     }
 
-    fn open(&self, client: u32, port: u16, message: &[u8]) -> (String, TcpStream) {
+    pub fn open(&self, client: u32, port: u16, message: &[u8]) -> (String, TcpStream) {
         open(
             self.block.client(client),
             self.block.listener(port),
@@ -64,18 +64,18 @@ impl Scene {
     }
 
     /// The server that a client gets with this first message. Its connection has ended for the proxy.
-    fn ask_with(&self, client: u32, port: u16, message: &[u8]) -> String {
+    pub fn ask_with(&self, client: u32, port: u16, message: &[u8]) -> String {
         let (name, stream) = self.open(client, port, message);
         self.close(stream);
         name
     }
 
-    fn ask(&self, client: u32, port: u16) -> String {
+    pub fn ask(&self, client: u32, port: u16) -> String {
         self.ask_with(client, port, b"")
     }
 
     /// Closes a connection, and waits until the proxy has done so too.
-    fn close(&self, stream: TcpStream) {
+    pub fn close(&self, stream: TcpStream) {
         let mark = self.proxy.log.mark();
         let client = format!("client={} ", stream.local_addr().unwrap());
         drop(stream);
@@ -83,19 +83,19 @@ impl Scene {
         log.wait_after(mark, "its session", |line| line.contains(&client));
     }
 
-    fn command(&self, line: &str) -> String {
+    pub fn command(&self, line: &str) -> String {
         let answer = self.proxy.subcommand(&Vec::from_iter(line.split(' ')));
         assert_eq!(answer.code, 0, "{line}: {}", answer.text);
         answer.text
     }
 
-    fn list(&self, path: &str) -> Vec<Value> {
+    pub fn list(&self, path: &str) -> Vec<Value> {
         let answer = http::json(self.proxy.statistics(), &format!("/api/v1/{path}"));
         let list = answer.get("entries").unwrap_or(&answer);
         list.as_array().unwrap().clone()
     }
 
-    fn metrics(&self) -> String {
+    pub fn metrics(&self) -> String {
         http::get(self.proxy.statistics(), "/metrics").text()
     }
 }
@@ -112,7 +112,7 @@ fn open(from: IpAddr, to: SocketAddr, message: &[u8]) -> (String, TcpStream) {
 }
 
 /// The CONNECT of MQTT 3.1.1.
-fn mqtt(id: &str) -> Vec<u8> {
+pub(crate) fn mqtt(id: &str) -> Vec<u8> {
     let length = u8::try_from(id.len()).unwrap();
     let rest = b"\x00\x04MQTT\x04\x02\x00\x3c\x00";
     [&[0x10, 12 + length], &rest[..], &[length], id.as_bytes()].concat()

@@ -32,7 +32,7 @@ pub fn status(state: &StateDir, json: bool, watch: bool) -> ExitCode {
     }
     match Snapshot::request(&process) {
         Ok(snapshot) => {
-            print(&snapshot.text(json, None));
+            print(&snapshot.text(&process, json, None));
             match snapshot.node.is_healthy() {
                 true => Exit::Done.into(),
                 false => Exit::Refused.into(),
@@ -49,7 +49,7 @@ fn watch_status(process: &RunningProcess, json: bool) -> ExitCode {
         let start = Instant::now();
         let snapshot = Snapshot::request(process);
         let text = match &snapshot {
-            Ok(snapshot) => snapshot.text(json, previous.as_ref()),
+            Ok(snapshot) => snapshot.text(process, json, previous.as_ref()),
             Err(failure) => failure.lines.join("\n"),
         };
         let text = match json {
@@ -102,10 +102,12 @@ impl Snapshot {
         Ok(Snapshot { json, node })
     }
 
-    fn text(&self, json: bool, previous: Option<&Snapshot>) -> String {
+    fn text(&self, process: &RunningProcess, json: bool, previous: Option<&Snapshot>) -> String {
         match json {
             true => self.json.to_string(),
-            false => self.node.table(previous.map(|previous| &previous.node)),
+            false => {
+                process.with_options(&self.node.table(previous.map(|previous| &previous.node)))
+            }
         }
     }
 }

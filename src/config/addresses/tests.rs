@@ -1,6 +1,7 @@
 //! What is read as a port, a host, a target, a network or a MAC address, and what is not.
 
 use super::*;
+use crate::config::MacAddress;
 
 #[test]
 fn ports_and_ranges_are_read_strictly() {

@@ -97,6 +97,7 @@ struct CheckedGroup {
     /// As in [`PlannedGroup`](super::plan::PlannedGroup).
     stick_id: GroupId,
     has_left: bool,
+    handle: String,
     status: Arc<SharedStatus>,
     checks: Vec<Check>,
 }
@@ -353,6 +354,11 @@ impl Checks {
     /// Whether this target is still checked.
     pub fn has(&self, key: TargetKey) -> bool {
         self.positions.contains_key(&key)
+    }
+
+    /// What messages call a group.
+    pub fn handle_of(&self, group: GroupId) -> &str {
+        self.groups.get(&group).map_or("", |it| &it.handle)
     }
 
     /// A target with its group and the definition of its check.

@@ -47,6 +47,7 @@ impl Checks {
             let group = CheckedGroup {
                 stick_id: planned.stick_id,
                 has_left: planned.has_left,
+                handle: planned.handle.clone(),
                 status: Arc::clone(&planned.status),
                 checks: checks.collect(),
             };

@@ -14,10 +14,10 @@ use ureq::unversioned::transport::{
 };
 use ureq::{Agent, Error, RequestBuilder, Timeout};
 
-use crate::config::{HttpCheck, HttpMethod, TargetAddr};
+use crate::config::{HealthCheck, HttpCheck, HttpMethod, HttpStatuses, TargetAddr, quoted_bytes};
 
 use super::connection::Connection;
-use super::tls::{self, TlsClient, TlsSession};
+use super::tls::{TlsSession, TlsTrouble};
 use super::{
     Deadline, Failure, MAX_BODY_BYTES, MAX_HEADER_BYTES, NotRun, Outcome, outcome_of_errno,
 };
@@ -31,12 +31,11 @@ pub(super) struct HttpProbe {
     config: Config,
     url: String,
     check: HttpCheck,
-    tls: Option<TlsClient>,
     timeout: Duration,
 }
 
 impl HttpProbe {
-    /// A check with `host` in the `Host` header, unless the check sets that header.
+    /// A check with `host` in the `Host` header.
     pub fn new(check: &HttpCheck, host: &str, timeout: Duration) -> HttpProbe {
         // No timeout: ureq would count pauses of this process. The transport has a deadline
         // instead.
@@ -54,14 +53,8 @@ impl HttpProbe {
         set_default(&mut check, "Host", host);
         // Each check opens a new connection, as this is part of what is checked.
         set_default(&mut check, "Connection", "close");
-        let given = check
-            .headers
-            .iter()
-            .find(|(name, _)| name.eq_ignore_ascii_case("Host"));
-        let host = given.map_or(host, |(_, value)| value);
         HttpProbe {
             config,
-            tls: check.tls.then(|| TlsClient::new(&check, host)),
             // The URL's host is not used: the connection exists, and the `Host` header is set.
             url: format!("http://localhost{}", check.target),
             check,
@@ -74,13 +67,15 @@ impl HttpProbe {
     ///
     /// The check passes if the response, or an interim response (1xx) before it, has the expected
     /// status.
-    pub fn run(&self, connection: Connection, header: Vec<u8>, deadline: Deadline) -> Outcome {
-        let expected = self.check.status;
+    pub fn run(
+        &self,
+        (connection, tls): (Connection, Option<TlsSession>),
+        header: Vec<u8>,
+        deadline: Deadline,
+    ) -> Outcome {
+        let expected = &self.check.statuses;
         let found_early = Arc::new(AtomicBool::new(false));
-        let tls = match self.tls.as_ref().map(TlsClient::session).transpose() {
-            Ok(tls) => tls,
-            Err(why) => return Outcome::NotRun(why),
-        };
+        let trouble = tls.as_ref().map(TlsSession::trouble);
         let transport = HttpTransport {
             connection,
             tls,
@@ -92,40 +87,63 @@ impl HttpProbe {
             header,
             received_bytes: 0,
             is_reset: false,
-            interim_responses: (expected < 200).then(|| InterimResponses {
-                expected,
+            interim_responses: (expected.lowest() < 200).then(|| InterimResponses {
+                expected: expected.clone(),
                 found: Arc::clone(&found_early),
             }),
         };
-        match self.status(transport) {
+        match self.request(transport) {
             _ if found_early.load(Ordering::Relaxed) => Outcome::Passed,
-            Ok(found) if found == expected => Outcome::Passed,
-            Ok(found) => Outcome::Failed(Failure::Status { found, expected }),
-            Err(error) => self.outcome_of(error),
+            Ok((status, body)) if expected.contains(status) => self.judge_body(&body),
+            Ok((status, _)) => Outcome::Failed(self.wrong_status(status, trouble.as_ref())),
+            Err(error) => self.outcome_of(error, trouble.as_ref()),
         }
     }
 
-    /// Sends the request and returns the status of the response.
-    fn status(&self, transport: HttpTransport) -> Result<u16, Error> {
+    fn wrong_status(&self, found: u16, trouble: Option<&TlsTrouble>) -> Failure {
+        let (statuses, expected) = (&self.check.statuses, self.check.statuses.lowest());
+        // That is how web servers refuse a client without a good certificate.
+        let is_refusal = matches!(found, 400 | 401 | 403 | 495 | 496);
+        let hint = trouble.and_then(TlsTrouble::certificate_hint);
+        match hint.filter(|_| is_refusal) {
+            Some(hint) => Failure::Answer(format!("answered {found}, expected {statuses}; {hint}")),
+            None if *statuses == expected.into() => Failure::Status { found, expected },
+            None => Failure::Answer(format!("answered {found}, expected {statuses}")),
+        }
+    }
+
+    fn judge_body(&self, body: &[u8]) -> Outcome {
+        match self.check.patterns().find(|it| it.end_in(body).is_none()) {
+            None => Outcome::Passed,
+            Some(pattern) => Outcome::Failed(Failure::Answer(format!(
+                "the body lacks {pattern}: received {}",
+                quoted_bytes(body)
+            ))),
+        }
+    }
+
+    /// Sends the request. Returns the status of the response, and as much of its body as has come.
+    fn request(&self, transport: HttpTransport) -> Result<(u16, Vec<u8>), Error> {
         // One agent for each run, as it owns the connection and closes it at the end.
         let connector = OneConnection(Mutex::new(Some(transport)));
         let agent = Agent::with_parts(self.config.clone(), connector, NoResolver);
-        let url = &self.url;
-        let body = self.check.body.as_deref();
+        let (url, body) = (&self.url, self.check.body.as_deref());
+        let send = |request: RequestBuilder<_>| match (self.with_headers(request), body) {
+            (request, None) => request.call(),
+            (request, Some(body)) => request.force_send_body().send(body),
+        };
         let mut response = match (self.check.method, body) {
-            (HttpMethod::Get, None) => self.with_headers(agent.get(url)).call(),
-            (HttpMethod::Get, Some(body)) => {
-                let request = self.with_headers(agent.get(url));
-                request.force_send_body().send(body)
-            }
+            (HttpMethod::Get, _) => send(agent.get(url)),
+            (HttpMethod::Head, _) => send(agent.head(url)),
+            (HttpMethod::Options, _) => send(agent.options(url)),
             (HttpMethod::Post, None) => self.with_headers(agent.post(url)).send_empty(),
             (HttpMethod::Post, Some(body)) => self.with_headers(agent.post(url)).send(body),
         }?;
-        let status = response.status().as_u16();
-        // Only the status matters. The body is read so that the server sees no error.
-        let mut body = response.body_mut().as_reader().take(MAX_BODY_BYTES as u64);
-        let _ = io::copy(&mut body, &mut io::sink());
-        Ok(status)
+        // The body is read even if nothing is expected of it, so that the server sees no error.
+        let mut body = Vec::new();
+        let reader = response.body_mut().as_reader();
+        let _ = reader.take(MAX_BODY_BYTES as u64).read_to_end(&mut body);
+        Ok((response.status().as_u16(), body))
     }
 
     fn with_headers<B>(&self, mut request: RequestBuilder<B>) -> RequestBuilder<B> {
@@ -136,16 +154,16 @@ impl HttpProbe {
     }
 
     /// The outcome of a check that ended with an error.
-    fn outcome_of(&self, error: Error) -> Outcome {
+    fn outcome_of(&self, error: Error, trouble: Option<&TlsTrouble>) -> Outcome {
         Outcome::Failed(match error {
             Error::Timeout(_) => Failure::NoAnswer(self.timeout),
             Error::LargeResponseHeader(..) => Failure::LargeHeaders,
             Error::Io(error) => match Errno::from_io_error(&error) {
                 Some(errno) => return outcome_of_errno(errno, self.timeout),
                 None if error.kind() == ErrorKind::UnexpectedEof => Failure::Closed,
-                None => {
-                    tls::failure_of(&error).unwrap_or_else(|| Failure::NotHttp(error.to_string()))
-                }
+                None => trouble
+                    .and_then(|it| it.failure_of(&error))
+                    .unwrap_or_else(|| Failure::NotHttp(error.to_string())),
             },
             Error::Http(_) | Error::BadUri(_) | Error::BodyExceedsLimit(_) => {
                 return Outcome::NotRun(NotRun::Request(error.to_string()));
@@ -283,7 +301,8 @@ impl Transport for HttpTransport {
 impl Drop for HttpTransport {
     fn drop(&mut self) {
         if let Some(tls) = &mut self.tls {
-            tls.close(&self.connection, self.deadline);
+            // The answer has decided already.
+            let _ = tls.close(&self.connection, self.deadline);
         }
     }
 }
@@ -299,7 +318,7 @@ fn ureq_error(error: io::Error, timeout: &NextTimeout) -> Error {
 /// Looks for the expected status among the interim responses (1xx), which ureq does not report.
 #[derive(Debug)]
 struct InterimResponses {
-    expected: u16,
+    expected: HttpStatuses,
     found: Arc<AtomicBool>,
 }
 
@@ -317,7 +336,7 @@ impl InterimResponses {
                 Err(_) => return false,
             };
             let status = response.code.unwrap_or_default();
-            if status == self.expected {
+            if status < 200 && self.expected.contains(status) {
                 self.found.store(true, Ordering::Relaxed);
             }
             if status == 101 || status >= 200 {
@@ -328,10 +347,15 @@ impl InterimResponses {
     }
 }
 
-/// The `Host` header: `http_tls_name` or the target as configured, without the default port.
-pub(super) fn host(check: &HttpCheck, target: &TargetAddr, port: Option<u16>) -> String {
-    let mut name = match (&check.tls_name, target) {
-        (Some(name), _) if check.tls => name.clone(),
+/// The `Host` header: the check's own, or else `tls_name` or the target as configured, without the
+/// default port.
+pub(super) fn host(check: &HealthCheck, target: &TargetAddr) -> String {
+    let mut headers = check.http.iter().flat_map(|http| &http.headers);
+    if let Some((_, given)) = headers.find(|(name, _)| name.eq_ignore_ascii_case("Host")) {
+        return given.clone();
+    }
+    let mut name = match (&check.tls.name, target) {
+        (Some(name), _) if check.tls.is_on => name.clone(),
         (_, TargetAddr::Socket(address)) => address.ip().to_string(),
         (_, TargetAddr::Name { host, .. }) => host.clone(),
         (_, TargetAddr::Unix(_)) => "localhost".to_owned(),
@@ -339,8 +363,8 @@ pub(super) fn host(check: &HttpCheck, target: &TargetAddr, port: Option<u16>) ->
     if name.contains(':') {
         name = format!("[{name}]");
     }
-    let default_port = if check.tls { 443 } else { 80 };
-    match target.port().map(|own| port.unwrap_or(own)) {
+    let default_port = if check.tls.is_on { 443 } else { 80 };
+    match target.port().map(|own| check.port.unwrap_or(own)) {
         Some(port) if port != default_port => format!("{name}:{port}"),
         _ => name,
     }

@@ -1,11 +1,13 @@
 //! One check of one target, in the calling thread.
 
+mod command; // run a program
 mod connection; // connect, send, receive, each until a deadline
-mod http; // send a request and read the status
+mod http; // send a request and judge the answer
 mod steps; // send and expect
 #[cfg(test)]
 mod tests;
-mod tls; // TLS below HTTP
+mod tls; // TLS below HTTP and steps
+mod tls_errors; // why TLS has failed, in plain words
 mod udp; // what a check and UDP sessions learn from each other
 
 use std::net::{IpAddr, SocketAddr};
@@ -23,9 +25,12 @@ use crate::net::proxy_protocol::{self, LOCAL_V2};
 use crate::util::clock::Clock;
 
 use super::timing::{Deadline, Stopwatch};
+use command::CommandProbe;
+pub(super) use command::kill_running_commands;
 use connection::Connection;
 use http::HttpProbe;
 use steps::Exchange;
+use tls::TlsClient;
 use udp::{HostProbe, LastRuns};
 
 /// The most bytes of headers in a response.
@@ -47,6 +52,7 @@ pub struct Probe {
     /// The protocol of its connections.
     pub protocol: Protocol,
     method: Method,
+    tls: Option<TlsClient>,
     /// Counts the runs, so that they use the source addresses in turn.
     runs: AtomicUsize,
     last: Mutex<LastRuns>,
@@ -65,6 +71,7 @@ enum Method {
     Connect,
     Steps(Vec<Step>),
     Http(Box<HttpProbe>),
+    Command(CommandProbe),
 }
 
 /// How a check ended.
@@ -110,6 +117,12 @@ pub enum Failure {
         /// By the check's definition.
         expected: u16,
     },
+    /// The answer is not the expected one in another way.
+    #[error("{0}")]
+    Answer(String),
+    /// The program of `command` has failed.
+    #[error("{0}")]
+    Command(String),
     /// The headers exceed [`MAX_HEADER_BYTES`].
     #[error("headers larger than {} KiB", MAX_HEADER_BYTES / 1024)]
     LargeHeaders,
@@ -178,6 +191,9 @@ pub enum NotRun {
     /// The request is invalid.
     #[error("cannot create the request: {0}")]
     Request(String),
+    /// The program of `command` cannot be started.
+    #[error("cannot run the program: {0}")]
+    Command(String),
     /// The target's only addresses are listeners of this process.
     #[error("the target is a listener of this load balancer itself")]
     OwnListener,
@@ -199,6 +215,7 @@ impl NotRun {
             NotRun::Local(errno) => *errno == Errno::ADDRNOTAVAIL,
             NotRun::NoPort(_) | NotRun::NotHere(_) | NotRun::Source(..) => true,
             NotRun::Request(_)
+            | NotRun::Command(_)
             | NotRun::OwnListener
             | NotRun::NoAddress
             | NotRun::IcmpLimit
@@ -228,6 +245,17 @@ impl Probe {
     /// The check of a target. The `Host` header names the target as configured, with the check's
     /// own port if it has one.
     pub fn new(check: &HealthCheck, target: &TargetAddr, send_proxy: Option<ProxyHeader>) -> Probe {
+        let host = http::host(check, target);
+        let method = match (&check.http, &check.command) {
+            (Some(http), _) => Method::Http(Box::new(HttpProbe::new(http, &host, check.timeout))),
+            (_, Some(command)) => {
+                Method::Command(CommandProbe::new(command, target, check.protocol))
+            }
+            _ if check.protocol == Protocol::Udp || check.tls.is_on || !check.steps.is_empty() => {
+                Method::Steps(check.steps.clone())
+            }
+            _ => Method::Connect,
+        };
         Probe {
             send_proxy,
             repeats_header: false,
@@ -236,16 +264,8 @@ impl Probe {
             fall: check.fall,
             runs: AtomicUsize::new(0),
             protocol: check.protocol,
-            method: match &check.http {
-                None if check.protocol == Protocol::Tcp && check.steps.is_empty() => {
-                    Method::Connect
-                }
-                None => Method::Steps(check.steps.clone()),
-                Some(http) => {
-                    let host = http::host(http, target, check.port);
-                    Method::Http(Box::new(HttpProbe::new(http, &host, check.timeout)))
-                }
-            },
+            method,
+            tls: check.tls.is_on.then(|| TlsClient::new(&check.tls, &host)),
         }
     }
 
@@ -320,6 +340,13 @@ impl Probe {
             let share = left / remaining;
             if share.is_zero() {
                 break;
+            }
+            if let Method::Command(command) = &self.method {
+                match command.run(endpoint, Deadline::after(clock, share), share) {
+                    outcome @ Outcome::Failed(_) => failed = Some(outcome.into()),
+                    outcome => return outcome.into(),
+                }
+                continue;
             }
             let opened =
                 Connection::open(endpoint, self.protocol, (clock, share), sources, &self.runs);
@@ -410,7 +437,7 @@ impl Probe {
                 connection.abort();
                 Outcome::Passed
             }
-            Method::Connect => {
+            Method::Connect | Method::Command(_) => {
                 // A server that expects a header would log an error without it. So few bytes always
                 // fit into a new socket's buffer.
                 let _ = connection.send(&self.header(&connection), deadline);
@@ -419,13 +446,19 @@ impl Probe {
             Method::Steps(steps) => self.run_steps(&connection, steps, deadline),
             Method::Http(http) => {
                 let header = self.header(&connection);
-                http.run(connection, header, deadline)
+                match self.tls.as_ref().map(TlsClient::session).transpose() {
+                    Ok(tls) => http.run((connection, tls), header, deadline),
+                    Err(why) => Outcome::NotRun(why),
+                }
             }
         }
     }
 
     fn run_steps(&self, connection: &Connection, steps: &[Step], deadline: Deadline) -> Outcome {
-        let exchange = Exchange::new(connection, deadline, self.timeout);
+        let exchange = match self.tls.as_ref().map(TlsClient::session).transpose() {
+            Ok(tls) => Exchange::new((connection, tls), deadline, self.timeout),
+            Err(why) => return Outcome::NotRun(why),
+        };
         let result = exchange.run(steps, &self.header(connection), self.repeats_header);
         result.err().unwrap_or(Outcome::Passed)
     }

@@ -1,5 +1,6 @@
-//! Checks that send and expect bytes, over TCP, UDP or a Unix socket.
+//! Checks that send and expect bytes, over TCP, TLS, UDP or a Unix socket.
 
+use std::io;
 use std::time::Duration;
 
 use rustix::io::Errno;
@@ -7,11 +8,13 @@ use rustix::io::Errno;
 use crate::config::{Pattern, Protocol, Step, quoted_bytes};
 
 use super::connection::Connection;
+use super::tls::TlsSession;
 use super::{Deadline, Failure, MAX_ANSWER_BYTES, Outcome, outcome_of_errno};
 
 /// One run of the steps of a check.
 pub(super) struct Exchange<'a> {
     connection: &'a Connection,
+    tls: Option<TlsSession>,
     deadline: Deadline,
     timeout: Duration,
     /// The bytes after the last match; over UDP, those of one datagram.
@@ -21,9 +24,14 @@ pub(super) struct Exchange<'a> {
 }
 
 impl<'a> Exchange<'a> {
-    pub fn new(connection: &'a Connection, deadline: Deadline, timeout: Duration) -> Exchange<'a> {
+    pub fn new(
+        (connection, tls): (&'a Connection, Option<TlsSession>),
+        deadline: Deadline,
+        timeout: Duration,
+    ) -> Exchange<'a> {
         Exchange {
             connection,
+            tls,
             deadline,
             timeout,
             unmatched: Vec::new(),
@@ -52,8 +60,17 @@ impl<'a> Exchange<'a> {
             _ => (&[][..], 0),
         };
         self.connection.complete_handshake();
-        // For a UDP check without steps, this is an empty datagram.
-        self.send(&[header, first].concat())?;
+        if let Some(tls) = &mut self.tls {
+            let sent = self
+                .connection
+                .send(header, self.deadline)
+                .map_err(Into::into);
+            let begun = sent.and_then(|()| tls.send(self.connection, first, self.deadline));
+            begun.map_err(|error| self.outcome_of_tls(&error))?;
+        } else {
+            // For a UDP check without steps, this is an empty datagram.
+            self.send(&[header, first].concat())?;
+        }
         for (at, step) in steps.iter().enumerate().skip(done) {
             let result = match step {
                 Step::Send(bytes) => self.send(&[repeated, bytes].concat()),
@@ -62,7 +79,7 @@ impl<'a> Exchange<'a> {
             result.map_err(|outcome| self.at_step(at + 1, step, outcome))?;
         }
         match self.connection.protocol {
-            Protocol::Tcp => self.close(steps.last()),
+            Protocol::Tcp => self.close(steps.last())?,
             Protocol::Udp if steps.iter().any(|step| matches!(step, Step::Expect(_))) => {}
             Protocol::Udp => self.await_icmp_error()?,
         }
@@ -91,6 +108,17 @@ impl<'a> Exchange<'a> {
         }
     }
 
+    fn outcome_of_tls(&self, error: &io::Error) -> Outcome {
+        if let Some(errno) = Errno::from_io_error(error) {
+            return self.outcome_of(errno);
+        }
+        let failure = self
+            .tls
+            .as_ref()
+            .and_then(|it| it.trouble().failure_of(error));
+        Outcome::Failed(failure.unwrap_or(Failure::Closed))
+    }
+
     fn is_udp(&self) -> bool {
         self.connection.protocol == Protocol::Udp
     }
@@ -99,8 +127,23 @@ impl<'a> Exchange<'a> {
         if self.is_udp() {
             self.unmatched.clear();
         }
+        if let Some(tls) = &mut self.tls {
+            let sent = tls.send(self.connection, bytes, self.deadline);
+            return sent.map_err(|error| self.outcome_of_tls(&error));
+        }
         let sent = self.connection.send(bytes, self.deadline);
         sent.map_err(|errno| self.outcome_of(errno))
+    }
+
+    /// Reads at most so many bytes into the buffer.
+    fn receive(&mut self, most: usize) -> Result<usize, Outcome> {
+        let room = &mut self.buffer[..most];
+        if let Some(tls) = &mut self.tls {
+            let received = tls.receive(self.connection, room, self.deadline);
+            return received.map_err(|error| self.outcome_of_tls(&error));
+        }
+        let received = self.connection.receive(room, self.deadline);
+        received.map_err(|errno| self.outcome_of(errno))
     }
 
     fn expect(&mut self, pattern: &Pattern) -> Result<(), Outcome> {
@@ -119,9 +162,7 @@ impl<'a> Exchange<'a> {
                 return Err(Outcome::Failed(Failure::NoAnswer(self.timeout)));
             }
             is_late = self.deadline.left().is_zero();
-            let room = &mut self.buffer[..MAX_ANSWER_BYTES - searched];
-            let received = self.connection.receive(room, self.deadline);
-            let count = received.map_err(|errno| self.outcome_of(errno))?;
+            let count = self.receive(MAX_ANSWER_BYTES - searched)?;
             if self.is_udp() {
                 self.unmatched.clear();
             } else if count == 0 {
@@ -154,11 +195,17 @@ impl<'a> Exchange<'a> {
         })
     }
 
-    fn close(&self, last: Option<&Step>) {
+    fn close(&mut self, last: Option<&Step>) -> Result<(), Outcome> {
+        if let Some(tls) = &mut self.tls {
+            // With TLS 1.3, a server refuses the client's certificate only after the handshake.
+            let refusal = tls.close(self.connection, self.deadline);
+            return refusal.map_or(Ok(()), |failure| Err(Outcome::Failed(failure)));
+        }
         // A last `send` is usually a goodbye. OpenLDAP complains if the stream ends while it handles one.
         if let Some(Step::Expect(_)) = last {
             self.connection.finish_sending();
         }
         self.connection.wait_for_close(self.deadline);
+        Ok(())
     }
 }

@@ -1,42 +1,41 @@
-//! TLS for HTTPS checks, by the library rustls.
+//! TLS for checks, by the library rustls.
 
 use std::io::{self, ErrorKind, Read, Write};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::client::{Resumption, verify_server_cert_signed_by_trust_anchor, verify_server_name};
+use rustls::client::{
+    ResolvesClientCert, Resumption, verify_server_cert_signed_by_trust_anchor, verify_server_name,
+};
 use rustls::crypto::{self, WebPkiSupportedAlgorithms};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
+use rustls::sign::CertifiedKey;
 use rustls::{
     CertificateError, ClientConfig, ClientConnection, DigitallySignedStruct, Error, SignatureScheme,
 };
 
-use crate::config::{Authorities, HttpCheck};
+use crate::config::{Authorities, TlsCheck, tls_algorithms};
 
 use super::connection::Connection;
-use super::{Deadline, Failure, NotRun};
+use super::{Deadline, Failure, MAX_ANSWER_BYTES, NotRun, tls_errors};
 
 /// The most bytes that one check reads: certificates, headers and body, with their framing.
 const MAX_RECEIVED_BYTES: usize = 512 * 1024;
-/// The most characters of an error, which may list the names in the server's certificate.
-const MAX_ERROR_CHARS: usize = 300;
-
 /// The TLS settings for one target.
 #[derive(Debug)]
 pub(super) struct TlsClient {
-    config: Arc<ClientConfig>,
+    config: ClientConfig,
     name: String,
+    certificate: Option<Arc<CertifiedKey>>,
+    key_prefix: &'static str,
 }
 
 impl TlsClient {
     /// `host` is the request's `Host` header. It gives the name unless the check sets one.
-    pub fn new(check: &HttpCheck, host: &str) -> TlsClient {
-        #[allow(
-            deprecated,
-            reason = "ring has no post-quantum algorithms, but it builds quickly"
-        )]
-        let provider = crypto::ring::default_provider();
+    pub fn new(check: &TlsCheck, host: &str) -> TlsClient {
+        let provider = tls_algorithms();
         let authorities = || {
             check
                 .authorities
@@ -44,7 +43,7 @@ impl TlsClient {
                 .expect("they are read with the configuration")
         };
         let verifier = Verifier {
-            authorities: check.tls_verify.then(authorities),
+            authorities: check.verify.then(authorities),
             algorithms: provider.signature_verification_algorithms,
         };
         let mut config = ClientConfig::builder_with_provider(Arc::new(provider))
@@ -56,12 +55,14 @@ impl TlsClient {
         // A resumed session would not show that the certificate has expired or was replaced.
         config.resumption = Resumption::disabled();
         TlsClient {
-            config: Arc::new(config),
+            config,
             name: check
-                .tls_name
+                .name
                 .as_deref()
                 .unwrap_or(without_port(host))
                 .to_owned(),
+            certificate: check.certificate.as_ref().map(|it| Arc::clone(&it.0)),
+            key_prefix: check.key_prefix,
         }
     }
 
@@ -69,15 +70,25 @@ impl TlsClient {
     pub fn session(&self) -> Result<TlsSession, NotRun> {
         let name = ServerName::try_from(self.name.clone()).map_err(|_| {
             NotRun::Request(format!(
-                "{:?} is not a host name; set http_tls_name",
-                self.name
+                "{:?} is not a host name; set {}tls_name",
+                self.name, self.key_prefix
             ))
         })?;
-        let client = ClientConnection::new(Arc::clone(&self.config), name);
+        let offer = Arc::new(CertificateOffer {
+            certificate: self.certificate.clone(),
+            was_asked_for: AtomicBool::new(false),
+        });
+        let mut config = self.config.clone();
+        config.client_auth_cert_resolver = Arc::clone(&offer) as _;
+        let client = ClientConnection::new(Arc::new(config), name);
         let client = client.map_err(|error| NotRun::Request(error.to_string()))?;
         Ok(TlsSession {
             client,
             received_bytes: 0,
+            trouble: TlsTrouble {
+                offer,
+                key_prefix: self.key_prefix,
+            },
         })
     }
 }
@@ -95,9 +106,14 @@ fn without_port(host: &str) -> &str {
 pub(super) struct TlsSession {
     client: ClientConnection,
     received_bytes: usize,
+    trouble: TlsTrouble,
 }
 
 impl TlsSession {
+    pub fn trouble(&self) -> TlsTrouble {
+        self.trouble.clone()
+    }
+
     /// As [`Connection::send`].
     pub fn send(
         &mut self,
@@ -131,14 +147,28 @@ impl TlsSession {
         }
     }
 
-    /// Sends close_notify and reads the server's, so that the server logs no error.
-    pub fn close(&mut self, connection: &Connection, deadline: Deadline) {
+    /// Sends close_notify and reads the server's, so that the server logs no error. Returns a failure if
+    /// the server refuses this client instead.
+    pub fn close(&mut self, connection: &Connection, deadline: Deadline) -> Option<Failure> {
         let (client, mut socket) = self.over(connection, deadline);
         client.send_close_notify();
         while client.wants_write() && client.write_tls(&mut socket).is_ok() {}
-        if !client.is_handshaking() {
-            connection.wait_for_close(deadline);
+        if client.is_handshaking() {
+            return None;
         }
+        let (deadline, mut buffer, mut total) = (deadline.halfway(), [0; 4096], 0);
+        while total < MAX_ANSWER_BYTES {
+            match self.receive(connection, &mut buffer, deadline) {
+                Ok(0) => break,
+                Ok(count) => total += count,
+                Err(error) => {
+                    self.trouble.certificate_hint()?;
+                    return self.trouble.failure_of(&error);
+                }
+            }
+        }
+        connection.wait_for_close(deadline);
+        None
     }
 
     fn over<'a>(
@@ -188,20 +218,47 @@ impl Write for Socket<'_> {
     }
 }
 
-/// The failure for an error of TLS itself; `None` for other errors.
-pub(super) fn failure_of(error: &io::Error) -> Option<Failure> {
-    let sentence = match error.get_ref()?.downcast_ref()? {
-        Error::InvalidCertificate(CertificateError::UnknownIssuer) => {
-            "the certificate is not signed by a trusted authority; see http_tls_ca_file".to_owned()
-        }
-        Error::InvalidCertificate(problem) => format!("bad certificate: {problem}"),
-        Error::InvalidMessage(_) => "the answer is not TLS".to_owned(),
-        other => other.to_string(),
-    };
-    let printable = sentence
-        .chars()
-        .map(|c| if c.is_ascii_graphic() { c } else { ' ' });
-    Some(Failure::Tls(printable.take(MAX_ERROR_CHARS).collect()))
+/// Gives the client's certificate to one handshake, and notes whether the server has asked for it.
+#[derive(Debug)]
+struct CertificateOffer {
+    certificate: Option<Arc<CertifiedKey>>,
+    was_asked_for: AtomicBool,
+}
+
+impl ResolvesClientCert for CertificateOffer {
+    fn resolve(&self, _: &[&[u8]], _: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
+        self.was_asked_for.store(true, Ordering::Relaxed);
+        self.certificate.clone()
+    }
+
+    fn has_certs(&self) -> bool {
+        self.certificate.is_some()
+    }
+}
+
+/// Explains the errors of one session, also after its end.
+#[derive(Clone, Debug)]
+pub(super) struct TlsTrouble {
+    offer: Arc<CertificateOffer>,
+    key_prefix: &'static str,
+}
+
+impl TlsTrouble {
+    /// The likely cause of a refusal, if the server has asked for a certificate.
+    pub fn certificate_hint(&self) -> Option<&'static str> {
+        let was_asked_for = self.offer.was_asked_for.load(Ordering::Relaxed);
+        was_asked_for.then_some(match self.offer.certificate {
+            Some(_) => "the server may not accept the certificate of tls_cert_file",
+            None => "the server asks for a client certificate; set tls_cert_file",
+        })
+    }
+
+    /// The failure for an error of TLS itself; `None` for other errors.
+    pub fn failure_of(&self, error: &io::Error) -> Option<Failure> {
+        let error = error.get_ref()?.downcast_ref()?;
+        let sentence = tls_errors::explain(error, self.key_prefix, self.certificate_hint());
+        Some(Failure::Tls(sentence))
+    }
 }
 
 /// Verifies as rustls does, but also accepts a self-signed certificate that is in the CA file.
@@ -241,7 +298,13 @@ impl ServerCertVerifier for Verifier {
                 ) =>
             {
                 if !trusted.certificates.contains(certificate) {
-                    return Err(CertificateError::UnknownIssuer.into());
+                    let read = webpki::EndEntityCert::try_from(certificate);
+                    let is_self_signed = read.is_ok_and(|it| it.issuer() == it.subject());
+                    return Err(Error::InvalidCertificate(if is_self_signed {
+                        CertificateError::UnknownIssuer
+                    } else {
+                        CertificateError::Other(other)
+                    }));
                 }
             }
             result => result?,
@@ -279,7 +342,15 @@ impl ServerCertVerifier for Verifier {
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.algorithms.supported_schemes()
+        let mut schemes = self.algorithms.supported_schemes();
+        if self.authorities.is_none() {
+            // ring cannot verify these, and need not.
+            schemes.extend([
+                SignatureScheme::ECDSA_NISTP521_SHA512,
+                SignatureScheme::ED448,
+            ]);
+        }
+        schemes
     }
 }
 

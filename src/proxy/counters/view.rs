@@ -15,7 +15,7 @@ use super::{Count, GroupTraffic, PortTraffic, WorkerCounters};
 /// Looks at a proxy from any thread, even after the proxy has stopped.
 #[derive(Clone)]
 pub struct View {
-    shared: Arc<Shared>,
+    pub(in crate::proxy) shared: Arc<Shared>,
 }
 
 /// What the whole proxy has counted since the start.

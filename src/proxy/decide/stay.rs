@@ -31,6 +31,9 @@ impl Open {
     ///
     /// `drain_timeout` counts from the start of the drain or of the connection, whichever is later.
     pub fn judge(&self, now: Millis) -> Result<Option<Millis>, End> {
+        if self.standing == Standing::MovedByOperator {
+            return Err(End::ClosedByOperator);
+        }
         let mut again = None;
         if self.on_disabled == OnDisabled::Reset {
             let is_disabled = self.status == Status::Disabled || self.past.was_disabled;

@@ -11,7 +11,7 @@ mod receive; // builds sessions from their descriptions
 use std::io;
 use std::sync::Arc;
 
-use crossbeam_channel::{Receiver, bounded};
+use crossbeam_channel::Receiver;
 use serde::{Deserialize, Serialize};
 
 use super::Proxy;
@@ -56,11 +56,7 @@ impl Proxy {
         worker: usize,
         job: impl FnOnce(&mut Worker) -> T + Send + 'static,
     ) -> Receiver<T> {
-        let (sender, result) = bounded(1);
-        // The caller need not wait for the result.
-        let call = move |worker: &mut Worker| drop(sender.send(job(worker)));
-        self.shared.workers[worker].assign(WorkerTask::Call(Box::new(call)));
-        result
+        self.shared.workers[worker].call(job)
     }
 
     /// Stops all accepting and relaying, until [`Proxy::resume`]. Returns when all workers stand still.

@@ -9,6 +9,7 @@ use mio::event::Event;
 use super::{Review, Session, State, Step, Tcp, Udp};
 use crate::groups::GroupCounters;
 use crate::proxy::End;
+use crate::proxy::open_sessions::{OpenSession, Selection};
 use crate::proxy::udp::Need;
 use crate::proxy::worker::Context;
 use crate::stick_table::Route;
@@ -65,6 +66,17 @@ impl AnySession {
 
     pub fn accepted(&self) -> Millis {
         either!(self, it => it.accepted)
+    }
+}
+
+/// For operators.
+impl AnySession {
+    pub(in crate::proxy) fn is_selected(&self, cx: &Context, selection: &Selection) -> bool {
+        either!(self, it => it.is_selected(cx, selection))
+    }
+
+    pub(in crate::proxy) fn describe(&self, cx: &Context) -> OpenSession {
+        either!(self, it => it.describe(cx))
     }
 }
 

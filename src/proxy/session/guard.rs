@@ -197,6 +197,7 @@ impl<T: Transport> Session<T> {
                 Ok(false)
             }
             Standing::Lost | Standing::Moved => Err(End::GroupDisabled),
+            Standing::MovedByOperator => Err(End::ClosedByOperator),
         }
     }
 

@@ -12,6 +12,7 @@ mod any; // what the worker can ask of a session
 mod admit;
 mod close;
 mod connect;
+mod describe; // what operators see
 mod failover;
 mod guard; // whether a connected session may go on
 mod key; // what identifies the client
@@ -99,6 +100,9 @@ pub trait Transport: Sized {
     fn assigned(_session: &mut Session<Self>, _cx: &mut Context, _group: GroupId) {}
     /// When the target was connected, if it is.
     fn connected(session: &Session<Self>) -> Option<Millis>;
+    /// When data last moved, if any has.
+    fn last_activity(session: &Session<Self>) -> Option<Millis>;
+
     /// Whether the stick table knows that the server has accepted the session.
     fn is_established(session: &Session<Self>) -> bool;
     /// The last question to the stick table before data flows. If the answer is no, the session no

@@ -233,7 +233,10 @@ fn read_errors(
     let count = receiver.receive_errors(&port.sockets[cx.index]);
     for error in (0..count).filter_map(|at| receiver.icmp_error(at)) {
         let local = SocketAddr::new(error.from.unwrap_or(port.address.ip()), port.address.port());
-        if let Some(id) = cx.udp_table.find((error.to, local, Tag::default())) {
+        let service = cx.generation.config.service_at(Protocol::Udp, local);
+        let part = service.and_then(|it| Tag::part_at(it, local.port()));
+        let tag = part.map(|it| Tag::of(it, error.quoted)).unwrap_or_default();
+        if let Some(id) = cx.udp_table.find((error.to, local, tag)) {
             sessions.step_udp(cx, id, Session::client_unreachable);
         }
     }

@@ -159,9 +159,12 @@ impl Arena {
 
     /// Ids of all sessions, in the order of their slots.
     pub fn ids(&self) -> Vec<SessionId> {
-        (0..self.slots.len() as u32)
-            .filter_map(|index| self.id_at(index))
-            .collect()
+        self.ids_from(0).collect()
+    }
+
+    /// The same from this slot on.
+    pub fn ids_from(&self, slot: u32) -> impl Iterator<Item = SessionId> {
+        (slot..self.slots.len() as u32).filter_map(|index| self.id_at(index))
     }
 }
 

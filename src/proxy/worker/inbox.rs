@@ -90,6 +90,26 @@ impl WorkerHandle {
         self.wake();
     }
 
+    /// Has the worker call `job`. Returns where the result will arrive.
+    pub fn call<T: Send + 'static>(
+        &self,
+        job: impl FnOnce(&mut Worker) -> T + Send + 'static,
+    ) -> Receiver<T> {
+        let (sender, result) = crossbeam_channel::bounded(1);
+        // The caller need not wait for the result.
+        let call = move |worker: &mut Worker| drop(sender.send(job(worker)));
+        self.assign(WorkerTask::Call(Box::new(call)));
+        result
+    }
+
+    /// The same, unless many tasks wait: the rest of the room is for the proxy's owner.
+    pub fn try_call<T: Send + 'static>(
+        &self,
+        job: impl FnOnce(&mut Worker) -> T + Send + 'static,
+    ) -> Option<Receiver<T>> {
+        (self.tasks.len() < MAX_TASKS / 2).then(|| self.call(job))
+    }
+
     /// Sends a message; never blocks for long.
     pub fn send(&self, message: Message) {
         let mut messages = self.messages.lock().unwrap_or_else(PoisonError::into_inner);

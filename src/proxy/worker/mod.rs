@@ -254,8 +254,16 @@ impl Worker {
     }
 }
 
-/// What an upgrade calls.
+/// What upgrades and operators' commands call.
 impl Worker {
+    pub fn is_paused(&self) -> bool {
+        self.is_paused
+    }
+
+    pub fn sessions(&mut self) -> (&mut Sessions, &mut Context) {
+        (&mut self.sessions, &mut self.cx)
+    }
+
     pub fn listeners(&self) -> &Listeners {
         &self.listeners
     }

@@ -44,6 +44,13 @@ impl Sessions {
         self.arena.get(id)
     }
 
+    /// The sessions from this slot on.
+    pub fn starting_at(&self, slot: u32) -> impl Iterator<Item = (SessionId, &AnySession)> {
+        self.arena
+            .ids_from(slot)
+            .filter_map(|id| Some((id, self.get(id)?)))
+    }
+
     /// Runs one step of a session, and closes the session if the step fails. `None`: it is closed.
     pub fn step<R>(
         &mut self,
@@ -81,7 +88,7 @@ impl Sessions {
         })
     }
 
-    fn close(&mut self, cx: &mut Context, id: SessionId, end: End) {
+    pub fn close(&mut self, cx: &mut Context, id: SessionId, end: End) {
         if let Some(mut session) = self.arena.remove(id) {
             session.close(cx, end);
             drop(session); // closes the sockets before another connection gets their room

@@ -60,7 +60,7 @@ pub struct Check {
     pub path: Option<String>,
     /// Its `steps`, with only the length of what is sent; empty if it has none.
     pub steps: Vec<String>,
-    /// The TLS settings of an HTTPS check; otherwise null.
+    /// The TLS settings of a check over TLS; otherwise null.
     pub tls: Option<CheckTls>,
     /// Seconds between two checks (`interval`).
     pub interval_seconds: f64,
@@ -85,15 +85,15 @@ pub struct Check {
     pub targets_left_out: u64,
 }
 
-/// The TLS settings of an HTTPS check.
+/// The TLS settings of a check.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 #[cfg_attr(test, derive(ToSchema))]
 pub struct CheckTls {
-    /// Whether the certificate is verified (`http_tls_verify`).
+    /// Whether the certificate is verified (`tls_verify`).
     pub verify: bool,
-    /// `http_tls_name`; null if the name is that of the Host header or the target.
+    /// `tls_name`; null if the name is that of the Host header or the target.
     pub name: Option<String>,
-    /// `http_tls_ca_file`; null for the system's authorities.
+    /// `tls_ca_file`; null for the system's authorities.
     pub ca_file: Option<String>,
 }
 
@@ -114,14 +114,16 @@ pub struct CheckVote {
 #[cfg_attr(test, derive(ToSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum CheckKind {
-    /// It connects, and runs its `steps` if it has any.
+    /// It connects, with `tls` or without, and runs its `steps` if it has any.
     Tcp,
-    /// It sends an HTTP request and checks the status of the response.
+    /// It sends an HTTP request and checks the response.
     Http,
     /// The same over TLS.
     Https,
     /// It runs its `steps` over UDP, or sends an empty datagram.
     Udp,
+    /// It runs a program.
+    Command,
 }
 
 /// A target of a check. Counters begin at the start of the process, or when the target was added.
@@ -203,25 +205,23 @@ impl Statistics {
 impl From<CheckView> for Check {
     fn from(check: CheckView) -> Check {
         let definition = &check.definition;
-        let http = definition.http.as_ref();
+        let (http, tls) = (definition.http.as_ref(), &definition.tls);
         Check {
             group: check.group.0,
             id: check.id.to_string(),
             kind: match http {
                 Some(http) if http.tls => CheckKind::Https,
                 Some(_) => CheckKind::Http,
+                None if definition.command.is_some() => CheckKind::Command,
                 None if definition.protocol == Protocol::Udp => CheckKind::Udp,
                 None => CheckKind::Tcp,
             },
             path: http.map(|http| http.target.clone()),
             steps: definition.steps.iter().map(ToString::to_string).collect(),
-            tls: http.filter(|http| http.tls).map(|http| CheckTls {
-                verify: http.tls_verify,
-                name: http.tls_name.clone(),
-                ca_file: http
-                    .tls_ca_file
-                    .as_ref()
-                    .map(|path| path.display().to_string()),
+            tls: tls.is_on.then(|| CheckTls {
+                verify: tls.verify,
+                name: tls.name.clone(),
+                ca_file: tls.ca_file.as_ref().map(|path| path.display().to_string()),
             }),
             interval_seconds: definition.interval.as_secs_f64(),
             timeout_seconds: definition.timeout.as_secs_f64(),

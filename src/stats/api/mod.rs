@@ -11,6 +11,7 @@
 pub mod cluster_health; // what a cluster contributes to /api/v1/health
 pub mod cluster_node; // /api/v1/raft: how this node serves, and what the cluster agreed on
 pub mod config; // /api/v1/config
+pub(super) mod connections; // /api/v1/connections
 pub mod events; // /api/v1/events
 pub mod groups; // /api/v1/groups
 pub mod handover; // no path: the counts that outlive an upgrade

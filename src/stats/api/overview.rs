@@ -34,7 +34,7 @@ pub fn overview(request: &Request<'_>) -> Result<Response, Response> {
 #[cfg_attr(test, derive(ToSchema))]
 pub struct Overview {
     /// The program's version.
-    #[cfg_attr(test, schema(example = "0.1.0"))]
+    #[cfg_attr(test, schema(example = "0.2.0"))]
     pub version: String,
     /// This node's id in its cluster, a MAC address; null for a standalone node.
     #[cfg_attr(test, schema(example = "02:00:00:00:00:01"))]
@@ -332,6 +332,7 @@ fn links() -> BTreeMap<String, String> {
         ("metrics", "/metrics"),
         ("groups", "/api/v1/groups"),
         ("stick_table", "/api/v1/stick_table"),
+        ("connections", "/api/v1/connections"),
         ("healthchecks", "/api/v1/healthchecks"),
         ("raft", "/api/v1/raft"),
         ("peers", "/api/v1/peers"),

@@ -24,7 +24,7 @@ const SLOTS_PER_PAGE: usize = 131_072;
 /// The stick table
 ///
 /// Which client belongs to which group, in pages: pass `next` of a page as `after` of the following one.
-/// While sticks come and go, a stick that stays is listed exactly once. With `group` or `ip`, a page
+/// While sticks come and go, a stick that stays is listed exactly once. With a filter, a page
 /// may be short or empty although more follow.
 #[cfg_attr(test, utoipa::path(get, path = "/api/v1/stick_table", tag = "stick table",
     params(
@@ -36,20 +36,27 @@ const SLOTS_PER_PAGE: usize = 131_072;
             description = "Only sticks of this group"),
         ("ip" = Option<String>, Query, example = "192.0.2.77",
             description = "Only sticks of this address or network (`192.0.2.0/24`)"),
+        ("service" = Option<String>, Query, description = "Only sticks of this named service"),
     ),
     responses((status = 200, description = "A page of the table", body = StickPage), Refused, Busy)))]
 pub fn stick_table(request: &Request<'_>) -> Result<Response, Response> {
     let mut query = Query::parse(request.query)?;
-    let parse_cursor =
-        |text: &str| Cursor::parse(text).ok_or_else(|| "`next` of the previous page".to_owned());
     let selection = StickSelection {
         limit: query.limit()?,
         after: query.take("after", parse_cursor)?,
         group: query.number("group", 0..=u32::MAX)?,
         address: query.take("ip", AddressFilter::parse)?,
     };
+    let service = query.take("service", |name| Ok(name.to_owned()))?;
     query.finish()?;
-    Ok(Response::json(&request.statistics.sticks_page(&selection)))
+    let mut page = request.statistics.sticks_page(&selection);
+    page.entries
+        .retain(|it| service.is_none() || it.service == service);
+    Ok(Response::json(&page))
+}
+
+pub(super) fn parse_cursor(text: &str) -> Result<Cursor, String> {
+    Cursor::parse(text).ok_or_else(|| "`next` of the previous page".to_owned())
 }
 
 /// One stick
@@ -100,7 +107,7 @@ pub struct Stick {
     pub slice: Option<String>,
     /// The client's group.
     pub group: u32,
-    /// The name of that group, if the file gives it no number; otherwise absent.
+    /// The name of that group, if it has one; otherwise absent.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub group_name: Option<String>,
     /// The client's service; absent for the top level of the file.
@@ -194,9 +201,7 @@ fn shown(entry: &EntryView, groups: &Groups) -> Stick {
         ip: parts
             .address
             .map_or_else(|| "*".to_owned(), |ip| ip.to_string()),
-        group_name: group
-            .filter(|it| !it.is_numbered())
-            .and_then(|it| it.name.clone()),
+        group_name: group.and_then(|it| it.name.clone()),
         service: parts.service.map(str::to_owned),
         slice,
         key,

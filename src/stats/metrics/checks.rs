@@ -44,6 +44,7 @@ pub const METRICS: &[Metric<Snapshot>] = &[
             out.durations(&[("kind", "http")], &node.check_durations.http);
             out.durations(&[("kind", "https")], &node.check_durations.https);
             out.durations(&[("kind", "udp")], &node.check_durations.udp);
+            out.durations(&[("kind", "command")], &node.check_durations.command);
         },
     ),
 ];
@@ -88,6 +89,7 @@ fn labels(check: &Check) -> [String; 3] {
         CheckKind::Http => "http",
         CheckKind::Https => "https",
         CheckKind::Udp => "udp",
+        CheckKind::Command => "command",
     };
     [check.group.to_string(), check.id.clone(), kind.to_owned()]
 }

@@ -7,7 +7,8 @@ use utoipa::openapi::{ContentBuilder, Ref, RefOr, ResponseBuilder};
 use utoipa::{IntoResponses, OpenApi};
 
 use crate::stats::api::{
-    config, events, groups, health, healthchecks, overview, peers, raft, ready, stick_table,
+    config, connections, events, groups, health, healthchecks, overview, peers, raft, ready,
+    stick_table,
 };
 use crate::stats::response::{PROBLEM, Problem};
 use crate::stats::routes::ROUTES;
@@ -27,6 +28,7 @@ use crate::stats::{metrics, spec};
         groups::group,
         stick_table::stick_table,
         stick_table::stick,
+        connections::connections,
         healthchecks::healthchecks,
         raft::raft,
         peers::peers,

@@ -9,7 +9,7 @@ use tcpffee_raft::ids::{Index, NodeId};
 use super::command::{
     Discovered, GroupName, HealthStatus, Logged, LoggedOrder, MemberConfig, StickTableFull,
 };
-use crate::config::GroupId;
+use crate::config::{GroupId, ServiceId};
 use crate::groups::Status;
 use crate::groups::saved_groups::Label;
 
@@ -57,6 +57,14 @@ impl Agreed {
         self.health_statuses.iter().any(fails) && present.all(is_up_on)
     }
 
+    /// Whether a file, an operator or a health check has taken the group out.
+    pub(crate) fn is_kept_out(&self, group: GroupId) -> bool {
+        let fails = |health: &HealthStatus| health.group == group && health.status != Status::Up;
+        let present = self.members.values().filter(|member| member.present);
+        let mut stated = present.filter_map(|member| member.config.group(group));
+        self.health_statuses.iter().any(fails) || stated.any(|it| it.status != Status::Up)
+    }
+
     /// Whether the group gets new clients. A backup does so only while no other group is Up, which
     /// the proposing node has to check.
     pub fn takes_new(&self, group: GroupId) -> bool {
@@ -78,6 +86,8 @@ pub(crate) struct Roles {
     pub addresses: Addresses,
     /// What each running node has discovered.
     pub discovered: BTreeMap<NodeId, Arc<[Discovered]>>,
+    /// How each running node makes the keys of its services.
+    pub service_keys: BTreeMap<NodeId, Arc<[(ServiceId, u64)]>>,
 }
 
 /// The label that was last stated for each stick id.

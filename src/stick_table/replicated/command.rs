@@ -10,7 +10,7 @@ use tcpffee_raft::ids::{Index, LogTime, NodeId};
 use crate::config::{GroupId, MAX_SLICE_END, ServiceId};
 use crate::groups::Status;
 use crate::groups::saved_groups::Label;
-use crate::stick_table::{ClientIp, Key, Visits};
+use crate::stick_table::{ClientIp, Key, Question, Visits};
 use crate::util::bytes::truncated;
 
 pub use crate::config::StickTableFull;
@@ -40,9 +40,12 @@ pub(crate) const ORDERS: u16 = 3;
 /// Since this version the log takes [`Op::Labels`] and [`Op::Address`].
 pub(crate) const LABELS: u16 = 3;
 
-/// Since this version the log takes [`Op::Leave`] and [`Op::Discovered`], and the entry of
+/// Since this version the log takes [`Op::Leave`], [`Op::Discovered`] and [`Op::ServiceKeys`], and the entry of
 /// `key = "everybody"` lasts a year, whatever `expiration` is.
 pub(crate) const SERVICES: u16 = 3;
+
+/// Since this version the log takes [`Op::Place`], [`Op::Ask`] and [`Op::Answer`].
+pub(crate) const QUESTIONS: u16 = 3;
 
 /// Operations of one node, applied one after the other at one index of the log.
 #[derive(Clone, Debug, PartialEq)]
@@ -221,6 +224,32 @@ pub enum Op {
     },
     /// The addresses that this node has groups for by `discover`.
     Discovered(Vec<Discovered>),
+    /// For each service of this node, a hash of the settings that make its keys.
+    ServiceKeys(Vec<(ServiceId, u64)>),
+    /// An operator gives a client a group. It is repeated while the outcome is [`Outcome::Fenced`].
+    /// [`Outcome::Stale`]: the client has connections.
+    Place {
+        /// The client.
+        key: Key,
+        /// Its group from now on.
+        group: GroupId,
+        /// Even if it has connections. An [`Op::Ask`] that closes them must follow in the same batch.
+        close: bool,
+    },
+    /// All nodes are to send [`Op::Answer`]. The state does not change.
+    Ask {
+        /// Chosen by the node that asks.
+        id: u64,
+        /// What they are asked.
+        question: Question,
+    },
+    /// The answer of one node.
+    Answer {
+        /// That of the question.
+        id: u64,
+        /// How many connections it has found.
+        connections: u64,
+    },
 }
 
 /// An address of a service's `discover`.
@@ -301,7 +330,8 @@ impl Op {
             Op::Claim(_) | Op::Claiming(_) | Op::Expire { .. } => CLAIMS,
             Op::Order { .. } | Op::Witness => ORDERS,
             Op::Labels(_) | Op::Address { .. } => LABELS,
-            Op::Leave { .. } | Op::Discovered(_) => SERVICES,
+            Op::Leave { .. } | Op::Discovered(_) | Op::ServiceKeys(_) => SERVICES,
+            Op::Place { .. } | Op::Ask { .. } | Op::Answer { .. } => QUESTIONS,
             _ => 1,
         }
     }
@@ -346,6 +376,11 @@ impl Op {
             | Op::Unreached { key, .. }
             | Op::Expire { key, .. }
             | Op::Leave { key, .. }
+            | Op::Place { key, .. }
+            | Op::Ask {
+                question: Question::Elsewhere { key, .. },
+                ..
+            }
             | Op::Remove { key } => slice(key),
             Op::Claim(claim) => slice(&claim.key),
             _ => 0,

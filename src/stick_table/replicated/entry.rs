@@ -36,6 +36,11 @@ pub(in crate::stick_table) enum EntryState {
     Stranded,
     /// The same, though its server works: another group suits the client better.
     Leaving,
+    /// The same for an operator, who has another group for the client.
+    Placing,
+    /// An operator has given the client this group. It gets no connection before all nodes have closed
+    /// those to other groups.
+    Arriving,
 }
 
 /// One entry, or a free slot.
@@ -139,7 +144,11 @@ impl Entry {
     pub fn is_asked_about(&self) -> bool {
         matches!(
             self.state,
-            EntryState::Evicting | EntryState::Stranded | EntryState::Leaving
+            EntryState::Evicting
+                | EntryState::Stranded
+                | EntryState::Leaving
+                | EntryState::Placing
+                | EntryState::Arriving
         )
     }
 

@@ -21,6 +21,7 @@ mod agreed; // settings, groups and members
 mod entry; // one entry
 mod history; // past statuses, for nodes that have missed them
 mod idle_checks; // which entries no node uses
+mod questions; // what operators ask all nodes about their connections
 mod replica; // what workers read
 mod shard; // entries, and copies for a snapshot
 mod snapshot; // the state as bytes

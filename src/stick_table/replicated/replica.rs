@@ -16,6 +16,7 @@ use super::agreed::{Agreed, Roles};
 use super::entry::{Entry, EntryState};
 use super::history::StatusHistory;
 use super::idle_checks::IdleChecks;
+use super::questions::Questions;
 use super::shard::Shard;
 use crate::config::GroupId;
 use crate::groups::GroupRegistry;
@@ -42,6 +43,7 @@ pub struct Replica {
     pub(super) next_serial: AtomicU64,
     counts: Mutex<Counts>,
     pub(super) idle_checks: IdleChecks,
+    pub(super) questions: Questions,
     version: AtomicU16,
     /// Bytes of pages that were copied for a snapshot.
     pub(super) snapshot_bytes: Arc<AtomicU64>,
@@ -116,6 +118,7 @@ impl Replica {
             next_serial: AtomicU64::new(0),
             counts: Mutex::default(),
             idle_checks: IdleChecks::default(),
+            questions: Questions::default(),
             version: AtomicU16::new(1),
             snapshot_bytes: Arc::default(),
             snapshots: AtomicU64::new(0),
@@ -142,9 +145,8 @@ impl Replica {
         self.next_serial.load(Ordering::Acquire)
     }
 
-    /// Whether the nodes are asked about the key's entry because it is next to be evicted.
-    pub(super) fn is_evicting(&self, key: KeyRef<'_>) -> bool {
-        self.look_at(key, |entry| entry.state) == Some(EntryState::Evicting)
+    pub(super) fn state_of(&self, key: KeyRef<'_>) -> Option<EntryState> {
+        self.look_at(key, |entry| entry.state)
     }
 
     fn look_at<T>(&self, key: KeyRef<'_>, look: impl FnOnce(&Entry) -> T) -> Option<T> {

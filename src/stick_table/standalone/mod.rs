@@ -5,7 +5,8 @@
 //! 1. `mod.rs`: a connection asks for its group. A new key gets an entry, and the balancer chooses
 //!    the group.
 //! 2. `shard.rs`: connections open and close on the entry (`entry.rs`, `lists.rs`).
-//! 3. `expiry.rs`: the entry expires, or is evicted from a full table.
+//! 3. `expiry.rs`: the entry expires, or is evicted from a full table. `operators.rs`: it is removed
+//!    or replaced by hand.
 //! 4. `save/`: the entry is saved, with `journal_queue.rs`, and comes back after a restart with
 //!    `restore.rs`. An upgrade copies it with `handover.rs`.
 //!
@@ -18,6 +19,7 @@ mod fallback;
 mod handover;
 mod journal_queue;
 pub(super) mod lists;
+mod operators;
 mod restore;
 pub mod save;
 pub(super) mod shard;
@@ -36,7 +38,7 @@ use crate::util::clock::Millis;
 
 use super::balance::{Balancer, awaits_first_checks, is_outranked};
 use super::counts::{Counts, GroupCounts};
-use super::listing::{EntryView, ListedEntry, Moment, Shard as _, Sharded};
+use super::listing::{ListedEntry, Moment, Shard as _, Sharded};
 use super::store::{KeyHasher, SHARDS, StoredEntry, shard_of};
 use super::{
     Assignment, Client, EntryRef, KeyRef, Refusal, Route, RouteRequest, Silence, Stale, Standing,
@@ -250,25 +252,6 @@ impl Table {
             counts += cell.lock().counts;
         }
         counts
-    }
-
-    /// Removes the entry of exactly this key, even while connections are open, and returns it. The
-    /// client's next connection gets a new assignment. Open connections stay with their target, and
-    /// those being made ask again.
-    pub fn remove(&self, key: KeyRef<'_>, now: Millis) -> Option<EntryView> {
-        let ip_hash = self.hasher.ip(key.ip);
-        let mut shard = self.shards[shard_of(ip_hash)].lock();
-        let now = shard.advance(now);
-        let slot = shard.store.find(ip_hash, key)?;
-        let expiration = shard.settings.expiration;
-        let entry = &shard.store[slot];
-        let removed = entry.view(Moment { now, expiration });
-        // `discard` counts lapsed entries.
-        if entry.state == EntryState::Active && !entry.is_valid(now, expiration) {
-            shard.counts.expiries += 1;
-        }
-        self.discard(&mut shard, slot);
-        Some(removed)
     }
 
     /// The shard of a reference, if it is one of this table's.

@@ -362,7 +362,7 @@ impl Shard {
         group: GroupId,
         visits: Visits,
         activity: Millis,
-    ) {
+    ) -> u32 {
         let slot = self.insert(ip_hash, key, group, visits, activity);
         let entry = &mut self.store[slot];
         entry.connecting = 0;
@@ -370,6 +370,7 @@ impl Shard {
         if entry.is_idle() {
             self.idle.push(&mut self.store, slot);
         }
+        slot
     }
 
     fn note_change(&mut self, slot: u32) {

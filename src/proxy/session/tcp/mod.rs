@@ -227,6 +227,15 @@ impl Transport for Tcp {
         }
     }
 
+    fn last_activity(session: &Session<Tcp>) -> Option<Millis> {
+        match &session.state {
+            State::Own(Stage::Relaying(relay) | Stage::Flushing(relay, _)) => {
+                Some(relay.last_activity)
+            }
+            _ => None,
+        }
+    }
+
     fn is_established(session: &Session<Tcp>) -> bool {
         Tcp::connected(session).is_some()
     }

@@ -333,6 +333,10 @@ impl Transport for Udp {
         session.is_forwarding().then_some(connected)
     }
 
+    fn last_activity(session: &Session<Udp>) -> Option<Millis> {
+        Some(session.transport.last_datagram)
+    }
+
     fn is_established(session: &Session<Udp>) -> bool {
         session.transport.server.phase == Phase::Established
     }

@@ -1,8 +1,8 @@
-// The search for a client's stick.
+// The search for a client's sticks and connections.
 
 import { RequestError, request } from "./api.js";
 import { byId, el, syncChildren, setText, show } from "./dom.js";
-import { clock, count, counted, duration, fullName } from "./format.js";
+import { bytes, clock, count, counted, duration, fullName } from "./format.js";
 
 const PAGE = 50;
 /** Most sticks that are shown. The API has all. */
@@ -29,6 +29,7 @@ export function startSearch() {
     const ip = byId("search-ip").value.trim();
     search = { ip, entries: [], next: null };
     void goOn();
+    void findConnections(search);
   });
   byId("search-more").addEventListener("click", () => void goOn());
 }
@@ -103,6 +104,48 @@ function row() {
       setText(cells[1], titles.get(stick.group) ?? `group ${stick.group}`);
       setText(cells[2], expiry(stick));
       setText(cells[3], count(stick.connections) + (stick.provisional ? " (provisional)" : ""));
+    },
+  };
+}
+
+async function findConnections(mine) {
+  const query = new URLSearchParams({ limit: PAGE, ...(mine.ip === "" ? {} : { ip: mine.ip }) });
+  let page = { entries: [], next: null };
+  let text = "";
+  try {
+    const { status, body } = await request(`api/v1/connections?${query}`);
+    if (status === 200) {
+      page = body;
+      const found = page.entries.length === 0 ? "No open connection" : counted(page.entries.length, "open connection");
+      text = `${found} on this node${page.next === null ? "" : "; more are in the API"}`;
+    } else if (status !== 400) { // the search for sticks reports a wrong address
+      text = `No list of connections: ${body.detail ?? `status ${status}`}`;
+    }
+  } catch (error) {
+    if (!(error instanceof RequestError)) {
+      throw error; // a bug in this page
+    }
+    text = `No list of connections: ${error.message}`;
+  }
+  if (mine === search) {
+    const rows = page.entries.map((connection, at) => ({ ...connection, at }));
+    syncChildren(byId("connections-rows"), rows, ({ at }) => at, connectionRow);
+    show(byId("connections-found"), rows.length > 0);
+    setText(byId("connections-state"), text);
+  }
+}
+
+function connectionRow() {
+  const columns = ["Client", "Port", "Group", "Age", "Bytes"];
+  const cells = columns.map((title) => el("td", { role: "cell", "data-title": title }));
+  return {
+    element: el("tr", { role: "row" }, ...cells),
+    update({ client, key, port, protocol, group, ...counts }) {
+      setText(cells[0], client.includes(key) ? client : `${client} (${key})`);
+      setText(cells[1], `${port}/${protocol}`);
+      setText(cells[2], group === null ? "none yet" : titles.get(group) ?? counts.group_name ?? `group ${group}`);
+      setText(cells[3], `${duration(Math.floor(counts.age_seconds))}, idle ${duration(Math.floor(counts.idle_seconds))}`);
+      setText(cells[4], `${bytes(counts.bytes_in)} in, ${bytes(counts.bytes_out)} out`);
     },
   };
 }

@@ -3,10 +3,12 @@ use proptest::prelude::*;
 use tcpffee_raft::ids::{Index, LogTime, NodeId};
 
 use super::*;
-use crate::config::GroupId;
+use crate::config::{GroupId, ServiceId};
 use crate::groups::Status;
+use crate::groups::saved_groups::Label;
 use crate::stick_table::replicated::command::*;
 use crate::stick_table::{ClientIp, Key};
+use std::net::IpAddr;
 
 fn ips() -> impl Strategy<Value = ClientIp> {
     let v4 = any::<[u8; 4]>().prop_map(|octets| ClientIp::new(octets.into(), 128));
@@ -137,6 +139,24 @@ fn ops() -> impl Strategy<Value = Op> {
             at_once
         }),
         prop::collection::vec(discovered(), 0..4).prop_map(Op::Discovered),
+        (any::<u32>(), numbers())
+            .prop_map(|(id, hash)| Op::ServiceKeys(vec![(ServiceId(id), hash)])),
+        (named(), group_ids(), any::<bool>()).prop_map(|((key, _), group, close)| Op::Place {
+            key,
+            group,
+            close
+        }),
+        (numbers(), group_ids()).prop_map(|(id, group)| Op::Ask {
+            id,
+            question: Question::InGroup(group)
+        }),
+        (numbers(), named(), group_ids(), any::<bool>()).prop_map(
+            |(id, (key, _), group, close)| {
+                let question = Question::Elsewhere { key, group, close };
+                Op::Ask { id, question }
+            }
+        ),
+        (numbers(), numbers()).prop_map(|(id, connections)| Op::Answer { id, connections }),
     ]
 }
 

@@ -128,7 +128,7 @@ impl<'a> Generator<'a> {
     }
 
     fn op(&mut self) -> Op {
-        match self.source.byte() % 46 {
+        match self.source.byte() % 50 {
             0..=4 => Op::Assign {
                 client: ClientKey::Key(self.key()),
                 group: self.maybe_group(),
@@ -242,6 +242,12 @@ impl<'a> Generator<'a> {
                 group: self.group(),
                 is_listed: self.source.byte().is_multiple_of(2),
             }]),
+            46..=48 => Op::Place {
+                key: self.known_entry().0,
+                group: self.group(),
+                close: self.source.byte().is_multiple_of(2),
+            },
+            49 => Op::ServiceKeys(vec![(ServiceId(1), self.source.byte().into())]),
             _ => Op::Passed(self.version()),
         }
     }

@@ -8,6 +8,7 @@ use std::sync::atomic::Ordering;
 use tcpffee_raft::ids::{Index, LogTime};
 
 use crate::stick_table::replicated::command::{Op, Outcome};
+use crate::stick_table::replicated::entry::EntryState;
 use crate::stick_table::{Key, KeyRef};
 
 use super::proposals::{Purpose, QueuedOp};
@@ -224,7 +225,7 @@ impl Node {
         } else {
             return None;
         };
-        let is_evicting = self.replica.is_evicting(key.as_ref());
+        let is_evicting = self.replica.state_of(key.as_ref()) == Some(EntryState::Evicting);
         (is_evicting && !mutated!(ForgetsSenders)).then_some(op)
     }
 }

@@ -41,6 +41,7 @@ mod handover; // connections that move to the new process of an upgrade
 mod leader_duties; // what the leader writes into the log
 mod lookup; // answers connections
 mod open; // whether the entry of an open connection still holds
+mod operators; // operators' commands, and the questions that they ask all nodes
 mod pending; // lookups that wait for the log
 mod proposals; // sends operations to the log
 mod quorum; // whether a leader answers
@@ -69,12 +70,13 @@ use crate::groups::{FirstCheck, GroupRegistry, Groups};
 use crate::net::address::Port;
 use crate::stick_table::balance::Balancer;
 use crate::stick_table::store::{KeyHasher, SHARDS, shard_of};
-use crate::stick_table::{EntryRef, KeyRef, Refusal, Route, Ticket};
+use crate::stick_table::{EntryRef, KeyRef, Question, Refusal, Route, Ticket};
 use crate::util::clock::Millis;
 
 use super::replica::Replica;
 pub(crate) use fallback::Absence;
 pub use leader_duties::{LeaderDuties, leader_duties};
+pub(crate) use operators::{Answers, NotPlaced};
 pub(crate) use quorum::StoredTable;
 pub use registration::RegistrationSync;
 pub use stats::{Counters, NodeCounts, NodeStats};
@@ -105,6 +107,10 @@ pub trait Runtime: Send + Sync {
     /// The commands at the end of this node's log that it has not applied.
     fn unapplied_commands(&self) -> Vec<Bytes> {
         Vec::new()
+    }
+    /// The answer to a question about this node's connections; `None` if it cannot be given now.
+    fn answer(&self, _question: &Question) -> Option<u64> {
+        Some(0)
     }
 }
 
@@ -154,6 +160,8 @@ pub struct Node {
     fallback: Fallback,
     /// In [`Millis`]: when this process last had no lease, no quorum or no registration.
     cut_off_at_ms: AtomicU64,
+    /// The id of this process's next question.
+    next_question: AtomicU64,
     counters: Counters,
     latency: Latency,
 }
@@ -188,6 +196,7 @@ impl Node {
             registration: Registration::new(),
             rejection: ArcSwapOption::empty(),
             cut_off_at_ms: AtomicU64::new(now.running.0),
+            next_question: AtomicU64::new(identity.boot),
             counters: Counters::default(),
             latency: Latency::default(),
         })

@@ -9,6 +9,7 @@ use tcpffee_raft::ids::{Index, LogTime};
 use super::Node;
 use crate::config::GroupId;
 use crate::stick_table::open::VALID_FOR;
+use crate::stick_table::replicated::entry::EntryState;
 use crate::stick_table::{EntryRef, GroupPast, KeyRef, Silence, Standing};
 use crate::util::clock::in_ms;
 
@@ -34,7 +35,10 @@ impl Node {
         let Some(seen) = seen.filter(|seen| !seen.removed && agreed.is_usable(seen.group)) else {
             return match self.replica.entry(key) {
                 _ if mutated!(RelaysByLostEntries) => Standing::Valid,
-                Some(other) if other.group != group => Standing::Moved,
+                Some(other) if other.group != group => match self.replica.state_of(key) {
+                    Some(EntryState::Arriving) => Standing::MovedByOperator,
+                    _ => Standing::Moved,
+                },
                 _ => Standing::Lost,
             };
         };

@@ -42,6 +42,8 @@ pub struct TickState {
     retried_after: Index,
     /// The last answer to a check for idle entries.
     idle_answer: Option<Submission>,
+    /// The last answers to operators' questions.
+    answers: Option<Submission>,
 }
 
 impl Node {
@@ -78,6 +80,7 @@ impl Node {
             state.reported_at = now;
             self.report_all();
         }
+        self.answer_questions(&mut state.answers);
         if is_stated {
             self.answer_idle_check(state);
         }
@@ -98,7 +101,7 @@ impl Node {
         // All of them: looking at an entry reports its connections.
         let entries = check.entries.iter();
         let in_use = entries.filter(|(key, version)| !self.is_idle_here(key.as_ref(), *version));
-        if in_use.count() > 0 {
+        if in_use.count() > 0 || self.has_to_close() {
             return;
         }
         // In front of the answer, in its batch. If they don't all fit, the next answer has the rest.

@@ -12,8 +12,9 @@ use crate::stick_table::listing::ListedEntry;
 use crate::stick_table::replicated::agreed::AgreedGroup;
 use crate::stick_table::replicated::codec::{
     get_address, get_discovered, get_full, get_group_id, get_health_statuses, get_index, get_key,
-    get_label, get_member_config, get_order, get_status, get_time, put_address, put_discovered,
-    put_full, put_health_statuses, put_key, put_label, put_member_config, put_order,
+    get_label, get_member_config, get_order, get_service_keys, get_status, get_time, put_address,
+    put_discovered, put_full, put_health_statuses, put_key, put_label, put_member_config,
+    put_order, put_service_keys,
 };
 use crate::stick_table::replicated::command::{IDLE_CHECKS, Logged, LoggedOrder, STATUS_HISTORY};
 use crate::stick_table::replicated::entry::{Entry, EntryState};
@@ -165,6 +166,7 @@ fn put_roles(out: &mut Vec<u8>, agreement: &Agreement) {
         out.push(member.is_witness.into());
         out.push(member.has_claims.into());
         put_discovered(out, &member.discovered);
+        put_service_keys(out, &member.service_keys);
     }
     put_varint(out, agreement.orders.len() as u64);
     for logged in agreement.orders.values() {
@@ -189,6 +191,7 @@ fn get_roles(reader: &mut Reader<'_>, agreement: &mut Agreement) -> Result<()> {
         member.is_witness = reader.flag()?;
         member.has_claims = reader.flag()?;
         member.discovered = get_discovered(reader)?.into();
+        member.service_keys = get_service_keys(reader)?.into();
     }
     for _ in 0..reader.varint_count(MAX_GROUPS)? {
         let order = get_order(reader)?;
@@ -379,6 +382,7 @@ fn get_member(reader: &mut Reader<'_>) -> Result<(NodeId, Member)> {
         is_witness: false,
         has_claims: false,
         discovered: Arc::default(),
+        service_keys: Arc::default(),
     };
     match usize::from(member.slot) < MAX_MEMBERS {
         true => Ok((node, member)),
@@ -461,6 +465,8 @@ fn put_entry(out: &mut Vec<u8>, entry: &Entry) {
         EntryState::Evicting => 4,
         EntryState::Stranded => 5,
         EntryState::Leaving => 6,
+        EntryState::Placing => 7,
+        EntryState::Arriving => 8,
     };
     out.push(match entry.visits {
         Visits::Unanswered => state | UNANSWERED,
@@ -492,6 +498,8 @@ fn get_entry(reader: &mut Reader<'_>, members: u64, format: u8) -> Result<Entry>
         4 => EntryState::Evicting,
         5 => EntryState::Stranded,
         6 => EntryState::Leaving,
+        7 => EntryState::Placing,
+        8 => EntryState::Arriving,
         _ => return Err(Malformed::UnknownKind(kind)),
     };
     let maker = reader.u8()?;

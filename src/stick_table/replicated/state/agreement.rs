@@ -7,7 +7,7 @@ use std::sync::Arc;
 use tcpffee_raft::ids::{Index, NodeId};
 
 use super::entries::Entries;
-use crate::config::GroupId;
+use crate::config::{GroupId, ServiceId};
 use crate::groups::Status;
 use crate::stick_table::replicated::agreed::{
     Addresses, Agreed, AgreedGroup, AgreedMember, Labels, MAX_FENCES, Roles,
@@ -28,6 +28,7 @@ pub(in super::super) struct Member {
     /// It has served clients alone that the log lacks.
     pub has_claims: bool,
     pub discovered: Arc<[Discovered]>,
+    pub service_keys: Arc<[(ServiceId, u64)]>,
     /// The process that sent its configuration last.
     pub boot: u64,
     /// None before it has sent one.
@@ -173,6 +174,10 @@ impl Agreement {
             claiming: nodes_that(|member| member.has_claims),
             orders: self.orders.clone(),
             labels: Arc::clone(&self.labels),
+            service_keys: registered
+                .clone()
+                .map(|(&node, it)| (node, Arc::clone(&it.service_keys)))
+                .collect(),
             discovered: registered
                 .map(|(&node, it)| (node, Arc::clone(&it.discovered)))
                 .collect(),

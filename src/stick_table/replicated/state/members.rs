@@ -7,6 +7,7 @@ use tcpffee_raft::membership::{MAX_MEMBERS, Membership};
 
 use super::agreement::Member;
 use super::{Now, TableState};
+use crate::config::ServiceId;
 use crate::stick_table::replicated::command::{MemberConfig, Outcome};
 use crate::stick_table::replicated::entry::after;
 
@@ -48,6 +49,18 @@ impl TableState {
     pub(super) fn set_claiming(&mut self, node: NodeId, has_claims: bool) -> Outcome {
         if let Some(member) = self.agreement.members.get_mut(&node) {
             member.has_claims = has_claims;
+        }
+        self.publish();
+        Outcome::Done
+    }
+
+    pub(super) fn set_service_keys(
+        &mut self,
+        node: NodeId,
+        keys: Vec<(ServiceId, u64)>,
+    ) -> Outcome {
+        if let Some(member) = self.agreement.members.get_mut(&node) {
+            member.service_keys = keys.into();
         }
         self.publish();
         Outcome::Done
@@ -137,6 +150,7 @@ impl TableState {
             is_witness: false,
             has_claims: false,
             discovered: Arc::default(),
+            service_keys: Arc::default(),
             boot: 0,
             config: None,
             present: false,

@@ -9,6 +9,7 @@ pub(super) mod entries; // all entries, with the order in which they expire
 mod members; // who belongs to the cluster, and what it holds
 mod operations; // on entries: assign, move, hold, renew, release, remove
 mod orders; // what operators have ordered
+mod placements; // an operator gives a client a group
 pub(super) mod servers; // which server a stick id stands for
 #[cfg(test)]
 pub(super) mod tests;
@@ -189,6 +190,19 @@ impl TableState {
                 at_once,
             } => self.leave(now, &key, version, at_once),
             Op::Discovered(found) => self.set_discovered(now, sender, found),
+            Op::ServiceKeys(keys) => self.set_service_keys(from, keys),
+            Op::Place { key, group, close } => self.place(now, sender, &key, group, close),
+            Op::Ask { id, question } => {
+                self.entries
+                    .replica
+                    .questions
+                    .ask(id, question, self.agreed());
+                Outcome::Done
+            }
+            Op::Answer { id, connections } => {
+                self.entries.replica.questions.answer(id, from, connections);
+                Outcome::Done
+            }
             Op::Witness => self.set_witness(now, from),
             Op::Claiming(has_claims) => self.set_claiming(from, has_claims),
             Op::Claim(claim) => self.claim(now, sender, &claim),

@@ -121,6 +121,9 @@ impl TableState {
 
     fn standing_in_usable_group(&self, entry: &Entry, proposed: Option<GroupId>) -> Standing {
         let is_leaving = match entry.state {
+            EntryState::Arriving if !self.is_idle_since(entry.marked_at) => {
+                return Standing::Fenced;
+            }
             EntryState::Stranded => self.agreement.agreed.is_out_by_checks(entry.group),
             EntryState::Leaving => proposed.is_some_and(|group| group != entry.group),
             _ => false,
@@ -209,7 +212,7 @@ impl TableState {
     /// Makes sure that there is room for one more entry. If the table is full, removes expired
     /// entries. If answered clients alone fill it, evicts one if that is agreed on, but not for an
     /// unanswered one. In all other cases the new entry exceeds the limit for a moment.
-    fn make_room(&mut self, now: Now, visits: Visits) -> Result<(), Outcome> {
+    pub(super) fn make_room(&mut self, now: Now, visits: Visits) -> Result<(), Outcome> {
         let most = self.agreement.settings.max_entries.unwrap_or(0);
         if self.entries.counts.entries >= most {
             self.entries.purge(now.time, MAX_PURGED);

@@ -3,7 +3,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
@@ -39,6 +39,8 @@ pub(super) struct Shared {
     pub journal_failures: AtomicU64,
     /// Why the last full save failed, if it did.
     pub last_error: Mutex<Option<String>>,
+    /// Each waits for the result of a full save that begins from now on.
+    pub requests: Mutex<Vec<SaveRequest>>,
 }
 
 pub(super) const RUN: u8 = 0;
@@ -101,7 +103,21 @@ pub struct StopError {
     pub source: io::Error,
 }
 
+pub(super) type SaveRequest = crossbeam_channel::Sender<Result<(), String>>;
+
+/// How long an operator waits for a save.
+const SAVE_TIMEOUT: Duration = Duration::from_secs(30);
+
 impl TableSaver {
+    /// Returns when the table, as it is now, is safe on the disk.
+    pub(crate) fn save_now(&self) -> Result<(), String> {
+        let (request, result) = crossbeam_channel::bounded(1);
+        self.shared.requests().push(request);
+        self.thread.iter().for_each(|it| it.thread().unpark());
+        let result = result.recv_timeout(SAVE_TIMEOUT);
+        result.unwrap_or_else(|_| Err("the disk does not answer".to_owned()))
+    }
+
     /// Saves `table` in `path`, which the caller has locked: once now, and every `save_interval` in
     /// which something changed.
     pub fn start(
@@ -125,6 +141,7 @@ impl TableSaver {
             records: AtomicU64::new(0),
             journal_failures: AtomicU64::new(0),
             last_error: Mutex::default(),
+            requests: Mutex::default(),
         });
         let no_thread = |name| move |source| StartError::Thread { name, source };
         let writer =
@@ -183,6 +200,10 @@ impl Drop for TableSaver {
 }
 
 impl Shared {
+    pub fn requests(&self) -> MutexGuard<'_, Vec<SaveRequest>> {
+        self.requests.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     /// Notes how the last full save ended.
     pub fn note_save(&self, error: Option<String>) {
         let counter = match error {

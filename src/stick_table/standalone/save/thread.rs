@@ -20,7 +20,7 @@ use super::KeyShape;
 use super::codec::{FileKind, Header};
 use super::file::EntryFile;
 use super::paths::Paths;
-use super::saver::{ABANDON, HAND_OVER, STOP, Shared, StopError};
+use super::saver::{ABANDON, HAND_OVER, STOP, SaveRequest, Shared, StopError};
 use super::write::{Journal, write_save};
 
 /// Names of the two threads.
@@ -55,6 +55,8 @@ pub(super) struct SaveThread {
     /// [`Table::changes`] before the last good save.
     saved_changes: Option<u64>,
     last_save_failed: bool,
+    /// They wait for the save that is being written.
+    requests: Vec<SaveRequest>,
     next_sweep: Millis,
     /// When the last save was started.
     last_save: Option<Millis>,
@@ -78,6 +80,7 @@ impl SaveThread {
             saving_changes: 0,
             saved_changes: None,
             last_save_failed: false,
+            requests: Vec::new(),
             last_save: None,
             save_errors: RateLimit::every(ERROR_LINE_INTERVAL),
             journal_errors: RateLimit::every(ERROR_LINE_INTERVAL),
@@ -128,15 +131,21 @@ impl SaveThread {
         if let Some(saved) = self.writer.result() {
             self.saved(saved);
         }
-        if now >= self.next_save() && !self.writer.is_busy() {
-            self.begin_save(now);
+        if !self.writer.is_busy() {
+            self.requests = std::mem::take(&mut self.shared.requests());
+            if now >= self.next_save() || !self.requests.is_empty() {
+                self.begin_save(now);
+            }
         }
         if self.table.has_queued() {
             thread::sleep(JOURNAL_DELAY);
             self.write_journal();
             return;
         }
-        let next = if self.writer.is_busy() {
+        let is_awaited = !self.requests.is_empty() || !self.shared.requests().is_empty();
+        let next = if is_awaited {
+            now + JOURNAL_DELAY
+        } else if self.writer.is_busy() {
             self.next_sweep // the result is looked at then
         } else {
             self.next_sweep.min(self.next_save())
@@ -178,7 +187,7 @@ impl SaveThread {
         self.last_save = Some(now);
         let changes = self.table.changes();
         let has_journal = self.journal.as_ref().is_some_and(|it| !it.is_broken());
-        if has_journal && self.saved_changes == Some(changes) {
+        if has_journal && self.saved_changes == Some(changes) && self.requests.is_empty() {
             return;
         }
         self.rotate_journal(now);
@@ -260,6 +269,10 @@ impl SaveThread {
             debug!("saved {entries} sticks in {}", self.paths.save().display());
             self.paths.delete_journals_before(sequence)
         });
+        for request in self.requests.drain(..) {
+            // The operator may have stopped waiting.
+            let _ = request.send(deleted.as_ref().copied().map_err(ToString::to_string));
+        }
         match deleted {
             Ok(()) => {
                 self.saved_changes = Some(self.saving_changes);

@@ -164,6 +164,16 @@ impl Node {
         self.fallback.table.remove(key.as_ref(), now);
     }
 
+    /// [`Table::place`] for a node that serves alone.
+    pub(crate) fn place_alone(&self, key: KeyRef<'_>, group: GroupId) -> bool {
+        let (table, now) = (&self.fallback.table, self.runtime.running_time());
+        let (_, mut shard) = self.lock_shard(key);
+        if let Some((known, visits)) = self.replace(&mut shard, key) {
+            table.add_known(key, known, visits, now);
+        }
+        table.place(key, group, now)
+    }
+
     /// Answers the connections that wait for a lookup as `no_quorum` says. The lookup stays at the
     /// log: its answer shows that a leader is back.
     pub(in super::super) fn answer_without_quorum(&self, key: &Key, kind: LookupKind) {

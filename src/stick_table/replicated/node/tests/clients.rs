@@ -225,7 +225,9 @@ impl World {
                         self.history.flowed(*client, [first, flow], self.now);
                     }
                     Standing::Unknown => self.history.halted_steps += 1,
-                    Standing::Lost | Standing::Moved => *until = self.now,
+                    Standing::Lost | Standing::Moved | Standing::MovedByOperator => {
+                        *until = self.now
+                    }
                 }
             }
         }

@@ -7,6 +7,7 @@ mod idle_checks;
 mod members;
 mod model;
 mod operations;
+mod placements;
 mod random;
 mod servers;
 mod speed;

@@ -270,6 +270,10 @@ impl Model {
             | Op::Witness
             | Op::Leave { .. }
             | Op::Discovered(_)
+            | Op::ServiceKeys(_)
+            | Op::Place { .. }
+            | Op::Ask { .. }
+            | Op::Answer { .. }
             | Op::Labels(_)
             | Op::Address { .. }
             | Op::Claiming(_)

@@ -192,7 +192,11 @@ fn entries_of(state: &TableState) -> Vec<Entry> {
                 EntryState::Provisional => EntryPhase::Provisional,
                 EntryState::Pinned => EntryPhase::Pinned,
                 EntryState::Active => EntryPhase::Active,
-                EntryState::Evicting | EntryState::Stranded | EntryState::Leaving => {
+                EntryState::Evicting
+                | EntryState::Stranded
+                | EntryState::Leaving
+                | EntryState::Placing
+                | EntryState::Arriving => {
                     unreachable!("of the second version")
                 }
             };

@@ -1,0 +1,28 @@
+//! Finds the commit that `tcpffee --version` names. Where git is missing, `SOURCE_COMMIT` can give it.
+
+use std::path::Path;
+use std::process::Command;
+
+fn main() {
+    println!("cargo::rerun-if-env-changed=SOURCE_COMMIT");
+    // Without a `.git` here, git would find a repository around these sources.
+    if std::env::var_os("SOURCE_COMMIT").is_some() || !Path::new(".git").exists() {
+        return;
+    }
+    let branch = git(&["symbolic-ref", "HEAD"]).unwrap_or_default();
+    for name in ["HEAD", "logs/HEAD", "packed-refs", &branch] {
+        let path = git(&["rev-parse", "--git-path", name]);
+        if let Some(path) = path.filter(|it| Path::new(it).is_file()) {
+            println!("cargo::rerun-if-changed={path}");
+        }
+    }
+    if let Some(commit) = git(&["rev-parse", "HEAD"]) {
+        println!("cargo::rustc-env=SOURCE_COMMIT={commit}");
+    }
+}
+
+fn git(arguments: &[&str]) -> Option<String> {
+    let output = Command::new("git").args(arguments).output().ok()?;
+    let text = String::from_utf8(output.stdout).ok()?;
+    output.status.success().then(|| text.trim().to_owned())
+}

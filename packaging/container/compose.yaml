@@ -1,0 +1,29 @@
+# tcpffee in front of three web servers, which it finds by their name:
+#
+#   docker compose up -d
+#   docker compose up -d --scale web=5
+#   docker compose exec tcpffee tcpffee status
+services:
+  tcpffee:
+    image: tcpffee:0.2.0
+    build:
+      context: ../..
+      dockerfile: packaging/container/Containerfile
+    ports:
+      - "8080:8080"
+      - "127.0.0.1:2340:2340"
+    volumes:
+      - ./compose.toml:/etc/tcpffee/tcpffee.toml:ro
+      - state:/var/lib/tcpffee
+    read_only: true
+    cap_drop: [ALL]
+    restart: unless-stopped
+    stop_grace_period: 40s # longer than shutdown_grace
+
+  web:
+    image: nginx:stable
+    deploy:
+      replicas: 3
+
+volumes:
+  state:

@@ -1,0 +1,152 @@
+//! `tcpffee drain`, which may wait until the group has no clients.
+
+use std::process::ExitCode;
+use std::time::{Duration, Instant};
+
+use clap::ValueHint;
+use serde::Deserialize;
+
+use super::Exit;
+use super::client::{Failure, RunningProcess};
+use super::output::{duration, escaped, print, print_error};
+use crate::config::StateDir;
+use crate::control::{Command, Order};
+use crate::stats::remaining::Remaining;
+use crate::util::counted;
+
+/// Between two looks at the group.
+const INTERVAL: Duration = Duration::from_millis(500);
+
+/// Progress is printed at most so often.
+const PRINT_INTERVAL: Duration = Duration::from_secs(2);
+
+/// How long the process may not answer, as during a restart.
+const PATIENCE: Duration = Duration::from_secs(30);
+
+/// The arguments of `drain`.
+#[derive(Clone, Debug, PartialEq, Eq, clap::Args)]
+#[command(about = None, long_about = None)]
+pub struct Drain {
+    /// The group's id, or its name
+    #[arg(value_hint = ValueHint::Other)]
+    group: String,
+    /// Keep it so through reloads and restarts, until `tcpffee enable`
+    #[arg(long)]
+    keep: bool,
+    /// Show who is left, and return when the group has no sticks and connections on any node
+    #[arg(long)]
+    wait: bool,
+    /// Give up waiting after this time, such as 90 or 5m, and exit with 1; the group stays Draining
+    #[arg(long, value_name = "SECONDS", requires = "wait", value_parser = time, value_hint = ValueHint::Other)]
+    timeout: Option<Duration>,
+}
+
+fn time(text: &str) -> Result<Duration, &'static str> {
+    let ms = crate::config::milliseconds(text)
+        .or_else(|| crate::config::milliseconds(&format!("{text}s")));
+    ms.map(Duration::from_millis)
+        .ok_or("expected seconds, or a time such as 5m")
+}
+
+/// Drains a group, and waits if that is asked for.
+pub fn drain(state: &StateDir, arguments: Drain) -> ExitCode {
+    let (process, started) = (RunningProcess::new(state), Instant::now());
+    let order = Order::Drain {
+        group: arguments.group.clone(),
+        keep: arguments.keep,
+    };
+    let result = match process.order(order.into()) {
+        Ok(_) if arguments.wait => wait(&process, &arguments, started).map(ExitCode::from),
+        other => other,
+    };
+    result.unwrap_or_else(|failure| failure.print())
+}
+
+fn wait(process: &RunningProcess, arguments: &Drain, started: Instant) -> Result<Exit, Failure> {
+    let group = &arguments.group;
+    let mut last = request(process, group, None)?;
+    let (mut answered_at, mut printed) = (Instant::now(), None::<(Instant, String)>);
+    let mut was_empty = false;
+    loop {
+        let (waited, summary) = (duration(started.elapsed().as_secs_f64()), summary(&last));
+        if last.is_up {
+            print_error(&format!(
+                "group {group} is Up again; --keep would outlast reloads and restarts"
+            ));
+            return Ok(Exit::Refused);
+        }
+        // Twice: other nodes may have learnt of the drain only just now.
+        if std::mem::replace(&mut was_empty, summary.is_none()) && summary.is_none() {
+            print(&format!("group {group} is empty after {waited}"));
+            last.warnings
+                .iter()
+                .for_each(|it| print(&format!("  warning: {it}")));
+            return Ok(Exit::Done);
+        }
+        if let Some(summary) = summary {
+            if arguments.timeout.is_some_and(|it| started.elapsed() >= it) {
+                print_error(&format!(
+                    "group {group} is not empty after {waited}: {summary}"
+                ));
+                return Ok(Exit::Refused);
+            }
+            if printed
+                .as_ref()
+                .is_none_or(|(at, it)| *it != summary && at.elapsed() >= PRINT_INTERVAL)
+            {
+                print(&format!("{waited}: {summary}"));
+                if let Some(key) = last.everybody.as_ref().filter(|_| printed.is_none()) {
+                    let hint = format!(
+                        "  this stick never expires; use `tcpffee sticks move '{key}' GROUP --close`"
+                    );
+                    print(&process.with_options(&hint));
+                }
+                printed = Some((Instant::now(), summary));
+            }
+        }
+        std::thread::sleep(INTERVAL);
+        match request(process, group, Some(last.stick_id)) {
+            Ok(now) => (last, answered_at) = (now, Instant::now()),
+            Err(failure) if answered_at.elapsed() >= PATIENCE => return Err(failure),
+            Err(_) => last.doubts = vec!["the process does not answer".to_owned()],
+        }
+    }
+}
+
+fn request(
+    process: &RunningProcess,
+    group: &str,
+    stick_id: Option<u32>,
+) -> Result<Remaining, Failure> {
+    let group = group.to_owned();
+    let response = process.request(Command::Remaining { group, stick_id }, &mut |_| {})?;
+    Remaining::deserialize(response.data.unwrap_or_default())
+        .map_err(|error| Failure::bad_response("drain", &error))
+}
+
+/// Who is left; `None` if nobody is.
+fn summary(left: &Remaining) -> Option<String> {
+    if left.sticks + left.connections == 0 {
+        return (!left.doubts.is_empty()).then(|| left.doubts.join("; "));
+    }
+    let mut text = format!(
+        "{}, {}",
+        counted(left.sticks, "stick"),
+        counted(left.connections, "connection")
+    );
+    if !left.by_node.is_empty() {
+        text += &format!(" ({})", left.by_node.join(", "));
+    }
+    if !left.clients.is_empty() {
+        let more = if left.sticks > left.clients.len() as u64 {
+            ", ..."
+        } else {
+            ""
+        };
+        text += &format!(
+            ": {}{more}",
+            Vec::from_iter(left.clients.iter().map(|it| escaped(it))).join(", ")
+        );
+    }
+    Some([&[text][..], &left.doubts].concat().join("; "))
+}

@@ -1,0 +1,93 @@
+//! Prints a long list page by page, so that neither process holds all of it.
+
+use std::io::Write;
+
+use serde::Deserialize;
+use serde_json::Value;
+
+use super::client::{Failure, RunningProcess};
+use super::output::{Table, escaped, print_error};
+use crate::config::GroupId;
+use crate::control::Command;
+
+#[derive(Debug, Deserialize)]
+struct Page {
+    entries: Vec<Value>,
+    next: Option<String>,
+}
+
+/// What to print, and how.
+pub(super) struct List<'a> {
+    /// The command for the page after this position.
+    pub command: &'a dyn Fn(Option<String>) -> Command,
+    pub is_wanted: &'a dyn Fn(&Value) -> bool,
+    pub limit: Option<u64>,
+    /// `None` for JSON.
+    pub table: Option<Table>,
+    pub row: fn(&Value) -> Vec<String>,
+}
+
+impl List<'_> {
+    pub fn print(mut self, process: &RunningProcess) -> Result<(), Failure> {
+        let (mut left, mut after) = (self.limit.unwrap_or(u64::MAX), None);
+        loop {
+            let command = (self.command)(after);
+            let name = command.to_string();
+            let response = process.request(command, &mut |_| {})?;
+            let mut page = Page::deserialize(response.data.unwrap_or_default())
+                .map_err(|error| Failure::bad_response(&name, &error))?;
+            page.entries.retain(self.is_wanted);
+            let max = usize::try_from(left).unwrap_or(usize::MAX);
+            let is_cut = page.entries.len() > max;
+            page.entries.truncate(max);
+            left -= page.entries.len() as u64;
+            let (text, mut out) = (self.text(&page.entries), std::io::stdout().lock());
+            if out
+                .write_all(text.as_bytes())
+                .and_then(|()| out.flush())
+                .is_err()
+            {
+                return Ok(()); // nobody reads it any more (`| head`)
+            }
+            if is_cut || (left == 0 && page.next.is_some()) {
+                print_error(&format!("there may be more {name} than --limit allows"));
+                return Ok(());
+            }
+            if page.next.is_none() {
+                return Ok(());
+            }
+            after = page.next;
+        }
+    }
+
+    fn text(&mut self, entries: &[Value]) -> String {
+        let Some(table) = &mut self.table else {
+            return entries.iter().map(|entry| format!("{entry}\n")).collect();
+        };
+        let rows: Vec<Vec<String>> = entries.iter().map(self.row).collect();
+        table
+            .lines(&rows)
+            .into_iter()
+            .map(|line| line + "\n")
+            .collect()
+    }
+}
+
+/// A field of an entry as a cell.
+pub(super) fn cell(value: &Value) -> String {
+    match value {
+        Value::String(text) => escaped(text),
+        Value::Null => "-".to_owned(),
+        other => other.to_string(),
+    }
+}
+
+/// The group of an entry: `1 (birch)`, or the name alone if the file gives it no number.
+pub(super) fn group_cell(entry: &Value) -> String {
+    let (id, name) = (&entry["group"], &entry["group_name"]);
+    match id.as_u64() {
+        _ if name.is_null() => cell(id),
+        Some(id) if GroupId(id as u32).may_be_derived() => cell(name),
+        _ => format!("{id} ({})", cell(name)),
+    }
+}

@@ -1,0 +1,225 @@
+//! Finds this node among the peers that have no `mac_address`: by its host name, else by its addresses,
+//! else by its stored identity.
+
+use std::net::IpAddr;
+use std::time::Duration;
+
+use nix::ifaddrs::getifaddrs;
+use tcpffee_raft::ids::NodeId;
+use tcpffee_raft::store::{self, StoreError};
+
+use super::identity::{LocalMacs, NodeIdError, node_id, own_peer};
+use super::peers::{literal_address, names_to_resolve};
+use super::raft_group::RaftGroup;
+use crate::config::{Config, Environment, MacAddress, Peer};
+use crate::net::resolve::Resolver;
+
+/// How long the first look-ups may take.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Between two searches.
+const PAUSE: Duration = Duration::from_secs(1);
+
+/// What this node knows of itself.
+#[derive(Debug, Default)]
+struct Own {
+    hostname: String,
+    addresses: Vec<IpAddr>,
+    /// Where its Raft sockets listen.
+    bound: Vec<IpAddr>,
+    /// The node that its Raft log belongs to.
+    stored: Option<NodeId>,
+}
+
+/// The id of this node, if it has to find itself by `host`. While a name may still come to lead here,
+/// `wait` gets the reason and the pause, and returns whether to go on.
+///
+/// # Errors
+/// It is unclear which peer this node is.
+pub fn find_by_host(
+    config: &Config,
+    environment: &Environment,
+    mut wait: impl FnMut(&NodeIdError, Duration) -> bool,
+) -> Result<Option<MacAddress>, NodeIdError> {
+    if !goes_by_host(config, environment) {
+        return Ok(None);
+    }
+    if let Ok(id) = choose(&config.peers, &Own::find(config), &|_| Vec::new()) {
+        return Ok(Some(id));
+    }
+    let (names, hosts) = (Resolver::new(Box::new(|_| ())), names_to_resolve(config));
+    names.set_discovered(hosts.clone());
+    let lookup = |host: &str| names.get(host).map(|it| it.addresses()).unwrap_or_default();
+    hosts.iter().for_each(|host| drop(lookup(host)));
+    names.resolve_first(LOOKUP_TIMEOUT);
+    let stored = stored_id(environment);
+    loop {
+        match choose(
+            &config.peers,
+            &Own {
+                stored,
+                ..Own::find(config)
+            },
+            &lookup,
+        ) {
+            Err(error @ NodeIdError::NoHost { may_come: true, .. }) if wait(&error, PAUSE) => {}
+            result => return result.map(Some),
+        }
+    }
+}
+
+/// The same without look-ups; `None` if they would be needed.
+pub(super) fn guess_by_host(
+    config: &Config,
+    environment: &Environment,
+) -> Result<Option<MacAddress>, NodeIdError> {
+    match choose(&config.peers, &Own::find(config), &|_| Vec::new()) {
+        Err(NodeIdError::NoHost { may_come: true, .. }) => {
+            let (stored, mut ids) = (
+                stored_id(environment),
+                config.peers.iter().map(|it| it.mac_address),
+            );
+            Ok(ids.find(|&it| Some(node_id(it)) == stored))
+        }
+        result => result.map(Some),
+    }
+}
+
+/// Whether some peer has no `mac_address`, and no other one is this node.
+pub(super) fn goes_by_host(config: &Config, environment: &Environment) -> bool {
+    let has_mac = |macs| {
+        !matches!(
+            own_peer(&config.peers, &macs),
+            Err(NodeIdError::NoPeer { .. })
+        )
+    };
+    environment.mac_address.is_none()
+        && config.peers.iter().any(|it| it.mac_address.is_of_host())
+        && !LocalMacs::find(None).is_ok_and(has_mac)
+}
+
+fn choose(
+    peers: &[Peer],
+    own: &Own,
+    lookup: &dyn Fn(&str) -> Vec<IpAddr>,
+) -> Result<MacAddress, NodeIdError> {
+    let addresses =
+        |peer: &Peer| literal_address(&peer.host).map_or_else(|| lookup(&peer.host), |ip| vec![ip]);
+    let is_in = |peer: &Peer, list: &[IpAddr]| {
+        addresses(peer)
+            .iter()
+            .any(|ip| list.contains(&ip.to_canonical()))
+    };
+    let is_name = |peer: &Peer| literal_address(&peer.host).is_none();
+    let is_stored = |peer: &Peer| Some(node_id(peer.mac_address)) == own.stored;
+    // The host name comes first: for a while, the name of another container may lead to this one's address.
+    let rules: [&dyn Fn(&Peer) -> bool; 4] = [
+        &|peer| is_name(peer) && is_same_name(&peer.host, &own.hostname),
+        &|peer| is_in(peer, &own.bound),
+        &|peer| is_in(peer, &own.addresses),
+        &|peer| is_stored(peer) && addresses(peer).is_empty(),
+    ];
+    let peers = peers.iter().filter(|it| it.mac_address.is_of_host());
+    let mut several = Vec::new();
+    for rule in rules {
+        match Vec::from_iter(peers.clone().filter(|it| rule(it)))[..] {
+            [] => {}
+            [peer] => return Ok(peer.mac_address),
+            ref found => several = found.iter().map(|it| it.host.clone()).collect(),
+        }
+    }
+    let may_come = peers
+        .clone()
+        .any(|it| is_name(it) && (addresses(it).is_empty() || is_stored(it)));
+    if several.is_empty() || may_come {
+        let hostname = own.hostname.clone();
+        let hosts = peers.map(|it| it.host.clone()).collect();
+        return Err(NodeIdError::NoHost {
+            hostname,
+            hosts,
+            may_come,
+        });
+    }
+    Err(NodeIdError::SeveralHosts(several))
+}
+
+/// Whether two names are the same, or one is the other with a domain.
+fn is_same_name(one: &str, other: &str) -> bool {
+    let [one, other] =
+        [one, other].map(|it| format!("{}.", it.trim_end_matches('.').to_ascii_lowercase()));
+    one.starts_with(&other) || other.starts_with(&one)
+}
+
+impl Own {
+    fn find(config: &Config) -> Own {
+        let interfaces = getifaddrs()
+            .into_iter()
+            .flatten()
+            .filter_map(|it| it.address);
+        let addresses = interfaces.filter_map(|it| {
+            let ipv4 = it.as_sockaddr_in().map(|it| it.ip().into());
+            ipv4.or_else(|| Some(it.as_sockaddr_in6()?.ip().into()))
+        });
+        Own {
+            hostname: rustix::system::uname()
+                .nodename()
+                .to_string_lossy()
+                .into_owned(),
+            addresses: addresses.collect(),
+            bound: config
+                .raft_sockets
+                .with_keys()
+                .map(|(_, it)| it.ip())
+                .into(),
+            stored: None,
+        }
+    }
+}
+
+fn stored_id(environment: &Environment) -> Option<NodeId> {
+    let folder = environment.raft_path.join(RaftGroup::StickTable.folder());
+    // No node has this id, so the error names the right one.
+    match store::inspect(&folder, NodeId(u64::MAX)) {
+        Err(StoreError::ForeignNode { found, .. }) => Some(found),
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_finds_itself_by_name_then_by_address_then_by_its_store() {
+        let peers = crate::config::valid(
+            "ports = 1\nexpiration = 9\nservers = '::1'\nraft_bind_addr = '::'\n\
+             peers = [{ host = 'a.x' }, { host = 'b.x' }, { host = 'b.y' }, { host = '10.0.0.9' }]",
+        )
+        .peers;
+        let ip = |last: u8| IpAddr::from([10, 0, 0, last]);
+        let lookup = |host: &str| match host {
+            "a.x" => vec![ip(1)],
+            "b.y" => vec![ip(3)],
+            _ => Vec::new(),
+        };
+        for (hostname, addresses, stored, expected) in [
+            ("A", vec![3], None, Some(0)),
+            ("a.x.example", vec![], None, Some(0)),
+            ("b", vec![3], None, Some(2)),
+            ("other", vec![9], None, Some(3)),
+            ("other", vec![7], Some(1), Some(1)),
+            // Its name leads elsewhere: it may be a copy of that node.
+            ("other", vec![7], Some(0), None),
+            ("10", vec![1, 3], None, None),
+        ] {
+            let own = Own {
+                hostname: hostname.to_owned(),
+                addresses: addresses.into_iter().map(ip).collect(),
+                stored: stored.map(|at: usize| node_id(peers[at].mac_address)),
+                ..Own::default()
+            };
+            let expected = expected.map(|at: usize| peers[at].mac_address);
+            assert_eq!(choose(&peers, &own, &lookup).ok(), expected, "{own:?}");
+        }
+    }
+}

@@ -1,0 +1,67 @@
+//! MAC addresses, which are the ids of a cluster's nodes.
+
+use std::fmt;
+use std::net::IpAddr;
+
+use super::addresses::plain_name;
+use crate::util::stable_hash;
+
+/// The first byte of an id that follows from a host. It marks a multicast address, which no interface has.
+const OF_HOST: u8 = 0x03;
+
+/// Six bytes that identify an interface.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct MacAddress(pub [u8; 6]);
+
+impl MacAddress {
+    /// The id of a peer without `mac_address`. Nodes store it, so it must never change.
+    pub(super) fn of_host(host: &str) -> MacAddress {
+        let address = host
+            .parse::<IpAddr>()
+            .map(|ip| ip.to_canonical().to_string());
+        let host = address.unwrap_or_else(|_| plain_name(host));
+        let [a, b, c, d, e, ..] = stable_hash(&format!("peer {host}")).to_be_bytes();
+        MacAddress([OF_HOST, a, b, c, d, e])
+    }
+
+    /// Whether the peer with this id finds itself by its `host`.
+    pub(crate) fn is_of_host(self) -> bool {
+        self.0[0] == OF_HOST
+    }
+
+    /// A MAC address, and whether an empty part of it was ignored: the original project's example
+    /// has `00:00:00:00:00::01`.
+    pub(super) fn parse(text: &str) -> Option<(MacAddress, bool)> {
+        let separator = if text.contains(':') { ':' } else { '-' };
+        let parts = || text.split(separator).filter(|part| !part.is_empty());
+        if parts().count() != 6 {
+            return None;
+        }
+        let mut bytes = [0; 6];
+        for (byte, part) in bytes.iter_mut().zip(parts()) {
+            let is_hex = part.len() <= 2 && part.bytes().all(|digit| digit.is_ascii_hexdigit());
+            *byte = is_hex
+                .then(|| u8::from_str_radix(part, 16).ok())
+                .flatten()?;
+        }
+        Some((MacAddress(bytes), text.split(separator).count() != 6))
+    }
+}
+
+impl fmt::Display for MacAddress {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        for (at, byte) in self.0.iter().enumerate() {
+            let separator = if at == 0 { "" } else { ":" };
+            write!(f, "{separator}{byte:02x}")?;
+        }
+        Ok(())
+    }
+}
+
+#[test]
+fn the_id_of_a_host_does_not_depend_on_its_spelling() {
+    let id = |host| MacAddress::of_host(host).to_string();
+    assert_eq!(id("Proxy-A.example."), "03:94:05:e3:1c:07");
+    assert_eq!(id("proxy-a.example"), "03:94:05:e3:1c:07");
+    assert_eq!(id("2001:DB8:0::1"), id("2001:db8::1"));
+}

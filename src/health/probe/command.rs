@@ -1,0 +1,223 @@
+//! Checks that run a program. It gets nothing of this process but its user and its limits.
+
+use std::io::{self, ErrorKind, PipeReader, PipeWriter, Read};
+use std::os::unix::process::{CommandExt, ExitStatusExt};
+use std::process::{Child, Command, ExitStatus, Stdio};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::thread;
+use std::time::Duration;
+
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rustix::io::Errno;
+use rustix::process::{self, Pid, Signal, WaitId, WaitIdOptions, WaitOptions};
+use rustix::thread::{CapabilitySet, CapabilitySets};
+
+use super::{Deadline, Failure, NotRun, Outcome, to_the_millisecond};
+use crate::config::{CheckCommand, Protocol, TargetAddr, quoted_bytes};
+use crate::net::address::Endpoint;
+use crate::net::sys;
+
+const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+
+/// The most output that is read. A program that writes more is killed.
+const MAX_OUTPUT_BYTES: usize = 1024 * 1024;
+
+/// Limits of the time between two looks at whether the program has ended. The pause doubles.
+const PAUSE: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(50));
+
+/// The process groups of the programs that run.
+static RUNNING: Mutex<Vec<Pid>> = Mutex::new(Vec::new());
+
+fn running() -> MutexGuard<'static, Vec<Pid>> {
+    RUNNING.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// For the end of this process, after which nothing would enforce their `timeout`.
+pub(in crate::health) fn kill_running_commands() {
+    running().iter().copied().for_each(kill_group);
+}
+
+fn kill_group(group: Pid) {
+    // It fails if all have ended.
+    let _ = process::kill_process_group(group, Signal::KILL);
+}
+
+/// The program that checks one target.
+#[derive(Debug)]
+pub(super) struct CommandProbe {
+    command: CheckCommand,
+    /// `None` if the target is no host name.
+    host: Option<String>,
+    protocol: Protocol,
+}
+
+impl CommandProbe {
+    pub fn new(command: &CheckCommand, target: &TargetAddr, protocol: Protocol) -> CommandProbe {
+        CommandProbe {
+            command: command.clone(),
+            host: match target {
+                TargetAddr::Name { host, .. } => Some(host.clone()),
+                TargetAddr::Socket(_) | TargetAddr::Unix(_) => None,
+            },
+            protocol,
+        }
+    }
+
+    /// Runs the program for one address of the target. `timeout` is the time until `deadline`.
+    pub fn run(&self, endpoint: &Endpoint, deadline: Deadline, timeout: Duration) -> Outcome {
+        let started = io::pipe().and_then(|(output, writer)| {
+            rustix::io::ioctl_fionbio(&output, true)?;
+            Ok((
+                spawn_without_rights(self.command_for(endpoint, writer)?)?,
+                output,
+            ))
+        });
+        let (child, output) = match started {
+            Ok(started) => started,
+            Err(error) => return Outcome::NotRun(NotRun::Command(why_not_started(&error))),
+        };
+        let mut program = Program::new(child, output);
+        let has_ended = program.await_end(deadline);
+        let (status, output) = program.finish();
+        let what = match status.map(|it| (it.code(), it.signal())) {
+            _ if output.len() > MAX_OUTPUT_BYTES => {
+                format!("wrote more than {} KiB", MAX_OUTPUT_BYTES / 1024)
+            }
+            _ if !has_ended => format!("did not end within {} s", to_the_millisecond(&timeout)),
+            Ok((Some(0), _)) => return Outcome::Passed,
+            Ok((Some(code), _)) => format!("exited with {code}"),
+            Ok((None, signal)) => format!("was killed by signal {}", signal.unwrap_or_default()),
+            Err(error) => return Outcome::NotRun(NotRun::Command(error.to_string())),
+        };
+        Outcome::Failed(Failure::Command(match output.trim_ascii() {
+            [] => what,
+            output => format!("{what}: {}", quoted_bytes(output)),
+        }))
+    }
+
+    fn command_for(&self, endpoint: &Endpoint, output: PipeWriter) -> io::Result<Command> {
+        let (address, port) = match endpoint {
+            Endpoint::Ip(address) => (address.ip().to_string(), address.port().to_string()),
+            Endpoint::Unix(path) => (path.path().display().to_string(), String::new()),
+        };
+        let variables = [
+            ("TARGET_HOST", self.host.as_deref().unwrap_or(&address)),
+            ("TARGET_ADDRESS", &address),
+            ("TARGET_PORT", &port),
+            ("TARGET_PROTOCOL", self.protocol.as_str()),
+        ];
+        let expanded = self.command.arguments.iter().map(|argument| {
+            let replace =
+                |text: String, (name, value)| text.replace(&format!("${{{name}}}"), value);
+            variables.into_iter().fold(argument.clone(), replace)
+        });
+        let mut command = Command::new(&self.command.program);
+        command.args(expanded).current_dir("/").process_group(0);
+        command.env_clear().env("PATH", PATH).envs(variables);
+        command
+            .stdin(Stdio::null())
+            .stdout(output.try_clone()?)
+            .stderr(output);
+        Ok(command)
+    }
+}
+
+fn why_not_started(error: &io::Error) -> String {
+    let hint = match Errno::from_io_error(error) {
+        Some(Errno::NOENT) => {
+            "; a script also needs the interpreter of its first line, and Unix line ends"
+        }
+        Some(Errno::NOEXEC) => "; a script must begin with #!, without a byte-order mark",
+        _ => "",
+    };
+    format!("{error}{hint}")
+}
+
+/// Capabilities belong to a thread, so a new one gives them up and starts the program. Doing that
+/// between fork(2) and exec(2) would copy the page tables of this process, and stall its workers.
+fn spawn_without_rights(mut command: Command) -> io::Result<Child> {
+    let spawn = move || {
+        sys::close_descriptors_at_exec();
+        rustix::thread::set_no_new_privs(true)?;
+        rustix::thread::clear_ambient_capability_set()?;
+        let none = CapabilitySets {
+            effective: CapabilitySet::empty(),
+            permitted: CapabilitySet::empty(),
+            inheritable: CapabilitySet::empty(),
+        };
+        // A sandbox may forbid this call. Only root needs it: others pass on ambient capabilities alone.
+        match rustix::thread::set_capabilities(None, none) {
+            Err(error) if process::geteuid().is_root() => Err(error.into()),
+            _ => command.spawn(),
+        }
+    };
+    let thread = thread::Builder::new().name("check-command".to_owned());
+    let ended = thread.spawn(spawn)?.join();
+    ended.expect("a panic ends the process")
+}
+
+/// A program that has started.
+struct Program {
+    child: Child,
+    group: Pid,
+    /// `None` at its end.
+    pipe: Option<PipeReader>,
+    output: Vec<u8>,
+}
+
+impl Program {
+    fn new(child: Child, pipe: PipeReader) -> Program {
+        let group = Pid::from_child(&child);
+        running().push(group);
+        Program {
+            child,
+            group,
+            pipe: Some(pipe),
+            output: Vec::new(),
+        }
+    }
+
+    /// Returns whether it has ended by itself. It is not reaped, so that its id stays taken.
+    fn await_end(&mut self, deadline: Deadline) -> bool {
+        let only_look = WaitIdOptions::EXITED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT;
+        let mut pause = PAUSE.0;
+        loop {
+            let left = deadline.left();
+            let has_ended = !matches!(
+                process::waitid(WaitId::Pid(self.group), only_look),
+                Ok(None)
+            );
+            let was_open = self.pipe.is_some();
+            self.read_output();
+            if has_ended || left.is_zero() || self.output.len() > MAX_OUTPUT_BYTES {
+                return has_ended;
+            }
+            if was_open && self.pipe.is_none() {
+                pause = PAUSE.0; // it is about to end
+            }
+            let pipes = self.pipe.iter().map(|it| PollFd::new(it, PollFlags::IN));
+            let timeout = Timespec::try_from(pause.min(left)).unwrap_or_default();
+            let _ = poll(&mut Vec::from_iter(pipes), Some(&timeout));
+            pause = (pause * 2).min(PAUSE.1);
+        }
+    }
+
+    fn read_output(&mut self) {
+        let room = (MAX_OUTPUT_BYTES + 1).saturating_sub(self.output.len()) as u64;
+        self.pipe.take_if(|pipe| {
+            let read = pipe.take(room).read_to_end(&mut self.output);
+            !read.is_err_and(|error| error.kind() == ErrorKind::WouldBlock)
+        });
+    }
+
+    /// Kills all that is left of its process group.
+    fn finish(mut self) -> (io::Result<ExitStatus>, Vec<u8>) {
+        kill_group(self.group);
+        running().retain(|&it| it != self.group);
+        let _ = self.child.kill(); // it may have left the group
+        let status = self.child.wait();
+        // Process 1 of a container inherits the program's children.
+        while process::waitpgid(self.group, WaitOptions::empty()).is_ok() {}
+        (status, self.output)
+    }
+}

@@ -1,0 +1,56 @@
+//! What operators see of a session, and whether they mean it.
+
+use super::{Session, Transport};
+use crate::groups::Group;
+use crate::proxy::open_sessions::{OpenSession, Selection};
+use crate::proxy::worker::Context;
+use crate::stick_table::{Client, Key, KeyRef, StickTable};
+
+impl<T: Transport> Session<T> {
+    pub(super) fn is_selected(&self, cx: &Context, selection: &Selection) -> bool {
+        let group = || self.assigned_group().map(Group::stick_id);
+        let is_elsewhere = |(key, except): &(Key, _)| {
+            T::connected(self).is_some() && self.is_of(cx, key.as_ref()) && group() != Some(*except)
+        };
+        selection
+            .address
+            .is_none_or(|it| it.contains(self.client_address.ip()))
+            && selection.group.is_none_or(|it| group() == Some(it))
+            && selection.elsewhere.as_ref().is_none_or(is_elsewhere)
+    }
+
+    fn is_of(&self, cx: &Context, key: KeyRef<'_>) -> bool {
+        match self.client() {
+            Client::Key(own) => own == key,
+            // If its entry is gone, it may belong to any key of its address.
+            Client::LatestOf(ip) => {
+                ip == key.ip && self.entry_key(cx).is_none_or(|it| it.as_ref() == key)
+            }
+        }
+    }
+
+    fn entry_key(&self, cx: &Context) -> Option<Key> {
+        let entry = cx.shared.sticks.describe(self.assignment?.stick)?;
+        Some(entry.key().to_key())
+    }
+
+    pub(super) fn describe(&self, cx: &Context) -> OpenSession {
+        let follows = matches!(self.client(), Client::LatestOf(_));
+        let key = follows.then(|| self.entry_key(cx)).flatten();
+        OpenSession {
+            client: self.client_address,
+            key: key.unwrap_or_else(|| self.key().to_key()),
+            port: self.listened(),
+            service: self.config().service_name.clone(),
+            group: self
+                .assigned_group()
+                .map(|it| (it.stick_id(), it.name.clone())),
+            target: T::connected(self).and(self.endpoint().cloned()),
+            age: cx.now.since(self.accepted),
+            idle: cx
+                .now
+                .since(T::last_activity(self).unwrap_or(self.accepted)),
+            bytes: self.transport.bytes(),
+        }
+    }
+}

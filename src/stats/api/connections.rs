@@ -1,0 +1,134 @@
+//! `/api/v1/connections`: this node's open connections and UDP sessions.
+
+use serde::Serialize;
+#[cfg(test)]
+use utoipa::ToSchema;
+
+use super::stick_table::parse_cursor;
+use super::{Statistics, seconds};
+use crate::config::{GroupId, canonical};
+use crate::groups::Groups;
+use crate::proxy::{OpenSession, Selection, WorkerBusy};
+use crate::stats::request::{Query, Request};
+use crate::stats::response::Response;
+#[cfg(test)]
+use crate::stats::spec::document::{Busy, Refused};
+use crate::stick_table::{AddressFilter, Cursor};
+
+/// Open connections
+///
+/// The TCP connections and UDP sessions of this node, in pages: pass `next` of a page as `after` of the
+/// following one. A connection that stays open is listed exactly once.
+#[cfg_attr(test, utoipa::path(get, path = "/api/v1/connections", tag = "node",
+    params(
+        ("limit" = Option<u32>, Query, minimum = 1, maximum = 1000,
+            description = "Most connections on the page; 100 by default"),
+        ("after" = Option<String>, Query, pattern = "^[0-9]{1,19}$",
+            description = "`next` of the previous page"),
+        ("group" = Option<u64>, Query, minimum = 0, maximum = 4294967295_u64,
+            description = "Only connections of this group"),
+        ("ip" = Option<String>, Query, example = "192.0.2.77",
+            description = "Only connections from this address or network (`192.0.2.0/24`)"),
+    ),
+    responses((status = 200, description = "A page of connections", body = ConnectionPage), Refused, Busy)))]
+pub(in crate::stats) fn connections(request: &Request<'_>) -> Result<Response, Response> {
+    let (mut query, statistics) = (Query::parse(request.query)?, request.statistics);
+    let (limit, after) = (query.limit()?, query.take("after", parse_cursor)?);
+    let (group, generation) = (
+        query.number("group", 0..=u32::MAX)?,
+        statistics.sources.proxy.generation(),
+    );
+    let selection = Selection {
+        address: query.take("ip", AddressFilter::parse)?,
+        group: group.map(|id| generation.groups.stick_id_for(GroupId(id))),
+        elsewhere: None,
+    };
+    query.finish()?;
+    let page = statistics.connections_page(&selection, after, limit);
+    Ok(Response::json(&page.map_err(|busy| {
+        Response::problem(503, busy.to_string())
+    })?))
+}
+
+/// A page of connections.
+#[derive(Clone, Debug, Serialize)]
+#[cfg_attr(test, derive(ToSchema))]
+pub(in crate::stats) struct ConnectionPage {
+    /// The connections, at most `limit`.
+    pub entries: Vec<Connection>,
+    /// All open connections of this node.
+    total: u64,
+    /// `after` for the next page; null on the last page.
+    next: Option<String>,
+}
+
+/// An open TCP connection or UDP session.
+#[derive(Clone, Debug, Serialize)]
+#[cfg_attr(test, derive(ToSchema))]
+pub(in crate::stats) struct Connection {
+    /// The client's address and port.
+    #[cfg_attr(test, schema(example = "192.0.2.77:51000"))]
+    client: String,
+    /// The client's key, as in the stick table.
+    pub key: String,
+    /// `tcp` or `udp`.
+    protocol: String,
+    /// The listened port.
+    port: u16,
+    /// The port's service; null for the top level of the file.
+    service: Option<String>,
+    /// The group; null until it has one.
+    group: Option<u32>,
+    /// The name of that group, if it has one.
+    group_name: Option<String>,
+    /// The server's address; null until it is connected.
+    target: Option<String>,
+    /// Seconds since it began.
+    age_seconds: f64,
+    /// Seconds since data last moved.
+    idle_seconds: f64,
+    /// Bytes from the client to the server.
+    bytes_in: u64,
+    /// Bytes from the server to the client.
+    bytes_out: u64,
+}
+
+impl Statistics {
+    pub(in crate::stats) fn connections_page(
+        &self,
+        selection: &Selection,
+        after: Option<Cursor>,
+        limit: usize,
+    ) -> Result<ConnectionPage, WorkerBusy> {
+        let proxy = &self.sources.proxy;
+        let (sessions, next) = proxy.sessions(selection, after.unwrap_or_default(), limit)?;
+        let generation = proxy.generation();
+        Ok(ConnectionPage {
+            entries: sessions
+                .into_iter()
+                .map(|it| shown(it, &generation.groups))
+                .collect(),
+            total: proxy.connections(),
+            next: next.map(|next| next.to_u64().to_string()),
+        })
+    }
+}
+
+fn shown(session: OpenSession, groups: &Groups) -> Connection {
+    let (group, name) = session.group.unzip();
+    let in_force = group.and_then(|id| groups.by_stick_id(id));
+    Connection {
+        client: canonical(session.client).to_string(),
+        key: session.key.as_ref().to_string(),
+        protocol: if session.port.is_udp() { "udp" } else { "tcp" }.to_owned(),
+        port: session.port.number(),
+        service: session.service,
+        group: group.map(|id| groups.id_for_stick_id(id).0),
+        group_name: in_force.map_or(name.flatten(), |it| it.name.clone()),
+        target: session.target.map(|it| it.to_string()),
+        age_seconds: seconds(session.age),
+        idle_seconds: seconds(session.idle),
+        bytes_in: session.bytes.0,
+        bytes_out: session.bytes.1,
+    }
+}

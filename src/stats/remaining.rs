@@ -1,0 +1,136 @@
+//! Which clients a group still has, in the whole cluster: for `tcpffee drain --wait`.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use super::api::Statistics;
+use crate::cluster::ClusterView;
+use crate::config::GroupId;
+use crate::groups::{Group, Status};
+use crate::proxy::Selection;
+use crate::stick_table::{Cursor, PageLimits, Question};
+
+/// So many clients are named.
+const MAX_NAMED: usize = 5;
+
+/// The most slots of the table that are searched for them.
+const MAX_SLOTS: usize = 1 << 20;
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Remaining {
+    pub stick_id: u32,
+    /// It takes new clients.
+    pub is_up: bool,
+    /// Those that still lead to it.
+    pub sticks: u64,
+    pub connections: u64,
+    /// Which nodes have them: `2 on NODE`.
+    pub by_node: Vec<String>,
+    /// The keys of some clients.
+    pub clients: BTreeSet<String>,
+    /// The key of a stick that never expires.
+    pub everybody: Option<String>,
+    /// Why there may be more.
+    pub doubts: Vec<String>,
+    /// What is left out, since waiting would not help.
+    pub warnings: Vec<String>,
+}
+
+impl Statistics {
+    pub(super) fn remaining_in(
+        &self,
+        wanted: &str,
+        stick_id: Option<u32>,
+    ) -> Result<Remaining, String> {
+        let (sources, generation) = (&self.sources, self.sources.proxy.generation());
+        let id = match stick_id {
+            Some(id) => GroupId(id),
+            None => generation.groups.find(wanted)?.stick_id(),
+        };
+        let group = generation.groups.by_stick_id(id);
+        let serving = group.filter(|it| it.status().is_usable());
+        let mut remaining = Remaining {
+            stick_id: id.0,
+            is_up: group.is_some_and(|it| it.status() == Status::Up),
+            sticks: serving.map_or(0, |it: &Group| it.counters.sticks()),
+            ..Remaining::default()
+        };
+        if remaining.sticks > 0 {
+            let limits = PageLimits {
+                limit: MAX_NAMED.min(remaining.sticks as usize),
+                slice_bytes: usize::MAX,
+                slots: MAX_SLOTS,
+            };
+            let (entries, _) =
+                sources
+                    .table
+                    .search(Cursor::START, limits, sources.clock.now(), |_, of| of == id);
+            let keys = entries.iter().map(|it| it.key.as_ref());
+            remaining.everybody = keys
+                .clone()
+                .find(|it| it.ip.is_everybody())
+                .map(|it| it.to_string());
+            remaining.clients.extend(keys.map(|it| it.to_string()));
+        }
+        let selection = Selection::from(&Question::InGroup(id));
+        if remaining.clients.is_empty() {
+            let page = self
+                .connections_page(&selection, None, MAX_NAMED)
+                .into_iter();
+            remaining
+                .clients
+                .extend(page.flat_map(|it| it.entries).map(|it| it.key));
+        }
+        match sources.proxy.count_sessions(&selection, false) {
+            Ok(connections) => remaining.connections = connections,
+            Err(_) => remaining
+                .doubts
+                .push("a worker is too busy to answer".to_owned()),
+        }
+        if let Some(cluster) = &sources.cluster {
+            remaining.ask(cluster, id);
+        }
+        Ok(remaining)
+    }
+}
+
+impl Remaining {
+    fn ask(&mut self, cluster: &ClusterView, group: GroupId) {
+        let node = &cluster.node;
+        if node.is_alone() {
+            let warning =
+                "this node serves alone; if other nodes still run, their clients are not counted";
+            return self.warnings.push(warning.to_owned());
+        }
+        if !node.can_ask() && node.replica().agreed().members.len() > 1 {
+            let warning = "some node runs an older version; other nodes' connections without a stick are not counted";
+            return self.warnings.push(warning.to_owned());
+        }
+        let answers = match node.ask(Question::InGroup(group)) {
+            Ok(answers) => answers,
+            Err(_) => {
+                return self
+                    .doubts
+                    .push("no leader of the cluster answers".to_owned());
+            }
+        };
+        self.connections = self.connections.max(answers.total());
+        let busy = answers.connections.iter().filter(|(_, count)| **count > 0);
+        self.by_node = busy
+            .map(|(&node, count)| format!("{count} on {}", cluster.name(node)))
+            .collect();
+        for (node, is_present) in answers.silent {
+            let name = cluster.name(node);
+            if is_present {
+                self.doubts.push(format!(
+                    "{name} does not answer, and is waited for up to 60 s"
+                ));
+            } else {
+                self.warnings.push(format!(
+                    "{name} is absent; if it still runs, its connections are not counted"
+                ));
+            }
+        }
+    }
+}

@@ -1,0 +1,250 @@
+//! Operators' commands about single clients, and the questions that they ask all nodes.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use tcpffee_raft::ids::NodeId;
+
+use super::proposals::batch_length;
+use super::submit::POLL_INTERVAL;
+use super::{Node, Submission};
+use crate::config::GroupId;
+use crate::stick_table::replicated::command::{Op, Outcome, QUESTIONS};
+use crate::stick_table::{Client, Key, Question};
+
+/// How long an operator waits for the log's answer.
+const OPERATOR_TIMEOUT: Duration = Duration::from_secs(8);
+
+/// How long the nodes may take to answer a question. A dead one is unregistered earlier.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Between two looks at a placement that waits for the nodes.
+const PLACE_INTERVAL: Duration = Duration::from_millis(20);
+
+const REJOINING: &str = "this node is rejoining the cluster; try again in a moment";
+
+/// What the nodes have said to a question.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Answers {
+    pub connections: BTreeMap<NodeId, u64>,
+    /// The other proxies, and whether they still count as present.
+    pub silent: BTreeMap<NodeId, bool>,
+}
+
+impl Answers {
+    /// Of a node that has asked nobody else.
+    pub fn of_one_node(connections: u64) -> Answers {
+        Answers {
+            connections: [(NodeId(0), connections)].into(),
+            ..Answers::default()
+        }
+    }
+
+    pub fn total(&self) -> u64 {
+        self.connections.values().sum()
+    }
+}
+
+/// Why a client has not got the group that an operator wants.
+#[derive(Debug)]
+pub(crate) enum NotPlaced {
+    /// It has open connections.
+    InUse(Answers),
+    TableFull,
+    Other(String),
+}
+
+impl From<&str> for NotPlaced {
+    fn from(why: &str) -> NotPlaced {
+        NotPlaced::Other(why.to_owned())
+    }
+}
+
+impl Node {
+    /// Removes an entry for an operator, and waits until no node uses it any more.
+    ///
+    /// # Errors
+    /// What is known about the entry instead, for the operator.
+    pub fn remove(&self, key: Key) -> Result<(), String> {
+        if self.is_alone() {
+            self.remove_alone(&key);
+            return Ok(());
+        }
+        if self.unclaimed(Client::Key(key.as_ref())).is_some() {
+            return Err(REJOINING.to_owned());
+        }
+        let Some(seen) = self
+            .replica
+            .entry(key.as_ref())
+            .filter(|seen| !seen.removed)
+        else {
+            return Ok(());
+        };
+        let before = seen.version;
+        let submission = self.submit(vec![Op::Remove { key: key.clone() }]);
+        match self.wait_for(&submission, OPERATOR_TIMEOUT) {
+            Some(Outcome::Done) => {}
+            Some(_) => return Err("this node is not a member of the cluster".to_owned()),
+            None => {
+                return Err(
+                    "no leader of the cluster has answered; the entry may still be removed later"
+                        .to_owned(),
+                );
+            }
+        }
+        let deadline = self.runtime.running_time() + OPERATOR_TIMEOUT;
+        let is_there = || {
+            let seen = self.replica.entry(key.as_ref());
+            seen.is_some_and(|seen| seen.removed || seen.version == before)
+        };
+        while is_there() {
+            if self.runtime.running_time() >= deadline {
+                return Err(
+                    "the entry is being removed, but some node may still use it for a moment"
+                        .to_owned(),
+                );
+            }
+            std::thread::sleep(POLL_INTERVAL);
+        }
+        Ok(())
+    }
+
+    /// Gives a client a group on all nodes. Returns how many connections each has closed.
+    pub(crate) fn place(
+        &self,
+        key: &Key,
+        group: GroupId,
+        close: bool,
+    ) -> Result<Answers, NotPlaced> {
+        if self.unclaimed(Client::Key(key.as_ref())).is_some() {
+            return Err(REJOINING.into());
+        }
+        let place = || Op::Place {
+            key: key.clone(),
+            group,
+            close,
+        };
+        let question = || Question::Elsewhere {
+            key: key.clone(),
+            group,
+            close,
+        };
+        let deadline = self.runtime.running_time() + OPERATOR_TIMEOUT;
+        let mut closed = BTreeMap::new();
+        loop {
+            let (outcome, answers) = self.ask_after(close.then(place), question())?;
+            let outcome = if close {
+                outcome
+            } else if answers.total() > 0 {
+                return Err(NotPlaced::InUse(answers));
+            } else {
+                self.first_outcome(vec![place()])?
+            };
+            for (node, connections) in answers.connections {
+                *closed.entry(node).or_default() += connections;
+            }
+            match outcome {
+                Outcome::Entry(_) => {
+                    return Ok(Answers {
+                        connections: closed,
+                        ..answers
+                    });
+                }
+                Outcome::Full => return Err(NotPlaced::TableFull),
+                Outcome::NotUp => return Err("the cluster sends no clients to that group".into()),
+                _ if self.runtime.running_time() < deadline => std::thread::sleep(PLACE_INTERVAL),
+                _ if close => {
+                    return Err(
+                        "some node is slow to close the client's connections; repeat the command"
+                            .into(),
+                    );
+                }
+                _ => return Err(
+                    "the client keeps connecting, or some node is slow; try again, or add --close"
+                        .into(),
+                ),
+            }
+        }
+    }
+
+    /// Whether all nodes understand questions.
+    pub(crate) fn can_ask(&self) -> bool {
+        self.replica.version() >= QUESTIONS
+    }
+
+    /// Asks all nodes, and waits for those that run.
+    pub(crate) fn ask(&self, question: Question) -> Result<Answers, &'static str> {
+        Ok(self.ask_after(None, question)?.1)
+    }
+
+    /// The same, in one batch with an operation before it. Also returns the first outcome.
+    fn ask_after(
+        &self,
+        op: Option<Op>,
+        question: Question,
+    ) -> Result<(Outcome, Answers), &'static str> {
+        if !self.can_ask() {
+            return Err("the cluster has not formed yet, or some node runs an older version");
+        }
+        let id = self.next_question.fetch_add(1, Ordering::Relaxed);
+        let outcome =
+            self.first_outcome(op.into_iter().chain([Op::Ask { id, question }]).collect())?;
+        let deadline = self.runtime.running_time() + ANSWER_TIMEOUT;
+        loop {
+            let (connections, agreed) = (self.replica.questions.answers(id), self.replica.agreed());
+            let silent = agreed
+                .members
+                .iter()
+                .filter(|(node, _)| !connections.contains_key(node));
+            let may_answer = silent.clone().any(|(_, member)| member.is_registered);
+            if !may_answer || self.runtime.running_time() >= deadline {
+                let silent = silent
+                    .map(|(&node, member)| (node, member.present))
+                    .collect();
+                return Ok((
+                    outcome,
+                    Answers {
+                        connections,
+                        silent,
+                    },
+                ));
+            }
+            std::thread::sleep(POLL_INTERVAL);
+        }
+    }
+
+    fn first_outcome(&self, ops: Vec<Op>) -> Result<Outcome, &'static str> {
+        if self.has_lost_quorum() {
+            return Err("no leader of the cluster answers");
+        }
+        let outcome = self.wait_for(&self.submit(ops), OPERATOR_TIMEOUT);
+        outcome.ok_or("no leader of the cluster has answered; the command may still take effect")
+    }
+
+    /// Answers the questions in the log. `sent`: the last answers. To be called at each tick.
+    pub(super) fn answer_questions(&self, sent: &mut Option<Submission>) {
+        let (questions, mut ops) = (&self.replica.questions, Vec::new());
+        for due in questions.due(self.identity) {
+            let Some(connections) = due.found.or_else(|| self.runtime.answer(&due.question)) else {
+                break;
+            };
+            questions.note_found(due.id, connections);
+            ops.push(Op::Answer {
+                id: due.id,
+                connections,
+            });
+        }
+        if !ops.is_empty() && sent.as_ref().is_none_or(Submission::is_done) {
+            ops.truncate(batch_length(ops.iter()));
+            *sent = Some(self.submit(ops));
+        }
+    }
+
+    /// Whether the log has told this node to close connections that may still be open.
+    pub(super) fn has_to_close(&self) -> bool {
+        let due = self.replica.questions.due(self.identity);
+        due.iter()
+            .any(|it| it.found.is_none() && it.question.closes())
+    }
+}

@@ -1,0 +1,100 @@
+//! An operator gives a client a group. The client never has connections to two groups by that.
+//!
+//! Both ways use an idle check. Without `close`, the old entry is marked, and is replaced if no node has
+//! a connection. With `close` it is replaced at once, and the new entry is marked: nodes answer that
+//! check only when they have closed the client's old connections.
+
+use std::sync::Arc;
+
+use super::operations::assigned;
+use super::{Now, Sender, TableState};
+use crate::config::GroupId;
+use crate::stick_table::listing::{ListedEntry, Shard as _, Sharded};
+use crate::stick_table::replicated::command::Outcome;
+use crate::stick_table::replicated::entry::{Entry, EntryState};
+use crate::stick_table::store::shard_of;
+use crate::stick_table::{Key, Visits};
+
+/// What a placement does to the client's entry.
+enum Next {
+    Wait,
+    Refuse,
+    AskNodes,
+    Replace,
+    /// It has the group.
+    Confirm,
+}
+
+impl TableState {
+    pub(super) fn place(
+        &mut self,
+        now: Now,
+        sender: Sender,
+        key: &Key,
+        group: GroupId,
+        close: bool,
+    ) -> Outcome {
+        if !self.agreement.is_usable(group) {
+            return Outcome::NotUp;
+        }
+        let mut placed = self.new_entry(now, sender, key.as_ref(), group, Visits::Several);
+        placed.activate();
+        if close {
+            placed.ask_about(EntryState::Arriving, now.index);
+        }
+        let replica = Arc::clone(&self.entries.replica);
+        let ip_hash = replica.hasher.ip(key.ip);
+        let at = shard_of(ip_hash);
+        let found = replica.lock(at).store().find(ip_hash, key.as_ref());
+        let Some(slot) = found else {
+            if let Err(why) = self.make_room(now, placed.visits) {
+                return why;
+            }
+            let outcome = outcome_of(&placed);
+            self.entries
+                .insert(&mut replica.lock(at), at, ip_hash, placed);
+            return outcome;
+        };
+        let mut shard = replica.lock(at);
+        let next = self.next_step(shard.entry(slot), now, group, close);
+        self.entries
+            .change(&mut shard, at, slot, |entry| match next {
+                Next::Wait | Next::Refuse => {}
+                Next::AskNodes => entry.ask_about(EntryState::Placing, now.index),
+                Next::Replace => *entry = placed,
+                Next::Confirm => {
+                    entry.activate();
+                    entry.keep();
+                    entry.expires = entry.expires.max(placed.expires);
+                }
+            });
+        match next {
+            Next::Refuse => Outcome::Stale,
+            Next::Wait => Outcome::Fenced,
+            _ => outcome_of(shard.entry(slot)),
+        }
+    }
+
+    fn next_step(&self, entry: &Entry, now: Now, group: GroupId, close: bool) -> Next {
+        let is_checked = || self.is_idle_since(entry.marked_at);
+        match entry.state {
+            _ if entry.has_expired(now.time) => Next::Replace,
+            _ if entry.is_removed() => Next::Wait,
+            EntryState::Arriving if !is_checked() => Next::Wait,
+            _ if entry.group == group => Next::Confirm,
+            _ if close => Next::Replace,
+            EntryState::Placing if is_checked() => Next::Replace,
+            EntryState::Placing => Next::Wait,
+            _ if entry.is_held() || entry.is_provisional() => Next::Refuse,
+            _ => Next::AskNodes,
+        }
+    }
+}
+
+fn outcome_of(entry: &Entry) -> Outcome {
+    if entry.is_asked_about() {
+        Outcome::Fenced
+    } else {
+        Outcome::Entry(assigned(entry, None, false))
+    }
+}

@@ -1,0 +1,71 @@
+//! An operator gives a client a group.
+
+use super::fixtures::*;
+use crate::config::GroupId;
+use crate::stick_table::replicated::command::{Op, Outcome};
+
+/// Client 1 has group 1, and node B has or has had a connection of it.
+fn with_client(is_held: bool) -> TestLog {
+    let mut log = TestLog::with_idle_checks(&config_of(&[1, 2, 3]));
+    let version = log.given(B, &key(1), 1).version;
+    if is_held {
+        log.hold(B, &key(1), version);
+    } else {
+        log.renew(B, &key(1), version, 0);
+    }
+    log
+}
+
+fn place(log: &mut TestLog, client: u32, group: u32, close: bool) -> Result<u32, Outcome> {
+    let (key, group) = (key(client), GroupId(group));
+    match log.op(A, Op::Place { key, group, close }) {
+        Outcome::Entry(entry) => Ok(entry.group.0),
+        other => Err(other),
+    }
+}
+
+#[test]
+fn an_idle_client_moves_when_all_nodes_have_checked() {
+    let mut log = with_client(false);
+    assert_eq!(place(&mut log, 1, 2, false), Err(Outcome::Fenced));
+    log.checked(A);
+    log.checked(B);
+    assert_eq!(place(&mut log, 1, 2, false), Err(Outcome::Fenced));
+    log.checked(C);
+    assert_eq!(place(&mut log, 1, 2, false), Ok(2));
+    assert_eq!(log.given(C, &key(1), 3).group, GroupId(2));
+    assert_eq!((log.sticks(1), log.sticks(2)), (0, 1));
+}
+
+#[test]
+fn a_connection_that_begins_meanwhile_keeps_the_client_where_it_is() {
+    let mut log = with_client(false);
+    assert_eq!(place(&mut log, 1, 2, false), Err(Outcome::Fenced));
+    let given = log.given(C, &key(1), 3);
+    assert_eq!(given.group, GroupId(1));
+    log.hold(C, &key(1), given.version);
+    log.all_checked();
+    assert_eq!(place(&mut log, 1, 2, false), Err(Outcome::Stale));
+    assert_eq!(place(&mut log, 1, 1, false), Ok(1));
+}
+
+#[test]
+fn with_close_the_client_waits_for_all_nodes_even_if_the_operator_is_gone() {
+    let mut log = with_client(true);
+    let old = log.look(&key(1)).unwrap().version;
+    assert_eq!(place(&mut log, 1, 2, true), Err(Outcome::Fenced));
+    assert_eq!(log.hold(B, &key(1), old), Outcome::Stale);
+    log.checked(A);
+    log.checked(C);
+    assert_eq!(log.assign(C, &key(1), 3), Outcome::Fenced);
+    log.checked(B);
+    assert_eq!(log.given(C, &key(1), 3).group, GroupId(2));
+}
+
+#[test]
+fn an_unknown_client_gets_a_stick_but_only_of_a_usable_group() {
+    let mut log = with_client(false);
+    assert_eq!(place(&mut log, 2, 9, false), Err(Outcome::NotUp));
+    assert_eq!(place(&mut log, 2, 3, false), Ok(3));
+    assert_eq!(log.given(B, &key(2), 1).group, GroupId(3));
+}

@@ -1,0 +1,68 @@
+//! An operator removes an entry, or gives a client a group.
+
+use std::sync::atomic::Ordering;
+
+use super::Table;
+use super::entry::EntryState;
+use crate::config::GroupId;
+use crate::stick_table::listing::{EntryView, ListedEntry, Moment, Sharded};
+use crate::stick_table::store::shard_of;
+use crate::stick_table::{KeyRef, Visits};
+use crate::util::clock::Millis;
+
+impl Table {
+    /// Removes the entry of exactly this key, even while connections are open, and returns it. The
+    /// client's next connection gets a new assignment. Open connections stay with their target, and
+    /// those being made ask again.
+    pub fn remove(&self, key: KeyRef<'_>, now: Millis) -> Option<EntryView> {
+        let ip_hash = self.hasher.ip(key.ip);
+        let mut shard = self.shards[shard_of(ip_hash)].lock();
+        let now = shard.advance(now);
+        let slot = shard.store.find(ip_hash, key)?;
+        let expiration = shard.settings.expiration;
+        let entry = &shard.store[slot];
+        let removed = entry.view(Moment { now, expiration });
+        // `discard` counts lapsed entries.
+        if entry.state == EntryState::Active && !entry.is_valid(now, expiration) {
+            shard.counts.expiries += 1;
+        }
+        self.discard(&mut shard, slot);
+        Some(removed)
+    }
+
+    /// Gives a client the group with this stick id. Connections that are being made to another group ask
+    /// again. Returns false if the client is new and the table is full.
+    pub(crate) fn place(&self, key: KeyRef<'_>, group: GroupId, now: Millis) -> bool {
+        let (ip_hash, settings) = (self.hasher.ip(key.ip), self.settings());
+        let (at, visits) = (shard_of(ip_hash), Visits::Several);
+        let is_known = self.get(key, now).is_some();
+        if is_known {
+            self.count_of(visits).fetch_add(1, Ordering::Relaxed);
+        } else if !self.reserve(visits, settings.max_entries)
+            && !self.make_room(visits, now, &settings)
+        {
+            return false;
+        }
+        let mut shard = self.shards[at].lock();
+        let now = shard.advance(now);
+        let found = shard.store.find(ip_hash, key);
+        let is_there = |&slot: &u32| {
+            let entry = &shard.store[slot];
+            entry.group == group && entry.state == EntryState::Active
+        };
+        let slot = if let Some(slot) = found.filter(is_there) {
+            // Its open connections go on holding it.
+            self.count_of(visits).fetch_sub(1, Ordering::Relaxed);
+            shard.prolong(slot, now);
+            slot
+        } else {
+            if let Some(slot) = found {
+                self.discard(&mut shard, slot);
+            }
+            self.group_counts.add(group, 1);
+            shard.restore(ip_hash, key, group, visits, now)
+        };
+        self.journal(shard, slot);
+        true
+    }
+}

@@ -1,0 +1,292 @@
+//! Carries out the orders about single clients: `tcpffee sticks remove`, `sticks move` and
+//! `connections close`.
+
+use super::Supervisor;
+use super::mode::Mode;
+use super::orders::Report;
+use crate::config::GroupId;
+use crate::control::ConnectionsFilter;
+use crate::groups::{Group, Status};
+use crate::proxy::{Generation, Selection};
+use crate::stick_table::replicated::node::{Answers, NotPlaced};
+use crate::stick_table::{EntryView, Key, KeyParts, is_outranked};
+use crate::util::counted;
+
+impl Supervisor {
+    pub(super) fn close_connections(&self, filter: &ConnectionsFilter) -> Result<Report, String> {
+        if *filter == ConnectionsFilter::default() {
+            return Err("name the connections by --ip or --group".to_owned());
+        }
+        let selection = filter.selection(&self.proxy.generation().groups)?;
+        let closed = self.proxy.view().count_sessions(&selection, true);
+        let closed = closed.map_err(|busy| busy.to_string())?;
+        let text = format!("{} closed", counted(closed, "connection"));
+        log::info!("{text} by `connections close{filter}`");
+        let others = self
+            .mode
+            .cluster()
+            .map(|_| "other nodes keep theirs".to_owned());
+        let lines = others.into_iter().collect();
+        Ok(Report { text, lines })
+    }
+
+    pub(super) fn remove_stick(&self, key: &str) -> Result<Report, String> {
+        let remove = |key| self.mode.remove_stick(key, self.clock.now());
+        let mut report = remove_stick(&self.proxy.generation(), key, remove)?;
+        report.lines.extend(self.save_sticks());
+        Ok(report)
+    }
+
+    pub(super) fn move_stick(&self, key: &str, group: &str, close: bool) -> Result<Report, String> {
+        let generation = self.proxy.generation();
+        let group = generation.groups.find(group)?;
+        let key = self.key_in(&generation, group, key)?;
+        let (shown, title) = (key.as_ref().to_string(), group.title());
+        check_destination(&generation, group, &key)?;
+        let before = self.mode.table_reader().get(key.as_ref(), self.clock.now());
+        let closed = self
+            .place(&key, group.stick_id(), close)
+            .map_err(|why| match why {
+                NotPlaced::InUse(open) => format!(
+                    "{shown} is not moved: it has {}{}; add --close to end them",
+                    counted(open.total(), "open connection"),
+                    self.on_nodes(&open)
+                ),
+                NotPlaced::TableFull => {
+                    "the stick table is full (stick_table_max_entries)".to_owned()
+                }
+                NotPlaced::Other(why) => why,
+            })?;
+        let text = match before.map(|it| it.group) {
+            None => format!("{shown} belongs to {title} now; it had no stick"),
+            Some(id) if id == group.stick_id() => format!("{shown} stays with {title}"),
+            Some(id) => format!(
+                "{shown} is moved from {} to {title}",
+                title_of(&generation, id)
+            ),
+        };
+        log::info!("{text}");
+        let mut lines = Vec::new();
+        if closed.total() > 0 {
+            let count = counted(closed.total(), "connection");
+            lines.push(format!("{count} closed{}", self.on_nodes(&closed)));
+        }
+        if group.status() == Status::Draining {
+            lines.push(format!("warning: {title} is Draining: {}", group.reason()));
+        }
+        lines.extend(self.doubts(&closed));
+        lines.extend(self.save_sticks());
+        Ok(Report { text, lines })
+    }
+
+    /// The key that the group's service would make of the client that an operator names.
+    fn key_in(&self, generation: &Generation, group: &Group, text: &str) -> Result<Key, String> {
+        let service = generation.config.service_of(group.id);
+        if !service.sticky {
+            return Err(format!("{} has no sticks (sticky = false)", group.title()));
+        }
+        let key = parse_key(generation, text)?;
+        let (parts, name) = (key.as_ref().parts(), service.service_name.as_deref());
+        if parts.service.is_some() && parts.service != name {
+            return Err(format!(
+                "{} belongs to another service than {text}",
+                group.title()
+            ));
+        }
+        let rule = service.client_key(self.environment.key_type);
+        let is_reserved = |ip| generation.groups.reserve_for(service.service, ip);
+        let fits = match (parts.address, parts.message) {
+            (_, Some(_)) if rule.message.is_none() => false,
+            (Some(address), _) if is_reserved(address.ip()) => true,
+            (Some(_), None) => !rule.is_everybody(),
+            (None, None) => rule.is_everybody(),
+            (address, Some(_)) => address.is_some() == rule.has_address,
+        };
+        if !fits {
+            let address = if rule.has_address { "ADDRESS" } else { "*" };
+            let message = rule.message.as_ref().map_or("", |_| "/TEXT");
+            return Err(format!(
+                "no client of {} has the key {text}; expected '{address}{message}'",
+                group.title()
+            ));
+        }
+        let ignores_case = rule.message.as_ref().is_some_and(|it| it.ignores_case());
+        let lower = parts
+            .message
+            .filter(|_| ignores_case)
+            .map(<[u8]>::to_ascii_lowercase);
+        let message = lower.as_deref().or(parts.message);
+        Ok(KeyParts {
+            service: name,
+            message,
+            ..parts
+        }
+        .to_key())
+    }
+
+    fn place(&self, key: &Key, group: GroupId, close: bool) -> Result<Answers, NotPlaced> {
+        let place: &dyn Fn() -> bool = match &self.mode {
+            Mode::Standalone { table, .. } => {
+                &|| table.place(key.as_ref(), group, self.clock.now())
+            }
+            Mode::Clustered(cluster) if cluster.node().is_alone() => {
+                &|| cluster.node().place_alone(key.as_ref(), group)
+            }
+            Mode::Clustered(cluster) => return cluster.node().place(key, group, close),
+        };
+        let selection = Selection {
+            elsewhere: Some((key.clone(), group)),
+            ..Selection::default()
+        };
+        // No connection may begin between the count and the change.
+        self.proxy.pause();
+        let open = Answers::of_one_node(self.proxy.count_paused(&selection, false));
+        let result = if open.total() > 0 && !close {
+            Err(NotPlaced::InUse(open))
+        } else if place() {
+            Ok(Answers::of_one_node(
+                self.proxy.count_paused(&selection, true),
+            ))
+        } else {
+            Err(NotPlaced::TableFull)
+        };
+        self.proxy.resume();
+        result
+    }
+
+    /// ` (2 on NODE, 1 on NODE)`, if several nodes were asked.
+    fn on_nodes(&self, answers: &Answers) -> String {
+        let Some(cluster) = self
+            .mode
+            .cluster()
+            .filter(|_| answers.connections.len() > 1)
+        else {
+            return String::new();
+        };
+        let busy = answers.connections.iter().filter(|(_, count)| **count > 0);
+        let busy = busy.map(|(&node, count)| format!("{count} on {}", cluster.view().name(node)));
+        format!(" ({})", Vec::from_iter(busy).join(", "))
+    }
+
+    /// Which nodes may not have followed a move.
+    fn doubts(&self, answers: &Answers) -> Vec<String> {
+        let Some(cluster) = self.mode.cluster().map(|it| it.view()) else {
+            return Vec::new();
+        };
+        if cluster.node.is_alone() {
+            return vec![
+                "warning: this node serves alone; other nodes learn of the move when they return"
+                    .to_owned(),
+            ];
+        }
+        let doubt = |&node| {
+            let name = cluster.name(node);
+            format!(
+                "warning: {name} has not answered; if it still runs, the client may have connections there"
+            )
+        };
+        answers.silent.keys().map(doubt).collect()
+    }
+
+    /// Returns a warning if a change of this node's own table may not outlast a crash.
+    fn save_sticks(&self) -> Option<String> {
+        let saved = match &self.mode {
+            Mode::Standalone { saver, .. } => saver.save_now(),
+            Mode::Clustered(cluster) if cluster.node().is_alone() => cluster.save_own_table(),
+            Mode::Clustered(_) => Ok(()),
+        };
+        let error = saved.err()?;
+        Some(format!(
+            "warning: a crash may undo this, as the table cannot be saved: {error}"
+        ))
+    }
+}
+
+/// Refuses a group that the client would leave at its next connection.
+fn check_destination(generation: &Generation, group: &Group, key: &Key) -> Result<(), String> {
+    let title = group.title();
+    if !group.status().is_usable() {
+        return Err(format!("{title} is {}: {}", group.status(), group.reason()));
+    }
+    let mut ports = group.targets().keys();
+    if ports.any(|&port| is_outranked(&generation.groups, group, port, key.as_ref())) {
+        return Err(format!(
+            "the client would not stay with {title}: another group suits it better (failback, clients)"
+        ));
+    }
+    Ok(())
+}
+
+fn parse_key(generation: &Generation, text: &str) -> Result<Key, String> {
+    let key = Key::parse(text).map_err(|error| error.to_string())?;
+    Ok(key.cut_to(generation.config.key_ipv6_prefix))
+}
+
+fn title_of(generation: &Generation, stick_id: GroupId) -> String {
+    match generation.groups.by_stick_id(stick_id) {
+        Some(group) => group.title(),
+        None => format!("group {stick_id}, which is not configured any more"),
+    }
+}
+
+/// Removes an entry from the stick table. `remove` returns the removed entry, if there was one.
+///
+/// # Errors
+/// When the text is not a key, there is no such entry, or it cannot be removed.
+fn remove_stick(
+    generation: &Generation,
+    text: &str,
+    remove: impl FnOnce(Key) -> Result<Option<EntryView>, String>,
+) -> Result<Report, String> {
+    let key = parse_key(generation, text)?;
+    let shown = key.as_ref().to_string();
+    let hint = match key.as_ref().parts().address {
+        Some(ip) => format!("`tcpffee sticks --ip {ip}` lists those of its address"),
+        None => "`tcpffee sticks` lists them".to_owned(),
+    };
+    let Some(removed) = remove(key)? else {
+        return Err(format!("no stick entry has the key {shown}; {hint}"));
+    };
+    let group = title_of(generation, removed.group);
+    let text = format!("{shown} is removed from the stick table; it belonged to {group}");
+    log::info!("{text}");
+    let is_clustered = !generation.config.peers.is_empty();
+    let remaining = remaining_connections(removed.connections, is_clustered);
+    Ok(Report {
+        text,
+        lines: remaining.into_iter().collect(),
+    })
+}
+
+/// What happens to the open connections of a removed entry: see [`EntryView::connections`].
+fn remaining_connections(count: u32, is_clustered: bool) -> Option<String> {
+    match (count, is_clustered) {
+        (0, _) => None,
+        (1, false) => Some("1 open connection stays where it is".to_owned()),
+        (_, false) => Some(format!("{count} open connections stay where they are")),
+        (_, true) => {
+            let nodes = counted(count.into(), "node");
+            Some(format!("open connections on {nodes} stay where they are"))
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn in_a_cluster_the_nodes_with_connections_are_counted() {
+        let lines = [(0, true), (1, true), (3, true), (3, false)]
+            .map(|(count, is_clustered)| remaining_connections(count, is_clustered));
+        assert_eq!(
+            lines.each_ref().map(Option::as_deref),
+            [
+                None,
+                Some("open connections on 1 node stay where they are"),
+                Some("open connections on 3 nodes stay where they are"),
+                Some("3 open connections stay where they are"),
+            ]
+        );
+    }
+}

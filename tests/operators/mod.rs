@@ -1,0 +1,40 @@
+//! The commands about single clients: `connections`, `sticks move` and `drain --wait`.
+
+mod cluster;
+mod connections;
+mod drain;
+mod moves;
+
+use std::net::TcpStream;
+
+use crate::support::client::{self, StreamEnd};
+use crate::support::proxy::CommandOutput;
+
+const FILE: &str = r#"
+expiration = "5m"
+ports = 5280
+groups.0 = { name = "a", portmap = "$a" }
+groups.1 = { name = "b", portmap = "$b" }
+groups.2 = { name = "c", portmap = "$c" }
+"#;
+
+fn words(line: &str) -> Vec<&str> {
+    line.split(' ').collect()
+}
+
+#[track_caller]
+fn expect(answer: &CommandOutput, code: i32, parts: &[&str]) {
+    assert_eq!(answer.code, code, "{}", answer.text);
+    for part in parts {
+        assert!(
+            answer.text.contains(part),
+            "{part:?} is not in:\n{}",
+            answer.text
+        );
+    }
+}
+
+#[track_caller]
+fn assert_reset(stream: &TcpStream) {
+    assert_eq!(client::drain(stream).1, StreamEnd::Reset);
+}

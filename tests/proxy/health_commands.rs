@@ -1,0 +1,151 @@
+//! Checks that run a program.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+
+use crate::support::real::{wait_check, wait_check_error};
+use crate::support::{Fleet, Proxy, Settings, eventually, http};
+
+struct Probe {
+    fleet: Fleet,
+    directory: tempfile::TempDir,
+}
+
+impl Probe {
+    fn new() -> Probe {
+        let (fleet, directory) = (Fleet::on_ports(1, &[5280]), tempfile::tempdir().unwrap());
+        Probe { fleet, directory }
+    }
+
+    /// A check by this shell script. `$0` is a file that it may write.
+    fn settings(&self, script: &str, keys: &str) -> Settings {
+        let file = self.directory.path().join("file");
+        let command = format!(
+            "command = ['/bin/sh', '-c', {script:?}, {file:?}, '${{TARGET_PORT}}@${{TARGET_HOST}}', 'a b;$c']"
+        );
+        self.fleet
+            .settings
+            .clone()
+            .check(0, &format!("{command}\n{keys}"))
+    }
+
+    fn written(&self) -> String {
+        let read = || fs::read_to_string(self.directory.path().join("file")).unwrap_or_default();
+        eventually("it has written a line", || read().ends_with('\n'));
+        read()
+    }
+
+    fn assert_its_child_ends(&self) {
+        let stat = format!("/proc/{}/stat", self.written().trim());
+        eventually("its child has ended", || {
+            !fs::read_to_string(&stat).is_ok_and(|it| !it.contains(") Z "))
+        });
+    }
+}
+
+#[test]
+fn the_program_gets_its_target_and_nothing_of_the_process() {
+    let probe = Probe::new();
+    let script =
+        "text=$(echo \"$1|$2\"; env; ls /proc/self/fd; cat /proc/self/status); echo \"$text\" >$0";
+    let builder = Proxy::builder(&probe.settings(script, "")).env("SECRET", "1");
+    let proxy = builder
+        .wrapped(&["sh", "-c", "exec \"$0\" \"$@\" 9</dev/null"])
+        .start();
+    wait_check(&proxy, |target| target["last_result"] == "passed");
+    let (text, ip) = (probe.written(), probe.fleet.block.backend(0));
+    for line in [
+        &format!("5280@{ip}|a b;$c"),
+        &format!("TARGET_ADDRESS={ip}"),
+        "TARGET_PORT=5280",
+        "TARGET_PROTOCOL=tcp",
+        "0\n1\n2\n3\nName:\tcat", // 3 is the folder that ls reads
+        "CapPrm:\t0000000000000000",
+        "NoNewPrivs:\t1",
+    ] {
+        assert!(
+            text.contains(&format!("{line}\n")),
+            "{line} is not in {text}"
+        );
+    }
+    assert!(
+        !text.contains("SECRET") && !text.contains("TCPFFEE"),
+        "{text}"
+    );
+    assert_eq!(
+        http::json(proxy.statistics(), "/api/v1/healthchecks")[0]["kind"],
+        "command"
+    );
+    let shown = http::get(proxy.statistics(), "/api/v1/config").text() + &proxy.log.text();
+    assert!(shown.contains("/bin/sh") && !shown.contains("a b;"));
+}
+
+#[test]
+fn a_failure_shows_the_exit_code_and_the_start_of_the_output() {
+    for (script, error) in [
+        (
+            "printf 'no\\033licence\\n' >&2; exit 3",
+            r#"exited with 3: "no\x1blicence""#,
+        ),
+        ("kill -9 $$", "was killed by signal 9"),
+        ("yes", "wrote more than 1024 KiB: \"y\\ny"),
+    ] {
+        let probe = Probe::new();
+        let proxy = Proxy::start(&probe.settings(script, "fall = 1"));
+        wait_check_error(&proxy, error);
+        proxy.log.wait("the change", |it| {
+            it.contains("Up -> Draining: health check command /bin/sh")
+        });
+    }
+}
+
+#[test]
+fn the_process_group_is_killed_at_the_timeout_at_the_end_and_at_a_stop() {
+    let probe = Probe::new();
+    let proxy =
+        Proxy::start(&probe.settings("sleep 99 & echo $! >$0; wait", "interval = 99\ntimeout = 1"));
+    wait_check_error(&proxy, "did not end within");
+    probe.assert_its_child_ends();
+
+    let probe = Probe::new();
+    let proxy = Proxy::start(&probe.settings("sleep 99 & echo $! >$0", "interval = 99"));
+    wait_check(&proxy, |target| target["last_result"] == "passed");
+    probe.assert_its_child_ends();
+
+    let probe = Probe::new();
+    let mut proxy = Proxy::start(&probe.settings("sleep 99 & echo $! >$0; wait", "interval = 99"));
+    probe.written();
+    assert_eq!(proxy.stop(), 0);
+    probe.assert_its_child_ends();
+}
+
+#[test]
+fn a_program_that_cannot_start_takes_no_group_out() {
+    let probe = Probe::new();
+    let script = probe.directory.path().join("script");
+    fs::write(&script, "#!/bin/sh\r\nexit 0\r\n").unwrap();
+    let settings = |command: &str| {
+        probe
+            .fleet
+            .settings
+            .clone()
+            .check(0, &format!("fall = 1\ncommand = {command}"))
+    };
+    for (command, why) in [
+        (&*format!("[{script:?}]"), "chmod +x"),
+        ("['true']", "not an absolute path"),
+        ("['/bin/true now']", "no shell"),
+        ("['/bin/missing']", "cannot be run"),
+        ("[]", "expected an array"),
+        ("['/bin/true']\ntls = true", "no steps, tls"),
+    ] {
+        let (code, text) = Proxy::builder(&settings(command)).expect_failure();
+        assert!(code == 1 && text.contains(why), "{command}: {text}");
+    }
+    fs::set_permissions(&script, fs::Permissions::from_mode(0o755)).unwrap();
+    let proxy = Proxy::start(&settings(&format!("[{script:?}]")));
+    proxy
+        .log
+        .wait("the cause", |line| line.contains("Unix line ends"));
+    probe.fleet.served_by(0, 5280);
+}
