@@ -7,7 +7,7 @@ use serde_json::Value;
 use super::Exit;
 use super::client::RunningProcess;
 use super::output::{Column, Table, duration, left, right};
-use super::pages::{List, cell, group_cell};
+use super::pages::{List, cell};
 use crate::config::StateDir;
 use crate::control::{Command, SticksQuery, address_or_network};
 
@@ -60,7 +60,8 @@ fn table() -> Table {
         ..left("KEY")
     };
     let numbers = ["GROUP", "EXPIRES IN", "CONNECTIONS"].map(right);
-    Table::new([key].into_iter().chain(numbers).collect())
+    let columns = [key].into_iter().chain(numbers).chain([left("NAME")]);
+    Table::new(columns.collect())
 }
 
 fn row(entry: &Value) -> Vec<String> {
@@ -72,9 +73,14 @@ fn row(entry: &Value) -> Vec<String> {
     };
     vec![
         cell(&entry["key"]),
-        group_cell(entry),
+        cell(&entry["group"]),
         expires,
         cell(&entry["connections"]),
+        // Last, as scripts count the other columns.
+        entry["group_name"]
+            .as_str()
+            .map(|_| cell(&entry["group_name"]))
+            .unwrap_or_default(),
     ]
 }
 
@@ -101,7 +107,7 @@ mod tests {
         ];
         assert_eq!(
             text(&first),
-            "KEY              GROUP  EXPIRES IN  CONNECTIONS\n\
+            "KEY              GROUP  EXPIRES IN  CONNECTIONS  NAME\n\
              10.0.0.1             1        42 s            0\n\
              10.0.0.2/a\\x00      12        held            3\n"
         );
@@ -119,8 +125,8 @@ mod tests {
 
     #[test]
     fn groups_are_shown_by_name_too() {
-        let shown = |id: u32| row(&json!({"group": id, "group_name": "birch"})).remove(1);
-        assert_eq!([shown(1), shown(3_000_000_000)], ["1 (birch)", "birch"]);
+        let entry = json!({"key": "::1", "group": 1, "group_name": "birch", "connections": 2});
+        assert_eq!(row(&entry), ["::1", "1", "held", "2", "birch"]);
     }
 
     #[test]

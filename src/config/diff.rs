@@ -68,7 +68,7 @@ fn check_settings(path: &str, check: &HealthCheck) -> Vec<Setting> {
         of_http.any(|it| it.name().strip_prefix("http_") == Some(key))
     };
     settings.extend(tls.settings(path).into_iter().map(|setting| {
-        if !tls.is_on || (check.http.is_some() && has_http_name(setting.key.name())) {
+        if check.http.is_some() && has_http_name(setting.key.name()) {
             Setting::none(path, setting.key)
         } else {
             setting

@@ -101,12 +101,17 @@ impl HealthCheck {
 
     /// Gives `tls` and `http_tls`, and their likes, the value that the file has for either.
     pub(super) fn join_tls_keys(&mut self, table: &Table<'_>) {
-        fn join<T: Clone>(table: &Table<'_>, key: &str, plain: &mut T, of_http: &mut T) {
+        fn join<T: Clone + PartialEq>(
+            table: &Table<'_>,
+            key: &str,
+            plain: &mut T,
+            of_http: &mut T,
+        ) {
             match (table.get(key), table.get(&format!("http_{key}"))) {
-                (Some(entry), Some(_)) => {
+                (Some(entry), Some(_)) if plain != of_http => {
                     entry.error_at_key(format!("the same setting as http_{key}; remove one"));
                 }
-                (None, Some(_)) => plain.clone_from(of_http),
+                (_, Some(_)) => plain.clone_from(of_http),
                 (_, None) => of_http.clone_from(plain),
             }
         }

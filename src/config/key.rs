@@ -305,7 +305,10 @@ macro_rules! settings {
         static DEFAULT: LazyLock<Option<$type>> = LazyLock::new(|| value::default($struct::KEYS, $name));
         $table.setting($name, &DEFAULT)
     }};
-    (@read $struct:ident, $table:ident, $type:ty, $name:expr, $read:expr) => { Some($read) };
+    (@read $struct:ident, $table:ident, $type:ty, $name:expr, $read:expr) => {{
+        let read = || Some($read); // a `?` leaves only this key out
+        read()
+    }};
 }
 pub(super) use settings;
 

@@ -109,12 +109,8 @@ const USUAL_NAMES: &[(&str, &str, &[&str])] = &[
         &["steps", "http_status"],
     ),
     ("groups.N.healthchecks[]", "expect_regex send", &["steps"]),
-    ("groups.N.healthchecks[]", "https ssl tls", &["http_tls"]),
-    (
-        "groups.N.healthchecks[]",
-        "server_name sni",
-        &["http_tls_name"],
-    ),
+    ("groups.N.healthchecks[]", "https ssl", &["tls"]),
+    ("groups.N.healthchecks[]", "server_name sni", &["tls_name"]),
     (
         "groups.N.healthchecks[]",
         "failures max_fails retries unhealthy_threshold",

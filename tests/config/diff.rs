@@ -77,6 +77,12 @@ fn file(pattern: &'static str, value: Option<&str>) -> String {
         // This system may have no certificate authorities.
         settings.push(("groups.N.healthchecks[].http_tls_verify", "false"));
     }
+    if pattern.ends_with(".tls") {
+        settings.push(("groups.N.healthchecks[].tls_verify", "false"));
+    }
+    if pattern.ends_with("tls_key_file") {
+        settings.push(("groups.N.healthchecks[].tls_cert_file", "\"/check.pem\""));
+    }
     if let Some(value) = value {
         settings.retain(|(other, _)| *other != pattern);
         settings.push((pattern, value));

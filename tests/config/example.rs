@@ -47,11 +47,11 @@ fn the_example_runs_on_loopback_without_a_warning() {
 fn every_line_of_the_example_works_without_its_comment_sign() {
     let (config, warnings) = load(&uncommented());
     assert_eq!(config.peers.len(), 2);
-    assert_eq!(config.groups[2].healthchecks.len(), 2);
+    assert_eq!(config.groups[2].healthchecks.len(), 3);
     let warnings = lines(&warnings);
     let is_expected = |line: &String| {
         line.contains("cannot reach")
-            || line.contains("http_tls is false")
+            || line.contains("tls is false")
             || line.contains("send_proxy_udp: without effect")
             || line.contains("accept_proxy_optional_from is not set")
     };

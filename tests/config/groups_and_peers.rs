@@ -296,8 +296,6 @@ fn peers_are_checked() {
             "[[peers]]\nhost = \"a:1\"\n[peers.ports]\nstick_table_logs = 0\n"
         )),
         [
-            "peers[0].mac_address: not given, expected a line such as mac_address = \
-             \"02:00:00:00:00:01\"",
             "peers[0].host: found \"a:1\", expected an IP address or a host name",
             "peers[0].ports.stick_table_logs: found 0, expected an integer from 1 to 65535",
         ]

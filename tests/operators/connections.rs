@@ -69,7 +69,11 @@ fn each_connection_is_listed_with_its_key_group_times_and_bytes() {
         1,
         &["no group \"d\""],
     );
-    expect(&scene.proxy.subcommand(&["sticks"]), 0, &["0 (a)", "1 (b)"]);
+    expect(
+        &scene.proxy.subcommand(&["sticks"]),
+        0,
+        &["NAME\n", "  a\n", "  b\n"],
+    );
     assert_eq!(
         scene.command("sticks --service mq --json").lines().count(),
         1

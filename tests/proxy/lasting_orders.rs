@@ -279,7 +279,7 @@ fn clients_stay_with_their_servers_when_groups_are_renumbered() {
         &["sticks", "--ip", &ip, "--group", &number.to_string()],
     );
     let row: Vec<&str> = shown.lines().nth(1).unwrap().split_whitespace().collect();
-    assert_eq!(row, [&*ip, &number.to_string(), "held", "1"]);
+    assert_eq!(row[..4], [&*ip, &number.to_string(), "held", "1"]);
     drop(open);
 
     // Also at a start, after a clean stop and after a crash, and with other numbers again.

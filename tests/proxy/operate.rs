@@ -508,7 +508,7 @@ fn sticks_shows_all_details_of_an_entry() {
     let ip = fleet.block.client(0).to_string();
     let held = done(&proxy, &["sticks", "--ip", &ip]);
     let row: Vec<&str> = held.lines().nth(1).unwrap().split_whitespace().collect();
-    assert_eq!(row, [&*ip, &name[1..], "held", "1"]);
+    assert_eq!(row, [&*ip, &name[1..], "held", "1", "alder"]);
     assert_eq!(held.lines().count(), 2, "{held}");
     let other = fleet.block.client(1).to_string();
     let idle = done(&proxy, &["sticks", "--ip", &other, "--json"]);

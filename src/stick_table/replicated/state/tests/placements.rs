@@ -2,11 +2,12 @@
 
 use super::fixtures::*;
 use crate::config::GroupId;
-use crate::stick_table::replicated::command::{Op, Outcome};
+use crate::stick_table::replicated::command::{Op, Outcome, QUESTIONS};
 
 /// Client 1 has group 1, and node B has or has had a connection of it.
 fn with_client(is_held: bool) -> TestLog {
     let mut log = TestLog::with_idle_checks(&config_of(&[1, 2, 3]));
+    log.state.use_version(QUESTIONS);
     let version = log.given(B, &key(1), 1).version;
     if is_held {
         log.hold(B, &key(1), version);
