@@ -1,6 +1,6 @@
 //! The `tcpffee` program: parses the command line, then runs the proxy or asks the running process.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use tcpffee::cli::demo::{Demo, DemoError};
 use tcpffee::cli::{self, Arguments, ClusterTask, ConnectionsTask, Exit, SticksTask, Task};
 use tcpffee::cluster::{self, identity::NodeIdError};
 use tcpffee::config::{self, Environment, Loaded, Problems, StateDir, StateDirError};
-use tcpffee::control::pid_file::PidFileError;
+use tcpffee::control::pid_file::{PidFile, PidFileError};
 use tcpffee::control::{MAX_PENDING_ORDERS, Order, PendingOrder};
 use tcpffee::logging::{self, LogGuard};
 use tcpffee::supervisor::files::{self, ForeignState, PathsCollide, Unwritable};
@@ -91,8 +91,10 @@ fn start_from_file(
     let config_path = config_path.unwrap_or_else(|| environment.config_path.clone());
     let mut loaded = config::read(&config_path, &environment)?;
     let mut wait = NameWait::default();
-    let wait_for_names =
-        |why: &NodeIdError, pause| old.is_none() && wait.pause(why, pause, orders, service_manager);
+    let pid_path = environment.pid_path().to_owned();
+    let wait_for_names = |why: &NodeIdError, pause| {
+        old.is_none() && wait.pause(why, pause, &pid_path, orders, service_manager)
+    };
     match cluster::find_by_host(&loaded.config, &environment, wait_for_names) {
         Ok(None) => {}
         Ok(own) => {
@@ -103,6 +105,7 @@ fn start_from_file(
         Err(_) if wait.is_stopped => return Ok(None),
         Err(error) => return Err(StartError::from(cluster::StartError::from(error)).into()),
     }
+    drop(wait);
     state.create()?;
     let has_peers = !loaded.config.peers.is_empty();
     let start = Start {
@@ -125,6 +128,8 @@ fn start_from_file(
 struct NameWait {
     has_begun: bool,
     is_stopped: bool,
+    /// Lets commands find the process. If it cannot be had, the start says why.
+    pid_file: Option<PidFile>,
 }
 
 impl NameWait {
@@ -133,11 +138,13 @@ impl NameWait {
         &mut self,
         why: &NodeIdError,
         pause: Duration,
+        pid_path: &Path,
         orders: &OrderQueue,
         manager: &ServiceManager,
     ) -> bool {
         if !std::mem::replace(&mut self.has_begun, true) {
             log::warn!("waiting for the peers' names: {why}");
+            self.pid_file = PidFile::acquire(pid_path).ok();
         }
         manager.progress("waiting for the peers' names");
         let order = orders.receiver.recv_timeout(pause);

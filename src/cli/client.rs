@@ -14,7 +14,7 @@ use crate::control::{self, Command, Response, ResponseKind, UNKNOWN_COMMAND};
 
 /// Printed if the running process does not know a command.
 const OLDER_PROCESS: &str = "the running process may be an older version without this command; restart \
-                             it to run the installed version";
+                             it, or use `tcpffee upgrade`, to run the installed version";
 
 /// Sends a command to the running process and prints the result.
 pub fn send(state: &StateDir, command: Command) -> ExitCode {

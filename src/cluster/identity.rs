@@ -49,7 +49,18 @@ pub enum NodeIdError {
         /// A name may still come to lead here.
         may_come: bool,
     },
-    /// Several of those have.
+    /// A name leads here, but the Raft log is that of another peer.
+    #[error(
+        "{found} leads to this host, but its Raft folder is that of {stored}; either the names are \
+         outdated, or the folder is a copy and has to be moved away"
+    )]
+    OtherStored {
+        /// The host that leads here.
+        found: String,
+        /// The host of the peer that has written the log.
+        stored: String,
+    },
+    /// Several peers without `mac_address` lead here.
     #[error(
         "more than one of the [[peers]] is this node: {}; set raft_bind_addr to the address of the \
          right one",
@@ -119,6 +130,7 @@ pub fn node_id(mac: MacAddress) -> NodeId {
 
 fn found(own: &LocalMacs) -> String {
     match own {
+        LocalMacs::Variable(mac) if mac.is_of_host() => format!("its id is {mac}"),
         LocalMacs::Variable(mac) => format!("TCPFFEE_MAC_ADDRESS is {mac}"),
         LocalMacs::Interfaces(found) if found.is_empty() => {
             "its network interfaces have no MAC address".to_owned()

@@ -396,6 +396,14 @@ impl ClusterView {
         self.names.name(node)
     }
 
+    /// The peers whose names have never had an address.
+    pub(crate) fn unresolved_peers(&self) -> Vec<String> {
+        let status = self.stick_table.status();
+        let peers = status.peers.iter();
+        let unresolved = peers.filter(|it| it.addresses[0].ip() == peers::UNKNOWN_ADDRESS);
+        unresolved.map(|it| self.name(it.id)).collect()
+    }
+
     /// As [`Cluster::checks_lease`]. The lease in a Raft status may be outdated.
     pub(crate) fn checks_lease(&self) -> LeaseReader {
         self.healthchecks.handle.lease()

@@ -1,5 +1,5 @@
-//! Finds this node among the peers that have no `mac_address`: by its host name, else by its addresses,
-//! else by its stored identity.
+//! Finds this node among the peers that have no `mac_address`: by its addresses and its host name, else
+//! by its stored identity.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -44,7 +44,11 @@ pub fn find_by_host(
     if !goes_by_host(config, environment) {
         return Ok(None);
     }
-    if let Ok(id) = choose(&config.peers, &Own::find(config), &|_| Vec::new()) {
+    // An address to listen on counts for more than a similar host name, but needs the look-ups.
+    let own = Own::find(config);
+    if own.bound.iter().all(IpAddr::is_unspecified)
+        && let Ok(id) = choose(&config.peers, &own, &|_| Vec::new())
+    {
         return Ok(Some(id));
     }
     let (names, hosts) = (Resolver::new(Box::new(|_| ())), names_to_resolve(config));
@@ -62,7 +66,10 @@ pub fn find_by_host(
             },
             &lookup,
         ) {
-            Err(error @ NodeIdError::NoHost { may_come: true, .. }) if wait(&error, PAUSE) => {}
+            Err(
+                error @ (NodeIdError::NoHost { may_come: true, .. }
+                | NodeIdError::OtherStored { .. }),
+            ) if wait(&error, PAUSE) => {}
             result => return result.map(Some),
         }
     }
@@ -112,10 +119,13 @@ fn choose(
     };
     let is_name = |peer: &Peer| literal_address(&peer.host).is_none();
     let is_stored = |peer: &Peer| Some(node_id(peer.mac_address)) == own.stored;
-    // The host name comes first: for a while, the name of another container may lead to this one's address.
-    let rules: [&dyn Fn(&Peer) -> bool; 4] = [
-        &|peer| is_name(peer) && is_same_name(&peer.host, &own.hostname),
+    let is_own_name = |peer: &Peer| is_name(peer) && is_same_name(&peer.host, &own.hostname);
+    // For a while, the name of another container may lead to this one's address. So the host name comes
+    // before that.
+    let rules: [&dyn Fn(&Peer) -> bool; 5] = [
         &|peer| is_in(peer, &own.bound),
+        &|peer| !is_name(peer) && is_in(peer, &own.addresses),
+        &is_own_name,
         &|peer| is_in(peer, &own.addresses),
         &|peer| is_stored(peer) && addresses(peer).is_empty(),
     ];
@@ -124,7 +134,16 @@ fn choose(
     for rule in rules {
         match Vec::from_iter(peers.clone().filter(|it| rule(it)))[..] {
             [] => {}
-            [peer] => return Ok(peer.mac_address),
+            [peer] => {
+                let may_be_outdated = is_name(peer) && !is_own_name(peer) && !is_stored(peer);
+                return match peers.clone().find(|it| may_be_outdated && is_stored(it)) {
+                    None => Ok(peer.mac_address),
+                    Some(stored) => Err(NodeIdError::OtherStored {
+                        found: peer.host.clone(),
+                        stored: stored.host.clone(),
+                    }),
+                };
+            }
             ref found => several = found.iter().map(|it| it.host.clone()).collect(),
         }
     }
@@ -211,6 +230,10 @@ mod tests {
             // Its name leads elsewhere: it may be a copy of that node.
             ("other", vec![7], Some(0), None),
             ("10", vec![1, 3], None, None),
+            // Another machine has a similar name.
+            ("a", vec![9], None, Some(3)),
+            // It has the former address of another node.
+            ("other", vec![3], Some(0), None),
         ] {
             let own = Own {
                 hostname: hostname.to_owned(),

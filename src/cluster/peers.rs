@@ -15,7 +15,7 @@ use crate::config::{Config, Peer};
 use crate::net::resolve::Resolver;
 
 /// Used for a peer whose name does not resolve. Connecting to it fails at once.
-const UNKNOWN_ADDRESS: IpAddr = IpAddr::V4(Ipv4Addr::BROADCAST);
+pub(super) const UNKNOWN_ADDRESS: IpAddr = IpAddr::V4(Ipv4Addr::BROADCAST);
 
 /// The hosts of these peers by node.
 pub fn hosts_by_id(peers: &[Peer]) -> BTreeMap<NodeId, String> {

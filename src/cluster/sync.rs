@@ -14,6 +14,7 @@ use log::Level;
 use tcpffee_raft::core::Role;
 use tcpffee_raft::driver::{Conflict, Handle, Status, Trouble, boot_time};
 use tcpffee_raft::ids::{Index, LogTime, NodeId};
+use tcpffee_raft::transport::LinkState;
 
 use super::addresses::AddressSync;
 use super::differences::{differences, different_keys};
@@ -241,7 +242,7 @@ impl ClusterSync {
     fn follow_absence(&mut self, agreed: &Agreed, status: &Status) {
         let absence = self.node.absence();
         let has_read_its_log = status.applied >= status.commit && !agreed.groups.is_empty();
-        let stored = if !has_read_its_log || status.leader.is_some() {
+        let stored = if !has_read_its_log || reaches_leader(status) {
             StoredTable::None
         } else if self.is_upgrade && absence.is_some() {
             StoredTable::InUse
@@ -467,4 +468,12 @@ fn rejection(status: &Status) -> Option<String> {
     };
     let conflict = status.conflicts.values().find(rejects);
     conflict.map(ToString::to_string)
+}
+
+/// Whether a leader is known that can hear this node. Any other cannot bring it up to date.
+fn reaches_leader(status: &Status) -> bool {
+    status.leader.is_some_and(|leader| {
+        let peer = status.peers.iter().find(|it| it.id == leader);
+        peer.is_none_or(|it| matches!(it.outgoing[0].state, LinkState::Connected { .. }))
+    })
 }

@@ -190,8 +190,8 @@ fn certificates_in(path: &Path) -> Result<Vec<CertificateDer<'static>>, String> 
     }
 }
 
-/// The text of a PEM file. Files that were joined may have several byte-order marks, and comments may
-/// have any encoding.
+/// The text of a PEM file, without indentation. Files that were joined may have several byte-order marks
+/// and lack a line end, and comments may have any encoding.
 fn pem_text(path: &Path) -> Result<String, String> {
     let unreadable = |error| format!("{path:?} cannot be read: {error}");
     // Opening a pipe would block.
@@ -207,5 +207,20 @@ fn pem_text(path: &Path) -> Result<String, String> {
         return Err(format!("{path:?} {}", too_large()));
     }
     let text = decode(bytes.clone()).unwrap_or_else(|_| String::from_utf8_lossy(&bytes).into());
-    Ok(text.replace(BYTE_ORDER_MARK, "\n"))
+    let text = text.replace(BYTE_ORDER_MARK, "\n");
+    let text = text.replace("-----BEGIN ", "\n-----BEGIN ");
+    Ok(Vec::from_iter(text.lines().map(str::trim)).join("\n"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn joined_and_indented_files_are_read_whole() {
+        let one = "  -----BEGIN CERTIFICATE-----\r\n  AAAA\r\n  -----END CERTIFICATE-----";
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, format!("{one}{}", one.trim_start())).unwrap();
+        assert_eq!(certificates_in(file.path()).unwrap().len(), 2);
+    }
 }

@@ -1,6 +1,8 @@
 //! `command` of a health check: a program and its arguments.
 
 use std::fmt;
+use std::fs::File;
+use std::io::Read;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
@@ -56,10 +58,35 @@ fn check_program(program: &str) -> Result<(), String> {
     }
     match found {
         Err(error) => Err(format!("{program:?} cannot be run: {error}")),
-        Ok(file) if file.is_file() && file.permissions().mode() & 0o111 != 0 => Ok(()),
+        Ok(file) if file.is_file() && file.permissions().mode() & 0o111 != 0 => {
+            check_first_line(path).map_err(|why| format!("{program:?} cannot be run: {why}"))
+        }
         Ok(_) => Err(format!(
             "{program:?} is not an executable file; see chmod +x"
         )),
+    }
+}
+
+/// Finds what keeps the kernel from running a script.
+fn check_first_line(path: &Path) -> Result<(), String> {
+    let mut start = Vec::new();
+    // A binary need not be readable.
+    let _ = File::open(path).and_then(|file| file.take(256).read_to_end(&mut start));
+    let start = String::from_utf8_lossy(&start);
+    if start.starts_with("\u{feff}#!") {
+        return Err("it begins with a byte-order mark; save it without".to_owned());
+    }
+    let line = start
+        .strip_prefix("#!")
+        .and_then(|it| it.split('\n').next());
+    match line.and_then(|it| it.trim_start().split([' ', '\t']).next()) {
+        Some(word) if word.ends_with('\r') => {
+            Err("it has Windows line ends; save it with Unix line ends".to_owned())
+        }
+        Some(word) if word.starts_with('/') && !Path::new(word).exists() => {
+            Err(format!("its interpreter {word:?} does not exist"))
+        }
+        _ => Ok(()),
     }
 }
 
@@ -70,5 +97,28 @@ impl Show for CheckCommand {
 
     fn excerpt(&self) -> Option<String> {
         Some(format!("{self} (arguments not shown)"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_script_that_can_never_start_is_refused_with_the_cause() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        for (text, cause) in [
+            ("#! /bin/sh -e\ntrue\n", None),
+            ("#!/bin/sh\r\ntrue\r\n", Some("Windows line ends")),
+            ("\u{feff}#!/bin/sh\n", Some("byte-order mark")),
+            ("#!/bin/none\n", Some("\"/bin/none\" does not exist")),
+        ] {
+            std::fs::write(&file, text).unwrap();
+            match (check_first_line(file.path()), cause) {
+                (Ok(()), None) => {}
+                (Err(why), Some(cause)) if why.contains(cause) => {}
+                other => panic!("{text:?}: {other:?}"),
+            }
+        }
     }
 }

@@ -7,7 +7,7 @@ use super::choices::{HttpMethod, Protocol, ProxyHeader};
 use super::client_key::{ClientKey, ClientPattern};
 use super::group_settings::{GroupConfig, GroupUdp};
 use super::groups::{Origin, WholeGroup};
-use super::healthchecks::{HealthCheck, TlsCheck};
+use super::healthchecks::{HealthCheck, HttpCheck, TlsCheck};
 use super::settings::Config;
 use super::steps::Step;
 use super::table::{Entry, Table};
@@ -212,6 +212,10 @@ fn check_kind(table: &Table<'_>, check: &HealthCheck) {
     {
         let sentence = "the answer to HEAD has no body; use GET";
         error(&["http_expect", "http_expect_regex"], sentence);
+    }
+    let is_misplaced = |it: &HttpCheck| it.target == "*" && it.method != HttpMethod::Options;
+    if check.http.as_ref().is_some_and(is_misplaced) {
+        error(&["http_target"], r#""*" needs http_method = "OPTIONS""#);
     }
     if check.tls.cert_file.is_none() {
         error(

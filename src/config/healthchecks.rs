@@ -127,7 +127,7 @@ impl HealthCheck {
             &mut http.tls_ca_file,
         );
         join(table, "tls_verify", &mut tls.verify, &mut http.tls_verify);
-        if table.get("http_tls").is_some() {
+        if tls.is_on && table.get("http_tls").is_some() {
             tls.key_prefix = "http_";
         }
     }
@@ -173,7 +173,7 @@ settings! {
     pub struct HttpCheck in "groups.N.healthchecks[].", read(table) {
         /// Path to request. Any `http_` key makes an HTTP check.
         ///
-        /// Choose a fast page that tests what the server depends on.
+        /// Choose a fast page that tests what the server depends on. `OPTIONS` also takes `"*"`.
         target as "http_target": String =
             text(r#"a path that begins with "/", with a query or not, other characters percent-encoded as in a URL"#,
                 is_request_target),
@@ -281,5 +281,5 @@ fn is_http(check: &Table<'_>) -> bool {
 fn is_request_target(text: &str) -> bool {
     let is_good =
         |byte: u8| byte.is_ascii_alphanumeric() || b"-._~!$&'()*+,;=:@%/?".contains(&byte);
-    text.starts_with('/') && text.bytes().all(is_good)
+    text == "*" || text.starts_with('/') && text.bytes().all(is_good)
 }

@@ -49,7 +49,8 @@ impl Statistics {
             None => generation.groups.find(wanted)?.stick_id(),
         };
         let group = generation.groups.by_stick_id(id);
-        let serving = group.filter(|it| it.status().is_usable());
+        // If only its checks fail, its clients come back when they pass.
+        let serving = group.filter(|it| it.intended_status().is_usable());
         let mut remaining = Remaining {
             stick_id: id.0,
             is_up: group.is_some_and(|it| it.status() == Status::Up),

@@ -4,12 +4,12 @@
 use super::Supervisor;
 use super::mode::Mode;
 use super::orders::Report;
-use crate::config::GroupId;
+use crate::config::{GroupId, MessagePart};
 use crate::control::ConnectionsFilter;
 use crate::groups::{Group, Status};
 use crate::proxy::{Generation, Selection};
 use crate::stick_table::replicated::node::{Answers, NotPlaced};
-use crate::stick_table::{EntryView, Key, KeyParts, is_outranked};
+use crate::stick_table::{EntryView, Key, KeyParts, PageLimits, is_outranked};
 use crate::util::counted;
 
 impl Supervisor {
@@ -44,6 +44,9 @@ impl Supervisor {
         let (shown, title) = (key.as_ref().to_string(), group.title());
         check_destination(&generation, group, &key)?;
         let before = self.mode.table_reader().get(key.as_ref(), self.clock.now());
+        if before.is_none() {
+            self.check_other_keys(&generation, group, &key)?;
+        }
         let closed = self
             .place(&key, group.stick_id(), close)
             .map_err(|why| match why {
@@ -110,6 +113,14 @@ impl Supervisor {
                 group.title()
             ));
         }
+        if let (Some(MessagePart::Slice(slice)), Some(message)) = (&rule.message, parts.message)
+            && message.len() > slice.len()
+        {
+            let most = counted(slice.len() as u64, "byte");
+            return Err(format!(
+                "no client has the key {text}: the slice has {most}"
+            ));
+        }
         let ignores_case = rule.message.as_ref().is_some_and(|it| it.ignores_case());
         let lower = parts
             .message
@@ -122,6 +133,37 @@ impl Supervisor {
             ..parts
         }
         .to_key())
+    }
+
+    /// Refuses an unknown key if another one of its address is probably meant, or would lose the ports that
+    /// follow the address's latest key.
+    fn check_other_keys(
+        &self,
+        generation: &Generation,
+        group: &Group,
+        key: &Key,
+    ) -> Result<(), String> {
+        let service = generation.config.service_of(group.id);
+        let has_address = key.as_ref().parts().address.is_some();
+        if !has_address || (key.slice.is_some() && service.first_message_ports.is_none()) {
+            return Ok(());
+        }
+        let limits = PageLimits {
+            limit: 1,
+            slice_bytes: usize::MAX,
+            slots: usize::MAX,
+        };
+        let table = self.mode.table_reader();
+        let (others, _) = table.search_address(key.ip, None, limits, self.clock.now(), |it, _| {
+            it.ip == key.ip
+        });
+        others.first().map_or(Ok(()), |other| {
+            Err(format!(
+                "no stick has the key {}, but its address has others, such as '{}'",
+                key.as_ref(),
+                other.key.as_ref()
+            ))
+        })
     }
 
     fn place(&self, key: &Key, group: GroupId, close: bool) -> Result<Answers, NotPlaced> {
@@ -175,7 +217,7 @@ impl Supervisor {
         };
         if cluster.node.is_alone() {
             return vec![
-                "warning: this node serves alone; other nodes learn of the move when they return"
+                "warning: this node serves alone; if another node still serves the client, the move may be undone"
                     .to_owned(),
             ];
         }

@@ -165,6 +165,7 @@ pub fn pages() -> Vec<String> {
     for folder in ["docs", "man"] {
         let files = std::fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join(folder)).unwrap();
         let names = files.map(|file| file.unwrap().file_name().into_string().unwrap());
+        let names = names.filter(|name| !name.ends_with(".png"));
         pages.extend(names.map(|name| format!("{folder}/{name}")));
     }
     pages

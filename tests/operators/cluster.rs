@@ -102,6 +102,57 @@ fn everybody_switches_and_never_has_two_servers_even_with_a_slow_node() {
     }
 }
 
+#[test]
+#[ignore = "takes long, needs root"]
+fn a_node_that_is_being_upgraded_closes_its_connections_in_time() {
+    let file = config(&ALL, &format!("key = 'everybody'\n{GROUPS}"));
+    let mut cluster = TestCluster::started_with(file.with(|it| it.set("no_quorum", "assign")), 3);
+    for round in 1..=6 {
+        let upgraded = cluster.follower();
+        let (node, group) = (upgraded % 3 + 1, (round % 3).to_string());
+        let (_, old) = open(&cluster, 0, upgraded, 5280);
+        let state = |node| cluster.node(node).process().state().clone();
+        let (upgrading, moving) = (state(upgraded), state(node));
+        let line = format!("sticks move * {group} --close");
+        thread::scope(|scope| {
+            scope.spawn(|| expect(&proxy::subcommand(&upgrading, &["upgrade"]), 0, &[]));
+            thread::sleep(Duration::from_millis(30 * round));
+            scope.spawn(|| expect(&proxy::subcommand(&moving, &words(&line)), 0, &[]));
+            let has_moved = || client_gets(&cluster, node).is_some_and(|it| it == group);
+            eventually("the new server answers", has_moved);
+            assert!(client::exchange(&old, b"late").is_err(), "round {round}");
+        });
+        assert!(
+            cluster
+                .node_mut(upgraded)
+                .process_mut()
+                .follow_upgrade()
+                .success()
+        );
+    }
+}
+
+#[test]
+#[ignore = "takes long, needs root"]
+fn a_node_serves_after_a_start_although_the_leader_s_name_does_not_resolve() {
+    let file = config(&ALL, GROUPS).with(|it| it.set("no_quorum", "assign"));
+    let mut cluster = TestCluster::started_with(file.clone(), 3);
+    let (leader, node) = (cluster.leader(), cluster.follower());
+    open(&cluster, 0, node, 5280);
+    let (known, _) = open(&cluster, 1, node, 5280);
+    cluster.node_mut(node).kill9();
+    cluster
+        .node_mut(node)
+        .launch(&file.host(leader, "gone.invalid"));
+    eventually("it serves", || client_gets(&cluster, node).is_some());
+    assert_eq!(client_gets(&cluster, node), Some(known));
+    let status = run(&cluster, node, "status").text;
+    assert!(
+        status.contains("(gone.invalid) does not resolve"),
+        "{status}"
+    );
+}
+
 /// `None` if the connection is closed before its server has answered.
 fn client_gets(cluster: &TestCluster, node: usize) -> Option<String> {
     let to = (network::address(node), 5280).into();

@@ -55,3 +55,23 @@ fn it_fails_if_the_drain_ends_and_says_how_everybody_leaves() {
     scene.command("reload");
     expect(&waiting.join().unwrap(), 1, &["is Up again"]);
 }
+
+#[test]
+fn sticks_count_while_only_a_check_disables_the_group() {
+    let well = tempfile::NamedTempFile::new().unwrap();
+    let check = format!(
+        "healthchecks = [{{ command = ['/bin/ls', {:?}], interval = 1, timeout = 1, fall = 1, \
+         fall_action = 'Disabled' }}]",
+        well.path()
+    );
+    let scene = Scene::start(&FILE.replace("\"$a\"", &format!("\"$a\", {check}")));
+    let has_status = |status: &str| scene.list("groups")[0]["status"] == status;
+    eventually("it is Up", || has_status("Up"));
+    assert_eq!(scene.ask(0, 5280), "a");
+    drop(well);
+    eventually("it is Disabled", || has_status("Disabled"));
+    let answer = scene
+        .proxy
+        .subcommand(&words("drain a --wait --timeout 0.3"));
+    expect(&answer, 1, &["not empty", "1 stick"]);
+}

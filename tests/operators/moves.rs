@@ -134,3 +134,25 @@ fn a_full_table_takes_no_new_client_but_moves_a_known_one() {
         .map(|it| it["sticks"].as_u64().unwrap());
     assert_eq!(Vec::from_iter(sticks), [0, 1, 0]);
 }
+
+#[test]
+fn a_key_that_is_probably_not_meant_is_refused() {
+    let scene = Scene::start(&format!("key = ['address', {{ slice = [0, 4] }}]\n{FILE}"));
+    scene.ask_with(0, 5280, b"alice");
+    let ip = scene.block.client(0);
+    expect(
+        &run(&scene, &format!("{ip} b")),
+        1,
+        &[&format!("'{ip}/alic'")],
+    );
+    expect(
+        &run(&scene, &format!("{ip}/alice b")),
+        1,
+        &["the slice has 4 bytes"],
+    );
+    expect(
+        &run(&scene, &format!("{ip}/bert b")),
+        0,
+        &["it had no stick"],
+    );
+}

@@ -123,7 +123,7 @@ fn the_process_group_is_killed_at_the_timeout_at_the_end_and_at_a_stop() {
 fn a_program_that_cannot_start_takes_no_group_out() {
     let probe = Probe::new();
     let script = probe.directory.path().join("script");
-    fs::write(&script, "#!/bin/sh\r\nexit 0\r\n").unwrap();
+    fs::write(&script, "exit 0\n").unwrap();
     let settings = |command: &str| {
         probe
             .fleet
@@ -146,6 +146,6 @@ fn a_program_that_cannot_start_takes_no_group_out() {
     let proxy = Proxy::start(&settings(&format!("[{script:?}]")));
     proxy
         .log
-        .wait("the cause", |line| line.contains("Unix line ends"));
+        .wait("the cause", |line| line.contains("must begin with #!"));
     probe.fleet.served_by(0, 5280);
 }

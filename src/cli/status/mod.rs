@@ -332,8 +332,11 @@ impl Group {
             parts.push("drained".to_owned());
         } else if let Some(draining) = &self.draining {
             let end = match draining.drained_in_at_most_seconds {
-                Some(seconds) => format!(", drained in at most {}", duration(seconds.ceil())),
-                None => String::new(),
+                // The stick of "everybody" lasts a year.
+                Some(seconds) if seconds < 300.0 * 86_400.0 => {
+                    format!(", drained in at most {}", duration(seconds.ceil()))
+                }
+                _ => String::new(),
             };
             parts.push(format!(
                 "{}, {} left{end}",

@@ -56,7 +56,7 @@ impl HttpProbe {
         HttpProbe {
             config,
             // The URL's host is not used: the connection exists, and the `Host` header is set.
-            url: format!("http://localhost{}", check.target),
+            url: format!("http://localhost/{}", &check.target[1..]),
             check,
             timeout,
         }
@@ -85,6 +85,7 @@ impl HttpProbe {
                 self.config.output_buffer_size(),
             ),
             header,
+            asks_whole_server: self.check.target == "*",
             received_bytes: 0,
             is_reset: false,
             interim_responses: (expected.lowest() < 200).then(|| InterimResponses {
@@ -94,7 +95,7 @@ impl HttpProbe {
         };
         match self.request(transport) {
             _ if found_early.load(Ordering::Relaxed) => Outcome::Passed,
-            Ok((status, body)) if expected.contains(status) => self.judge_body(&body),
+            Ok((status, body)) if expected.contains(status) => self.judge_body(&body, deadline),
             Ok((status, _)) => Outcome::Failed(self.wrong_status(status, trouble.as_ref())),
             Err(error) => self.outcome_of(error, trouble.as_ref()),
         }
@@ -112,11 +113,18 @@ impl HttpProbe {
         }
     }
 
-    fn judge_body(&self, body: &[u8]) -> Outcome {
+    fn judge_body(&self, body: &[u8], deadline: Deadline) -> Outcome {
+        let part = if body.len() >= MAX_BODY_BYTES {
+            format!(" in its first {} KiB", MAX_BODY_BYTES / 1024)
+        } else if deadline.left().is_zero() {
+            " at the timeout".to_owned()
+        } else {
+            String::new()
+        };
         match self.check.patterns().find(|it| it.end_in(body).is_none()) {
             None => Outcome::Passed,
             Some(pattern) => Outcome::Failed(Failure::Answer(format!(
-                "the body lacks {pattern}: received {}",
+                "the body lacks {pattern}{part}: received {}",
                 quoted_bytes(body)
             ))),
         }
@@ -218,6 +226,8 @@ struct HttpTransport {
     buffers: LazyBuffers,
     /// The PROXY protocol header, until it is sent together with the first bytes of the request.
     header: Vec<u8>,
+    /// The request line is still to become `OPTIONS *`, which ureq cannot write.
+    asks_whole_server: bool,
     received_bytes: usize,
     /// The target reset the connection while the request was sent.
     is_reset: bool,
@@ -231,7 +241,11 @@ impl Transport for HttpTransport {
     }
 
     fn transmit_output(&mut self, amount: usize, timeout: NextTimeout) -> Result<(), Error> {
-        let output = &self.buffers.output()[..amount];
+        let output = &mut self.buffers.output()[..amount];
+        if output.starts_with(b"OPTIONS / ") && std::mem::take(&mut self.asks_whole_server) {
+            output["OPTIONS ".len()] = b'*';
+        }
+        let output = &*output;
         let (connection, deadline) = (&self.connection, self.deadline);
         let header = std::mem::take(&mut self.header);
         let send_plain = |bytes: &[u8]| connection.send(bytes, deadline).map_err(io::Error::from);

@@ -155,6 +155,12 @@ impl Statistics {
             .into_iter()
             .filter(|&problem| recent.include(problem, now));
         warnings.extend(recent.map(|problem| problem.warning().to_owned()));
+        let peers = self
+            .sources
+            .cluster
+            .iter()
+            .flat_map(|it| it.unresolved_peers());
+        warnings.extend(peers.map(|peer| format!("the name of node {peer} does not resolve")));
         warnings.extend(cluster_health::warnings(raft));
         warnings.extend(cluster_health::lost_members(raft, &self.peers()));
         warnings

@@ -20,7 +20,7 @@ pub(super) struct Questions(Mutex<VecDeque<Asked>>);
 struct Asked {
     id: u64,
     question: Question,
-    /// The process of each node at that time. A later one reads the log again, and must not act on it.
+    /// The process of each node that has to answer. Another one reads the log again, and must not act on it.
     boots: BTreeMap<NodeId, u64>,
     answers: BTreeMap<NodeId, u64>,
     /// What this node has found. The log may not have it yet.
@@ -48,6 +48,15 @@ impl Questions {
             answers: BTreeMap::new(),
             own: None,
         });
+    }
+
+    /// A node's next process follows the `old` one without a gap.
+    pub fn pass_on(&self, node: NodeId, old: u64, new: u64) {
+        for asked in self.lock().iter_mut() {
+            if asked.boots.get(&node) == Some(&old) {
+                asked.boots.insert(node, new);
+            }
+        }
     }
 
     pub fn answer(&self, id: u64, node: NodeId, connections: u64) {

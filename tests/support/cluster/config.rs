@@ -20,6 +20,7 @@ pub struct ClusterConfig {
     settings: Settings,
     peers: Vec<usize>,
     macs: BTreeMap<usize, String>,
+    hosts: BTreeMap<usize, String>,
     witness: Option<usize>,
     is_same_everywhere: bool,
 }
@@ -36,6 +37,7 @@ impl ClusterConfig {
             settings,
             peers: Vec::new(),
             macs: BTreeMap::new(),
+            hosts: BTreeMap::new(),
             witness: None,
             is_same_everywhere: false,
         };
@@ -50,6 +52,7 @@ impl ClusterConfig {
             settings: Settings::of_file(text),
             peers: Vec::new(),
             macs: BTreeMap::new(),
+            hosts: BTreeMap::new(),
             witness: None,
             is_same_everywhere: true,
         }
@@ -69,6 +72,12 @@ impl ClusterConfig {
     /// With a MAC address for a node that its interface does not have.
     pub fn mac(mut self, node: usize, mac: &str) -> ClusterConfig {
         self.macs.insert(node, mac.to_owned());
+        self
+    }
+
+    /// With a name in place of a node's address.
+    pub fn host(mut self, node: usize, name: &str) -> ClusterConfig {
+        self.hosts.insert(node, name.to_owned());
         self
     }
 
@@ -134,7 +143,9 @@ impl ClusterConfig {
         let usual = || network::mac(peer);
         let mac = self.macs.get(&peer).cloned().unwrap_or_else(usual);
         let mut entry = Table::new();
-        entry.insert("host".to_owned(), network::address(peer).to_string().into());
+        let address = || network::address(peer).to_string();
+        let host = self.hosts.get(&peer).cloned().unwrap_or_else(address);
+        entry.insert("host".to_owned(), host.into());
         entry.insert("mac_address".to_owned(), mac.into());
         if self.witness == Some(peer) {
             entry.insert("witness".to_owned(), true.into());

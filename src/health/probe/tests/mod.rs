@@ -528,6 +528,17 @@ fn an_answer_that_is_not_http_has_its_own_reason() {
 }
 
 #[test]
+fn options_may_ask_about_the_whole_server() {
+    let (address, requests) = answering(FINE);
+    let check = http_check(PLENTY, |http| {
+        (http.method, http.target) = (HttpMethod::Options, "*".to_owned());
+    });
+    assert_eq!(run(&check, address), Outcome::Passed);
+    let (request, _) = requests.recv_timeout(PLENTY).unwrap();
+    assert!(request.starts_with("OPTIONS * HTTP/1.1\r\n"), "{request}");
+}
+
+#[test]
 fn requests_are_sent_as_configured() {
     let (address, requests) = answering(FINE);
     let post = http_check(PLENTY, |http| {

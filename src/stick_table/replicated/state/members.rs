@@ -8,7 +8,7 @@ use tcpffee_raft::membership::{MAX_MEMBERS, Membership};
 use super::agreement::Member;
 use super::{Now, TableState};
 use crate::config::ServiceId;
-use crate::stick_table::replicated::command::{MemberConfig, Outcome};
+use crate::stick_table::replicated::command::{MemberConfig, Outcome, QUESTIONS};
 use crate::stick_table::replicated::entry::after;
 
 impl TableState {
@@ -26,12 +26,18 @@ impl TableState {
         let Some(member) = self.agreement.members.get(&node) else {
             return Outcome::Stale;
         };
+        // After an upgrade the new process has the connections, and answers what the old one has left open.
+        let takes_over = member.is_registered && member.boot != boot && self.rules >= QUESTIONS;
+        if takes_over {
+            let questions = &self.entries.replica.questions;
+            questions.pass_on(node, member.boot, boot);
+        }
         if member.config.is_some() && member.boot != boot {
             self.end_registration(now, node);
         }
         if let Some(member) = self.agreement.members.get_mut(&node) {
-            if member.config.is_none() || member.boot != boot {
-                // A new process has no connections of earlier entries.
+            if !takes_over && (member.config.is_none() || member.boot != boot) {
+                // This process has no connections of earlier entries.
                 member.checked = now.index;
                 self.entries.replica.idle_checks.checked(node, now.index);
             }

@@ -70,3 +70,16 @@ fn an_unknown_client_gets_a_stick_but_only_of_a_usable_group() {
     assert_eq!(place(&mut log, 2, 3, false), Ok(3));
     assert_eq!(log.given(B, &key(2), 1).group, GroupId(3));
 }
+
+#[test]
+fn the_new_process_of_an_upgrade_has_to_close_the_connections() {
+    let mut log = with_client(true);
+    assert_eq!(place(&mut log, 1, 2, true), Err(Outcome::Fenced));
+    log.boots.insert(B, 2);
+    log.set_config(B, &config_of(&[1, 2, 3]));
+    log.checked(A);
+    log.checked(C);
+    assert_eq!(log.assign(C, &key(1), 3), Outcome::Fenced);
+    log.checked(B);
+    assert_eq!(log.given(C, &key(1), 3).group, GroupId(2));
+}
