@@ -141,10 +141,10 @@ settings! {
         /// another group when they come back.
         stick_table_full: StickTableFull =
             Choice(StickTableFull::WORDS), Toml(r#""evict""#), r#""refuse""#, Live;
-        /// Time between full saves; new sticks are journalled in between.
+        /// Most time until a changed stick is safe from a power loss.
         ///
-        /// A longer one loses nothing, but the journal grows, and expired sticks may come back
-        /// after a crash.
+        /// Changes go to a journal at once, so a crash of the process loses at most 0.1 s. A large
+        /// table is only written anew when its journal has grown as large.
         stick_table_save_interval: Duration = seconds(100, DAY_MS), Toml("10"), "60", Live;
 
         // Timeouts

@@ -158,7 +158,9 @@ fn remedy(error: &io::Error) -> &'static str {
         ErrorKind::WouldBlock | ErrorKind::TimedOut => {
             "; it accepted no command for 3 s: it is stopped (SIGSTOP), or its machine is overloaded"
         }
-        ErrorKind::NotFound => "; it has been removed: send SIGUSR1 to reload, SIGTERM to stop",
+        ErrorKind::NotFound => {
+            "; the process is still starting, or the socket has been removed: send SIGUSR1 to reload, SIGTERM to stop"
+        }
         _ => "",
     }
 }

@@ -136,6 +136,8 @@ pub enum PartName {
     Agreed,
     /// New keys through real connections.
     New,
+    /// A large table, beside HAProxy.
+    Many,
     /// Known keys: CPU time per connection.
     Known,
     /// The leader is killed.

@@ -31,7 +31,7 @@ pub fn encode(batch: &Batch) -> Bytes {
     for op in &batch.ops {
         put_op(&mut out, op);
     }
-    out.into()
+    Bytes::copy_from_slice(&out) // the log would keep the spare room too
 }
 
 impl Batch {

@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::thread::Thread;
 
+use crate::stick_table::Key;
 use crate::stick_table::store::{SHARDS, SLOTS_PER_LOCK};
 
 use super::Table;
@@ -14,18 +15,12 @@ use super::entry::{Entry, EntryState};
 /// Wakes the thread that writes the journal, once for any number of entries.
 #[derive(Debug, Default)]
 pub(super) struct JournalSignal {
-    is_enabled: AtomicBool,
     /// Set from the first new entry until the thread clears it.
     is_set: AtomicBool,
     thread: Mutex<Option<Thread>>,
 }
 
 impl JournalSignal {
-    /// Whether a journal is written at all.
-    pub fn is_enabled(&self) -> bool {
-        self.is_enabled.load(Ordering::Relaxed)
-    }
-
     /// Something was queued. Costs one load if the signal is set already.
     pub fn notify(&self) {
         if self.is_set.load(Ordering::Acquire) || self.is_set.swap(true, Ordering::AcqRel) {
@@ -44,7 +39,9 @@ impl Table {
     pub(super) fn set_journal_thread(&self, thread: Option<Thread>) {
         let signal = &self.journal_signal;
         let mut current = signal.thread.lock().unwrap_or_else(PoisonError::into_inner);
-        signal.is_enabled.store(thread.is_some(), Ordering::SeqCst);
+        for cell in &self.shards {
+            cell.lock().has_journal = thread.is_some();
+        }
         *current = thread;
     }
 
@@ -82,9 +79,26 @@ impl Table {
         !shard.journal_queue.is_empty()
     }
 
+    /// The removed keys of one shard that have not become active again.
+    pub(super) fn take_removed(&self, shard: usize) -> Vec<Key> {
+        let mut removed = std::mem::take(&mut self.shards[shard].lock().removed);
+        removed.retain(|key| {
+            let mut shard = self.shards[shard].lock();
+            let Some(slot) = shard.store.find(self.hasher.ip(key.ip), key.as_ref()) else {
+                return true;
+            };
+            let entry = &mut shard.store[slot];
+            let is_active = entry.state == EntryState::Active;
+            entry.stored &= is_active;
+            !is_active
+        });
+        removed
+    }
+
     /// Empties the queue because the journal can't be written.
     pub(super) fn discard_queued(&self) {
         for shard in 0..SHARDS {
+            self.shards[shard].lock().removed = Vec::new();
             while self.take_queued(shard, |_| ControlFlow::Continue(())) {}
         }
     }

@@ -233,9 +233,9 @@ impl Table {
         after.is_answered()
     }
 
-    /// Has an active entry written to the journal, unless the journal has it.
-    fn journal(&self, mut shard: LockedShard<'_>, slot: u32) {
-        let is_queued = self.journal_signal.is_enabled() && shard.queue_for_journal(slot);
+    /// Releases a shard, and has its new entries written to the journal.
+    fn journal(&self, shard: LockedShard<'_>) {
+        let is_queued = !shard.journal_queue.is_empty();
         drop(shard);
         if is_queued {
             self.journal_signal.notify();
@@ -482,7 +482,7 @@ impl StickTable for Table {
             return false;
         };
         self.recount(&mut shard, slot, |shard| shard.note_unanswered(slot, now));
-        self.journal(shard, slot);
+        self.journal(shard);
         true
     }
 
@@ -511,7 +511,7 @@ impl StickTable for Table {
         }
         let is_first_answer = self.recount(&mut shard, slot, |shard| shard.open(slot, now));
         let settings = shard.settings;
-        self.journal(shard, slot);
+        self.journal(shard);
         if is_first_answer {
             self.make_room_for_answered(now, &settings);
         }

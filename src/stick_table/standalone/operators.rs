@@ -50,19 +50,18 @@ impl Table {
             let entry = &shard.store[slot];
             entry.group == group && entry.state == EntryState::Active
         };
-        let slot = if let Some(slot) = found.filter(is_there) {
+        if let Some(slot) = found.filter(is_there) {
             // Its open connections go on holding it.
             self.count_of(visits).fetch_sub(1, Ordering::Relaxed);
             shard.prolong(slot, now);
-            slot
         } else {
             if let Some(slot) = found {
                 self.discard(&mut shard, slot);
             }
             self.group_counts.add(group, 1);
-            shard.restore(ip_hash, key, group, visits, now)
-        };
-        self.journal(shard, slot);
+            shard.restore(ip_hash, key, group, visits, now);
+        }
+        self.journal(shard);
         true
     }
 }

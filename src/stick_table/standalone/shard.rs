@@ -25,6 +25,10 @@ pub(in crate::stick_table) struct Shard {
     pub settings: Settings,
     /// Slots whose entries are not in the journal yet, in the order in which they became active.
     pub journal_queue: VecDeque<u32>,
+    /// Keys whose removal is not in the journal yet.
+    pub removed: Vec<Key>,
+    /// Whether a journal is written at all.
+    pub has_journal: bool,
     /// The keys that have changed, while the table is being copied for an upgrade.
     pub changed: Option<HashSet<Key>>,
     routed: RoutedLists,
@@ -53,6 +57,8 @@ impl Shard {
             counts: ShardCounts::default(),
             settings,
             journal_queue: VecDeque::new(),
+            removed: Vec::new(),
+            has_journal: false,
             changed: None,
             routed: RoutedLists::default(),
             latest_now: Millis(0),
@@ -154,6 +160,7 @@ impl Shard {
         let entry = &mut self.store[slot];
         (entry.group, entry.stored) = (id, false);
         self.counts.changes += 1;
+        self.queue_for_journal(slot);
     }
 
     /// Gives an entry to one more connection.
@@ -214,6 +221,7 @@ impl Shard {
         entry.connecting = entry.connecting.saturating_sub(1);
         entry.open += 1;
         entry.last_activity = now;
+        self.queue_for_journal(slot);
     }
 
     /// Starts the entry's `expiration` anew, without an established connection.
@@ -229,6 +237,7 @@ impl Shard {
         if entry.is_idle() {
             self.idle.push(&mut self.store, slot);
         }
+        self.queue_for_journal(slot);
     }
 
     /// [`Shard::prolong`] for a session that has delivered datagrams. The entry becomes active.
@@ -242,6 +251,7 @@ impl Shard {
             if entry.is_idle() {
                 self.idle.push(&mut self.store, slot);
             }
+            self.queue_for_journal(slot);
         }
     }
 
@@ -297,20 +307,17 @@ impl Shard {
         !is_needed
     }
 
-    /// Puts an active entry into the journal queue unless the journal has it. Returns true if it is
-    /// new in the queue.
-    pub fn queue_for_journal(&mut self, slot: u32) -> bool {
+    /// Puts an active entry into the journal queue unless the journal has it.
+    fn queue_for_journal(&mut self, slot: u32) {
         let entry = &mut self.store[slot];
-        if entry.stored {
-            return false;
+        if entry.stored || entry.state != EntryState::Active || !self.has_journal {
+            return;
         }
         entry.stored = true;
-        if entry.queued {
-            return false;
+        self.counts.changes += 1;
+        if !std::mem::replace(&mut entry.queued, true) {
+            self.journal_queue.push_back(slot);
         }
-        entry.queued = true;
-        self.journal_queue.push_back(slot);
-        true
     }
 
     /// Removes an entry and returns it.
@@ -322,6 +329,9 @@ impl Shard {
         }
         let entry = self.store.remove(slot);
         self.store[slot].queued = entry.queued;
+        if self.has_journal {
+            self.removed.push(entry.key().to_key());
+        }
         self.counts.changes += 1;
         entry
     }
@@ -370,6 +380,7 @@ impl Shard {
         if entry.is_idle() {
             self.idle.push(&mut self.store, slot);
         }
+        self.queue_for_journal(slot);
         slot
     }
 

@@ -9,6 +9,7 @@ mod configuration; // of the nodes
 mod held_connections; // part: idle connections
 mod known_keys; // part: CPU time per connection
 mod leader; // part: the leader is killed
+mod many_keys; // part: what a large table costs
 mod new_keys; // part: new keys through connections
 pub mod node; // `cluster-node`: a node without a proxy
 mod node_addresses; // addresses and ports of the nodes
@@ -62,10 +63,11 @@ impl Setup<'_> {
 type Part = fn(&mut Setup<'_>) -> anyhow::Result<()>;
 
 /// In this order. The last one pins this process to a core.
-const PARTS: [(PartName, Part); 6] = [
+const PARTS: [(PartName, Part); 7] = [
     (PartName::Burst, burst::measure),
     (PartName::Agreed, proposals::measure),
     (PartName::New, new_keys::measure),
+    (PartName::Many, many_keys::measure),
     (PartName::Leader, leader::measure),
     (PartName::Held, held_connections::measure),
     (PartName::Known, known_keys::measure),

@@ -1,5 +1,6 @@
 //! New keys per second through real connections, in a cluster and through a standalone proxy.
 
+use std::ops::Range;
 use std::time::Instant;
 
 use crate::raft::report::Goal;
@@ -33,19 +34,11 @@ pub(super) fn measure(setup: &mut Setup<'_>) -> anyhow::Result<()> {
     let mut figures = Figures::default();
     let mut next_client = 0;
     let mut rate = |nodes: &[usize], clients: u64, failed: &mut u64| -> anyhow::Result<f64> {
-        let mut schedule = New {
-            node_addresses,
-            nodes: nodes.to_vec(),
-            first: next_client,
-            begun: 0,
-            clients,
-            failed: 0,
-        };
+        let numbers = next_client..next_client + clients;
         next_client += clients;
-        let start = Instant::now();
-        Clients::new()?.run(&mut schedule)?;
-        *failed += schedule.failed;
-        Ok(clients as f64 / start.elapsed().as_secs_f64())
+        let (rate, more_failed) = connect(node_addresses, nodes, numbers, AT_ONCE)?;
+        *failed += more_failed;
+        Ok(rate)
     };
     let all: Vec<usize> = (0..NODES).collect();
     let warm_up = setup.amount(WARM_UP);
@@ -104,6 +97,30 @@ impl Figures {
     }
 }
 
+/// Each of these clients connects once. Returns how many did so per second, and how many failed.
+pub(super) fn connect(
+    node_addresses: NodeAddresses,
+    nodes: &[usize],
+    numbers: Range<u64>,
+    at_once: usize,
+) -> anyhow::Result<(f64, u64)> {
+    let mut schedule = New {
+        node_addresses,
+        nodes: nodes.to_vec(),
+        first: numbers.start,
+        begun: 0,
+        clients: numbers.end - numbers.start,
+        at_once,
+        failed: 0,
+    };
+    let start = Instant::now();
+    Clients::new()?.run(&mut schedule)?;
+    Ok((
+        schedule.clients as f64 / start.elapsed().as_secs_f64(),
+        schedule.failed,
+    ))
+}
+
 /// New clients.
 struct New {
     node_addresses: NodeAddresses,
@@ -111,12 +128,13 @@ struct New {
     first: u64,
     begun: u64,
     clients: u64,
+    at_once: usize,
     failed: u64,
 }
 
 impl Schedule for New {
     fn due(&mut self, _: Instant, open: usize) -> Option<Connection> {
-        (self.begun < self.clients && open < AT_ONCE).then(|| {
+        (self.begun < self.clients && open < self.at_once).then(|| {
             let tag = self.first + self.begun;
             self.begun += 1;
             let node = self.nodes[(tag % self.nodes.len() as u64) as usize];

@@ -44,6 +44,26 @@ impl Node {
         self.propose_queued();
     }
 
+    /// Reports the entries that were used for the first time. Returns how many records wait for
+    /// [`Node::report_all`].
+    pub(super) fn report_first_uses(&self) -> usize {
+        let mut waiting = 0;
+        for shard in &self.shards {
+            let mut shard = lock(shard);
+            while let Some(slot) = shard.first_uses.pop() {
+                if let Some(record) = shard.record_mut(slot)
+                    && let Some(entry) = &mut record.entry
+                    && std::mem::take(&mut entry.is_first_use_due)
+                {
+                    let report = Report::Activity(entry.activity);
+                    self.queue_report(record.key.clone(), entry.serial, entry.version, report);
+                }
+            }
+            waiting += shard.due.len();
+        }
+        waiting
+    }
+
     /// Reports what the log does not know about one record, if anything.
     pub(super) fn report(&self, shard: &mut Shard, slot: u32) {
         let latest = self.lease.latest_time(self.runtime.boot_time());
@@ -55,6 +75,7 @@ impl Node {
             return shard.remove_if_unused(slot);
         };
         let report = next_report(entry, latest);
+        entry.is_first_use_due &= report.is_none();
         let (serial, version) = (entry.serial, entry.version);
         let is_changing = entry.hold == Hold::Changing;
         let report = report.map(|report| (record.key.clone(), report));

@@ -17,7 +17,6 @@ use crate::stick_table::{
 };
 use crate::util::clock::Millis;
 
-use super::activity::Report;
 use super::proposals::{Purpose, QueuedOp};
 use super::records::LocalEntry;
 use super::{Node, Shard, count};
@@ -147,7 +146,6 @@ impl StickTable for Node {
         // Until the log knows that it is in use, no other node may answer by a provisional entry.
         // And until it knows of the first answer, the entry is among the first to be evicted.
         let is_first_use = local.is_provisional || local.is_unanswered();
-        let first_use_of = is_first_use.then(|| key.clone());
         let activity = self.lease.latest_time(now);
         let local = shard.referenced_mut(entry).ok_or(Stale)?;
         local.end_connecting();
@@ -156,11 +154,10 @@ impl StickTable for Node {
         local.active_at = local.active_at.max(at);
         local.note_activity(activity);
         local.is_provisional = false;
-        let (serial, version, activity) = (local.serial, local.version, local.activity);
+        local.is_first_use_due |= is_first_use;
         shard.mark_due(entry.slot);
-        drop(shard);
-        if let Some(key) = first_use_of {
-            self.queue_report(key, serial, version, Report::Activity(activity));
+        if is_first_use {
+            shard.first_uses.push(entry.slot);
         }
         Ok(())
     }
@@ -262,6 +259,10 @@ impl StickTable for Node {
             true => shard.remove_if_unused(entry.slot),
             // At once: a held entry cannot be evicted from a full table.
             false if local.is_held_needlessly() => self.report(&mut shard, entry.slot),
+            // One report does for a short first connection, and the record can go.
+            false if local.is_first_use_due && local.open == 0 => {
+                self.report(&mut shard, entry.slot)
+            }
             false => shard.mark_due(entry.slot),
         }
     }

@@ -60,6 +60,8 @@ pub(super) struct LocalEntry {
     /// The log was told that the client came back. This is not repeated if it gets lost: the
     /// client's next record reports it again.
     pub is_return_reported: bool,
+    /// Its first connection is established, and no report has been queued since.
+    pub is_first_use_due: bool,
     pub hold: Hold,
     /// When a connection was last established or shared its activity, by this node's clock.
     pub active_at: Millis,
@@ -220,6 +222,8 @@ pub(super) struct Shard {
     free: Vec<u32>,
     /// Records with something to report to the log.
     pub due: Vec<u32>,
+    /// Records whose first use is reported at the next tick.
+    pub first_uses: Vec<u32>,
     /// Lookups to be sent again.
     pub deferred: Vec<(u32, LookupKind)>,
     /// Keys whose entries in the replica do not count, because the own table has decided about them.
@@ -240,6 +244,7 @@ impl Shard {
             slots: Vec::new(),
             free: Vec::new(),
             due: Vec::new(),
+            first_uses: Vec::new(),
             deferred: Vec::new(),
             replaced: HashSet::new(),
             next_serial: SHARDS as u64 + u64::from(number),
@@ -357,6 +362,7 @@ impl Shard {
             is_answered: false,
             has_sender: false,
             is_return_reported: false,
+            is_first_use_due: false,
             hold: Hold::No,
             active_at: Millis(0),
         }))

@@ -18,6 +18,9 @@ use super::{Node, Submission, count, moment};
 pub const TICK_MS: u64 = 20;
 /// How often connections are reported in an `expiration`.
 const REPORTS_PER_EXPIRATION: u64 = 6;
+/// With so many unreported clients they are reported earlier: each takes three times the memory of its entry.
+const MAX_UNREPORTED: usize = 8_192;
+
 /// While no leader answers, an empty proposal is sent this often to find out whether one does.
 const PROBE_MS: u64 = 200;
 /// Deferred lookups are sent again when something agreed on has changed, and this often.
@@ -76,7 +79,8 @@ impl Node {
         self.claim_some(&mut state.claims);
         let interval = (agreed.expiration_ms / REPORTS_PER_EXPIRATION).max(TICK_MS);
         state.was_stated |= is_stated;
-        if state.was_stated && now.since(state.reported_at) >= interval {
+        let is_crowded = self.report_first_uses() >= MAX_UNREPORTED && is_stated && !is_lost;
+        if state.was_stated && (is_crowded || now.since(state.reported_at) >= interval) {
             state.reported_at = now;
             self.report_all();
         }

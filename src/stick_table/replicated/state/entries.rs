@@ -8,6 +8,7 @@ use std::sync::Arc;
 use tcpffee_raft::ids::{Index, LogTime};
 use tcpffee_raft::membership::MAX_MEMBERS;
 
+use super::sorted::SortedSet;
 use crate::config::GroupId;
 use crate::stick_table::listing::{ListedEntry, Shard as _, Sharded};
 use crate::stick_table::replicated::entry::{Entry, EntryState};
@@ -23,6 +24,39 @@ enum EvictionRank {
     Active(Visits),
     /// Never: connections are being made on them.
     Connecting,
+}
+
+impl EvictionRank {
+    const COUNT: usize = Visits::ALL.len() + 1;
+
+    fn number(self) -> usize {
+        match self {
+            EvictionRank::Active(visits) => visits as usize,
+            EvictionRank::Connecting => Visits::ALL.len(),
+        }
+    }
+}
+
+/// An [`ExpiryKey`] without its rank and without padding: there is one for nearly every entry.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[repr(C, packed)]
+struct PackedKey {
+    expires: u64,
+    serial: u64,
+    shard: u8,
+    slot: u32,
+}
+
+impl From<ExpiryKey> for PackedKey {
+    fn from(key: ExpiryKey) -> PackedKey {
+        const { assert!(SHARDS <= 256) };
+        PackedKey {
+            expires: key.expires.0,
+            serial: key.serial,
+            shard: key.position.shard as u8,
+            slot: key.position.slot,
+        }
+    }
 }
 
 /// The order of eviction, and within a rank the order of expiry. Serials are unique, so the
@@ -47,8 +81,8 @@ struct Removed {
 #[derive(Debug)]
 pub(in super::super) struct Entries {
     pub replica: Arc<Replica>,
-    /// The entries that no node holds.
-    order: BTreeSet<ExpiryKey>,
+    /// The entries that no node holds, by rank.
+    order: [SortedSet<PackedKey>; EvictionRank::COUNT],
     removed: BTreeSet<Removed>,
     /// Number of entries of each group that has some.
     groups: BTreeMap<GroupId, u64>,
@@ -86,7 +120,7 @@ impl Entries {
         replica.set_version(1);
         Entries {
             replica,
-            order: BTreeSet::new(),
+            order: Default::default(),
             removed: BTreeSet::new(),
             groups: BTreeMap::new(),
             bits: [0; MAX_MEMBERS],
@@ -183,14 +217,15 @@ impl Entries {
     }
 
     fn of_rank(&self, rank: EvictionRank) -> impl Iterator<Item = ExpiryKey> + '_ {
-        let from = ExpiryKey {
+        self.order[rank.number()].iter().map(move |key| ExpiryKey {
             rank,
-            expires: LogTime(0),
-            serial: 0,
-            position: Cursor::START,
-        };
-        let order = self.order.range(from..).copied();
-        order.take_while(move |key| key.rank == rank)
+            expires: LogTime(key.expires),
+            serial: key.serial,
+            position: Cursor {
+                shard: key.shard.into(),
+                slot: key.slot,
+            },
+        })
     }
 
     pub fn entry(&self, key: ExpiryKey) -> Entry {
@@ -292,8 +327,8 @@ impl Entries {
     fn account(&mut self, before: Option<Facts>, after: Option<Facts>) {
         let order = |facts: Option<Facts>| facts.and_then(|facts| facts.order);
         if order(before) != order(after) {
-            order(before).map(|key| self.order.remove(&key));
-            order(after).map(|key| self.order.insert(key));
+            order(before).inspect(|&key| self.order[key.rank.number()].remove(key.into()));
+            order(after).inspect(|&key| self.order[key.rank.number()].insert(key.into()));
         }
         let removed = |facts: Option<Facts>| facts.and_then(|facts| facts.removed);
         if removed(before) != removed(after) {

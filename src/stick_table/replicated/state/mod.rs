@@ -11,6 +11,7 @@ mod operations; // on entries: assign, move, hold, renew, release, remove
 mod orders; // what operators have ordered
 mod placements; // an operator gives a client a group
 pub(super) mod servers; // which server a stick id stands for
+mod sorted; // a compact set, for the order of expiry
 #[cfg(test)]
 pub(super) mod tests;
 

@@ -3,7 +3,7 @@
 //! ```text
 //! file    = magic (8 bytes) version (u32) frame…
 //! frame   = length of payload (u32) CRC-32 of payload (u32) payload
-//! payload = 'H' header | 'E' entry… | 'Z' number of entries (u64)
+//! payload = 'H' header | 'E' entry… | 'R' entry… | 'Z' number of entries (u64)
 //! header  = key type (u8) start (u32) end (u32) IPv6 prefix (u8)
 //!           journal number (u64) wall clock (u64, ms since 1970) clean (u8) version (u32)
 //! entry   = form (u8) address (4 or 16 bytes) [length (u16) slice] group (u32) time left (u64, ms)
@@ -12,12 +12,13 @@
 //! Integers are little-endian. Both kinds of file begin with the header frame. A save ends with a
 //! 'Z' frame; a journal ends wherever its process ended. Version 1 does not say which clients came
 //! only once: all of its clients count as returning. Version 2 has no unanswered clients. Since
-//! version 3 the header repeats the version, so that a checksum covers it.
+//! version 3 the header repeats the version, so that a checksum covers it, and a journal has 'R' frames:
+//! removed entries, of which only the key counts.
 
 use crate::config::{GroupId, KeyType, MAX_SLICE_END, ServiceId};
 use crate::stick_table::standalone::entry::Entry;
 use crate::stick_table::store::StoredEntry;
-use crate::stick_table::{ClientIp, Key, Visits};
+use crate::stick_table::{ClientIp, Key, KeyRef, Visits};
 use crate::util::bytes::{Malformed, Reader};
 
 use super::KeyShape;
@@ -44,6 +45,7 @@ pub(super) const MAX_PAYLOAD_BYTES: usize = BLOCK_BYTES + 8 * 1024;
 
 const HEADER: u8 = b'H';
 const ENTRIES: u8 = b'E';
+const REMOVED: u8 = b'R';
 const END: u8 = b'Z';
 
 const FORM_IPV6: u8 = 1;
@@ -95,6 +97,8 @@ pub(super) enum Payload<'a> {
     Header(Header),
     /// To be read with [`entries`].
     Entries(&'a [u8]),
+    /// The same, of removed entries.
+    Removed(&'a [u8]),
     /// The number of entries in the file.
     End(u64),
 }
@@ -135,6 +139,11 @@ pub(super) fn begin_entries(bytes: &mut Vec<u8>) -> usize {
     begin_frame(bytes, ENTRIES)
 }
 
+/// The same for a frame of removed entries.
+pub(super) fn begin_removed(bytes: &mut Vec<u8>) -> usize {
+    begin_frame(bytes, REMOVED)
+}
+
 /// The frame that ends a save.
 pub(super) fn end_frame(entries: u64) -> Vec<u8> {
     let mut bytes = Vec::new();
@@ -162,7 +171,15 @@ pub(super) fn finish_frame(bytes: &mut [u8], frame: usize) {
 
 /// Adds an entry to the frame at the end of `bytes`.
 pub(super) fn put_entry(bytes: &mut Vec<u8>, entry: &Entry, left_ms: u64) {
-    let key = entry.key();
+    put(bytes, entry.key(), entry.visits, entry.group, left_ms);
+}
+
+/// Adds a removed entry to the frame at the end of `bytes`.
+pub(super) fn put_removed(bytes: &mut Vec<u8>, key: KeyRef<'_>) {
+    put(bytes, key, Visits::Several, GroupId(0), 0);
+}
+
+fn put(bytes: &mut Vec<u8>, key: KeyRef<'_>, visits: Visits, group: GroupId, left_ms: u64) {
     let ipv4 = key.ip.ipv4_octets();
     let mut form = 0;
     if ipv4.is_none() {
@@ -171,7 +188,7 @@ pub(super) fn put_entry(bytes: &mut Vec<u8>, entry: &Entry, left_ms: u64) {
     if key.slice.is_some() {
         form |= FORM_SLICE;
     }
-    form |= match entry.visits {
+    form |= match visits {
         Visits::Unanswered => FORM_UNANSWERED,
         Visits::Once => FORM_ONCE,
         Visits::Several => 0,
@@ -186,7 +203,7 @@ pub(super) fn put_entry(bytes: &mut Vec<u8>, entry: &Entry, left_ms: u64) {
         bytes.extend(length.to_le_bytes());
         bytes.extend_from_slice(slice);
     }
-    bytes.extend(entry.group.0.to_le_bytes());
+    bytes.extend(group.0.to_le_bytes());
     bytes.extend(left_ms.to_le_bytes());
 }
 
@@ -195,6 +212,7 @@ pub(super) fn payload(bytes: &[u8], version: u32) -> Result<Payload<'_>> {
     let mut reader = Reader::new(bytes);
     let payload = match reader.u8()? {
         ENTRIES => return Ok(Payload::Entries(&bytes[1..])),
+        REMOVED => return Ok(Payload::Removed(&bytes[1..])),
         END => Payload::End(reader.u64()?),
         HEADER => {
             let header = header(&mut reader)?;

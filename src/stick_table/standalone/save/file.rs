@@ -4,6 +4,8 @@ use std::fs::File;
 use std::io::{self, BufReader, Read};
 use std::path::Path;
 
+use crate::stick_table::Key;
+
 use super::KeyShape;
 use super::codec::{
     self, FRAME_HEAD_BYTES, FileKind, Header, MAX_PAYLOAD_BYTES, PREAMBLE_BYTES, Payload,
@@ -72,10 +74,15 @@ impl EntryFile {
     pub fn read_save(&mut self, mut take: impl FnMut(SavedEntry)) -> Result<(), Unusable> {
         let mut entries = 0;
         loop {
-            match self.block(&mut take)? {
-                Block::Entries(more) => entries += more,
+            match self.block()? {
+                Block::Entries(more) => {
+                    entries += more.len() as u64;
+                    more.into_iter().for_each(&mut take);
+                }
                 Block::End(expected) if expected == entries => break,
-                Block::End(_) => return Err(Unusable::Damaged(self.frames.frame)),
+                Block::End(_) | Block::Removed(_) => {
+                    return Err(Unusable::Damaged(self.frames.frame));
+                }
                 Block::FileEnd => return Err(Unusable::CutOff(self.frames.frame)),
             }
         }
@@ -85,37 +92,41 @@ impl EntryFile {
         Ok(())
     }
 
-    /// Passes the entries of a journal to `take`, up to its end or its first bad byte.
-    pub fn read_journal(&mut self, mut take: impl FnMut(SavedEntry)) -> Result<(), Unusable> {
+    /// Passes the records of a journal to `take`, up to its end or its first bad byte.
+    pub fn read_journal(&mut self, mut take: impl FnMut(Record)) -> Result<(), Unusable> {
         loop {
-            match self.block(&mut take)? {
-                Block::Entries(_) => {}
+            match self.block()? {
+                Block::Entries(all) => all.into_iter().map(Record::Entry).for_each(&mut take),
+                Block::Removed(all) => all.into_iter().for_each(|it| take(Record::Removed(it.key))),
                 Block::End(_) => return Err(Unusable::Damaged(self.frames.frame)),
                 Block::FileEnd => return Ok(()),
             }
         }
     }
 
-    fn block(&mut self, take: &mut impl FnMut(SavedEntry)) -> Result<Block, Unusable> {
+    /// All of a block or none: it is one write.
+    fn block(&mut self) -> Result<Block, Unusable> {
         let shape = self.header.shape;
-        match self.frames.next()? {
-            None => Ok(Block::FileEnd),
-            Some(Payload::End(entries)) => Ok(Block::End(entries)),
-            Some(Payload::Header(_)) => Err(Unusable::Damaged(self.frames.frame)),
-            Some(Payload::Entries(bytes)) => {
-                // All or none: a block is one write.
-                let entries = codec::entries(bytes, shape);
-                let entries = entries.map_err(|_| Unusable::Damaged(self.frames.frame))?;
-                let count = entries.len() as u64;
-                entries.into_iter().for_each(take);
-                Ok(Block::Entries(count))
-            }
-        }
+        let block = match self.frames.next()? {
+            None => Some(Block::FileEnd),
+            Some(Payload::End(entries)) => Some(Block::End(entries)),
+            Some(Payload::Header(_)) => None,
+            Some(Payload::Entries(bytes)) => codec::entries(bytes, shape).ok().map(Block::Entries),
+            Some(Payload::Removed(bytes)) => codec::entries(bytes, shape).ok().map(Block::Removed),
+        };
+        block.ok_or(Unusable::Damaged(self.frames.frame))
     }
 }
 
+/// What a journal says about one key.
+pub(super) enum Record {
+    Entry(SavedEntry),
+    Removed(Key),
+}
+
 enum Block {
-    Entries(u64),
+    Entries(Vec<SavedEntry>),
+    Removed(Vec<SavedEntry>),
     End(u64),
     FileEnd,
 }

@@ -14,7 +14,7 @@ use crate::util::state_file::set_aside;
 
 use super::KeyShape;
 use super::codec::{FileKind, Header, SavedEntry};
-use super::file::{EntryFile, Unusable};
+use super::file::{EntryFile, Record, Unusable};
 use super::paths::Paths;
 
 /// The saved entries.
@@ -236,8 +236,11 @@ impl Loading {
         let path = self.paths.journal(number);
         let mut records = 0;
         let read = EntryFile::open(&path, FileKind::Journal, self.shape).and_then(|mut file| {
-            file.read_journal(|entry| {
-                latest.insert(entry.key, (entry.group, entry.visits));
+            file.read_journal(|record| {
+                match record {
+                    Record::Entry(entry) => latest.insert(entry.key, (entry.group, entry.visits)),
+                    Record::Removed(key) => latest.remove(&key),
+                };
                 records += 1;
             })
         });

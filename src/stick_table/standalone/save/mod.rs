@@ -4,7 +4,7 @@
 //! | --- | --- |
 //! | `<path>` | the last full save: every active entry with the time it had left |
 //! | `<path>.new` | a full save being written; renamed when it is complete and on disk |
-//! | `<path>.journal.<n>` | keys that became active, were answered or returned since, with their groups |
+//! | `<path>.journal.<n>` | keys that became active, were answered or returned since, with their groups; removed keys |
 //! | `<path>.lock` | locked by the process that uses the path |
 //! | `….set-aside-<unix seconds>` | a file that could not be used, kept for inspection |
 //!
@@ -13,12 +13,16 @@
 //! two. Older journals are deleted only after the rename. So the files give the right table after a
 //! crash at any moment.
 //!
+//! Once per `stick_table_save_interval` the changes are made safe from a power loss. A small table is
+//! saved for that. Of a large one only the journal is synced, until it has about as many records as the
+//! table has entries. So the bytes written follow the changes.
+//!
 //! A journal record has the entry as it is when it is *written*, not when it was queued. So the
 //! last record of a key is never older than the save.
 //!
 //! After a clean stop there is one save, marked clean, and no journal that applies to it. After a
 //! crash every entry gets a full expiration, because nobody knows how long its connections stayed
-//! open. So neither renewals nor expiries need a journal record. A client's first answer and
+//! open. So renewals need no journal record. A client's first answer and
 //! first return do, because they decide which entries are evicted first.
 
 mod codec; // the format of both files

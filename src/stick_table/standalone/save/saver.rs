@@ -158,7 +158,7 @@ impl TableSaver {
         })
     }
 
-    /// Changes the time between full saves.
+    /// Changes the time after which changes are safe from a power loss.
     pub fn set_save_interval(&self, interval: Duration) {
         let interval_ms = in_ms(interval);
         self.shared

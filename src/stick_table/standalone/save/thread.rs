@@ -1,6 +1,7 @@
 //! The thread that removes expired entries and writes the journal, and the one that writes full
 //! saves.
 
+use std::fs::File;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -34,6 +35,9 @@ const JOURNAL_DELAY: Duration = Duration::from_millis(20);
 /// Between two sweeps.
 const MIN_SWEEP_INTERVAL: Duration = Duration::from_millis(50);
 const MAX_SWEEP_INTERVAL: Duration = Duration::from_secs(1);
+
+/// A table is written anew when it has at most so many entries more than the journal has records.
+const CHEAP_SAVE_ENTRIES: u64 = 2_000;
 
 /// Between two log lines about the same problem with the disk.
 const ERROR_LINE_INTERVAL: Duration = Duration::from_secs(60);
@@ -165,14 +169,13 @@ impl SaveThread {
         while self.table.trim_some(now) {
             self.pause_sweep(watched);
         }
+        self.pause_sweep(watched); // removals do not wake this thread
     }
 
     fn pause_sweep(&mut self, watched: &WatchedLoop) {
         watched.alive();
-        if self.table.has_queued() {
-            let _disk = watched.busy(Duration::MAX);
-            self.write_journal();
-        }
+        let _disk = watched.busy(Duration::MAX);
+        self.write_journal();
     }
 
     fn next_save(&self) -> Millis {
@@ -181,14 +184,34 @@ impl SaveThread {
             .map_or(Millis(0), |last| last + Duration::from_millis(interval_ms))
     }
 
-    /// Starts a full save, unless nothing has changed since the last one. The journal that applies
-    /// on top of it is opened first.
+    /// Starts to make the changes durable, if there are any: by a sync of the journal, or by a full save.
+    /// The journal that applies on top of that is opened first.
     fn begin_save(&mut self, now: Millis) {
         self.last_save = Some(now);
         let changes = self.table.changes();
-        let has_journal = self.journal.as_ref().is_some_and(|it| !it.is_broken());
-        if has_journal && self.saved_changes == Some(changes) && self.requests.is_empty() {
-            return;
+        if self.saved_changes.is_some() {
+            self.write_journal();
+        }
+        let is_whole = self.saved_changes.is_some() && !self.last_save_failed;
+        let journal = self.journal.as_ref();
+        if let Some(journal) =
+            journal.filter(|it| is_whole && !it.is_broken() && self.requests.is_empty())
+        {
+            if self.saved_changes == Some(changes) {
+                return;
+            }
+            let is_short = journal.records() + CHEAP_SAVE_ENTRIES < self.table.entries();
+            if let Some(file) = journal
+                .share()
+                .filter(|_| is_short && self.paths.save().exists())
+            {
+                self.saving_changes = changes;
+                return self.writer.begin(SaveOrder {
+                    header: self.header(journal.sequence(), false),
+                    now,
+                    only_sync: Some(file),
+                });
+            }
         }
         self.rotate_journal(now);
         let sequence = match &self.journal {
@@ -199,6 +222,7 @@ impl SaveThread {
         self.writer.begin(SaveOrder {
             header: self.header(sequence, false),
             now,
+            only_sync: None,
         });
     }
 
@@ -265,6 +289,9 @@ impl SaveThread {
     fn saved(&mut self, saved: SaveResult) {
         let sequence = saved.order.header.sequence;
         let deleted = saved.entries.and_then(|entries| {
+            let Some(entries) = entries else {
+                return Ok(());
+            };
             self.shared.note_save(None);
             debug!("saved {entries} sticks in {}", self.paths.save().display());
             self.paths.delete_journals_before(sequence)
@@ -336,17 +363,19 @@ fn first_sequence(paths: &Paths, shape: KeyShape) -> u64 {
 }
 
 /// A full save to write.
-#[derive(Clone, Copy, Debug)]
+#[derive(Debug)]
 pub(super) struct SaveOrder {
     header: Header,
     now: Millis,
+    /// A journal that has all changes since the last save. It is synced instead.
+    only_sync: Option<File>,
 }
 
 #[derive(Debug)]
 pub(super) struct SaveResult {
     order: SaveOrder,
-    /// The number of saved entries.
-    entries: io::Result<u64>,
+    /// The number of saved entries; `None` after a sync.
+    entries: io::Result<Option<u64>>,
 }
 
 /// The thread that writes full saves, one at a time, so that the journal never waits for them.
@@ -364,7 +393,10 @@ impl SaveWriter {
         let (outgoing, results) = bounded(1);
         let write_all = move || {
             for order in incoming {
-                let entries = write_save(&table, &paths, &order.header, order.now);
+                let entries = match &order.only_sync {
+                    Some(journal) => journal.sync_data().map(|()| None),
+                    None => write_save(&table, &paths, &order.header, order.now).map(Some),
+                };
                 if outgoing.send(SaveResult { order, entries }).is_err() {
                     return; // nobody waits for it any more
                 }

@@ -3,7 +3,7 @@
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
 use std::ops::ControlFlow;
-use std::os::unix::fs::OpenOptionsExt;
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 
 use crate::stick_table::listing::{Cursor, ListedEntry, Moment, Sharded};
 use crate::stick_table::standalone::Table;
@@ -118,6 +118,16 @@ impl Journal {
         self.records == 0
     }
 
+    pub fn records(&self) -> u64 {
+        self.records
+    }
+
+    /// The file, for another thread to sync. `None` if somebody has deleted it.
+    pub fn share(&self) -> Option<File> {
+        let exists = self.file.metadata().ok()?.nlink() > 0;
+        self.file.try_clone().ok().filter(|_| exists)
+    }
+
     /// Whether a write failed.
     pub fn is_broken(&self) -> bool {
         self.is_broken
@@ -130,14 +140,24 @@ impl Journal {
         self.file = full.unwrap();
     }
 
-    /// Writes the table's queued entries. Returns the number of records.
+    /// Writes the table's removals, then its queued entries. Returns the number of records.
     ///
-    /// There is no `fsync`: the records survive the end of the process, and a standalone node
-    /// promises no more.
+    /// There is no `fsync` here: the records survive the end of the process.
     pub fn append_queued(&mut self, table: &Table) -> io::Result<u64> {
         let before = self.records;
         let mut block = Vec::new();
         let mut records = 0;
+        for key in (0..SHARDS).flat_map(|shard| table.take_removed(shard)) {
+            if block.is_empty() {
+                codec::begin_removed(&mut block);
+            }
+            codec::put_removed(&mut block, key.as_ref());
+            records += 1;
+            if block.len() >= BLOCK_BYTES {
+                self.append(&mut block, &mut records)?;
+            }
+        }
+        self.append(&mut block, &mut records)?;
         for shard in 0..SHARDS {
             let mut has_more = true;
             while has_more {

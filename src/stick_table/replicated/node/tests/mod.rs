@@ -141,7 +141,10 @@ fn pauses_among_all_other_faults_send_no_key_to_another_group() {
 #[test]
 #[ignore = "takes long"]
 fn only_entries_without_connections_are_evicted_or_leave_dead_servers() {
-    let odds = CROWDED;
+    let odds = Odds {
+        dies: 800,
+        ..CROWDED
+    };
     let (mut evictions, mut moved, mut visits, mut refused) = (0, 0, 0, 0);
     for seed in seeds() {
         let world = run(seed, odds);

@@ -286,7 +286,7 @@ fn a_slot_that_is_reused_while_queued_is_journalled_once() {
     let mut by_hand = ByHand::new();
     by_hand.visit(key(1), second(0));
     assert_eq!(by_hand.table.sweep(second(20)), 1);
-    assert_eq!(by_hand.journal(), 0);
+    assert_eq!(by_hand.journal(), 1, "only its removal");
     by_hand.visit(key(1), second(20));
     by_hand.table.sweep(second(40));
     by_hand.visit(key(1), second(40));

@@ -175,6 +175,44 @@ fn expired_entries_are_removed() {
 }
 
 #[test]
+fn a_large_table_is_written_anew_only_when_its_journal_is_as_large() {
+    let folder = tempfile::tempdir().unwrap();
+    let path = sticks_path(&folder);
+    let settings = Settings {
+        max_entries: 3_000,
+        full: crate::config::StickTableFull::Evict,
+        ..long_lived()
+    };
+    let start = || {
+        let process = Process::start(&path, settings, Duration::from_millis(1));
+        wait_until("the first save", || {
+            process.saver.status().counts().saves > 0
+        });
+        process
+    };
+    let first = start();
+    (0..3_000).for_each(|number| _ = first.visit(number));
+    first.saver.stop().unwrap();
+
+    // Each new client evicts another one, which must not come back after a crash.
+    let second = start();
+    let counts = || second.saver.status().counts();
+    for round in 1..=20 {
+        second.visit(10_000 + round);
+        wait_until("two records", || counts().records == 2 * u64::from(round));
+    }
+    assert_eq!(counts().saves, 1);
+    let expected = second.active();
+    drop(second);
+    assert_eq!(load(&path, &IPS, SystemTime::now()).entries.len(), 3_000);
+    let third = start();
+    assert_eq!(third.active(), expected);
+
+    (20_000..20_600).for_each(|number| _ = third.visit(number));
+    wait_until("a full save", || third.saver.status().counts().saves > 1);
+}
+
+#[test]
 #[ignore = "takes long"]
 fn old_journals_are_deleted_after_a_save() {
     let folder = tempfile::tempdir().unwrap();
