@@ -143,6 +143,7 @@ fn nothing_is_lost_while_saves_run_under_traffic() {
         .map(|number| (number, process.visit(number), process.clock.now()))
         .collect();
     process.saver.set_save_interval(NEVER);
+    process.table.apply(long_lived());
     let last_save = process.clock.now();
     let on_disk = || groups_of(&load(&path, &IPS, SystemTime::now()));
     for marker in [6_000_000, 6_000_001] {
@@ -153,7 +154,7 @@ fn nothing_is_lost_while_saves_run_under_traffic() {
     drop(process.saver);
     let found = on_disk();
     for (number, group, at) in last_visits {
-        // An entry that had expired at the last save may be missing.
+        // An entry that had expired by then may be missing.
         if last_save < at + expiration {
             let name = key(number).to_string().into_bytes();
             assert_eq!(found.get(&name), Some(&group.0), "key {number}");
