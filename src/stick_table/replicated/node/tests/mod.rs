@@ -304,3 +304,18 @@ fn the_simulation_finds_every_mutation() {
         );
     }
 }
+
+#[test]
+fn a_node_soon_keeps_nothing_but_the_entry_of_a_new_client() {
+    let mut world = World::new(0, 3, 0, CALM);
+    world.run(1_000);
+    let mut kept = 0;
+    for client in 100..120 {
+        world.visit(0, client).expect("the client is served");
+        world.run(100);
+        kept += world.hosts[0].node.stats().records;
+        world.run(1_000);
+    }
+    // A connection that is open at a tick needs a second report.
+    assert!(kept <= 7, "{kept} of 20");
+}
