@@ -271,9 +271,9 @@ fn the_simulation_finds_every_mutation() {
     for (fault, from) in [
         (Mutation::HitsWithoutLease, 29),
         (Mutation::HitsProvisional, 89),
-        (Mutation::HitsWhileMoving, 451),
+        (Mutation::HitsWhileMoving, 487),
         (Mutation::BeginsUnchecked, 243),
-        (Mutation::TrustsOldHolds, 193),
+        (Mutation::TrustsOldHolds, 573),
         (Mutation::SkipsTheLog, 1),
         (Mutation::HoldsNothing, 0),
         (Mutation::CountsPauses, 0),
