@@ -172,8 +172,7 @@ impl Node {
         self.change_reported(key, serial, |entry| {
             match report {
                 Report::Activity(_) | Report::Unanswered(_) => {}
-                Report::Held => entry.hold = Hold::No,
-                Report::Released(_) => entry.hold = Hold::Yes,
+                Report::Held | Report::Released(_) => entry.hold = Hold::Unknown,
             }
             entry.sent = entry.acknowledged;
             true
@@ -219,7 +218,7 @@ impl Node {
         if mutated!(ChecksNothing) {
             return true;
         }
-        if hold == Hold::No {
+        if matches!(hold, Hold::No | Hold::Unknown) {
             self.report(&mut shard, slot);
         }
         false
@@ -262,8 +261,8 @@ fn next_report(entry: &mut LocalEntry, latest: LogTime) -> Option<Report> {
         entry.note_activity(latest);
     }
     let report = match (entry.hold, entry.open) {
-        (Hold::No, 1..) => Report::Held,
-        (Hold::Yes, 0) => Report::Released(entry.activity),
+        (Hold::No | Hold::Unknown, 1..) => Report::Held,
+        (Hold::Yes | Hold::Unknown, 0) => Report::Released(entry.activity),
         (Hold::Yes, _) => return None,
         (Hold::No | Hold::Changing, _) if entry.sent < entry.activity => {
             if entry.is_answered {
@@ -289,6 +288,7 @@ fn next_report(entry: &mut LocalEntry, latest: LogTime) -> Option<Report> {
 fn has_unreported(entry: &LocalEntry) -> bool {
     match entry.hold {
         Hold::Changing => false,
+        Hold::Unknown => true,
         Hold::No => entry.open > 0 || entry.acknowledged < entry.activity,
         Hold::Yes => entry.open == 0,
     }

@@ -73,6 +73,8 @@ pub(super) enum Hold {
     No,
     /// A hold or a release is on its way to the log.
     Changing,
+    /// It may or may not: an answer was lost. The next report is a hold or a release.
+    Unknown,
     Yes,
 }
 

@@ -118,7 +118,7 @@ impl Node {
             for_each_slot(shard, |shard, slot| {
                 let entry = shard.entry_mut(slot);
                 if let Some(entry) = entry.filter(|entry| entry.hold == Hold::Yes) {
-                    entry.hold = Hold::No;
+                    entry.hold = Hold::Unknown; // it may be newer than that index
                     shard.mark_due(slot);
                 }
             });

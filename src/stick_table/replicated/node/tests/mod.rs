@@ -146,7 +146,8 @@ fn only_entries_without_connections_are_evicted_or_leave_dead_servers() {
         ..CROWDED
     };
     let (mut evictions, mut moved, mut visits, mut refused) = (0, 0, 0, 0);
-    for seed in seeds() {
+    // With 95 the answer to a release is lost, and the client connects again.
+    for seed in seeds().chain([95]) {
         let world = run(seed, odds);
         assert_no_violation(seed, &world);
         let changes = world.changes();

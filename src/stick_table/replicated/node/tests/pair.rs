@@ -94,7 +94,8 @@ fn fail_in_turn(world: &mut World) -> bool {
 #[test]
 #[ignore = "takes long"]
 fn clients_of_a_pair_keep_their_groups_through_failures_restarts_and_returns() {
-    for seed in seeds().step_by(SEED_STEP) {
+    // With 75 a node takes a hold for ended that the log still has.
+    for seed in seeds().step_by(SEED_STEP).chain([75]) {
         let odds = Odds {
             connect_fails_percent: 8,
             leaves_percent: 8,
