@@ -43,10 +43,10 @@ impl OwnTable {
     pub fn start(node: &Arc<Node>, parts: &Parts<'_>) -> Result<OwnTable, StartError> {
         let (path, shape) = files(parts.config, parts.environment);
         let absence_path = path.with_file_name("absence");
-        let (restored, unanswered) = save::load_with_unanswered(&path, &shape, SystemTime::now())?;
+        let (restored, visits) = save::load_with_visits(&path, &shape, SystemTime::now())?;
         // Without an absence the log has them all, and may have decided otherwise.
         let saved = if absence_path.exists() {
-            (restored.entries, unanswered)
+            (restored.entries, visits)
         } else {
             Default::default()
         };

@@ -10,7 +10,8 @@ use std::time::Duration;
 
 use sha2::{Digest, Sha256};
 use tcpffee_raft::driver::{
-    self, Handle, MakeMachine, Network, ProposalLimits, SNAPSHOT_AFTER_BYTES, Seed, Status,
+    self, Handle, MakeMachine, Network, Preloaded, ProposalLimits, SNAPSHOT_AFTER_BYTES, Seed,
+    Status,
 };
 use tcpffee_raft::ids::{ClusterId, NodeId};
 use tcpffee_raft::lease::LeaseWriter;
@@ -115,7 +116,7 @@ impl RaftMember {
     pub(super) fn start(
         config: driver::Config,
         lease: LeaseWriter,
-        make_machine: MakeMachine,
+        machine: (MakeMachine, Option<Preloaded>),
         seed: Option<Seed>,
         recorder: EventRecorder,
     ) -> Result<RaftMember, driver::StartError> {
@@ -123,14 +124,7 @@ impl RaftMember {
         let notify = Box::new(move |event| recorder.record(&event));
         Ok(RaftMember {
             group,
-            handle: driver::start_with_lease(
-                SystemFiles,
-                config,
-                lease,
-                make_machine,
-                seed,
-                notify,
-            )?,
+            handle: driver::start_preloaded(SystemFiles, config, lease, machine, seed, notify)?,
             leader_changes,
         })
     }

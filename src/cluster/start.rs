@@ -3,7 +3,10 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::thread::JoinHandle;
+use std::time::Instant;
 
+use tcpffee_raft::driver::{MakeMachine, Preloaded};
 use tcpffee_raft::ids::NodeId;
 use tcpffee_raft::lease::LeaseWriter;
 use tcpffee_raft::wire::secrets::Secrets;
@@ -140,6 +143,8 @@ pub struct PreparedCluster {
     lease: LeaseWriter,
     node: Arc<Node>,
     runtime: Arc<NodeRuntime>,
+    sync: Arc<SyncHandle>,
+    loading: Option<JoinHandle<Option<Preloaded>>>,
 }
 
 impl PreparedCluster {
@@ -171,7 +176,33 @@ impl PreparedCluster {
             lease,
             node,
             runtime,
+            sync: Arc::default(),
+            loading: None,
         })
+    }
+
+    /// Reads the stick table while the old process of an upgrade still answers clients. What is not
+    /// read at the deadline is waited for at the start.
+    pub(crate) fn load_table(&mut self, environment: &Environment, deadline: Instant) {
+        let (own, group) = (self.own, RaftGroup::StickTable);
+        let folder = environment.raft_path.join(group.folder());
+        let mut make_machine = table_machines(&self.node, &self.sync);
+        let (ending, ended) = crossbeam_channel::bounded::<()>(0);
+        let load = move || {
+            let _ending = ending;
+            let mut read = || Preloaded::read(group.name(), &folder, own, make_machine());
+            // A snapshot may replace files while they are read.
+            let loaded = read().or_else(|_| read());
+            loaded
+                .inspect_err(|error| log::info!("{error}; reading it after the hand-over"))
+                .ok()
+        };
+        // Without the thread, the start reads the table.
+        self.loading = std::thread::Builder::new()
+            .name("load-table".to_owned())
+            .spawn(load)
+            .ok();
+        let _ = ended.recv_deadline(deadline);
     }
 
     /// The stick table, for the proxy.
@@ -197,12 +228,15 @@ impl PreparedCluster {
             lease,
             node,
             runtime,
+            sync,
+            loading,
         } = self;
+        let preloaded = loading.and_then(|thread| thread.join().ok()?);
         let (config, environment) = (parts.config, parts.environment);
         let own_table = OwnTable::start(&node, &parts)?;
         driver::set_spawner(threads::spawn);
         let names = Arc::new(NodeNames::new(own, config));
-        let start = |group, lease, make_machine, seed| {
+        let start = |group, lease, machine, seed| {
             let recorder = EventRecorder {
                 group,
                 event_log: Arc::clone(&parts.event_log),
@@ -218,19 +252,14 @@ impl PreparedCluster {
                 &parts.names,
                 secrets.clone(),
             );
-            RaftMember::start(raft, lease, make_machine, seed, recorder)
+            RaftMember::start(raft, lease, machine, seed, recorder)
                 .map_err(|error| raft_group::name_setting(error, config))
         };
 
-        let sync = Arc::new(SyncHandle::default());
-        let (machine_replica, listener) = (Arc::clone(node.replica()), Arc::clone(&sync));
         let stick_table = start(
             RaftGroup::StickTable,
             lease,
-            Box::new(move || {
-                let listener = Box::new(Arc::clone(&listener));
-                machine(Arc::clone(&machine_replica), own, listener)
-            }),
+            (table_machines(&node, &sync), preloaded),
             raft_group::seed(parts.standalone_entries, config),
         )?;
         if stick_table.status().cluster.is_some() {
@@ -240,9 +269,9 @@ impl PreparedCluster {
         let health_votes = SharedVotes::new(own);
         health_votes.set_alone(node.decides_alone());
         let shared_votes = health_votes.clone();
-        let make_machine = Box::new(move || health_machine(&shared_votes));
+        let make_machine: MakeMachine = Box::new(move || health_machine(&shared_votes));
         let lease = raft_group::lease(RaftGroup::HealthChecks, config);
-        let healthchecks = start(RaftGroup::HealthChecks, lease, make_machine, None)?;
+        let healthchecks = start(RaftGroup::HealthChecks, lease, (make_machine, None), None)?;
         runtime.attach_raft(stick_table.handle.clone());
         let members = [&stick_table, &healthchecks];
         let watched_drivers = members.map(|member| member.watch(&parts.watched_loops));
@@ -273,4 +302,10 @@ impl PreparedCluster {
             watched_drivers,
         })
     }
+}
+
+/// Each machine empties the node's copy of the table, and writes to it.
+fn table_machines(node: &Node, sync: &Arc<SyncHandle>) -> MakeMachine {
+    let (replica, own, sync) = (Arc::clone(node.replica()), node.id(), Arc::clone(sync));
+    Box::new(move || machine(Arc::clone(&replica), own, Box::new(Arc::clone(&sync))))
 }

@@ -214,7 +214,7 @@ settings! {
         tls_verify as "http_tls_verify": bool = Bool, Toml("true"), "false", Live;
     }
     and {
-        /// The lowest of `statuses`.
+        /// The lowest of `statuses`. If it is set to another one, that alone is expected.
         status: u16 = statuses.as_ref()?.lowest();
         /// The same as in [`HealthCheck::tls`].
         authorities: Option<Arc<Authorities>> = None;
@@ -222,6 +222,14 @@ settings! {
 }
 
 impl HttpCheck {
+    pub(crate) fn expected_statuses(&self) -> HttpStatuses {
+        if self.statuses.lowest() == self.status {
+            self.statuses.clone()
+        } else {
+            self.status.into()
+        }
+    }
+
     /// What the body of the answer must contain.
     pub(crate) fn patterns(&self) -> impl Iterator<Item = &Pattern> {
         self.expect.iter().chain(&self.expect_regex)

@@ -137,7 +137,9 @@ settings! {
         stick_table_max_entries: usize = integer(1, 1_000_000_000), Toml("1000000"), "200000", Live;
         /// Whether a full table resets a new client, or evicts a stick without open connections.
         ///
-        /// Clients that came only once are evicted first, then those that expire next. They may get
+        /// A scan does not evict regular clients. Clients that never had data in both directions go
+        /// first. Of the others, those that came back after a pause of 1 s or more go last. Within
+        /// each kind, those with one connection go first, then those that expire next. They may get
         /// another group when they come back.
         stick_table_full: StickTableFull =
             Choice(StickTableFull::WORDS), Toml(r#""evict""#), r#""refuse""#, Live;

@@ -86,7 +86,7 @@ fn probe_text(check: &HealthCheck) -> String {
             method,
             headers,
             body,
-            statuses,
+            statuses: _,
             status: _,
             expect: _,
             expect_regex: _,
@@ -105,7 +105,7 @@ fn probe_text(check: &HealthCheck) -> String {
         if let Some(body) = body {
             put(&mut text, "http_body", body);
         }
-        put(&mut text, "http_status", statuses);
+        put(&mut text, "http_status", http.expected_statuses());
         for pattern in http.patterns() {
             let (key, bytes) = pattern.key_and_bytes();
             put(&mut text, key, bytes.escape_ascii());
@@ -183,7 +183,7 @@ mod tests {
             |check| check.http.as_mut().unwrap().method = HttpMethod::Post,
             |check| check.http.as_mut().unwrap().headers.clear(),
             |check| check.http.as_mut().unwrap().body = Some(String::new()),
-            |check| check.http.as_mut().unwrap().statuses = 204.into(),
+            |check| check.http.as_mut().unwrap().status = 204,
         ];
         let thresholds: [Edit; 5] = [
             |check| check.fall = 4,

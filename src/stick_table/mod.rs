@@ -262,6 +262,12 @@ pub trait StickTable: Send + Sync {
     /// An established connection has ended. Its last activity was now.
     fn closed(&self, entry: EntryRef, now: Millis);
 
+    /// [`StickTable::closed`] for a connection that had no data in one direction, or in both. It does
+    /// not help the client to stay in a full table.
+    fn closed_empty(&self, entry: EntryRef, now: Millis) {
+        self.closed(entry, now);
+    }
+
     /// Notes that a connection of the client moved data `at` that time. Returns the latest such time
     /// of all its connections on this node (`idle_timeout_scope`).
     fn share_activity(&self, entry: EntryRef, at: Millis) -> Millis;

@@ -128,6 +128,10 @@ impl StickTable for Sticks {
         self.of(entry).inspect(|it| it.closed(entry, now));
     }
 
+    fn closed_empty(&self, entry: EntryRef, now: Millis) {
+        self.of(entry).inspect(|it| it.closed_empty(entry, now));
+    }
+
     fn share_activity(&self, entry: EntryRef, at: Millis) -> Millis {
         self.of(entry).map_or(at, |it| it.share_activity(entry, at))
     }

@@ -1,12 +1,19 @@
-//! How often a client has reached its server. A full table evicts entries in this order.
+//! What a client has done with its server. A full table evicts entries in this order.
+
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
 use crate::net::address::Port;
 
-/// Only [`Visits::Unanswered`] clients can have forged addresses, so they never displace others.
-/// Those that came once go next, so that a scan from thousands of addresses doesn't displace regular
-/// clients.
+/// A client that connects so long after its last activity has returned. A scanner's connections come
+/// in a burst.
+const RETURN_PAUSE: Duration = Duration::from_secs(1);
+
+/// Only [`Visits::Unanswered`] clients can have forged addresses, so they never displace others. The
+/// next ranks cost a scanner more and more, so that a scan doesn't displace regular clients.
+///
+/// An *exchange* is a connection or session that has ended, and had data in both directions.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
@@ -14,25 +21,44 @@ use crate::net::address::Port;
 pub(crate) enum Visits {
     /// It has sent datagrams, and no server has answered it.
     Unanswered,
-    /// One connection or session was established. In a provisional entry: the first TCP connection
-    /// is being made.
+    /// One connection, and no exchange. In a provisional entry: the first one is being made.
+    Connected,
+    /// Several connections, and no exchange.
+    Reconnected,
+    /// One exchange.
     #[default]
     Once,
-    Several,
+    /// Several exchanges, without a pause.
+    Twice,
+    /// It has returned after an exchange and a pause.
+    Regular,
 }
 
 impl Visits {
     /// In the order of eviction.
-    pub const ALL: [Visits; 3] = [Visits::Unanswered, Visits::Once, Visits::Several];
+    pub const ALL: [Visits; 6] = [
+        Visits::Unanswered,
+        Visits::Connected,
+        Visits::Reconnected,
+        Visits::Once,
+        Visits::Twice,
+        Visits::Regular,
+    ];
     /// Those that `stick_table_full` is about, in the same order.
-    pub const ANSWERED: [Visits; 2] = [Visits::Once, Visits::Several];
+    pub const ANSWERED: [Visits; 5] = [
+        Visits::Connected,
+        Visits::Reconnected,
+        Visits::Once,
+        Visits::Twice,
+        Visits::Regular,
+    ];
 
     /// Of a new client at this port.
     pub fn first_at(port: Port) -> Visits {
         if port.is_udp() {
             Visits::Unanswered
         } else {
-            Visits::Once
+            Visits::Connected
         }
     }
 
@@ -40,38 +66,50 @@ impl Visits {
         self != Visits::Unanswered
     }
 
-    /// After a connection was established, if it is no further visit.
+    /// After a connection was established.
     pub fn answered(self) -> Visits {
-        self.max(Visits::Once)
+        self.max(Visits::Connected)
     }
 
-    /// After the client has come back. That proves nothing about an unanswered one.
-    pub fn returned(self) -> Visits {
-        if self.is_answered() {
-            Visits::Several
-        } else {
-            self
+    /// After an exchange.
+    pub fn exchanged(self) -> Visits {
+        match self {
+            Visits::Unanswered | Visits::Connected | Visits::Reconnected => Visits::Once,
+            Visits::Once | Visits::Twice => Visits::Twice,
+            Visits::Regular => Visits::Regular,
+        }
+    }
+
+    /// After a further connection, `pause` after the last activity. That proves nothing about an
+    /// unanswered client.
+    pub fn connected_again(self, pause: Duration) -> Visits {
+        match self {
+            Visits::Connected => Visits::Reconnected,
+            Visits::Once | Visits::Twice if pause >= RETURN_PAUSE => Visits::Regular,
+            same => same,
         }
     }
 
     /// After a session has delivered datagrams without an answer.
     pub fn delivered(self, is_provisional: bool) -> Visits {
-        if is_provisional && self == Visits::Once {
-            Visits::Unanswered // no connection has been established yet
+        if is_provisional && matches!(self, Visits::Connected | Visits::Once) {
+            Visits::Unanswered // a new client; in older versions it begins as `Once`
         } else {
             self
         }
     }
+}
 
-    /// After the entry has got another group. A client whose entry has expired counts as new, with
-    /// the visits `first`; but only an answer ends [`Visits::Unanswered`].
-    pub fn reassigned(self, is_provisional: bool, has_expired: bool, first: Visits) -> Visits {
-        if has_expired {
-            self.min(first)
-        } else if is_provisional {
-            self
-        } else {
-            self.returned()
-        }
-    }
+#[test]
+fn a_client_rises_by_exchanges_and_by_returning_after_one() {
+    let (short, long) = (RETURN_PAUSE / 2, RETURN_PAUSE);
+    let scanner = Visits::Connected
+        .connected_again(long)
+        .connected_again(long);
+    assert_eq!(scanner, Visits::Reconnected);
+    let once = scanner.exchanged();
+    assert_eq!(once.connected_again(short), Visits::Once);
+    assert_eq!(once.exchanged().exchanged(), Visits::Twice);
+    assert_eq!(once.connected_again(long).exchanged(), Visits::Regular);
+    assert_eq!(Visits::Unanswered.connected_again(long), Visits::Unanswered);
 }

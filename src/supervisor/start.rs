@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use crossbeam_channel::Sender;
 
-use super::mode::Mode;
+use super::mode::{Mode, PreparedMode};
 use super::starting::{Names, Starting};
 use super::systemd::{STEP_TIMEOUT, ServiceManager};
 use super::upgrade::{OldProcess, Program, TakeOverError};
@@ -149,6 +149,9 @@ impl Supervisor {
         let mut starting = Starting::new(&start, workers, names, (saved_groups, discovery))?;
         old.check(config, environment, starting.mode.node())?;
         let (inherited, statistics_listener) = old.receive_copy(starting.mode.table())?;
+        if let PreparedMode::Clustered(cluster) = &mut starting.mode {
+            cluster.load_table(environment, old.deadline_for_loading());
+        }
         let listening = starting.listen(inherited, statistics_listener)?;
         let mut reserve = old.reserve(config)?;
 

@@ -113,13 +113,12 @@ impl<'a> Starting<'a> {
         self.groups.restore_addresses(&parts.registry);
         let path = &parts.standalone_path;
         let shape = KeyShape::of(parts.config, parts.environment.key_type);
-        let (restored, unanswered) = save::load_with_unanswered(path, &shape, SystemTime::now())?;
+        let (restored, visits) = save::load_with_visits(path, &shape, SystemTime::now())?;
         let mut entries = restored.entries;
         if let Some(table) = self.mode.table() {
-            let count = table.restore_with_unanswered(entries, unanswered, self.clock.now());
+            let count = table.restore_with_visits(&entries, &visits, self.clock.now());
             log::info!("{count} stick entries restored from {}", path.display());
         } else {
-            entries.extend(unanswered);
             entries.retain_mut(|entry| {
                 let id = self.groups.number_for_cluster(entry.group);
                 entry.group = id.unwrap_or(entry.group);

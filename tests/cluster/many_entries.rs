@@ -124,29 +124,39 @@ fn a_wiped_node_gets_many_entries_by_snapshot_while_keys_are_assigned() {
 
 #[test]
 #[ignore = "takes long, needs root"]
-fn known_clients_keep_their_servers_while_an_upgraded_node_reads_many_entries() {
+fn known_clients_wait_hardly_longer_for_an_upgraded_node_that_reads_many_entries() {
+    let few = wait_at_upgrades(KNOWN);
+    let count = scaled(200_000, 1_000_000);
+    let many = wait_at_upgrades(count);
+    println!("known clients wait {few:?} with {KNOWN} entries, and {many:?} with {count}");
+    assert!(many < few * 2 + Duration::from_millis(300));
+}
+
+/// The longest wait of a known client during an upgrade: the median of three.
+fn wait_at_upgrades(count: u32) -> Duration {
     // The fallback must not choose for clients whose entries are not read yet.
     let config = ClusterConfig::new(&ALL, GROUPS)
         .with(|settings| settings.unset("no_quorum"))
         .set("no_quorum_after", 0.1)
         .set("connect_timeout", 20);
-    let count = scaled(50_000, 1_000_000);
     let mut cluster = started_with_entries(config, count);
     let mut load = ClientLoad::new(KNOWN, &ALL);
     load.timeout = Duration::from_secs(20);
     cluster.start_clients(load);
-    for node in ALL {
+    let upgrades = ALL.map(|node| {
         cluster.wait_served();
+        let from = cluster.timeline.now();
         cluster.node_mut(node).upgrade();
         assert_eq!(cluster.node(node).entries(), u64::from(count));
-    }
+        from..cluster.timeline.now()
+    });
     cluster.wait_served();
     cluster.assert_one_group_per_key();
     let results = cluster.history().results;
     let unserved: Vec<_> = results.iter().filter(|it| !it.is_served()).collect();
     assert!(unserved.is_empty(), "{unserved:?}");
-    println!(
-        "{count} entries: the longest wait is {:?}",
-        longest(results.iter())
-    );
+    let mut waits =
+        upgrades.map(|it| longest(results.iter().filter(|one| it.contains(&one.started))));
+    waits.sort_unstable();
+    waits[1]
 }

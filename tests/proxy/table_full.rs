@@ -48,6 +48,51 @@ fn a_scan_keeps_no_new_client_out_and_evicts_no_known_one() {
     fleet.served_by(2_000, PORT); // a new client
 }
 
+/// A connection with data in both directions, to its end. Returns the server.
+fn talk(fleet: &Fleet, client: u32) -> String {
+    client::talk(fleet.block.client(client), fleet.listener(PORT)).unwrap()
+}
+
+fn assert_all_have_sticks(proxy: &Proxy, fleet: &Fleet) {
+    let listed = proxy.subcommand(&["sticks"]).text;
+    for client in 0..KNOWN {
+        let address = fleet.block.client(client).to_string();
+        assert!(
+            listed.split_whitespace().any(|it| it == address),
+            "{address} in {listed}"
+        );
+    }
+}
+
+#[test]
+fn a_scan_with_empty_connections_evicts_no_client_that_has_talked() {
+    let (fleet, settings) = scene();
+    let mut proxy = Proxy::start(&settings);
+    parallel(4, KNOWN, |client| talk(&fleet, client));
+    for round in 1..=2 {
+        // The server greets the scanner, which sends nothing.
+        let knock = |number| [0, 1].map(|_| fleet.served_by(round * 1_000 + number, PORT));
+        parallel(4, 3 * ROOM, knock);
+        assert_all_have_sticks(&proxy, &fleet);
+        assert_eq!(proxy.stop(), 0);
+        proxy = proxy.start_again(&settings);
+    }
+}
+
+#[test]
+fn a_scan_that_talks_twice_evicts_no_client_that_has_returned_after_a_pause() {
+    let (fleet, settings) = scene();
+    let mut proxy = Proxy::start(&settings);
+    parallel(4, KNOWN, |client| talk(&fleet, client));
+    std::thread::sleep(std::time::Duration::from_millis(1_100));
+    parallel(4, KNOWN, |client| talk(&fleet, client));
+    proxy.upgrade();
+    parallel(4, 3 * ROOM, |number| {
+        [0, 1].map(|_| talk(&fleet, 1_000 + number))
+    });
+    assert_all_have_sticks(&proxy, &fleet);
+}
+
 #[test]
 fn returning_clients_are_still_known_after_a_restart_or_crash() {
     let (fleet, settings) = scene();

@@ -57,6 +57,15 @@ pub fn ask(from: IpAddr, to: SocketAddr) -> io::Result<String> {
     Ok(name)
 }
 
+/// [`ask`], with data in both directions.
+pub fn talk(from: IpAddr, to: SocketAddr) -> io::Result<String> {
+    let (name, stream) = greet(from, to)?;
+    exchange(&stream, b"hello")?;
+    stream.shutdown(Shutdown::Write)?;
+    read_to_end(&stream)?;
+    Ok(name)
+}
+
 /// Reads up to a newline, byte by byte so that nothing behind it is taken.
 pub fn read_line(mut stream: &TcpStream) -> io::Result<String> {
     let mut line = Vec::new();

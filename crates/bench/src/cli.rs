@@ -138,6 +138,8 @@ pub enum PartName {
     New,
     /// A large table, beside HAProxy.
     Many,
+    /// Ten million entries, made without sockets.
+    Huge,
     /// Known keys: CPU time per connection.
     Known,
     /// The leader is killed.

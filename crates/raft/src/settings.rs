@@ -41,7 +41,7 @@ pub struct Settings {
     /// Bytes of the log in memory. Beyond it, proposals are rejected until the next snapshot.
     pub max_log_bytes: usize,
     /// Bytes of entries that stay in the log after a snapshot, for followers that are a little
-    /// behind.
+    /// behind. After a large snapshot up to an eighth of its size stays, as it is costly to send.
     pub tail_bytes: usize,
     /// Bytes of one chunk of a snapshot.
     pub snapshot_chunk_bytes: usize,
@@ -65,7 +65,7 @@ impl Default for Settings {
             max_uncommitted_bytes: 16 * 1024 * 1024,
             max_command_bytes: 1024 * 1024,
             max_log_bytes: 512 * 1024 * 1024,
-            tail_bytes: 16 * 1024 * 1024,
+            tail_bytes: 1024 * 1024,
             snapshot_chunk_bytes: 128 * 1024,
             max_applying_entries: 8192,
         }

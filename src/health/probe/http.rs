@@ -73,7 +73,7 @@ impl HttpProbe {
         header: Vec<u8>,
         deadline: Deadline,
     ) -> Outcome {
-        let expected = &self.check.statuses;
+        let expected = self.check.expected_statuses();
         let found_early = Arc::new(AtomicBool::new(false));
         let trouble = tls.as_ref().map(TlsSession::trouble);
         let transport = HttpTransport {
@@ -102,13 +102,13 @@ impl HttpProbe {
     }
 
     fn wrong_status(&self, found: u16, trouble: Option<&TlsTrouble>) -> Failure {
-        let (statuses, expected) = (&self.check.statuses, self.check.statuses.lowest());
+        let (statuses, expected) = (self.check.expected_statuses(), self.check.status);
         // That is how web servers refuse a client without a good certificate.
         let is_refusal = matches!(found, 400 | 401 | 403 | 495 | 496);
         let hint = trouble.and_then(TlsTrouble::certificate_hint);
         match hint.filter(|_| is_refusal) {
             Some(hint) => Failure::Answer(format!("answered {found}, expected {statuses}; {hint}")),
-            None if *statuses == expected.into() => Failure::Status { found, expected },
+            None if statuses == expected.into() => Failure::Status { found, expected },
             None => Failure::Answer(format!("answered {found}, expected {statuses}")),
         }
     }

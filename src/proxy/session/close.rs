@@ -53,10 +53,12 @@ impl<T: Transport> Session<T> {
         let Some(assignment) = self.assignment else {
             return;
         };
-        if T::is_established(self) && !self.is_silent() {
+        if !T::is_established(self) || self.is_silent() {
+            cx.shared.sticks.abandoned(assignment.stick, cx.now)
+        } else if matches!(self.transport.bytes(), (1.., 1..)) {
             cx.shared.sticks.closed(assignment.stick, cx.now)
         } else {
-            cx.shared.sticks.abandoned(assignment.stick, cx.now)
+            cx.shared.sticks.closed_empty(assignment.stick, cx.now)
         }
         if T::connected(self).is_some()
             && let Some(group) = self.assigned_group()

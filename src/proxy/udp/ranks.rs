@@ -25,6 +25,9 @@ const LONG_SILENCE: Duration = Duration::from_secs(5);
 const UNANSWERED_FLOOD: usize = 4;
 /// How far the port of a flood can be ahead of all others.
 const MAX_LEAD: u8 = 32;
+/// A busy session moves to the end of its list this often, not with each datagram.
+const PRECISION: Duration = Duration::from_millis(10);
+
 const NONE: u32 = u32::MAX;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -103,7 +106,16 @@ impl Ranks {
         (ip, port): (IpAddr, u16),
         now: Millis,
     ) -> Option<Rank> {
-        let known = self.link(id.index).map(|link| link.client);
+        let list = match rank {
+            Rank::Unanswered => List::Unanswered,
+            Rank::Answered => List::Recent,
+            Rank::LongLived => List::LongLived,
+        };
+        let known = self.link(id.index);
+        if known.is_some_and(|it| it.list == list && now.since(it.active_at) < PRECISION) {
+            return Some(rank);
+        }
+        let known = known.map(|link| link.client);
         let client = known.unwrap_or_else(|| counter_of(ip));
         let before = self.remove(id);
         if before.is_none() {
@@ -112,11 +124,6 @@ impl Ranks {
                 (flood, lead) => (flood, lead - 1),
             };
         }
-        let list = match rank {
-            Rank::Unanswered => List::Unanswered,
-            Rank::Answered => List::Recent,
-            Rank::LongLived => List::LongLived,
-        };
         self.push(Link {
             id,
             list,

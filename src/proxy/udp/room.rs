@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use foldhash::quality::RandomState;
 
-use super::Flow;
+use super::flow::{Flow, FlowKey};
 use super::ranks::{Rank, Ranks};
 use crate::config::{Protocol, ServiceId};
 use crate::groups::GroupCounters;
@@ -92,9 +92,9 @@ pub enum Need {
 /// The UDP sessions of one worker.
 #[derive(Debug, Default)]
 pub struct Table {
-    by_addresses: HashMap<Flow, SessionId, RandomState>,
+    by_addresses: HashMap<FlowKey, SessionId, RandomState>,
     /// SIP calls that a server has begun through a session.
-    calls: HashMap<Flow, SessionId, RandomState>,
+    calls: HashMap<FlowKey, SessionId, RandomState>,
     ranks: Ranks,
     /// Sessions that have found no local port in this turn.
     without_port: usize,
@@ -106,27 +106,28 @@ pub struct Table {
 
 impl Table {
     pub fn find(&self, addresses: Flow) -> Option<SessionId> {
-        let own = self.by_addresses.get(&addresses);
-        own.or_else(|| self.calls.get(&addresses)).copied()
+        let key = FlowKey(addresses);
+        let own = self.by_addresses.get(&key);
+        own.or_else(|| self.calls.get(&key)).copied()
     }
 
     pub fn add_call(&mut self, call: Flow, id: SessionId) {
-        self.calls.insert(call, id);
+        self.calls.insert(FlowKey(call), id);
     }
 
     pub fn remove_call(&mut self, call: Flow, id: SessionId) {
-        if self.calls.get(&call) == Some(&id) {
-            self.calls.remove(&call);
+        if self.calls.get(&FlowKey(call)) == Some(&id) {
+            self.calls.remove(&FlowKey(call));
         }
     }
 
     pub fn insert(&mut self, all: &UdpSessions, addresses: Flow, id: SessionId) {
-        self.by_addresses.insert(addresses, id);
+        self.by_addresses.insert(FlowKey(addresses), id);
         all.open.fetch_add(1, Ordering::Relaxed);
     }
 
     pub fn remove(&mut self, all: &UdpSessions, addresses: Flow, id: SessionId) {
-        self.by_addresses.remove(&addresses);
+        self.by_addresses.remove(&FlowKey(addresses));
         all.open.fetch_sub(1, Ordering::Relaxed);
         all.recount(self.ranks.remove(id), None);
     }

@@ -144,6 +144,14 @@ fn put_op(out: &mut Vec<u8>, op: &Op) {
             entry(out, 18, key, *version);
             put_varint(out, activity.0);
         }
+        Op::Exchanged {
+            key,
+            version,
+            activity,
+        } => {
+            entry(out, 33, key, *version);
+            put_varint(out, activity.0);
+        }
         Op::Claim(claim) => {
             out.put_u8(19);
             put_claim(out, claim);
@@ -365,6 +373,11 @@ fn get_op(reader: &mut Reader<'_>) -> Result<Op> {
         32 => Op::Answer {
             id: reader.u64()?,
             connections: reader.varint()?,
+        },
+        33 => Op::Exchanged {
+            key: get_key(reader)?,
+            version: get_index(reader)?,
+            activity: get_time(reader)?,
         },
         other => return Err(Malformed::UnknownKind(other)),
     })

@@ -31,6 +31,10 @@ pub(super) const STATUS_HISTORY: u16 = 3;
 /// [`Op::AssignUnanswered`] and [`Op::RenewUnanswered`].
 pub(super) const UNANSWERED_CLIENTS: u16 = 3;
 
+/// Since this version the log takes [`Op::Exchanged`], and a second connection alone makes no client a
+/// regular one.
+pub(super) const EXCHANGES: u16 = 3;
+
 /// Since this version the log takes [`Op::Claim`], [`Op::Claiming`] and [`Op::Expire`].
 pub(super) const CLAIMS: u16 = 3;
 
@@ -139,7 +143,7 @@ pub enum Op {
     /// Every node has applied the log up to this index, or its lease has run out, so that it no
     /// longer answers from an older copy.
     Passed(Index),
-    /// The node has answered a second connection of a client that is recorded as having come once.
+    /// The node has answered a further connection of a client, which may raise its rank.
     Returned {
         /// The entry's key.
         key: Key,
@@ -170,6 +174,15 @@ pub enum Op {
     /// [`Op::Renew`] for a session whose server has not answered. An entry that was about to be
     /// evicted stays.
     RenewUnanswered {
+        /// The entry's key.
+        key: Key,
+        /// The entry's version.
+        version: Index,
+        /// An upper bound of the log's time at the last activity.
+        activity: LogTime,
+    },
+    /// [`Op::Renew`] for a connection that has ended, and had data in both directions.
+    Exchanged {
         /// The entry's key.
         key: Key,
         /// The entry's version.
@@ -327,6 +340,7 @@ impl Op {
         match self {
             Op::Returned { .. } | Op::Unreached { .. } | Op::Checked(_) => IDLE_CHECKS,
             Op::AssignUnanswered { .. } | Op::RenewUnanswered { .. } => UNANSWERED_CLIENTS,
+            Op::Exchanged { .. } => EXCHANGES,
             Op::Claim(_) | Op::Claiming(_) | Op::Expire { .. } => CLAIMS,
             Op::Order { .. } | Op::Witness => ORDERS,
             Op::Labels(_) | Op::Address { .. } => LABELS,
@@ -346,6 +360,11 @@ impl Op {
                 group: Some(claim.group),
             }),
             Op::RenewUnanswered {
+                key,
+                version,
+                activity,
+            }
+            | Op::Exchanged {
                 key,
                 version,
                 activity,
@@ -371,6 +390,7 @@ impl Op {
             | Op::Hold { key, .. }
             | Op::Renew { key, .. }
             | Op::RenewUnanswered { key, .. }
+            | Op::Exchanged { key, .. }
             | Op::Release { key, .. }
             | Op::Returned { key, .. }
             | Op::Unreached { key, .. }

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use tcpffee_raft::ids::{Index, LogTime};
 
+use super::command::EXCHANGES;
 use crate::config::GroupId;
 use crate::stick_table::listing::{ListedEntry, Moment};
 use crate::stick_table::store::StoredEntry;
@@ -62,7 +63,7 @@ pub(in crate::stick_table) struct Entry {
     pub marked_at: Index,
     pub group: GroupId,
     pub state: EntryState,
-    /// [`Visits::Several`] if the client came before the log recorded visits.
+    /// [`Visits::Regular`] if the client came before the log recorded visits.
     pub visits: Visits,
     /// Provisional: the slot of the member that may move it. Its bit in `nodes` is set.
     /// Otherwise it means nothing, unless it is [`USE_UNKNOWN`].
@@ -85,7 +86,7 @@ impl StoredEntry for Entry {
             marked_at: Index(0),
             group: GroupId(0),
             state: EntryState::Free,
-            visits: Visits::Several,
+            visits: Visits::Regular,
             maker: 0,
             restored: 0,
         }
@@ -193,9 +194,16 @@ impl Entry {
     pub fn note_answer(&mut self) {
         self.activate();
         if !self.visits.is_answered() {
-            self.visits = Visits::Once;
+            self.visits = Visits::Connected;
             self.spare();
         }
+    }
+
+    /// A connection has had data in both directions.
+    pub fn note_exchange(&mut self) {
+        self.note_answer();
+        self.visits = self.visits.exchanged();
+        self.spare();
     }
 
     /// A session has delivered datagrams, and has no answer.
@@ -224,4 +232,18 @@ impl Entry {
 /// `by_ms` after `time`, but never after [`LATEST_EXPIRY`].
 pub(super) fn after(time: LogTime, by_ms: u64) -> LogTime {
     LogTime(time.0.saturating_add(by_ms).min(LATEST_EXPIRY))
+}
+
+/// How long before `time` a client was last active, if its entry `expires` then. In logs of a `version`
+/// before [`EXCHANGES`], every further connection counts as one after a long pause.
+pub(super) fn pause_before(
+    time: LogTime,
+    expires: LogTime,
+    lifetime_ms: u64,
+    version: u16,
+) -> Duration {
+    if version < EXCHANGES {
+        return Duration::MAX;
+    }
+    Duration::from_millis(after(time, lifetime_ms).0.saturating_sub(expires.0))
 }

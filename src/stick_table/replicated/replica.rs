@@ -72,8 +72,8 @@ pub struct ReplicaEntry {
     /// The index at which nodes were asked whether they have open connections; 0 if they are not
     /// asked. A node may use the entry only if the log has given it the entry later than this.
     pub asked_at: Index,
-    /// The client has connected more than once. Otherwise, the node that answers its next
-    /// connection sends [`Op::Returned`](super::command::Op::Returned).
+    /// It is a regular client. Otherwise, the node that answers it may send
+    /// [`Op::Returned`](super::command::Op::Returned).
     pub returned: bool,
 }
 
@@ -185,7 +185,7 @@ impl Replica {
                 true => entry.marked_at,
                 false => Index(0),
             },
-            returned: entry.visits == Visits::Several,
+            returned: entry.visits == Visits::Regular,
         }
     }
 

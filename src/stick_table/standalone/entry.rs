@@ -131,6 +131,14 @@ impl Entry {
         }
     }
 
+    /// Its visits with a connection that begins now.
+    pub fn visits_with_connection(&self, now: Millis) -> Visits {
+        if self.is_provisional() {
+            return self.visits;
+        }
+        self.visits.connected_again(now.since(self.last_activity))
+    }
+
     /// Whether it is on an idle list. An unanswered entry is not while sessions use it: in a flood,
     /// each eviction would have to pass thousands of those. Nor is one that never ends.
     pub fn is_idle(&self) -> bool {

@@ -115,7 +115,7 @@ impl Table {
 
     /// Removes the entry of an answered client. Their number stays the same: the caller uses the
     /// place. Expired ones go first. Then, if the settings allow evictions, the one with the oldest
-    /// activity: first of clients that came only once, then of the others.
+    /// activity among those with the lowest [`Visits`].
     fn take_answered(&self, now: Millis, settings: &Settings) -> bool {
         let take = |may_evict| {
             let mut lists = Visits::ANSWERED.into_iter();

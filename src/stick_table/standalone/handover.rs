@@ -26,12 +26,16 @@ use crate::util::clock::Millis;
 
 /// The key has an active entry.
 const ACTIVE: u8 = 1;
-/// The client has connected more than once.
+/// It is a regular client.
 const RETURNED: u8 = 2;
 /// Of the entries with a slice, it is the one that its address has used last.
 const LATEST: u8 = 4;
 /// No server has answered the client. Builds without this flag ignore it.
 const UNANSWERED: u8 = 8;
+/// The other [`Visits`], except `Once`. Builds without these flags ignore them.
+const CONNECTED: u8 = 16;
+const TWICE: u8 = 32;
+const RECONNECTED: u8 = 48;
 
 /// Records that the new process has received.
 #[derive(Debug, Default)]
@@ -47,10 +51,13 @@ struct Record {
 
 impl Record {
     fn visits(&self) -> Visits {
-        match self.flags & (UNANSWERED | RETURNED) {
+        match self.flags & (UNANSWERED | CONNECTED | TWICE | RETURNED) {
             0 => Visits::Once,
+            CONNECTED => Visits::Connected,
+            RECONNECTED => Visits::Reconnected,
+            TWICE => Visits::Twice,
             UNANSWERED => Visits::Unanswered,
-            _ => Visits::Several,
+            _ => Visits::Regular,
         }
     }
 }
@@ -85,8 +92,11 @@ fn put_record(block: &mut Vec<u8>, key: KeyRef<'_>, entry: Option<&Entry>) {
     let flag = |is_set, flag| if is_set { flag } else { 0 };
     let visits = match entry.visits {
         Visits::Unanswered => UNANSWERED,
+        Visits::Connected => CONNECTED,
+        Visits::Reconnected => RECONNECTED,
         Visits::Once => 0,
-        Visits::Several => RETURNED,
+        Visits::Twice => TWICE,
+        Visits::Regular => RETURNED,
     };
     block.put_u8(ACTIVE | visits | flag(is_latest, LATEST));
     block.put_u32_le(entry.group.0);

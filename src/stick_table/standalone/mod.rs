@@ -408,6 +408,21 @@ impl Table {
         Some(assignment(shard, slot, group, false))
     }
 
+    /// An established connection has ended. `is_exchange`: it had data in both directions.
+    pub(super) fn close(&self, entry: EntryRef, is_exchange: bool, now: Millis) {
+        let Some(mut shard) = self.shard_of(entry) else {
+            return;
+        };
+        let now = shard.advance(now);
+        if let Some(slot) = shard.current(entry) {
+            if is_exchange {
+                shard.note_exchange(slot);
+            }
+            shard.close(slot, now);
+            self.journal(shard);
+        }
+    }
+
     /// Removes an entry and uncounts it.
     fn discard(&self, shard: &mut Shard, slot: u32) {
         if shard.store[slot].state == EntryState::Lapsed {
@@ -592,13 +607,11 @@ impl StickTable for Table {
     }
 
     fn closed(&self, entry: EntryRef, now: Millis) {
-        let Some(mut shard) = self.shard_of(entry) else {
-            return;
-        };
-        let now = shard.advance(now);
-        if let Some(slot) = shard.current(entry) {
-            shard.close(slot, now);
-        }
+        self.close(entry, true, now);
+    }
+
+    fn closed_empty(&self, entry: EntryRef, now: Millis) {
+        self.close(entry, false, now);
     }
 }
 

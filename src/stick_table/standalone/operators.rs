@@ -34,7 +34,7 @@ impl Table {
     /// again. Returns false if the client is new and the table is full.
     pub(crate) fn place(&self, key: KeyRef<'_>, group: GroupId, now: Millis) -> bool {
         let (ip_hash, settings) = (self.hasher.ip(key.ip), self.settings());
-        let (at, visits) = (shard_of(ip_hash), Visits::Several);
+        let (at, visits) = (shard_of(ip_hash), Visits::Regular);
         let is_known = self.get(key, now).is_some();
         if is_known {
             self.count_of(visits).fetch_add(1, Ordering::Relaxed);

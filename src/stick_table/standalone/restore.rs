@@ -23,10 +23,9 @@ pub struct RestoredEntry {
 }
 
 impl RestoredEntry {
-    /// Its visits, if the client was answered.
     fn visits(&self) -> Visits {
         if self.returned {
-            Visits::Several
+            Visits::Regular
         } else {
             Visits::Once
         }
@@ -50,20 +49,19 @@ impl Table {
     /// Entries of groups that no longer exist are restored too. The groups may come back; if not,
     /// their clients get another one when they connect.
     pub fn restore(&self, entries: Vec<RestoredEntry>, now: Millis) -> usize {
-        self.restore_with_unanswered(entries, Vec::new(), now)
+        let visits: Vec<_> = entries.iter().map(RestoredEntry::visits).collect();
+        self.restore_with_visits(&entries, &visits, now)
     }
 
-    /// [`Table::restore`], with the entries of unanswered clients. Those are dropped before any other.
-    pub(crate) fn restore_with_unanswered(
+    /// [`Table::restore`], with the visits of each entry.
+    pub(crate) fn restore_with_visits(
         &self,
-        answered: Vec<RestoredEntry>,
-        unanswered: Vec<RestoredEntry>,
+        entries: &[RestoredEntry],
+        visits: &[Visits],
         now: Millis,
     ) -> usize {
         let settings = self.settings();
-        let answered = answered.iter().map(|entry| (entry.visits(), entry));
-        let unanswered = unanswered.iter().map(|entry| (Visits::Unanswered, entry));
-        let mut entries: Vec<_> = answered.chain(unanswered).collect();
+        let mut entries: Vec<_> = visits.iter().copied().zip(entries).collect();
         entries.retain(|(_, entry)| entry.remaining != Remaining::Left(Duration::ZERO));
         let surplus = entries.len().saturating_sub(settings.max_entries);
         if surplus > 0 {
@@ -165,15 +163,9 @@ mod tests {
             max_entries: 2,
             ..settings()
         });
-        let once = RestoredEntry {
-            returned: false,
-            ..entry(1, 1, left(1))
-        };
-        let unanswered = vec![entry(2, 1, left(8)), entry(3, 1, left(9))];
-        assert_eq!(
-            table.restore_with_unanswered(vec![once], unanswered, second(0)),
-            2
-        );
+        let entries = [(1, 1), (2, 8), (3, 9)].map(|(it, time)| entry(it, 1, left(time)));
+        let visits = [Visits::Once, Visits::Unanswered, Visits::Unanswered];
+        assert_eq!(table.restore_with_visits(&entries, &visits, second(0)), 2);
         let visits = [1, 2, 3].map(|number| visits_of(&table, key(number)));
         assert_eq!(visits, [Some(Visits::Once), None, Some(Visits::Unanswered)]);
     }

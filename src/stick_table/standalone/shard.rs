@@ -140,10 +140,12 @@ impl Shard {
         let version = self.take_version();
         let expiration = self.settings.expiration;
         let entry = &mut self.store[slot];
-        let has_expired = !entry.is_valid(now, expiration);
-        entry.visits = entry
-            .visits
-            .reassigned(entry.is_provisional(), has_expired, first);
+        if !entry.is_valid(now, expiration) {
+            // It counts as new, but only an answer ends `Visits::Unanswered`.
+            entry.visits = entry.visits.min(first);
+        } else {
+            entry.visits = entry.visits_with_connection(now);
+        }
         entry.group = group;
         entry.version = version;
         entry.state = EntryState::Provisional;
@@ -191,12 +193,7 @@ impl Shard {
 
     /// A connection of the entry is established.
     pub fn open(&mut self, slot: u32, now: Millis) {
-        let entry = &self.store[slot];
-        let visits = if entry.is_provisional() {
-            entry.visits
-        } else {
-            entry.visits.returned()
-        };
+        let visits = self.store[slot].visits_with_connection(now);
         self.open_with(slot, visits.answered(), now);
     }
 
@@ -208,12 +205,8 @@ impl Shard {
     fn open_with(&mut self, slot: u32, visits: Visits, now: Millis) {
         self.note_change(slot);
         self.leave_idle_list(slot);
+        self.set_visits(slot, visits);
         let entry = &mut self.store[slot];
-        if entry.visits != visits {
-            entry.visits = visits;
-            entry.stored = false; // the journal does not have this yet
-            self.counts.changes += 1;
-        }
         if entry.state != EntryState::Active {
             entry.state = EntryState::Active;
             self.counts.changes += 1;
@@ -222,6 +215,25 @@ impl Shard {
         entry.open += 1;
         entry.last_activity = now;
         self.queue_for_journal(slot);
+    }
+
+    /// An open connection of the entry has had data in both directions.
+    pub fn note_exchange(&mut self, slot: u32) {
+        let entry = &self.store[slot];
+        if entry.open > 0 {
+            self.set_visits(slot, entry.visits.exchanged());
+            self.queue_for_journal(slot);
+        }
+    }
+
+    /// Only for an entry that is on no idle list.
+    fn set_visits(&mut self, slot: u32, visits: Visits) {
+        let entry = &mut self.store[slot];
+        if entry.visits != visits {
+            entry.visits = visits;
+            entry.stored = false; // the journal does not have this yet
+            self.counts.changes += 1;
+        }
     }
 
     /// Starts the entry's `expiration` anew, without an established connection.
@@ -372,7 +384,7 @@ impl Shard {
         group: GroupId,
         visits: Visits,
         activity: Millis,
-    ) -> u32 {
+    ) {
         let slot = self.insert(ip_hash, key, group, visits, activity);
         let entry = &mut self.store[slot];
         entry.connecting = 0;
@@ -381,7 +393,6 @@ impl Shard {
             self.idle.push(&mut self.store, slot);
         }
         self.queue_for_journal(slot);
-        slot
     }
 
     fn note_change(&mut self, slot: u32) {

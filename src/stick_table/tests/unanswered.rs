@@ -60,7 +60,7 @@ fn a_session_that_ends_on_trial_leaves_no_entry() {
 #[test]
 fn only_established_connections_are_visits() {
     let (_, table, groups) = roomy();
-    for expected in [Visits::Unanswered, Visits::Once, Visits::Several] {
+    for expected in [Visits::Unanswered, Visits::Once, Visits::Twice] {
         send(&table, key(1), &groups, second(0));
         send(&table, key(1), &groups, second(0));
         assert_eq!(visits_of(&table, key(1)), Some(expected));
@@ -84,7 +84,7 @@ fn the_end_of_a_silence_is_no_visit() {
     table.established(stick, &groups, second(0)).unwrap();
     table.note_silence(stick, Silence::Begins, second(1));
     table.note_silence(stick, Silence::Ends, second(2));
-    assert_eq!(visits_of(&table, key(1)), Some(Visits::Once));
+    assert_eq!(visits_of(&table, key(1)), Some(Visits::Connected));
     assert_eq!(table.get(key(1), second(2)).unwrap().connections, 1);
 }
 

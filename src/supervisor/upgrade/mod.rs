@@ -51,6 +51,8 @@ const FORMAT: u32 = 2;
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 /// How long a process waits for the next message of the other one.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
+/// The same for `Ready` in a cluster, since format 2: the new process reads the stick table first.
+const LOADING_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long the kernel may take to end a process, with all its sockets.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(3);
 

@@ -15,8 +15,8 @@ use tcpffee_raft::driver::boot_time;
 use super::program::{CHANNEL_VARIABLE, OtherProcess};
 use super::reserve::{OomVictim, Reserve};
 use super::{
-    ANSWER_TIMEOUT, EXIT_TIMEOUT, FORMAT, Failure, FromNew, FromOld, Process, VERSION,
-    fixed_settings,
+    ANSWER_TIMEOUT, EXIT_TIMEOUT, FORMAT, Failure, FromNew, FromOld, LOADING_TIMEOUT, Process,
+    VERSION, fixed_settings,
 };
 use crate::cluster;
 use crate::config::{Config, Environment};
@@ -41,6 +41,8 @@ const SLOW_LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 /// The Raft stores are checked until this long after the greeting. Large ones, or a slow disk, must not
 /// make every upgrade time out.
 const STORES_TIMEOUT: Duration = Duration::from_secs(4);
+/// Enough time to open listeners and start threads.
+const AFTER_LOADING: Duration = Duration::from_secs(4);
 /// How long a node may take to find its leader and apply the log.
 const REJOIN_TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -251,6 +253,16 @@ impl OldProcess {
         }
         let statistics = self.attached.descriptor(self.about.statistics_listener)?;
         Ok((listeners, statistics.into()))
+    }
+
+    /// Until then a cluster's table may be read, and the old process still waits for `Ready`.
+    pub(in crate::supervisor) fn deadline_for_loading(&self) -> Instant {
+        let patience = if self.about.format == 1 {
+            ANSWER_TIMEOUT
+        } else {
+            LOADING_TIMEOUT
+        };
+        self.greeted + patience - AFTER_LOADING
     }
 
     /// Gets what the rest of the start needs.

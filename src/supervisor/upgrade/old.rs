@@ -15,8 +15,8 @@ use super::parents::why_irreplaceable;
 use super::program::OtherProcess;
 use super::reserve::OomVictim;
 use super::{
-    ANSWER_TIMEOUT, EXIT_TIMEOUT, FORMAT, Failure, FromNew, FromOld, Process, VERSION,
-    fixed_settings,
+    ANSWER_TIMEOUT, EXIT_TIMEOUT, FORMAT, Failure, FromNew, FromOld, LOADING_TIMEOUT, Process,
+    VERSION, fixed_settings,
 };
 use crate::control::{self, EXIT_FAILED, EXIT_NEEDS_RESTART, EXIT_UPGRADE_FAILED};
 use crate::control::{ControlSocket, Order, PendingOrder, Reply, ResponseKind};
@@ -152,6 +152,9 @@ impl Supervisor {
 
     /// Returns the number of connections, and since when they stand still.
     fn transfer(&self, channel: &Arc<Channel>) -> Result<(usize, u64), Failure> {
+        if self.mode.cluster().is_some() {
+            channel.set_timeout(LOADING_TIMEOUT)?;
+        }
         let FromNew::Ready = answer_to(self.send_copy(channel), channel)? else {
             return Err(out_of_order());
         };

@@ -7,6 +7,7 @@ mod burst; // part: clients at two nodes, while nodes are killed
 mod clients; // clients that read which server they got
 mod configuration; // of the nodes
 mod held_connections; // part: idle connections
+mod huge_table; // part: ten million entries
 mod known_keys; // part: CPU time per connection
 mod leader; // part: the leader is killed
 mod many_keys; // part: what a large table costs
@@ -63,11 +64,12 @@ impl Setup<'_> {
 type Part = fn(&mut Setup<'_>) -> anyhow::Result<()>;
 
 /// In this order. The last one pins this process to a core.
-const PARTS: [(PartName, Part); 7] = [
+const PARTS: [(PartName, Part); 8] = [
     (PartName::Burst, burst::measure),
     (PartName::Agreed, proposals::measure),
     (PartName::New, new_keys::measure),
     (PartName::Many, many_keys::measure),
+    (PartName::Huge, huge_table::measure),
     (PartName::Leader, leader::measure),
     (PartName::Held, held_connections::measure),
     (PartName::Known, known_keys::measure),

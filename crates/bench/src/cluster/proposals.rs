@@ -18,8 +18,8 @@ use crate::sample::median;
 
 use super::Setup;
 
-/// Unanswered keys per node: four batches, as in tcpffee.
-const WINDOW: usize = 4 * 512;
+/// Unanswered keys per node: four batches.
+pub(super) const WINDOW: usize = 4 * 512;
 /// New keys of one round.
 const KEYS: u64 = 100_000;
 /// Entries in the table that is recovered.

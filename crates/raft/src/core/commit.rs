@@ -150,6 +150,13 @@ impl Core {
         self.applying = to;
     }
 
+    /// The state machine begins with the committed entries up to `index`. Only before the first output.
+    pub(crate) fn begin_applied(&mut self, index: Index) {
+        assert!(index <= self.commit, "only committed entries are applied");
+        self.applied = self.applied.max(index);
+        self.applying = self.applied;
+    }
+
     /// The state machine has applied all entries up to `index`.
     pub fn applied(&mut self, index: Index) {
         if self.is_stopped() {

@@ -41,7 +41,9 @@ impl Core {
             meta.last.index <= self.applied && meta.last.index <= self.disk.persisted,
             "a snapshot contains only applied entries that are on disk"
         );
-        self.log.compact(meta.last.index, self.settings.tail_bytes);
+        let for_its_size = (meta.size_bytes as usize).min(self.settings.max_log_bytes) / 8;
+        let tail_bytes = self.settings.tail_bytes.max(for_its_size);
+        self.log.compact(meta.last.index, tail_bytes);
         self.snapshot = Some(meta);
     }
 

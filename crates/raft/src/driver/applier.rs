@@ -12,6 +12,7 @@ use crossbeam_channel::Receiver;
 
 use super::queue::QueueSender;
 use super::workers::WorkerReport;
+use crate::durable::Recovered;
 use crate::entry::{Command, Entry, Payload};
 use crate::ids::{Index, LogTime, Position, Term};
 use crate::machine::{Applied, Event, SnapshotSource, StateMachine};
@@ -115,6 +116,26 @@ impl Applier {
                 return;
             }
         }
+    }
+
+    /// The last entry that it has applied.
+    pub(super) fn last(&self) -> Position {
+        self.last
+    }
+
+    /// Applies the committed entries of a log that was read from disk. Returns false, and does nothing,
+    /// unless the last applied entry is one of them, or the log begins right after it.
+    pub(super) fn catch_up(&mut self, log: &Recovered) -> bool {
+        let snapshot = log.snapshot.as_ref().map(|it| it.last).unwrap_or_default();
+        let commit = log.hard_state.commit.max(snapshot.index);
+        let committed = &log.entries[..log.entries.partition_point(|it| it.index <= commit)];
+        let (old, new) =
+            committed.split_at(committed.partition_point(|it| it.index <= self.last.index));
+        if self.last != snapshot && old.last().map(Entry::position) != Some(self.last) {
+            return false;
+        }
+        self.apply(new, false);
+        self.last.index >= snapshot.index
     }
 
     /// Applies entries, and returns the results of their commands if they are needed.

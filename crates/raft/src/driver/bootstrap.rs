@@ -204,7 +204,7 @@ impl<F: Files> Node<F> {
         let started = Instance::start(
             &self.files,
             &self.config,
-            &mut self.make_machine,
+            (&mut self.make_machine, None),
             &self.waker,
             incarnation,
         );

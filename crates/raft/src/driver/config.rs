@@ -30,7 +30,8 @@ pub struct Config {
     pub settings: Settings,
     /// Limits for this node's own proposals.
     pub proposals: ProposalLimits,
-    /// A snapshot is taken when the log has grown by this many bytes, in memory or on disk.
+    /// A snapshot is taken when the log has grown by this many bytes, in memory or on disk, and by half
+    /// the size of the last snapshot. So the work for snapshots follows the changes, not the size.
     pub snapshot_after_bytes: usize,
     /// What this node states to the cluster: its peers, and its version.
     pub statement: Statement,
@@ -39,7 +40,7 @@ pub struct Config {
 }
 
 /// The default of [`Config::snapshot_after_bytes`].
-pub const SNAPSHOT_AFTER_BYTES: usize = 64 * 1024 * 1024;
+pub const SNAPSHOT_AFTER_BYTES: usize = 4 * 1024 * 1024;
 
 /// Addresses and connections of a node.
 #[derive(Clone, Debug)]

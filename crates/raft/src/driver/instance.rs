@@ -10,6 +10,7 @@ use super::applier::{Applier, ApplierJob};
 use super::bootstrap::FormMarker;
 use super::config::{Config, MakeMachine, StartError};
 use super::log_writer::LogJob;
+use super::preload::Preloaded;
 use super::queue::LoopWaker;
 use super::snapshots::SnapshotJob;
 use super::system::{boot_time, random_id};
@@ -44,7 +45,7 @@ impl<F: Files> Instance<F> {
     pub(super) fn start(
         files: &F,
         config: &Config,
-        make_machine: &mut MakeMachine,
+        (make_machine, preloaded): (&mut MakeMachine, Option<Preloaded>),
         waker: &Arc<LoopWaker>,
         incarnation: Option<Incarnation>,
     ) -> Result<(Instance<F>, LocalState), StartError> {
@@ -82,10 +83,14 @@ impl<F: Files> Instance<F> {
                 identity.incarnation(random()? as u64)
             }
         };
-        let applier = restored_applier(group, &store, &recovered, make_machine())?;
+        let applier = match preloaded.and_then(|it| it.continued(incarnation.store, &recovered)) {
+            Some(applier) => applier,
+            None => restored_applier(group, &store, &recovered, make_machine())?,
+        };
+        let applied = applier.last().index;
         let workers = Workers::start(group, store.log, store.snapshots, applier, waker)
             .map_err(config.system_error("start a thread"))?;
-        let core = Core::new(Start {
+        let mut core = Core::new(Start {
             id: config.node,
             incarnation,
             settings: config.settings,
@@ -94,6 +99,7 @@ impl<F: Files> Instance<F> {
             statement: Some(config.statement.clone()),
             recovered,
         });
+        core.begin_applied(applied);
         let instance = Instance {
             core,
             open: Some(Open {
@@ -158,7 +164,7 @@ impl<F: Files> Instance<F> {
 }
 
 /// An applier with the state before the first entry of the recovered log.
-fn restored_applier<F: Files>(
+pub(super) fn restored_applier<F: Files>(
     group: &str,
     store: &Store<F>,
     recovered: &Recovered,

@@ -46,6 +46,7 @@ mod status; // for statistics and operators
 mod applier; // applies committed entries
 mod instance; // store, core and workers
 mod log_writer; // writes the log
+mod preload; // builds the state machine before the start
 mod workers; // the worker threads and their reports
 
 mod config; // what a node is started with
@@ -57,7 +58,8 @@ pub use config::{
     StartError,
 };
 pub use handle::{Handle, RequestError};
-pub use node::{start, start_with_lease};
+pub use node::{start, start_preloaded, start_with_lease};
 pub use peers::Conflict;
+pub use preload::Preloaded;
 pub use status::{Counters, Status, Trouble};
 pub use system::{Spawner, THREADS, boot_time, set_spawner};

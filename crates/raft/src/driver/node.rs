@@ -16,6 +16,7 @@ use super::disk::DiskSpace;
 use super::handle::{Handle, MAX_QUEUED_PROPOSALS, Proposal, Request, Shared};
 use super::instance::Instance;
 use super::peers::Conflicts;
+use super::preload::Preloaded;
 use super::proposals::Requester;
 use super::queue::{LoopWaker, queue};
 use super::snapshots::SnapshotSchedule;
@@ -142,7 +143,23 @@ pub fn start_with_lease<F: Files>(
     files: F,
     config: Config,
     lease: LeaseWriter,
-    mut make_machine: MakeMachine,
+    make_machine: MakeMachine,
+    seed: Option<Seed>,
+    notify: Notify,
+) -> Result<Handle, StartError> {
+    start_preloaded(files, config, lease, (make_machine, None), seed, notify)
+}
+
+/// [`start_with_lease`], with a state machine that was read in advance. If the store does not continue
+/// its state, a new one is made.
+///
+/// # Errors
+/// As [`start`].
+pub fn start_preloaded<F: Files>(
+    files: F,
+    config: Config,
+    lease: LeaseWriter,
+    (mut make_machine, preloaded): (MakeMachine, Option<Preloaded>),
     seed: Option<Seed>,
     notify: Notify,
 ) -> Result<Handle, StartError> {
@@ -150,7 +167,8 @@ pub fn start_with_lease<F: Files>(
     let poll = Poll::new().map_err(config.system_error("create an event queue"))?;
     let waker = Waker::new(poll.registry(), WAKER);
     let waker = LoopWaker::new(waker.map_err(config.system_error("create a waker"))?);
-    let (instance, state) = Instance::start(&files, &config, &mut make_machine, &waker, None)?;
+    let machine = (&mut make_machine, preloaded);
+    let (instance, state) = Instance::start(&files, &config, machine, &waker, None)?;
     let now = boot_time();
     let cluster = instance.cluster();
     let incarnation = instance.core.incarnation();

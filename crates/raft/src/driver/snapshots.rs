@@ -79,7 +79,8 @@ impl<F: Files> Node<F> {
         {
             return true;
         }
-        let usual = self.config.snapshot_after_bytes;
+        let half_a_snapshot = core.newest_snapshot_bytes().unwrap_or(0) as usize / 2;
+        let usual = self.config.snapshot_after_bytes.max(half_a_snapshot);
         let on_disk = self.snapshots.log_bytes - self.snapshots.log_bytes_at_snapshot;
         let bytes = core.uncovered_bytes().max(on_disk as usize);
         if bytes < usual {

@@ -8,6 +8,7 @@ use rustix::fs::{Access, AtFlags, CWD, accessat};
 
 use super::files::{Files, OpenFile, SystemFiles};
 use super::{Limits, Store, StoreError};
+use crate::durable::{Identity, Recovered};
 use crate::ids::{NodeId, StoreId};
 
 /// Reads the store in a folder, if there is one. Changes nothing and takes no lock, so its node may
@@ -26,8 +27,16 @@ pub fn inspect(folder: &Path, node: NodeId) -> Result<(), StoreError> {
     }
 }
 
+/// Opens a store for reading. Its node may be running.
+pub(crate) fn open_dry(
+    folder: &Path,
+    node: NodeId,
+) -> Result<(Store<impl Files + use<>>, Identity, Recovered), StoreError> {
+    Store::open(DryRun, folder, node, Limits::default(), StoreId(0))
+}
+
 fn read(folder: &Path, node: NodeId) -> Result<(), StoreError> {
-    let (store, _, recovered) = Store::open(DryRun, folder, node, Limits::default(), StoreId(0))?;
+    let (store, _, recovered) = open_dry(folder, node)?;
     if let Some(meta) = recovered.snapshot {
         let mut snapshot = store.snapshots.open(meta.last)?;
         io::copy(&mut snapshot, &mut io::sink())

@@ -64,6 +64,7 @@ use header::Owner;
 pub use error::{Damage, StoreError};
 pub use identity::IdentityFile;
 pub use inspect::inspect;
+pub(crate) use inspect::open_dry;
 pub use log::Log;
 pub use snapshots::{SnapshotReader, SnapshotWriter, Snapshots};
 

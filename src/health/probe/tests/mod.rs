@@ -333,7 +333,7 @@ fn a_redirect_is_not_followed() {
         let found = 302;
         assert_eq!(failed(&check, address), Failure::Status { found, expected });
     }
-    let check = http_check(PLENTY, |http| http.statuses = 302.into());
+    let check = http_check(PLENTY, |http| http.status = 302);
     assert_eq!(run(&check, address), Outcome::Passed);
     assert!(followed.try_recv().is_err());
 }
@@ -376,7 +376,7 @@ fn only_the_expected_status_passes() {
         ("HTTP/1.1 503 No\r\nContent-Length: 0\r\n\r\n", 503, true),
     ] {
         let (address, _requests) = answering(answer);
-        let check = http_check(PLENTY, |http| http.statuses = expected.into());
+        let check = http_check(PLENTY, |http| http.status = expected);
         let outcome = run(&check, address);
         assert_eq!(outcome == Outcome::Passed, passes, "{answer}: {outcome:?}");
         if !passes {
@@ -410,10 +410,7 @@ fn interim_responses_count_only_if_they_are_expected() {
         let answer: &'static str = answer.to_owned().leak();
         let (address, _requests) = answering(answer);
         let begun = Instant::now();
-        let outcome = run(
-            &http_check(PLENTY, |http| http.statuses = expected.into()),
-            address,
-        );
+        let outcome = run(&http_check(PLENTY, |http| http.status = expected), address);
         let expected = match found {
             None => Outcome::Passed,
             Some(found) => Outcome::Failed(Failure::Status { found, expected }),
@@ -462,7 +459,7 @@ fn with_expect_100_the_body_waits_for_the_server_but_not_forever() {
             http.body = Some("hello".to_owned());
             http.headers
                 .insert("Expect".to_owned(), "100-continue".to_owned());
-            http.statuses = if sends_100 { 100 } else { 200 }.into();
+            http.status = if sends_100 { 100 } else { 200 };
         });
         assert_eq!(run(&check, address), Outcome::Passed);
         assert!(waited.recv_timeout(PLENTY).unwrap());

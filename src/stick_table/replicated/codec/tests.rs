@@ -119,6 +119,11 @@ fn ops() -> impl Strategy<Value = Op> {
             version,
             activity
         }),
+        active().prop_map(|(key, version, activity)| Op::Exchanged {
+            key,
+            version,
+            activity
+        }),
         claims().prop_map(|claim| Op::Claim(Box::new(claim))),
         (keys(), numbers(), numbers()).prop_map(|(key, serial, expires)| Op::Expire {
             key,

@@ -193,7 +193,16 @@ impl<'a> Generator<'a> {
                 client: ClientKey::LatestOf(self.ip()),
                 group: self.maybe_group(),
             },
-            32 | 33 => {
+            33 => {
+                let (key, version) = self.known_entry();
+                let activity = self.activity();
+                Op::Exchanged {
+                    key,
+                    version,
+                    activity,
+                }
+            }
+            32 => {
                 let (key, version) = self.known_entry();
                 let activity = self.activity();
                 Op::RenewUnanswered {

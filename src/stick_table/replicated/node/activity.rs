@@ -22,6 +22,8 @@ pub(super) enum Report {
     Activity(LogTime),
     /// The same, but no connection of this node was established.
     Unanswered(LogTime),
+    /// The same for a connection that has had data in both directions.
+    Exchanged(LogTime),
     /// Connections are open.
     Held,
     /// No connection has been open since this time.
@@ -89,6 +91,19 @@ impl Node {
         }
     }
 
+    /// Reports a connection that has had data in both directions, with the activity so far.
+    pub(super) fn report_exchange(&self, shard: &mut Shard, slot: u32) {
+        if let Some(record) = shard.record_mut(slot)
+            && let Some(entry) = &mut record.entry
+            && !mutated!(HoldsNothing)
+        {
+            entry.visits = entry.visits.exchanged();
+            (entry.sent, entry.is_first_use_due) = (entry.activity, false);
+            let report = Report::Exchanged(entry.activity);
+            self.queue_report(record.key.clone(), entry.serial, entry.version, report);
+        }
+    }
+
     pub(super) fn queue_report(&self, key: Key, serial: u64, version: Index, report: Report) {
         let op_key = key.clone();
         let op = match report {
@@ -102,6 +117,11 @@ impl Node {
                 activity,
             },
             Report::Activity(activity) => Op::Renew {
+                key: op_key,
+                version,
+                activity,
+            },
+            Report::Exchanged(activity) => Op::Exchanged {
                 key: op_key,
                 version,
                 activity,
@@ -137,7 +157,9 @@ impl Node {
             }
             entry.may_be_unanswered &= matches!(report, Report::Unanswered(_));
             match report {
-                Report::Activity(activity) | Report::Unanswered(activity) => {
+                Report::Activity(activity)
+                | Report::Unanswered(activity)
+                | Report::Exchanged(activity) => {
                     count(&self.counters.renewals);
                     entry.acknowledged = entry.acknowledged.max(activity);
                 }
@@ -171,7 +193,7 @@ impl Node {
     pub(super) fn report_failed(&self, key: KeyRef<'_>, serial: u64, report: Report) {
         self.change_reported(key, serial, |entry| {
             match report {
-                Report::Activity(_) | Report::Unanswered(_) => {}
+                Report::Activity(_) | Report::Unanswered(_) | Report::Exchanged(_) => {}
                 Report::Held | Report::Released(_) => entry.hold = Hold::Unknown,
             }
             entry.sent = entry.acknowledged;
@@ -274,7 +296,9 @@ fn next_report(entry: &mut LocalEntry, latest: LogTime) -> Option<Report> {
         (Hold::No | Hold::Changing, _) => return None,
     };
     match report {
-        Report::Activity(activity) | Report::Unanswered(activity) => entry.sent = activity,
+        Report::Activity(activity) | Report::Unanswered(activity) | Report::Exchanged(activity) => {
+            entry.sent = activity
+        }
         Report::Released(activity) => {
             entry.sent = activity;
             entry.hold = Hold::Changing;

@@ -10,10 +10,11 @@ use crate::config::{GroupId, NoQuorum};
 use crate::groups::Groups;
 use crate::stick_table::replicated::Agreed;
 use crate::stick_table::replicated::command::{AssignedEntry, Op, UNANSWERED_CLIENTS};
+use crate::stick_table::replicated::entry::pause_before;
 use crate::stick_table::replicated::replica::{HELD, ReplicaEntry};
 use crate::stick_table::{
     Assignment, Client, EntryRef, GroupPast, KeyRef, Position, Refusal, Route, RouteRequest,
-    Silence, Stale, Standing, StickTable, UsedEntry,
+    Silence, Stale, Standing, StickTable, UsedEntry, Visits,
 };
 use crate::util::clock::Millis;
 
@@ -241,30 +242,11 @@ impl StickTable for Node {
     }
 
     fn closed(&self, entry: EntryRef, at: Millis) {
-        let own = self.with_own(entry, at, |table, it| it.close_in(table, at));
-        if own.is_some() {
-            return;
-        }
-        let activity = self.lease.latest_time(self.runtime.boot_time());
-        let Some(mut shard) = self.shard_of(entry) else {
-            return;
-        };
-        let Some(local) = shard.referenced_mut(entry) else {
-            return;
-        };
-        debug_assert!(local.open > 0, "closed more often than established");
-        local.open = local.open.saturating_sub(1);
-        local.note_activity(activity);
-        match local.is_fallback() {
-            true => shard.remove_if_unused(entry.slot),
-            // At once: a held entry cannot be evicted from a full table.
-            false if local.is_held_needlessly() => self.report(&mut shard, entry.slot),
-            // One report does for a short first connection, and the record can go.
-            false if local.is_first_use_due && local.open == 0 => {
-                self.report(&mut shard, entry.slot)
-            }
-            false => shard.mark_due(entry.slot),
-        }
+        self.close(entry, true, at);
+    }
+
+    fn closed_empty(&self, entry: EntryRef, at: Millis) {
+        self.close(entry, false, at);
     }
 }
 
@@ -346,10 +328,15 @@ impl Node {
         let entry = shard.entry_mut(slot)?;
         entry.is_movable = false;
         entry.known_at = entry.known_at.max(applied);
-        let is_unanswered = !seen.returned && self.replica.is_unanswered(key);
-        entry.may_be_unanswered |= is_unanswered;
-        if !seen.returned && !is_unanswered && !entry.is_return_reported {
-            entry.is_return_reported = true;
+        let visits = if seen.returned {
+            Visits::Regular
+        } else {
+            self.replica.visits(key).unwrap_or(Visits::Connected)
+        };
+        entry.may_be_unanswered |= !visits.is_answered();
+        let before = entry.visits.max(visits);
+        entry.visits = self.with_connection(before, seen, now);
+        if entry.visits != before && visits.is_answered() {
             self.queue.push(QueuedOp {
                 op: Op::Returned {
                     key: key.to_key(),
@@ -359,6 +346,50 @@ impl Node {
             });
         }
         shard.answer(slot, false)
+    }
+
+    /// The visits of a client, with a connection that begins now.
+    fn with_connection(&self, visits: Visits, seen: &ReplicaEntry, now: NodeTime) -> Visits {
+        if visits == Visits::Regular {
+            return visits;
+        }
+        let (time, version) = (self.lease.latest_time(now), self.replica.version());
+        let expiration_ms = self.replica.agreed_ref().expiration_ms;
+        visits.connected_again(pause_before(time, seen.expires, expiration_ms, version))
+    }
+
+    /// An established connection has ended. `is_exchange`: it had data in both directions.
+    fn close(&self, entry: EntryRef, is_exchange: bool, at: Millis) {
+        let own = self.with_own(entry, at, |table, it| it.close_in(table, is_exchange, at));
+        if own.is_some() {
+            return;
+        }
+        let activity = self.lease.latest_time(self.runtime.boot_time());
+        let Some(mut shard) = self.shard_of(entry) else {
+            return;
+        };
+        let Some(local) = shard.referenced_mut(entry) else {
+            return;
+        };
+        debug_assert!(local.open > 0, "closed more often than established");
+        local.open = local.open.saturating_sub(1);
+        local.note_activity(activity);
+        if local.is_fallback() {
+            return shard.remove_if_unused(entry.slot);
+        }
+        let rises = is_exchange && local.visits < Visits::Twice;
+        // One report does for a short first connection, and the record can go. A held entry cannot be
+        // evicted from a full table.
+        let is_urgent =
+            local.open == 0 && (rises || local.is_first_use_due || local.is_held_needlessly());
+        if rises {
+            self.report_exchange(&mut shard, entry.slot);
+        }
+        if is_urgent {
+            self.report(&mut shard, entry.slot);
+        } else {
+            shard.mark_due(entry.slot);
+        }
     }
 
     /// Makes a record use an entry of the log, unless it does already. A fallback entry with the

@@ -18,14 +18,14 @@ use crate::logging::RateLimit;
 use crate::stick_table::Key;
 use crate::stick_table::replicated::command::{Batch, BatchResult, Op, Outcome};
 use crate::stick_table::replicated::encode;
-use crate::util::clock::Millis;
 
 use super::activity::Report;
 use super::records::{LookupKind, Waiter};
 use super::{Node, count, lock};
 
-/// With this many batches unanswered, further operations gather in the queue.
-const GATHER_ABOVE: usize = 4;
+/// With this many batches unanswered, further operations gather in the queue, until an answer or the
+/// next tick. Each batch costs every node a write, a sync and several wake-ups.
+const GATHER_ABOVE: usize = 1;
 /// The most batches without an answer. Reports about connections must not wait for the answers to
 /// lookups, or entries would expire under open connections.
 pub(super) const MAX_UNANSWERED: usize = 256;
@@ -84,8 +84,6 @@ struct QueueState {
     waiting: VecDeque<QueuedOp>,
     /// Batches without an answer.
     unanswered: usize,
-    /// When the last batch was taken.
-    taken_at: Millis,
 }
 
 impl ProposalQueue {
@@ -94,16 +92,12 @@ impl ProposalQueue {
     }
 
     /// Takes the next batch, which counts as unanswered from now on. None if nothing waits, or if
-    /// `limit` batches have no answer yet. A small batch does not follow an unanswered one in the same
-    /// millisecond: it would cost every node a write and a sync, and save little time.
-    fn next_batch(&self, limit: usize, now: Millis) -> Option<Vec<QueuedOp>> {
+    /// `limit` batches have no answer yet.
+    fn next_batch(&self, limit: usize) -> Option<Vec<QueuedOp>> {
         let mut state = self.lock();
-        let is_early = state.unanswered > 0 && state.taken_at == now;
-        let gathers = is_early && limit == GATHER_ABOVE && state.waiting.len() < MAX_BATCH_OPS;
-        if state.waiting.is_empty() || state.unanswered >= limit || gathers {
+        if state.waiting.is_empty() || state.unanswered >= limit {
             return None;
         }
-        state.taken_at = now;
         state.unanswered += 1;
         let count = batch_length(state.waiting.iter().map(|queued| &queued.op));
         Some(state.waiting.drain(..count).collect())
@@ -139,7 +133,7 @@ impl Node {
     /// Proposes what waits in the queue while fewer than `limit` batches have no answer.
     pub(super) fn propose_queued_up_to(&self, limit: usize) {
         while self.registration.is_stated()
-            && let Some(batch) = self.queue.next_batch(limit, self.runtime.running_time())
+            && let Some(batch) = self.queue.next_batch(limit)
         {
             self.propose(batch);
         }

@@ -238,11 +238,11 @@ mod tests {
 
     /// In a process that was never paused.
     fn at(ms: u64) -> Moment {
-        after_pauses(ms, 0)
+        connected_agains(ms, 0)
     }
 
     /// In a process that was paused for `paused_ms` before.
-    fn after_pauses(ms: u64, paused_ms: u64) -> Moment {
+    fn connected_agains(ms: u64, paused_ms: u64) -> Moment {
         Moment {
             boot: NodeTime(ms),
             running: Millis((1 << 40) + ms - paused_ms),
@@ -320,7 +320,7 @@ mod tests {
         quorum.proposed(at(1_000).running);
         quorum.tick(at(3_900), false, TIMEOUT);
         // Paused for a minute, just before it would have lost the quorum.
-        let woken = |ms: u64| after_pauses(60_000 + ms, 60_000);
+        let woken = |ms: u64| connected_agains(60_000 + ms, 60_000);
         assert_eq!(quorum.tick(woken(4_100), false, TIMEOUT), None);
         assert_eq!(quorum.tick(woken(7_100), false, TIMEOUT), None);
         // It has run for long enough since, and nothing was answered.
@@ -336,7 +336,7 @@ mod tests {
             quorum.tick(at(3_001), false, TIMEOUT),
             Some(QuorumChange::Lost)
         );
-        let woken = |ms| after_pauses(ms, 5_000);
+        let woken = |ms| connected_agains(ms, 5_000);
         // A thread may ask before the next tick.
         assert!(is_lost(&quorum, at(3_002)) && !is_lost(&quorum, woken(8_010)));
         assert_eq!(quorum.tick(woken(8_020), false, TIMEOUT), None);
@@ -356,7 +356,7 @@ mod tests {
             quorum.tick(at(3_001), false, TIMEOUT),
             Some(QuorumChange::Lost)
         );
-        let woken = |ms| after_pauses(ms, 5_000);
+        let woken = |ms| connected_agains(ms, 5_000);
         quorum.tick(woken(8_020), false, TIMEOUT);
         assert_eq!(quorum.tick(woken(11_021), false, TIMEOUT), None);
         assert!(is_lost(&quorum, woken(11_021)));

@@ -57,9 +57,9 @@ pub(super) struct LocalEntry {
     pub is_answered: bool,
     /// One of those that count as `connecting` may be a session that delivers without an answer.
     pub has_sender: bool,
-    /// The log was told that the client came back. This is not repeated if it gets lost: the
+    /// The log has at least these, or was told of them. That is not repeated if it gets lost: the
     /// client's next record reports it again.
-    pub is_return_reported: bool,
+    pub visits: Visits,
     /// Its first connection is established, and no report has been queued since.
     pub is_first_use_due: bool,
     pub hold: Hold,
@@ -129,11 +129,10 @@ impl LocalEntry {
             version: self.version.0,
             is_provisional: self.is_provisional,
             is_movable: self.is_movable,
-            // The log has the visits. Only this much of them is in the record.
             visits: if self.is_unanswered() {
                 Visits::Unanswered
             } else {
-                Visits::Once
+                self.visits
             },
         }
     }
@@ -363,7 +362,7 @@ impl Shard {
             may_be_unanswered: false,
             is_answered: false,
             has_sender: false,
-            is_return_reported: false,
+            visits: Visits::Connected,
             is_first_use_due: false,
             hold: Hold::No,
             active_at: Millis(0),

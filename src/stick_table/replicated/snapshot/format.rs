@@ -427,10 +427,14 @@ fn get_group(reader: &mut Reader<'_>) -> Result<Group> {
     })
 }
 
-/// With the state of an entry: its client has connected only once.
+/// With the state of an entry: its [`Visits`], or none for a regular client. Formats before
+/// [`FORMAT_WITH_HISTORY`] have only `ONCE`.
 const ONCE: u8 = 0x80;
-/// In its place, since [`FORMAT_WITH_HISTORY`]: no server has answered the client.
 const UNANSWERED: u8 = 0x40;
+const CONNECTED: u8 = 0xc0;
+const RECONNECTED: u8 = 0xa0;
+const TWICE: u8 = 0x20;
+const VISITS: u8 = 0xe0;
 
 /// Appends the entries of a page; nothing if it has none.
 pub(in super::super) fn put_page(entries: &[Entry], out: &mut Vec<u8>) {
@@ -470,8 +474,11 @@ fn put_entry(out: &mut Vec<u8>, entry: &Entry) {
     };
     out.push(match entry.visits {
         Visits::Unanswered => state | UNANSWERED,
+        Visits::Connected => state | CONNECTED,
+        Visits::Reconnected => state | RECONNECTED,
         Visits::Once => state | ONCE,
-        Visits::Several => state,
+        Visits::Twice => state | TWICE,
+        Visits::Regular => state,
     });
     out.push(entry.maker);
     put_varint(out, entry.group.0.into());
@@ -485,13 +492,17 @@ fn put_entry(out: &mut Vec<u8>, entry: &Entry) {
 fn get_entry(reader: &mut Reader<'_>, members: u64, format: u8) -> Result<Entry> {
     let Key { ip, slice } = get_key(reader)?;
     let kind = reader.u8()?;
-    let visits = match kind & (ONCE | UNANSWERED) {
-        UNANSWERED if format >= FORMAT_WITH_HISTORY => Visits::Unanswered,
+    let visits = match kind & VISITS {
+        0 => Visits::Regular,
         ONCE => Visits::Once,
-        0 => Visits::Several,
+        _ if format < FORMAT_WITH_HISTORY => return Err(Malformed::UnknownKind(kind)),
+        UNANSWERED => Visits::Unanswered,
+        CONNECTED => Visits::Connected,
+        RECONNECTED => Visits::Reconnected,
+        TWICE => Visits::Twice,
         _ => return Err(Malformed::UnknownKind(kind)),
     };
-    let state = match kind & !(ONCE | UNANSWERED) {
+    let state = match kind & !VISITS {
         1 => EntryState::Provisional,
         2 => EntryState::Pinned,
         3 => EntryState::Active,

@@ -146,7 +146,7 @@ impl Seed {
             marked_at: Index(0),
             group,
             state: EntryState::Active,
-            visits: Visits::Several,
+            visits: Visits::Regular,
             maker: 0,
             restored: 0,
         }

@@ -24,7 +24,9 @@ use tcpffee_raft::membership::Membership;
 use self::agreement::Agreement;
 use self::entries::Entries;
 use super::agreed::Agreed;
-use super::command::{Batch, BatchResult, IDLE_CHECKS, Op, Outcome, STATUS_HISTORY, VERSION};
+use super::command::{
+    Batch, BatchResult, EXCHANGES, IDLE_CHECKS, Op, Outcome, STATUS_HISTORY, VERSION,
+};
 use super::entry::Entry;
 use super::idle_checks::LaggingNodes;
 use super::replica::Replica;
@@ -133,10 +135,10 @@ impl TableState {
         }
         match op {
             Op::Assign { client, group } => {
-                let first = if self.rules < IDLE_CHECKS {
-                    Visits::Several
-                } else {
-                    Visits::Once
+                let first = match self.rules {
+                    ..IDLE_CHECKS => Visits::Regular,
+                    IDLE_CHECKS..EXCHANGES => Visits::Once,
+                    EXCHANGES.. => Visits::Connected,
                 };
                 self.assign(now, sender, (&client, first), group, slice_bytes_left)
             }
@@ -157,6 +159,11 @@ impl TableState {
                 version,
                 activity,
             } => self.renew(now, &key, version, activity, Entry::note_unanswered),
+            Op::Exchanged {
+                key,
+                version,
+                activity,
+            } => self.renew(now, &key, version, activity, Entry::note_exchange),
             Op::Release {
                 key,
                 version,
@@ -177,9 +184,7 @@ impl TableState {
                 self.entries.remove_passed(passed);
                 self.update_agreement(now)
             }
-            Op::Returned { key, version } => self.change_entry(&key, version, false, |entry| {
-                entry.visits = entry.visits.returned()
-            }),
+            Op::Returned { key, version } => self.returned(now, &key, version),
             Op::Unreached { key, version } => self.unreached(now, sender, &key, version),
             Op::Checked(upto) => self.checked(now, sender, upto),
             Op::Order { order, number } => self.order(now, sender, order, number),

@@ -14,7 +14,7 @@ use crate::stick_table::listing::{ListedEntry, Shard as _, Sharded};
 use crate::stick_table::replicated::command::{
     AssignedEntry, ClientKey, IDLE_CHECKS, Outcome, SERVICES, StickTableFull,
 };
-use crate::stick_table::replicated::entry::{Entry, EntryState, after};
+use crate::stick_table::replicated::entry::{Entry, EntryState, after, pause_before};
 use crate::stick_table::replicated::shard::Shard;
 use crate::stick_table::store::shard_of;
 use crate::stick_table::{ClientIp, Key, KeyRef, Visits};
@@ -138,6 +138,12 @@ impl TableState {
     /// Gives a valid entry to one more connection.
     fn join(&mut self, shard: &mut Shard, at: usize, slot: u32, now: Now, sender: Sender) {
         let expiration_ms = self.lifetime_ms(shard.entry(slot).ip);
+        let pause = pause_before(
+            now.time,
+            shard.entry(slot).expires,
+            expiration_ms,
+            self.rules,
+        );
         self.entries.change(shard, at, slot, |entry| {
             entry.extend(now.time, expiration_ms);
             if entry.is_provisional() {
@@ -145,7 +151,7 @@ impl TableState {
                 entry.nodes |= sender.bit;
             } else {
                 entry.keep();
-                entry.visits = entry.visits.returned();
+                entry.visits = entry.visits.connected_again(pause);
             }
         });
     }
@@ -162,12 +168,17 @@ impl TableState {
     ) {
         let ip = shard.entry(slot).ip;
         let new = self.new_entry(now, sender, KeyRef { ip, slice: None }, group, first);
+        let expires = shard.entry(slot).expires;
+        let pause = pause_before(now.time, expires, self.lifetime_ms(ip), self.rules);
         self.entries.change(shard, at, slot, |entry| {
             let slice = entry.slice.take();
-            let has_expired = entry.has_expired(now.time);
-            let visits = entry
-                .visits
-                .reassigned(entry.is_provisional(), has_expired, first);
+            let visits = if entry.has_expired(now.time) {
+                entry.visits.min(first) // only an answer ends `Visits::Unanswered`
+            } else if entry.is_provisional() {
+                entry.visits
+            } else {
+                entry.visits.connected_again(pause)
+            };
             *entry = Entry {
                 slice,
                 visits,
@@ -339,6 +350,15 @@ impl TableState {
         self.change_entry(key, version, false, |entry| {
             note(entry);
             entry.extend(activity.min(now.time), expiration_ms);
+        })
+    }
+
+    /// A node has answered a further connection of the client from its own copy.
+    pub(super) fn returned(&mut self, now: Now, key: &Key, version: Index) -> Outcome {
+        let (lifetime_ms, rules) = (self.lifetime_ms(key.ip), self.rules);
+        self.change_entry(key, version, false, |entry| {
+            let pause = pause_before(now.time, entry.expires, lifetime_ms, rules);
+            entry.visits = entry.visits.connected_again(pause);
         })
     }
 

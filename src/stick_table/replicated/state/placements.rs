@@ -37,7 +37,7 @@ impl TableState {
         if !self.agreement.is_usable(group) {
             return Outcome::NotUp;
         }
-        let mut placed = self.new_entry(now, sender, key.as_ref(), group, Visits::Several);
+        let mut placed = self.new_entry(now, sender, key.as_ref(), group, Visits::Regular);
         placed.activate();
         if close {
             placed.ask_about(EntryState::Arriving, now.index);

@@ -50,10 +50,12 @@ const END: u8 = b'Z';
 
 const FORM_IPV6: u8 = 1;
 const FORM_SLICE: u8 = 2;
-/// The client has connected only once.
+/// The client's [`Visits`]. Version 1 has only regular clients, and version 2 also `FORM_ONCE`.
 const FORM_ONCE: u8 = 4;
-/// No server has answered the client.
 const FORM_UNANSWERED: u8 = 8;
+const FORM_CONNECTED: u8 = 12;
+const FORM_TWICE: u8 = 16;
+const FORM_RECONNECTED: u8 = 20;
 
 /// The two kinds of file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -176,7 +178,7 @@ pub(super) fn put_entry(bytes: &mut Vec<u8>, entry: &Entry, left_ms: u64) {
 
 /// Adds a removed entry to the frame at the end of `bytes`.
 pub(super) fn put_removed(bytes: &mut Vec<u8>, key: KeyRef<'_>) {
-    put(bytes, key, Visits::Several, GroupId(0), 0);
+    put(bytes, key, Visits::Regular, GroupId(0), 0);
 }
 
 fn put(bytes: &mut Vec<u8>, key: KeyRef<'_>, visits: Visits, group: GroupId, left_ms: u64) {
@@ -190,8 +192,11 @@ fn put(bytes: &mut Vec<u8>, key: KeyRef<'_>, visits: Visits, group: GroupId, lef
     }
     form |= match visits {
         Visits::Unanswered => FORM_UNANSWERED,
+        Visits::Connected => FORM_CONNECTED,
+        Visits::Reconnected => FORM_RECONNECTED,
         Visits::Once => FORM_ONCE,
-        Visits::Several => 0,
+        Visits::Twice => FORM_TWICE,
+        Visits::Regular => 0,
     };
     bytes.push(form);
     match ipv4 {
@@ -259,8 +264,11 @@ fn entry(reader: &mut Reader<'_>, shape: KeyShape) -> Result<SavedEntry> {
     let form = reader.u8()?;
     let visits = match form & !(FORM_IPV6 | FORM_SLICE) {
         FORM_UNANSWERED => Visits::Unanswered,
+        FORM_CONNECTED => Visits::Connected,
+        FORM_RECONNECTED => Visits::Reconnected,
         FORM_ONCE => Visits::Once,
-        0 => Visits::Several,
+        FORM_TWICE => Visits::Twice,
+        0 => Visits::Regular,
         _ => return Err(Malformed::UnknownKind(form)),
     };
     let ip = match form & FORM_IPV6 != 0 {

@@ -37,17 +37,15 @@ pub struct Restored {
 /// # Errors
 /// If a file can't be read. It may be intact, so no file is changed then.
 pub fn load(path: &Path, shape: &KeyShape, now: SystemTime) -> Result<Restored, LoadError> {
-    let (mut restored, unanswered) = load_with_unanswered(path, shape, now)?;
-    restored.entries.extend(unanswered);
-    Ok(restored)
+    Ok(load_with_visits(path, shape, now)?.0)
 }
 
-/// [`load`], with the entries of unanswered clients apart from the others.
-pub(crate) fn load_with_unanswered(
+/// [`load`], with the visits of each entry.
+pub(crate) fn load_with_visits(
     path: &Path,
     shape: &KeyShape,
     now: SystemTime,
-) -> Result<(Restored, Vec<RestoredEntry>), LoadError> {
+) -> Result<(Restored, Vec<Visits>), LoadError> {
     let mut loading = Loading {
         paths: Paths::new(path),
         shape: *shape,
@@ -73,11 +71,11 @@ pub(crate) fn load_with_unanswered(
         return Err(error);
     }
     let restored = Restored {
-        entries: entries.answered,
+        entries: entries.restored,
         clean,
         notes: loading.notes,
     };
-    Ok((restored, entries.unanswered))
+    Ok((restored, entries.visits))
 }
 
 /// The files that [`load`] would set aside because of their headers, a line each. Changes nothing.
@@ -123,22 +121,18 @@ type Latest = HashMap<Key, (GroupId, Visits)>;
 
 #[derive(Default)]
 struct Entries {
-    answered: Vec<RestoredEntry>,
-    unanswered: Vec<RestoredEntry>,
+    restored: Vec<RestoredEntry>,
+    visits: Vec<Visits>,
 }
 
 impl Entries {
     fn add(&mut self, key: Key, group: GroupId, visits: Visits, remaining: Remaining) {
-        let list = if visits.is_answered() {
-            &mut self.answered
-        } else {
-            &mut self.unanswered
-        };
-        list.push(RestoredEntry {
+        self.visits.push(visits);
+        self.restored.push(RestoredEntry {
             key,
             group,
             remaining,
-            returned: visits == Visits::Several,
+            returned: visits > Visits::Once || visits == Visits::Reconnected,
         });
     }
 }
@@ -200,7 +194,7 @@ impl Loading {
             "found {found} sticks in {}, saved at a clean stop {:.1} s ago; {} have not expired since",
             self.paths.save().display(),
             downtime_ms as f64 / 1000.0,
-            entries.answered.len() + entries.unanswered.len()
+            entries.restored.len()
         ));
         entries
     }

@@ -41,7 +41,7 @@ use std::fmt;
 use crate::config::{Config, KeyType};
 
 pub use load::{LoadError, Restored, load};
-pub(crate) use load::{inspect, load_with_unanswered};
+pub(crate) use load::{inspect, load_with_visits};
 pub use saver::{SaveCounts, SaveStatus, StartError, StopError, TableSaver};
 
 /// How keys are formed. Saved entries are useless if this has changed.

@@ -39,7 +39,7 @@ pub(super) struct Shared {
     pub journal_failures: AtomicU64,
     /// Why the last full save failed, if it did.
     pub last_error: Mutex<Option<String>>,
-    /// Each waits for the result of a full save that begins from now on.
+    /// Each waits for the result of a save or a sync that begins from now on.
     pub requests: Mutex<Vec<SaveRequest>>,
 }
 

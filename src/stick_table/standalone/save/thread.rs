@@ -194,10 +194,8 @@ impl SaveThread {
         }
         let is_whole = self.saved_changes.is_some() && !self.last_save_failed;
         let journal = self.journal.as_ref();
-        if let Some(journal) =
-            journal.filter(|it| is_whole && !it.is_broken() && self.requests.is_empty())
-        {
-            if self.saved_changes == Some(changes) {
+        if let Some(journal) = journal.filter(|it| is_whole && !it.is_broken()) {
+            if self.saved_changes == Some(changes) && self.requests.is_empty() {
                 return;
             }
             let is_short = journal.records() + CHEAP_SAVE_ENTRIES < self.table.entries();

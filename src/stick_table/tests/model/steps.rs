@@ -88,10 +88,9 @@ impl World {
         self.assignments += 1;
         let visits = match self.entries.get(&key) {
             Some(entry) if !entry.visits.is_answered() => Visits::Unanswered,
-            Some(entry) if self.is_valid(entry) && entry.is_active => Visits::Several,
-            Some(entry) if self.is_valid(entry) => entry.visits,
+            Some(entry) if self.is_valid(entry) => entry.with_connection(self.now),
             _ if port.is_udp() => Visits::Unanswered,
-            _ => Visits::Once,
+            _ => Visits::Connected,
         };
         let assigned = Plain {
             group: answer.group.0,
@@ -150,9 +149,9 @@ impl World {
         entry.open += 1;
         let is_first_answer = !entry.visits.is_answered();
         if is_first_answer {
-            entry.visits = Visits::Once;
-        } else if entry.is_active {
-            entry.visits = Visits::Several;
+            entry.visits = Visits::Connected;
+        } else {
+            entry.visits = entry.with_connection(now);
         }
         entry.is_active = true;
         entry.lapsed = false;
@@ -172,7 +171,7 @@ impl World {
         let key = key.filter(|key| self.is_usable(self.entries[key].group));
         assert_eq!(holds, key.is_some());
         if let Some(entry) = key.and_then(|key| self.entries.get_mut(&key)) {
-            if !entry.is_active && entry.visits == Visits::Once {
+            if !entry.is_active && matches!(entry.visits, Visits::Connected | Visits::Once) {
                 entry.visits = Visits::Unanswered;
             }
             (entry.is_active, entry.lapsed, entry.last_activity) = (true, false, now);
@@ -237,10 +236,19 @@ impl World {
 
     pub fn close(&mut self, connection: &Connection) {
         let stick = connection.answer.stick;
-        self.table.closed(stick, Millis(self.now));
-        let now = self.now;
+        let (now, is_empty) = (self.now, self.now.is_multiple_of(3));
+        if is_empty {
+            self.table.closed_empty(stick, Millis(now));
+        } else {
+            self.table.closed(stick, Millis(now));
+        }
         if let Some(key) = self.entry_of(connection) {
             let entry = self.entries.get_mut(&key).unwrap();
+            entry.visits = match entry.visits {
+                Visits::Connected | Visits::Reconnected if !is_empty => Visits::Once,
+                Visits::Once if !is_empty => Visits::Twice,
+                same => same,
+            };
             entry.open -= 1;
             entry.last_activity = now;
         }
@@ -274,5 +282,17 @@ impl World {
         let removed = self.table.remove(owned(key).as_ref(), Millis(self.now));
         assert_eq!(removed, seen);
         assert_eq!(self.entries.remove(&key).is_some(), removed.is_some());
+    }
+}
+
+impl Plain {
+    /// Its visits with a connection that begins now.
+    fn with_connection(&self, now: u64) -> Visits {
+        match self.visits {
+            same if !self.is_active => same,
+            Visits::Connected => Visits::Reconnected,
+            Visits::Once | Visits::Twice if now - self.last_activity >= 1_000 => Visits::Regular,
+            same => same,
+        }
     }
 }

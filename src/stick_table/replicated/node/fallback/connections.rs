@@ -232,9 +232,9 @@ impl LocalEntry {
         table.abandoned(self.own, now);
     }
 
-    pub(in super::super) fn close_in(&mut self, table: &Table, now: Millis) {
+    pub(in super::super) fn close_in(&mut self, table: &Table, is_exchange: bool, now: Millis) {
         self.open = self.open.saturating_sub(1);
-        table.closed(self.own, now);
+        table.close(self.own, is_exchange, now);
     }
 
     pub(in super::super) fn note_silence_in(&mut self, table: &Table, what: Silence, now: Millis) {

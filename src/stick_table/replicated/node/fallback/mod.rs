@@ -135,15 +135,15 @@ impl Node {
         });
     }
 
-    /// Continues with what an earlier process has saved: answered and unanswered clients.
+    /// Continues with what an earlier process has saved: entries, and their visits.
     pub(crate) fn restore_own_table(
         &self,
-        (answered, unanswered): (Vec<RestoredEntry>, Vec<RestoredEntry>),
+        (entries, visits): (Vec<RestoredEntry>, Vec<Visits>),
         was_clean: bool,
         absence: Option<Absence>,
     ) {
         let (table, now) = (&self.fallback.table, self.runtime.running_time());
-        table.restore_with_unanswered(answered, unanswered, now);
+        table.restore_with_visits(&entries, &visits, now);
         // The connections of an upgrade have come before the table.
         self.link_records(false, now);
         *lock(&self.fallback.state) = State {
@@ -341,10 +341,10 @@ impl Node {
         let mut assigned: HashMap<Key, (GroupId, Visits)> = HashMap::new();
         for op in of_others.flat_map(|batch| batch.ops) {
             let (client, group, visits) = match op {
-                Op::Assign { client, group } => (client, group, Visits::Once),
+                Op::Assign { client, group } => (client, group, Visits::Connected),
                 Op::AssignUnanswered { client, group } => (client, group, Visits::Unanswered),
                 Op::Move { key, to, .. } => {
-                    assigned.insert(key, (to, Visits::Once));
+                    assigned.insert(key, (to, Visits::Connected));
                     continue;
                 }
                 _ => continue,

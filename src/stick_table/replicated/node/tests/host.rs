@@ -182,12 +182,8 @@ impl Host {
     pub fn restore_own_table(&self, crashed: &Host, now: u64) {
         let (table, mut saved) = (crashed.node.own_table(), (Vec::new(), Vec::new()));
         for used in table.uses(Cursor::START, usize::MAX, Millis(now)).0 {
-            let list = if used.visits.is_answered() {
-                &mut saved.0
-            } else {
-                &mut saved.1
-            };
-            list.push(RestoredEntry {
+            saved.1.push(used.visits);
+            saved.0.push(RestoredEntry {
                 key: used.key,
                 group: used.group,
                 remaining: Remaining::Full,

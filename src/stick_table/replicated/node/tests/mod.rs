@@ -227,7 +227,7 @@ fn a_client_s_return_is_reported_once_per_node_and_not_at_all_without_a_leader()
     let mut world = World::new(0, 3, 1, CALM);
     world.run(1_000);
     world.arrive(0, CLIENT);
-    world.run(500);
+    world.run(2_000); // a pause, after which it counts as returning
     world.lose_leader();
     let returns = |world: &mut World, node| {
         let before = world.history.visits();

@@ -31,7 +31,7 @@ fn claim(log: &TestLog, has_majority: bool) -> Claim {
     Claim {
         key: key(1),
         group: GroupId(2),
-        visits: Visits::Several,
+        visits: Visits::Regular,
         idle_ms: Some(0),
         first_unseen: log.state.entries.next_serial,
         majority_since: has_majority.then_some(LogTime(log.time)),

@@ -279,6 +279,7 @@ impl Model {
             | Op::Claiming(_)
             | Op::Expire { .. }
             | Op::AssignUnanswered { .. }
+            | Op::Exchanged { .. }
             | Op::RenewUnanswered { .. } => Outcome::Stale,
         }
     }

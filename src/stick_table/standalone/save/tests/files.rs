@@ -222,30 +222,32 @@ fn clients_in_files_of_version_1_count_as_returning() {
     let mut by_hand = ByHand::new();
     for number in 1..=3 {
         by_hand.visit(key(number), second(0));
-        by_hand.visit(key(number), second(0));
     }
-    by_hand.save(second(0));
     by_hand.visit(key(4), second(0));
-    by_hand.visit(key(4), second(0));
+    for number in 1..=3 {
+        by_hand.visit(key(number), second(1));
+    }
+    by_hand.save(second(1));
+    by_hand.visit(key(4), second(1));
     by_hand.journal();
     by_hand.set_version(1); // entries of returning clients have the same bytes
-    by_hand.expect_all(second(0));
+    by_hand.expect_all(second(1));
     assert!(returned(&by_hand.load()).values().all(|&returned| returned));
 }
 
 #[test]
 fn clients_in_files_of_version_2_count_as_answered() {
     let mut by_hand = ByHand::new();
-    for number in [1, 2, 2] {
-        by_hand.visit(key(number), second(0));
+    for (number, at) in [(1, 0), (2, 0), (2, 1)] {
+        by_hand.visit(key(number), second(at));
     }
-    by_hand.save(second(0));
-    for number in [3, 4, 4] {
-        by_hand.visit(key(number), second(0));
+    by_hand.save(second(1));
+    for (number, at) in [(3, 1), (4, 1), (4, 2)] {
+        by_hand.visit(key(number), second(at));
     }
     by_hand.journal();
     by_hand.set_version(2); // entries of answered clients have the same bytes
-    let expected = [Visits::Once, Visits::Several, Visits::Once, Visits::Several];
+    let expected = [Visits::Once, Visits::Regular, Visits::Once, Visits::Regular];
     assert_eq!(by_hand.restored_visits(), expected.map(Some));
 }
 

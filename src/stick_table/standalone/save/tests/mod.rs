@@ -140,10 +140,10 @@ impl ByHand {
 
     /// The visits of the clients 1 to 4 in a table that is restored from the files.
     fn restored_visits(&self) -> [Option<Visits>; 4] {
-        let loaded = super::load_with_unanswered(self.paths.save(), &SLICES, wall(0));
-        let (restored, unanswered) = loaded.unwrap();
+        let loaded = super::load_with_visits(self.paths.save(), &SLICES, wall(0));
+        let (restored, visits) = loaded.unwrap();
         let table = Cluster::new().table(settings());
-        table.restore_with_unanswered(restored.entries, unanswered, second(0));
+        table.restore_with_visits(&restored.entries, &visits, second(0));
         [1, 2, 3, 4].map(|number| visits_of(&table, key(number)))
     }
 
