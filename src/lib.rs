@@ -4,6 +4,7 @@ pub mod cli; // the command line
 pub mod cluster; // this process as a node of a cluster
 pub mod config; // the configuration file and environment variables
 pub mod control; // how commands reach the running process: control socket, PID file
+mod evacuation; // moves open connections to another node
 pub mod groups; // server groups: targets, status, weights, limits
 pub mod health; // health checks
 pub mod logging; // the log

@@ -8,6 +8,7 @@
 mod browser;
 mod cluster;
 mod config;
+mod evacuation;
 mod examples;
 mod operators;
 mod package;

@@ -5,11 +5,13 @@
 //! a follower.
 
 use std::collections::BTreeSet;
+use std::net::SocketAddr;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
 use tcpffee_raft::driver::boot_time;
+use tcpffee_raft::transport::SideStreamHandler;
 
 use super::identity::node_id;
 use super::{Cluster, ClusterView, raft_group};
@@ -101,6 +103,28 @@ impl Cluster {
             true => Ok(()),
             false => Err("no leader of the cluster answers; try again when one does".to_owned()),
         }
+    }
+
+    /// The other members' hosts, and where they take side streams, in the order of `[[peers]]`.
+    pub(crate) fn other_nodes(&self, config: &Config) -> Vec<(String, SocketAddr)> {
+        let known = self.stick_table.status().peers;
+        let others = config.peers.iter().filter_map(|peer| {
+            let id = Some(node_id(peer.mac_address)).filter(|&id| id != self.own)?;
+            let [_, proposals] = known.iter().find(|it| it.id == id)?.addresses;
+            Some((peer.host.clone(), proposals))
+        });
+        others.collect()
+    }
+
+    pub(crate) fn accept_side_streams(&self, handler: SideStreamHandler) {
+        self.stick_table.handle.accept_side_streams(handler);
+    }
+
+    /// Waits a moment until this node answers clients by the cluster's table. Returns whether it does.
+    pub(crate) fn await_agreed_table(&self, timeout: Duration) -> bool {
+        settles(timeout, || {
+            !self.node.decides_alone() && self.node.is_settled()
+        })
     }
 
     /// Waits until this node answers clients. Returns whether it does.

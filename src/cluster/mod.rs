@@ -64,6 +64,7 @@ pub(crate) use orders::Orders;
 pub use own_host::find_by_host;
 pub use peers::{hosts_by_id, names_to_resolve};
 pub use raft_group::{RaftMember, SecretFileError};
+pub(crate) use raft_group::{random_number, secrets};
 pub use start::{Parts, PreparedCluster, StartError};
 pub(crate) use start::{THREADS, check_stores, descriptors, start_errors};
 pub(crate) use stick_ids::shown_number;
@@ -268,7 +269,7 @@ impl Cluster {
                 self.own
             ));
         }
-        match raft_group::secrets(new) {
+        match secrets(new) {
             Ok(_) => Ok(()),
             Err(error) => Err(error.to_string()),
         }
@@ -290,7 +291,7 @@ impl Cluster {
         }
         self.shared_settings = shared_settings;
         self.addresses.refresh(new);
-        match raft_group::secrets(new) {
+        match secrets(new) {
             Ok(secrets) => {
                 for member in members {
                     member.handle.set_secrets(secrets.clone());

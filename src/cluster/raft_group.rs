@@ -264,7 +264,7 @@ pub enum SecretFileError {
 }
 
 /// The secrets from `peer_secret_file`, one per line. The first one is used for new connections.
-pub(super) fn secrets(config: &Config) -> Result<Secrets, SecretFileError> {
+pub(crate) fn secrets(config: &Config) -> Result<Secrets, SecretFileError> {
     let Some(path) = &config.peer_secret_file else {
         return Ok(Secrets::none());
     };
@@ -284,7 +284,7 @@ pub(super) fn secrets(config: &Config) -> Result<Secrets, SecretFileError> {
 }
 
 /// Identifies this process of the node.
-pub(super) fn random_number() -> io::Result<u64> {
+pub(crate) fn random_number() -> io::Result<u64> {
     let ClusterId(number) = ClusterId::draw().map_err(io::Error::other)?;
     Ok(number as u64) // half of it is random enough
 }

@@ -2,6 +2,7 @@
 //!
 //! They run on a whole [`Config`], in which a bad value is replaced by its default.
 
+use std::net::IpAddr;
 use std::time::Duration;
 
 use tcpffee_raft::settings::MAX_HEARTBEAT_MS;
@@ -22,6 +23,45 @@ pub(super) fn check(top: &Table<'_>, config: &Config) {
     }
     elections(top, config);
     peers(top, config);
+    if let Some(entry) = top
+        .get("movable_addresses")
+        .filter(|_| !config.movable_addresses.is_empty())
+    {
+        movable_addresses(&entry, config);
+    }
+}
+
+fn movable_addresses(entry: &Entry<'_>, config: &Config) {
+    for &ip in &config.movable_addresses {
+        let is_special = matches!(ip, IpAddr::V6(ip) if ip.is_unicast_link_local() || ip.to_ipv4_mapped().is_some());
+        if is_special || ip.is_unspecified() || ip.is_loopback() || ip.is_multicast() {
+            entry.error(format!(
+                "{ip} cannot be a virtual IP; list those that keepalived moves"
+            ));
+        }
+        if config
+            .peers
+            .iter()
+            .any(|peer| peer.host.trim_matches(['[', ']']).parse() == Ok(ip))
+        {
+            entry.error(format!(
+                "{ip} is the address of a peer; list those that keepalived moves"
+            ));
+        }
+    }
+    if config.peers.is_empty() {
+        entry.error("needs [[peers]]: connections can move only to another node of a cluster");
+    }
+    if config.peer_secret_file.is_none() {
+        entry.error("needs peer_secret_file: the data of connections travels between the nodes");
+    }
+    if config.transparent_listen || config.groups.iter().any(|group| group.transparent) {
+        entry.error("cannot be combined with transparent or transparent_listen: such connections cannot move");
+    }
+    let is_listened = |&ip: &IpAddr| config.all_services().any(|service| service.covers(ip));
+    if !config.is_witness && !config.movable_addresses.iter().any(is_listened) {
+        entry.warn("without effect: bind_addr has none of these addresses");
+    }
 }
 
 /// Checks the settings of one service, which may be the top level.

@@ -155,6 +155,9 @@ pub(super) fn read(top: &Table<'_>, env: &Environment) -> Option<Config> {
         };
         // In its table, this key limits each group.
         service.max_connections = config.max_connections;
+        service
+            .movable_addresses
+            .clone_from(&config.movable_addresses);
         let key = service.key.get_or_insert(ClientKey::ADDRESS).clone();
         groups.read(table, &mut service, &key);
         checks::check_service(table, &service, &key, groups.of(service.service));

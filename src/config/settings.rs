@@ -306,6 +306,14 @@ settings! {
         ///
         /// Keep it longer than an election takes.
         no_quorum_after: Duration = seconds(100, HOUR_MS), Toml("3"), "5", Live;
+        /// The virtual IPs that keepalived moves together. `tcpffee evacuate` and a stop move their
+        /// open connections to another node.
+        ///
+        /// These connections reach the servers from one of the addresses too, whatever `bind_source`
+        /// is. It needs `peer_secret_file` and CAP_NET_ADMIN, and must be the same on all nodes.
+        movable_addresses: Vec<IpAddr> =
+            list(64, "an IP address, or a list of different ones"), Empty("[]", "none"),
+            r#"["192.0.2.200"]"#, Restart;
     }
     and {
         /// The ports of `ports` that are listed separately, not in a range.

@@ -38,6 +38,16 @@ pub enum Order {
     /// sticks, orders and statistics. If it cannot, the old process continues, and the exit code is
     /// 6, or 7 if only a restart can do it.
     Upgrade,
+    /// Move the virtual IP and its open connections to another node
+    ///
+    /// It needs `movable_addresses`, and keepalived. It prints how many connections have moved, how
+    /// long they paused, and which could not move. If it fails, this node goes on. A stop does the
+    /// same first.
+    Evacuate {
+        /// The node's host in [[peers]]; by default the first that can take them
+        #[arg(long, value_name = "HOST", value_hint = ValueHint::Hostname)]
+        to: Option<String>,
+    },
     /// Stop the running process, and print how it ended
     Stop,
     /// `tcpffee drain`. Its command line also has options for the client alone.
@@ -109,6 +119,8 @@ impl std::fmt::Display for Order {
         match self {
             Order::Reload => f.write_str("reload"),
             Order::Upgrade => f.write_str("upgrade"),
+            Order::Evacuate { to: None } => f.write_str("evacuate"),
+            Order::Evacuate { to: Some(to) } => write!(f, "evacuate --to {to}"),
             Order::Stop => f.write_str("stop"),
             Order::Drain { group, keep } => write!(f, "drain {group}{}", option(keep, " --keep")),
             Order::Disable { group, keep } => {

@@ -25,6 +25,8 @@ use crate::util::split_mix::mix;
 pub struct SourceAddresses {
     v4: Vec<IpAddr>,
     v6: Vec<IpAddr>,
+    /// `movable_addresses`, which health checks avoid.
+    movable: Vec<IpAddr>,
     exhausted: Exhausted,
 }
 
@@ -60,6 +62,7 @@ impl SourceAddresses {
         SourceAddresses {
             v4,
             v6,
+            movable: config.movable_addresses.clone(),
             exhausted: Exhausted::default(),
         }
     }
@@ -145,7 +148,8 @@ impl SourceAddresses {
             }
         }
         match passed_over {
-            None => connect(None).map_err(|fault| fault.towards(target)),
+            None => connect(source_besides(&self.movable, target))
+                .map_err(|fault| fault.towards(target)),
             Some(fault) => {
                 if let Fault::NoPort(_) = fault {
                     self.exhausted.note(target, Instant::now());
@@ -254,6 +258,41 @@ impl Exhausted {
         self.count.store(targets.len(), Ordering::Relaxed);
         targets
     }
+}
+
+/// Another address of this host, if the kernel would connect to the target from one of `avoided`. It
+/// may prefer a virtual IPv6 address.
+pub(crate) fn source_besides(avoided: &[IpAddr], target: SocketAddr) -> Option<IpAddr> {
+    avoided.iter().find(|it| it.is_ipv4() == target.is_ipv4())?;
+    let probe = rustix::net::socket_with(
+        family(target.ip()),
+        SocketType::DGRAM,
+        SocketFlags::CLOEXEC,
+        None,
+    )
+    .ok()?;
+    rustix::net::connect(&probe, &target).ok()?;
+    let chosen = SocketAddr::try_from(rustix::net::getsockname(&probe).ok()?)
+        .ok()?
+        .ip();
+    avoided.iter().find(|&&it| it == chosen)?;
+    let distance = |other: &IpAddr| match (chosen, other) {
+        (IpAddr::V4(one), IpAddr::V4(other)) => u128::from(one.to_bits() ^ other.to_bits()),
+        (IpAddr::V6(one), IpAddr::V6(other)) => one.to_bits() ^ other.to_bits(),
+        _ => u128::MAX,
+    };
+    let is_usable = |ip: &IpAddr| {
+        let is_link_local = matches!(ip, IpAddr::V6(ip) if ip.is_unicast_link_local());
+        ip.is_ipv4() == target.is_ipv4()
+            && !ip.is_loopback()
+            && !is_link_local
+            && !avoided.contains(ip)
+    };
+    sys::interface_addresses()
+        .ok()?
+        .into_iter()
+        .filter(is_usable)
+        .min_by_key(distance)
 }
 
 /// Whether this host does not hold the address.

@@ -53,6 +53,24 @@ impl<'a> Outgoing<'a> {
         self.bytes.extend_from_slice(bytes);
         ByteRange(start, self.bytes.len())
     }
+
+    /// A descriptor that was attached.
+    pub(crate) fn descriptor_at(&self, Descriptor(at): Descriptor) -> BorrowedFd<'a> {
+        self.descriptors[at]
+    }
+
+    /// Bytes that were attached.
+    pub(crate) fn bytes_at(&self, ByteRange(start, end): ByteRange) -> &[u8] {
+        &self.bytes[start..end]
+    }
+
+    pub(crate) fn byte_count(&self) -> usize {
+        self.bytes.len()
+    }
+
+    pub(crate) fn into_bytes(self) -> Vec<u8> {
+        self.bytes
+    }
 }
 
 /// What was received with a message.
@@ -63,6 +81,29 @@ pub struct Incoming {
 }
 
 impl Incoming {
+    /// Bytes whose descriptors are made by the receiver, and [put in](Incoming::put).
+    pub(crate) fn of_bytes(bytes: Vec<u8>) -> Incoming {
+        let descriptors = Vec::new();
+        Incoming { descriptors, bytes }
+    }
+
+    pub(crate) fn put(
+        &mut self,
+        Descriptor(at): Descriptor,
+        descriptor: OwnedFd,
+    ) -> io::Result<()> {
+        check([0, 0, at])?;
+        let length = self.descriptors.len().max(at + 1);
+        self.descriptors.resize_with(length, || None);
+        self.descriptors[at] = Some(descriptor);
+        Ok(())
+    }
+
+    /// A descriptor that was not taken out.
+    pub(crate) fn borrow(&self, Descriptor(at): Descriptor) -> Option<&OwnedFd> {
+        self.descriptors.get(at)?.as_ref()
+    }
+
     /// Takes a descriptor out.
     pub fn descriptor(&mut self, Descriptor(at): Descriptor) -> io::Result<OwnedFd> {
         let descriptor = self.descriptors.get_mut(at).and_then(Option::take);
@@ -105,10 +146,7 @@ impl Channel {
 
     /// Sends a message. Only one thread at a time may do this.
     pub fn send_with(&self, message: &impl Serialize, attached: &Outgoing<'_>) -> io::Result<()> {
-        let json = serde_json::to_vec(message)?;
-        let lengths = [json.len(), attached.bytes.len(), attached.descriptors.len()];
-        check(lengths)?;
-        let head = lengths.map(|length| (length as u32).to_le_bytes()).concat();
+        let (head, json) = encode(message, &attached.bytes, attached.descriptors.len())?;
         let mut space = [MaybeUninit::uninit(); CONTROL_BYTES];
         let mut control = SendAncillaryBuffer::new(&mut space);
         control.push(SendAncillaryMessage::ScmRights(&attached.descriptors));
@@ -139,24 +177,62 @@ impl Channel {
             }
         }
         (&self.0).read_exact(&mut head[first.bytes..])?;
-        let (numbers, _) = head.as_chunks();
-        let lengths = [0, 1, 2].map(|at| u32::from_le_bytes(numbers[at]) as usize);
-        check(lengths)?;
-        let [json, bytes, expected] = lengths;
+        let [json, bytes, expected] = lengths_in(head)?;
         if descriptors.len() < expected {
             // The kernel drops those that exceed this process's limit.
             return Err(io::Error::from_raw_os_error(libc::EMFILE));
         }
-        let (json, bytes) = (self.read(json)?, self.read(bytes)?);
+        let (json, bytes) = (read(&self.0, json)?, read(&self.0, bytes)?);
         let message = serde_json::from_slice(&json).map_err(invalid)?;
         Ok((message, Incoming { descriptors, bytes }))
     }
+}
 
-    fn read(&self, length: usize) -> io::Result<Vec<u8>> {
-        let mut bytes = vec![0; length];
-        (&self.0).read_exact(&mut bytes)?;
-        Ok(bytes)
-    }
+/// Writes a frame without descriptors to any stream.
+pub(crate) fn write_frame(
+    to: &mut impl Write,
+    message: &impl Serialize,
+    bytes: &[u8],
+) -> io::Result<()> {
+    let (head, json) = encode(message, bytes, 0)?;
+    to.write_all(&[head, json].concat())?;
+    to.write_all(bytes)
+}
+
+/// Reads such a frame.
+pub(crate) fn read_frame<T: DeserializeOwned>(from: &mut impl Read) -> io::Result<(T, Vec<u8>)> {
+    let mut head = [0; HEAD_BYTES];
+    from.read_exact(&mut head)?;
+    let [json, bytes, _] = lengths_in(head)?;
+    let message = serde_json::from_slice(&read(&mut *from, json)?).map_err(invalid)?;
+    Ok((message, read(from, bytes)?))
+}
+
+/// The head of a frame, and its JSON.
+fn encode(
+    message: &impl Serialize,
+    bytes: &[u8],
+    descriptors: usize,
+) -> io::Result<(Vec<u8>, Vec<u8>)> {
+    let json = serde_json::to_vec(message)?;
+    let lengths = [json.len(), bytes.len(), descriptors];
+    check(lengths)?;
+    Ok((
+        lengths.map(|length| (length as u32).to_le_bytes()).concat(),
+        json,
+    ))
+}
+
+fn lengths_in(head: [u8; HEAD_BYTES]) -> io::Result<[usize; 3]> {
+    let (numbers, _) = head.as_chunks();
+    let lengths = [0, 1, 2].map(|at| u32::from_le_bytes(numbers[at]) as usize);
+    check(lengths).map(|()| lengths)
+}
+
+fn read(mut from: impl Read, length: usize) -> io::Result<Vec<u8>> {
+    let mut bytes = vec![0; length];
+    from.read_exact(&mut bytes)?;
+    Ok(bytes)
 }
 
 fn check([json, bytes, descriptors]: [usize; 3]) -> io::Result<()> {

@@ -32,26 +32,51 @@ pub struct PeerState {
     pub silent: Duration,
 }
 
-fn tcp_info(socket: impl AsFd) -> io::Result<libc::tcp_info> {
-    // SAFETY: it holds numbers only, for which zero is a value.
-    let mut info: libc::tcp_info = unsafe { std::mem::zeroed() };
-    let mut length = size_of_val(&info) as libc::socklen_t;
-    let socket = socket.as_fd().as_raw_fd();
-    // SAFETY: the kernel writes at most `length` bytes, which `info` has. An older one writes
-    // fewer.
+pub(crate) fn tcp_info(socket: impl AsFd) -> io::Result<libc::tcp_info> {
+    get_option(socket, libc::IPPROTO_TCP, libc::TCP_INFO)
+}
+
+/// The value of a socket option: numbers and raw pointers only.
+///
+/// # Safety
+/// Any bytes must be a valid value of the type.
+pub(crate) unsafe trait OptionValue: Sized {}
+
+// SAFETY: a number.
+unsafe impl OptionValue for libc::c_int {}
+// SAFETY: numbers.
+unsafe impl<const N: usize> OptionValue for [u32; N] {}
+// SAFETY: numbers.
+unsafe impl OptionValue for libc::tcp_info {}
+// SAFETY: a number and a raw pointer.
+unsafe impl OptionValue for libc::sock_fprog {}
+
+/// Reads a socket option. What an older kernel does not write is zero.
+pub(crate) fn get_option<T: OptionValue>(
+    socket: impl AsFd,
+    level: libc::c_int,
+    option: libc::c_int,
+) -> io::Result<T> {
+    // SAFETY: any bytes are a value of it.
+    let mut value: T = unsafe { std::mem::zeroed() };
+    let (socket, mut length) = (
+        socket.as_fd().as_raw_fd(),
+        size_of::<T>() as libc::socklen_t,
+    );
+    // SAFETY: the kernel writes at most `length` bytes, which `value` has.
     let result = unsafe {
         libc::getsockopt(
             socket,
-            libc::IPPROTO_TCP,
-            libc::TCP_INFO,
-            (&raw mut info).cast(),
+            level,
+            option,
+            (&raw mut value).cast(),
             &raw mut length,
         )
     };
     if result < 0 {
         return Err(io::Error::last_os_error());
     }
-    Ok(info)
+    Ok(value)
 }
 
 /// How many connections wait in a listener's queue; 0 also if the kernel does not report it.
@@ -125,7 +150,16 @@ pub fn set_int(
     option: libc::c_int,
     value: libc::c_int,
 ) -> io::Result<()> {
-    // SAFETY: the option is an int, which lives for the call.
+    set_option(socket, level, option, value)
+}
+
+pub(crate) fn set_option<T: OptionValue>(
+    socket: impl AsFd,
+    level: libc::c_int,
+    option: libc::c_int,
+    value: T,
+) -> io::Result<()> {
+    // SAFETY: the value lives for the call, and the kernel only reads it.
     let result = unsafe {
         libc::setsockopt(
             socket.as_fd().as_raw_fd(),

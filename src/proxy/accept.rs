@@ -90,6 +90,13 @@ struct Listener {
     service: ServiceId,
 }
 
+impl Listener {
+    fn may_be_movable(&self, cx: &Context) -> bool {
+        let ip = self.address.ip();
+        ip.is_unspecified() || cx.generation.config.movable_addresses.contains(&ip)
+    }
+}
+
 /// The service of a listener. After a change of `bind_addr`, a closing one still belongs to the top level.
 fn service_of(generation: &Generation, address: SocketAddr) -> Option<ServiceId> {
     let service = generation.config.service_at(Protocol::Tcp, address);
@@ -178,44 +185,78 @@ impl Listeners {
                 self.has_left_queued = true;
                 return false;
             }
-            let Some(listener) = self.get_mut(index) else {
+            if let Err(error) = self.accept_one(sessions, cx, index)
+                && !self.accept_failed(cx, index, error)
+            {
                 return false;
-            };
-            let flags = SocketFlags::NONBLOCK | SocketFlags::CLOEXEC;
-            match acceptfrom_with(&listener.socket, flags) {
-                Ok((socket, Some(peer))) => {
-                    let port = Port::Tcp(listener.address.port());
-                    let reads_early = listener.early.is_expected();
-                    let peer = SocketAddr::try_from(peer).expect("TCP peers have IP addresses");
-                    if listener.closes_at.is_some()
-                        && let Err(error) = listener::release_from_refusal(&socket)
-                    {
-                        let address = listener.address;
-                        log::warn!("accepting a last client on {address}, which closes: {error}");
-                    }
-                    let (id, peer) = (sessions.next_id(cx), canonical(peer));
-                    let connection = Session::accepted(
-                        cx,
-                        id,
-                        socket,
-                        peer,
-                        (listener.service, port),
-                        &listener.generation,
-                    );
-                    sessions.insert(AnySession::Tcp(connection));
-                    let early = reads_early.then_some(|has_sent| listener.early.learn(has_sent));
-                    sessions.step_tcp(cx, id, |connection, cx| connection.begin(cx, early));
-                }
-                Ok((_, None)) => cx.shared.connections.leave(),
-                Err(error) => {
-                    cx.shared.connections.leave();
-                    if !self.accept_failed(cx, index, error) {
-                        return false;
-                    }
-                }
             }
         }
         true
+    }
+
+    /// Starts the session of one client, who is counted among `max_connections` already.
+    fn accept_one(
+        &mut self,
+        sessions: &mut Sessions,
+        cx: &mut Context,
+        index: u32,
+    ) -> Result<(), Errno> {
+        let flags = SocketFlags::NONBLOCK | SocketFlags::CLOEXEC;
+        let listener = self.get_mut(index).ok_or(Errno::AGAIN);
+        let accepted = listener.and_then(|listener| {
+            let (socket, peer) = acceptfrom_with(&listener.socket, flags)?;
+            Ok((listener, socket, peer.ok_or(Errno::CONNABORTED)?))
+        });
+        let (listener, socket, peer) = accepted.inspect_err(|_| cx.shared.connections.leave())?;
+        let port = (listener.service, Port::Tcp(listener.address.port()));
+        let reads_early = listener.early.is_expected();
+        let peer = SocketAddr::try_from(peer).expect("TCP peers have IP addresses");
+        if listener.closes_at.is_some()
+            && let Err(error) = listener::release_from_refusal(&socket)
+        {
+            let address = listener.address;
+            log::warn!("accepting a last client on {address}, which closes: {error}");
+        }
+        let (id, peer) = (sessions.next_id(cx), canonical(peer));
+        let connection = Session::accepted(cx, id, socket, peer, port, &listener.generation);
+        sessions.insert(AnySession::Tcp(connection));
+        let early = reads_early.then_some(|has_sent| listener.early.learn(has_sent));
+        sessions.step_tcp(cx, id, |connection, cx| connection.begin(cx, early));
+        Ok(())
+    }
+
+    /// Accepts all clients that wait for a movable address, also beyond `max_connections`: a listener's
+    /// queue cannot move.
+    pub fn accept_movable(&mut self, sessions: &mut Sessions, cx: &mut Context) -> io::Result<()> {
+        for index in 0..self.list.len() as u32 {
+            let listener = self.get_mut(index).filter(|it| it.may_be_movable(cx));
+            let queued = listener.map_or(0, |it| sys::queued_connections(&it.socket));
+            for _ in 0..queued {
+                cx.shared.connections.count_existing();
+                match self.accept_one(sessions, cx, index) {
+                    Ok(()) | Err(Errno::AGAIN | Errno::CONNABORTED) => {}
+                    Err(error) => return Err(error.into()),
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Has the listeners of movable addresses ignore new handshakes, or take them again.
+    pub fn hold_back_handshakes(&self, cx: &Context, holds_back: bool) -> io::Result<()> {
+        let open = self
+            .list
+            .iter()
+            .flatten()
+            .filter(|it| it.closes_at.is_none());
+        open.filter(|it| it.may_be_movable(cx)).try_for_each(|it| {
+            if holds_back {
+                return listener::drop_syns(&it.socket);
+            }
+            // It fails only if there is no filter.
+            let _ = socket2::SockRef::from(&it.socket).detach_filter();
+            Ok(())
+        })
     }
 
     /// Returns whether the next accept may succeed.

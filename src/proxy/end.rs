@@ -76,6 +76,8 @@ reasons! {
     UdpAnswered = "udp_answered": "each datagram has had its answers (udp_responses)",
     Failback = "failback": "everybody leaves a backup group (failback), or an address that has left (discover)",
     ClosedByOperator = "closed_by_operator": "an operator closed it (connections close, sticks move --close)",
+    Moved = "moved": "it goes on at another node (evacuate)",
+    NotMoved = "not_moved": "its address went to another node, and it could not follow (evacuate)",
 }
 
 impl std::fmt::Display for End {

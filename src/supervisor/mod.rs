@@ -6,6 +6,7 @@
 
 mod clients; // sticks remove, sticks move, connections close
 mod discover; // groups that come and go with the addresses of a name
+mod evacuate; // connections move to another node, or come from one
 pub mod files; // the files that the process writes
 mod mode; // standalone node or member of a cluster
 mod orders; // drain, disable, enable
@@ -31,6 +32,7 @@ use crate::cluster::{self, Cluster};
 use crate::config::{Config, Environment, TargetAddr};
 use crate::control::pid_file::PidFile;
 use crate::control::{ControlSocket, Order, PendingOrder, Reply};
+use crate::evacuation::Evacuation;
 use crate::groups::discovery::Discovery;
 use crate::groups::saved_groups::{GroupUpdate, SavedGroups};
 use crate::groups::{GroupRegistry, Status};
@@ -66,6 +68,7 @@ pub struct Supervisor {
     proxy: Proxy,
     health: Health,
     mode: Mode,
+    evacuation: Evacuation,
     clock: Clock,
     /// Held until the state is saved.
     path_lock: PathLock,
@@ -109,6 +112,7 @@ impl Supervisor {
             .mode
             .cluster()
             .map_or_else(never, Cluster::stick_ids_due);
+        let offered_moves = self.evacuation.offers();
         let ending = loop {
             self.watched.alive();
             self.discover();
@@ -141,6 +145,7 @@ impl Supervisor {
                     let _busy = self.watched.busy(ORDER_TIMEOUT);
                     self.refresh_targets();
                 }
+                recv(offered_moves) -> offer => offer.into_iter().for_each(|it| self.take_connections(it)),
                 recv(cluster_orders) -> _ => self.save_cluster_orders(),
                 recv(stick_ids_due) -> _ => self.take_stick_ids(),
                 recv(self.wakeups) -> _ => {}
@@ -169,6 +174,10 @@ impl Supervisor {
             }
             Order::Stop => return ControlFlow::Break(Ending::Stop(reply)),
             Order::Upgrade => return self.upgrade(reply),
+            Order::Evacuate { to } => {
+                self.evacuate(to.as_deref(), reply);
+                return ControlFlow::Continue(());
+            }
             Order::Reload => {
                 self.reload(reply);
                 return ControlFlow::Continue(());

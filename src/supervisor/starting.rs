@@ -14,6 +14,7 @@ use crate::cluster::{self, Cluster};
 use crate::config::Environment;
 use crate::control::ControlSocket;
 use crate::control::pid_file::PidFile;
+use crate::evacuation::Evacuation;
 use crate::groups::discovery::Discovery;
 use crate::groups::saved_groups::{GroupUpdate, SavedGroups};
 use crate::groups::{GroupRegistry, TargetState};
@@ -248,7 +249,9 @@ impl<'a> Starting<'a> {
             Some(watchdog) => watchdog,
             None => start_watchdog(start, &watched_loops)?,
         };
+        let evacuation = Evacuation::start(&start.config, pid_file.path(), mode.cluster());
         Ok(Supervisor {
+            evacuation,
             proxy,
             health,
             mode,

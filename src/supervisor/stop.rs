@@ -28,6 +28,7 @@ impl Supervisor {
     /// the exit code.
     pub(super) fn stop(mut self, reply: Reply, orders: Receiver<PendingOrder>) -> u8 {
         let grace = self.proxy.generation().config.shutdown_grace;
+        self.evacuate_before_stop(&reply);
         self.proxy.stop_accepting();
         let open = counted(self.proxy.connections() as u64, "open connection");
         let text = format!(
@@ -53,6 +54,7 @@ impl Supervisor {
         }
         let cut = self.proxy.view().ended(End::Shutdown) - cut_before;
         let cut = cut + unreachable.load(Ordering::Acquire);
+        self.evacuation.stay_on_standby();
         self.log_totals();
         progress.step("stopping: saving the states of health checks");
         let states_saved = self.health.stop();

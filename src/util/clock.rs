@@ -14,6 +14,7 @@
 //!                        └─ LONGEST_STEP ─┘ the clock stands still here
 //! ```
 
+use std::cell::Cell;
 use std::ops::{Add, Sub};
 use std::sync::Once;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -34,20 +35,28 @@ const LOGGED_PAUSE: Duration = Duration::from_secs(1);
 
 /// A point in the process's time, in milliseconds. Zero is long before the start of the process, so
 /// that restored entries can have a time before it.
-#[derive(
-    Clone,
-    Copy,
-    Debug,
-    Default,
-    PartialEq,
-    Eq,
-    PartialOrd,
-    Ord,
-    Hash,
-    serde::Serialize,
-    serde::Deserialize,
-)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, serde::Serialize)]
 pub struct Millis(pub u64);
+
+thread_local! {
+    /// See [`with_times_shifted`].
+    static SHIFT_MS: Cell<i64> = const { Cell::new(0) };
+}
+
+impl<'de> serde::Deserialize<'de> for Millis {
+    fn deserialize<D: serde::Deserializer<'de>>(from: D) -> Result<Millis, D::Error> {
+        u64::deserialize(from).map(|ms| Millis(ms.saturating_add_signed(SHIFT_MS.get())))
+    }
+}
+
+/// Reads a message from a machine whose clock is so far behind: each [`Millis`] in it, however deep,
+/// becomes a time of this process.
+pub(crate) fn with_times_shifted<T>(by_ms: i64, read: impl FnOnce() -> T) -> T {
+    let before = SHIFT_MS.replace(by_ms);
+    let result = read();
+    SHIFT_MS.set(before);
+    result
+}
 
 /// How long before the machine's boot [`Millis`] zero is: about 34 years.
 const EPOCH_OFFSET_MS: u64 = 1 << 40;

@@ -16,7 +16,7 @@ mod dead_servers;
 mod disks;
 mod expiry;
 mod full_table;
-mod guides;
+pub mod guides;
 mod harness;
 mod health_votes;
 mod keepalived;

@@ -6,6 +6,7 @@
 //! Both have the same number of workers, and everything stays with the worker of the same number.
 
 mod listeners; // copies the listeners
+mod moving; // the same with another machine
 mod receive; // builds sessions from their descriptions
 
 use std::io;
@@ -24,6 +25,7 @@ use crate::groups::HandedGroup;
 use crate::net::channel::{MAX_DESCRIPTORS, Outgoing};
 
 pub use listeners::{HandedListeners, InheritedListeners, Listening};
+pub(crate) use moving::{Arrival, Departure, MovedSessions};
 pub use receive::Adoption;
 
 /// A session has at most two sockets, and two pipes with two ends each.

@@ -22,6 +22,8 @@ pub struct Adoption<'a> {
     generations: Vec<Arc<Generation>>,
     udp_ports: Arc<UdpPortsByKey>,
     jobs: Vec<Receiver<io::Result<Vec<Queued>>>>,
+    /// The sessions come from another machine, whose counters stay there.
+    pub(super) is_arrival: bool,
 }
 
 impl<'a> Adoption<'a> {
@@ -33,6 +35,7 @@ impl<'a> Adoption<'a> {
             generations: vec![proxy.generation()],
             udp_ports: Arc::new(proxy.udp_ports.iter().map(|it| (it.key(), it)).collect()),
             jobs: Vec::new(),
+            is_arrival: false,
         }
     }
 
@@ -45,12 +48,17 @@ impl<'a> Adoption<'a> {
         let sessions: Vec<_> = sessions
             .map(|it| (self.generation_with(it.service, it.timeouts), it))
             .collect();
-        let udp_ports = Arc::clone(&self.udp_ports);
+        let (udp_ports, is_arrival) = (Arc::clone(&self.udp_ports), self.is_arrival);
         self.jobs
             .push(self.proxy.on_worker(handed.worker, move |worker| {
                 let mut queued = Vec::new();
                 for (generation, session) in sessions {
-                    queued.extend(worker.adopt(&session, generation, &udp_ports, &mut attached)?);
+                    let (id, waits) =
+                        worker.adopt(&session, generation, &udp_ports, &mut attached)?;
+                    queued.extend(waits);
+                    if let Some(session) = worker.sessions().0.get(id).filter(|_| is_arrival) {
+                        session.count_arrival();
+                    }
                 }
                 Ok(queued)
             }));

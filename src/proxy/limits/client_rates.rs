@@ -158,10 +158,17 @@ impl ClientRates {
 
     pub fn take_over(&self, handed: HandedRates) {
         self.forgotten.store(handed.forgotten, Ordering::Relaxed);
+        self.add(handed, 0);
+    }
+
+    /// Adds the buckets of a process whose clock is so far behind.
+    pub fn add(&self, handed: HandedRates, behind_ms: i64) {
         for (client, full_at_ns) in handed.full_at_ns {
+            let full_at_ns = full_at_ns.saturating_add_signed(behind_ms.saturating_mul(1_000_000));
             let (mut shard, set) = self.set_of(client);
-            let soonest = shard.sets[set].iter_mut().min_by_key(|it| it.full_at_ns);
-            *soonest.expect("a set has buckets") = Bucket { client, full_at_ns };
+            let own_or_soonest = |it: &&mut Bucket| (it.client != client, it.full_at_ns);
+            let bucket = shard.sets[set].iter_mut().min_by_key(own_or_soonest);
+            *bucket.expect("a set has buckets") = Bucket { client, full_at_ns };
         }
     }
 

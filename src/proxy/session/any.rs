@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use mio::event::Event;
 
-use super::{Review, Session, State, Step, Tcp, Udp};
+use super::{Review, Session, State, Step, Tcp, Transport, Udp};
 use crate::groups::GroupCounters;
 use crate::proxy::End;
 use crate::proxy::open_sessions::{OpenSession, Selection};
@@ -32,6 +32,8 @@ macro_rules! either {
         }
     };
 }
+
+pub(super) use either;
 
 /// Events.
 impl AnySession {
@@ -59,7 +61,7 @@ impl AnySession {
     /// The address of this host that a TCP client has connected to.
     pub fn own_ip(&self) -> Option<IpAddr> {
         match self {
-            AnySession::Tcp(connection) => Some(connection.own_address()?.ip().to_canonical()),
+            AnySession::Tcp(connection) => connection.transport.local_ip(),
             AnySession::Udp(_) => None,
         }
     }

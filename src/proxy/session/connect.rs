@@ -185,6 +185,11 @@ impl<T: Transport> Session<T> {
         data_follows: bool,
         upstream: &Upstream<'_>,
     ) -> Result<Started, Fault> {
+        if let Some(source) = self.movable_source(cx, address) {
+            return self
+                .transport
+                .open(cx, address, Some(Source::Own(source)), data_follows);
+        }
         let client = self.client_ip().ip();
         let sources = &upstream.service().sources;
         sources.connect_client(client, address, |source| {

@@ -32,11 +32,11 @@ const TABLE_POLL: Duration = Duration::from_millis(10);
 
 #[derive(Debug, Serialize, Deserialize)]
 pub struct HandedSession {
-    stage: Stage,
-    client: HandedClient,
-    target: Option<HandedTarget>,
-    to_target: HandedDirection,
-    to_client: HandedDirection,
+    pub(super) stage: Stage,
+    pub(super) client: HandedClient,
+    pub(super) target: Option<HandedTarget>,
+    pub(super) to_target: HandedDirection,
+    pub(super) to_client: HandedDirection,
     client_address: SocketAddr,
     proxied: Option<Box<Proxied>>,
     port: Port,

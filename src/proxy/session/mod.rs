@@ -20,11 +20,12 @@ mod route;
 mod slots;
 
 mod handover; // a session at an upgrade
+mod moving; // the same on the way to another machine
 mod tcp;
 mod udp;
 
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -78,6 +79,9 @@ pub trait Transport: Sized {
     fn is_reset(&self) -> bool;
     /// The bytes sent to the target, and to the client.
     fn bytes(&self) -> (u64, u64);
+    /// The address of this host that the client has reached.
+    fn local_ip(&self) -> Option<IpAddr>;
+
     /// Has the event loop report the client.
     fn watch_client(&mut self, cx: &Context, id: SessionId) -> io::Result<()>;
 

@@ -433,6 +433,8 @@ impl Direction {
                 if from.is_lost {
                     // The kernel has not given it up yet, but this proxy has.
                     self.flow = Flow::Resetting;
+                } else if from.has_ended {
+                    self.flow = Flow::Finishing;
                 }
                 None
             }

@@ -319,7 +319,7 @@ pub fn release_from_refusal(socket: &OwnedFd) -> io::Result<()> {
 }
 
 /// A filter that drops segments with SYN and without ACK.
-fn drop_syns(socket: &OwnedFd) -> io::Result<()> {
+pub fn drop_syns(socket: &OwnedFd) -> io::Result<()> {
     const FLAGS_OFFSET: u32 = 13; // in the TCP header, RFC 9293 section 3.1
     const SYN: u32 = 0x02;
     const ACK: u32 = 0x10;

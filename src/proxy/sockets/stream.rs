@@ -30,6 +30,8 @@ pub struct Stream {
     pub is_reset: bool,
     /// The peer does not answer any more: the kernel or [`Stream::judge_peer`] has given it up.
     pub is_lost: bool,
+    /// The end of the stream has arrived on another machine, so the socket cannot report it.
+    pub has_ended: bool,
     nagle: Nagle,
     /// A Unix socket. A read may be short although there is more (around descriptors that the peer
     /// has sent), a reset cannot be sent, and the peer needs no probes.
@@ -109,6 +111,7 @@ impl Stream {
             urgent: false,
             is_reset: false,
             is_lost: false,
+            has_ended: false,
             watched: Watch::Nothing,
         }
     }
@@ -207,11 +210,13 @@ impl Stream {
 /// is ready; an error is reported only once.
 #[derive(Clone, Copy, Debug, serde::Serialize, serde::Deserialize)]
 pub struct HandedStream {
-    socket: Descriptor,
+    pub socket: Descriptor,
     nagle: Nagle,
     is_unix: bool,
-    is_reset: bool,
+    pub is_reset: bool,
     is_lost: bool,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_ended: bool,
 }
 
 impl Stream {
@@ -222,13 +227,16 @@ impl Stream {
             is_unix: self.is_unix,
             is_reset: self.is_reset,
             is_lost: self.is_lost,
+            has_ended: self.has_ended,
         }
     }
 
     pub fn take_over(handed: HandedStream, attached: &mut Incoming) -> io::Result<Stream> {
         let socket = attached.descriptor(handed.socket)?;
         Ok(Stream {
-            readable: handed.is_reset,
+            readable: handed.is_reset || handed.has_ended,
+            end_in_sight: handed.has_ended,
+            has_ended: handed.has_ended,
             is_reset: handed.is_reset,
             is_lost: handed.is_lost,
             ..Stream::new(socket, handed.nagle, handed.is_unix)

@@ -85,6 +85,9 @@ impl UdpPorts {
             let options = BindOptions::of(config, Protocol::Udp, address);
             let sockets = bind_all(address, workers, options, is_new);
             let sockets = sockets.map_err(|source| ListenError::of_udp(address, source))?;
+            if !config.movable_addresses.is_empty() && workers > 1 {
+                steer_by_client(&sockets).map_err(|source| ListenError::of_udp(address, source))?;
+            }
             Ok(self.add((address, v6only), sockets))
         };
         config
@@ -175,4 +178,56 @@ fn bind_one(address: SocketAddr, options: BindOptions, is_first: bool) -> io::Re
         socket.set_freebind_v6(true)?;
     }
     Ok(socket.into())
+}
+
+/// The worker that gets a client's datagrams after [`steer_by_client`].
+pub fn worker_of(client: SocketAddr, workers: usize) -> usize {
+    let last_bits = match client {
+        SocketAddr::V4(client) => client.ip().to_bits(),
+        SocketAddr::V6(client) => client.ip().to_bits() as u32,
+    };
+    (last_bits ^ u32::from(client.port())) as usize % workers
+}
+
+/// Has the kernel choose among the sockets of a port as [`worker_of`] does. Its own hash is a secret of
+/// each machine, and a session that moves has to reach the worker that will get its datagrams.
+fn steer_by_client(sockets: &[OwnedFd]) -> io::Result<()> {
+    use libc::{BPF_A, BPF_ABS, BPF_ALU, BPF_B, BPF_H, BPF_IND, BPF_JEQ, BPF_JMP, BPF_LD, BPF_LDX};
+    use libc::{BPF_MISC, BPF_MOD, BPF_MSH, BPF_RET, BPF_RSH, BPF_TAX, BPF_W, BPF_X, BPF_XOR};
+    let jump = |code: u32, k, jt| libc::sock_filter {
+        code: code as u16,
+        jt,
+        jf: 0,
+        k,
+    };
+    let step = |code, k| jump(code, k, 0);
+    let ip_header = libc::SKF_NET_OFF.cast_unsigned();
+    let mut program = [
+        step(BPF_LD | BPF_B | BPF_ABS, ip_header),
+        step(BPF_ALU | BPF_RSH, 4),
+        jump(BPF_JMP | BPF_JEQ, 6, 5),
+        // IPv4: the source port, which follows the options, and the source address.
+        step(BPF_LDX | BPF_B | BPF_MSH, ip_header),
+        step(BPF_LD | BPF_H | BPF_IND, ip_header),
+        step(BPF_MISC | BPF_TAX, 0),
+        step(BPF_LD | BPF_W | BPF_ABS, ip_header + 12),
+        step(BPF_JMP, 3),
+        // IPv6.
+        step(BPF_LD | BPF_H | BPF_ABS, ip_header + 40),
+        step(BPF_MISC | BPF_TAX, 0),
+        step(BPF_LD | BPF_W | BPF_ABS, ip_header + 20),
+        step(BPF_ALU | BPF_XOR | BPF_X, 0),
+        step(BPF_ALU | BPF_MOD, sockets.len() as u32),
+        step(BPF_RET | BPF_A, 0),
+    ];
+    let program = libc::sock_fprog {
+        len: program.len() as u16,
+        filter: program.as_mut_ptr(),
+    };
+    sys::set_option(
+        &sockets[0],
+        libc::SOL_SOCKET,
+        libc::SO_ATTACH_REUSEPORT_CBPF,
+        program,
+    )
 }

@@ -39,7 +39,7 @@ use super::sockets::listener::ListenOptions;
 use super::sockets::udp_ports::UdpPortsByKey;
 use super::udp;
 
-use arena::Subject;
+use arena::{SessionId, Subject};
 pub use context::Context;
 use inbox::WorkerTask;
 pub use reactor::Ready;
@@ -268,6 +268,11 @@ impl Worker {
         &self.listeners
     }
 
+    /// The TCP listeners, with what their clients need.
+    pub fn accepting(&mut self) -> (&mut Listeners, &mut Sessions, &mut Context) {
+        (&mut self.listeners, &mut self.sessions, &mut self.cx)
+    }
+
     pub fn add_listener(&mut self, address: SocketAddr, socket: OwnedFd, options: ListenOptions) {
         self.listeners.add(&self.cx, address, socket, options);
     }
@@ -284,7 +289,7 @@ impl Worker {
         generation: Arc<Generation>,
         udp_ports: &UdpPortsByKey,
         attached: &mut Incoming,
-    ) -> io::Result<Option<Queued>> {
+    ) -> io::Result<(SessionId, Option<Queued>)> {
         let cx = &mut self.cx;
         let id = self.sessions.next_id(cx);
         let generation = if Arc::ptr_eq(&generation, &cx.generation.0) {
@@ -295,7 +300,7 @@ impl Worker {
         let (session, queued) =
             AnySession::take_over(cx, id, handed, generation, udp_ports, attached)?;
         self.sessions.insert(session);
-        Ok(queued)
+        Ok((id, queued))
     }
 
     /// Counts the adopted sessions for the limits in force.

@@ -25,7 +25,7 @@ use crate::net::bind_source::SourceAddresses;
 use crate::proxy::sockets::transparent::{self, TransparentError};
 use crate::stick_table::save::{self, KeyShape};
 use crate::util::state_file::{self, LockError, lock_file_path};
-use crate::{cluster, health, proxy, stats};
+use crate::{cluster, evacuation, health, proxy, stats};
 use service::Service;
 
 /// All that stands in the way of a start, a line each.
@@ -49,6 +49,14 @@ pub(crate) fn problems(
     match transparent::check(config) {
         Err(TransparentError::Forbidden { .. }) if !service.has_our_capabilities() => {}
         result => lines.extend(line(result)),
+    }
+    if !config.movable_addresses.is_empty() {
+        lines.extend(line(match service.has_net_admin() {
+            Some(false) => Err(evacuation::missing_capability()),
+            Some(true) => Ok(()),
+            None if service.is_started_from_here() => evacuation::check_rights(),
+            None => Ok(()),
+        }));
     }
     if let Some(limit) = service.descriptor_limit() {
         let checks = health::descriptors(&health::Plan::from(config), limit);

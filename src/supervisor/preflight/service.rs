@@ -8,7 +8,7 @@ use std::process::Command;
 use std::{fs, thread};
 
 use rustix::process::{Gid, Uid, geteuid};
-use rustix::thread::{set_thread_groups, set_thread_res_gid, set_thread_res_uid};
+use rustix::thread::{CapabilitySet, set_thread_groups, set_thread_res_gid, set_thread_res_uid};
 
 use crate::config::{Environment, KeyType, StateDir};
 use crate::control::pid_file::{self, Holder};
@@ -75,6 +75,12 @@ impl Service {
     pub fn has_our_capabilities(&self) -> bool {
         let has_none = |set: String| u64::from_str_radix(set.trim(), 16) == Ok(0);
         self.is_started_from_here() || self.value("status", "CapEff:").is_some_and(has_none)
+    }
+
+    /// Whether it has CAP_NET_ADMIN, if it runs.
+    pub fn has_net_admin(&self) -> Option<bool> {
+        let set = u64::from_str_radix(self.value("status", "CapEff:")?.trim(), 16).ok()?;
+        Some(CapabilitySet::from_bits_retain(set).contains(CapabilitySet::NET_ADMIN))
     }
 
     /// The descriptors that it may open, if that is known.

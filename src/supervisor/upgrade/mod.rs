@@ -150,6 +150,9 @@ pub struct Failure {
 /// The settings that must be the same in both processes, by name.
 type FixedSettings = BTreeMap<String, String>;
 
+/// One of them, which the first version with upgrades does not have.
+const MOVABLE_ADDRESSES: &str = "movable_addresses";
+
 fn fixed_settings(
     config: &Config,
     environment: &Environment,
@@ -163,6 +166,10 @@ fn fixed_settings(
             KeyShape::of(config, environment.key_type).to_string(),
         ),
         ("stats_bind_socket", config.stats_bind_socket.to_string()),
+        (
+            MOVABLE_ADDRESSES,
+            format!("{:?}", BTreeSet::from_iter(&config.movable_addresses)),
+        ),
     ];
     if node.is_some() {
         // They are opened after the commit, when a port that is taken would end all connections.

@@ -15,8 +15,8 @@ use tcpffee_raft::driver::boot_time;
 use super::program::{CHANNEL_VARIABLE, OtherProcess};
 use super::reserve::{OomVictim, Reserve};
 use super::{
-    ANSWER_TIMEOUT, EXIT_TIMEOUT, FORMAT, Failure, FromNew, FromOld, LOADING_TIMEOUT, Process,
-    VERSION, fixed_settings,
+    ANSWER_TIMEOUT, EXIT_TIMEOUT, FORMAT, Failure, FromNew, FromOld, LOADING_TIMEOUT,
+    MOVABLE_ADDRESSES, Process, VERSION, fixed_settings,
 };
 use crate::cluster;
 use crate::config::{Config, Environment};
@@ -187,7 +187,8 @@ impl OldProcess {
         let workers = config.workers.unwrap_or(self.workers());
         let own = fixed_settings(config, environment, workers, node);
         let changes = own.iter().filter_map(|(name, new)| {
-            let old = self.about.fixed_settings.get(name)?;
+            let old = self.about.fixed_settings.get(name).map(String::as_str);
+            let old = old.or((name == MOVABLE_ADDRESSES).then_some("[]"))?;
             (old != new).then(|| format!("{name}: {old} → {new}"))
         });
         let changes: Vec<String> = changes.collect();

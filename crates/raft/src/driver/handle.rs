@@ -18,7 +18,7 @@ use crate::lease::LeaseReader;
 use crate::membership::Statement;
 use crate::proposals::{ProposalError, ReplyCallback};
 use crate::store::files::Files;
-use crate::transport::PeerAddress;
+use crate::transport::{PeerAddress, SideStreamHandler};
 use crate::wire::hello::SharedSettings;
 use crate::wire::secrets::Secrets;
 
@@ -82,6 +82,7 @@ pub(super) enum Request {
     UnappliedCommands(Sender<Vec<Bytes>>),
     TakeSnapshot,
     Call(Box<dyn FnOnce() + Send>),
+    AcceptSideStreams(SideStreamHandler),
     Stop,
 }
 
@@ -176,6 +177,11 @@ impl Handle {
     /// works. Never waits; `callback` must not block. If the node has stopped, it is dropped.
     pub fn on_turn(&self, callback: Box<dyn FnOnce() + Send>) {
         self.send(Request::Call(callback));
+    }
+
+    /// From now on, other nodes can open [side streams](crate::transport::SideStream) to this one.
+    pub fn accept_side_streams(&self, handler: SideStreamHandler) {
+        self.send(Request::AcceptSideStreams(handler));
     }
 
     /// Transfers leadership to another node.
@@ -332,6 +338,7 @@ impl<F: Files> Node<F> {
             }
             Request::TakeSnapshot => self.snapshots.is_requested = true,
             Request::Call(callback) => callback(),
+            Request::AcceptSideStreams(handler) => self.transport.accept_side_streams(handler),
             Request::Stop => self.begin_to_stop(),
         }
     }

@@ -55,6 +55,7 @@ mod connection; // one socket with its buffers
 mod log_limit; // limits repeated log lines
 mod peers; // what is kept of a peer between connections
 mod send_queue; // urgent messages first, snapshots last
+mod side_stream; // connections for the owner
 mod status; // for statistics
 #[cfg(test)]
 mod tests;
@@ -77,6 +78,7 @@ pub use connect::try_bind;
 pub use connection::ConnectionId;
 pub use receive::TransportEvent;
 pub use send::SendError;
+pub use side_stream::{SideStream, SideStreamHandler};
 pub use status::{Counters, LinkState, LinkStatus, PeerStatus, Totals};
 
 use close::CloseReason;
@@ -111,6 +113,7 @@ pub struct Transport {
     buffer: Box<[u8]>,
     log_limit: LogLimit,
     totals: Totals,
+    side_streams: Option<side_stream::Acceptor>,
     now: NodeTime,
 }
 
@@ -178,6 +181,7 @@ impl Transport {
             buffer: vec![0; READ_BYTES].into(),
             log_limit: LogLimit::default(),
             totals: Totals::default(),
+            side_streams: None,
             now,
         };
         transport.set_peers(&config.peers);

@@ -169,7 +169,10 @@ impl Transport {
         let Some(bytes) = connection.read(&mut self.buffer[..limit])? else {
             return Ok(Next::Wait);
         };
-        if !connection.is_closing() {
+        if !connection.is_closing()
+            && !self.give_away_side_stream(slot, bytes)
+            && let Some(connection) = self.connections.get_mut(slot)
+        {
             connection.protocol.receive(&self.buffer[..bytes])?;
         }
         Ok(Next::Continue)

@@ -19,7 +19,7 @@ const MAX_NOISE_BYTES: usize = 65_535;
 const TAG_BYTES: usize = 16;
 
 /// A handshake message: an ephemeral key and the tag of an empty payload.
-pub(super) const HANDSHAKE_BYTES: usize = 32 + TAG_BYTES;
+pub(crate) const HANDSHAKE_BYTES: usize = 32 + TAG_BYTES;
 
 /// The bytes were encrypted with another key, or changed on the way.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
@@ -42,7 +42,7 @@ fn builder<'a>(key: &'a Key, preamble: &'a [u8]) -> Result<Builder<'a>, snow::Er
 }
 
 /// Starts the handshake on the connecting side. Appends its message to `out`.
-pub(super) fn request(
+pub(crate) fn request(
     key: &Key,
     preamble: &[u8],
     out: &mut Vec<u8>,
@@ -56,7 +56,7 @@ pub(super) fn request(
 ///
 /// # Errors
 /// If the request was made with another key.
-pub(super) fn respond(
+pub(crate) fn respond(
     key: &Key,
     preamble: &[u8],
     request: &[u8],
@@ -69,7 +69,7 @@ pub(super) fn respond(
 }
 
 /// Completes the handshake on the connecting side.
-pub(super) fn finish(mut state: HandshakeState, response: &[u8]) -> Result<Noise, DecryptError> {
+pub(crate) fn finish(mut state: HandshakeState, response: &[u8]) -> Result<Noise, DecryptError> {
     state.read_message(response, &mut [0; HANDSHAKE_BYTES])?;
     Noise::new(state)
 }
@@ -120,6 +120,14 @@ impl Noise {
     /// # Errors
     /// If a message was not encrypted by the other side, or is not the next one.
     pub fn decrypt(&mut self, bytes: &[u8], reader: &mut FrameReader) -> Result<(), DecryptError> {
+        self.decrypt_to(bytes, |plain| reader.feed(plain))
+    }
+
+    pub(crate) fn decrypt_to(
+        &mut self,
+        bytes: &[u8],
+        mut take: impl FnMut(&[u8]),
+    ) -> Result<(), DecryptError> {
         self.encrypted.extend_from_slice(bytes);
         while let Some(&[low, high]) = self.encrypted.first_chunk() {
             let length = usize::from(u16::from_le_bytes([low, high]));
@@ -127,7 +135,7 @@ impl Noise {
                 break;
             };
             let decrypted = self.state.read_message(message, &mut self.decrypted)?;
-            reader.feed(&self.decrypted[..decrypted]);
+            take(&self.decrypted[..decrypted]);
             self.encrypted.advance(2 + length);
         }
         Ok(())

@@ -11,6 +11,11 @@ use crate::proxy::sockets::stream::{HandedStream, Stream};
 use crate::proxy::worker::Context;
 
 impl Tcp {
+    pub(in crate::proxy::session) fn empty_pipes(&mut self, cx: &mut Context) -> io::Result<()> {
+        self.to_target.empty_pipe(&mut cx.buffers.pipes)?;
+        self.to_client.empty_pipe(&mut cx.buffers.pipes)
+    }
+
     pub fn take_over(
         cx: &mut Context,
         client: HandedStream,

@@ -3,17 +3,18 @@
 mod first_bytes; // PROXY protocol headers, and the first message
 mod flush; // after a reset of one side
 mod handover; // a connection at an upgrade
+mod linger; // after the end, at an address that may move
 mod relay;
 
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::os::fd::OwnedFd;
 use std::rc::Rc;
 use std::time::Duration;
 
 use mio::event::Event;
 use rustix::io::Errno;
-use rustix::net::{RecvFlags, recv, sockopt};
+use rustix::net::{RecvFlags, getsockname, recv, sockopt};
 
 use super::{Session, Side, State, Step, Transport};
 use crate::config::ServiceId;
@@ -76,7 +77,7 @@ pub struct Relay {
 #[derive(Clone, Copy, Debug, serde::Serialize, serde::Deserialize)]
 pub struct Flush {
     /// The side that is still there.
-    survivor: Side,
+    pub(super) survivor: Side,
     /// Bytes in its send queue at the last look.
     unsent: u32,
     /// When the queue last got shorter.
@@ -200,6 +201,11 @@ impl Transport for Tcp {
 
     fn bytes(&self) -> (u64, u64) {
         (self.to_target.bytes, self.to_client.bytes)
+    }
+
+    fn local_ip(&self) -> Option<IpAddr> {
+        let local = SocketAddr::try_from(getsockname(&self.client.socket).ok()?).ok()?;
+        Some(local.ip().to_canonical())
     }
 
     fn watch_client(&mut self, cx: &Context, id: SessionId) -> io::Result<()> {

@@ -42,6 +42,9 @@ enum Outcome {
 impl Session<Tcp> {
     /// Moves bytes both ways, within the budget of one turn.
     pub(super) fn relay(&mut self, cx: &mut Context) -> Step {
+        if self.transport.has_ended() {
+            return self.linger(cx);
+        }
         if !self.may_relay(cx)? {
             return Ok(());
         }
@@ -69,17 +72,11 @@ impl Session<Tcp> {
         }
         let has_ended =
             flows_before != (self.transport.to_target.flow, self.transport.to_client.flow);
-        let first_finished = relay.first_finished;
         if is_newly_active {
             self.share_activity(cx, cx.now);
         }
         match outcome {
-            Outcome::Finished => {
-                return Err(match first_finished {
-                    Some(Side::Client) => End::ClientFinished,
-                    Some(Side::Target) | None => End::TargetFinished,
-                });
-            }
+            Outcome::Finished => return self.finish(cx),
             Outcome::OneSideReset { survivor } => return self.start_flush(cx, survivor),
             Outcome::IsReady => self.give_turn(cx),
             Outcome::Waits => {}
@@ -115,6 +112,9 @@ impl Session<Tcp> {
 
     /// The timer of a connected session has fired.
     pub(super) fn relay_timer(&mut self, cx: &mut Context) -> Step {
+        if self.transport.has_ended() {
+            return self.linger(cx);
+        }
         let now = cx.now;
         if self.timeout(cx).is_some_and(|(at, _)| at <= now) {
             // There may be bytes that no event has reported yet.

@@ -15,7 +15,8 @@ use crate::proxy::session::handover::{HandedClient, HandedTransport, Stage};
 use crate::proxy::session::{Session, Step};
 use crate::proxy::sockets::datagrams::{self, Datagram};
 use crate::proxy::sockets::direction::HandedDirection;
-use crate::proxy::sockets::udp_ports::{UdpPortKey, UdpPortsByKey};
+use crate::proxy::sockets::outgoing_ports::overlap;
+use crate::proxy::sockets::udp_ports::{UdpPort, UdpPortKey, UdpPortsByKey};
 use crate::proxy::udp::Tag;
 use crate::proxy::worker::Context;
 use crate::util::clock::Millis;
@@ -130,8 +131,15 @@ impl HandedUdpClient {
         ports: &UdpPortsByKey,
         attached: &Incoming,
     ) -> io::Result<Udp> {
+        // Another machine may have a wildcard where the session had one address, or the reverse.
+        let covers = |port: &&Arc<UdpPort>| {
+            let has_family = port.address.is_ipv6() == self.local.is_ipv6()
+                || port.address.is_ipv6() && !port.v6only;
+            has_family && overlap(port.address, self.local)
+        };
         let port = ports
             .get(&self.port)
+            .or_else(|| ports.values().find(covers))
             .ok_or_else(|| invalid("a UDP session has no port"))?;
         let details = self.details.as_ref();
         let mut client = Box::new(Datagrams {

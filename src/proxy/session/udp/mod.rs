@@ -14,7 +14,7 @@ mod queue; // datagrams that wait for a target
 mod watch;
 
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -239,6 +239,11 @@ impl Session<Udp> {
         }
     }
 
+    /// Whether a reload has removed its port.
+    pub(super) fn is_port_closing(&self) -> bool {
+        self.transport.port.is_closing.load(Ordering::SeqCst)
+    }
+
     fn is_forwarding(&self) -> bool {
         matches!(self.state, State::Own(Forwarding))
     }
@@ -295,6 +300,10 @@ impl Transport for Udp {
 
     fn bytes(&self) -> (u64, u64) {
         (self.bytes_to_target, self.bytes_to_client)
+    }
+
+    fn local_ip(&self) -> Option<IpAddr> {
+        Some(self.local.ip())
     }
 
     fn watch_client(&mut self, _: &Context, _: SessionId) -> io::Result<()> {

@@ -8,6 +8,7 @@ use super::{Buffer, Bytes, Direction, Flow};
 use crate::net::channel::{ByteRange, Descriptor, Incoming, Outgoing};
 use crate::proxy::limits::buffered_bytes::BufferedBytes;
 use crate::proxy::sockets::pipes::{Pipe, PipePool};
+use crate::proxy::sockets::repair::Rest;
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct HandedDirection {
@@ -39,9 +40,56 @@ impl HandedDirection {
             buffer: None,
         }
     }
+
+    /// Takes what the copies of its sockets cannot hold. `ending`: how it ends, if it has ended here
+    /// before the receiver had everything. Only for a direction without a pipe.
+    pub fn take_rests(
+        &mut self,
+        [from, to]: [&Rest; 2],
+        ending: Flow,
+        attached: &mut Outgoing<'_>,
+    ) {
+        if !to.unsent.is_empty() || !from.unread.is_empty() {
+            let (buffered, own) = match self.buffer {
+                Some(HandedBuffer::Bytes { bytes, own }) => (attached.bytes_at(bytes), own),
+                _ => (&[][..], 0),
+            };
+            let all = [&to.unsent, buffered, &from.unread].concat();
+            self.buffer = Some(HandedBuffer::Bytes {
+                bytes: attached.bytes(&all),
+                own: own + to.unsent.len(), // they are counted already
+            });
+        }
+        let is_undelivered = !to.unsent.is_empty() || to.is_end_unsent || ending == Flow::Resetting;
+        self.flow = match self.flow {
+            Flow::Ended if is_undelivered => ending,
+            Flow::Open if from.is_closed && from.is_reset => Flow::Resetting,
+            Flow::Open if from.is_closed => Flow::Finishing,
+            same => same,
+        };
+    }
 }
 
 impl Direction {
+    /// Moves what is in its pipe into memory, as a pipe cannot go to another machine.
+    pub fn empty_pipe(&mut self, pipes: &mut PipePool) -> io::Result<()> {
+        let Buffer::Piped(pipe) = &mut self.buffer else {
+            return Ok(());
+        };
+        // One read takes all that a pipe has.
+        let mut bytes = vec![0; pipe.len as usize];
+        pipe.len -= rustix::io::read(&pipe.read, &mut bytes)? as u32;
+        let in_memory = Buffer::Bytes(Box::new(Bytes {
+            bytes,
+            at: 0,
+            own: 0,
+        }));
+        if let Buffer::Piped(pipe) = std::mem::replace(&mut self.buffer, in_memory) {
+            pipes.give_back(pipe);
+        }
+        Ok(())
+    }
+
     pub fn hand_over<'a>(&'a self, attached: &mut Outgoing<'a>) -> HandedDirection {
         let buffer = match &self.buffer {
             Buffer::Empty => None,

@@ -6,6 +6,7 @@
 use tcpffee_raft::ids::{Index, LogTime};
 
 use super::Node;
+use super::records::FALLBACK;
 use crate::stick_table::{EntryRef, StickTable, UsedEntry};
 use crate::util::clock::Millis;
 
@@ -25,6 +26,13 @@ impl Node {
     ) -> Option<EntryRef> {
         let version = Index(used.version);
         let (mut shard, slot) = self.find_or_insert(used.key.as_ref());
+        // A connection from another node may be older than the entry that is in use here.
+        if shard
+            .entry(slot)
+            .is_some_and(|it| version != FALLBACK && it.version > version)
+        {
+            return None;
+        }
         if shard.entry(slot).is_none_or(|it| it.version != version) {
             let entry = shard.assign(slot, used.group, version, LogTime(0))?;
             entry.is_provisional = used.is_provisional;

@@ -1,0 +1,156 @@
+//! Encrypted byte streams between the owners of two nodes, through the ports of Raft.
+//!
+//! The connecting side sends [`GREETING`] in place of a preamble. The transport then gives the socket
+//! away, so nothing on it can hold up a heartbeat. The other side repeats the greeting, and the Noise
+//! handshake follows. All calls here block.
+
+use std::collections::VecDeque;
+use std::io::{self, ErrorKind, Read, Write};
+use std::net::TcpStream;
+
+use super::Transport;
+use super::connection::Origin;
+use crate::wire::noise::{self, DecryptError, HANDSHAKE_BYTES, Noise};
+use crate::wire::secrets::{Key, Secrets};
+
+/// A release without side streams takes it for an unknown protocol, and closes the connection.
+const GREETING: &[u8; 10] = b"TCPFSIDE\x01\0";
+const READ_BYTES: usize = 256 * 1024;
+
+/// Gets the sockets that have sent the greeting, for [`SideStream::accept`]. It must not block.
+pub type SideStreamHandler = Box<dyn FnMut(TcpStream, Secrets) + Send>;
+
+pub(super) struct Acceptor(SideStreamHandler);
+
+impl std::fmt::Debug for Acceptor {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Acceptor")
+    }
+}
+
+/// One end of a side stream.
+#[derive(Debug)]
+pub struct SideStream {
+    socket: TcpStream,
+    noise: Noise,
+    received: Box<[u8]>,
+    decrypted: VecDeque<u8>,
+}
+
+impl SideStream {
+    /// Opens a stream over a socket that is connected to a port of another node.
+    ///
+    /// # Errors
+    /// `Unsupported` if that node takes no side streams, `PermissionDenied` if it lacks the key.
+    pub fn connect(mut socket: TcpStream, key: &Key) -> io::Result<SideStream> {
+        let mut answer = [0; GREETING.len()];
+        socket.write_all(GREETING)?;
+        let answered = socket.read_exact(&mut answer);
+        if answered
+            .map_err(if_closed(ErrorKind::Unsupported))
+            .map(|()| &answer != GREETING)?
+        {
+            return Err(ErrorKind::Unsupported.into());
+        }
+        let (mut request, mut response) = (Vec::new(), [0; HANDSHAKE_BYTES]);
+        let state = noise::request(key, GREETING, &mut request).map_err(denied)?;
+        socket.write_all(&request)?;
+        let answered = socket.read_exact(&mut response);
+        answered.map_err(if_closed(ErrorKind::PermissionDenied))?;
+        let noise = noise::finish(state, &response).map_err(denied)?;
+        Ok(SideStream::new(socket, noise))
+    }
+
+    /// Completes the handshake on a socket from a [`SideStreamHandler`].
+    ///
+    /// # Errors
+    /// The other side has none of the secrets, or is gone.
+    pub fn accept(mut socket: TcpStream, secrets: &Secrets) -> io::Result<SideStream> {
+        let (mut request, mut response) = ([0; HANDSHAKE_BYTES], Vec::new());
+        socket.set_nonblocking(false)?;
+        socket.write_all(GREETING)?;
+        socket.read_exact(&mut request)?;
+        let respond = |key| noise::respond(key, GREETING, &request, &mut response).ok();
+        let noise = secrets.keys().iter().find_map(respond);
+        let noise = noise.ok_or(ErrorKind::PermissionDenied)?;
+        socket.write_all(&response)?;
+        Ok(SideStream::new(socket, noise))
+    }
+
+    fn new(socket: TcpStream, noise: Noise) -> SideStream {
+        SideStream {
+            socket,
+            noise,
+            received: vec![0; READ_BYTES].into(),
+            decrypted: VecDeque::new(),
+        }
+    }
+
+    /// For timeouts and other options.
+    pub fn socket(&self) -> &TcpStream {
+        &self.socket
+    }
+}
+
+fn denied(_: DecryptError) -> io::Error {
+    ErrorKind::PermissionDenied.into()
+}
+
+fn if_closed(meaning: ErrorKind) -> impl Fn(io::Error) -> io::Error {
+    move |error| match error.kind() {
+        ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset => meaning.into(),
+        _ => error,
+    }
+}
+
+impl Read for SideStream {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        while self.decrypted.is_empty() {
+            let length = self.socket.read(&mut self.received)?;
+            if length == 0 {
+                return Ok(0);
+            }
+            let take = |plain: &[u8]| self.decrypted.extend(plain);
+            let received = &self.received[..length];
+            self.noise.decrypt_to(received, take).map_err(denied)?;
+        }
+        self.decrypted.read(buffer)
+    }
+}
+
+impl Write for SideStream {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let (mut encrypted, some) = (Vec::new(), &bytes[..bytes.len().min(READ_BYTES)]);
+        self.noise.encrypt(some, &mut encrypted).map_err(denied)?;
+        self.socket.write_all(&encrypted)?;
+        Ok(some.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+impl Transport {
+    pub(crate) fn accept_side_streams(&mut self, handler: SideStreamHandler) {
+        self.side_streams = Some(Acceptor(handler));
+    }
+
+    /// Gives a connection away if the `length` bytes in the buffer are its first, and are the greeting.
+    pub(super) fn give_away_side_stream(&mut self, slot: usize, length: usize) -> bool {
+        let is_first = self.connections.get(slot).is_some_and(|it| {
+            matches!(it.origin, Origin::Incoming(_)) && it.counters.received_bytes == length as u64
+        });
+        if is_first
+            && &self.buffer[..length] == GREETING
+            && let Some(Acceptor(handler)) = &mut self.side_streams
+            && let Some(mut connection) = self.connections.remove(slot)
+        {
+            // It fails only for a socket that is not watched.
+            let _ = self.registry.deregister(&mut connection.stream);
+            handler(connection.stream.into(), self.local.secrets.clone());
+            return true;
+        }
+        false
+    }
+}

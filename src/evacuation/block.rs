@@ -1,0 +1,199 @@
+//! Stops the TCP and UDP packets of some addresses, by XFRM policies with `action block` (ip-xfrm(8)).
+//!
+//! Nothing else makes a socket stand still: it goes on sending in repair mode, and without its address.
+//! Policies outlive their process, so each has a lifetime, and is renewed while it is needed.
+
+use std::io;
+use std::net::IpAddr;
+use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
+
+use crossbeam_channel::{RecvTimeoutError, Sender, bounded};
+use netlink_packet_core::NLM_F_ACK;
+use netlink_packet_xfrm::constants::{
+    XFRM_POLICY_BLOCK, XFRM_POLICY_FWD, XFRM_POLICY_IN, XFRM_POLICY_OUT,
+};
+use netlink_packet_xfrm::policy::{DelGetMessage, ModifyMessage};
+use netlink_packet_xfrm::{Selector, XfrmMessage};
+use rustix::net::netlink::XFRM;
+
+use super::netlink;
+
+/// After a crash of the receiving node, its block has to last until the address has left again. The
+/// kernel would reset all connections.
+const LIFETIME: Duration = Duration::from_secs(6);
+const RENEWAL: Duration = Duration::from_secs(1);
+
+/// Packets to the addresses. Forwarding them would send redirects.
+pub const INBOUND: &[u8] = &[XFRM_POLICY_IN, XFRM_POLICY_FWD];
+pub const OUTBOUND: &[u8] = &[XFRM_POLICY_OUT];
+
+/// Packets are blocked until this is dropped.
+#[derive(Debug)]
+pub struct Block {
+    /// When the policies were last renewed in time.
+    renewed: Arc<Mutex<Instant>>,
+    /// Dropping the sender ends the thread, which removes the policies.
+    renewer: Option<(Sender<()>, JoinHandle<()>)>,
+}
+
+#[derive(Clone)]
+struct Policies(Vec<(Selector, u8)>);
+
+impl Policies {
+    fn new(addresses: &[IpAddr], directions: &[u8]) -> Policies {
+        let mut all = Vec::new();
+        for (address, &direction) in addresses
+            .iter()
+            .flat_map(|it| directions.iter().map(move |to| (it, to)))
+        {
+            for protocol in [libc::IPPROTO_TCP, libc::IPPROTO_UDP] {
+                let mut selector = Selector {
+                    proto: protocol as u8,
+                    ..Selector::default()
+                };
+                let bits = if address.is_ipv4() { 32 } else { 128 };
+                if direction == XFRM_POLICY_OUT {
+                    selector.source_prefix(address, bits);
+                } else {
+                    selector.destination_prefix(address, bits);
+                }
+                all.push((selector, direction));
+            }
+        }
+        Policies(all)
+    }
+
+    /// Adds them, or starts their lifetime anew.
+    fn set(&self) -> io::Result<()> {
+        self.0.iter().try_for_each(|&(selector, direction)| {
+            let mut message = ModifyMessage::default();
+            let policy = &mut message.user_policy_info;
+            (policy.selector, policy.direction, policy.action) =
+                (selector, direction, XFRM_POLICY_BLOCK);
+            policy.lifetime_cfg.hard_add_expires_seconds = LIFETIME.as_secs();
+            netlink::request(XFRM, NLM_F_ACK, XfrmMessage::UpdatePolicy(message)).map(drop)
+        })
+    }
+
+    /// Returns whether there were any.
+    fn remove(&self) -> bool {
+        let removed = self
+            .0
+            .iter()
+            .filter(|&&(selector, direction)| remove(selector, direction).is_ok());
+        removed.count() > 0
+    }
+}
+
+fn remove(selector: Selector, direction: u8) -> io::Result<()> {
+    let mut message = DelGetMessage::default();
+    (
+        message.user_policy_id.selector,
+        message.user_policy_id.direction,
+    ) = (selector, direction);
+    netlink::request(XFRM, NLM_F_ACK, XfrmMessage::DeletePolicy(message)).map(drop)
+}
+
+impl Block {
+    pub fn start(addresses: &[IpAddr], directions: &[u8]) -> io::Result<Block> {
+        let policies = Policies::new(addresses, directions);
+        let renewed = Arc::new(Mutex::new(Instant::now()));
+        let (end, ended) = bounded(0);
+        let (own, noted) = (policies.clone(), Arc::clone(&renewed));
+        let renew = move || {
+            while ended.recv_timeout(RENEWAL) == Err(RecvTimeoutError::Timeout) {
+                let begun = Instant::now();
+                let is_set = own.set().is_ok();
+                let mut renewed = noted.lock().unwrap_or_else(PoisonError::into_inner);
+                if is_set && is_recent(*renewed) {
+                    *renewed = begun;
+                }
+            }
+            own.remove();
+        };
+        let thread = std::thread::Builder::new()
+            .name("packet-block".to_owned())
+            .spawn(renew)?;
+        let block = Block {
+            renewed,
+            renewer: Some((end, thread)),
+        };
+        policies.set().map_err(explain)?;
+        Ok(block)
+    }
+
+    /// Whether it has never lapsed, as it does while the process is paused.
+    pub fn has_held(&self) -> bool {
+        is_recent(*self.renewed.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+}
+
+/// The kernel counts lifetimes in whole seconds.
+fn is_recent(renewed: Instant) -> bool {
+    renewed.elapsed() + Duration::from_secs(1) < LIFETIME
+}
+
+impl Drop for Block {
+    fn drop(&mut self) {
+        if let Some((end, thread)) = self.renewer.take() {
+            drop(end);
+            // A thread that panicked has ended the process.
+            let _ = thread.join();
+        }
+    }
+}
+
+/// One block of inbound packets for all threads that need it: the kernel has each policy only once.
+#[derive(Debug, Default)]
+pub struct InboundBlock(Mutex<Weak<Block>>);
+
+impl InboundBlock {
+    pub fn hold(&self, addresses: &[IpAddr]) -> io::Result<Arc<Block>> {
+        let mut current = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let block = match current.upgrade() {
+            Some(block) => block,
+            None => Arc::new(Block::start(addresses, INBOUND)?),
+        };
+        *current = Arc::downgrade(&block);
+        Ok(block)
+    }
+}
+
+/// Removes the block of a process that has crashed while it was leaving. That of one that was receiving
+/// runs out by itself: it protects connections that are still open on the other node.
+pub fn remove_leftovers(addresses: &[IpAddr]) {
+    if Policies::new(addresses, OUTBOUND).remove() {
+        Policies::new(addresses, INBOUND).remove();
+    }
+}
+
+/// Checks that this process could block packets. Nothing is changed.
+pub(crate) fn check_rights() -> io::Result<()> {
+    // No policy has this selector, without a family.
+    match remove(Selector::default(), XFRM_POLICY_IN) {
+        Err(error) if !matches!(error.raw_os_error(), Some(libc::ENOENT | libc::EINVAL)) => {
+            Err(explain(error))
+        }
+        _ => Ok(()),
+    }
+}
+
+pub(crate) fn missing_capability() -> io::Error {
+    explain(io::Error::from_raw_os_error(libc::EPERM))
+}
+
+fn explain(error: io::Error) -> io::Error {
+    let text = match error.raw_os_error() {
+        Some(libc::EPERM) => {
+            "movable_addresses needs CAP_NET_ADMIN, or no connection can move; install \
+                              the drop-in /usr/share/doc/tcpffee/examples/movable.conf, as it says"
+                .to_owned()
+        }
+        _ => format!(
+            "movable_addresses: cannot block packets: {error}; the kernel needs the module xfrm_user"
+        ),
+    };
+    io::Error::new(error.kind(), text)
+}

@@ -1,0 +1,447 @@
+//! The node that the connections leave.
+
+use std::io::{self, ErrorKind};
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use tcpffee_raft::wire::secrets::Secrets;
+
+use super::block::{Block, OUTBOUND};
+use super::link::{ANSWER_TIMEOUT, Link, explain, out_of_order};
+use super::receive::ADDRESS_POLL;
+use super::standby::Hold;
+use super::{
+    Evacuation, FORMAT, FromLeaving, FromOther, Offer, Parts, Shared, check_rights, netlink,
+};
+use crate::cluster;
+use crate::config::Protocol;
+use crate::proxy::{Departure, Proxy};
+use crate::util::clock::Clock;
+use crate::util::counted;
+
+/// How long to wait for a leader.
+const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long handshakes may take to end. The kernel repeats an unanswered SYN-ACK after a second.
+const HANDSHAKES_TIMEOUT: Duration = Duration::from_millis(1_500);
+/// The wait for them if the kernel does not list them.
+const HANDSHAKES_GUESS: Duration = Duration::from_millis(300);
+/// The longest pause for sending the sessions.
+const COPY_TIMEOUT: Duration = Duration::from_secs(20);
+/// How long keepalived may take to give up the address here.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long the other node may take to get it after that. With `advert_int 1` and a lost advertisement
+/// that is 3.6 s.
+const TAKE_OVER_TIMEOUT: Duration = Duration::from_secs(4);
+/// After a failure: how long the address may take to come back, and how long it has to stay. keepalived
+/// may not have acted on the standby yet.
+const RETURN_TIMEOUT: Duration = Duration::from_secs(15);
+const RETURN_SETTLES: Duration = Duration::from_millis(300);
+const ABORT_POLL: Duration = Duration::from_millis(20);
+
+/// For the operator: a summary, and details.
+pub(crate) type Report = (String, Vec<String>);
+
+/// Another node of the cluster.
+#[derive(Clone)]
+struct Peer {
+    host: String,
+    address: SocketAddr,
+}
+
+/// One attempt to leave.
+struct Leaving<'a> {
+    shared: &'a Shared,
+    proxy: &'a Proxy,
+    secrets: Secrets,
+    id: u64,
+    /// The nodes that are on standby for it.
+    aside: Vec<Link>,
+    /// While the proxy is paused.
+    blocks: Vec<Arc<Block>>,
+    departure: Departure,
+}
+
+/// The node that has agreed to take the connections.
+struct Receiver {
+    peer: Peer,
+    link: Link,
+    workers: usize,
+}
+
+/// How a move has ended for the sessions.
+enum Outcome<'a> {
+    /// With the time for which they stood still.
+    Moved(Option<Hold<'a>>, Duration),
+    Stay(String),
+    /// The other node may have them, and this one does not have their address.
+    Unknown(String),
+}
+
+impl Evacuation {
+    /// Moves the addresses and their connections to another node: the first that can take them, or the
+    /// one named `to`. `is_last`: the node stays on standby afterwards.
+    ///
+    /// # Errors
+    /// Why they have not moved, and what has become of them.
+    pub fn leave(
+        &self,
+        parts: Parts<'_>,
+        to: Option<&str>,
+        is_last: bool,
+    ) -> Result<Report, Report> {
+        let stays = |reasons| ("nothing has moved; this node goes on".to_owned(), reasons);
+        let config = &parts.proxy.generation().config;
+        let peers = parts.cluster.other_nodes(config).into_iter();
+        let peers: Vec<_> = peers
+            .map(|(host, address)| Peer { host, address })
+            .collect();
+        if let Some(to) = to.filter(|to| !peers.iter().any(|peer| peer.is_named(to))) {
+            let hosts: Vec<_> = peers.iter().map(|peer| &*peer.host).collect();
+            return Err(stays(vec![format!(
+                "{to:?} is no other node of [[peers]]; those are: {}",
+                hosts.join(", ")
+            )]));
+        }
+        if !self.has_addresses() {
+            let text = "this node does not have the movable addresses; nothing has to move";
+            return Ok((
+                text.to_owned(),
+                staying(parts.proxy.connections()).into_iter().collect(),
+            ));
+        }
+        let mut leaving =
+            Leaving::new(&self.shared, parts).map_err(|reason| stays(vec![reason]))?;
+        let receiver = leaving.agree(&peers, to).map_err(stays)?;
+        leaving.move_to(receiver, is_last)
+    }
+}
+
+impl Peer {
+    fn is_named(&self, name: &str) -> bool {
+        let address = name.trim_matches(['[', ']']).parse();
+        self.host.eq_ignore_ascii_case(name) || address == Ok(self.address.ip())
+    }
+}
+
+/// Before any connection is touched.
+impl<'a> Leaving<'a> {
+    fn new(shared: &'a Shared, parts: Parts<'a>) -> Result<Leaving<'a>, String> {
+        check_rights().map_err(|error| error.to_string())?;
+        if !shared.has_all_addresses() {
+            return Err("this node has only some of movable_addresses; keepalived has to move them together".to_owned());
+        }
+        if shared.standby.is_on() {
+            return Err("this node stands aside for another move".to_owned());
+        }
+        let secrets = cluster::secrets(&parts.proxy.generation().config);
+        if !parts.cluster.await_agreed_table(LEADER_TIMEOUT) {
+            return Err("no leader of the cluster answers".to_owned());
+        }
+        Ok(Leaving {
+            shared,
+            proxy: parts.proxy,
+            secrets: secrets.map_err(|error| error.to_string())?,
+            id: cluster::random_number().map_err(|error| error.to_string())?,
+            aside: Vec::new(),
+            blocks: Vec::new(),
+            departure: Departure::default(),
+        })
+    }
+
+    /// Finds the receiver, and has all other nodes stand aside.
+    fn agree(&mut self, peers: &[Peer], to: Option<&str>) -> Result<Receiver, Vec<String>> {
+        let mut reasons = Vec::new();
+        let about = |peer: &Peer, error| format!("{}: {}", peer.host, explain(&error));
+        let mut candidates = peers
+            .iter()
+            .filter(|peer| to.is_none_or(|to| peer.is_named(to)));
+        let receiver = candidates.find_map(|peer| {
+            self.offer(peer)
+                .map_err(|error| reasons.push(about(peer, error)))
+                .ok()
+        });
+        let receiver = receiver.ok_or(reasons)?;
+        let others = peers
+            .iter()
+            .filter(|peer| peer.address != receiver.peer.address);
+        let answers: Vec<_> = std::thread::scope(|scope| {
+            let (secrets, addresses) = (&self.secrets, &self.shared.addresses);
+            let ask = |peer: &Peer| {
+                let mut link = Link::connect(peer.address, secrets, addresses)?;
+                link.send(&FromLeaving::StandAside)?;
+                link.answer(ANSWER_TIMEOUT).map(|_| link)
+            };
+            let asking = others.map(|peer| {
+                (
+                    peer,
+                    std::thread::Builder::new().spawn_scoped(scope, move || ask(peer)),
+                )
+            });
+            let asking: Vec<_> = asking.collect();
+            let join = |thread: std::thread::ScopedJoinHandle<'_, _>| {
+                thread.join().expect("a panic ends the process")
+            };
+            asking
+                .into_iter()
+                .map(|(peer, thread)| (peer, thread.and_then(join)))
+                .collect()
+        });
+        let mut reasons = Vec::new();
+        for (peer, answer) in answers {
+            match answer {
+                Ok(link) => self.aside.push(link),
+                Err(error) if is_away(&error) => {}
+                Err(error) => reasons.push(about(peer, error) + "; it might take the address"),
+            }
+        }
+        if reasons.is_empty() {
+            Ok(receiver)
+        } else {
+            Err(reasons)
+        }
+    }
+
+    fn offer(&self, peer: &Peer) -> io::Result<Receiver> {
+        let (config, addresses) = (&self.proxy.generation().config, &self.shared.addresses);
+        let listeners = |protocol| {
+            let ports = config.all_services().flat_map(|it| it.ports_of(protocol));
+            let all =
+                ports.flat_map(|&port| addresses.iter().map(move |&ip| SocketAddr::new(ip, port)));
+            all.filter(|&at| config.service_at(protocol, at).is_some())
+                .collect()
+        };
+        let mut link = Link::connect(peer.address, &self.secrets, addresses)?;
+        link.send(&FromLeaving::Offer(Offer {
+            format: FORMAT,
+            id: self.id,
+            addresses: addresses.clone(),
+            listeners: [Protocol::Tcp, Protocol::Udp].map(listeners),
+            sessions: self.proxy.movable_sessions()?,
+            now: Clock::start().now(),
+        }))?;
+        let FromOther::Ready {
+            workers: workers @ 1..,
+        } = link.answer(ANSWER_TIMEOUT)?
+        else {
+            return Err(out_of_order());
+        };
+        let peer = peer.clone();
+        Ok(Receiver {
+            peer,
+            link,
+            workers,
+        })
+    }
+}
+
+/// Whether a node cannot be reached at all. One that has stopped is on standby anyway.
+fn is_away(error: &io::Error) -> bool {
+    use ErrorKind::{ConnectionRefused, HostUnreachable, NetworkUnreachable, TimedOut};
+    matches!(
+        error.kind(),
+        ConnectionRefused | HostUnreachable | NetworkUnreachable | TimedOut
+    )
+}
+
+/// The move.
+impl<'a> Leaving<'a> {
+    fn move_to(mut self, mut receiver: Receiver, is_last: bool) -> Result<Report, Report> {
+        let (proxy, host) = (self.proxy, receiver.peer.host.clone());
+        let ended = self.end_handshakes();
+        let paused_at = Instant::now();
+        proxy.pause();
+        let outcome = match ended.and_then(|()| self.send_sessions(&mut receiver)) {
+            Ok(hold) => self.await_decision(receiver, hold, paused_at),
+            Err(error) => Outcome::Stay(explain(&error)),
+        };
+        let departure = std::mem::take(&mut self.departure);
+        let result = match outcome {
+            Outcome::Moved(_hold, pause) => {
+                if is_last {
+                    self.shared.standby.stay();
+                }
+                self.close(&departure);
+                Ok(moved(&departure, &host, pause))
+            }
+            Outcome::Unknown(reason) => {
+                self.close(&departure);
+                let text = format!(
+                    "the address has left this node, but {host} does not tell whether it has the \
+                     connections; see `tcpffee status` there"
+                );
+                Err((text, vec![reason]))
+            }
+            Outcome::Stay(reason) => {
+                self.blocks.clear();
+                proxy.cancel_departure(&departure);
+                let text = format!(
+                    "the move to {host} has failed; this node goes on with its connections"
+                );
+                Err((text, vec![reason]))
+            }
+        };
+        // It cannot fail.
+        let _ = proxy.hold_back_handshakes(false);
+        proxy.resume();
+        result
+    }
+
+    /// Lets no new handshake begin, and waits for those under way: they cannot move.
+    fn end_handshakes(&self) -> io::Result<()> {
+        self.proxy.hold_back_handshakes(true)?;
+        wait_until(HANDSHAKES_TIMEOUT, || {
+            let found = netlink::has_handshakes(&self.shared.addresses);
+            !found
+                .inspect_err(|_| sleep(HANDSHAKES_GUESS))
+                .unwrap_or(false)
+        });
+        Ok(())
+    }
+
+    /// Stops the sessions, and copies them. At the end this node is on standby.
+    fn send_sessions(&mut self, receiver: &mut Receiver) -> io::Result<Hold<'a>> {
+        let (shared, link) = (self.shared, &mut receiver.link);
+        let deadline = Instant::now() + COPY_TIMEOUT;
+        self.blocks.push(shared.block.hold(&shared.addresses)?);
+        // Its new connects would fail if packets could not leave.
+        self.departure = self.proxy.plan_departure()?;
+        self.blocks
+            .push(Arc::new(Block::start(&shared.addresses, OUTBOUND)?));
+        self.proxy
+            .copy_departure(&self.departure, receiver.workers, |some, bytes| {
+                if Instant::now() > deadline {
+                    return Err(io::Error::other(
+                        "the connections hold more data than can be sent in time",
+                    ));
+                }
+                link.send_with(&FromLeaving::Sessions(some), bytes)
+            })?;
+        link.send(&FromLeaving::Complete(self.proxy.client_rates()))?;
+        let FromOther::Accepted = link.answer(ANSWER_TIMEOUT)? else {
+            return Err(out_of_order());
+        };
+        if !self.blocks.iter().all(|block| block.has_held()) {
+            return Err(io::Error::other("this process was paused for too long"));
+        }
+        shared.standby.hold()
+    }
+
+    fn await_decision(
+        &mut self,
+        mut receiver: Receiver,
+        hold: Hold<'a>,
+        paused_at: Instant,
+    ) -> Outcome<'a> {
+        let shared = self.shared;
+        let link = &mut receiver.link;
+        let has_left = || shared.held_addresses() == 0 || link.has_news(Duration::ZERO);
+        let reason = if !wait_until(RELEASE_TIMEOUT, has_left) {
+            let path = shared.standby.path().display();
+            format!("the address has not left this node; keepalived has to track {path}")
+        } else if !link.has_news(TAKE_OVER_TIMEOUT) {
+            format!(
+                "the address has not arrived at {}; check keepalived there",
+                receiver.peer.host
+            )
+        } else {
+            match link.answer(ANSWER_TIMEOUT) {
+                Ok(FromOther::Running) => return Outcome::Moved(Some(hold), paused_at.elapsed()),
+                Ok(_) => explain(&out_of_order()),
+                Err(error) => explain(&error),
+            }
+        };
+        drop(hold);
+        self.abort(&receiver.peer, reason, paused_at)
+    }
+
+    /// Asks the receiver not to commit, and waits until the address is back.
+    fn abort(&mut self, peer: &Peer, reason: String, paused_at: Instant) -> Outcome<'a> {
+        let (shared, deadline) = (self.shared, Instant::now() + RETURN_TIMEOUT);
+        let mut is_aborted = false;
+        while Instant::now() < deadline {
+            if !is_aborted {
+                match self.ask_to_abort(peer) {
+                    Ok(Some(link)) => {
+                        self.aside.push(link);
+                        is_aborted = true;
+                    }
+                    Ok(None) => return Outcome::Moved(None, paused_at.elapsed()),
+                    Err(error) => log::debug!("cannot abort the move: {}", explain(&error)),
+                }
+            }
+            if !wait_until(RETURN_SETTLES, || !shared.has_all_addresses()) {
+                return Outcome::Stay(reason);
+            }
+            sleep(ABORT_POLL);
+        }
+        if is_aborted {
+            Outcome::Stay(reason + "; the address has not come back")
+        } else {
+            Outcome::Unknown(reason)
+        }
+    }
+
+    /// Returns the link if the receiver stands aside, and `None` if it has committed.
+    fn ask_to_abort(&self, peer: &Peer) -> io::Result<Option<Link>> {
+        let mut link = Link::connect(peer.address, &self.secrets, &self.shared.addresses)?;
+        link.send(&FromLeaving::Abort(self.id))?;
+        match link.answer(ANSWER_TIMEOUT)? {
+            FromOther::Aside => Ok(Some(link)),
+            FromOther::Running => Ok(None),
+            _ => Err(out_of_order()),
+        }
+    }
+
+    /// Closes the sessions that have lost their address.
+    fn close(&mut self, departure: &Departure) {
+        self.proxy.close_moved(departure);
+        // While the address is here, the kernel would answer their packets with resets.
+        wait_until(RELEASE_TIMEOUT, || self.shared.held_addresses() == 0);
+        self.blocks.clear();
+        self.proxy.reset_stranded(departure);
+    }
+}
+
+impl Drop for Leaving<'_> {
+    fn drop(&mut self) {
+        for link in &mut self.aside {
+            // A node that does not get it ends its standby by itself.
+            let _ = link.send(&FromLeaving::Done);
+        }
+    }
+}
+
+/// Returns false at the timeout.
+fn wait_until(timeout: Duration, condition: impl Fn() -> bool) -> bool {
+    let deadline = Instant::now() + timeout;
+    while !condition() {
+        if Instant::now() >= deadline {
+            return false;
+        }
+        sleep(ADDRESS_POLL);
+    }
+    true
+}
+
+fn moved(departure: &Departure, host: &str, pause: Duration) -> Report {
+    let count = counted(departure.moving() as u64, "connection");
+    let text = format!(
+        "moved {count} to {host}, paused for {} ms",
+        pause.as_millis()
+    );
+    let stranded = departure.stranded().into_iter();
+    let stranded = stranded.map(|(reason, count)| {
+        format!(
+            "could not move, and ended: {} ({reason})",
+            counted(count, "connection")
+        )
+    });
+    (text, stranded.chain(staying(departure.staying())).collect())
+}
+
+fn staying(count: usize) -> Option<String> {
+    let open = counted(count as u64, "connection");
+    (count > 0).then(|| format!("could not move, and still open here: {open} (at other addresses)"))
+}

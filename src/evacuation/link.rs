@@ -1,0 +1,127 @@
+//! The connection between two nodes during a move: frames as in an upgrade, on a side stream of Raft.
+
+use std::io::{self, ErrorKind};
+use std::net::{IpAddr, SocketAddr, TcpStream};
+use std::time::Duration;
+
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rustix::net::sockopt;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use socket2::{Domain, Socket, Type};
+use tcpffee_raft::transport::SideStream;
+use tcpffee_raft::wire::secrets::Secrets;
+
+use super::FromOther;
+use crate::net::bind_source::source_besides;
+use crate::net::channel::{invalid, is_closed, read_frame, write_frame};
+use crate::util::clock::with_times_shifted;
+
+/// Long enough for one lost SYN.
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(1_500);
+/// How long a node waits for the other one's next step.
+pub const ANSWER_TIMEOUT: Duration = Duration::from_secs(4);
+
+#[derive(Debug)]
+pub struct Link {
+    stream: SideStream,
+    /// How far the other node's clock is behind.
+    pub behind_ms: i64,
+}
+
+impl Link {
+    /// Connects from an address that is none of the `movable` ones.
+    pub fn connect(to: SocketAddr, secrets: &Secrets, movable: &[IpAddr]) -> io::Result<Link> {
+        let mut result = Err(ErrorKind::PermissionDenied.into());
+        for key in secrets.keys() {
+            let socket = Socket::new(Domain::for_address(to), Type::STREAM, None)?;
+            if let Some(source) = source_besides(movable, to) {
+                socket.bind(&SocketAddr::new(source, 0).into())?;
+            }
+            socket.connect_timeout(&to.into(), CONNECT_TIMEOUT)?;
+            result = SideStream::connect(prepared(socket.into())?, key);
+            if !matches!(&result, Err(error) if error.kind() == ErrorKind::PermissionDenied) {
+                break;
+            }
+        }
+        result.map(Link::over)
+    }
+
+    pub fn accept(socket: TcpStream, secrets: &Secrets) -> io::Result<Link> {
+        SideStream::accept(prepared(socket)?, secrets).map(Link::over)
+    }
+
+    fn over(stream: SideStream) -> Link {
+        Link {
+            stream,
+            behind_ms: 0,
+        }
+    }
+
+    /// The address of the other node.
+    pub fn peer(&self) -> String {
+        let address = self.stream.socket().peer_addr();
+        address.map_or_else(
+            |_| "another node".to_owned(),
+            |it| it.ip().to_canonical().to_string(),
+        )
+    }
+
+    pub fn send(&mut self, message: &impl Serialize) -> io::Result<()> {
+        self.send_with(message, &[])
+    }
+
+    pub fn send_with(&mut self, message: &impl Serialize, bytes: &[u8]) -> io::Result<()> {
+        write_frame(&mut self.stream, message, bytes)
+    }
+
+    /// The next message, which has to begin within `timeout`. After an error the link is useless.
+    pub fn receive<T: DeserializeOwned>(&mut self, timeout: Duration) -> io::Result<(T, Vec<u8>)> {
+        self.stream.socket().set_read_timeout(Some(timeout))?;
+        with_times_shifted(self.behind_ms, || read_frame(&mut self.stream))
+    }
+
+    /// The other node's answer. If it has failed, its reason is the error.
+    pub fn answer(&mut self, timeout: Duration) -> io::Result<FromOther> {
+        match self.receive(timeout)?.0 {
+            FromOther::Failed(reason) => Err(io::Error::other(reason)),
+            answer => Ok(answer),
+        }
+    }
+
+    /// Waits for new bytes, or for the end of the link. Returns false at the timeout.
+    pub fn has_news(&self, timeout: Duration) -> bool {
+        let mut polled = [PollFd::new(self.stream.socket(), PollFlags::IN)];
+        poll(&mut polled, Timespec::try_from(timeout).ok().as_ref()).is_ok_and(|ready| ready > 0)
+    }
+}
+
+/// With keep-alive probes: a node that stands aside has to notice that the other one has lost power.
+fn prepared(socket: TcpStream) -> io::Result<TcpStream> {
+    socket.set_nodelay(true)?;
+    socket.set_read_timeout(Some(ANSWER_TIMEOUT))?;
+    socket.set_write_timeout(Some(ANSWER_TIMEOUT))?;
+    sockopt::set_socket_keepalive(&socket, true)?;
+    sockopt::set_tcp_keepidle(&socket, Duration::from_secs(1))?;
+    sockopt::set_tcp_keepintvl(&socket, Duration::from_secs(1))?;
+    sockopt::set_tcp_user_timeout(&socket, ANSWER_TIMEOUT.as_millis() as u32)?;
+    Ok(socket)
+}
+
+pub fn out_of_order() -> io::Error {
+    invalid("it has sent a message out of order")
+}
+
+/// An error of a link, in words about the other node.
+pub fn explain(error: &io::Error) -> String {
+    let is_plain = error.get_ref().is_none();
+    let text = match error.kind() {
+        ErrorKind::Unsupported if is_plain => "its version is too old; upgrade it first",
+        ErrorKind::PermissionDenied if is_plain => "it has another secret (peer_secret_file)",
+        ErrorKind::ConnectionRefused => "tcpffee does not run there",
+        ErrorKind::WouldBlock | ErrorKind::TimedOut => "it does not answer",
+        _ if is_closed(error) => "it has closed the connection",
+        _ => return error.to_string(),
+    };
+    text.to_owned()
+}

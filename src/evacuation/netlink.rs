@@ -1,0 +1,83 @@
+//! Requests to the kernel (netlink(7)).
+
+use std::io;
+use std::net::IpAddr;
+
+use netlink_packet_core::{
+    NLM_F_DUMP, NLM_F_REQUEST, NetlinkDeserializable, NetlinkHeader, NetlinkMessage,
+    NetlinkPayload, NetlinkSerializable,
+};
+use netlink_packet_sock_diag::SockDiagMessage;
+use netlink_packet_sock_diag::constants::{AF_INET, AF_INET6, IPPROTO_TCP};
+use netlink_packet_sock_diag::inet::{ExtensionFlags, InetRequest, SocketId, StateFlags};
+use rustix::net::{
+    AddressFamily, Protocol, RecvFlags, SendFlags, SocketFlags, SocketType, netlink,
+};
+
+use crate::net::channel::invalid;
+
+/// The kernel fills at most this much for one read.
+const BUFFER_BYTES: usize = 32 * 1024;
+
+/// Sends a request that is acknowledged or dumps a table, and returns the answers.
+pub fn request<T>(protocol: Protocol, flags: u16, request: T) -> io::Result<Vec<T>>
+where
+    T: NetlinkSerializable + NetlinkDeserializable,
+{
+    let socket = rustix::net::socket_with(
+        AddressFamily::NETLINK,
+        SocketType::RAW,
+        SocketFlags::CLOEXEC,
+        Some(protocol),
+    )?;
+    let mut header = NetlinkHeader::default();
+    header.flags = NLM_F_REQUEST | flags;
+    let mut message = NetlinkMessage::new(header, NetlinkPayload::InnerMessage(request));
+    message.finalize();
+    let mut buffer = vec![0; BUFFER_BYTES];
+    message.serialize(&mut buffer[..message.buffer_len()]);
+    rustix::net::send(&socket, &buffer[..message.buffer_len()], SendFlags::empty())?;
+    let mut answers = Vec::new();
+    loop {
+        // The kernel has answered during the call before.
+        let (length, _) = rustix::net::recv(&socket, &mut buffer[..], RecvFlags::DONTWAIT)?;
+        let mut rest = &buffer[..length];
+        while !rest.is_empty() {
+            let answer = NetlinkMessage::<T>::deserialize(rest).map_err(invalid)?;
+            match answer.payload {
+                NetlinkPayload::InnerMessage(inner) => answers.push(inner),
+                NetlinkPayload::Error(error) if error.code.is_some() => return Err(error.to_io()),
+                _ => return Ok(answers),
+            }
+            let next = (answer.header.length as usize).next_multiple_of(4);
+            rest = rest.get(next..).unwrap_or_default();
+        }
+    }
+}
+
+/// Whether a client's handshake with one of these addresses is under way.
+pub fn has_handshakes(addresses: &[IpAddr]) -> io::Result<bool> {
+    for (family, socket_id) in [
+        (AF_INET, SocketId::new_v4()),
+        (AF_INET6, SocketId::new_v6()),
+    ] {
+        let dump = SockDiagMessage::InetRequest(InetRequest {
+            family,
+            protocol: IPPROTO_TCP,
+            extensions: ExtensionFlags::empty(),
+            states: StateFlags::SYN_RECV,
+            socket_id,
+        });
+        let is_ours = |answer: &SockDiagMessage| {
+            matches!(answer, SockDiagMessage::InetResponse(it)
+                if addresses.contains(&it.header.socket_id.source_address.to_canonical()))
+        };
+        if request(netlink::SOCK_DIAG, NLM_F_DUMP, dump)?
+            .iter()
+            .any(is_ours)
+        {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}

@@ -1,0 +1,240 @@
+//! The node that gets the connections, and those that stand aside meanwhile.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use tcpffee_raft::transport::SideStreamHandler;
+
+use super::link::{ANSWER_TIMEOUT, Link, explain, out_of_order};
+use super::{Evacuation, FORMAT, FromLeaving, FromOther, Offer, Parts, Shared};
+use crate::config::Protocol;
+use crate::proxy::{Arrival, HandedRates};
+use crate::util::clock::Clock;
+use crate::util::counted;
+
+/// The most links at a time. Anybody who reaches the ports of Raft can begin one.
+const MAX_LINKS: usize = 16;
+/// How long an offer waits for the supervisor, and then for the stick table.
+const BUSY_TIMEOUT: Duration = Duration::from_millis(1_500);
+/// Until the first sessions: the leaving node asks the other nodes, and ends its handshakes.
+const SESSIONS_TIMEOUT: Duration = Duration::from_secs(12);
+/// How long the sockets wait for the address. The leaving node gives up earlier.
+const ADDRESS_TIMEOUT: Duration = Duration::from_secs(8);
+pub(super) const ADDRESS_POLL: Duration = Duration::from_millis(2);
+/// The longest time on standby for another node.
+const ASIDE_TIMEOUT: Duration = Duration::from_secs(60);
+/// If the leaving node is lost, the receiving one has so long to get the address.
+const ASIDE_AFTER_LOSS: Duration = Duration::from_secs(2);
+
+/// An offer that waits for the supervisor.
+#[derive(Debug)]
+pub(crate) struct OfferedMove {
+    link: Link,
+    offer: Offer,
+}
+
+/// Answers each link on a thread of its own.
+pub(super) fn handler(shared: Arc<Shared>) -> SideStreamHandler {
+    let links = Arc::new(());
+    Box::new(move |socket, secrets| {
+        if Arc::strong_count(&links) > MAX_LINKS {
+            return;
+        }
+        let (shared, counted) = (Arc::clone(&shared), Arc::clone(&links));
+        let answer = move || {
+            let _counted = counted;
+            if let Err(error) = Link::accept(socket, &secrets).and_then(|link| shared.answer(link))
+            {
+                log::debug!("a link for moving connections has ended: {error}");
+            }
+        };
+        // Without a thread the link is closed, and the other node reports that.
+        let _ = std::thread::Builder::new()
+            .name("evacuation".to_owned())
+            .spawn(answer);
+    })
+}
+
+impl Shared {
+    fn answer(&self, mut link: Link) -> io::Result<()> {
+        let failed = |reason: &str| FromOther::Failed(reason.to_owned());
+        match link.receive(ANSWER_TIMEOUT)?.0 {
+            FromLeaving::StandAside if self.is_witness => link.send(&FromOther::Aside),
+            _ if self.is_witness => link.send(&failed("it is a witness")),
+            _ if self.addresses.is_empty() => link.send(&failed("it has no movable_addresses")),
+            FromLeaving::Offer(_) if self.standby.is_on() => {
+                link.send(&failed("it is stopping, or stands aside for another move"))
+            }
+            FromLeaving::Offer(offer) => {
+                link.behind_ms = Clock::start()
+                    .now()
+                    .0
+                    .wrapping_sub(offer.now.0)
+                    .cast_signed();
+                match self
+                    .offers
+                    .send_timeout(OfferedMove { link, offer }, BUSY_TIMEOUT)
+                {
+                    Ok(()) => Ok(()),
+                    Err(error) => error
+                        .into_inner()
+                        .link
+                        .send(&failed("it is busy with another command")),
+                }
+            }
+            FromLeaving::StandAside => self.stand_aside(link, ASIDE_AFTER_LOSS),
+            FromLeaving::Abort(id) => {
+                // If the address comes here late, its packets must not be answered with resets.
+                let block = self.block.hold(&self.addresses)?;
+                if self.decisions.decide(id, false) {
+                    drop(block);
+                    return link.send(&FromOther::Running);
+                }
+                self.stand_aside(link, Duration::ZERO)
+            }
+            _ => Err(out_of_order()),
+        }
+    }
+
+    /// Stays on standby until the other node is done, or for `after_loss` after it is gone.
+    fn stand_aside(&self, mut link: Link, after_loss: Duration) -> io::Result<()> {
+        let _hold = match self.standby.hold() {
+            Ok(hold) => hold,
+            Err(error) => return link.send(&FromOther::Failed(error.to_string())),
+        };
+        link.send(&FromOther::Aside)?;
+        if link.receive::<FromLeaving>(ASIDE_TIMEOUT).is_err() {
+            std::thread::sleep(after_loss);
+        }
+        Ok(())
+    }
+}
+
+impl Evacuation {
+    /// Takes the connections of another node. Returns what to log.
+    pub fn receive(
+        &self,
+        OfferedMove { mut link, offer }: OfferedMove,
+        parts: Parts<'_>,
+        lookup: &dyn Fn(&str) -> Vec<IpAddr>,
+    ) -> Result<String, String> {
+        let from = link.peer();
+        match self.take_connections(&mut link, &offer, parts, lookup) {
+            Ok(count) => {
+                // If the link is broken, the other node asks again.
+                let _ = link.send(&FromOther::Running);
+                Ok(format!(
+                    "took over {} from {from}",
+                    counted(count as u64, "connection")
+                ))
+            }
+            Err(error) => {
+                self.shared.decisions.decide(offer.id, false);
+                let _ = link.send(&FromOther::Failed(error.to_string()));
+                Err(format!(
+                    "took no connections from {from}: {}",
+                    explain(&error)
+                ))
+            }
+        }
+    }
+
+    fn take_connections(
+        &self,
+        link: &mut Link,
+        offer: &Offer,
+        parts: Parts<'_>,
+        lookup: &dyn Fn(&str) -> Vec<IpAddr>,
+    ) -> io::Result<usize> {
+        let (shared, proxy) = (&self.shared, parts.proxy);
+        self.check(offer, parts).map_err(io::Error::other)?;
+        let block = shared.block.hold(&shared.addresses)?;
+        link.send(&FromOther::Ready {
+            workers: proxy.workers(),
+        })?;
+        let (arrival, rates) = receive_sessions(link)?;
+        link.send(&FromOther::Accepted)?;
+        // The link is not needed for this: if the other node dies now, its connections are saved.
+        let deadline = Instant::now() + ADDRESS_TIMEOUT;
+        while !shared.has_all_addresses()
+            && !shared.decisions.is_decided(offer.id)
+            && Instant::now() < deadline
+        {
+            std::thread::sleep(ADDRESS_POLL);
+        }
+        if !block.has_held() {
+            return Err(io::Error::other("it was paused for too long"));
+        }
+        if !shared
+            .decisions
+            .decide(offer.id, shared.has_all_addresses())
+        {
+            return Err(io::Error::other("the address has not arrived"));
+        }
+        let count = arrival.sessions();
+        if let Err(error) = proxy.welcome(arrival, (rates, link.behind_ms), || drop(block), lookup)
+        {
+            log::error!("some connections from another node are lost: {error}");
+        }
+        Ok(count)
+    }
+
+    /// Checks that this node could serve the connections. The error is for the other node's operator.
+    fn check(&self, offer: &Offer, parts: Parts<'_>) -> Result<(), String> {
+        let (shared, config) = (&self.shared, &parts.proxy.generation().config);
+        if offer.format != FORMAT {
+            return Err(format!(
+                "its version reads the format {FORMAT}, not {}",
+                offer.format
+            ));
+        }
+        if BTreeSet::from_iter(&offer.addresses) != BTreeSet::from_iter(&shared.addresses) {
+            return Err(format!(
+                "it has other movable_addresses: {:?}",
+                shared.addresses
+            ));
+        }
+        if shared.held_addresses() > 0 {
+            return Err("it has the address too; check keepalived".to_owned());
+        }
+        for (protocol, listeners) in [Protocol::Tcp, Protocol::Udp]
+            .into_iter()
+            .zip(&offer.listeners)
+        {
+            if let Some(at) = listeners
+                .iter()
+                .find(|&&at| config.service_at(protocol, at).is_none())
+            {
+                return Err(format!("it does not listen on {at} ({protocol})"));
+            }
+        }
+        let room = parts.proxy.room();
+        if room < offer.sessions {
+            return Err(format!(
+                "it has room for {room} of {} connections (max_connections)",
+                offer.sessions
+            ));
+        }
+        if !parts.cluster.await_agreed_table(BUSY_TIMEOUT) {
+            return Err("no leader of the cluster answers it".to_owned());
+        }
+        Ok(())
+    }
+}
+
+fn receive_sessions(link: &mut Link) -> io::Result<(Arrival, HandedRates)> {
+    let (mut arrival, mut restored) = (Arrival::default(), Ok(()));
+    loop {
+        match link.receive(SESSIONS_TIMEOUT)? {
+            // After a failure the rest is read too, or the other node would not get the reason.
+            (FromLeaving::Sessions(some), bytes) => {
+                restored = restored.and_then(|()| arrival.add(some, bytes))
+            }
+            (FromLeaving::Complete(rates), _) => return restored.map(|()| (arrival, rates)),
+            _ => return Err(out_of_order()),
+        }
+    }
+}

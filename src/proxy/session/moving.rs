@@ -1,0 +1,153 @@
+//! A session on its way to another machine. It is handed over as at an upgrade, but with copies of its
+//! sockets.
+
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+use std::os::fd::AsFd;
+
+use super::any::either;
+use super::handover::{HandedClient, Stage};
+use super::{AnySession, HandedSession, Session, Side, Transport};
+use crate::net::channel::{Descriptor, Outgoing};
+use crate::net::sys;
+use crate::proxy::sockets::direction::Flow;
+use crate::proxy::sockets::repair::{self, Addresses, Rest, SocketCopy};
+use crate::proxy::sockets::stream::{HandedStream, Stream};
+use crate::proxy::worker::Context;
+use crate::stick_table::StickTable;
+
+impl<T: Transport> Session<T> {
+    /// The address that the client has reached, if it is one of `movable_addresses`.
+    pub(super) fn movable_address(&self, cx: &Context) -> Option<IpAddr> {
+        let movable = &cx.generation.config.movable_addresses;
+        movable.first()?;
+        self.transport.local_ip().filter(|ip| movable.contains(ip))
+    }
+
+    /// The source of its connection to a target, if that has to be able to move too.
+    pub(super) fn movable_source(&self, cx: &Context, target: SocketAddr) -> Option<IpAddr> {
+        let reached = self
+            .movable_address(cx)
+            .filter(|_| !target.ip().is_loopback())?;
+        let mut all = std::iter::once(&reached).chain(&cx.generation.config.movable_addresses);
+        all.find(|ip| ip.is_ipv4() == target.is_ipv4()).copied()
+    }
+
+    /// Makes its stick outlast it. This node would give up a provisional one when the session leaves.
+    fn settle_stick(&self, cx: &Context) {
+        if let Some(assignment) = self.assignment.filter(|_| !T::is_established(self)) {
+            let groups = &cx.generation.groups;
+            cx.shared
+                .sticks
+                .note_unanswered(assignment.stick, groups, cx.now);
+        }
+    }
+}
+
+impl AnySession {
+    pub fn is_at_movable_address(&self, cx: &Context) -> bool {
+        either!(self, it => it.movable_address(cx).is_some())
+    }
+
+    pub fn client_address(&self) -> SocketAddr {
+        either!(self, it => it.client_address)
+    }
+
+    /// Why it cannot follow its address, if it cannot.
+    pub fn obstacle(&self, addresses: &Addresses) -> Option<&'static str> {
+        let obstacle = |stream: &Stream| addresses.obstacle(stream.socket.as_fd());
+        match self {
+            AnySession::Tcp(connection) => connection.streams().find_map(obstacle),
+            AnySession::Udp(session) if session.is_port_closing() => {
+                Some("a reload has removed the port")
+            }
+            AnySession::Udp(session) => session.target.as_ref().and_then(obstacle),
+        }
+    }
+
+    /// Gets it ready for [`HandedSession::copy_sockets`]. It can still go on here afterwards.
+    pub fn prepare_to_move(&mut self, cx: &mut Context) -> io::Result<()> {
+        either!(&*self, it => it.settle_stick(cx));
+        match self {
+            AnySession::Tcp(connection) => connection.transport.empty_pipes(cx),
+            AnySession::Udp(_) => Ok(()),
+        }
+    }
+
+    /// It goes on here after all.
+    pub fn resume_sockets(&self) {
+        for stream in self.tcp_streams() {
+            // It fails only on a dead socket.
+            let _ = repair::resume(&stream.socket);
+        }
+    }
+
+    /// Lets it reset its peers from an address that this machine does not have any more.
+    pub fn allow_last_reset(&self) {
+        for stream in self.tcp_streams() {
+            // It fails for a Unix socket, which needs nothing. IPv6 has the same flag.
+            let _ = sys::set_transparent(&stream.socket, false, true);
+        }
+    }
+
+    fn tcp_streams(&self) -> impl Iterator<Item = &Stream> {
+        let connection = match self {
+            AnySession::Tcp(connection) => Some(connection),
+            AnySession::Udp(_) => None,
+        };
+        connection.into_iter().flat_map(Session::streams)
+    }
+}
+
+impl HandedSession {
+    /// Adds copies of its sockets to `copies`, and takes what those cannot hold into its buffers.
+    pub fn copy_sockets(
+        &mut self,
+        attached: &mut Outgoing<'_>,
+        copies: &mut Vec<(Descriptor, SocketCopy)>,
+    ) -> io::Result<()> {
+        let is_udp = matches!(self.client, HandedClient::Udp(_));
+        let mut copy = |stream: &mut HandedStream| {
+            let (copy, mut rest) =
+                repair::copy(attached.descriptor_at(stream.socket), is_udp, attached)?;
+            copies.push((stream.socket, copy));
+            stream.has_ended |= rest.has_ended;
+            stream.is_reset |= rest.is_reset;
+            rest.is_reset = stream.is_reset;
+            io::Result::Ok(rest)
+        };
+        let client = match &mut self.client {
+            HandedClient::Tcp(stream) => copy(stream)?,
+            HandedClient::Udp(_) => Rest::default(),
+        };
+        let target = self.target.as_mut().map(|it| copy(&mut it.stream));
+        let mut target = target.transpose()?.unwrap_or_default();
+        let mut endings = [Flow::Finishing; 2];
+        match self.stage {
+            Stage::Relaying(_) | Stage::Forwarding => {}
+            // The last bytes before the reset may be back in the buffer.
+            Stage::Flushing(relay, flush) => {
+                endings[usize::from(flush.survivor == Side::Client)] = Flow::Resetting;
+                self.stage = Stage::Relaying(relay);
+            }
+            // Its handshake is not over. The other machine connects anew.
+            _ if target.is_closed => (self.target, target) = (None, Rest::default()),
+            _ => {}
+        }
+        self.to_target
+            .take_rests([&client, &target], endings[0], attached);
+        self.to_client
+            .take_rests([&target, &client], endings[1], attached);
+        Ok(())
+    }
+}
+
+impl AnySession {
+    /// Counts a session from another machine as this one's.
+    pub fn count_arrival(&self) {
+        either!(self, it => {
+            it.port_cell.accepted.add(1);
+            it.group_cell.iter().for_each(|cell| cell.connections.add(1));
+        })
+    }
+}

@@ -1,0 +1,155 @@
+//! Moves that succeed, with keepalived as in the guide.
+
+use std::io::Write;
+use std::net::TcpListener;
+use std::os::unix::net::UnixListener;
+use std::process::Command;
+use std::time::Duration;
+
+use super::far::FarClient;
+use super::load::{Load, send_and_end};
+use super::{BOTH_ENDS, ECHO, SERVER_6, Scene, VIRTUAL, expect};
+use crate::support::client::{self, StreamEnd};
+use crate::support::cluster::network;
+use crate::support::{eventually, scaled};
+
+/// Moves the address around the nodes under all kinds of load.
+fn go_round(scene: &Scene, load: Load, moves: usize) {
+    let count = scene.nodes.len();
+    for step in 0..moves {
+        let text = scene.evacuate(1 + step % count, 1 + (step + 1) % count);
+        assert!(!text.contains("could not"), "{text}");
+        print!("{text}");
+        scene.wait_tidy();
+        // Longer than a repeated SYN takes now and then, so that new clients get their turn.
+        scene.cluster.sleep(Duration::from_millis(if step % 3 == 0 {
+            1_300
+        } else {
+            500
+        }));
+    }
+    load.finish(scene);
+}
+
+#[test]
+#[ignore = "takes long, needs root"]
+fn connections_in_every_state_move_back_and_forth_in_a_pair() {
+    let scene = Scene::new(2, "").start().with_keepalived(false);
+    go_round(&scene, Load::mixed(&scene, scene.near()), scaled(6, 20));
+}
+
+#[test]
+#[ignore = "takes long, needs root"]
+fn connections_with_delay_and_loss_move_around_three_nodes() {
+    let scene = Scene::new(3, "").start().with_keepalived(false);
+    let far = FarClient::new(&scene);
+    go_round(&scene, Load::mixed(&scene, far.place()), scaled(6, 20));
+}
+
+#[test]
+#[ignore = "takes long, needs root"]
+fn a_stop_moves_the_connections_first_also_through_a_stateful_firewall() {
+    let mut scene = Scene::new(2, "").start().with_keepalived(true);
+    let rules = "add table inet test; add chain inet test input { type filter hook input priority 0; }; \
+                 add rule inet test input ct state established accept; \
+                 add rule inet test input ct state new th dport { 2340-2344, 7000-7001 } accept; \
+                 add rule inet test input meta l4proto tcp drop";
+    let status = scene
+        .host(2)
+        .run(move || Command::new("nft").arg(rules).status());
+    assert!(status.unwrap().success());
+    let load = Load::waiting(&scene, scene.near());
+    let stopped = scene.cluster.node(1).subcommand(&["stop"]);
+    expect(&stopped, 0, "moved 11 connections to 10.77.0.2");
+    scene.cluster.node_mut(1).reap();
+    assert!(scene.holders() == [2] && scene.is_on_standby(1));
+    scene.host(1).ip("link set eth0 down");
+    load.finish(&scene);
+}
+
+#[test]
+#[ignore = "takes long, needs root"]
+fn clients_keep_their_sticks_limits_and_timeouts_and_checks_keep_their_source() {
+    let mut scene = Scene::new(2, "");
+    scene.change(|it| {
+        it.set("expiration", 3)
+            .set("max_connections_per_client", 2)
+            .set("idle_timeout", 60)
+    });
+    let mut scene = scene.start().with_keepalived(false);
+    let clients = &scene.cluster.network.clients;
+    let greet = |key| {
+        clients.run(move || client::greet(network::client(key).into(), (VIRTUAL, ECHO).into()))
+    };
+    let open: Vec<_> = [0, 0, 1, 2, 3].map(|key| greet(key).unwrap()).into();
+    scene.evacuate(1, 2);
+    scene.cluster.sleep(Duration::from_secs(4)); // only their connections hold the sticks
+    assert!(greet(0).is_err(), "it is at its limit");
+    for key in (1..=3).rev() {
+        assert_eq!(greet(key).unwrap().0, open[key as usize + 1].0);
+    }
+    let checks = scene
+        .cluster
+        .network
+        .servers
+        .run(|| TcpListener::bind((SERVER_6, 7007)))
+        .unwrap();
+    for _ in 0..6 {
+        let source = checks.accept().unwrap().1.ip().to_string();
+        assert!(["fd77::1", "fd77::2"].contains(&&*source), "{source}");
+    }
+    scene.cluster.node_mut(2).upgrade();
+    scene.evacuate(2, 1);
+    for (_, stream) in &open {
+        client::exchange(stream, b"still here").unwrap();
+    }
+    expect(
+        &scene.cluster.node(2).subcommand(&["evacuate"]),
+        0,
+        "nothing has to move",
+    );
+}
+
+#[test]
+#[ignore = "takes long, needs root"]
+fn connections_that_cannot_move_are_named_and_those_in_the_backlog_move() {
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().join("server");
+    let local = UnixListener::bind(&path).unwrap();
+    let service = format!(
+        "[services.local]\nports = [7002]\nservers = [\"unix:{}\"]\n",
+        path.display()
+    );
+    let mut scene = Scene::new(2, &service);
+    scene.change(|it| it.set("max_connections", 3));
+    let scene = scene.start().with_keepalived(false);
+    let to_unix = scene.connect_from(scene.near(), 7002);
+    let _accepted = local.accept().unwrap();
+    let own = (network::address(1), ECHO).into();
+    let (_, elsewhere) = scene
+        .near()
+        .0
+        .run(move || client::greet(network::client(1).into(), own))
+        .unwrap();
+    let moving = scene.open_from(scene.near(), BOTH_ENDS);
+    let mut in_backlog = scene.connect_from(scene.near(), ECHO);
+    in_backlog.write_all(b"early\n").unwrap();
+    let text = scene.evacuate(1, 2);
+    for part in [
+        "moved 2 connections",
+        "could not move, and ended: 1 connection (the server is a Unix socket)",
+        "still open here: 1 connection (at other addresses)",
+    ] {
+        assert!(text.contains(part), "{text}");
+    }
+    assert_eq!(client::drain(&to_unix).1, StreamEnd::Reset);
+    client::exchange(&elsewhere, b"still here").unwrap();
+    send_and_end(&moving.client, &moving.server);
+    client::read_line(&in_backlog).unwrap();
+    assert_eq!(client::read_line(&in_backlog).unwrap(), "early");
+    drop((moving, in_backlog));
+    eventually("the other node counts them as closed", || {
+        let listed = scene.cluster.node(2).subcommand(&["connections"]);
+        !listed.text.contains("10.78.")
+    });
+}
