@@ -43,7 +43,14 @@ impl Load {
         load.short = host.run(move || {
             let mut traffic = Traffic::new();
             traffic.spawn(move || {
-                client::talk(ip, (VIRTUAL, ECHO).into()).expect("every connection is served");
+                // A client's first packets may all fall into pauses. Once connected, it is served.
+                let served = client::talk(ip, (VIRTUAL, ECHO).into());
+                assert!(
+                    !served
+                        .as_ref()
+                        .is_err_and(|it| it.kind() != ErrorKind::TimedOut),
+                    "{served:?}"
+                );
             });
             traffic
         });

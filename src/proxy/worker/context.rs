@@ -44,7 +44,9 @@ pub struct Buffers {
     /// What a session may move in this turn.
     pub turn_bytes: usize,
     /// Made for the first datagram, and taken out while a listener's packets are handled.
-    pub receiver: Option<Receiver>,
+    pub receiver: Option<Box<Receiver>>,
+    /// The same for the sockets towards servers.
+    pub answers: Option<Box<Receiver>>,
     pub sender: Sender,
     pub coalescing: udp::Coalescing,
 }
@@ -68,6 +70,7 @@ impl Context {
                 pipes: PipePool::new(max_pipes),
                 turn_bytes: super::TURN_BYTES.0,
                 receiver: None,
+                answers: None,
                 sender: Sender::default(),
                 coalescing: udp::Coalescing::default(),
             },

@@ -226,14 +226,18 @@ impl Session<Udp> {
             return Ok(());
         }
         let target = self.target.as_ref().ok_or(End::NoTarget)?;
-        let mut receiver = cx.buffers.receiver.take().unwrap_or_else(Receiver::new);
+        let mut receiver = cx
+            .buffers
+            .answers
+            .take()
+            .unwrap_or_else(Receiver::without_senders);
         let received = receiver.receive(&target.socket);
         self.transport.server.has_unread = matches!(received, Ok(BATCH) | Err(_));
         let passed = match received {
             Ok(0) | Err(_) => Ok(()),
             Ok(count) => self.pass_answers(cx, &receiver, count),
         };
-        cx.buffers.receiver = Some(receiver);
+        cx.buffers.answers = Some(receiver);
         passed?;
         match received {
             _ if !self.is_forwarding() => {}

@@ -67,22 +67,33 @@ pub struct Receiver {
 }
 
 impl Receiver {
-    pub fn new() -> Receiver {
-        let mut new = Receiver {
+    pub fn new() -> Box<Receiver> {
+        Receiver::with(true)
+    }
+
+    /// For connected sockets, whose sender is known. That saves the kernel a copy for each packet.
+    pub fn without_senders() -> Box<Receiver> {
+        Receiver::with(false)
+    }
+
+    fn with(has_senders: bool) -> Box<Receiver> {
+        let mut new = Box::new(Receiver {
             bytes: vec![0; BATCH * SLOT_BYTES],
             senders: vec![RawAddress::default(); BATCH],
             controls: vec![Control([0; _]); BATCH],
             slots: Vec::new(),
             headers: vec![empty_header(); BATCH],
             used: BATCH,
-        };
+        });
         new.slots.extend((0..BATCH).map(|at| iovec {
             iov_base: new.bytes.as_mut_ptr().wrapping_add(at * SLOT_BYTES).cast(),
             iov_len: SLOT_BYTES,
         }));
         for (at, header) in new.headers.iter_mut().enumerate() {
             let header = &mut header.msg_hdr;
-            header.msg_name = new.senders.as_mut_ptr().wrapping_add(at).cast();
+            if has_senders {
+                header.msg_name = new.senders.as_mut_ptr().wrapping_add(at).cast();
+            }
             header.msg_control = new.controls.as_mut_ptr().wrapping_add(at).cast();
             header.msg_iov = new.slots.as_mut_ptr().wrapping_add(at);
             header.msg_iovlen = 1;
