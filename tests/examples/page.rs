@@ -29,6 +29,8 @@ pub const ELSEWHERE: &[(&str, &str, &str)] = &[
         "# /etc/keepalived/keepalived.conf",
         "tests/cluster/keepalived.rs",
     ),
+    (EVACUATING, "# /etc/tcpffee/tcpffee.toml", EVACUATION),
+    (EVACUATING, "# /etc/keepalived/keepalived.conf", EVACUATION),
     (
         "docs/TRANSPARENT.md",
         "install -D -m 0644 /usr/share/doc/tcpffee/examples/transparent.conf",
@@ -82,6 +84,8 @@ pub const ELSEWHERE: &[(&str, &str, &str)] = &[
     ),
 ];
 
+const EVACUATING: &str = "docs/EVACUATING.md";
+const EVACUATION: &str = "tests/evacuation/mod.rs";
 const ROUTES: &str = "tests/proxy/transparent_routes.rs";
 const MIGRATING: &str = "docs/MIGRATING.md";
 const HAPROXY: &str = "tests/real/migrating/haproxy.rs";

@@ -7,6 +7,7 @@
 mod container;
 mod copyright;
 mod deb;
+mod evacuation;
 mod hand_over;
 mod install;
 mod instances;
