@@ -23,6 +23,8 @@ use crate::util::counted;
 
 /// How long to wait for a leader.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
+/// After a failed move, the next node is tried only within this time from the beginning.
+const ATTEMPTS_TIMEOUT: Duration = Duration::from_secs(25);
 /// How long handshakes may take to end. The kernel repeats an unanswered SYN-ACK after a second.
 const HANDSHAKES_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// The wait for them if the kernel does not list them.
@@ -79,6 +81,13 @@ enum Outcome<'a> {
     Unknown(String),
 }
 
+/// A move that has not succeeded.
+enum Failure {
+    /// The sessions go on here, so another node can be tried.
+    Stayed(String),
+    Lost(Report),
+}
+
 impl Evacuation {
     /// Moves the addresses and their connections to another node: the first that can take them, or the
     /// one named `to`. `is_last`: the node stays on standby afterwards.
@@ -91,7 +100,8 @@ impl Evacuation {
         to: Option<&str>,
         is_last: bool,
     ) -> Result<Report, Report> {
-        let stays = |reasons| ("nothing has moved; this node goes on".to_owned(), reasons);
+        let then = if is_last { "" } else { "; this node goes on" };
+        let stays = |reasons| (format!("nothing has moved{then}"), reasons);
         let config = &parts.proxy.generation().config;
         let peers = parts.cluster.other_nodes(config).into_iter();
         let peers: Vec<_> = peers
@@ -111,10 +121,25 @@ impl Evacuation {
                 staying(parts.proxy.connections()).into_iter().collect(),
             ));
         }
-        let mut leaving =
-            Leaving::new(&self.shared, parts).map_err(|reason| stays(vec![reason]))?;
-        let receiver = leaving.agree(&peers, to).map_err(stays)?;
-        leaving.move_to(receiver, is_last)
+        let mut candidates = peers
+            .iter()
+            .filter(|peer| to.is_none_or(|to| peer.is_named(to)));
+        let (deadline, mut reasons) = (Instant::now() + ATTEMPTS_TIMEOUT, Vec::new());
+        while candidates.clone().next().is_some() && Instant::now() < deadline {
+            let agreed = Leaving::new(&self.shared, parts)
+                .map_err(|reason| reasons.push(reason))
+                .ok()
+                .and_then(|mut it| Some((it.agree(&peers, &mut candidates, &mut reasons)?, it)));
+            let Some((receiver, leaving)) = agreed else {
+                break;
+            };
+            match leaving.move_to(receiver, is_last) {
+                Ok((text, lines)) => return Ok((text, [lines, reasons].concat())),
+                Err(Failure::Lost(report)) => return Err(report),
+                Err(Failure::Stayed(reason)) => reasons.push(reason),
+            }
+        }
+        Err(stays(reasons))
     }
 }
 
@@ -150,19 +175,20 @@ impl<'a> Leaving<'a> {
         })
     }
 
-    /// Finds the receiver, and has all other nodes stand aside.
-    fn agree(&mut self, peers: &[Peer], to: Option<&str>) -> Result<Receiver, Vec<String>> {
-        let mut reasons = Vec::new();
+    /// Finds the receiver, and has all other nodes stand aside. Adds to `reasons` what stands in the
+    /// way.
+    fn agree<'p>(
+        &mut self,
+        peers: &[Peer],
+        candidates: &mut impl Iterator<Item = &'p Peer>,
+        reasons: &mut Vec<String>,
+    ) -> Option<Receiver> {
         let about = |peer: &Peer, error| format!("{}: {}", peer.host, explain(&error));
-        let mut candidates = peers
-            .iter()
-            .filter(|peer| to.is_none_or(|to| peer.is_named(to)));
         let receiver = candidates.find_map(|peer| {
             self.offer(peer)
                 .map_err(|error| reasons.push(about(peer, error)))
                 .ok()
-        });
-        let receiver = receiver.ok_or(reasons)?;
+        })?;
         let others = peers
             .iter()
             .filter(|peer| peer.address != receiver.peer.address);
@@ -188,7 +214,7 @@ impl<'a> Leaving<'a> {
                 .map(|(peer, thread)| (peer, thread.and_then(join)))
                 .collect()
         });
-        let mut reasons = Vec::new();
+        let before = reasons.len();
         for (peer, answer) in answers {
             match answer {
                 Ok(link) => self.aside.push(link),
@@ -196,11 +222,7 @@ impl<'a> Leaving<'a> {
                 Err(error) => reasons.push(about(peer, error) + "; it might take the address"),
             }
         }
-        if reasons.is_empty() {
-            Ok(receiver)
-        } else {
-            Err(reasons)
-        }
+        (reasons.len() == before).then_some(receiver)
     }
 
     fn offer(&self, peer: &Peer) -> io::Result<Receiver> {
@@ -247,7 +269,7 @@ fn is_away(error: &io::Error) -> bool {
 
 /// The move.
 impl<'a> Leaving<'a> {
-    fn move_to(mut self, mut receiver: Receiver, is_last: bool) -> Result<Report, Report> {
+    fn move_to(mut self, mut receiver: Receiver, is_last: bool) -> Result<Report, Failure> {
         let (proxy, host) = (self.proxy, receiver.peer.host.clone());
         let ended = self.end_handshakes();
         let paused_at = Instant::now();
@@ -271,15 +293,14 @@ impl<'a> Leaving<'a> {
                     "the address has left this node, but {host} does not tell whether it has the \
                      connections; see `tcpffee status` there"
                 );
-                Err((text, vec![reason]))
+                Err(Failure::Lost((text, vec![reason])))
             }
             Outcome::Stay(reason) => {
                 self.blocks.clear();
-                proxy.cancel_departure(&departure);
-                let text = format!(
-                    "the move to {host} has failed; this node goes on with its connections"
-                );
-                Err((text, vec![reason]))
+                proxy.cancel_departure(&departure, paused_at.elapsed());
+                Err(Failure::Stayed(format!(
+                    "the move to {host} has failed: {reason}"
+                )))
             }
         };
         // It cannot fail.
@@ -414,7 +435,7 @@ impl Drop for Leaving<'_> {
 }
 
 /// Returns false at the timeout.
-fn wait_until(timeout: Duration, condition: impl Fn() -> bool) -> bool {
+pub(super) fn wait_until(timeout: Duration, condition: impl Fn() -> bool) -> bool {
     let deadline = Instant::now() + timeout;
     while !condition() {
         if Instant::now() >= deadline {

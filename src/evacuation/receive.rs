@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use tcpffee_raft::transport::SideStreamHandler;
 
+use super::leave::wait_until;
 use super::link::{ANSWER_TIMEOUT, Link, explain, out_of_order};
 use super::{Evacuation, FORMAT, FromLeaving, FromOther, Offer, Parts, Shared};
 use crate::config::Protocol;
@@ -28,6 +29,8 @@ pub(super) const ADDRESS_POLL: Duration = Duration::from_millis(2);
 const ASIDE_TIMEOUT: Duration = Duration::from_secs(60);
 /// If the leaving node is lost, the receiving one has so long to get the address.
 const ASIDE_AFTER_LOSS: Duration = Duration::from_secs(2);
+/// How long the end of a move may take to become known here.
+const ASIDE_ENDS: Duration = Duration::from_millis(300);
 
 /// An offer that waits for the supervisor.
 #[derive(Debug)]
@@ -65,7 +68,8 @@ impl Shared {
             FromLeaving::StandAside if self.is_witness => link.send(&FromOther::Aside),
             _ if self.is_witness => link.send(&failed("it is a witness")),
             _ if self.addresses.is_empty() => link.send(&failed("it has no movable_addresses")),
-            FromLeaving::Offer(_) if self.standby.is_on() => {
+            // It may just have stood aside for a move that has failed.
+            FromLeaving::Offer(_) if !wait_until(ASIDE_ENDS, || !self.standby.is_on()) => {
                 link.send(&failed("it is stopping, or stands aside for another move"))
             }
             FromLeaving::Offer(offer) => {

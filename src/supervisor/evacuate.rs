@@ -8,7 +8,7 @@ use crate::evacuation::{OfferedMove, Parts};
 use crate::util::event_log::EventKind;
 
 /// Longer than all steps of a move together, which have their own limits.
-const MOVE_TIMEOUT: Duration = Duration::from_secs(90);
+const MOVE_TIMEOUT: Duration = Duration::from_secs(120);
 
 impl Supervisor {
     /// `tcpffee evacuate`.

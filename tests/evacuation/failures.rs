@@ -1,5 +1,6 @@
 //! Moves that fail. The test moves the address by hand, so it can act at each step.
 
+use std::io::{ErrorKind, Read};
 use std::thread::JoinHandle;
 
 use super::load::{Load, send_and_end};
@@ -72,7 +73,7 @@ fn a_node_that_cannot_take_the_connections_says_why() {
     for (config, reason) in [
         (
             usual.clone().set("max_connections", 5),
-            "it has room for 5 of 11 connections",
+            "it has room for 5 of 12 connections",
         ),
         (
             usual.clone().set("bind_addr", "10.77.0.2"),
@@ -106,6 +107,49 @@ fn the_node_goes_on_if_the_address_does_not_leave_or_does_not_arrive() {
         "the address has not arrived at 10.77.0.2",
     );
     scene.assert_unharmed(load);
+}
+
+#[test]
+#[ignore = "takes long, needs root"]
+fn a_failed_move_uses_up_no_timeout() {
+    let mut scene = Scene::new(2, "");
+    scene.change(|it| it.set("connect_timeout", 3));
+    let scene = scene.start();
+    scene.give_address(1);
+    // The server's answers get lost, so the connect is under way when the move begins.
+    let servers = &scene.cluster.network.servers;
+    servers.ip(format!("route add blackhole {VIRTUAL}"));
+    let client = scene.connect_from(scene.near(), BOTH_ENDS);
+    let command = scene.begin_until_standby();
+    scene.take_address(1);
+    servers.ip(format!("route delete blackhole {VIRTUAL}"));
+    eventually("node 2 stands aside", || scene.is_on_standby(2));
+    scene.give_address(1);
+    expect(&command.join().unwrap(), 1, "this node goes on");
+    send_and_end(&client, &scene.accept(BOTH_ENDS));
+}
+
+#[test]
+#[ignore = "needs root"]
+fn a_stop_that_cannot_move_resets_its_connections_when_the_address_has_gone() {
+    let mut scene = Scene::by_hand();
+    let ends = scene.open_from(scene.near(), BOTH_ENDS);
+    scene.cluster.node_mut(2).stop();
+    let files = scene.cluster.node(1).process().state().clone();
+    let command = std::thread::spawn(move || subcommand(&files, &["stop"]));
+    scene
+        .cluster
+        .node(1)
+        .process()
+        .log
+        .wait("the stop goes on", |line| line.contains("stopping: up to"));
+    scene.take_address(1);
+    expect(&command.join().unwrap(), 5, "nothing has moved\n");
+    scene.cluster.node_mut(1).reap();
+    for mut stream in [&ends.client, &ends.server] {
+        let error = stream.read(&mut [0]).unwrap_err();
+        assert_eq!(error.kind(), ErrorKind::ConnectionReset);
+    }
 }
 
 #[test]

@@ -72,7 +72,9 @@ impl Load {
         for is_client_first in [true, false] {
             self.half_closed(open(), is_client_first);
         }
-        self.closed_with_unread_bytes(open());
+        for is_upload in [true, false] {
+            self.closed_with_unread_bytes(open(), is_upload);
+        }
         for _ in 0..4 {
             self.udp(scene, from, port); // for both workers
         }
@@ -129,12 +131,17 @@ impl Load {
         self.at_the_end(move || send_and_end(&second, &first));
     }
 
-    /// Both have ended their streams, but the client has not read the answer: the proxy has it.
-    fn closed_with_unread_bytes(&mut self, Ends { client, server }: Ends) {
-        send_and_end(&client, &server);
-        bulk::send(&server, 1, 300_000).unwrap();
-        drop(server);
-        self.at_the_end(move || assert_gets(&client, 300_000));
+    /// Both have ended their streams, but one has not read all: the proxy has it.
+    fn closed_with_unread_bytes(&mut self, Ends { client, server }: Ends, is_upload: bool) {
+        let (reader, writer) = if is_upload {
+            (server, client)
+        } else {
+            (client, server)
+        };
+        send_and_end(&reader, &writer);
+        bulk::send(&writer, 1, 300_000).unwrap();
+        drop(writer);
+        self.at_the_end(move || assert_gets(&reader, 300_000));
     }
 
     /// The second client waits for the only slot.

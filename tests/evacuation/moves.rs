@@ -11,6 +11,7 @@ use super::load::{Load, send_and_end};
 use super::{BOTH_ENDS, ECHO, SERVER_6, Scene, VIRTUAL, expect};
 use crate::support::client::{self, StreamEnd};
 use crate::support::cluster::network;
+use crate::support::wait::eventually_some;
 use crate::support::{eventually, scaled};
 
 /// Moves the address around the nodes under all kinds of load.
@@ -48,6 +49,19 @@ fn connections_with_delay_and_loss_move_around_three_nodes() {
 
 #[test]
 #[ignore = "takes long, needs root"]
+fn a_stop_tries_the_next_node_if_the_address_does_not_arrive() {
+    let mut scene = Scene::new(3, "").start().with_keepalived(false);
+    drop(scene.keepalived.remove(1));
+    let load = Load::waiting(&scene, scene.near());
+    let stopped = scene.cluster.node(1).subcommand(&["stop"]);
+    expect(&stopped, 0, "moved 12 connections to 10.77.0.3");
+    expect(&stopped, 0, "the move to 10.77.0.2 has failed");
+    scene.cluster.node_mut(1).reap();
+    load.finish(&scene);
+}
+
+#[test]
+#[ignore = "takes long, needs root"]
 fn a_stop_moves_the_connections_first_also_through_a_stateful_firewall() {
     let mut scene = Scene::new(2, "").start().with_keepalived(true);
     let rules = "add table inet test; add chain inet test input { type filter hook input priority 0; }; \
@@ -60,7 +74,7 @@ fn a_stop_moves_the_connections_first_also_through_a_stateful_firewall() {
     assert!(status.unwrap().success());
     let load = Load::waiting(&scene, scene.near());
     let stopped = scene.cluster.node(1).subcommand(&["stop"]);
-    expect(&stopped, 0, "moved 11 connections to 10.77.0.2");
+    expect(&stopped, 0, "moved 12 connections to 10.77.0.2");
     scene.cluster.node_mut(1).reap();
     assert!(scene.holders() == [2] && scene.is_on_standby(1));
     scene.host(1).ip("link set eth0 down");
@@ -94,8 +108,10 @@ fn clients_keep_their_sticks_limits_and_timeouts_and_checks_keep_their_source() 
         .servers
         .run(|| TcpListener::bind((SERVER_6, 7007)))
         .unwrap();
+    checks.set_nonblocking(true).unwrap();
     for _ in 0..6 {
-        let source = checks.accept().unwrap().1.ip().to_string();
+        let (_, source) = eventually_some("a check arrives", || checks.accept().ok());
+        let source = source.ip().to_string();
         assert!(["fd77::1", "fd77::2"].contains(&&*source), "{source}");
     }
     scene.cluster.node_mut(2).upgrade();

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
+use std::time::Duration;
 
 use crossbeam_channel::{Sender, bounded};
 use serde::{Deserialize, Serialize};
@@ -138,11 +139,12 @@ impl Proxy {
     }
 
     /// The sessions go on here. Their packets are not blocked any more.
-    pub(crate) fn cancel_departure(&self, departure: &Departure) {
-        self.for_each_share(departure, |worker, share| {
-            let sessions = worker.sessions().0;
-            let moving = share.moving.iter().filter_map(|&id| sessions.get(id));
-            moving.for_each(AnySession::resume_sockets);
+    pub(crate) fn cancel_departure(&self, departure: &Departure, pause: Duration) {
+        self.for_each_share(departure, move |worker, share| {
+            let (sessions, cx) = worker.sessions();
+            for &id in &share.moving {
+                sessions.step(cx, id, |session, cx| session.stay(cx, pause));
+            }
         });
     }
 
@@ -161,13 +163,16 @@ impl Proxy {
         self.for_each_share(departure, |worker, share| {
             let (sessions, cx) = worker.sessions();
             for &(id, _) in &share.stranded {
-                sessions.get(id).inspect(|it| it.allow_last_reset());
                 sessions.close(cx, id, End::NotMoved);
             }
         });
     }
 
-    fn for_each_share(&self, departure: &Departure, act: fn(&mut Worker, &Share)) {
+    fn for_each_share(
+        &self,
+        departure: &Departure,
+        act: impl Fn(&mut Worker, &Share) + Clone + Send + 'static,
+    ) {
         let shares = Arc::new(departure.shares.clone());
         let job = move |index: usize, worker: &mut Worker| {
             shares.get(index).inspect(|share| act(worker, share));

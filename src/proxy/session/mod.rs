@@ -118,6 +118,10 @@ pub trait Transport: Sized {
     fn advance(session: &mut Session<Self>, cx: &mut Context) -> Step;
     /// The timer has fired, in one of the protocol's own states.
     fn timer(session: &mut Session<Self>, cx: &mut Context) -> Step;
+    /// When the wait for the client's first bytes ends, in a state that has one.
+    fn deadline_in(_stage: &mut Self::Stage) -> Option<&mut Millis> {
+        None
+    }
     /// Starts or stops asking the server for signs of life.
     fn set_probing(session: &mut Session<Self>, is_on: bool);
     /// What has been heard of the server.

@@ -4,10 +4,13 @@
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::os::fd::AsFd;
+use std::time::Duration;
+
+use rustix::net::getpeername;
 
 use super::any::either;
 use super::handover::{HandedClient, Stage};
-use super::{AnySession, HandedSession, Session, Side, Transport};
+use super::{AfterPause, AnySession, HandedSession, Session, Side, State, Step, Transport};
 use crate::net::channel::{Descriptor, Outgoing};
 use crate::net::sys;
 use crate::proxy::sockets::direction::Flow;
@@ -31,6 +34,30 @@ impl<T: Transport> Session<T> {
             .filter(|_| !target.ip().is_loopback())?;
         let mut all = std::iter::once(&reached).chain(&cx.generation.config.movable_addresses);
         all.find(|ip| ip.is_ipv4() == target.is_ipv4()).copied()
+    }
+
+    /// Gives it more time for what it waits for, and begins its connect anew: the kernel has noted
+    /// errors that the block has caused.
+    fn postpone(&mut self, cx: &mut Context, by: Duration) -> Step {
+        let deadlines = [
+            self.attempt.as_mut().map(|it| &mut it.deadline),
+            self.retry.as_mut().map(|it| &mut it.until),
+            match &mut self.state {
+                State::Routing { deadline, .. } | State::Queued { deadline, .. } => Some(deadline),
+                State::Own(stage) => T::deadline_in(stage),
+                State::Running | State::Connecting { .. } | State::Paused { .. } => None,
+            },
+        ];
+        for deadline in deadlines.into_iter().flatten() {
+            *deadline = *deadline + by;
+        }
+        if !matches!(self.state, State::Connecting { .. }) {
+            return Ok(());
+        }
+        let is_probe = self.probed_for().is_some();
+        self.target
+            .take_if(|it| is_probe || getpeername(&it.socket).is_err());
+        self.pause(cx, cx.now, AfterPause::ConnectAdopted { since: cx.now })
     }
 
     /// Makes its stick outlast it. This node would give up a provisional one when the session leaves.
@@ -74,16 +101,18 @@ impl AnySession {
         }
     }
 
-    /// It goes on here after all.
-    pub fn resume_sockets(&self) {
+    /// It goes on here after all. A peer that has repeated a packet all through the `pause` may wait
+    /// as long again before it tries once more.
+    pub fn stay(&mut self, cx: &mut Context, pause: Duration) -> Step {
         for stream in self.tcp_streams() {
             // It fails only on a dead socket.
             let _ = repair::resume(&stream.socket);
         }
+        either!(self, it => it.postpone(cx, 2 * pause))
     }
 
     /// Lets it reset its peers from an address that this machine does not have any more.
-    pub fn allow_last_reset(&self) {
+    pub(super) fn allow_last_reset(&self) {
         for stream in self.tcp_streams() {
             // It fails for a Unix socket, which needs nothing. IPv6 has the same flag.
             let _ = sys::set_transparent(&stream.socket, false, true);

@@ -13,8 +13,8 @@ use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use libc::{IPPROTO_TCP, SOL_SOCKET, c_int};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::net::{
-    AddressFamily, RecvFlags, SendFlags, Shutdown, SocketFlags, SocketType, bind, connect,
-    getpeername, getsockname, recv, send, shutdown, sockopt,
+    RecvFlags, SendFlags, Shutdown, SocketFlags, SocketType, bind, connect, getpeername,
+    getsockname, recv, send, shutdown, sockopt,
 };
 use serde::{Deserialize, Serialize};
 
@@ -75,8 +75,9 @@ pub enum SocketCopy {
     Tcp(Ends, Box<TcpCopy>),
     /// With the size of its receive buffer.
     Udp(Ends, usize),
-    /// The connection is over. Its copy is a socket that was never connected.
-    Closed,
+    /// The connection is over. Its copy is a socket that was never connected, at the same address:
+    /// that tells that its session can move again.
+    Closed(IpAddr),
 }
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -167,9 +168,8 @@ pub fn copy(
     is_udp: bool,
     attached: &mut Outgoing<'_>,
 ) -> io::Result<(SocketCopy, Rest)> {
-    let ends = local_address(socket).zip(peer_address(socket));
-    let ends = ends.map(|(local, peer)| Ends { local, peer });
-    match ends {
+    let local = canonical(getsockname(socket)?.try_into()?);
+    match peer_address(socket).map(|peer| Ends { local, peer }) {
         Some(ends) if is_udp => {
             let buffer_bytes = sockopt::socket_recv_buffer_size(socket)?;
             Ok((SocketCopy::Udp(ends, buffer_bytes), Rest::default()))
@@ -178,8 +178,8 @@ pub fn copy(
             let (tcp, rest) = copy_tcp(socket, attached)?;
             Ok((SocketCopy::Tcp(ends, Box::new(tcp)), rest))
         }
-        None if is_udp => Ok((SocketCopy::Closed, Rest::default())),
-        None => Ok((SocketCopy::Closed, rest_of_closed(socket)?)),
+        None if is_udp => Ok((SocketCopy::Closed(local.ip()), Rest::default())),
+        None => Ok((SocketCopy::Closed(local.ip()), rest_of_closed(socket)?)),
     }
 }
 
@@ -315,26 +315,27 @@ impl SocketCopy {
     /// Makes the socket, though this machine does not have its address yet. Until it is started, it
     /// closes without a word.
     pub fn restore(&self, attached: &Incoming) -> io::Result<OwnedFd> {
-        let open = |family, kind| {
-            rustix::net::socket_with(
-                family,
-                kind,
-                SocketFlags::NONBLOCK | SocketFlags::CLOEXEC,
-                None,
-            )
+        let open = |ip: IpAddr, kind| {
+            let flags = SocketFlags::NONBLOCK | SocketFlags::CLOEXEC;
+            let socket = rustix::net::socket_with(family(ip), kind, flags, None)?;
+            sys::set_transparent(&socket, ip.is_ipv6(), true)?;
+            io::Result::Ok(socket)
         };
         let (Ends { local, peer }, kind) = match *self {
-            SocketCopy::Closed => return Ok(open(AddressFamily::INET, SocketType::STREAM)?),
+            SocketCopy::Closed(ip) => {
+                let socket = open(ip, SocketType::STREAM)?;
+                sys::bind_without_port(&socket, (ip, 0).into())?;
+                return Ok(socket);
+            }
             SocketCopy::Tcp(ends, _) => (ends, SocketType::STREAM),
             SocketCopy::Udp(ends, _) => (ends, SocketType::DGRAM),
         };
         let restore = || {
-            let socket = open(family(local.ip()), kind)?;
-            sys::set_transparent(&socket, local.is_ipv6(), true)?;
+            let socket = open(local.ip(), kind)?;
             match self {
                 SocketCopy::Tcp(_, tcp) => tcp.before_connect(&socket)?,
                 SocketCopy::Udp(_, buffer_bytes) => datagrams::prepare(&socket, buffer_bytes / 2),
-                SocketCopy::Closed => {}
+                SocketCopy::Closed(_) => {}
             }
             bind(&socket, &local)?;
             connect(&socket, &peer)?;
@@ -344,10 +345,14 @@ impl SocketCopy {
             Ok(socket)
         };
         restore().map_err(|error: io::Error| {
-            io::Error::new(
-                error.kind(),
-                format!("cannot restore {local} to {peer}: {error}"),
-            )
+            let hint = match error.kind() {
+                io::ErrorKind::AddrNotAvailable => {
+                    "; its ports are probably in TIME_WAIT there, try again in a minute"
+                }
+                _ => "",
+            };
+            let text = format!("cannot restore {local} to {peer}: {error}{hint}");
+            io::Error::new(error.kind(), text)
         })
     }
 

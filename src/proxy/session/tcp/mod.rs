@@ -285,6 +285,13 @@ impl Transport for Tcp {
         }
     }
 
+    fn deadline_in(stage: &mut Stage) -> Option<&mut Millis> {
+        match stage {
+            Stage::ProxyHeader { deadline } | Stage::FirstMessage { deadline } => Some(deadline),
+            Stage::Relaying(_) | Stage::Flushing(..) => None,
+        }
+    }
+
     fn timer(session: &mut Session<Tcp>, cx: &mut Context) -> Step {
         if session
             .first_bytes_deadline()
