@@ -6,7 +6,13 @@ use tcpffee::config::{self, Changes};
 use crate::config::fixtures::valid;
 
 /// Keys whose changes need a restart.
-const RESTART: &[&str] = &["workers", "key", "stats_bind_socket", "raft_"];
+const RESTART: &[&str] = &[
+    "workers",
+    "key",
+    "stats_bind_socket",
+    "raft_",
+    "movable_addresses",
+];
 
 /// Keys whose changes apply only to new connections.
 const NEW_CONNECTIONS: &[&str] = &[
@@ -70,6 +76,9 @@ fn file(pattern: &'static str, value: Option<&str>) -> String {
         ("peers[].host", "\"localhost\""),
         ("peers[].mac_address", "\"02:00:00:00:00:99\""),
     ];
+    if pattern == "movable_addresses" {
+        settings.push(("peer_secret_file", "\"/secret\""));
+    }
     if pattern.contains("http_") {
         settings.push(("groups.N.healthchecks[].http_status", "200"));
     }

@@ -226,8 +226,8 @@ fn a_client_s_return_is_reported_once_per_node_and_not_at_all_without_a_leader()
     const CLIENT: u32 = 100;
     let mut world = World::new(0, 3, 1, CALM);
     world.run(1_000);
-    world.arrive(0, CLIENT);
-    world.run(2_000); // a pause, after which it counts as returning
+    assert!(world.visit(0, CLIENT).is_some());
+    world.run(1_200); // a pause, after which it counts as returning
     world.lose_leader();
     let returns = |world: &mut World, node| {
         let before = world.history.visits();
