@@ -153,6 +153,11 @@ type FixedSettings = BTreeMap<String, String>;
 /// One of them, which the first version with upgrades does not have.
 const MOVABLE_ADDRESSES: &str = "movable_addresses";
 
+/// The same text for any order.
+fn listed(addresses: &[IpAddr]) -> String {
+    format!("{:?}", Vec::from_iter(BTreeSet::from_iter(addresses)))
+}
+
 fn fixed_settings(
     config: &Config,
     environment: &Environment,
@@ -166,10 +171,7 @@ fn fixed_settings(
             KeyShape::of(config, environment.key_type).to_string(),
         ),
         ("stats_bind_socket", config.stats_bind_socket.to_string()),
-        (
-            MOVABLE_ADDRESSES,
-            format!("{:?}", BTreeSet::from_iter(&config.movable_addresses)),
-        ),
+        (MOVABLE_ADDRESSES, listed(&config.movable_addresses)),
     ];
     if node.is_some() {
         // They are opened after the commit, when a port that is taken would end all connections.

@@ -16,7 +16,7 @@ use super::program::{CHANNEL_VARIABLE, OtherProcess};
 use super::reserve::{OomVictim, Reserve};
 use super::{
     ANSWER_TIMEOUT, EXIT_TIMEOUT, FORMAT, Failure, FromNew, FromOld, LOADING_TIMEOUT,
-    MOVABLE_ADDRESSES, Process, VERSION, fixed_settings,
+    MOVABLE_ADDRESSES, Process, VERSION, fixed_settings, listed,
 };
 use crate::cluster;
 use crate::config::{Config, Environment};
@@ -187,9 +187,9 @@ impl OldProcess {
         let workers = config.workers.unwrap_or(self.workers());
         let own = fixed_settings(config, environment, workers, node);
         let changes = own.iter().filter_map(|(name, new)| {
-            let old = self.about.fixed_settings.get(name).map(String::as_str);
-            let old = old.or((name == MOVABLE_ADDRESSES).then_some("[]"))?;
-            (old != new).then(|| format!("{name}: {old} → {new}"))
+            let old = self.about.fixed_settings.get(name).cloned();
+            let old = old.or_else(|| (name == MOVABLE_ADDRESSES).then(|| listed(&[])))?;
+            (old != *new).then(|| format!("{name}: {old} → {new}"))
         });
         let changes: Vec<String> = changes.collect();
         if !changes.is_empty() {
