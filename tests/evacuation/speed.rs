@@ -10,7 +10,7 @@ use crate::support::{Traffic, cannot_run, client, eventually};
 #[test]
 #[ignore = "a measurement; needs --release and root"]
 fn connections_stand_still_only_for_a_moment() {
-    if cfg!(debug_assertions) && std::env::var_os("TESTS_PROGRAM").is_none() {
+    if cfg!(debug_assertions) {
         cannot_run("its limits are for an optimised build: add --release");
     }
     tcpffee::proxy::raise_limit();
