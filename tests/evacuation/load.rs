@@ -155,7 +155,9 @@ impl Load {
             assert!(listener.accept().is_err(), "the limit still holds");
             send_and_end(&first.client, &first.server);
             send_and_end(&first.server, &first.client);
-            assert_gets(&scene.accept(ONE_SLOT), 100);
+            let server = scene.accept(ONE_SLOT);
+            assert_gets(&server, 100);
+            send_and_end(&server, &second);
         }));
     }
 
