@@ -44,7 +44,7 @@ pub enum Order {
     /// long they paused, and which could not move. If it fails, this node goes on. A stop does the
     /// same first.
     Evacuate {
-        /// The node's host in [[peers]]; by default the first that can take them
+        /// A host of the cluster; by default the first one that can take them
         #[arg(long, value_name = "HOST", value_hint = ValueHint::Hostname)]
         to: Option<String>,
     },

@@ -25,8 +25,8 @@ use crate::util::counted;
 const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
 /// After a failed move, the next node is tried only within this time from the beginning.
 const ATTEMPTS_TIMEOUT: Duration = Duration::from_secs(25);
-/// How long handshakes may take to end. The kernel repeats an unanswered SYN-ACK after a second.
-const HANDSHAKES_TIMEOUT: Duration = Duration::from_millis(1_500);
+/// How long handshakes may take to end. The kernel repeats an unanswered SYN-ACK after 1 and 3 s.
+const HANDSHAKES_TIMEOUT: Duration = Duration::from_millis(3_700);
 /// The wait for them if the kernel does not list them.
 const HANDSHAKES_GUESS: Duration = Duration::from_millis(300);
 /// The longest pause for sending the sessions.

@@ -3,7 +3,7 @@
 use std::io::{ErrorKind, Read, Write};
 use std::net::{IpAddr, Shutdown, SocketAddr, TcpStream, UdpSocket};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::{JoinHandle, sleep, spawn};
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use crate::support::Traffic;
 use crate::support::bulk::{self, Pattern};
 use crate::support::client::{self, StreamEnd};
 use crate::support::host::Host;
-use crate::support::wait::eventually_some;
+use crate::support::wait::{eventually, eventually_some};
 
 const PIECE: usize = 64 * 1024;
 
@@ -23,6 +23,8 @@ const PIECE: usize = 64 * 1024;
 pub struct Load {
     is_over: Arc<AtomicBool>,
     threads: Vec<JoinHandle<()>>,
+    /// How many pieces each busy side has sent.
+    pieces: Vec<Arc<AtomicU64>>,
     /// What the waiting connections do at the end.
     checks: Vec<Check>,
     short: Traffic,
@@ -94,12 +96,14 @@ impl Load {
     fn busy(&mut self, Ends { client, server }: Ends) {
         for (from, to) in [(&client, &server), (&server, &client)] {
             let (from, to) = (from.try_clone().unwrap(), to.try_clone().unwrap());
-            let is_over = Arc::clone(&self.is_over);
+            let (is_over, pieces) = (Arc::clone(&self.is_over), Arc::<AtomicU64>::default());
+            self.pieces.push(Arc::clone(&pieces));
             self.threads.push(spawn(move || {
                 let reader = spawn(move || bulk::receive_to_end(&to, 1));
                 let mut pattern = Pattern::new(1);
                 while !is_over.load(Ordering::Relaxed) {
                     bulk::send_on(&from, &mut pattern, PIECE as u64).unwrap();
+                    pieces.fetch_add(1, Ordering::Relaxed);
                 }
                 from.shutdown(Shutdown::Write).unwrap();
                 assert_eq!(
@@ -183,6 +187,22 @@ impl Load {
         self.at_the_end(move || {
             deliver(&server, &client);
             deliver(&client, &server);
+        });
+    }
+
+    /// Waits until all busy and short connections go on. A sender doubles its wait each time that a
+    /// repeated packet meets another pause.
+    pub fn await_progress(&self) {
+        let counts = || {
+            let pieces = self.pieces.iter().map(|it| it.load(Ordering::Relaxed));
+            Vec::from_iter(pieces.chain([self.short.exchanges()]))
+        };
+        let before = counts();
+        eventually("all connections go on", || {
+            counts()
+                .iter()
+                .zip(&before)
+                .all(|(now, before)| *now >= before + 3)
         });
     }
 

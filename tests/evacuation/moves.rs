@@ -1,7 +1,7 @@
 //! Moves that succeed, with keepalived as in the guide.
 
 use std::io::Write;
-use std::net::TcpListener;
+use std::net::{Shutdown, TcpListener};
 use std::os::unix::net::UnixListener;
 use std::process::Command;
 use std::time::Duration;
@@ -22,12 +22,7 @@ fn go_round(scene: &Scene, load: Load, moves: usize) {
         assert!(!text.contains("could not"), "{text}");
         print!("{text}");
         scene.wait_tidy();
-        // Longer than a repeated SYN takes now and then, so that new clients get their turn.
-        scene.cluster.sleep(Duration::from_millis(if step % 3 == 0 {
-            1_300
-        } else {
-            500
-        }));
+        load.await_progress();
     }
     load.finish(scene);
 }
@@ -45,6 +40,30 @@ fn connections_with_delay_and_loss_move_around_three_nodes() {
     let scene = Scene::new(3, "").start().with_keepalived(false);
     let far = FarClient::new(&scene);
     go_round(&scene, Load::mixed(&scene, far.place()), scaled(6, 20));
+}
+
+#[test]
+#[ignore = "takes long, needs root"]
+fn a_lost_end_of_a_handshake_or_of_a_stream_is_repeated() {
+    let scene = Scene::new(2, "").start().with_keepalived(false);
+    let clients = &scene.cluster.network.clients;
+    let lose_once = |hook: &str, packets: &str| {
+        let rules = format!(
+            "add table inet test; add chain inet test {hook} {{ type filter hook {hook} priority 0; }}; \
+             add rule inet test {hook} {packets} limit rate 1/hour burst 1 packets drop"
+        );
+        let status = clients.run(move || Command::new("nft").arg(rules).status());
+        assert!(status.unwrap().success());
+    };
+    lose_once("output", "tcp dport 5280 tcp flags == ack");
+    let half_open = scene.connect_from(scene.near(), ECHO);
+    scene.evacuate(1, 2);
+    client::read_line(&half_open).unwrap();
+
+    lose_once("input", "tcp sport 5280 tcp flags fin");
+    half_open.shutdown(Shutdown::Write).unwrap();
+    scene.evacuate(2, 1);
+    assert_eq!(client::drain(&half_open).1, StreamEnd::Finished);
 }
 
 #[test]
