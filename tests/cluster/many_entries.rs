@@ -124,12 +124,24 @@ fn a_wiped_node_gets_many_entries_by_snapshot_while_keys_are_assigned() {
 
 #[test]
 #[ignore = "takes long, needs root"]
-fn known_clients_wait_hardly_longer_for_an_upgraded_node_that_reads_many_entries() {
-    let few = wait_at_upgrades(KNOWN);
-    let count = scaled(200_000, 1_000_000);
-    let many = wait_at_upgrades(count);
-    println!("known clients wait {few:?} with {KNOWN} entries, and {many:?} with {count}");
-    assert!(many < few * 2 + Duration::from_millis(300));
+fn known_clients_keep_their_servers_while_an_upgraded_node_reads_many_entries() {
+    wait_at_upgrades(scaled(50_000, 1_000_000));
+}
+
+mod speed {
+    use super::{KNOWN, wait_at_upgrades};
+    use crate::support::cannot_run;
+
+    #[test]
+    #[ignore = "a measurement; needs --release and root"]
+    fn a_million_entries_hardly_prolong_an_upgrade() {
+        if cfg!(debug_assertions) {
+            cannot_run("its limit is for an optimised build: add --release");
+        }
+        let [few, many] = [KNOWN, 1_000_000].map(wait_at_upgrades);
+        println!("known clients wait {few:?} with {KNOWN} entries, and {many:?} with a million");
+        assert!(many <= few * 2);
+    }
 }
 
 /// The longest wait of a known client during an upgrade: the median of three.
@@ -147,8 +159,12 @@ fn wait_at_upgrades(count: u32) -> Duration {
         cluster.wait_served();
         let from = cluster.timeline.now();
         cluster.node_mut(node).upgrade();
-        assert_eq!(cluster.node(node).entries(), u64::from(count));
-        from..cluster.timeline.now()
+        let upgrade = from..cluster.timeline.now();
+        // It may have served alone for a moment, and count those clients twice until it has reported them.
+        eventually("the node has all entries", || {
+            cluster.node(node).entries() == u64::from(count)
+        });
+        upgrade
     });
     cluster.wait_served();
     cluster.assert_one_group_per_key();
