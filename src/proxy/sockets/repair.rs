@@ -251,7 +251,10 @@ fn copy_tcp(socket: BorrowedFd<'_>, attached: &mut Outgoing<'_>) -> io::Result<(
         has_sack: has(HAS_SACK),
         timestamp: Some(get_tcp(socket, libc::TCP_TIMESTAMP)?.cast_unsigned())
             .filter(|_| has(HAS_TIMESTAMPS)),
-        window: get_option(socket, IPPROTO_TCP, libc::TCP_REPAIR_WINDOW)?,
+        window: settable(
+            get_option(socket, IPPROTO_TCP, libc::TCP_REPAIR_WINDOW)?,
+            received_upto,
+        ),
         buffer_bytes: [
             sockopt::socket_recv_buffer_size(socket)?,
             sockopt::socket_send_buffer_size(socket)?,
@@ -259,6 +262,23 @@ fn copy_tcp(socket: BorrowedFd<'_>, attached: &mut Outgoing<'_>) -> io::Result<(
         plain_options,
     };
     Ok((copy, rest))
+}
+
+/// The kernel refuses some windows that it reports itself: after a lack of memory has shrunk the receive
+/// window, the peer's last update may lie beyond it. An earlier one only lets the next update count.
+fn settable(window: [u32; 5], received_upto: u32) -> [u32; 5] {
+    let [updated_at, send, largest_send, receive, advertised_at] = window;
+    let not_ahead = |sequence: u32| match sequence.wrapping_sub(received_upto).cast_signed() {
+        1.. => received_upto,
+        _ => sequence,
+    };
+    [
+        not_ahead(updated_at),
+        send,
+        largest_send.max(send),
+        receive,
+        not_ahead(advertised_at),
+    ]
 }
 
 /// All received bytes, which stay in the socket.
@@ -461,4 +481,14 @@ fn fill(
         bytes = &bytes[send(socket, bytes, SendFlags::NOSIGNAL)?..];
     }
     set_size(buffer_bytes)
+}
+
+#[test]
+fn a_window_is_changed_only_where_the_kernel_would_refuse_it() {
+    assert_eq!(settable([90, 5, 7, 3, 100], 100), [90, 5, 7, 3, 100]);
+    assert_eq!(settable([120, 9, 7, 0, 101], 100), [100, 9, 9, 0, 100]);
+    assert_eq!(
+        settable([4, 5, 7, 0, u32::MAX - 9], u32::MAX),
+        [u32::MAX, 5, 7, 0, u32::MAX - 9]
+    );
 }
