@@ -270,11 +270,11 @@ fn without_a_leader_no_client_of_a_dead_server_asks_the_log_for_another() {
 fn the_simulation_finds_every_mutation() {
     // With the first seed to try: the mutation is known to show soon after.
     for (fault, from) in [
-        (Mutation::HitsWithoutLease, 29),
+        (Mutation::HitsWithoutLease, 35),
         (Mutation::HitsProvisional, 89),
-        (Mutation::HitsWhileMoving, 487),
-        (Mutation::BeginsUnchecked, 243),
-        (Mutation::TrustsOldHolds, 573),
+        (Mutation::HitsWhileMoving, 539),
+        (Mutation::BeginsUnchecked, 263),
+        (Mutation::TrustsOldHolds, 450),
         (Mutation::SkipsTheLog, 1),
         (Mutation::HoldsNothing, 0),
         (Mutation::CountsPauses, 0),
