@@ -14,3 +14,11 @@ pub mod stats; // statistics: HTTP server, API, metrics, dashboard
 pub mod stick_table; // which client belongs to which group
 pub mod supervisor; // the life of the process: start, reload, stop
 pub mod util; // clock, counters, files
+
+// The items of released versions that the program no longer uses. The unit tests are built without them,
+// so code that begins to use one fails there.
+#[cfg(not(test))]
+mod released;
+
+#[doc(hidden)] // only for `main.rs`
+pub use cli::dispatch::main;

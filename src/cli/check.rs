@@ -9,13 +9,13 @@ use std::sync::Arc;
 use super::Exit;
 use super::output::{print, print_error};
 use crate::config::{
-    self, Config, GroupConfig, GroupId, GroupUdp, HealthCheck, IdleScope, KeyType, Origin,
-    Problems, Protocol, StateDir, show_ports, show_ranges,
+    self, GroupId, GroupSettings, HealthCheck, IdleScope, KeyType, Problems, ProcessSettings,
+    Protocol, ServiceSettings, StateDir, show_ports, show_ranges,
 };
 use crate::groups::saved_groups::SavedGroups;
 use crate::groups::{GroupRegistry, SharedStatus, Status};
 use crate::logging;
-use crate::proxy::Generation;
+use crate::proxy::generation::Generation;
 use crate::supervisor::{files, preflight};
 use crate::util::counted;
 
@@ -26,7 +26,7 @@ pub fn check(state: &StateDir, config_path: Option<&Path>) -> ExitCode {
     // An environment with errors must not hide the errors of the file.
     let usable = environment.clone().unwrap_or_default();
     let path = config_path.unwrap_or(&usable.config_path);
-    let loaded = config::read(path, &usable);
+    let loaded = config::read_file(path, &usable);
     if let Err(problems) = &environment {
         print_problems("the environment", problems);
     }
@@ -52,7 +52,7 @@ pub fn check(state: &StateDir, config_path: Option<&Path>) -> ExitCode {
     warnings.extend(generation.warnings());
     // Compared with the groups of the last run, if this user may read them.
     let saved = SavedGroups::read(&environment.stick_table_save_path);
-    warnings.extend_from_slice(saved.compare(&loaded.config).warnings());
+    warnings.extend_from_slice(saved.update_for(&loaded.config).warnings());
     // Only warnings: the file may be meant for another host.
     let problems = preflight::problems(&loaded.config, path, &environment, state);
     warnings.extend(problems.iter().map(|it| format!("on this host: {it}")));
@@ -71,23 +71,27 @@ fn print_problems(name: &str, problems: &Problems) {
     print_error(&format!("{name} is refused: {count}"));
 }
 
-fn summary(path: &Path, config: &Config, key_type: KeyType, warnings: &[String]) -> String {
+fn summary(
+    path: &Path,
+    config: &ProcessSettings,
+    key_type: KeyType,
+    warnings: &[String],
+) -> String {
     let mut lines = vec![format!("{} is valid\n", path.display())];
     if config.is_witness {
         lines.push(row("role", "witness: it votes, and serves no clients"));
-    } else if config.services.is_empty() || !config.ports.is_empty() || !config.udp_ports.is_empty()
-    {
-        lines.extend(service_lines(config, config, key_type));
+    } else if config.top_level().has_ports() {
+        lines.extend(service_lines(config, config.top_level(), key_type));
     } else {
         lines.extend(peers(config).map(|(name, value)| row(name, &value)));
     }
-    let mut services = Vec::from_iter(&config.services);
-    services.sort_by_key(|service| &service.service_name);
+    let mut services = Vec::from_iter(config.named_services());
+    services.sort_by_key(|service| &service.name);
     for service in services {
         if lines.len() > 1 {
             lines.push(String::new());
         }
-        lines.extend(service.service_name.iter().map(|name| row("service", name)));
+        lines.extend(service.name.iter().map(|name| row("service", name)));
         lines.extend(service_lines(config, service, key_type));
     }
     lines.push(counted_or_none(warnings.len(), "warning"));
@@ -100,7 +104,11 @@ fn row(name: &str, value: &str) -> String {
 }
 
 /// One service of the `file`, with its groups.
-fn service_lines(file: &Config, config: &Config, key_type: KeyType) -> Vec<String> {
+fn service_lines(
+    file: &ProcessSettings,
+    config: &ServiceSettings,
+    key_type: KeyType,
+) -> Vec<String> {
     let mut rows = vec![("addresses", joined(&config.bind_addrs))];
     if !config.ports.is_empty() {
         rows.push(("ports", show_ports(config.ports.iter().copied())));
@@ -115,19 +123,19 @@ fn service_lines(file: &Config, config: &Config, key_type: KeyType) -> Vec<Strin
             format!("{ports}; sessions end after {seconds} s of silence{answers}"),
         ));
     }
-    let key = config.key.as_ref().map_or_else(
-        || key(key_type, config.key_ipv6_prefix),
-        ToString::to_string,
-    );
+    let key = config
+        .key
+        .as_ref()
+        .map_or_else(|| key(key_type, file.key_ipv6_prefix), ToString::to_string);
     let sticks = if !config.sticky {
         "none: each connection is balanced".to_owned()
-    } else if config.key.as_ref().is_some_and(|key| key.is_everybody()) {
+    } else if config.client_key(key_type).is_everybody() {
         "one, which does not expire".to_owned()
     } else {
         format!(
             "kept for {} s after the last activity, at most {}",
-            config.expiration.as_secs_f64(),
-            config.stick_table_max_entries
+            file.expiration.as_secs_f64(),
+            file.stick_table_max_entries
         )
     };
     rows.extend([
@@ -135,21 +143,17 @@ fn service_lines(file: &Config, config: &Config, key_type: KeyType) -> Vec<Strin
         ("sticks", sticks),
         ("balance", config.balance.to_string()),
     ]);
-    rows.extend(optional_rows(config));
-    let groups = file
-        .groups
-        .iter()
-        .filter(|it| file.place_of(it.id).service == config.service);
+    rows.extend(optional_rows(file, config));
+    rows.extend(peers(file).filter(|_| config.name.is_none()));
+    let groups = file.groups.iter().filter(|it| it.service.id == config.id);
     let mut groups = Vec::from_iter(groups);
-    let number = |group: &GroupConfig| {
-        (file.place_of(group.id).origin == Origin::Numbered).then_some(group.id)
-    };
+    let number = |group: &GroupSettings| group.is_numbered().then_some(group.id);
     groups.sort_by_key(|group| (number(group).is_none(), number(group), &group.name));
     rows.push(("groups", groups.len().to_string()));
     let mut lines: Vec<String> = rows.iter().map(|(name, value)| row(name, value)).collect();
     for group in groups {
-        let mut line = group_line(group, number(group), file.udp_of(group.id));
-        let clients = &file.place_of(group.id).clients.clients;
+        let mut line = group_line(group, number(group));
+        let clients = &group.clients;
         if !clients.is_empty() {
             let _ = write!(line, ", only for {}", first_of(clients));
         }
@@ -164,7 +168,7 @@ fn service_lines(file: &Config, config: &Config, key_type: KeyType) -> Vec<Strin
 }
 
 /// Rows for settings that most configurations do not have.
-fn optional_rows(config: &Config) -> Vec<(&'static str, String)> {
+fn optional_rows(file: &ProcessSettings, config: &ServiceSettings) -> Vec<(&'static str, String)> {
     let mut clients = Vec::new();
     if !config.allow.is_empty() {
         clients.push(format!("only from {}", first_of(&config.allow)));
@@ -197,7 +201,7 @@ fn optional_rows(config: &Config) -> Vec<(&'static str, String)> {
             format!("closed when the whole client is silent for {seconds} s"),
         ));
     }
-    if config.transparent_listen {
+    if file.transparent_listen {
         rows.push(("listeners", "transparent".to_owned()));
     }
     if !config.bind_source.is_empty() {
@@ -212,11 +216,11 @@ fn optional_rows(config: &Config) -> Vec<(&'static str, String)> {
     if let Some(name) = &config.discover {
         rows.push(("discover", format!("a group for each address of {name}")));
     }
-    rows.extend(peers(config));
+
     rows
 }
 
-fn peers(config: &Config) -> Option<(&'static str, String)> {
+fn peers(config: &ProcessSettings) -> Option<(&'static str, String)> {
     let hosts: Vec<&str> = config.peers.iter().map(|peer| peer.host.as_str()).collect();
     (!hosts.is_empty()).then(|| ("peers", joined(&hosts)))
 }
@@ -256,7 +260,7 @@ fn answers_per_datagram(responses: u32) -> String {
     format!("{answers} to each datagram")
 }
 
-fn group_line(group: &GroupConfig, number: Option<GroupId>, udp: GroupUdp) -> String {
+fn group_line(group: &GroupSettings, number: Option<GroupId>) -> String {
     let words = number
         .map(|id| id.to_string())
         .into_iter()
@@ -280,12 +284,12 @@ fn group_line(group: &GroupConfig, number: Option<GroupId>, udp: GroupUdp) -> St
     if let Some(timeout) = group.udp_timeout {
         let _ = write!(line, ", UDP timeout {} s", timeout.as_secs_f64());
     }
-    if let Some(responses) = udp.responses {
+    if let Some(responses) = group.udp_responses {
         let _ = write!(line, ", {}", answers_per_datagram(responses));
     }
     if let Some(version) = group.send_proxy {
         let _ = write!(line, ", PROXY header {version}");
-        if udp.header == Some(config::UdpHeader::Every) {
+        if group.udp_header == Some(config::UdpHeader::Every) {
             line.push_str(" in every datagram");
         }
     }
@@ -303,7 +307,7 @@ fn group_line(group: &GroupConfig, number: Option<GroupId>, udp: GroupUdp) -> St
 
 /// One line for each host with the same ports as the listeners, and one for each port or range that
 /// is mapped to another.
-fn target_lines(group: &GroupConfig, protocol: Protocol) -> Vec<String> {
+fn target_lines(group: &GroupSettings, protocol: Protocol) -> Vec<String> {
     let mut by_host: BTreeMap<String, Vec<u16>> = BTreeMap::new();
     let mut mapped = Vec::new();
     for (port, target) in group.targets_of(protocol) {

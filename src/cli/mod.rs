@@ -9,10 +9,12 @@ mod check; // tcpffee check
 mod client; // asks the running process
 mod connections; // tcpffee connections
 pub mod demo; // tcpffee demo
+pub(crate) mod dispatch; // from the command line to one of these files
 mod drain; // tcpffee drain
 mod exit; // exit codes
 mod output; // lines, tables, sizes and times
 mod pages; // long lists
+mod run; // tcpffee run
 mod status; // tcpffee status
 mod sticks; // tcpffee sticks
 
@@ -20,6 +22,7 @@ pub use arguments::{Arguments, ClusterTask, ConnectionsTask, SticksTask, Task};
 pub use check::check;
 pub use client::send;
 pub use connections::connections;
+
 pub use drain::{Drain, drain};
 pub use exit::Exit;
 pub use output::{print, print_error};

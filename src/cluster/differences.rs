@@ -4,7 +4,7 @@ use std::fmt;
 use std::time::Duration;
 
 use super::peers::NodeNames;
-use crate::config::{Config, GroupId};
+use crate::config::{GroupId, ProcessSettings};
 use crate::stick_table::replicated::command::{MemberConfig, MemberGroup};
 use crate::stick_table::replicated::{Agreed, AgreedGroup, Roles};
 
@@ -54,7 +54,11 @@ pub(super) fn differences(
 }
 
 /// The named services whose clients would have other keys on another node.
-pub(super) fn different_keys(roles: &Roles, config: &Config, names: &NodeNames) -> Vec<String> {
+pub(super) fn different_keys(
+    roles: &Roles,
+    config: &ProcessSettings,
+    names: &NodeNames,
+) -> Vec<String> {
     let mut lines = Vec::new();
     for (service, own) in config.service_keys() {
         let others = roles
@@ -67,7 +71,7 @@ pub(super) fn different_keys(roles: &Roles, config: &Config, names: &NodeNames) 
             format!(
                 "{}key or accept_proxy_from differs in the file of {}: a client that uses both nodes \
                  can get two servers",
-                config.of_service(service).prefix(),
+                config.service(service).map(|it| it.prefix()).unwrap_or_default(),
                 names.name(node)
             )
         }));

@@ -15,7 +15,7 @@ use tcpffee_raft::transport::SideStreamHandler;
 
 use super::identity::node_id;
 use super::{Cluster, ClusterView, raft_group};
-use crate::config::{Config, KeyType};
+use crate::config::{KeyType, ProcessSettings};
 use crate::stick_table::replicated::node::NodeCounts;
 use crate::util::histogram::Buckets;
 
@@ -44,7 +44,11 @@ impl Requirements {
     ///
     /// # Errors
     /// What differs, and what to do.
-    pub fn check(&self, config: &Config, key_type: KeyType) -> Result<(), String> {
+    pub(crate) fn are_met_by(
+        &self,
+        config: &ProcessSettings,
+        key_type: KeyType,
+    ) -> Result<(), String> {
         if raft_group::shared_settings(config, key_type).text != self.shared_settings {
             return Err(
                 "the file has other networks for the PROXY protocol than the cluster; \
@@ -106,7 +110,7 @@ impl Cluster {
     }
 
     /// The other members' hosts, and where they take side streams, in the order of `[[peers]]`.
-    pub(crate) fn other_nodes(&self, config: &Config) -> Vec<(String, SocketAddr)> {
+    pub(crate) fn other_nodes(&self, config: &ProcessSettings) -> Vec<(String, SocketAddr)> {
         let known = self.stick_table.status().peers;
         let others = config.peers.iter().filter_map(|peer| {
             let id = Some(node_id(peer.mac_address)).filter(|&id| id != self.own)?;

@@ -3,7 +3,7 @@
 
 use tcpffee_raft::ids::NodeId;
 
-use crate::config::{MacAddress, Peer, interface_macs};
+use crate::config::{MacAddress, PeerSettings, interface_macs};
 
 /// The MAC addresses by which this node is found among the peers.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -101,14 +101,20 @@ impl LocalMacs {
     }
 }
 
+#[cfg(not(test))]
+pub use crate::released::cluster::own_peer;
+
 /// The peer that this node is.
 ///
 /// # Errors
 /// No peer has one of the addresses, or several have.
-pub fn own_peer<'p>(peers: &'p [Peer], own: &LocalMacs) -> Result<&'p Peer, NodeIdError> {
-    let is_own = |peer: &&Peer| own.includes(peer.mac_address);
-    let addresses = |peers: &[&Peer]| peers.iter().map(|peer| peer.mac_address).collect();
-    let found: Vec<&Peer> = peers.iter().filter(is_own).collect();
+pub(crate) fn find_own<'p>(
+    peers: &'p [PeerSettings],
+    own: &LocalMacs,
+) -> Result<&'p PeerSettings, NodeIdError> {
+    let is_own = |peer: &&PeerSettings| own.includes(peer.mac_address);
+    let addresses = |peers: &[&PeerSettings]| peers.iter().map(|peer| peer.mac_address).collect();
+    let found: Vec<&PeerSettings> = peers.iter().filter(is_own).collect();
     match found.as_slice() {
         [peer] => Ok(peer),
         [] => Err(NodeIdError::NoPeer {
@@ -153,10 +159,11 @@ mod tests {
         MacAddress([2, 0, 0, 0, 0, last])
     }
 
-    fn peers(last: &[u8]) -> Vec<Peer> {
-        let peer = |&last: &u8| Peer {
+    fn peers(last: &[u8]) -> Vec<PeerSettings> {
+        let peer = |&last: &u8| PeerSettings {
             host: format!("proxy-{last}.example"),
             mac_address: mac(last),
+            witness: false,
             ports: PeerPorts::default(),
         };
         last.iter().map(peer).collect()
@@ -166,7 +173,7 @@ mod tests {
     fn a_node_is_the_peer_with_an_address_of_its_interfaces() {
         let own = LocalMacs::Interfaces(vec![mac(9), mac(2)]);
         let peers = peers(&[1, 2, 3]);
-        assert_eq!(own_peer(&peers, &own).unwrap(), &peers[1]);
+        assert_eq!(find_own(&peers, &own).unwrap(), &peers[1]);
     }
 
     #[test]
@@ -174,13 +181,13 @@ mod tests {
         let own = LocalMacs::find(Some(mac(3))).unwrap();
         assert_eq!(own, LocalMacs::Variable(mac(3)));
         let peers = peers(&[1, 2, 3]);
-        assert_eq!(own_peer(&peers, &own).unwrap(), &peers[2]);
+        assert_eq!(find_own(&peers, &own).unwrap(), &peers[2]);
     }
 
     #[test]
     fn a_node_that_is_no_peer_gets_an_error_with_its_addresses_and_what_to_do() {
         let own = LocalMacs::Interfaces(vec![mac(8), mac(9)]);
-        let text = own_peer(&peers(&[1, 2]), &own).unwrap_err().to_string();
+        let text = find_own(&peers(&[1, 2]), &own).unwrap_err().to_string();
         for part in [
             "02:00:00:00:00:08, 02:00:00:00:00:09",
             "02:00:00:00:00:01, 02:00:00:00:00:02",
@@ -189,9 +196,9 @@ mod tests {
             assert!(text.contains(part), "{part} is missing in {text}");
         }
         let none = LocalMacs::Interfaces(Vec::new());
-        let text = own_peer(&peers(&[1]), &none).unwrap_err().to_string();
+        let text = find_own(&peers(&[1]), &none).unwrap_err().to_string();
         assert!(text.contains("have no MAC address"), "{text}");
-        let text = own_peer(&peers(&[1]), &LocalMacs::Variable(mac(7))).unwrap_err();
+        let text = find_own(&peers(&[1]), &LocalMacs::Variable(mac(7))).unwrap_err();
         let text = text.to_string();
         assert!(
             text.contains("TCPFFEE_MAC_ADDRESS is 02:00:00:00:00:07"),
@@ -202,7 +209,7 @@ mod tests {
     #[test]
     fn a_node_that_is_several_peers_gets_an_error_that_lists_them() {
         let own = LocalMacs::Interfaces(vec![mac(1), mac(2), mac(9)]);
-        let text = own_peer(&peers(&[1, 2, 3]), &own).unwrap_err().to_string();
+        let text = find_own(&peers(&[1, 2, 3]), &own).unwrap_err().to_string();
         assert!(
             text.contains("is this node, 02:00:00:00:00:01, 02:00:00:00:00:02:"),
             "{text}"

@@ -22,7 +22,7 @@ mod orders; // operators' orders, which all nodes follow
 mod own_host; // the same for peers without a MAC address
 mod own_table; // saves what this node serves alone
 mod peers; // names and addresses of the peers
-mod raft_group; // how each Raft group is started
+pub(crate) mod raft_group; // how each Raft group is started
 mod runtime; // connects the stick table's node to Raft and the proxy
 mod start; // starts the node
 mod stick_ids; // all nodes know a group by the same id, whatever its number
@@ -38,11 +38,12 @@ use tcpffee_raft::ids::NodeId;
 use tcpffee_raft::lease::LeaseReader;
 use tcpffee_raft::wire::hello::SharedSettings;
 
-use crate::config::{Config, KeyType, NoQuorum};
+use crate::config::{KeyType, NoQuorum, ProcessSettings};
 use crate::groups::saved_groups::KnownGroups;
 use crate::groups::{GroupRegistry, Groups};
 use crate::health::votes::{HealthVotes, SharedVotes};
-use crate::proxy::{Completer, Generation, Statuses, View};
+use crate::proxy::generation::Generation;
+use crate::proxy::{Completer, Statuses, View};
 use crate::stick_table::Key;
 use crate::stick_table::replicated::command::{Discovered, ORDERS, Op, SERVICES};
 use crate::stick_table::replicated::node::{Node, Policy, Submission, TICK_MS, TickState};
@@ -51,7 +52,7 @@ use crate::util::event_log::EventLog;
 use crate::util::threads;
 use crate::util::watched_loops::{WatchedLoop, WatchedLoops};
 
-use identity::{LocalMacs, node_id, own_peer};
+use identity::{LocalMacs, find_own, node_id};
 use own_table::OwnTable;
 use peers::{NodeNames, PeerAddresses};
 use runtime::NodeRuntime;
@@ -61,13 +62,16 @@ use sync::{ClusterSync, HealthStatuses, SyncHandle};
 pub use form_command::{FormTarget, form};
 pub use handover::{ClusterCounts, Requirements};
 pub(crate) use orders::Orders;
-pub use own_host::find_by_host;
-pub use peers::{hosts_by_id, names_to_resolve};
+pub(crate) use own_host::own_id_by_host;
+pub(crate) use peers::{peer_hosts, peer_names};
 pub use raft_group::{RaftMember, SecretFileError};
 pub(crate) use raft_group::{random_number, secrets};
-pub use start::{Parts, PreparedCluster, StartError};
-pub(crate) use start::{THREADS, check_stores, descriptors, start_errors};
+pub(crate) use start::{NodeParts, THREADS, check_stores, descriptors, start_errors};
+pub use start::{PreparedCluster, StartError};
 pub(crate) use stick_ids::shown_number;
+
+#[cfg(not(test))]
+pub use crate::released::cluster::{Parts, find_by_host, hosts_by_id, names_to_resolve};
 
 /// How long an operator's command waits until the cluster has applied it.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(2);
@@ -260,8 +264,8 @@ impl Cluster {
     ///
     /// # Errors
     /// Why it cannot be applied.
-    pub fn check_config(&self, new: &Config) -> Result<(), String> {
-        let peer = own_peer(&new.peers, &self.macs).map_err(|error| error.to_string())?;
+    pub(crate) fn check_reload(&self, new: &ProcessSettings) -> Result<(), String> {
+        let peer = find_own(&new.peers, &self.macs).map_err(|error| error.to_string())?;
         let id = node_id(peer.mac_address);
         if id != self.own {
             return Err(format!(
@@ -276,7 +280,7 @@ impl Cluster {
     }
 
     /// Applies a new configuration.
-    pub fn apply_config(&mut self, new: &Config) {
+    pub(crate) fn reload(&mut self, new: &ProcessSettings) {
         self.names.reload(new);
         self.node.set_policy(policy(new));
         self.own_table.apply_config(new);
@@ -303,14 +307,14 @@ impl Cluster {
     }
 
     /// Call this after a peer's host name may have got another address.
-    pub fn refresh_peers(&self, config: &Config) {
+    pub(crate) fn follow_names(&self, config: &ProcessSettings) {
         self.addresses.refresh(config);
         self.sync.wake();
     }
 
     /// Waits a moment until the cluster has applied this node's configuration and operator
     /// commands.
-    pub fn wait_until_applied(&self, generation: &Generation) {
+    pub(crate) fn await_applied(&self, generation: &Generation) {
         self.sync.wake();
         let clock = Clock::start();
         let deadline = clock.now() + APPLY_TIMEOUT;
@@ -344,16 +348,16 @@ impl Cluster {
     }
 
     /// Calls `act` with both Raft groups, for [`form`].
-    pub fn with_raft_groups<T>(
+    pub(crate) fn with_form_targets<T>(
         &mut self,
-        config: &Config,
+        config: &ProcessSettings,
         act: impl FnOnce(&mut [FormTarget<'_>]) -> T,
     ) -> T {
         let members = [&mut self.stick_table, &mut self.healthchecks];
         act(&mut members.map(|member| FormTarget {
             name: member.group.name(),
             raft: &mut member.handle,
-            hosts: hosts_by_id(&config.peers).into_iter().collect(),
+            hosts: peer_hosts(&config.peers).into_iter().collect(),
         }))
     }
 
@@ -422,9 +426,9 @@ impl ClusterView {
     }
 }
 
-fn policy(config: &Config) -> Policy {
+fn policy(config: &ProcessSettings) -> Policy {
     Policy {
-        balance: config.balance,
+        balance: config.top_level().balance,
         // A witness has no clients to serve alone.
         no_quorum: if config.is_witness {
             NoQuorum::Refuse
@@ -432,7 +436,7 @@ fn policy(config: &Config) -> Policy {
             config.no_quorum
         },
         no_quorum_after_ms: in_ms(config.no_quorum_after),
-        connect_timeout_ms: in_ms(config.connect_timeout),
+        connect_timeout_ms: in_ms(config.top_level().connect_timeout),
         max_entries: config.stick_table_max_entries,
     }
 }

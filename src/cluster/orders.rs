@@ -13,7 +13,8 @@ use tcpffee_raft::ids::{Index, NodeId};
 use crate::config::GroupId;
 use crate::groups::saved_groups::identities;
 use crate::groups::{Group, Status, override_reason};
-use crate::proxy::{Generation, Statuses, View};
+use crate::proxy::generation::Generation;
+use crate::proxy::{Statuses, View};
 use crate::stick_table::replicated::Roles;
 use crate::stick_table::replicated::command::{GroupOrder, LoggedOrder, ORDERS, Op};
 use crate::stick_table::replicated::node::{Node, Submission};
@@ -76,7 +77,7 @@ impl Orders {
         let Ok(mut state) = self.state.try_lock() else {
             return false;
         };
-        let (generation, roles) = (view.generation(), node.replica().roles());
+        let (generation, roles) = (view.in_force(), node.replica().roles());
         let unsent_before = state.unsent.len();
         let mut has_changed = false;
         if node.replica().version() < ORDERS {

@@ -8,10 +8,10 @@ use nix::ifaddrs::getifaddrs;
 use tcpffee_raft::ids::NodeId;
 use tcpffee_raft::store::{self, StoreError};
 
-use super::identity::{LocalMacs, NodeIdError, node_id, own_peer};
-use super::peers::{literal_address, names_to_resolve};
+use super::identity::{LocalMacs, NodeIdError, find_own, node_id};
+use super::peers::{literal_address, peer_names};
 use super::raft_group::RaftGroup;
-use crate::config::{Config, Environment, MacAddress, Peer};
+use crate::config::{Environment, MacAddress, PeerSettings, ProcessSettings};
 use crate::net::resolve::Resolver;
 
 /// How long the first look-ups may take.
@@ -36,8 +36,8 @@ struct Own {
 ///
 /// # Errors
 /// It is unclear which peer this node is.
-pub fn find_by_host(
-    config: &Config,
+pub(crate) fn own_id_by_host(
+    config: &ProcessSettings,
     environment: &Environment,
     mut wait: impl FnMut(&NodeIdError, Duration) -> bool,
 ) -> Result<Option<MacAddress>, NodeIdError> {
@@ -51,7 +51,7 @@ pub fn find_by_host(
     {
         return Ok(Some(id));
     }
-    let (names, hosts) = (Resolver::new(Box::new(|_| ())), names_to_resolve(config));
+    let (names, hosts) = (Resolver::new(Box::new(|_| ())), peer_names(config));
     names.set_discovered(hosts.clone());
     let lookup = |host: &str| names.get(host).map(|it| it.addresses()).unwrap_or_default();
     hosts.iter().for_each(|host| drop(lookup(host)));
@@ -77,7 +77,7 @@ pub fn find_by_host(
 
 /// The same without look-ups; `None` if they would be needed.
 pub(super) fn guess_by_host(
-    config: &Config,
+    config: &ProcessSettings,
     environment: &Environment,
 ) -> Result<Option<MacAddress>, NodeIdError> {
     match choose(&config.peers, &Own::find(config), &|_| Vec::new()) {
@@ -93,10 +93,10 @@ pub(super) fn guess_by_host(
 }
 
 /// Whether some peer has no `mac_address`, and no other one is this node.
-pub(super) fn goes_by_host(config: &Config, environment: &Environment) -> bool {
+pub(super) fn goes_by_host(config: &ProcessSettings, environment: &Environment) -> bool {
     let has_mac = |macs| {
         !matches!(
-            own_peer(&config.peers, &macs),
+            find_own(&config.peers, &macs),
             Err(NodeIdError::NoPeer { .. })
         )
     };
@@ -106,23 +106,25 @@ pub(super) fn goes_by_host(config: &Config, environment: &Environment) -> bool {
 }
 
 fn choose(
-    peers: &[Peer],
+    peers: &[PeerSettings],
     own: &Own,
     lookup: &dyn Fn(&str) -> Vec<IpAddr>,
 ) -> Result<MacAddress, NodeIdError> {
-    let addresses =
-        |peer: &Peer| literal_address(&peer.host).map_or_else(|| lookup(&peer.host), |ip| vec![ip]);
-    let is_in = |peer: &Peer, list: &[IpAddr]| {
+    let addresses = |peer: &PeerSettings| {
+        literal_address(&peer.host).map_or_else(|| lookup(&peer.host), |ip| vec![ip])
+    };
+    let is_in = |peer: &PeerSettings, list: &[IpAddr]| {
         addresses(peer)
             .iter()
             .any(|ip| list.contains(&ip.to_canonical()))
     };
-    let is_name = |peer: &Peer| literal_address(&peer.host).is_none();
-    let is_stored = |peer: &Peer| Some(node_id(peer.mac_address)) == own.stored;
-    let is_own_name = |peer: &Peer| is_name(peer) && is_same_name(&peer.host, &own.hostname);
+    let is_name = |peer: &PeerSettings| literal_address(&peer.host).is_none();
+    let is_stored = |peer: &PeerSettings| Some(node_id(peer.mac_address)) == own.stored;
+    let is_own_name =
+        |peer: &PeerSettings| is_name(peer) && is_same_name(&peer.host, &own.hostname);
     // For a while, the name of another container may lead to this one's address. So the host name comes
     // before that.
-    let rules: [&dyn Fn(&Peer) -> bool; 5] = [
+    let rules: [&dyn Fn(&PeerSettings) -> bool; 5] = [
         &|peer| is_in(peer, &own.bound),
         &|peer| !is_name(peer) && is_in(peer, &own.addresses),
         &is_own_name,
@@ -170,7 +172,7 @@ fn is_same_name(one: &str, other: &str) -> bool {
 }
 
 impl Own {
-    fn find(config: &Config) -> Own {
+    fn find(config: &ProcessSettings) -> Own {
         let interfaces = getifaddrs()
             .into_iter()
             .flatten()

@@ -10,8 +10,8 @@ use std::{fs, io};
 use crossbeam_channel::{Receiver, Sender, unbounded};
 use serde::{Deserialize, Serialize};
 
-use super::{Parts, StartError};
-use crate::config::{Config, Environment};
+use super::{NodeParts, StartError};
+use crate::config::{Environment, ProcessSettings};
 use crate::stick_table::Settings;
 use crate::stick_table::replicated::node::{Absence, Node};
 use crate::stick_table::save::{self, KeyShape, TableSaver};
@@ -40,7 +40,7 @@ pub(super) struct OwnTable {
 
 impl OwnTable {
     /// Reads the files into the node, and keeps them up to date.
-    pub fn start(node: &Arc<Node>, parts: &Parts<'_>) -> Result<OwnTable, StartError> {
+    pub fn start(node: &Arc<Node>, parts: &NodeParts<'_>) -> Result<OwnTable, StartError> {
         let (path, shape) = files(parts.config, parts.environment);
         let absence_path = path.with_file_name("absence");
         let (restored, visits) = save::load_with_visits(&path, &shape, SystemTime::now())?;
@@ -79,7 +79,7 @@ impl OwnTable {
         self.saver.save_now()
     }
 
-    pub fn apply_config(&self, config: &Config) {
+    pub fn apply_config(&self, config: &ProcessSettings) {
         self.node.configure_own_table(Settings::from(config));
         self.saver
             .set_save_interval(config.stick_table_save_interval);
@@ -97,13 +97,13 @@ impl OwnTable {
 }
 
 /// Checks that the files can be read. Another process may be using them.
-pub(super) fn check(config: &Config, environment: &Environment) -> Result<(), StartError> {
+pub(super) fn check(config: &ProcessSettings, environment: &Environment) -> Result<(), StartError> {
     let (path, shape) = files(config, environment);
     save::inspect(&path, shape)?;
     Ok(())
 }
 
-fn files(config: &Config, environment: &Environment) -> (PathBuf, KeyShape) {
+fn files(config: &ProcessSettings, environment: &Environment) -> (PathBuf, KeyShape) {
     let shape = KeyShape::of(config, environment.key_type);
     (environment.raft_path.join("alone/stick_table"), shape)
 }

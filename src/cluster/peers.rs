@@ -11,14 +11,14 @@ use tcpffee_raft::transport::PeerAddress;
 use super::StartError;
 use super::identity::node_id;
 use super::raft_group::{RaftGroup, RaftMember};
-use crate::config::{Config, Peer};
+use crate::config::{PeerSettings, ProcessSettings};
 use crate::net::resolve::Resolver;
 
 /// Used for a peer whose name does not resolve. Connecting to it fails at once.
 pub(super) const UNKNOWN_ADDRESS: IpAddr = IpAddr::V4(Ipv4Addr::BROADCAST);
 
 /// The hosts of these peers by node.
-pub fn hosts_by_id(peers: &[Peer]) -> BTreeMap<NodeId, String> {
+pub(crate) fn peer_hosts(peers: &[PeerSettings]) -> BTreeMap<NodeId, String> {
     let peers = peers.iter();
     peers
         .map(|peer| (node_id(peer.mac_address), peer.host.clone()))
@@ -33,16 +33,16 @@ pub(super) struct NodeNames {
 }
 
 impl NodeNames {
-    pub fn new(own: NodeId, config: &Config) -> NodeNames {
+    pub fn new(own: NodeId, config: &ProcessSettings) -> NodeNames {
         NodeNames {
             own,
-            hosts: ArcSwap::from_pointee(hosts_by_id(&config.peers)),
+            hosts: ArcSwap::from_pointee(peer_hosts(&config.peers)),
         }
     }
 
     /// Takes the hosts from a new configuration.
-    pub fn reload(&self, config: &Config) {
-        self.hosts.store(hosts_by_id(&config.peers).into());
+    pub fn reload(&self, config: &ProcessSettings) {
+        self.hosts.store(peer_hosts(&config.peers).into());
     }
 
     /// This node.
@@ -72,16 +72,20 @@ impl NodeNames {
 }
 
 /// The peers' host names, which have to be resolved.
-pub fn names_to_resolve(config: &Config) -> BTreeSet<String> {
+pub(crate) fn peer_names(config: &ProcessSettings) -> BTreeSet<String> {
     let peers = config.peers.iter();
     let names = peers.filter(|peer| literal_address(&peer.host).is_none());
     names.map(|peer| peer.host.clone()).collect()
 }
 
 /// The addresses of all peers for one Raft group.
-pub(super) fn addresses(group: RaftGroup, config: &Config, names: &Resolver) -> Vec<PeerAddress> {
+pub(super) fn addresses(
+    group: RaftGroup,
+    config: &ProcessSettings,
+    names: &Resolver,
+) -> Vec<PeerAddress> {
     let sockets = group.sockets(config);
-    let address = |peer: &Peer| {
+    let address = |peer: &PeerSettings| {
         let ip = ip_of(peer, names).unwrap_or(UNKNOWN_ADDRESS);
         let (logs, proposals) = group.ports(peer);
         PeerAddress {
@@ -97,8 +101,11 @@ pub(super) fn addresses(group: RaftGroup, config: &Config, names: &Resolver) -> 
 ///
 /// # Errors
 /// The settings with loopback addresses, and the peer.
-pub(super) fn check_reachable(config: &Config, names: &Resolver) -> Result<(), StartError> {
-    let is_elsewhere = |peer: &&Peer| {
+pub(super) fn check_reachable(
+    config: &ProcessSettings,
+    names: &Resolver,
+) -> Result<(), StartError> {
+    let is_elsewhere = |peer: &&PeerSettings| {
         let is_here = |ip: IpAddr| ip.to_canonical().is_loopback();
         ip_of(peer, names).map_or(peer.host != "localhost", |ip| !is_here(ip))
     };
@@ -115,7 +122,7 @@ pub(super) fn check_reachable(config: &Config, names: &Resolver) -> Result<(), S
     }
 }
 
-fn ip_of(peer: &Peer, names: &Resolver) -> Option<IpAddr> {
+fn ip_of(peer: &PeerSettings, names: &Resolver) -> Option<IpAddr> {
     literal_address(&peer.host).or_else(|| {
         let name = names.get(&peer.host).ok()?;
         name.first()
@@ -156,7 +163,7 @@ impl PeerAddresses {
     }
 
     /// Resolves the peers of a configuration again.
-    pub fn refresh(&self, config: &Config) {
+    pub fn refresh(&self, config: &ProcessSettings) {
         for (member, known) in &self.groups {
             let mut known = known.lock().unwrap_or_else(PoisonError::into_inner);
             let mut peers = addresses(member.group, config, &self.names);

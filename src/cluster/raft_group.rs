@@ -24,12 +24,12 @@ use tcpffee_raft::wire::secrets::{SecretError, Secrets};
 use super::events::EventRecorder;
 use super::identity::node_id;
 use super::peers;
-use crate::config::{Config, Environment, IpNetwork, KeyType, Peer};
+use crate::config::{Environment, IpNetwork, KeyType, PeerSettings, ProcessSettings};
 use crate::health::votes;
 use crate::net::resolve::Resolver;
 use crate::stick_table::replicated::command;
 use crate::stick_table::save::KeyShape;
-use crate::stick_table::{RestoredEntry, replicated};
+use crate::stick_table::{KeyRef, RestoredEntry, replicated};
 use crate::util::clock::in_ms;
 use crate::util::state_file;
 use crate::util::watched_loops::{WatchedLoop, WatchedLoops};
@@ -74,7 +74,7 @@ impl RaftGroup {
     }
 
     /// Where this node listens: for messages of Raft, and for proposals.
-    pub fn sockets(self, config: &Config) -> (SocketAddr, SocketAddr) {
+    pub fn sockets(self, config: &ProcessSettings) -> (SocketAddr, SocketAddr) {
         let sockets = &config.raft_sockets;
         match self {
             RaftGroup::StickTable => (sockets.stick_table_logs, sockets.stick_table_proposals),
@@ -83,7 +83,7 @@ impl RaftGroup {
     }
 
     /// The same ports of a peer, if they differ from this node's.
-    pub fn ports(self, peer: &Peer) -> (Option<u16>, Option<u16>) {
+    pub fn ports(self, peer: &PeerSettings) -> (Option<u16>, Option<u16>) {
         let ports = &peer.ports;
         match self {
             RaftGroup::StickTable => (ports.stick_table_logs, ports.stick_table_proposals),
@@ -93,7 +93,10 @@ impl RaftGroup {
 }
 
 /// Adds the setting to change if a socket cannot be opened.
-pub(super) fn name_setting(error: driver::StartError, config: &Config) -> super::StartError {
+pub(super) fn name_setting(
+    error: driver::StartError,
+    config: &ProcessSettings,
+) -> super::StartError {
     use tcpffee_raft::transport::OpenError;
     let mut sockets = config.raft_sockets.with_keys().into_iter();
     if let driver::StartError::Network(OpenError::Listen { address, .. }) = &error
@@ -152,7 +155,7 @@ impl RaftMember {
 /// The configuration of one Raft group.
 pub(super) fn driver_config(
     group: RaftGroup,
-    config: &Config,
+    config: &ProcessSettings,
     environment: &Environment,
     node: NodeId,
     names: &Resolver,
@@ -180,14 +183,14 @@ pub(super) fn driver_config(
 }
 
 /// The lease of one Raft group, not granted yet.
-pub(super) fn lease(group: RaftGroup, config: &Config) -> LeaseWriter {
+pub(super) fn lease(group: RaftGroup, config: &ProcessSettings) -> LeaseWriter {
     LeaseWriter::new(settings(group, config).hit_lease_ms)
 }
 
-fn settings(group: RaftGroup, config: &Config) -> Settings {
+fn settings(group: RaftGroup, config: &ProcessSettings) -> Settings {
     let time_entry = match group {
         RaftGroup::StickTable => {
-            (config.expiration / TIME_ENTRIES_PER_EXPIRATION).min(MAX_TIME_ENTRY_INTERVAL)
+            (stated_expiration(config) / TIME_ENTRIES_PER_EXPIRATION).min(MAX_TIME_ENTRY_INTERVAL)
         }
         RaftGroup::HealthChecks => MAX_TIME_ENTRY_INTERVAL,
     };
@@ -202,8 +205,21 @@ fn settings(group: RaftGroup, config: &Config) -> Settings {
     }
 }
 
+/// The `expiration` that this node states. Nodes of earlier versions give the stick of a file that has only
+/// `"everybody"` no other lifetime than this, and expect the same value from this node.
+pub(crate) fn stated_expiration(config: &ProcessSettings) -> Duration {
+    if config.is_for_everybody {
+        KeyRef::without_address(None)
+            .ip
+            .lifetime(config.expiration)
+            .duration()
+    } else {
+        config.expiration
+    }
+}
+
 /// What this node states to the leader of a Raft group.
-pub(super) fn statement(group: RaftGroup, peers: &[Peer]) -> Statement {
+pub(super) fn statement(group: RaftGroup, peers: &[PeerSettings]) -> Statement {
     let mut ids: Vec<NodeId> = peers.iter().map(|peer| node_id(peer.mac_address)).collect();
     ids.sort_unstable();
     Statement {
@@ -213,8 +229,9 @@ pub(super) fn statement(group: RaftGroup, peers: &[Peer]) -> Statement {
 }
 
 /// What must be the same on all nodes, or they would make different keys of one client.
-pub(super) fn shared_settings(config: &Config, key_type: KeyType) -> SharedSettings {
-    let shape = KeyShape::of(config, key_type);
+pub(super) fn shared_settings(config: &ProcessSettings, key_type: KeyType) -> SharedSettings {
+    // Named services are compared through the log.
+    let (shape, top_level) = (KeyShape::of(config, key_type), config.top_level());
     let list = |networks: &[IpNetwork]| {
         let mut networks: Vec<String> = networks
             .iter()
@@ -223,8 +240,8 @@ pub(super) fn shared_settings(config: &Config, key_type: KeyType) -> SharedSetti
         networks.sort_unstable();
         (!networks.is_empty()).then(|| networks.join(", "))
     };
-    let mut from = list(&config.accept_proxy_from).unwrap_or_else(|| "nobody".to_owned());
-    if let Some(optional) = list(&config.accept_proxy_optional_from) {
+    let mut from = list(&top_level.accept_proxy_from).unwrap_or_else(|| "nobody".to_owned());
+    if let Some(optional) = list(&top_level.accept_proxy_optional_from) {
         from += &format!(", optional from {optional}");
     }
     // Part of the protocol: nodes compare the hash, so another wording would separate versions.
@@ -264,7 +281,7 @@ pub enum SecretFileError {
 }
 
 /// The secrets from `peer_secret_file`, one per line. The first one is used for new connections.
-pub(crate) fn secrets(config: &Config) -> Result<Secrets, SecretFileError> {
+pub(crate) fn secrets(config: &ProcessSettings) -> Result<Secrets, SecretFileError> {
     let Some(path) = &config.peer_secret_file else {
         return Ok(Secrets::none());
     };
@@ -290,7 +307,7 @@ pub(crate) fn random_number() -> io::Result<u64> {
 }
 
 /// The saved table of a standalone node, from which a cluster may begin.
-pub(super) fn seed(entries: Vec<RestoredEntry>, config: &Config) -> Option<Seed> {
+pub(super) fn seed(entries: Vec<RestoredEntry>, config: &ProcessSettings) -> Option<Seed> {
     if entries.is_empty() {
         return None;
     }
@@ -298,7 +315,7 @@ pub(super) fn seed(entries: Vec<RestoredEntry>, config: &Config) -> Option<Seed>
     let keys = entries.into_iter().map(|entry| (entry.key, entry.group));
     Some(Seed {
         entries: count,
-        state: replicated::seed(keys, in_ms(config.expiration)),
+        state: replicated::seed(keys, in_ms(stated_expiration(config))),
     })
 }
 
@@ -324,7 +341,7 @@ mod tests {
     use super::*;
     use crate::config;
 
-    fn load(text: &str) -> Config {
+    fn load(text: &str) -> ProcessSettings {
         config::valid(&format!(
             "ports = [1000]\nexpiration = 10\n{text}\n[groups.1]\nportmap = \"192.0.2.1\"\n"
         ))

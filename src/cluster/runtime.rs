@@ -79,7 +79,7 @@ impl Runtime for Arc<NodeRuntime> {
 
     fn with_groups(&self, look: &mut dyn FnMut(&Groups)) {
         if let Some((_, view)) = self.proxy.get() {
-            look(&view.generation().groups);
+            look(&view.in_force().groups);
         }
     }
 

@@ -13,14 +13,14 @@ use tcpffee_raft::wire::secrets::Secrets;
 use tcpffee_raft::{driver, store};
 
 use super::events::EventRecorder;
-use super::identity::{LocalMacs, NodeIdError, node_id, own_peer};
+use super::identity::{LocalMacs, NodeIdError, find_own, node_id};
 use super::own_table::{self, OwnTable};
 use super::peers::{NodeNames, PeerAddresses};
 use super::raft_group::RaftGroup;
 use super::runtime::NodeRuntime;
 use super::sync::SyncHandle;
 use super::{Cluster, Orders, RaftMember, SecretFileError, own_host, peers, raft_group};
-use crate::config::{Config, Environment};
+use crate::config::{Environment, ProcessSettings};
 use crate::groups::GroupRegistry;
 use crate::health::votes::{SharedVotes, machine as health_machine};
 use crate::net::resolve::Resolver;
@@ -39,7 +39,7 @@ pub(crate) const THREADS: usize = GROUPS.len() * driver::THREADS + own_table::TH
 
 /// The descriptors of a node. Each Raft group has an event loop, two listeners, some files, and up to
 /// four connections with each peer.
-pub(crate) fn descriptors(config: &Config) -> usize {
+pub(crate) fn descriptors(config: &ProcessSettings) -> usize {
     GROUPS.len() * (10 + 4 * config.peers.len().saturating_sub(1))
 }
 
@@ -84,16 +84,19 @@ pub enum StartError {
 }
 
 fn identify(
-    config: &Config,
+    config: &ProcessSettings,
     environment: &Environment,
 ) -> Result<(LocalMacs, NodeId), NodeIdError> {
     let macs = LocalMacs::find(environment.mac_address)?;
-    let own = node_id(own_peer(&config.peers, &macs)?.mac_address);
+    let own = node_id(find_own(&config.peers, &macs)?.mac_address);
     Ok((macs, own))
 }
 
 /// Checks that this node could open the stores of Raft. Another process may be using them.
-pub(crate) fn check_stores(config: &Config, environment: &Environment) -> Result<(), StartError> {
+pub(crate) fn check_stores(
+    config: &ProcessSettings,
+    environment: &Environment,
+) -> Result<(), StartError> {
     let own = if own_host::goes_by_host(config, environment) {
         own_host::guess_by_host(config, environment)?.map(node_id)
     } else {
@@ -109,16 +112,16 @@ pub(crate) fn check_stores(config: &Config, environment: &Environment) -> Result
 }
 
 /// What is wrong with this node's identity, stores and secret. Nothing is changed.
-pub(crate) fn start_errors(config: &Config, environment: &Environment) -> Vec<StartError> {
+pub(crate) fn start_errors(config: &ProcessSettings, environment: &Environment) -> Vec<StartError> {
     let stores = check_stores(config, environment).err();
     let secret = raft_group::secrets(config).err().map(StartError::from);
     stores.into_iter().chain(secret).collect()
 }
 
 /// What a node of a cluster needs.
-pub struct Parts<'a> {
+pub(crate) struct NodeParts<'a> {
     /// The configuration.
-    pub config: &'a Config,
+    pub config: &'a ProcessSettings,
     /// The environment.
     pub environment: &'a Environment,
     /// The groups' counters.
@@ -152,7 +155,7 @@ impl PreparedCluster {
     ///
     /// # Errors
     /// Why the node cannot start.
-    pub fn new(parts: &Parts<'_>) -> Result<PreparedCluster, StartError> {
+    pub(crate) fn prepare(parts: &NodeParts<'_>) -> Result<PreparedCluster, StartError> {
         let config = parts.config;
         let (macs, own) = identify(config, parts.environment)?;
         let secrets = raft_group::secrets(config)?;
@@ -220,7 +223,7 @@ impl PreparedCluster {
     ///
     /// # Errors
     /// Why the node cannot start. Nothing is left running.
-    pub fn start(self, parts: Parts<'_>) -> Result<Cluster, StartError> {
+    pub(crate) fn join(self, parts: NodeParts<'_>) -> Result<Cluster, StartError> {
         let PreparedCluster {
             own,
             macs,

@@ -13,7 +13,7 @@ use crossbeam_channel::{Receiver, Sender, bounded};
 use crate::config::GroupId;
 use crate::groups::Groups;
 use crate::groups::saved_groups::{KnownGroups, Label, labels};
-use crate::proxy::Generation;
+use crate::proxy::generation::Generation;
 use crate::stick_table::replicated::command::{LABELS, Op};
 use crate::stick_table::replicated::node::Node;
 use crate::stick_table::replicated::{Labels, Roles};

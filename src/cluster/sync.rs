@@ -21,11 +21,13 @@ use super::differences::{differences, different_keys};
 use super::events::MemberChanges;
 use super::orders::Orders;
 use super::peers::{NodeNames, PeerAddresses};
+use super::raft_group::stated_expiration;
 use super::stick_ids::{LabelSync, StickIds};
 use crate::config::{GroupId, ServiceId};
 use crate::groups::{self, GroupRegistry};
 use crate::health::votes::SharedVotes;
-use crate::proxy::{Generation, Statuses, View};
+use crate::proxy::generation::Generation;
+use crate::proxy::{Statuses, View};
 use crate::stick_table::StickTable;
 use crate::stick_table::replicated::command::{
     HealthStatus, MemberConfig, MemberGroup, Op, SERVICES,
@@ -186,7 +188,7 @@ impl ClusterSync {
 
     /// Makes sure that the log has this node's addresses, orders and configuration.
     fn state_config(&mut self, agreed: &Agreed) {
-        if self.view.generation().config.is_witness {
+        if self.view.in_force().config.is_witness {
             for raft in [&self.raft, &self.checks_raft] {
                 if raft.status().role == Role::Leader {
                     raft.step_down();
@@ -196,7 +198,7 @@ impl ClusterSync {
         }
         let has_lease = self.raft.lease().until(boot_time()).is_some();
         self.state.has_had_lease |= has_lease;
-        let generation = self.view.generation();
+        let generation = self.view.in_force();
         // An upgrade continues with the ids of a process that has had a lease.
         let may_state = self.state.has_had_lease || self.is_upgrade;
         let labels = &mut self.state.labels;
@@ -261,7 +263,7 @@ impl ClusterSync {
     /// A node that is alone goes by its own file, orders and checks.
     fn apply_own_statuses(&mut self) {
         self.state.was_alone = true;
-        for group in self.view.generation().groups.iter() {
+        for group in self.view.in_force().groups.iter() {
             group.counters.set_cluster_weight(0, false);
             let cell = &group.counters.cluster_status;
             if cell.status() != groups::Status::Up {
@@ -280,7 +282,7 @@ impl ClusterSync {
         if (self.is_upgrade || self.state.was_alone) && !self.state.has_caught_up {
             return; // an outdated status from the log could reset open connections
         }
-        for group in self.view.generation().groups.iter() {
+        for group in self.view.in_force().groups.iter() {
             let (status, reason) = agreed_status(agreed, group);
             if let Some(known) = agreed.groups.get(&group.stick_id()) {
                 group
@@ -325,10 +327,13 @@ impl ClusterSync {
 
     /// Logs new differences between this node's configuration and the cluster's.
     fn record_differences(&self, agreed: &Agreed, roles: &Roles) {
-        let generation = self.view.generation();
+        let generation = self.view.in_force();
         let number = |id| {
             let own = generation.groups.by_stick_id(id);
-            own.map_or_else(|| roles.number_of(id).to_string(), groups::Group::handle)
+            own.map_or_else(
+                || roles.number_of(id).to_string(),
+                |it| it.settings.handle(),
+            )
         };
         let keys = different_keys(roles, &generation.config, &self.names);
         let now = Arc::new([keys, differences(agreed, &self.names, number)].concat());
@@ -389,7 +394,7 @@ impl ClusterSync {
         let last = self.state.addresses_at;
         if last.is_none_or(|at| at.elapsed() >= ADDRESSES_INTERVAL) {
             self.state.addresses_at = Some(Instant::now());
-            self.addresses.refresh(&self.view.generation().config);
+            self.addresses.refresh(&self.view.in_force().config);
         }
     }
 }
@@ -407,7 +412,7 @@ fn sorted(statuses: Vec<(GroupId, groups::Status, String)>) -> Vec<HealthStatus>
 fn agreed_status(agreed: &Agreed, group: &groups::Group) -> (groups::Status, String) {
     let id = group.stick_id();
     // Without sticks, a group need not wait until all nodes have it.
-    if !group.membership.is_sticky && !agreed.is_kept_out(id) {
+    if !group.settings.service.sticky && !agreed.is_kept_out(id) {
         return (groups::Status::Up, String::new());
     }
     match agreed.groups.get(&id) {
@@ -448,7 +453,7 @@ fn member_config(generation: &Generation) -> MemberConfig {
     let mut groups: Vec<MemberGroup> = groups.collect();
     groups.sort_by_key(|group| group.id);
     MemberConfig {
-        expiration_ms: in_ms(config.expiration),
+        expiration_ms: in_ms(stated_expiration(config)),
         max_entries: config.stick_table_max_entries as u64,
         full: config.stick_table_full,
         groups,

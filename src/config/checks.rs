@@ -1,6 +1,6 @@
 //! Checks of settings that depend on each other: errors, and warnings about what is probably not meant.
 //!
-//! They run on a whole [`Config`], in which a bad value is replaced by its default.
+//! They run on a whole [`ProcessSettings`], in which a bad value is replaced by its default.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -10,16 +10,17 @@ use tcpffee_raft::settings::MAX_HEARTBEAT_MS;
 use super::addresses::{Host, IpNetwork, show_ports};
 use super::choices::{Balance, NoQuorum};
 use super::client_key::ClientKey;
-use super::groups::WholeGroup;
-use super::peer_settings::Peer;
-use super::services::INHERITED_KEYS;
-use super::settings::Config;
+use super::group_settings::GroupSettings;
+use super::peer_settings::PeerSettings;
+use super::scopes::INHERITED_KEYS;
+use super::service_settings::ServiceSettings;
+use super::settings::ProcessSettings;
 use super::table::{Entry, Table};
 
 /// Checks the settings of the process.
-pub(super) fn check(top: &Table<'_>, config: &Config) {
-    if config.ports.is_empty() && config.udp_ports.is_empty() {
-        networks(top, config); // otherwise `check_service` has done it
+pub(super) fn check(top: &Table<'_>, config: &ProcessSettings) {
+    if !config.top_level().has_ports() {
+        networks(top, config.top_level()); // otherwise `check_service` has done it
     }
     elections(top, config);
     peers(top, config);
@@ -31,7 +32,7 @@ pub(super) fn check(top: &Table<'_>, config: &Config) {
     }
 }
 
-fn movable_addresses(entry: &Entry<'_>, config: &Config) {
+fn movable_addresses(entry: &Entry<'_>, config: &ProcessSettings) {
     for &ip in &config.movable_addresses {
         let is_special = matches!(ip, IpAddr::V6(ip) if ip.is_unicast_link_local() || ip.to_ipv4_mapped().is_some());
         if is_special || ip.is_unspecified() || ip.is_loopback() || ip.is_multicast() {
@@ -58,7 +59,7 @@ fn movable_addresses(entry: &Entry<'_>, config: &Config) {
     if config.transparent_listen || config.groups.iter().any(|group| group.transparent) {
         entry.error("cannot be combined with transparent or transparent_listen: such connections cannot move");
     }
-    let is_listened = |&ip: &IpAddr| config.all_services().any(|service| service.covers(ip));
+    let is_listened = |&ip: &IpAddr| config.services.iter().any(|service| service.covers(ip));
     if !config.is_witness && !config.movable_addresses.iter().any(is_listened) {
         entry.warn("without effect: bind_addr has none of these addresses");
     }
@@ -67,24 +68,25 @@ fn movable_addresses(entry: &Entry<'_>, config: &Config) {
 /// Checks the settings of one service, which may be the top level.
 pub(super) fn check_service(
     table: &Table<'_>,
-    config: &Config,
+    process: &ProcessSettings,
+    config: &ServiceSettings,
     key: &ClientKey,
-    groups: Vec<&WholeGroup>,
+    groups: &[&GroupSettings],
 ) {
     networks(table, config);
-    limits(table, config, &groups);
+    limits(table, process, config, groups);
     first_message(table, config, key);
     unused_settings(table, config);
     if let Some(entry) = table.get("failback").filter(|_| config.failback) {
         if !config.sticky {
             entry.warn("without effect: with sticky = false, new connections return by themselves");
-        } else if !groups.iter().any(|group| group.config.backup) {
+        } else if !groups.iter().any(|group| group.backup) {
             entry.warn("without effect: no group has backup = true");
         }
     }
     let uses_key = config.sticky
         || config.balance == Balance::Hash
-        || groups.iter().any(|it| !it.place.clients.clients.is_empty());
+        || groups.iter().any(|it| it.is_reserved());
     if let Some(entry) = table.get("key").filter(|_| !uses_key) {
         entry.warn(
             "without effect: with sticky = false, only balance = \"hash\" and clients use the key",
@@ -99,7 +101,7 @@ fn uninherited<'a>(table: &Table<'a>, key: &str) -> Option<Entry<'a>> {
 }
 
 /// `accept_proxy_from`, `allow` and `deny`.
-fn networks(top: &Table<'_>, config: &Config) {
+fn networks(top: &Table<'_>, config: &ServiceSettings) {
     let is_denied = |network: &IpNetwork| config.deny.iter().any(|deny| deny.covers(network));
     for (key, networks) in [
         ("accept_proxy_from", &config.accept_proxy_from),
@@ -109,7 +111,7 @@ fn networks(top: &Table<'_>, config: &Config) {
         ),
     ] {
         let Some(entry) = top.get(key) else { continue };
-        if networks.iter().any(is_everybody) {
+        if networks.iter().any(is_whole_family) {
             let others = match key {
                 "accept_proxy_from" => ", and clients without a header are reset",
                 _ => "",
@@ -127,7 +129,10 @@ fn networks(top: &Table<'_>, config: &Config) {
     }
     let Some(entry) = top.get("deny") else { return };
     let denies_all = |is_ipv4| {
-        let mut all = config.deny.iter().filter(|network| is_everybody(network));
+        let mut all = config
+            .deny
+            .iter()
+            .filter(|network| is_whole_family(network));
         all.any(|network| network.address.is_ipv4() == is_ipv4)
     };
     match [denies_all(false), denies_all(true)] {
@@ -142,14 +147,19 @@ fn networks(top: &Table<'_>, config: &Config) {
     }
 }
 
-fn is_everybody(network: &IpNetwork) -> bool {
+fn is_whole_family(network: &IpNetwork) -> bool {
     network.prefix == 0
 }
 
 /// Limits that are never reached, and a `queue_timeout` that has no effect or is too long.
-fn limits(top: &Table<'_>, config: &Config, groups: &[&WholeGroup]) {
+fn limits(
+    top: &Table<'_>,
+    process: &ProcessSettings,
+    config: &ServiceSettings,
+    groups: &[&GroupSettings],
+) {
     if let (Some(all), Some(each), Some(entry)) = (
-        config.max_connections,
+        process.max_connections,
         config.max_connections_per_client,
         top.get("max_connections_per_client"),
     ) && each as usize > all
@@ -158,26 +168,27 @@ fn limits(top: &Table<'_>, config: &Config, groups: &[&WholeGroup]) {
             "never reached: all clients together have at most {all} connections (max_connections)"
         ));
     }
-    let has_queue = groups.iter().any(|it| it.config.max_connections.is_some());
+    let has_queue = groups.iter().any(|it| it.max_connections.is_some());
     let queue_timeout = top.get("queue_timeout");
     if let (Some(entry), false) = (uninherited(top, "queue_timeout"), has_queue) {
         entry.warn("without effect: no group has max_connections, so no connection waits");
     }
     if let Some(entry) = queue_timeout.or(top.get("expiration"))
         && has_queue
-        && config.queue_timeout > config.expiration
+        && !process.is_for_everybody
+        && config.queue_timeout > process.expiration
     {
         entry.warn(format!(
             "a client may wait longer ({} s, queue_timeout) than its stick table entry lasts ({} s, \
              expiration), and then get another group",
             config.queue_timeout.as_secs_f64(),
-            config.expiration.as_secs_f64()
+            process.expiration.as_secs_f64()
         ));
     }
 }
 
 /// Settings that only change another one, which is not set.
-fn unused_settings(top: &Table<'_>, config: &Config) {
+fn unused_settings(top: &Table<'_>, config: &ServiceSettings) {
     let has_optional = !config.accept_proxy_optional_from.is_empty();
     for (key, needed, is_set) in [
         (
@@ -198,7 +209,7 @@ fn unused_settings(top: &Table<'_>, config: &Config) {
 }
 
 /// Settings of the message that has the key.
-fn first_message(top: &Table<'_>, config: &Config, key: &ClientKey) {
+fn first_message(top: &Table<'_>, config: &ServiceSettings, key: &ClientKey) {
     if key.message.is_none() {
         let why = match config.key {
             Some(_) => format!("the key is \"{key}\""),
@@ -242,7 +253,7 @@ fn tables_of<'a, T>(
 }
 
 /// `raft_heartbeat` and `raft_election_timeout`.
-fn elections(top: &Table<'_>, config: &Config) {
+fn elections(top: &Table<'_>, config: &ProcessSettings) {
     let (heartbeat, election) = (config.raft_heartbeat, config.raft_election_timeout);
     let (heartbeat_entry, election_entry) =
         (top.get("raft_heartbeat"), top.get("raft_election_timeout"));
@@ -275,10 +286,11 @@ fn elections(top: &Table<'_>, config: &Config) {
     }
 }
 
-fn peers(top: &Table<'_>, config: &Config) {
+fn peers(top: &Table<'_>, config: &ProcessSettings) {
     const SHORTEST_EXPIRATION: Duration = Duration::from_secs(3);
     if let Some(entry) = top.get("expiration")
         && !config.peers.is_empty()
+        && !config.is_for_everybody
         && config.expiration < SHORTEST_EXPIRATION
     {
         entry.reject_for("at least 3 seconds in a cluster");
@@ -313,9 +325,8 @@ fn peers(top: &Table<'_>, config: &Config) {
 }
 
 /// A cluster needs a proxy, and a strict one needs a majority after a loss.
-fn roles(top: &Table<'_>, peers: &Entry<'_>, config: &Config) {
-    let roles = &config.peer_roles;
-    if !roles.is_empty() && roles.iter().all(|role| role.witness) {
+fn roles(top: &Table<'_>, peers: &Entry<'_>, config: &ProcessSettings) {
+    if !config.peers.is_empty() && config.peers.iter().all(|peer| peer.witness) {
         peers.warn_at_key("every peer is a witness, so no client is served");
     }
     if let Some(entry) = top.get("no_quorum")
@@ -331,7 +342,12 @@ fn roles(top: &Table<'_>, peers: &Entry<'_>, config: &Config) {
 
 /// Warns if a peer shares a port with another one on the same host, or uses one port twice. Only a
 /// warning: a cluster may work without the node that such an entry stands for.
-fn shared_ports(host: &Entry<'_>, config: &Config, peer: &Peer, earlier: &[Peer]) {
+fn shared_ports(
+    host: &Entry<'_>,
+    config: &ProcessSettings,
+    peer: &PeerSettings,
+    earlier: &[PeerSettings],
+) {
     let ports = ports_of(config, peer);
     let mut places = (1..ports.len()).filter(|&at| ports[..at].contains(&ports[at]));
     if let Some(at) = places.next() {
@@ -340,10 +356,11 @@ fn shared_ports(host: &Entry<'_>, config: &Config, peer: &Peer, earlier: &[Peer]
             peer.host, ports[at]
         ));
     }
-    let is_same_host = |other: &Peer| match (Host::parse(&other.host), Host::parse(&peer.host)) {
-        (Some(other), Some(own)) => other.is_same(&own),
-        _ => false,
-    };
+    let is_same_host =
+        |other: &PeerSettings| match (Host::parse(&other.host), Host::parse(&peer.host)) {
+            (Some(other), Some(own)) => other.is_same(&own),
+            _ => false,
+        };
     for (at, other) in earlier
         .iter()
         .enumerate()
@@ -364,7 +381,7 @@ fn shared_ports(host: &Entry<'_>, config: &Config, peer: &Peer, earlier: &[Peer]
 }
 
 /// The ports at which the others reach a peer: its own, else the same as this node's.
-fn ports_of(config: &Config, peer: &Peer) -> [u16; 4] {
+fn ports_of(config: &ProcessSettings, peer: &PeerSettings) -> [u16; 4] {
     let (own, given) = (&config.raft_sockets, &peer.ports);
     [
         (given.healthchecks_logs, own.healthchecks_logs),
@@ -377,7 +394,7 @@ fn ports_of(config: &Config, peer: &Peer) -> [u16; 4] {
 
 /// Reports sockets on a loopback address in a cluster with other hosts. A peer's name may still lead to
 /// this host; the start finds out.
-fn unreachable_sockets(entry: &Entry<'_>, config: &Config) {
+fn unreachable_sockets(entry: &Entry<'_>, config: &ProcessSettings) {
     let hosts = config
         .peers
         .iter()

@@ -5,57 +5,56 @@ use std::fmt;
 
 use super::addresses::show_ports;
 use super::choices::Protocol;
-use super::group_settings::{GroupConfig, GroupId};
-use super::groups::{Origin, WholeGroup};
+use super::group_settings::GroupSettings;
 use super::healthchecks::{HealthCheck, HttpCheck};
 use super::key::TakesEffect;
-use super::peer_settings::{Peer, PeerRole};
+use super::peer_settings::PeerSettings;
 use super::portmap::show_targets;
-use super::services::{INHERITED_KEYS, OWN_KEYS};
-use super::settings::Config;
+use super::reference;
+use super::service_settings::ServiceSettings;
+use super::services::ServiceId;
+use super::settings::ProcessSettings;
 use super::value::Setting;
 
-/// Every setting that applies except `ports`, as logs and pages may show it.
-pub fn shown_settings(config: &Config) -> Vec<(String, String)> {
-    let mut settings = top_settings(config, &["ports"]);
-    for service in &config.services {
-        settings.extend(service_settings(service, &[]));
-    }
-    for group in &config.groups {
-        let path = format!("{}.", config.path_of(group));
-        settings.extend(group.settings(&path).into_iter().map(|mut setting| {
-            if setting.key.name() == "portmap" {
-                setting.shown = show_targets(&group.targets, &group.udp_targets);
-            }
-            setting
-        }));
-        settings.extend(config.udp_of(group.id).settings(&path));
-        settings.extend(config.place_of(group.id).clients.settings(&path));
-        for (at, check) in group.healthchecks.iter().enumerate() {
-            settings.extend(check_settings(&format!("{path}healthchecks[{at}]."), check));
+impl ProcessSettings {
+    /// Every setting that applies except the top level's `ports`, as logs and pages may show it.
+    pub fn shown(&self) -> Vec<(String, String)> {
+        let mut settings = top_settings(self, &["ports"]);
+        for service in self.named_services() {
+            settings.extend(service_settings(service, &[]));
         }
+        for group in &self.groups {
+            let path = format!("{}.", group.path());
+            settings.extend(group.settings(&path).into_iter().map(|mut setting| {
+                if setting.key.name() == "portmap" {
+                    setting.shown = show_targets(&group.targets, &group.udp_targets);
+                }
+                setting
+            }));
+            for (at, check) in group.healthchecks.iter().enumerate() {
+                settings.extend(check_settings(&format!("{path}healthchecks[{at}]."), check));
+            }
+        }
+        for (at, peer) in self.peers.iter().enumerate() {
+            settings.extend(peer_settings(&format!("peers[{at}]."), peer));
+        }
+        let shown = settings.into_iter();
+        shown.map(|setting| (setting.path, setting.shown)).collect()
     }
-    for (at, peer) in peers(config).iter().enumerate() {
-        settings.extend(peer_settings(&format!("peers[{at}]."), peer));
-    }
-    let shown = settings.into_iter();
-    shown.map(|setting| (setting.path, setting.shown)).collect()
 }
 
-fn top_settings(config: &Config, except: &[&str]) -> Vec<Setting> {
-    let mut settings = config.settings("");
-    settings.retain(|setting| !except.contains(&setting.key.pattern));
+/// The settings at the top of the file: those of the process, and of the service without a name.
+fn top_settings(config: &ProcessSettings, except: &[&str]) -> Vec<Setting> {
+    let mut settings = service_settings(config.top_level(), except);
+    settings.extend(config.settings(""));
+    settings.sort_by_cached_key(|setting| reference::position(setting.key));
     settings.extend(config.raft_sockets.settings(""));
     settings
 }
 
-/// The settings that a named service can have for itself.
-fn service_settings(service: &Config, except: &[&str]) -> Vec<Setting> {
+fn service_settings(service: &ServiceSettings, except: &[&str]) -> Vec<Setting> {
     let mut settings = service.settings(&service.prefix());
-    settings.retain(|Setting { key, .. }| {
-        let is_own = OWN_KEYS.contains(&key.pattern) && key.pattern != "max_connections";
-        (is_own || INHERITED_KEYS.contains(&key.pattern)) && !except.contains(&key.pattern)
-    });
+    settings.retain(|setting| !except.contains(&setting.key.pattern));
     settings
 }
 
@@ -94,13 +93,9 @@ fn check_settings(path: &str, check: &HealthCheck) -> Vec<Setting> {
     settings
 }
 
-fn peers(config: &Config) -> Vec<(&Peer, &PeerRole)> {
-    config.peers.iter().zip(&config.peer_roles).collect()
-}
-
-fn peer_settings(path: &str, (peer, role): &(&Peer, &PeerRole)) -> Vec<Setting> {
+fn peer_settings(path: &str, peer: &PeerSettings) -> Vec<Setting> {
     let mut settings = peer.settings(path);
-    settings.extend(role.settings(path));
+
     settings.extend(peer.ports.settings(&format!("{path}ports.")));
     settings
 }
@@ -143,10 +138,10 @@ pub struct Changes {
 }
 
 /// What a reload from one configuration to another changes.
-pub fn diff(old: &Config, new: &Config) -> Changes {
+pub(crate) fn changes(old: &ProcessSettings, new: &ProcessSettings) -> Changes {
     let mut changes = Changes::default();
     for protocol in Protocol::ALL {
-        changes.ports(protocol, old, new);
+        changes.ports(protocol, old.top_level(), new.top_level());
     }
     let ports = Protocol::ALL.map(Protocol::ports_key);
     changes.compare(top_settings(old, &ports), top_settings(new, &ports));
@@ -156,10 +151,12 @@ pub fn diff(old: &Config, new: &Config) -> Changes {
         let is_socket = |change: &Change| sockets.iter().any(|(key, _)| change.key == *key);
         changes.needs_restart.retain(|change| !is_socket(change));
     }
-    changes.service(old, new);
+    changes.interfaces(old.top_level(), new.top_level());
+    let [from, to] = [old, new].map(|it| it.group_model(ServiceId::UNNAMED));
+    changes.group_model(from, to);
     changes.named_services(old, new);
     changes.groups(old, new);
-    changes.compare_elements("peers", &peers(old), &peers(new), peer_settings);
+    changes.compare_elements("peers", &old.peers, &new.peers, peer_settings);
     changes
 }
 
@@ -214,8 +211,8 @@ impl Changes {
         }
     }
 
-    fn ports(&mut self, protocol: Protocol, old: &Config, new: &Config) {
-        let ports = |config: &Config| -> BTreeSet<u16> {
+    fn ports(&mut self, protocol: Protocol, old: &ServiceSettings, new: &ServiceSettings) {
+        let ports = |config: &ServiceSettings| -> BTreeSet<u16> {
             config.ports_of(protocol).iter().copied().collect()
         };
         let (old_ports, new_ports) = (ports(old), ports(new));
@@ -250,135 +247,111 @@ impl Changes {
         });
     }
 
-    fn named_services(&mut self, old: &Config, new: &Config) {
-        let by_name = |config: &Config| -> BTreeMap<String, usize> {
-            let names = config
-                .services
-                .iter()
-                .filter_map(|it| it.service_name.clone());
-            names.zip(0..).collect()
-        };
-        let (olds, news) = (by_name(old), by_name(new));
-        for name in olds.keys().chain(news.keys()).collect::<BTreeSet<_>>() {
-            let old = olds.get(name).map(|&at| &old.services[at]);
-            let new = news.get(name).map(|&at| &new.services[at]);
-            let (Some(old), Some(new)) = (old, new) else {
-                let ports = |it: &Config| {
-                    summary(
-                        service_settings(it, &[])
-                            .into_iter()
-                            .filter(|it| it.key.pattern.ends_with("ports") && it.value.is_some())
-                            .collect(),
-                    )
-                };
-                self.add(
-                    format!("services.{name}"),
-                    TakesEffect::Live,
-                    old.map(ports),
-                    new.map(ports),
-                );
+    fn named_services(&mut self, old: &ProcessSettings, new: &ProcessSettings) {
+        let both = old.named_services().iter().chain(new.named_services());
+        let ids: BTreeMap<_, _> = both
+            .filter_map(|it| Some((it.name.as_ref()?, it.id)))
+            .collect();
+        for (name, id) in ids {
+            let (from, to) = (old.service(id), new.service(id));
+            let (Some(from), Some(to)) = (from, to) else {
+                let [from, to] = [from, to].map(|it| it.map(|it| ports_summary(it)));
+                self.add(format!("services.{name}"), TakesEffect::Live, from, to);
                 continue;
             };
             for protocol in Protocol::ALL {
-                self.ports(protocol, old, new);
+                self.ports(protocol, from, to);
             }
             let except = ["ports", "udp_ports", "key"];
             self.compare(
-                service_settings(old, &except),
-                service_settings(new, &except),
+                service_settings(from, &except),
+                service_settings(to, &except),
             );
-            if old.key != new.key {
-                let [from, to] = [old, new].map(|it| it.key.as_ref().map(ToString::to_string));
-                self.add(new.prefix() + "key", TakesEffect::NewConnections, from, to);
+            if from.key != to.key {
+                let [old, new] = [from, to].map(|it| it.key.as_ref().map(ToString::to_string));
+                self.add(to.prefix() + "key", TakesEffect::NewConnections, old, new);
             }
-            self.service(old, new);
+            self.interfaces(from, to);
+            self.group_model(old.group_model(id), new.group_model(id));
         }
     }
 
-    /// What a service has besides its keys.
-    fn service(&mut self, old: &Config, new: &Config) {
+    /// The interfaces of link-local addresses in `bind_addr`.
+    fn interfaces(&mut self, old: &ServiceSettings, new: &ServiceSettings) {
         if old.bind_scopes != new.bind_scopes && old.bind_addrs == new.bind_addrs {
             let [from, to] = [old, new].map(|it| Some(format!("interfaces {:?}", it.bind_scopes)));
             self.add(new.prefix() + "bind_addr", TakesEffect::Live, from, to);
         }
-        if let (Some(from), Some(to)) = (&old.discovery, &new.discovery) {
-            self.group(&(new.prefix() + "discover"), from, to);
+    }
+
+    fn group_model(&mut self, old: Option<&GroupSettings>, new: Option<&GroupSettings>) {
+        if let Some((old, new)) = old.zip(new) {
+            self.group(&(new.service.prefix() + "discover"), old, new);
         }
     }
 
     /// Compares the settings of a group, except its targets.
-    fn group(&mut self, path: &str, old: &WholeGroup, new: &WholeGroup) {
-        let settings = |group: &WholeGroup| {
+    fn group(&mut self, path: &str, old: &GroupSettings, new: &GroupSettings) {
+        let settings = |group: &GroupSettings| {
             let path = format!("{path}.");
-            let mut settings = group.config.settings(&path);
+            let mut settings = group.settings(&path);
             settings.retain(|setting| setting.key.pattern != "groups.N.portmap");
-            settings.extend(group.udp.settings(&path));
-            settings.extend(group.place.clients.settings(&path));
+
             settings
         };
         self.compare(settings(old), settings(new));
-        let (old, new) = (&old.config.healthchecks, &new.config.healthchecks);
+        let (old, new) = (&old.healthchecks, &new.healthchecks);
         self.compare_elements(&format!("{path}.healthchecks"), old, new, check_settings);
     }
 
-    fn groups<'c>(&mut self, old: &'c Config, new: &'c Config) {
-        let by_id = |config: &'c Config| -> BTreeMap<GroupId, &'c GroupConfig> {
-            let groups = config.groups.iter();
-            let is_discovered =
-                |id| matches!(config.place_of(id).origin, Origin::Discovered { .. });
-            let in_file = groups.filter(|group| !is_discovered(group.id));
-            in_file.map(|group| (group.id, group)).collect()
-        };
-        let (old_groups, new_groups) = (by_id(old), by_id(new));
-        let ids: BTreeSet<GroupId> = old_groups
-            .keys()
-            .chain(new_groups.keys())
-            .copied()
-            .collect();
-        let shown = |group: &&GroupConfig| {
+    fn groups(&mut self, old: &ProcessSettings, new: &ProcessSettings) {
+        let [old, new] = [old, new].map(|config| {
+            let in_file = config
+                .groups
+                .iter()
+                .filter(|it| it.discovered_ip().is_none());
+            BTreeMap::from_iter(in_file.map(|group| (group.id, group.as_ref())))
+        });
+        let shown = |group: &&GroupSettings| {
             format!(
                 "portmap {}",
                 show_targets(&group.targets, &group.udp_targets)
             )
         };
-        for id in ids {
-            let (from, to) = (old_groups.get(&id), new_groups.get(&id));
-            let path = to
-                .map(|it| new.path_of(it))
-                .or(from.map(|it| old.path_of(it)));
-            let path = path.unwrap_or_default();
-            let (Some(&from), Some(&to)) = (from, to) else {
-                self.add(path, TakesEffect::Live, from.map(shown), to.map(shown));
-                continue;
-            };
-            let rest = |config: &'c Config| (config.udp_of(id), config.place_of(id));
-            if from != to || rest(old) != rest(new) {
-                self.portmap(&path, (old.service_of(id), from), (new.service_of(id), to));
-                let [from, to] = [(old, from), (new, to)].map(|(config, group)| WholeGroup {
-                    config: group.clone(),
-                    udp: config.udp_of(id),
-                    place: config.place_of(id).clone(),
-                });
-                self.group(&path, &from, &to);
+        // A group that both have is named as in the new file.
+        let both: BTreeMap<_, _> = old.iter().chain(&new).collect();
+        for (id, group) in both {
+            match (old.get(id), new.get(id)) {
+                (Some(from), Some(to)) if from == to => {}
+                (Some(from), Some(to)) => {
+                    self.portmap(&group.path(), from, to);
+                    self.group(&group.path(), from, to);
+                }
+                (from, to) => self.add(
+                    group.path(),
+                    TakesEffect::Live,
+                    from.map(shown),
+                    to.map(shown),
+                ),
             }
         }
     }
 
     /// Compares targets on ports that both configurations listen on: a port that is added or removed
     /// changes no group.
-    fn portmap(&mut self, group: &str, old: (&Config, &GroupConfig), new: (&Config, &GroupConfig)) {
+    fn portmap(&mut self, group: &str, old: &GroupSettings, new: &GroupSettings) {
         let changed = Protocol::ALL.map(|protocol| {
-            let mut ports = old.0.ports_of(protocol).to_vec();
+            let mut ports = old.service.ports_of(protocol).to_vec();
             ports.retain(|port| {
-                new.0.ports_of(protocol).binary_search(port).is_ok()
-                    && old.1.targets_of(protocol).get(port) != new.1.targets_of(protocol).get(port)
+                new.service.ports_of(protocol).binary_search(port).is_ok()
+                    && old.targets_of(protocol).get(port) != new.targets_of(protocol).get(port)
             });
             (protocol, ports)
         });
         if changed.iter().all(|(_, ports)| ports.is_empty()) {
             return;
         }
-        let shown = |group: &GroupConfig| {
+        let shown = |group: &GroupSettings| {
             let [tcp, udp] = changed.each_ref().map(|(protocol, ports)| {
                 let mut targets = group.targets_of(*protocol).clone();
                 targets.retain(|port, _| ports.binary_search(port).is_ok());
@@ -387,8 +360,15 @@ impl Changes {
             Some(show_targets(&tcp, &udp))
         };
         let key = format!("{group}.portmap");
-        self.add(key, TakesEffect::NewConnections, shown(old.1), shown(new.1));
+        self.add(key, TakesEffect::NewConnections, shown(old), shown(new));
     }
+}
+
+/// The ports of a service in one line.
+fn ports_summary(service: &ServiceSettings) -> String {
+    let mut settings = service_settings(service, &[]);
+    settings.retain(|it| it.key.pattern.ends_with("ports") && it.value.is_some());
+    summary(settings)
 }
 
 /// The settings of an element in one line, without those that are not set.

@@ -5,24 +5,23 @@ use std::collections::BTreeMap;
 use super::addresses::TargetAddr;
 use super::choices::{HttpMethod, Protocol, ProxyHeader};
 use super::client_key::{ClientKey, ClientPattern};
-use super::group_settings::{GroupConfig, GroupUdp};
-use super::groups::{Origin, WholeGroup};
+use super::group_settings::{GroupSettings, Origin};
 use super::healthchecks::{HealthCheck, HttpCheck, TlsCheck};
-use super::settings::Config;
+use super::settings::ProcessSettings;
 use super::steps::Step;
 use super::table::{Entry, Table};
 
 /// Warns if an earlier group of the service has the same name. `paths` has those, by name.
 pub(super) fn same_name(
     table: &Table<'_>,
-    group: &WholeGroup,
+    group: &GroupSettings,
     paths: &mut BTreeMap<String, String>,
 ) {
-    let Some(name) = &group.config.name else {
+    let Some(name) = &group.name else {
         return;
     };
-    let path = match group.place.origin {
-        Origin::Numbered => format!("groups.{}", group.config.id),
+    let path = match group.origin {
+        Origin::Numbered => format!("groups.{}", group.id),
         _ => format!("groups.{name}"),
     };
     if let (Some(other), Some(entry)) = (paths.get(name), table.get("name")) {
@@ -31,17 +30,16 @@ pub(super) fn same_name(
     paths.entry(name.clone()).or_insert(path);
 }
 
-/// `checks`: the tables of its health checks. `config`: the settings of its service.
+/// `checks`: the tables of its health checks.
 pub(super) fn check_group(
     (service, table): (&Table<'_>, &Table<'_>),
     checks: &[Table<'_>],
-    config: &Config,
+    process: &ProcessSettings,
     key: &ClientKey,
-    whole: &WholeGroup,
+    group: &GroupSettings,
 ) {
-    let group = &whole.config;
     if let (Some(all), Some(own), Some(entry)) = (
-        config.max_connections,
+        process.max_connections,
         group.max_connections,
         table.get("max_connections"),
     ) && own > all as u64
@@ -58,7 +56,7 @@ pub(super) fn check_group(
             "\"v2\" or \"off\": the group has UDP targets, and version 1 is only for TCP",
         );
     }
-    let mut patterns = whole.place.clients.clients.iter();
+    let mut patterns = group.clients.iter();
     if let Some(pattern) = patterns.find(|it| matches!(it, ClientPattern::Key(_)))
         && let Some(entry) = table.get("clients").filter(|_| key.message.is_none())
     {
@@ -69,21 +67,21 @@ pub(super) fn check_group(
     }
     if let Some(entry) = table
         .get("clients")
-        .filter(|_| key.is_everybody() && config.sticky)
+        .filter(|_| key.is_everybody() && group.service.sticky)
     {
         entry.warn(
             "these clients are no part of \"everybody\", so two servers can be active at once",
         );
     }
-    udp_header(table, group, whole.udp);
+    udp_header(table, group);
     unix_socket(table, checks, group);
     if let Some(entry) = table.get("healthchecks").or(service.get("healthchecks")) {
-        healthchecks(&entry, checks, config, group);
+        healthchecks(&entry, checks, group);
     }
 }
 
 /// Servers differ in which datagrams they expect a PROXY protocol header.
-fn udp_header(table: &Table<'_>, group: &GroupConfig, udp: GroupUdp) {
+fn udp_header(table: &Table<'_>, group: &GroupSettings) {
     let has_header = group.send_proxy == Some(ProxyHeader::V2) && !group.udp_targets.is_empty();
     let mut udp_checks = group
         .healthchecks
@@ -91,7 +89,7 @@ fn udp_header(table: &Table<'_>, group: &GroupConfig, udp: GroupUdp) {
         .filter(|it| it.protocol == Protocol::Udp);
     let is_used = has_header || udp_checks.any(|check| check.header(group.send_proxy).is_some());
     match (table.get("send_proxy_udp"), table.get("send_proxy")) {
-        (Some(entry), _) if table.own("send_proxy_udp").is_some() && !is_used && udp.header.is_some() => {
+        (Some(entry), _) if table.own("send_proxy_udp").is_some() && !is_used && group.udp_header.is_some() => {
             entry.warn("without effect: it needs UDP targets and send_proxy = \"v2\"");
         }
         (None, Some(entry)) if has_header => entry.warn(
@@ -103,7 +101,7 @@ fn udp_header(table: &Table<'_>, group: &GroupConfig, udp: GroupUdp) {
 }
 
 /// Settings that a Unix socket among the targets rules out.
-fn unix_socket(table: &Table<'_>, checks: &[Table<'_>], group: &GroupConfig) {
+fn unix_socket(table: &Table<'_>, checks: &[Table<'_>], group: &GroupSettings) {
     let mut targets = group.targets.values();
     let Some(unix) = targets.find(|target| matches!(target, TargetAddr::Unix(_))) else {
         return;
@@ -115,7 +113,10 @@ fn unix_socket(table: &Table<'_>, checks: &[Table<'_>], group: &GroupConfig) {
         ));
     }
     for (check, table) in group.healthchecks.iter().zip(checks) {
-        let is_asked = check.targets(group).values().any(|target| target == unix);
+        let is_asked = check
+            .targets_in(group)
+            .values()
+            .any(|target| target == unix);
         if let Some(entry) = table
             .get("port")
             .filter(|_| check.port.is_some() && is_asked)
@@ -127,7 +128,7 @@ fn unix_socket(table: &Table<'_>, checks: &[Table<'_>], group: &GroupConfig) {
     }
 }
 
-fn healthchecks(entry: &Entry<'_>, checks: &[Table<'_>], config: &Config, group: &GroupConfig) {
+fn healthchecks(entry: &Entry<'_>, checks: &[Table<'_>], group: &GroupSettings) {
     for (check, table) in group.healthchecks.iter().zip(checks) {
         if let Some(entry) = table
             .get("timeout")
@@ -141,12 +142,12 @@ fn healthchecks(entry: &Entry<'_>, checks: &[Table<'_>], config: &Config, group:
         unused_tls_keys(table, &check.tls);
     }
     for protocol in Protocol::ALL {
-        checked_range(entry, config, group, protocol);
+        checked_range(entry, group, protocol);
     }
 }
 
 /// Settings that the protocol of a check rules out.
-fn check_protocol(table: &Table<'_>, group: &GroupConfig, check: &HealthCheck) {
+fn check_protocol(table: &Table<'_>, group: &GroupSettings, check: &HealthCheck) {
     let error = |key: &str, sentence: &str| {
         if let Some(entry) = table.get(key) {
             entry.error(sentence);
@@ -243,14 +244,14 @@ fn unused_tls_keys(table: &Table<'_>, tls: &TlsCheck) {
 }
 
 /// Not every port of a range may always be open.
-fn checked_range(entry: &Entry<'_>, config: &Config, group: &GroupConfig, protocol: Protocol) {
+fn checked_range(entry: &Entry<'_>, group: &GroupSettings, protocol: Protocol) {
     let targets = group.targets_of(protocol);
     let checks_targets = |check: &HealthCheck| check.port.is_none() && check.protocol == protocol;
     if targets.len() > 1
         && group.healthchecks.iter().any(checks_targets)
         && !targets
             .keys()
-            .any(|port| config.single_ports_of(protocol).contains(port))
+            .any(|port| group.service.single_ports_of(protocol).contains(port))
         && !targets
             .values()
             .any(|target| matches!(target, TargetAddr::Unix(_)))

@@ -1,10 +1,11 @@
 //! The settings of a group, declared like those in `settings`.
 
 use std::collections::BTreeMap;
-use std::sync::LazyLock;
+use std::net::IpAddr;
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
-use super::addresses::TargetAddr;
+use super::addresses::{IpNetwork, TargetAddr};
 use super::choices::{OnDisabled, Protocol, ProxyHeader, SEND_PROXY, UdpHeader};
 use super::client_key::ClientPattern;
 use super::healthchecks::HealthCheck;
@@ -14,11 +15,11 @@ use super::key::{
     DAY_MS, Key, TakesEffect, YEAR_MS, integer, list, other, seconds, settings, text,
 };
 use super::portmap::Portmap;
-use super::settings::UDP_RESPONSES;
+use super::service_settings::{ServiceSettings, UDP_RESPONSES};
 use super::table::Table;
 use super::value::{self, Setting, Show};
 
-/// The id of a group, as in `[groups.N]`.
+/// The id of a group in this node's file, as in `[groups.N]`. The stick table has ids of its own.
 #[derive(
     Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, serde::Serialize, serde::Deserialize,
 )]
@@ -30,9 +31,26 @@ impl std::fmt::Display for GroupId {
     }
 }
 
+/// How the file gives a group.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Origin {
+    /// `[groups.N]` at the top level. All others get an id that follows from service and name.
+    Numbered,
+    Named,
+    /// An entry of `servers`.
+    Listed,
+    /// An address of `discover`.
+    Discovered {
+        ip: IpAddr,
+        has_left: bool,
+    },
+}
+
 settings! {
-    /// One `[groups.N]`.
-    pub struct GroupConfig in "groups.N.", read(table, id: GroupId, portmap: Portmap, checks: Vec<HealthCheck>) {
+    /// One `[groups.N]`, entry of `servers`, or address of `discover`.
+    pub(crate) struct GroupSettings in "groups.N.", read(
+        table, service: &Arc<ServiceSettings>, place: (GroupId, Origin), portmap: Portmap, checks: Vec<HealthCheck>
+    ) {
         /// One host or Unix socket for all ports, or a target for each port or range, see
         /// docs/SERVERS.md.
         ///
@@ -48,11 +66,11 @@ settings! {
             text("a name of 1 to 64 characters without control characters", is_group_name), Unset("none"),
             r#""alder""#, Live;
         /// Share of new clients, relative to the other groups.
-        weight: u32 = integer(1, 1_000_000), Toml("1"), "3", Live;
+        weight: u32 = integer(1, 1_000_000), Toml("1"), "3", Live, scope Own;
         /// Keep the group's clients, but give it no new ones.
-        drain: bool = Bool, Toml("false"), "true", Live;
+        drain: bool = Bool, Toml("false"), "true", Live, scope Own;
         /// Serve no clients; they get another group when they connect next.
-        disabled: bool = Bool, Toml("false"), "true", Live;
+        disabled: bool = Bool, Toml("false"), "true", Live, scope Own;
         /// Take new clients only while no other group is Up.
         ///
         /// Without `failback` they stay until their sticks expire, even if the others are back.
@@ -63,31 +81,50 @@ settings! {
         /// It rises evenly from a hundredth, with every `balance`. In a cluster each node counts
         /// from when it saw the group Up. A node that has just started, or has no leader, gives the
         /// full share.
-        slow_start: Option<Duration> = seconds(1, DAY_MS), Unset("none"), "60", Live;
+        slow_start: Option<Duration> = seconds(1, DAY_MS), Unset("none"), "60", Live, scope Inherited;
         /// What happens to open connections when the group becomes Disabled.
         ///
         /// Choose `"reset"` if a broken server may keep them open.
-        on_disabled: OnDisabled = Choice(OnDisabled::WORDS), Toml(r#""keep""#), r#""reset""#, Live;
+        on_disabled: OnDisabled = Choice(OnDisabled::WORDS), Toml(r#""keep""#), r#""reset""#, Live, scope Inherited;
         /// Time after which a Draining group's connections are closed.
-        drain_timeout: Option<Duration> = seconds(1, YEAR_MS), Unset("none"), "3600", Live;
+        drain_timeout: Option<Duration> = seconds(1, YEAR_MS), Unset("none"), "3600", Live, scope Inherited;
         /// For the UDP sessions of this group.
         udp_timeout: Option<Duration> =
             seconds(1, YEAR_MS), Unset("the general `udp_timeout`"), "300", NewConnections;
         /// Connections at once through this node; up to 1,024 more wait for `queue_timeout`.
         ///
         /// Leave room for all connections of each session, see docs/SERVERS.md.
-        max_connections: Option<u64> = integer(1, 10_000_000), Unset("none"), "500", Live;
+        max_connections: Option<u64> = integer(1, 10_000_000), Unset("none"), "500", Live, scope Own;
         /// PROXY protocol header that tells the targets the client's address. UDP targets cannot
         /// use `"v1"`.
         send_proxy: Option<ProxyHeader> =
-            Choice(SEND_PROXY), Toml(r#""off""#), r#""v2""#, NewConnections;
+            Choice(SEND_PROXY), Toml(r#""off""#), r#""v2""#, NewConnections, scope Inherited;
         /// Connect from the client's own address. Needs a capability and routes, see
         /// docs/TRANSPARENT.md.
-        transparent: bool = Bool, Toml("false"), "true", NewConnections;
+        transparent: bool = Bool, Toml("false"), "true", NewConnections, scope Inherited;
+        /// For the UDP sessions of this group.
+        udp_responses: Option<u32> =
+            UDP_RESPONSES, Unset("the general `udp_responses`"), "2", NewConnections;
+        /// Which datagrams of a UDP session or check begin with the header of `send_proxy`.
+        ///
+        /// The protocol's specification, dnsdist, Unbound and PowerDNS want `"every"`. Servers that
+        /// were written for nginx may want `"first"`.
+        udp_header as "send_proxy_udp": Option<UdpHeader> =
+            Choice(UdpHeader::WORDS), Unset("`\"first\"`, with a warning"), r#""every""#, NewConnections, scope Inherited;
+        /// Reserve the group for these networks and keys. They go there while such a group is Up.
+        ///
+        /// A key may begin or end with `*`. With `key = "tls-server-name"` this routes by name.
+        clients: Vec<ClientPattern> =
+            list(4096, r#"a network such as "10.9.0.0/16" or a key such as "*.lab.example.net", or a list of them"#),
+            Empty("[]", "anybody"), r#"["10.9.0.0/16"]"#, Live;
     }
     and {
-        /// N of `[groups.N]`.
-        id: GroupId = id;
+        /// N of `[groups.N]`, or an id that follows from its service and name.
+        id: GroupId = place.0;
+        /// How the file gives it.
+        origin: Origin = place.1;
+        /// The service that it belongs to.
+        service: Arc<ServiceSettings> = Arc::clone(service);
         /// The target for each listened UDP port, never a Unix socket; `targets` has those for TCP.
         udp_targets: BTreeMap<u16, TargetAddr> = portmap.udp;
         /// In the order of the file.
@@ -95,7 +132,7 @@ settings! {
     }
 }
 
-impl GroupConfig {
+impl GroupSettings {
     /// The target for each listened port of a protocol.
     pub fn targets_of(&self, protocol: Protocol) -> &BTreeMap<u16, TargetAddr> {
         match protocol {
@@ -103,34 +140,61 @@ impl GroupConfig {
             Protocol::Udp => &self.udp_targets,
         }
     }
-}
 
-settings! {
-    /// The keys of `[groups.N]` that say how its servers use UDP.
-    #[derive(Copy, Default, Eq)]
-    pub struct GroupUdp in "groups.N.", read(table) {
-        /// For the UDP sessions of this group.
-        responses as "udp_responses": Option<u32> =
-            UDP_RESPONSES, Unset("the general `udp_responses`"), "2", NewConnections;
-        /// Which datagrams of a UDP session or check begin with the header of `send_proxy`.
-        ///
-        /// The protocol's specification, dnsdist, Unbound and PowerDNS want `"every"`. Servers that
-        /// were written for nginx may want `"first"`.
-        header as "send_proxy_udp": Option<UdpHeader> =
-            Choice(UdpHeader::WORDS), Unset("`\"first\"`, with a warning"), r#""every""#, NewConnections;
+    pub fn is_numbered(&self) -> bool {
+        self.origin == Origin::Numbered
     }
-}
 
-settings! {
-    /// The keys of `[groups.N]` that say whom it serves.
-    #[derive(Default, Eq)]
-    pub struct GroupClients in "groups.N.", read(table) {
-        /// Reserve the group for these networks and keys. They go there while such a group is Up.
-        ///
-        /// A key may begin or end with `*`. With `key = "tls-server-name"` this routes by name.
-        clients: Vec<ClientPattern> =
-            list(4096, r#"a network such as "10.9.0.0/16" or a key such as "*.lab.example.net", or a list of them"#),
-            Empty("[]", "anybody"), r#"["10.9.0.0/16"]"#, Live;
+    /// Its address, if `discover` has found it.
+    pub fn discovered_ip(&self) -> Option<IpAddr> {
+        match self.origin {
+            Origin::Discovered { ip, .. } => Some(ip),
+            Origin::Numbered | Origin::Named | Origin::Listed => None,
+        }
+    }
+
+    /// Whether its address has left the name of `discover`.
+    pub fn has_left(&self) -> bool {
+        matches!(self.origin, Origin::Discovered { has_left: true, .. })
+    }
+
+    pub fn is_reserved(&self) -> bool {
+        !self.clients.is_empty()
+    }
+
+    /// Whether `clients` lists a client with this address, or with this part of a first message.
+    pub fn lists(&self, address: Option<IpAddr>, message: Option<&[u8]>) -> bool {
+        self.clients.iter().any(|pattern| match pattern {
+            ClientPattern::Network(network) => address.is_some_and(|address| {
+                let prefix = if address.is_ipv4() { 32 } else { 128 };
+                network.covers(&IpNetwork { address, prefix })
+            }),
+            ClientPattern::Key(_) => message.is_some_and(|key| pattern.matches(key)),
+        })
+    }
+
+    /// Its place in the file: `groups.0`, `services.mail.groups.alder`, `servers."192.0.2.1"`.
+    pub fn path(&self) -> String {
+        let prefix = self.service.prefix();
+        let name = self.name.as_deref().unwrap_or_default();
+        match self.origin {
+            Origin::Numbered => format!("groups.{}", self.id),
+            Origin::Named => format!("{prefix}groups.{name}"),
+            Origin::Listed => format!("{prefix}servers.{name:?}"),
+            Origin::Discovered { .. } => format!("{prefix}discover.{name:?}"),
+        }
+    }
+
+    /// Its name, after that of its service: `mail/alder`.
+    pub fn full_name(&self) -> Option<String> {
+        let (name, service) = (self.name.as_ref()?, self.service.name.as_ref());
+        Some(service.map_or_else(|| name.clone(), |service| format!("{service}/{name}")))
+    }
+
+    /// How commands and log fields name it: its number, or else its full name.
+    pub fn handle(&self) -> String {
+        let name = self.full_name().filter(|_| !self.is_numbered());
+        name.unwrap_or_else(|| self.id.to_string())
     }
 }
 

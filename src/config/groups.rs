@@ -3,16 +3,19 @@
 
 use std::collections::{BTreeMap, HashSet};
 use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
 
 use super::addresses::{Host, TargetAddr};
 use super::certificates::CertificateFiles;
 use super::client_key::{ClientKey, ClientPattern};
 use super::group_checks::{check_group, same_name};
-use super::group_settings::{GroupClients, GroupConfig, GroupId, GroupUdp};
+use super::group_settings::{GroupId, GroupSettings, Origin};
 use super::healthchecks::HealthCheck;
 use super::portmap::{Listened, Portmap};
+use super::scopes::{is_for_all_groups, is_for_all_groups_at_top};
+use super::service_settings::ServiceSettings;
 use super::services::ServiceId;
-use super::settings::{Config, tables};
+use super::settings::{ProcessSettings, tables};
 use super::table::{Entry, Table};
 use crate::util::stable_hash;
 
@@ -24,58 +27,12 @@ const MAX_TARGETS: usize = 1_000_000;
 
 const EXPECTED_GROUPS: &str = "tables of groups such as [groups.0], at least one";
 
-/// The keys of a group that a service can set for all its groups. So can a named service with
-/// `max_connections`, which at the top level limits the process.
-pub(super) const SHARED_KEYS: &[&str] = &[
-    "weight",
-    "drain",
-    "disabled",
-    "slow_start",
-    "on_disabled",
-    "drain_timeout",
-    "send_proxy",
-    "send_proxy_udp",
-    "transparent",
-];
-
-/// Where a group stands in the file, and whom it serves.
-#[derive(Clone, Debug, Default, PartialEq)]
-pub struct GroupPlace {
-    pub(crate) service: ServiceId,
-    pub(crate) origin: Origin,
-    pub(crate) clients: GroupClients,
-}
-
-/// How the file gives a group.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum Origin {
-    /// `[groups.N]` at the top level. All others get an id that follows from service and name.
-    #[default]
-    Numbered,
-    Named,
-    /// An entry of `servers`.
-    Listed,
-    /// An address of `discover`.
-    Discovered {
-        ip: IpAddr,
-        has_left: bool,
-    },
-}
-
-/// One group with all its settings.
-#[derive(Clone, Debug, PartialEq)]
-pub struct WholeGroup {
-    pub(super) config: GroupConfig,
-    pub(super) udp: GroupUdp,
-    pub(super) place: GroupPlace,
-}
-
 /// Collects the groups of all services.
 #[derive(Default)]
 pub(super) struct GroupReader {
-    groups: Vec<WholeGroup>,
+    groups: Vec<GroupSettings>,
     /// The groups of `discover`, with the name as their target.
-    models: Vec<WholeGroup>,
+    models: Vec<GroupSettings>,
     targets: usize,
     certificates: CertificateFiles,
 }
@@ -91,7 +48,13 @@ struct Source<'a> {
 
 impl GroupReader {
     /// Reads and checks the groups of one service.
-    pub fn read(&mut self, service: &Table<'_>, config: &mut Config, key: &ClientKey) {
+    pub fn read(
+        &mut self,
+        service: &Table<'_>,
+        process: &ProcessSettings,
+        config: &Arc<ServiceSettings>,
+        key: &ClientKey,
+    ) {
         let sources = sources(service, config);
         let ports = config.ports.len() + config.udp_ports.len();
         let count = self.groups.len() + sources.len();
@@ -112,15 +75,15 @@ impl GroupReader {
         }
         let mut names = BTreeMap::new();
         for source in &sources {
-            let Some(group) = self.read_group(source, service, config, key) else {
+            let Some(group) = self.read_group(source, service, process, config, key) else {
                 continue;
             };
             same_name(&source.table, &group, &mut names);
             self.groups.push(group);
         }
         if let Some(source) = discovered(service, config) {
-            config.discovery = self.read_group(&source, service, config, key).map(Box::new);
-            self.models.extend(config.discovery.as_deref().cloned());
+            let model = self.read_group(&source, service, process, config, key);
+            self.models.extend(model);
         }
     }
 
@@ -128,9 +91,10 @@ impl GroupReader {
         &mut self,
         source: &Source<'_>,
         service: &Table<'_>,
-        config: &Config,
+        process: &ProcessSettings,
+        config: &Arc<ServiceSettings>,
         key: &ClientKey,
-    ) -> Option<WholeGroup> {
+    ) -> Option<GroupSettings> {
         let table = &source.table;
         let (tcp, udp) = (&config.ports[..], &config.udp_ports[..]);
         let portmap = match &source.portmap {
@@ -150,52 +114,45 @@ impl GroupReader {
             self.certificates.read(table, check);
         }
         let id = GroupId(source.number.unwrap_or_default());
-        let mut group = WholeGroup {
-            config: GroupConfig::read(table, id, portmap, checks)?,
-            udp: GroupUdp::read(table)?,
-            place: GroupPlace {
-                service: config.service,
-                origin: source.origin,
-                clients: GroupClients::read(table)?,
-            },
-        };
+        let mut group = GroupSettings::read(table, config, (id, source.origin), portmap, checks)?;
         if source.name.is_some() {
             if let Some(entry) = table.get("name") {
                 entry.error("the group has the name of its table; remove this key");
             }
-            group.config.name.clone_from(&source.name);
+            group.name.clone_from(&source.name);
         }
         if key.message.as_ref().is_some_and(|it| it.ignores_case()) {
-            for pattern in &mut group.place.clients.clients {
+            for pattern in &mut group.clients {
                 if let ClientPattern::Key(pattern) = pattern {
                     *pattern = pattern.trim_end_matches('.').to_lowercase();
                 }
             }
         }
-        check_group((service, table), &check_tables, config, key, &group);
+        check_group((service, table), &check_tables, process, key, &group);
         Some(group)
     }
 
     /// The groups of a service so far, and the model of those that it discovers.
-    pub fn of(&self, service: ServiceId) -> Vec<&WholeGroup> {
+    pub fn of(&self, service: ServiceId) -> Vec<&GroupSettings> {
         let all = self.groups.iter().chain(&self.models);
-        all.filter(|group| group.place.service == service).collect()
+        all.filter(|group| group.service.id == service).collect()
     }
 
-    pub fn put_into(self, config: &mut Config) {
+    pub fn put_into(self, config: &mut ProcessSettings) {
+        config.group_models = self.models;
         config.add_groups(self.groups);
     }
 }
 
 /// The tables of `groups` and the entries of `servers`.
-fn sources<'a>(service: &Table<'a>, config: &Config) -> Vec<Source<'a>> {
+fn sources<'a>(service: &Table<'a>, config: &ServiceSettings) -> Vec<Source<'a>> {
     let mut sources = Vec::new();
     let has_others = ["servers", "discover"]
         .iter()
         .any(|it| service.get(it).is_some());
     match service.get("groups") {
         None if has_others => {}
-        None if config.service_name.is_some() => {
+        None if config.name.is_some() => {
             service.missing("servers", "a line such as servers = [\"10.0.0.11\"], discover, or groups; each service has its own")
         }
         None => service.missing("groups", EXPECTED_GROUPS),
@@ -209,7 +166,7 @@ fn sources<'a>(service: &Table<'a>, config: &Config) -> Vec<Source<'a>> {
         }
     }
     let mut names: HashSet<String> = sources.iter().filter_map(|it| it.name.clone()).collect();
-    let servers = service.with_keys(Config::KEYS).get("servers");
+    let servers = service.with_keys(ServiceSettings::KEYS).get("servers");
     for element in servers.iter().flat_map(Entry::one_or_more) {
         let name = element.text().map(plain_server);
         if name
@@ -228,7 +185,7 @@ fn of_table<'a>(
     name: &str,
     member: &Entry<'a>,
     service: &Table<'a>,
-    config: &Config,
+    config: &ServiceSettings,
 ) -> Option<Source<'a>> {
     let number = name.parse::<u32>().ok().filter(|id| id.to_string() == name);
     let is_name = !name
@@ -247,7 +204,7 @@ fn of_table<'a>(
         member.reject_name(name, expected);
         return None;
     }
-    let number = number.filter(|_| config.service_name.is_none());
+    let number = number.filter(|_| config.name.is_none());
     let expected = "a group's table, such as [groups.0] with portmap = \"192.0.2.20\"";
     let table = in_service(&member.expect_table(expected)?, service, config);
     Some(Source {
@@ -265,7 +222,7 @@ fn of_entry<'a>(
     origin: Origin,
     name: Option<String>,
     service: &Table<'a>,
-    config: &Config,
+    config: &ServiceSettings,
 ) -> Source<'a> {
     Source {
         table: in_service(&entry.as_empty_table(), service, config),
@@ -276,14 +233,14 @@ fn of_entry<'a>(
     }
 }
 
-fn in_service<'a>(group: &Table<'a>, service: &Table<'a>, config: &Config) -> Table<'a> {
-    let is_shared: fn(&str) -> bool = match config.service_name {
-        Some(_) => |key| SHARED_KEYS.contains(&key) || key == "max_connections",
-        None => |key| SHARED_KEYS.contains(&key),
+fn in_service<'a>(group: &Table<'a>, service: &Table<'a>, config: &ServiceSettings) -> Table<'a> {
+    let is_shared: fn(&str) -> bool = match config.name {
+        Some(_) => is_for_all_groups,
+        None => is_for_all_groups_at_top,
     };
     group
         .with_defaults(service, is_shared)
-        .with_keys(GroupConfig::KEYS)
+        .with_keys(GroupSettings::KEYS)
 }
 
 /// The one spelling of a server's address.
@@ -296,7 +253,7 @@ fn plain_server(text: &str) -> String {
     }
 }
 
-fn discovered<'a>(service: &Table<'a>, config: &Config) -> Option<Source<'a>> {
+fn discovered<'a>(service: &Table<'a>, config: &ServiceSettings) -> Option<Source<'a>> {
     let name = config.discover.as_deref().map(plain_server)?;
     Some(of_entry(
         service.get("discover")?,
@@ -313,130 +270,96 @@ pub(super) fn is_discoverable(text: &str) -> bool {
         || matches!(TargetAddr::parse(text), Some(TargetAddr::Name { .. }))
 }
 
-impl WholeGroup {
+impl GroupSettings {
     /// The group for one address of the name that this model has as its target.
-    fn at(&self, ip: IpAddr, has_left: bool) -> WholeGroup {
+    fn at(&self, ip: IpAddr, has_left: bool) -> GroupSettings {
         let mut group = self.clone();
-        let config = &mut group.config;
-        for target in config
+        for target in group
             .targets
             .values_mut()
-            .chain(config.udp_targets.values_mut())
+            .chain(group.udp_targets.values_mut())
         {
             *target = TargetAddr::Socket(SocketAddr::new(ip, target.port().unwrap_or_default()));
         }
-        let port = config
+        let port = group
             .name
             .as_deref()
             .and_then(TargetAddr::parse)
             .and_then(|it| it.port());
-        config.name =
+        group.name =
             Some(port.map_or(ip.to_string(), |port| SocketAddr::new(ip, port).to_string()));
-        group.place.origin = Origin::Discovered { ip, has_left };
+        group.origin = Origin::Discovered { ip, has_left };
         group
     }
 }
 
+/// Ids from here on follow from a group's service and name, so they are the same on all nodes.
+const FIRST_DERIVED_ID: u32 = 1 << 31;
+
+/// The ids to try in turn for a name with this hash. The greatest id stands for a group that is gone.
+pub(crate) fn derived_ids(hash: u64) -> impl Iterator<Item = u32> {
+    let ids = FIRST_DERIVED_ID..u32::MAX;
+    let first = ids.start + (hash % u64::from(ids.end - ids.start)) as u32;
+    (first..ids.end).chain(ids)
+}
+
 impl GroupId {
-    /// Ids from here on follow from a group's service and name, so they are the same on all nodes.
-    const FIRST_DERIVED: u32 = 1 << 31;
-
-    /// The ids to try in turn for a name with this hash. The greatest id stands for a group that is gone.
-    pub(crate) fn derived_from(hash: u64) -> impl Iterator<Item = GroupId> {
-        let ids = GroupId::FIRST_DERIVED..u32::MAX;
-        let first = ids.start + (hash % u64::from(ids.end - ids.start)) as u32;
-        (first..ids.end).chain(ids).map(GroupId)
-    }
-
     /// Whether it may follow from a name.
     pub(crate) fn may_be_derived(self) -> bool {
-        self.0 >= GroupId::FIRST_DERIVED
+        self.0 >= FIRST_DERIVED_ID
     }
 }
 
 /// The groups of a file.
-impl Config {
-    pub(crate) fn place_of(&self, group: GroupId) -> &GroupPlace {
-        static NUMBERED: GroupPlace = GroupPlace {
-            service: ServiceId::UNNAMED,
-            origin: Origin::Numbered,
-            clients: GroupClients {
-                clients: Vec::new(),
-            },
-        };
-        self.group_places.get(&group).unwrap_or(&NUMBERED)
-    }
-
-    /// A group as the file has it: `groups.0`, `services.mail.groups.alder`, `servers."192.0.2.1"`.
-    pub(crate) fn path_of(&self, group: &GroupConfig) -> String {
-        let prefix = self.service_of(group.id).prefix();
-        let name = group.name.as_deref().unwrap_or_default();
-        match self.place_of(group.id).origin {
-            Origin::Numbered => format!("groups.{}", group.id),
-            Origin::Named => format!("{prefix}groups.{name}"),
-            Origin::Listed => format!("{prefix}servers.{name:?}"),
-            Origin::Discovered { .. } => format!("{prefix}discover.{name:?}"),
-        }
-    }
-
-    /// How commands and messages name a group: by its number, or else as `SERVICE/NAME`.
-    pub(crate) fn handle_of(&self, group: &GroupConfig) -> String {
-        let name = group
-            .name
-            .as_ref()
-            .filter(|_| self.place_of(group.id).origin != Origin::Numbered);
-        match (name, &self.service_of(group.id).service_name) {
-            (None, _) => group.id.to_string(),
-            (Some(name), None) => name.clone(),
-            (Some(name), Some(service)) => format!("{service}/{name}"),
-        }
-    }
-
-    /// The host name that this service discovers its servers by.
-    pub(crate) fn discovered_name(&self) -> Option<String> {
-        let name = plain_server(self.discover.as_deref()?);
-        Some(name.split(':').next()?.to_owned())
-    }
-
+impl ProcessSettings {
     /// The same file with a group for each of these addresses of a service, in place of those that it
     /// has discovered before. The flag says that the address has left the name.
-    pub(crate) fn with_discovered(
+    pub fn with_discovered(
         &self,
         addresses: impl Iterator<Item = (ServiceId, IpAddr, bool)>,
-    ) -> Config {
+    ) -> ProcessSettings {
         let mut config = self.clone();
-        let is_discovered = |id| matches!(self.place_of(id).origin, Origin::Discovered { .. });
-        config.groups.retain(|group| !is_discovered(group.id));
-        config.group_udp.retain(|&id, _| !is_discovered(id));
-        config.group_places.retain(|&id, _| !is_discovered(id));
-        let named = |group: &GroupConfig| (self.place_of(group.id).service, group.name.clone());
-        let in_file: HashSet<_> = config.groups.iter().map(named).collect();
+        config.groups.retain(|it| it.discovered_ip().is_none());
+        let named = |group: &GroupSettings| (group.service.id, group.name.clone());
+        let in_file: HashSet<_> = config.groups.iter().map(|it| named(it)).collect();
         let groups = addresses.filter_map(|(service, ip, has_left)| {
-            let of_service = Some(self.of_service(service)).filter(|it| it.service == service)?;
-            let group = of_service.discovery.as_ref()?.at(ip, has_left);
-            (!in_file.contains(&(service, group.config.name.clone()))).then_some(group)
+            let group = self.group_model(service)?.at(ip, has_left);
+            (!in_file.contains(&named(&group))).then_some(group)
         });
         let room = MAX_GROUPS.saturating_sub(config.groups.len());
         config.add_groups(groups.take(room).collect());
         config
     }
 
+    /// The model of the groups that a service discovers.
+    pub fn group_model(&self, service: ServiceId) -> Option<&GroupSettings> {
+        self.group_models.iter().find(|it| it.service.id == service)
+    }
+
     /// Gives ids to the groups that have no number. The order of the file makes no difference.
-    fn add_groups(&mut self, mut groups: Vec<WholeGroup>) {
-        let is_derived = |group: &WholeGroup| group.place.origin != Origin::Numbered;
-        groups.sort_by_cached_key(|it| (is_derived(it), it.place.service, it.config.name.clone()));
+    fn add_groups(&mut self, mut groups: Vec<GroupSettings>) {
+        let mut taken: HashSet<GroupId> = self.groups.iter().map(|it| it.id).collect();
+        groups.sort_by_cached_key(|it| (!it.is_numbered(), it.service.id, it.name.clone()));
         for mut group in groups {
-            if is_derived(&group) {
-                let name = group.config.name.as_deref().unwrap_or_default();
-                let hash = stable_hash(&format!("group {} {name}", group.place.service.0));
-                let mut ids = GroupId::derived_from(hash);
-                let free = ids.find(|id| !self.group_places.contains_key(id));
-                group.config.id = free.expect("there are more ids than groups");
+            if !group.is_numbered() {
+                let name = group.name.as_deref().unwrap_or_default();
+                let hash = stable_hash(&format!("group {} {name}", group.service.id.0));
+                let free = derived_ids(hash)
+                    .map(GroupId)
+                    .find(|id| !taken.contains(id));
+                group.id = free.expect("there are more ids than groups");
             }
-            self.group_udp.insert(group.config.id, group.udp);
-            self.group_places.insert(group.config.id, group.place);
-            self.groups.push(group.config);
+            taken.insert(group.id);
+            self.groups.push(Arc::new(group));
         }
         self.groups.sort_by_key(|group| group.id);
+    }
+}
+
+impl ServiceSettings {
+    /// The host name that it discovers its servers by.
+    pub fn discovered_name(&self) -> Option<String> {
+        let name = plain_server(self.discover.as_deref()?);
+        Some(name.split(':').next()?.to_owned())
     }
 }

@@ -9,7 +9,7 @@ use super::addresses::TargetAddr;
 use super::certificates::{Authorities, ClientCertificate};
 use super::check_command::CheckCommand;
 use super::choices::{CheckHeader, FallAction, HttpMethod, Protocol, ProxyHeader, SEND_PROXY};
-use super::group_settings::GroupConfig;
+use super::group_settings::GroupSettings;
 use super::http_answer::HttpStatuses;
 use super::key::Absent::{Empty, Toml, Unset};
 use super::key::ValueType::{self, Bool, Choice};
@@ -134,7 +134,7 @@ impl HealthCheck {
 
     /// The targets of a group that it asks: those of its protocol. If there are none, it asks its own
     /// `port` at the hosts of the others.
-    pub fn targets<'g>(&self, group: &'g GroupConfig) -> &'g BTreeMap<u16, TargetAddr> {
+    pub(crate) fn targets_in<'g>(&self, group: &'g GroupSettings) -> &'g BTreeMap<u16, TargetAddr> {
         match group.targets_of(self.protocol) {
             none if none.is_empty() => group.targets_of(self.protocol.other()),
             targets => targets,

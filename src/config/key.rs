@@ -58,6 +58,16 @@ impl std::fmt::Display for TakesEffect {
     }
 }
 
+/// How a service gets a key. A key of a service is `Inherited` by default. A key of a group needs a
+/// scope only if a service can set it for all its groups.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Scope {
+    /// Each service has it for itself.
+    Own,
+    /// A named service takes it from the top level, unless it sets it.
+    Inherited,
+}
+
 /// What applies if a key is missing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Absent {
@@ -243,17 +253,18 @@ pub(super) fn thousandths(number: u64) -> String {
 /// The comment is the manual's text: its first paragraph goes to `docs/CONFIGURATION.md`, and all of
 /// it to tcpffee.toml(5). After `=` come the values that the key takes, its default, an example, and
 /// when a reload applies a change. `as "name"` names a key that is not called like its field.
+/// `scope` gives a key of a service or group its [`Scope`].
 /// `by EXPRESSION` reads one that its type alone cannot read; it may use the parameters of `read` and
 /// the fields above. Fields under `and` are not keys.
 macro_rules! settings {
     (
         $(#[$attribute:meta])*
-        pub struct $struct:ident in $path:literal, read($table:ident $(, $given:ident: $given_type:ty)*) {
+        $visibility:vis struct $struct:ident in $path:literal, read($table:ident $(, $given:ident: $given_type:ty)*) {
             $(
                 $(#[doc = $about:literal])+
                 $field:ident $(as $name:literal)?: $type:ty
                     = $takes:expr, $default:expr, $example:literal, $takes_effect:ident
-                    $(, by $read:expr)?;
+                    $(, scope $scope:ident)? $(, by $read:expr)?;
             )+
         }
         $(and {
@@ -265,7 +276,7 @@ macro_rules! settings {
     ) => {
         $(#[$attribute])*
         #[derive(Clone, Debug, PartialEq)]
-        pub struct $struct {
+        $visibility struct $struct {
             $($(#[doc = $about])+ pub $field: $type,)+
             $($($(#[doc = $other_about])+ pub $other: $other_type,)+)?
         }
@@ -280,6 +291,11 @@ macro_rules! settings {
                 takes_effect: TakesEffect::$takes_effect,
                 about: concat!($($about, "\n"),+).trim_ascii(),
             }),+];
+
+            /// The name and the scope of each key.
+            #[allow(dead_code)] // only services and groups have scopes
+            pub(super) const SCOPES: &'static [(&'static str, Option<$crate::config::key::Scope>)] =
+                &[$((settings!(@name $field $($name)?), settings!(@scope $($scope)?))),+];
 
             /// Reads the table. A bad value is reported and replaced by the default; `None` if a
             /// required one is missing or bad.
@@ -299,6 +315,8 @@ macro_rules! settings {
             }
         }
     };
+    (@scope) => { None };
+    (@scope $scope:ident) => { Some($crate::config::key::Scope::$scope) };
     (@name $field:ident) => { stringify!($field) };
     (@name $field:ident $name:literal) => { $name };
     (@read $struct:ident, $table:ident, $type:ty, $name:expr) => {{

@@ -1,4 +1,4 @@
-//! From a file to a [`Config`], or to everything that is wrong with it.
+//! From a file to a [`ProcessSettings`], or to everything that is wrong with it.
 
 use std::collections::BTreeMap;
 use std::fs::OpenOptions;
@@ -11,7 +11,7 @@ use toml::de::DeTable;
 use super::environment::Environment;
 use super::problems::{Fault, Problem, Problems, Report};
 use super::services;
-use super::settings::Config;
+use super::settings::ProcessSettings;
 use super::sockets::OutgoingPorts;
 use super::table::Table;
 use super::text;
@@ -25,9 +25,8 @@ const ALL_SYNTAX_ERRORS_BYTES: usize = 256 << 10;
 
 /// A configuration that can be used.
 #[derive(Clone, Debug)]
-pub struct Loaded {
-    /// The configuration.
-    pub config: Config,
+pub(crate) struct Checked {
+    pub config: ProcessSettings,
     /// Warnings about it and about the environment.
     pub warnings: Vec<Problem>,
 }
@@ -36,8 +35,8 @@ pub struct Loaded {
 ///
 /// # Errors
 /// If the file cannot be read, is larger than [`MAX_FILE_BYTES`], or is neither UTF-8 nor UTF-16 with
-/// a byte order mark; and as [`load`].
-pub fn read(path: &Path, env: &Environment) -> Result<Loaded, Problems> {
+/// a byte order mark; and as [`read_text`].
+pub(crate) fn read_file(path: &Path, env: &Environment) -> Result<Checked, Problems> {
     let bytes = read_bytes(path).map_err(|sentence| Problem::of_file(path, sentence))?;
     let text = text::decode(bytes).map_err(|error| error.in_file(path))?;
     load_with(&text, path, env, OutgoingPorts::of_this_host().as_ref())
@@ -80,17 +79,17 @@ pub(super) fn too_large() -> String {
 ///
 /// # Errors
 /// All problems of the text, at least one of them an error.
-pub fn load(text: &str, file: &Path, env: &Environment) -> Result<Loaded, Problems> {
+pub(crate) fn read_text(text: &str, file: &Path, env: &Environment) -> Result<Checked, Problems> {
     load_with(text, file, env, None)
 }
 
-/// As [`load`]; also warns if the configuration listens on any of the `outgoing` ports.
+/// As [`read_text`]; also warns if the configuration listens on any of the `outgoing` ports.
 pub(super) fn load_with(
     text: &str,
     file: &Path,
     env: &Environment,
     outgoing: Option<&OutgoingPorts>,
-) -> Result<Loaded, Problems> {
+) -> Result<Checked, Problems> {
     if text.len() as u64 > MAX_FILE_BYTES {
         return Err(Problem::of_file(file, too_large()).into());
     }
@@ -111,13 +110,13 @@ pub(super) fn load_with(
     let mut warnings = env.warnings.clone();
     warnings.extend(report.finish()?);
     let config = config.expect("without errors there is a configuration");
-    Ok(Loaded { config, warnings })
+    Ok(Checked { config, warnings })
 }
 
 /// The configuration in a valid text.
 #[cfg(test)]
-pub fn valid(text: &str) -> Config {
-    let loaded = load(text, Path::new("test.toml"), &Environment::default());
+pub(crate) fn valid(text: &str) -> ProcessSettings {
+    let loaded = read_text(text, Path::new("test.toml"), &Environment::default());
     loaded.expect("a valid configuration").config
 }
 

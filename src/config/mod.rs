@@ -1,18 +1,18 @@
 //! The configuration: the file, the environment, and error messages about both.
 //!
-//! [`read`] takes a file to a [`Config`] that needs no further checks, or to everything that is wrong
+//! `read_file` takes a file to `ProcessSettings` that need no further checks, or to everything that is wrong
 //! with it:
 //!
 //! 1. `text`: bytes to text, in whatever encoding an editor saved them.
 //! 2. `table`: the parsed file, its values read by type.
-//! 3. `settings`: every setting, declared once. A declaration makes the field of [`Config`], the code that
-//!    reads and shows it, and its row in the [`mod@reference`].
+//! 3. `settings`, `service_settings` and `group_settings`: every setting, declared once. A declaration
+//!    makes the field, the code that reads and shows it, and its row in the [`mod@reference`].
 //! 4. `services` and `groups`: each service with its groups, and the defaults that they inherit.
 //! 5. `checks` and `sockets`: settings that do not go together.
 //!
-//! Each step adds to one list of `problems`. [`diff()`] lists what a reload changes.
+//! Each step adds to one list of `problems`. `changes` lists what a reload changes.
 
-mod addresses; // ports, hosts, targets, networks
+pub(crate) mod addresses; // ports, hosts, targets, networks
 mod certificates; // the PEM files of checks over TLS
 mod check_command; // the program that a health check runs
 mod checks; // settings that depend on each other
@@ -22,22 +22,24 @@ mod defaults_file; // /etc/default/tcpffee
 mod diff; // what a reload changes
 pub mod environment; // environment variables
 mod group_checks; // settings of a group that depend on each other
-mod group_settings; // the settings of a group
+pub(crate) mod group_settings; // the settings of a group
 mod groups; // [groups.N], servers, discover
 mod healthchecks; // the settings of a health check
 mod http_answer; // what an HTTP check expects
 mod key; // what is known of a key; the macro that declares settings
 mod key_type; // TCPFFEE_KEY_TYPE
 mod lists; // lists of ports and addresses
-mod load; // from a file to a Config
+mod load; // from a file to its settings
 mod mac_address; // the ids of nodes
-mod peer_settings; // the settings of peers
+pub(crate) mod peer_settings; // the settings of peers
 mod peers; // this node's place among the [[peers]]
 mod portmap; // the targets of a group
 mod problems; // error messages with their place
 pub mod reference; // every key, for messages, documentation and tests
+mod scopes; // which keys a service can have
+mod service_settings; // the settings of a service
 mod services; // the top level and [services.NAME], read by the same code
-mod settings; // every setting, declared once
+mod settings; // the settings of the process
 mod sockets; // listeners that collide, or whose port may be taken
 mod state_dir; // --state: one folder for all files that the process writes
 mod steps; // what a health check sends and expects
@@ -56,26 +58,35 @@ pub use choices::{
     ProxyHeader, StickTableFull, UdpHeader,
 };
 pub use client_key::{ClientKey, ClientPattern, KeyRegex, MessagePart};
-pub use diff::{Change, Changes, diff, shown_settings};
+pub(crate) use diff::changes;
+pub use diff::{Change, Changes};
 pub use environment::{Environment, MAX_SLICE_END};
-pub use group_settings::{GroupConfig, GroupId, GroupUdp};
-pub(crate) use groups::Origin;
+pub use group_settings::GroupId;
+pub(crate) use group_settings::GroupSettings;
+pub(crate) use groups::derived_ids;
 pub use healthchecks::{HealthCheck, HttpCheck, TlsCheck};
 pub use http_answer::HttpStatuses;
 pub use key_type::KeyType;
+pub use load::MAX_FILE_BYTES;
 #[cfg(test)]
-pub use load::valid;
-pub use load::{Loaded, MAX_FILE_BYTES, load, read};
+pub(crate) use load::valid;
+pub(crate) use load::{Checked, read_file, read_text};
 pub use mac_address::MacAddress;
-pub use peer_settings::{Peer, PeerPorts};
+pub use peer_settings::PeerPorts;
+pub(crate) use peer_settings::PeerSettings;
 pub(crate) use peers::interface_macs;
 pub use portmap::show_ranges;
 pub use problems::{Place, Problem, Problems};
+pub(crate) use service_settings::ServiceSettings;
 pub use services::ServiceId;
 pub(crate) use services::{MAX_SERVICE_NAME, is_service_name};
-pub use settings::Config;
-pub(crate) use settings::LONGEST_EXPIRATION;
+pub(crate) use settings::{LONGEST_EXPIRATION, ProcessSettings};
 pub use state_dir::{StateDir, StateDirError};
 pub use steps::{Pattern, Step, quoted_bytes};
 pub(crate) use table::milliseconds;
 pub use value::PerSecond;
+
+#[cfg(not(test))]
+pub use crate::released::config::{
+    Config, GroupConfig, GroupUdp, Loaded, Peer, diff, load, read, shown_settings,
+};

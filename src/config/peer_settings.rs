@@ -72,7 +72,7 @@ impl RaftSockets {
 settings! {
     /// One `[[peers]]`.
     #[derive(Eq)]
-    pub struct Peer in "peers[].", read(table) {
+    pub(crate) struct PeerSettings in "peers[].", read(table) {
         /// Where the other nodes reach this one: not the virtual address.
         host: String =
             text("an IP address or a host name", is_host), Required, r#""proxy-a.example""#, Live;
@@ -83,22 +83,15 @@ settings! {
         mac_address: MacAddress =
             other("string", r#"a MAC address such as "02:00:00:00:00:01""#), Unset("follows from `host`"),
             r#""02:00:00:00:00:01""#, Live, by peer_id(table, host.as_deref())?;
-    }
-    and {
-        /// Ports that differ from this node's own.
-        ports: PeerPorts = peer_ports(table);
-    }
-}
-
-settings! {
-    /// What a node of `[[peers]]` does.
-    #[derive(Copy, Eq)]
-    pub struct PeerRole in "peers[].", read(table) {
         /// The node only votes and keeps the log: it has no proxied ports, groups or health checks.
         ///
         /// With a witness, a pair keeps its majority when one proxy is lost. Its file may be that of
         /// the proxies, or have only the keys of the cluster.
         witness: bool = Bool, Toml("false"), "true", Live;
+    }
+    and {
+        /// Ports that differ from this node's own.
+        ports: PeerPorts = peer_ports(table);
     }
 }
 

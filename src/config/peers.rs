@@ -17,7 +17,7 @@ pub(crate) fn interface_macs() -> Result<Vec<MacAddress>, MacAddressError> {
 }
 
 /// The entries that are tables. Others are reported when the peers are read.
-pub(super) fn tables<'a>(top: &Table<'a>) -> Vec<Table<'a>> {
+fn tables<'a>(top: &Table<'a>) -> Vec<Table<'a>> {
     let peers = top.get("peers").and_then(|entry| entry.elements());
     peers.iter().flatten().filter_map(Entry::as_table).collect()
 }

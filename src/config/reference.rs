@@ -2,43 +2,61 @@
 
 use std::sync::LazyLock;
 
-use super::group_settings::{GroupClients, GroupConfig, GroupUdp};
-use super::groups::SHARED_KEYS;
+use super::group_settings::GroupSettings;
 use super::healthchecks::{HealthCheck, HttpCheck, TlsCheck};
-use super::peer_settings::{Peer, PeerPorts, PeerRole, RaftSockets};
-use super::settings::Config;
+use super::peer_settings::{PeerPorts, PeerSettings, RaftSockets};
+use super::scopes::is_for_all_groups_at_top;
+use super::service_settings::ServiceSettings;
+use super::settings::ProcessSettings;
 
 pub use super::key::{Absent, Key, TakesEffect};
-pub use super::services::{INHERITED_KEYS, OWN_KEYS};
+pub use super::scopes::{INHERITED_KEYS, OWN_KEYS};
+
+/// The documentation goes by topics, so it mixes the keys of the process with those of services. Each of
+/// these keys is followed by those that are declared after it, up to the next one in this list.
+const ORDER: &[&str] = &[
+    "bind_addr",
+    "listen_backlog",
+    "key",
+    "key_ipv6_prefix",
+    "first_message_timeout",
+    "stick_table_max_entries",
+    "connect_timeout",
+    "shutdown_grace",
+    "allow",
+    "transparent_listen",
+    "bind_source",
+    "stats_bind_socket",
+    "raft_healthchecks_logs_bind_socket",
+    "raft_heartbeat",
+    "peers[].host",
+    "peer_secret_file",
+];
 
 /// Every key. The tables of the file stand between the keys at its top.
 pub static KEYS: LazyLock<Vec<Key>> = LazyLock::new(|| {
-    let mut keys = Config::KEYS.to_vec();
-    for (next, tables) in [
-        (
-            "stats_bind_socket",
-            [
-                GroupConfig::KEYS,
-                GroupUdp::KEYS,
-                GroupClients::KEYS,
-                HealthCheck::KEYS,
-                TlsCheck::KEYS,
-                HttpCheck::KEYS,
-            ]
-            .concat(),
-        ),
-        ("raft_heartbeat", RaftSockets::KEYS.to_vec()),
-        (
-            "peer_secret_file",
-            [Peer::KEYS, PeerRole::KEYS, PeerPorts::KEYS].concat(),
-        ),
-    ] {
-        let at = keys.iter().position(|key| key.pattern == next);
-        let at = at.expect("the key is declared");
-        keys.splice(at..at, tables);
-    }
-    keys
+    let declared = [
+        ServiceSettings::KEYS,
+        GroupSettings::KEYS,
+        HealthCheck::KEYS,
+        TlsCheck::KEYS,
+        HttpCheck::KEYS,
+        ProcessSettings::KEYS,
+        RaftSockets::KEYS,
+        PeerSettings::KEYS,
+        PeerPorts::KEYS,
+    ]
+    .concat();
+    let place = |key: &Key| ORDER.iter().position(|&first| first == key.pattern);
+    let mut runs: Vec<&[Key]> = declared.chunk_by(|_, next| place(next).is_none()).collect();
+    runs.sort_by_key(|run| place(&run[0]));
+    runs.concat()
 });
+
+/// The place of a key in [`KEYS`].
+pub(super) fn position(key: &Key) -> Option<usize> {
+    KEYS.iter().position(|it| it.pattern == key.pattern)
+}
 
 /// The names known directly below a pattern (`""` for the top of the file, `groups.N`,
 /// `peers[]`), in the order of the documentation.
@@ -61,7 +79,9 @@ pub(super) fn names_below(pattern: &str) -> Vec<&'static str> {
         names.extend(name.filter(|name| !names.contains(name)));
     }
     if pattern.is_empty() {
-        names.extend(SHARED_KEYS.iter().chain(&["healthchecks", "services"]));
+        let of_groups = GroupSettings::KEYS.iter().map(Key::name);
+        names.extend(of_groups.filter(|name| is_for_all_groups_at_top(name)));
+        names.extend(["healthchecks", "services"]);
     }
     names
 }

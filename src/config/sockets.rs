@@ -1,18 +1,19 @@
 //! Listeners that cannot be open together, or whose port an outgoing connection may have taken.
 
-use std::collections::BTreeSet;
 use std::fs;
 use std::net::{IpAddr, SocketAddr};
 use std::ops::RangeInclusive;
+use std::sync::Arc;
 
 use super::addresses::show_ports;
 use super::choices::Protocol;
 use super::lists::{element_with_address, element_with_port};
-use super::settings::Config;
+use super::service_settings::ServiceSettings;
+use super::settings::ProcessSettings;
 use super::table::Table;
 
 /// The listeners besides those for clients, each with its key. Only a cluster opens those of Raft.
-fn sockets(config: &Config) -> Vec<(&'static str, SocketAddr)> {
+fn sockets(config: &ProcessSettings) -> Vec<(&'static str, SocketAddr)> {
     let mut sockets = vec![("stats_bind_socket", config.stats_bind_socket)];
     if !config.peers.is_empty() {
         sockets.extend(config.raft_sockets.with_keys());
@@ -20,17 +21,19 @@ fn sockets(config: &Config) -> Vec<(&'static str, SocketAddr)> {
     sockets
 }
 
-/// Reports every two listeners that collide. `named`: the named services with their tables.
-pub(super) fn report_conflicts(top: &Table<'_>, config: &Config, named: &[(Config, &Table<'_>)]) {
+/// Reports every two listeners that collide. `services`: each with its table.
+pub(super) fn report_conflicts(
+    top: &Table<'_>,
+    config: &ProcessSettings,
+    services: &[(Arc<ServiceSettings>, &Table<'_>)],
+) {
     let sockets = sockets(config);
     for (at, socket) in sockets.iter().enumerate() {
         for earlier in &sockets[..at] {
             between_sockets(top, earlier, socket);
         }
     }
-    let named = named.iter().map(|(service, table)| (service, *table));
-    let services: Vec<_> = std::iter::once((config, top)).chain(named).collect();
-    for (at, &(service, table)) in services.iter().enumerate() {
+    for (at, (service, table)) in services.iter().enumerate() {
         between_bind_addrs(table, service);
         for socket in &sockets {
             for ip in &service.bind_addrs {
@@ -46,9 +49,9 @@ pub(super) fn report_conflicts(top: &Table<'_>, config: &Config, named: &[(Confi
 }
 
 /// Two services may have the same port at different addresses.
-fn between_services(table: &Table<'_>, service: &Config, earlier: &Config) {
+fn between_services(table: &Table<'_>, service: &ServiceSettings, earlier: &ServiceSettings) {
     let addresses =
-        |it: &Config| Vec::from_iter(it.bind_addrs.iter().map(|&ip| (ip, it.is_v6only())));
+        |it: &ServiceSettings| Vec::from_iter(it.bind_addrs.iter().map(|&ip| (ip, it.is_v6only())));
     let (own, others) = (addresses(service), addresses(earlier));
     if !own
         .iter()
@@ -87,7 +90,7 @@ fn covers(wildcard: IpAddr, v6_only: V6Only, other: IpAddr) -> bool {
         && (wildcard.is_ipv4() == other.is_ipv4() || (wildcard.is_ipv6() && !v6_only))
 }
 
-fn between_bind_addrs(top: &Table<'_>, config: &Config) {
+fn between_bind_addrs(top: &Table<'_>, config: &ServiceSettings) {
     let v6_only = config.is_v6only();
     for (at, &ip) in config.bind_addrs.iter().enumerate() {
         for &earlier in &config.bind_addrs[..at] {
@@ -125,7 +128,7 @@ fn between_sockets(
 
 fn with_client_listener(
     top: &Table<'_>,
-    config: &Config,
+    config: &ServiceSettings,
     ip: IpAddr,
     socket: &(&'static str, SocketAddr),
 ) {
@@ -198,14 +201,13 @@ impl OutgoingPorts {
     }
 
     /// Those that any service listens on, in ascending order.
-    fn among(&self, config: &Config, protocol: Protocol) -> Vec<u16> {
-        let ports = config.all_services().flat_map(|it| it.ports_of(protocol));
-        let taken: BTreeSet<u16> = ports.copied().filter(|&port| self.has(port)).collect();
-        taken.into_iter().collect()
+    fn among(&self, config: &ProcessSettings, protocol: Protocol) -> Vec<u16> {
+        let ports = config.all_ports(protocol).into_iter();
+        ports.filter(|&port| self.has(port)).collect()
     }
 
     /// Warns if the configuration listens on any of them.
-    pub fn warn(&self, top: &Table<'_>, config: &Config) {
+    pub fn warn(&self, top: &Table<'_>, config: &ProcessSettings) {
         let mut taken = self.among(config, Protocol::Tcp);
         let mut key = (!taken.is_empty()).then_some("ports");
         let mut shown = Vec::new();

@@ -102,7 +102,7 @@ impl Evacuation {
     ) -> Result<Report, Report> {
         let then = if is_last { "" } else { "; this node goes on" };
         let stays = |reasons| (format!("nothing has moved{then}"), reasons);
-        let config = &parts.proxy.generation().config;
+        let config = &parts.proxy.in_force().config;
         let peers = parts.cluster.other_nodes(config).into_iter();
         let peers: Vec<_> = peers
             .map(|(host, address)| Peer { host, address })
@@ -160,7 +160,7 @@ impl<'a> Leaving<'a> {
         if shared.standby.is_on() {
             return Err("this node stands aside for another move".to_owned());
         }
-        let secrets = cluster::secrets(&parts.proxy.generation().config);
+        let secrets = cluster::secrets(&parts.proxy.in_force().config);
         if !parts.cluster.await_agreed_table(LEADER_TIMEOUT) {
             return Err("no leader of the cluster answers".to_owned());
         }
@@ -226,9 +226,9 @@ impl<'a> Leaving<'a> {
     }
 
     fn offer(&self, peer: &Peer) -> io::Result<Receiver> {
-        let (config, addresses) = (&self.proxy.generation().config, &self.shared.addresses);
+        let (config, addresses) = (&self.proxy.in_force().config, &self.shared.addresses);
         let listeners = |protocol| {
-            let ports = config.all_services().flat_map(|it| it.ports_of(protocol));
+            let ports = config.services.iter().flat_map(|it| it.ports_of(protocol));
             let all =
                 ports.flat_map(|&port| addresses.iter().map(move |&ip| SocketAddr::new(ip, port)));
             all.filter(|&at| config.service_at(protocol, at).is_some())

@@ -37,7 +37,7 @@ use crossbeam_channel::{Receiver, Sender, bounded};
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::Cluster;
-use crate::config::Config;
+use crate::config::ProcessSettings;
 use crate::net::sys;
 use crate::proxy::{HandedRates, MovedSessions, Proxy};
 use crate::util::clock::Millis;
@@ -115,7 +115,11 @@ pub(crate) struct Parts<'a> {
 
 impl Evacuation {
     /// Lets this node have the addresses, and answers other nodes from now on.
-    pub fn start(config: &Config, pid_path: &Path, cluster: Option<&Cluster>) -> Evacuation {
+    pub fn start(
+        config: &ProcessSettings,
+        pid_path: &Path,
+        cluster: Option<&Cluster>,
+    ) -> Evacuation {
         let addresses = config.movable_addresses.clone();
         if !addresses.is_empty() {
             if let Err(error) = check_rights() {

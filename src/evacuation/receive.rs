@@ -123,10 +123,9 @@ impl Evacuation {
         &self,
         OfferedMove { mut link, offer }: OfferedMove,
         parts: Parts<'_>,
-        lookup: &dyn Fn(&str) -> Vec<IpAddr>,
     ) -> Result<String, String> {
         let from = link.peer();
-        match self.take_connections(&mut link, &offer, parts, lookup) {
+        match self.take_connections(&mut link, &offer, parts) {
             Ok(count) => {
                 // If the link is broken, the other node asks again.
                 let _ = link.send(&FromOther::Running);
@@ -151,7 +150,6 @@ impl Evacuation {
         link: &mut Link,
         offer: &Offer,
         parts: Parts<'_>,
-        lookup: &dyn Fn(&str) -> Vec<IpAddr>,
     ) -> io::Result<usize> {
         let (shared, proxy) = (&self.shared, parts.proxy);
         self.check(offer, parts).map_err(io::Error::other)?;
@@ -179,8 +177,7 @@ impl Evacuation {
             return Err(io::Error::other("the address has not arrived"));
         }
         let count = arrival.sessions();
-        if let Err(error) = proxy.welcome(arrival, (rates, link.behind_ms), || drop(block), lookup)
-        {
+        if let Err(error) = proxy.welcome(arrival, (rates, link.behind_ms), || drop(block)) {
             log::error!("some connections from another node are lost: {error}");
         }
         Ok(count)
@@ -188,7 +185,7 @@ impl Evacuation {
 
     /// Checks that this node could serve the connections. The error is for the other node's operator.
     fn check(&self, offer: &Offer, parts: Parts<'_>) -> Result<(), String> {
-        let (shared, config) = (&self.shared, &parts.proxy.generation().config);
+        let (shared, config) = (&self.shared, &parts.proxy.in_force().config);
         if offer.format != FORMAT {
             return Err(format!(
                 "its version reads the format {FORMAT}, not {}",

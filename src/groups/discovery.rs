@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use crate::config::{Config, ServiceId};
+use crate::config::{ProcessSettings, ServiceId};
 use crate::util::clock::Millis;
 
 /// An address that has left stays at least this long, so that clients that are on their way to it
@@ -54,10 +54,10 @@ impl Discovery {
     }
 
     /// Follows the answers. Returns whether the groups have changed.
-    pub fn update(&mut self, config: &Config, sight: &Sight<'_>) -> bool {
+    pub fn update(&mut self, config: &ProcessSettings, sight: &Sight<'_>) -> bool {
         let before: Vec<_> = self.groups().collect();
-        let services = config.all_services();
-        let names = services.filter_map(|it| Some((it.service, it.discovered_name()?)));
+        let services = config.services.iter();
+        let names = services.filter_map(|it| Some((it.id, it.discovered_name()?)));
         let names: BTreeMap<ServiceId, String> = names.collect();
         self.servers
             .retain(|(service, _), _| names.contains_key(service));
@@ -106,7 +106,7 @@ impl Discovery {
     }
 
     /// The file with a group for each address.
-    pub fn expand(&self, config: &Config) -> Config {
+    pub fn expand(&self, config: &ProcessSettings) -> ProcessSettings {
         config.with_discovered(self.groups())
     }
 

@@ -12,7 +12,7 @@ pub(crate) mod discovery; // the addresses that `discover` has groups for
 mod handover; // their state at an upgrade
 pub mod own_listeners; // the proxy's own listeners as targets
 pub mod saved_groups; // recognises renumbered groups after a reload or a restart; lasting orders
-mod service; // what a group has from its service; reserved groups
+
 mod slots; // max_connections, and the queue for it
 mod status; // Up, Draining, Disabled, and who decides
 mod target; // where a group's connections go
@@ -23,7 +23,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::config::{GroupConfig, GroupId, OnDisabled, Origin, ProxyHeader, ServiceId};
+use crate::config::{GroupId, GroupSettings, OnDisabled, ProxyHeader, ServiceId, ServiceSettings};
 use crate::net::address::Port;
 use crate::util::clock::Millis;
 
@@ -31,7 +31,7 @@ pub use addresses::AddressClaim;
 pub(crate) use addresses::NameAddresses;
 pub use counters::{GroupCounters, GroupRegistry};
 pub use handover::HandedGroup;
-pub(crate) use service::Membership;
+
 pub use slots::{MAX_QUEUED, SlotResult, Waiter};
 pub(crate) use status::FirstCheck;
 pub use status::{SharedStatus, Status, StatusOverride, override_reason};
@@ -52,6 +52,8 @@ pub struct Groups {
     by_stick_id: Vec<(GroupId, usize)>,
     /// Some group is reserved, has `failback`, or has left its name.
     has_preferences: bool,
+    /// The services that have these groups, in ascending order of their ids.
+    services: Vec<Arc<ServiceSettings>>,
 }
 
 impl Groups {
@@ -63,14 +65,29 @@ impl Groups {
             by_stick_id.extend(list.iter().map(Group::stick_id).zip(0..));
             by_stick_id.sort();
         }
-        let is_special = |Group { membership, .. }: &Group| {
-            membership.is_reserved() || membership.failback || membership.has_left()
+        let is_special = |Group { settings, .. }: &Group| {
+            settings.is_reserved() || settings.service.failback || settings.has_left()
         };
         Groups {
             has_preferences: list.iter().any(is_special),
             list,
             by_stick_id,
+            services: Vec::new(),
         }
+    }
+
+    /// The groups of a configuration with these services.
+    pub(crate) fn in_services(list: Vec<Group>, services: &[Arc<ServiceSettings>]) -> Groups {
+        Groups {
+            services: services.to_vec(),
+            ..Groups::new(list)
+        }
+    }
+
+    /// The settings of a service. Without them, a stick table uses its own.
+    pub(crate) fn service(&self, id: ServiceId) -> Option<&ServiceSettings> {
+        let at = self.services.binary_search_by_key(&id, |it| it.id);
+        Some(&self.services[at.ok()?])
     }
 
     /// Whether a known client may have to leave a working group for a better one.
@@ -79,13 +96,12 @@ impl Groups {
     }
 
     pub(crate) fn of_service(&self, service: ServiceId) -> impl Iterator<Item = &Group> + Clone {
-        self.iter()
-            .filter(move |it| it.membership.service == service)
+        self.iter().filter(move |it| it.service == service)
     }
 
     /// Whether a group of the service is reserved for a network with this address.
     pub(crate) fn reserve_for(&self, service: ServiceId, ip: IpAddr) -> bool {
-        let lists = |group: &Group| group.membership.lists(Some(ip), None);
+        let lists = |group: &Group| group.settings.lists(Some(ip), None);
         self.has_preferences && self.of_service(service).any(lists)
     }
 
@@ -132,7 +148,7 @@ impl Groups {
         }
         let mut found: Vec<&Group> = self
             .iter()
-            .filter(|it| it.full_name() == Some(wanted.into()))
+            .filter(|it| it.settings.full_name() == Some(wanted.into()))
             .collect();
         if found.is_empty() {
             found.extend(self.iter().filter(|it| it.name.as_deref() == Some(wanted)));
@@ -146,7 +162,7 @@ impl Groups {
             _ => Err(format!(
                 "more than one group is called {wanted:?}: {}; use {} instead",
                 list(found.iter().copied()),
-                if found.iter().all(|it| it.is_numbered()) {
+                if found.iter().all(|it| it.settings.is_numbered()) {
                     "the id"
                 } else {
                     "one of these"
@@ -253,15 +269,18 @@ pub struct Group {
     pub health: Arc<SharedStatus>,
     /// An operator's order; a reload ends it, unless it is a lasting one.
     pub status_override: Arc<StatusOverride>,
-    pub(crate) membership: Membership,
-    configured: Status,
-    targets: BTreeMap<Port, Target>,
+    /// All that the file says about it.
+    pub(crate) settings: Arc<GroupSettings>,
+    /// As in `settings`. Choosing a group compares it for all groups.
+    pub(crate) service: ServiceId,
+    pub(crate) configured: Status,
+    pub(crate) targets: BTreeMap<Port, Target>,
 }
 
 impl Group {
     /// A group as configured, with its targets by listened port.
-    pub fn new(
-        config: &GroupConfig,
+    pub(crate) fn configured_by(
+        config: &Arc<GroupSettings>,
         targets: BTreeMap<Port, Target>,
         counters: Arc<GroupCounters>,
         health: Arc<SharedStatus>,
@@ -288,7 +307,8 @@ impl Group {
             status_override: Arc::new(counters.lasting_order.get().into()),
             counters,
             health,
-            membership: Membership::default(),
+            settings: Arc::clone(config),
+            service: config.service.id,
             configured,
             targets,
         }
@@ -305,6 +325,11 @@ impl Group {
     /// Whether health checks have taken it out.
     pub(crate) fn fails_checks(&self) -> bool {
         self.health.status() != Status::Up
+    }
+
+    /// [`Status::is_out_by_checks`], as this node sees it.
+    pub(crate) fn is_out_by_checks(&self) -> bool {
+        Status::is_out_by_checks(self.health.status(), [self.intended_status()])
     }
 
     /// If it fails its checks: since when neither they nor a client's connect have reached its host.
@@ -404,31 +429,11 @@ impl Group {
 
     /// `1 (birch)`, or its full name if the file gives it no number.
     pub(crate) fn label(&self) -> String {
-        match self.full_name() {
-            Some(name) if self.is_numbered() => format!("{} ({name})", self.id),
+        match self.settings.full_name() {
+            Some(name) if self.settings.is_numbered() => format!("{} ({name})", self.id),
             Some(name) => name,
             None => self.id.to_string(),
         }
-    }
-
-    /// How commands and log fields name it: its number, or else its full name.
-    pub(crate) fn handle(&self) -> String {
-        let name = self.full_name().filter(|_| !self.is_numbered());
-        name.unwrap_or_else(|| self.id.to_string())
-    }
-
-    /// Its name, after that of its service.
-    fn full_name(&self) -> Option<String> {
-        let (name, service) = (self.name.as_ref()?, self.membership.service_name.as_ref());
-        Some(service.map_or_else(|| name.clone(), |service| format!("{service}/{name}")))
-    }
-
-    pub(crate) fn origin(&self) -> (ServiceId, Origin) {
-        (self.membership.service, self.membership.origin)
-    }
-
-    pub(crate) fn is_numbered(&self) -> bool {
-        self.membership.origin == Origin::Numbered
     }
 
     /// Whether it has a usable target for the listened `port`. It has none if the port is not in
@@ -462,7 +467,7 @@ mod tests {
         };
         let counters = Arc::new(GroupCounters::new(1));
         let config = config.groups.remove(0);
-        let group = Group::new(&config, BTreeMap::new(), counters, Arc::new(health));
+        let group = Group::configured_by(&config, BTreeMap::new(), counters, Arc::new(health));
         group.status_override.set(ordered);
         group
     }

@@ -3,7 +3,7 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use crate::config::{Config, Protocol};
+use crate::config::{ProcessSettings, Protocol};
 use crate::net::sys;
 
 /// The addresses at which this proxy listens.
@@ -16,23 +16,15 @@ pub struct OwnListeners {
 }
 
 impl OwnListeners {
-    /// The TCP listeners of a configuration, on the addresses that this host has now.
-    pub fn of(config: &Config) -> OwnListeners {
+    /// The listeners of a configuration, on the addresses that this host has now.
+    pub(crate) fn new(config: &ProcessSettings, protocol: Protocol) -> OwnListeners {
         let host = sys::interface_addresses().unwrap_or_else(|error| {
             log::warn!("cannot list this host's addresses: {error}");
             Vec::new()
         });
         OwnListeners {
-            listening: config.listeners(Protocol::Tcp),
+            listening: config.listeners(protocol),
             host,
-        }
-    }
-
-    /// The same for UDP.
-    pub fn of_udp(config: &Config) -> OwnListeners {
-        OwnListeners {
-            listening: config.listeners(Protocol::Udp),
-            ..OwnListeners::of(config)
         }
     }
 

@@ -27,6 +27,15 @@ pub enum Status {
 }
 
 impl Status {
+    /// Whether failing health checks alone keep a group from getting new clients. `intended` is what the
+    /// files and operators say, on each node that counts.
+    pub(crate) fn is_out_by_checks(
+        checked: Status,
+        intended: impl IntoIterator<Item = Status>,
+    ) -> bool {
+        checked != Status::Up && intended.into_iter().all(|it| it == Status::Up)
+    }
+
     /// Whether the group serves the keys that it has.
     pub fn is_usable(self) -> bool {
         self != Status::Disabled

@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 
 use crate::config::{
-    Config, GroupConfig, GroupId, HealthCheck, Origin, ProxyHeader, TargetAddr, UdpHeader,
+    GroupId, GroupSettings, HealthCheck, ProcessSettings, Protocol, ProxyHeader, ServiceSettings,
+    TargetAddr, UdpHeader,
 };
 use crate::groups::SharedStatus;
 use crate::groups::own_listeners::OwnListeners;
@@ -28,15 +29,13 @@ pub(super) struct ConnectOptions {
     pub own_listeners: Arc<OwnListeners>,
     /// The same for UDP checks.
     pub own_udp_listeners: Arc<OwnListeners>,
-    /// The source addresses of checks.
-    sources: Arc<SourceAddresses>,
-    /// Those of the groups of named services.
-    own_sources: HashMap<GroupId, Arc<SourceAddresses>>,
+    /// The source addresses of each group's checks.
+    sources: HashMap<GroupId, Arc<SourceAddresses>>,
 }
 
 impl ConnectOptions {
     pub fn sources_of(&self, group: GroupId) -> Arc<SourceAddresses> {
-        Arc::clone(self.own_sources.get(&group).unwrap_or(&self.sources))
+        self.sources.get(&group).cloned().unwrap_or_default()
     }
 }
 
@@ -112,68 +111,51 @@ impl Plan {
     }
 }
 
-impl From<&Config> for Plan {
-    fn from(config: &Config) -> Plan {
+impl From<&ProcessSettings> for Plan {
+    fn from(config: &ProcessSettings) -> Plan {
+        let sources =
+            |it: &Arc<ServiceSettings>| (it.id, Arc::new(SourceAddresses::new(config, it)));
+        let sources: HashMap<_, _> = config.services.iter().map(sources).collect();
         let groups = config.groups.iter();
-        let groups = groups.map(|group| (group.id, planned(group, config)));
-        let mut own_sources = HashMap::new();
-        for service in config
-            .services
-            .iter()
-            .filter(|it| it.bind_source != config.bind_source)
-        {
-            let sources = Arc::new(SourceAddresses::of(service));
-            let own = config
-                .group_places
-                .iter()
-                .filter(|(_, it)| it.service == service.service);
-            own_sources.extend(own.map(|(&id, _)| (id, Arc::clone(&sources))));
-        }
+        let of_groups = groups
+            .clone()
+            .filter_map(|it| Some((it.id, Arc::clone(sources.get(&it.service.id)?))));
         Plan {
-            groups: groups.collect(),
+            groups: groups.map(|group| (group.id, planned(group))).collect(),
             cluster_ids: ClusterIds::default(),
             connect: ConnectOptions {
-                own_listeners: Arc::new(OwnListeners::of(config)),
-                own_udp_listeners: Arc::new(OwnListeners::of_udp(config)),
-                sources: Arc::new(SourceAddresses::of(config)),
-                own_sources,
+                own_listeners: Arc::new(OwnListeners::new(config, Protocol::Tcp)),
+                own_udp_listeners: Arc::new(OwnListeners::new(config, Protocol::Udp)),
+                sources: of_groups.collect(),
             },
         }
     }
 }
 
-fn planned(group: &GroupConfig, config: &Config) -> PlannedGroup {
+fn planned(group: &GroupSettings) -> PlannedGroup {
     let mut checks: Vec<PlannedCheck> = Vec::new();
     for definition in &group.healthchecks {
         let id = CheckId::of(definition);
         if checks.iter().any(|check| check.id == id) {
-            log::debug!(
-                "{}: ignoring a duplicate health check",
-                config.path_of(group)
-            );
+            log::debug!("{}: ignoring a duplicate health check", group.path());
             continue;
         }
         checks.push(PlannedCheck {
             id,
             definition: Arc::new(definition.clone()),
             send_proxy: definition.header(group.send_proxy),
-            repeats_header: config.udp_of(group.id).header == Some(UdpHeader::Every),
+            repeats_header: group.udp_header == Some(UdpHeader::Every),
             targets: checked_targets(
                 group,
                 definition,
-                config
-                    .service_of(group.id)
-                    .single_ports_of(definition.protocol),
+                group.service.single_ports_of(definition.protocol),
             ),
         });
     }
     PlannedGroup {
         stick_id: group.id,
-        handle: config.handle_of(group),
-        has_left: matches!(
-            config.place_of(group.id).origin,
-            Origin::Discovered { has_left: true, .. }
-        ),
+        handle: group.handle(),
+        has_left: group.has_left(),
         status: Arc::new(SharedStatus::up()),
         checks,
     }
@@ -185,14 +167,14 @@ fn planned(group: &GroupConfig, config: &Config) -> PlannedGroup {
 /// a group also has single ports at a host, only these are checked, and the first of them stands
 /// for all ranges there. This does not concern checks with a port of their own.
 fn checked_targets(
-    group: &GroupConfig,
+    group: &GroupSettings,
     check: &HealthCheck,
     single_ports: &BTreeSet<u16>,
 ) -> Vec<PlannedTarget> {
     let host = |target: &TargetAddr| target.at(0);
     let is_single = |port: &u16| check.port.is_some() || single_ports.contains(port);
     let (singles, ranges): (Vec<_>, Vec<_>) = check
-        .targets(group)
+        .targets_in(group)
         .iter()
         .partition(|(port, _)| is_single(port));
     let mut targets: Vec<PlannedTarget> = Vec::new();

@@ -5,7 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use rustix::net::AddressFamily;
 
-use crate::config::{Config, GroupConfig, Protocol, TargetAddr, UnixPath, show_ports};
+use crate::config::{GroupSettings, Protocol, ServiceSettings, TargetAddr, UnixPath, show_ports};
 
 /// A listened port. It is shown as in a portmap: `5060`, `udp/5060`.
 #[derive(
@@ -20,13 +20,13 @@ pub enum Port {
 
 impl Port {
     /// All ports of one service, ascending.
-    pub fn all_of(config: &Config) -> impl Iterator<Item = Port> {
+    pub(crate) fn of_service(config: &ServiceSettings) -> impl Iterator<Item = Port> {
         let tcp = config.ports.iter().copied().map(Port::Tcp);
         tcp.chain(config.udp_ports.iter().copied().map(Port::Udp))
     }
 
     /// All targets of a group, with their ports.
-    pub fn targets_of(group: &GroupConfig) -> impl Iterator<Item = (Port, &TargetAddr)> {
+    pub(crate) fn with_targets(group: &GroupSettings) -> impl Iterator<Item = (Port, &TargetAddr)> {
         let (tcp, udp) = (group.targets.iter(), group.udp_targets.iter());
         let tcp = tcp.map(|(&port, target)| (Port::Tcp(port), target));
         tcp.chain(udp.map(|(&port, target)| (Port::Udp(port), target)))

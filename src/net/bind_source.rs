@@ -13,13 +13,13 @@ use std::time::{Duration, Instant};
 
 use rustix::net::{SocketFlags, SocketType};
 
-use crate::config::Config;
+use crate::config::{ProcessSettings, ServiceSettings};
 use crate::net::address::family;
 use crate::net::fault::Fault;
 use crate::net::sys;
 use crate::util::split_mix::mix;
 
-/// The source addresses of a configuration, by IP family. For a family without any, the kernel
+/// The source addresses of a service, by IP family. For a family without any, the kernel
 /// chooses the address.
 #[derive(Debug, Default)]
 pub struct SourceAddresses {
@@ -52,9 +52,9 @@ pub enum BindSourceError {
 }
 
 impl SourceAddresses {
-    /// The source addresses of a configuration.
-    pub fn of(config: &Config) -> SourceAddresses {
-        let all = config
+    /// The source addresses of a service.
+    pub(crate) fn new(config: &ProcessSettings, service: &ServiceSettings) -> SourceAddresses {
+        let all = service
             .bind_source
             .iter()
             .flat_map(|range| range.addresses());

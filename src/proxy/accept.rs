@@ -22,14 +22,14 @@ use crate::net::address::Port;
 use crate::net::sys;
 use crate::util::clock::Millis;
 
-use super::generation::{Generation, LocalGeneration};
+use super::generation::{LocalGeneration, ServiceView};
 use super::handover::Listening;
 use super::session::{AnySession, Session};
 use super::sockets::listener::{self, ListenOptions};
 use super::udp;
 use super::worker::arena::Subject;
 use super::worker::{Context, Ready, Sessions};
-use crate::config::{Protocol, ServiceId};
+use crate::config::Protocol;
 
 /// Connections accepted from one listener in one turn.
 const TURN_ACCEPTS: usize = 64;
@@ -85,9 +85,7 @@ struct Listener {
     is_closing: bool,
     /// The latest generation with this port. Clients that are still queued when the port closes are
     /// routed by it: the groups of the next one have no targets for the port.
-    generation: Rc<LocalGeneration>,
-    /// The port's service in that generation.
-    service: ServiceId,
+    generation: Rc<ServiceView>,
 }
 
 impl Listener {
@@ -98,12 +96,15 @@ impl Listener {
 }
 
 /// The service of a listener. After a change of `bind_addr`, a closing one still belongs to the top level.
-fn service_of(generation: &Generation, address: SocketAddr) -> Option<ServiceId> {
-    let service = generation.config.service_at(Protocol::Tcp, address);
-    let is_unnamed = || generation.listens_on(Port::Tcp(address.port()));
-    service
-        .map(|it| it.service)
-        .or_else(|| is_unnamed().then_some(ServiceId::UNNAMED))
+fn service_of(generation: &LocalGeneration, address: SocketAddr) -> Option<&Rc<ServiceView>> {
+    generation.view_at(Protocol::Tcp, address).or_else(|| {
+        let top_level = generation.top_level_view();
+        let has_port = top_level
+            .service
+            .config
+            .has_port(Protocol::Tcp, address.port());
+        has_port.then_some(top_level)
+    })
 }
 
 impl Listeners {
@@ -208,7 +209,7 @@ impl Listeners {
             Ok((listener, socket, peer.ok_or(Errno::CONNABORTED)?))
         });
         let (listener, socket, peer) = accepted.inspect_err(|_| cx.shared.connections.leave())?;
-        let port = (listener.service, Port::Tcp(listener.address.port()));
+        let port = Port::Tcp(listener.address.port());
         let reads_early = listener.early.is_expected();
         let peer = SocketAddr::try_from(peer).expect("TCP peers have IP addresses");
         if listener.closes_at.is_some()
@@ -337,8 +338,7 @@ impl Listeners {
                 continue;
             }
             if let Some(service) = service_of(generation, listener.address) {
-                listener.service = service;
-                listener.generation = Rc::clone(generation);
+                listener.generation = Rc::clone(service);
             }
             if listener.options != options {
                 self.tasks.push_back(ListenerTask::Update(index));
@@ -387,6 +387,8 @@ impl Listeners {
         registry
             .register(&mut SourceFd(&fd), token, Interest::READABLE)
             .unwrap_or_else(|error| panic!("watching the listener of {address}: {error}"));
+        // A later reload may have removed the port already. The listener is then about to be closed.
+        let service = service_of(&cx.generation, address);
         self.list[index as usize] = Some(Listener {
             socket,
             address,
@@ -396,8 +398,7 @@ impl Listeners {
             early: EarlyData::new(),
             closes_at: None,
             is_closing: false,
-            generation: Rc::clone(&cx.generation),
-            service: service_of(&cx.generation, address).unwrap_or_default(),
+            generation: Rc::clone(service.unwrap_or(cx.generation.top_level_view())),
         });
     }
 

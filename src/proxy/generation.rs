@@ -1,47 +1,139 @@
-//! A generation: one configuration with its groups, which never changes.
+//! A generation: one configuration with its services and groups, which never changes.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
+use std::rc::Rc;
 use std::sync::Arc;
 
-use crate::config::{Config, GroupConfig, GroupId, ServiceId, TargetAddr};
+use crate::config::{
+    GroupId, GroupSettings, ProcessSettings, Protocol, ServiceId, ServiceSettings, TargetAddr,
+};
 use crate::groups::own_listeners::OwnListeners;
-use crate::groups::{Group, GroupRegistry, Groups, Membership, SharedStatus, Target, TargetState};
+use crate::groups::{Group, GroupRegistry, Groups, SharedStatus, Target, TargetState};
 use crate::net::address::Port;
-use crate::net::bind_source::SourceAddresses;
 
-use super::limits::networks::{Access, Networks};
+use super::service::Service;
 
 /// One configuration in force. A connection keeps the generation by which it was routed.
 #[derive(Debug)]
-pub struct Generation {
+pub(crate) struct Generation {
     /// Counts the generations since the start, from 1.
     pub number: u64,
     /// The configuration file.
-    pub config: Config,
+    pub config: ProcessSettings,
     /// The groups, with the addresses of their targets.
     pub groups: Groups,
-    /// Which clients are accepted.
-    pub access: Access,
-    /// Load balancers whose connections begin with a PROXY protocol header.
-    pub balancers: Networks,
-    /// Those of them that may leave the header out.
-    pub optional_balancers: Networks,
-    /// The source addresses of connections to targets.
-    pub sources: SourceAddresses,
-    /// The same for each named service, in the order of `config.services`. Their groups are above.
-    services: Vec<Generation>,
+    /// In the order of `config.services`.
+    pub services: Vec<Arc<Service>>,
 }
 
+/// Returns the addresses of a host name, the preferred one first; none while it is not resolved.
+pub type Lookup<'a> = &'a dyn Fn(&str) -> Vec<IpAddr>;
+
+/// Returns the status that the health checks give a group, and will update.
+pub type HealthOf<'a> = &'a dyn Fn(GroupId) -> Arc<SharedStatus>;
+
 impl Generation {
+    /// Builds the services, the groups and their targets.
+    pub fn new(
+        number: u64,
+        config: ProcessSettings,
+        registry: &GroupRegistry,
+        health: HealthOf<'_>,
+        lookup: Lookup<'_>,
+    ) -> Generation {
+        let [own_tcp, own_udp] =
+            [Protocol::Tcp, Protocol::Udp].map(|it| OwnListeners::new(&config, it));
+        let build = |group: &Arc<GroupSettings>| {
+            let targets = Port::with_targets(group).map(|(port, configured)| {
+                let own = if port.is_udp() { &own_udp } else { &own_tcp };
+                let state = registry.target(group.id, configured);
+                (port, target(state, own, lookup))
+            });
+            Group::configured_by(
+                group,
+                targets.collect::<BTreeMap<_, _>>(),
+                registry.of_configured(group.id),
+                health(group.id),
+            )
+        };
+        let service = |it| Arc::new(Service::new(&config, Arc::clone(it)));
+        Generation {
+            number,
+            groups: Groups::in_services(
+                config.groups.iter().map(build).collect(),
+                &config.services,
+            ),
+            services: config.services.iter().map(service).collect(),
+            config,
+        }
+    }
+
+    /// A generation with the same groups, which keep their health and their operators' orders.
+    pub fn rebuilt(
+        &self,
+        number: u64,
+        config: ProcessSettings,
+        registry: &GroupRegistry,
+        lookup: Lookup<'_>,
+    ) -> Generation {
+        let health = |id| match self.groups.get(id) {
+            Some(group) => Arc::clone(&group.health),
+            None => Arc::new(SharedStatus::up()),
+        };
+        let mut generation = Generation::new(number, config, registry, &health, lookup);
+        generation.groups.keep_overrides_of(&self.groups);
+        generation
+    }
+
+    /// The id in this generation of the group that had `id` in `before`: a reload may renumber
+    /// groups. If the group is gone, it is an id that no group has.
+    pub fn number_of(&self, id: GroupId, before: &Generation) -> GroupId {
+        match before.groups.get(id) {
+            Some(group) => self.groups.id_for_stick_id(group.stick_id()),
+            None => id,
+        }
+    }
+
+    pub fn service(&self, id: ServiceId) -> Option<&Service> {
+        Some(&self.services[self.index_of(id)?])
+    }
+
+    fn index_of(&self, service: ServiceId) -> Option<usize> {
+        self.services
+            .binary_search_by_key(&service, |it| it.config.id)
+            .ok()
+    }
+
+    /// For each service, the ports for which no group that is Up has a target, and their number:
+    /// `21, udp/53`, `5432 of service db`.
+    pub fn unserved(&self) -> Vec<(String, usize)> {
+        let of_service = |service: &Arc<ServiceSettings>| {
+            let ports = self
+                .groups
+                .unserved_in(service.id, Port::of_service(service));
+            let count = ports.len();
+            (count > 0).then(|| (Port::show(ports) + &service.suffix(), count))
+        };
+        self.config.services.iter().filter_map(of_service).collect()
+    }
+
     /// Probable mistakes: targets that are this proxy's own listeners, targets that cannot see any
     /// client's address although they should, and targets without a source in `bind_source`.
     pub fn warnings(&self) -> Vec<String> {
         let mut warnings = Vec::new();
-        for (group, config) in self.groups.iter().zip(&self.config.groups) {
-            let service = self.service(group.membership.service);
-            let path =
-                || self.config.path_of(config) + if group.is_numbered() { ".portmap" } else { "" };
+        for group in self.groups.iter() {
+            let Some(service) = self.service(group.service) else {
+                continue;
+            };
+            let path = || {
+                group.settings.path()
+                    + if group.settings.is_numbered() {
+                        ".portmap"
+                    } else {
+                        ""
+                    }
+            };
             let mut addresses = group.targets().values().flat_map(Target::addresses);
             let has_no_source = |address: &&SocketAddr| service.sources.leave_out(**address);
             if let Some(address) = addresses.find(has_no_source)
@@ -75,150 +167,6 @@ impl Generation {
         }
         warnings
     }
-
-    /// Whether there may be clients with the IP family of `target`.
-    fn has_clients_like(&self, target: SocketAddr) -> bool {
-        let config = &self.config;
-        let is_ipv4 = target.ip().to_canonical().is_ipv4();
-        let is_alike = |bound: &IpAddr| {
-            bound.to_canonical().is_ipv4() == is_ipv4 || (bound.is_unspecified() && is_ipv4)
-        };
-        // A PROXY protocol header names clients of either family.
-        !config.accept_proxy_from.is_empty()
-            || !config.accept_proxy_optional_from.is_empty()
-            || config.bind_addrs.iter().any(is_alike)
-    }
-}
-
-/// A generation as the sessions of one worker share it. They hold it by an `Rc`, whose count is on no
-/// cache line of another worker.
-#[derive(Debug)]
-pub struct LocalGeneration(pub Arc<Generation>);
-
-impl std::ops::Deref for LocalGeneration {
-    type Target = Generation;
-    fn deref(&self) -> &Generation {
-        &self.0
-    }
-}
-
-/// Returns the addresses of a host name, the preferred one first; none while it is not resolved.
-pub type Lookup<'a> = &'a dyn Fn(&str) -> Vec<IpAddr>;
-
-/// Returns the status that the health checks give a group, and will update.
-pub type HealthOf<'a> = &'a dyn Fn(GroupId) -> Arc<SharedStatus>;
-
-impl Generation {
-    /// Builds the groups and their targets.
-    pub fn new(
-        number: u64,
-        config: Config,
-        registry: &GroupRegistry,
-        health: HealthOf<'_>,
-        lookup: Lookup<'_>,
-    ) -> Generation {
-        let (own_tcp, own_udp) = (OwnListeners::of(&config), OwnListeners::of_udp(&config));
-        let build = |group: &GroupConfig| {
-            let targets = Port::targets_of(group).map(|(port, configured)| {
-                let own = if port.is_udp() { &own_udp } else { &own_tcp };
-                let state = registry.target(group.id, configured);
-                (port, target(state, own, lookup))
-            });
-            let mut built = Group::new(
-                group,
-                targets.collect::<BTreeMap<_, _>>(),
-                registry.of_configured(group.id),
-                health(group.id),
-            );
-            built.membership = Membership::of(&config, group.id);
-            built
-        };
-        let groups = Groups::new(config.groups.iter().map(build).collect());
-        Generation::with_groups(number, config, groups)
-    }
-
-    fn with_groups(number: u64, config: Config, groups: Groups) -> Generation {
-        let service = |it: &Config| Generation::with_groups(number, it.clone(), Groups::default());
-        Generation {
-            number,
-            services: config.services.iter().map(service).collect(),
-            access: Access::new(&config.allow, &config.deny),
-            balancers: Networks::new(
-                &[
-                    &config.accept_proxy_from[..],
-                    &config.accept_proxy_optional_from,
-                ]
-                .concat(),
-            ),
-            optional_balancers: Networks::new(&config.accept_proxy_optional_from),
-            sources: SourceAddresses::of(&config),
-            config,
-            groups,
-        }
-    }
-
-    /// A generation with the same groups, which keep their health and their operators' orders.
-    pub fn rebuilt(
-        &self,
-        number: u64,
-        config: Config,
-        registry: &GroupRegistry,
-        lookup: Lookup<'_>,
-    ) -> Generation {
-        let health = |id| match self.groups.get(id) {
-            Some(group) => Arc::clone(&group.health),
-            None => Arc::new(SharedStatus::up()),
-        };
-        let mut generation = Generation::new(number, config, registry, &health, lookup);
-        generation.groups.keep_overrides_of(&self.groups);
-        generation
-    }
-
-    /// The id in this generation of the group that had `id` in `before`: a reload may renumber
-    /// groups. If the group is gone, it is an id that no group has.
-    pub fn number_of(&self, id: GroupId, before: &Generation) -> GroupId {
-        match before.groups.get(id) {
-            Some(group) => self.groups.id_for_stick_id(group.stick_id()),
-            None => id,
-        }
-    }
-
-    /// Whether the top level has the port. Groups have targets for their service's ports only.
-    pub fn listens_on(&self, port: Port) -> bool {
-        let ports = self.config.ports_of(port.protocol());
-        ports.binary_search(&port.number()).is_ok()
-    }
-
-    /// The settings of a service; those of the top level if there is no such service.
-    pub(crate) fn service(&self, id: ServiceId) -> &Generation {
-        let at = self
-            .services
-            .binary_search_by_key(&id, |it| it.config.service);
-        at.map_or(self, |at| &self.services[at])
-    }
-
-    /// Whether this service exists, and has the port.
-    pub(crate) fn serves(&self, service: ServiceId, port: Port) -> bool {
-        let found = self.service(service);
-        found.config.service == service && found.listens_on(port)
-    }
-
-    /// For each service, the ports for which no group that is Up has a target, and their number:
-    /// `21, udp/53`, `5432 of service db`.
-    pub(crate) fn unserved(&self) -> Vec<(String, usize)> {
-        let of_service = |service: &Config| {
-            let ports = self
-                .groups
-                .unserved_in(service.service, Port::all_of(service));
-            let name = service
-                .service_name
-                .as_ref()
-                .map(|name| format!(" of service {name}"));
-            let count = ports.len();
-            (count > 0).then(|| (Port::show(ports) + &name.unwrap_or_default(), count))
-        };
-        self.config.all_services().filter_map(of_service).collect()
-    }
 }
 
 fn target(state: Arc<TargetState>, own: &OwnListeners, lookup: Lookup<'_>) -> Target {
@@ -241,4 +189,65 @@ fn target(state: Arc<TargetState>, own: &OwnListeners, lookup: Lookup<'_>) -> Ta
         return Target::own_listener(state);
     }
     Target::new(state, &addresses)
+}
+
+/// A generation as one worker has it. It is held by `Rc`s, whose counts are on no cache line of another
+/// worker.
+#[derive(Debug)]
+pub(crate) struct LocalGeneration {
+    pub shared: Arc<Generation>,
+    /// In the order of [`Generation::services`].
+    views: Vec<Rc<ServiceView>>,
+}
+
+impl LocalGeneration {
+    pub fn new(shared: Arc<Generation>) -> Rc<LocalGeneration> {
+        let view = |service| ServiceView::new(Arc::clone(&shared), Arc::clone(service));
+        let views = shared.services.iter().map(view).collect();
+        Rc::new(LocalGeneration { shared, views })
+    }
+
+    pub fn view_of(&self, service: ServiceId) -> Option<&Rc<ServiceView>> {
+        Some(&self.views[self.index_of(service)?])
+    }
+
+    pub fn top_level_view(&self) -> &Rc<ServiceView> {
+        &self.views[0]
+    }
+
+    /// The view of the service that listens at an address.
+    pub fn view_at(&self, protocol: Protocol, address: SocketAddr) -> Option<&Rc<ServiceView>> {
+        self.view_of(self.config.service_at(protocol, address)?.id)
+    }
+}
+
+impl std::ops::Deref for LocalGeneration {
+    type Target = Generation;
+    fn deref(&self) -> &Generation {
+        &self.shared
+    }
+}
+
+/// A generation together with one service, as the listeners and sessions of that service hold it. So
+/// they have their service's settings even after a reload has removed it.
+#[derive(Debug)]
+pub(crate) struct ServiceView {
+    generation: Arc<Generation>,
+    pub service: Arc<Service>,
+}
+
+impl ServiceView {
+    pub fn new(generation: Arc<Generation>, service: Arc<Service>) -> Rc<ServiceView> {
+        Rc::new(ServiceView {
+            generation,
+            service,
+        })
+    }
+}
+
+impl std::ops::Deref for ServiceView {
+    type Target = Generation;
+    fn deref(&self) -> &Generation {
+        &self.generation
+    }
 }

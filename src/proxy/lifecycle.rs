@@ -1,11 +1,11 @@
 //! The proxy as the rest of the program has it: start, reload, stop.
 //!
-//! A configuration comes into force as a [`Generation`]. First everything that may fail is tried, and
+//! A configuration comes into force as a generation. First everything that may fail is tried, and
 //! new ports are opened. Then the generation is published by one pointer swap, and the workers are
 //! told to apply it. The start is no exception: it replaces a configuration without groups,
 //! which has no ports either, or those of the old process of an upgrade.
 
-use std::collections::{BTreeSet, HashSet};
+use std::collections::HashSet;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use arc_swap::ArcSwap;
 use crossbeam_channel::{Receiver, Sender};
 use mio::Poll;
 
-use crate::config::{Config, GroupId, KeyType, Protocol};
+use crate::config::{GroupId, KeyType, ProcessSettings, Protocol, ServiceSettings};
 use crate::groups::{GroupRegistry, TargetState};
 use crate::net::bind_source::{BindSourceError, SourceAddresses};
 use crate::stick_table::{Route, StickTable, Sticks, Ticket};
@@ -127,7 +127,7 @@ pub struct Proxy {
     statuses: Arc<Statuses>,
     threads: Vec<JoinHandle<()>>,
     descriptors: Descriptors,
-    /// The TCP listeners, as in [`Config::listeners`].
+    /// The TCP listeners, as in [`ProcessSettings::listeners`].
     listening: Vec<(SocketAddr, bool)>,
     pub(super) udp_ports: UdpPorts,
 }
@@ -152,8 +152,8 @@ impl Proxy {
     ///
     /// # Errors
     /// The configuration cannot be applied. Nothing is left running.
-    pub fn start(
-        config: Config,
+    pub(crate) fn open(
+        config: ProcessSettings,
         parts: Parts,
         health: Health<'_>,
         lookup: Lookup<'_>,
@@ -172,13 +172,16 @@ impl Proxy {
             workers.push(worker);
             seats.push((poll, tasks));
         }
-        let empty = Config {
+        let inherited = ServiceSettings {
             ports: parts.inherited.distinct(SocketAddr::port),
             bind_addrs: parts.inherited.distinct(SocketAddr::ip),
             udp_ports: Vec::new(),
-            groups: Vec::new(),
-            services: Vec::new(),
             bind_source: Vec::new(),
+            ..config.top_level().clone()
+        };
+        let empty = ProcessSettings {
+            services: vec![Arc::new(inherited)],
+            groups: Vec::new(),
             ..config.clone()
         };
         let empty = Generation::new(0, empty, &parts.registry, health.of, lookup);
@@ -219,7 +222,7 @@ impl Proxy {
             .map_err(ApplyError::from)
             .and_then(|()| {
                 proxy.inherit(parts.inherited);
-                proxy.reload(config, health, lookup)
+                proxy.apply(config, health, lookup)
             });
         if let Err(error) = started {
             proxy.quit();
@@ -251,20 +254,18 @@ impl Proxy {
     ///
     /// # Errors
     /// The configuration cannot be applied; the one in force stays.
-    pub fn reload(
+    pub(crate) fn apply(
         &mut self,
-        config: Config,
+        config: ProcessSettings,
         health: Health<'_>,
         lookup: Lookup<'_>,
     ) -> Result<(), ApplyError> {
         transparent::check(&config)?;
-        let old = self.generation();
+        let old = self.in_force();
         let is_start = old.number == 0;
         for (key, protocol) in [("ports", Protocol::Tcp), ("udp_ports", Protocol::Udp)] {
-            let [ports, before] = [&config, &old.config].map(|config| {
-                let ports = config.all_services().flat_map(|it| it.ports_of(protocol));
-                Vec::from_iter(ports.copied().collect::<BTreeSet<u16>>())
-            });
+            let [ports, before] =
+                [&config, &old.config].map(|config| Vec::from_iter(config.all_ports(protocol)));
             if !is_start
                 && ports != before
                 && let Some(range) = outgoing_ports::whole_range_in(&ports)
@@ -276,9 +277,10 @@ impl Proxy {
         let workers = self.shared.workers.len();
         let after = config.listeners(Protocol::Tcp);
         let budget = usable_budget(self.descriptors, &config, workers, health.descriptors)?;
-        for service in config.all_services() {
-            if service.bind_source != old.config.of_service(service.service).bind_source {
-                SourceAddresses::of(service).probe(service.freebind)?;
+        for service in &config.services {
+            let before = old.config.service(service.id);
+            if before.is_none_or(|it| it.bind_source != service.bind_source) {
+                SourceAddresses::new(&config, service).probe(service.freebind)?;
             }
         }
         let udp_ports = self.udp_ports.open(&config, workers)?;
@@ -331,7 +333,7 @@ impl Proxy {
 
     /// Applies the same configuration again, with new addresses of its host names.
     pub fn refresh_targets(&mut self, lookup: Lookup<'_>) {
-        let old = self.generation();
+        let old = self.in_force();
         let generation = old.rebuilt(
             old.number + 1,
             old.config.clone(),
@@ -344,11 +346,11 @@ impl Proxy {
     /// Applies the same configuration with other discovered groups. Operators' orders stay.
     pub(crate) fn change_groups(
         &mut self,
-        config: Config,
+        config: ProcessSettings,
         health: HealthOf<'_>,
         lookup: Lookup<'_>,
     ) {
-        let (old, registry) = (self.generation(), &self.shared.registry);
+        let (old, registry) = (self.in_force(), &self.shared.registry);
         let mut generation = Generation::new(old.number + 1, config, registry, health, lookup);
         generation.groups.keep_overrides_of(&old.groups);
         self.publish(&old, generation);
@@ -403,7 +405,7 @@ impl Proxy {
     }
 
     /// Opens ports again that were closed for new ones, which cannot be opened.
-    fn reopen(&self, addresses: &[SocketAddr], config: &Config) {
+    fn reopen(&self, addresses: &[SocketAddr], config: &ProcessSettings) {
         let own = self.shared.listeners.closing();
         match listener::open(addresses, config, self.shared.workers.len(), &own) {
             Ok(opened) => self.add_listeners(opened, ListenOptions::of(config)),
@@ -456,7 +458,7 @@ impl Proxy {
     /// Closes all listeners. Clients that are queued already are still served.
     pub fn stop_accepting(&self) {
         self.shared.is_accepting.store(false, Ordering::Relaxed);
-        self.close_listeners(&self.generation().config.listen_addresses());
+        self.close_listeners(&self.in_force().config.listen_addresses(Protocol::Tcp));
         self.set_udp_ports(Vec::new());
     }
 
@@ -488,7 +490,7 @@ impl Proxy {
     }
 
     /// The generation in force.
-    pub fn generation(&self) -> Arc<Generation> {
+    pub(crate) fn in_force(&self) -> Arc<Generation> {
         self.shared.generation.load_full()
     }
 
@@ -522,7 +524,7 @@ impl Proxy {
 
 fn usable_budget(
     descriptors: Descriptors,
-    config: &Config,
+    config: &ProcessSettings,
     workers: usize,
     checks: usize,
 ) -> Result<DescriptorBudget, ApplyError> {
@@ -535,7 +537,7 @@ fn usable_budget(
 
 /// Checks that a process with this `limit` would have descriptors left for connections.
 pub(crate) fn check_descriptors(
-    config: &Config,
+    config: &ProcessSettings,
     workers: usize,
     limit: usize,
     statistics: usize,
@@ -550,11 +552,11 @@ pub(crate) fn check_descriptors(
     usable_budget(descriptors, config, workers, checks).map(drop)
 }
 
-fn listened_addresses(config: &Config) -> usize {
-    config.listen_addresses().len() + config.udp_listen_addresses().len()
+fn listened_addresses(config: &ProcessSettings) -> usize {
+    config.listeners(Protocol::Tcp).len() + config.listeners(Protocol::Udp).len()
 }
 
-fn max_connections(config: &Config, budget: &DescriptorBudget) -> usize {
+fn max_connections(config: &ProcessSettings, budget: &DescriptorBudget) -> usize {
     let possible = budget.connections;
     match config.max_connections {
         Some(wanted) if wanted > possible => {

@@ -35,15 +35,16 @@ mod decide; // the rules of failover, without sockets
 mod end; // the reasons for the end of a connection
 mod upstream; // the target of a session and its addresses
 
-mod generation; // a configuration in force
+pub(crate) mod generation; // a configuration in force
 mod handover; // listeners and sessions move to the new process of an upgrade
 mod lifecycle; // start, reload, stop
 mod open_sessions; // lists, counts and closes sessions for operators
+pub(crate) mod service; // a service in force
 mod shared; // what all workers share
 mod statuses; // logs changes of the groups' statuses
 
 mod counters; // what is counted
-mod limits; // how much is allowed
+pub(crate) mod limits; // how much is allowed
 pub(crate) mod sockets; // system calls on listeners, targets and both ends of a relay
 
 #[cfg(test)]
@@ -51,7 +52,7 @@ mod tests;
 
 pub use counters::{GroupTraffic, OTHER_PORT, PortTraffic, View};
 pub use end::End;
-pub use generation::Generation;
+
 pub use handover::{Adoption, HandedListeners, HandedProxy, HandedSessions, InheritedListeners};
 pub(crate) use handover::{Arrival, Departure, MovedSessions};
 pub(crate) use lifecycle::check_descriptors;
@@ -60,3 +61,6 @@ pub(crate) use limits::client_rates::HandedRates;
 pub use limits::descriptors::{open_now as open_descriptors, raise_limit};
 pub(crate) use open_sessions::{OpenSession, Selection, WorkerBusy};
 pub use statuses::Statuses;
+
+#[cfg(not(test))]
+pub use crate::released::proxy::Generation;

@@ -2,7 +2,7 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use crate::config::GroupId;
+use crate::config::{GroupId, Protocol};
 use crate::groups::own_listeners::OwnListeners;
 use crate::groups::{AddressClaim, Group, Target};
 use crate::net::address::{Endpoint, Port};
@@ -11,6 +11,7 @@ use crate::util::clock::Millis;
 
 use super::decide::failover::{Affinity, Attempt, NO_PROBE};
 use super::generation::Generation;
+use super::service::Service;
 use super::sockets::connector::Source;
 use super::sockets::transparent::TransparentClient;
 
@@ -18,6 +19,7 @@ use super::sockets::transparent::TransparentClient;
 #[derive(Clone, Copy, Debug)]
 pub struct Upstream<'g> {
     pub generation: &'g Generation,
+    pub service: &'g Service,
     pub group: &'g Group,
     pub target: &'g Target,
     pub is_udp: bool,
@@ -36,16 +38,12 @@ impl<'g> Upstream<'g> {
         let group = generation.groups.get(group)?;
         Some(Upstream {
             generation,
+            service: generation.service(group.service)?,
             group,
             target: group.targets().get(&port)?,
             is_udp: port.is_udp(),
             client: group.transparent.then_some(client),
         })
-    }
-
-    /// The settings of the group's service.
-    pub fn service(&self) -> &'g Generation {
-        self.generation.service(self.group.membership.service)
     }
 
     /// Whether the client's address can be seen there, if it has to be.
@@ -93,14 +91,14 @@ impl<'g> Upstream<'g> {
     /// Whether the client may connect to an address where it has connections. The host name may have
     /// lost the address since, and it must not be one of this proxy's own listeners.
     pub fn may_connect_to(&self, address: SocketAddr) -> bool {
-        let own = if self.is_udp {
-            OwnListeners::of_udp
+        let protocol = if self.is_udp {
+            Protocol::Udp
         } else {
-            OwnListeners::of
+            Protocol::Tcp
         };
         self.suits(address)
             && (self.target.addresses().contains(&address)
-                || !own(&self.generation.config).contains(address))
+                || !OwnListeners::new(&self.generation.config, protocol).contains(address))
     }
 
     /// The client's address as the source of a connection, if the target is to see it.
@@ -140,6 +138,6 @@ impl<'g> Upstream<'g> {
 
     /// Whether the configuration, and not the kernel, chooses the source of connections to there.
     pub fn has_source(&self, address: SocketAddr) -> bool {
-        self.client.is_some() || !self.service().sources.towards(address).is_empty()
+        self.client.is_some() || !self.service.sources.towards(address).is_empty()
     }
 }

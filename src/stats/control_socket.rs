@@ -46,7 +46,7 @@ impl StatusSource for Statistics {
 
     fn connections(&self, filter: &ConnectionsFilter, after: Option<&str>) -> Response {
         let page = || {
-            let selection = filter.selection(&self.sources.proxy.generation().groups)?;
+            let selection = filter.selection(&self.sources.proxy.in_force().groups)?;
             let page =
                 self.connections_page(&selection, after.map(cursor).transpose()?, ENTRIES_PER_PAGE);
             Ok(json!(page.map_err(|busy| busy.to_string())?))
@@ -63,7 +63,7 @@ impl StatusSource for Statistics {
 impl Statistics {
     fn selection(&self, query: &SticksQuery) -> Result<StickSelection, String> {
         let group = query.group.as_ref().map(|wanted| {
-            let generation = self.sources.proxy.generation();
+            let generation = self.sources.proxy.in_force();
             let found = generation.groups.find(wanted).map(|group| group.id.0);
             // A group that was removed from the configuration may still have entries.
             found.or_else(|error| wanted.parse().map_err(|_| error))

@@ -43,7 +43,7 @@ impl Statistics {
         wanted: &str,
         stick_id: Option<u32>,
     ) -> Result<Remaining, String> {
-        let (sources, generation) = (&self.sources, self.sources.proxy.generation());
+        let (sources, generation) = (&self.sources, self.sources.proxy.in_force());
         let id = match stick_id {
             Some(id) => GroupId(id),
             None => generation.groups.find(wanted)?.stick_id(),
@@ -70,7 +70,7 @@ impl Statistics {
             let keys = entries.iter().map(|it| it.key.as_ref());
             remaining.everybody = keys
                 .clone()
-                .find(|it| it.ip.is_everybody())
+                .find(|it| it.ip.has_endless_stick())
                 .map(|it| it.to_string());
             remaining.clients.extend(keys.map(|it| it.to_string()));
         }

@@ -50,7 +50,7 @@ impl Handler for Statistics {
     }
 
     fn accepts_host(&self, name: &str) -> bool {
-        let generation = self.sources.proxy.generation();
+        let generation = self.sources.proxy.in_force();
         let mut hosts = generation.config.stats_hosts.iter();
         hosts.any(|host| host.matches(name))
     }

@@ -25,7 +25,7 @@ pub(super) struct Balancer {
     allowances: Mutex<HashMap<GroupId, u64>>,
     /// When a group was last chosen, in [`Millis`], for callers without a clock.
     asked_ms: AtomicU64,
-    /// The policy that is asked for applies to named services too.
+    /// The policy that is asked for applies whatever `balance` a service has.
     pub has_one_policy: AtomicBool,
 }
 
@@ -62,8 +62,7 @@ impl Balancer {
         now: Millis,
     ) -> Option<&'g Group> {
         let candidates = with_room(candidates_for(groups, port, key, tried));
-        let membership = &candidates.first()?.membership;
-        let of_service = membership.service_name.as_ref().map(|_| membership.policy);
+        let of_service = groups.service(key.ip.service()).map(|it| it.balance);
         let of_service = of_service.filter(|_| !self.has_one_policy.load(Ordering::Relaxed));
         let candidates = candidates.iter().copied();
         match of_service.unwrap_or(policy) {
@@ -94,7 +93,7 @@ impl Balancer {
             return Some(group);
         }
         let mut candidates = with_room(candidates);
-        match candidates.first()?.membership.policy {
+        match candidates.first()?.settings.service.balance {
             Balance::Hash => return highest_score(candidates.into_iter(), key, now),
             Balance::LeastConnections => {
                 let load = |it: &Group| it.counters.connections() as f64 / it.parts(now) as f64;
@@ -256,12 +255,12 @@ enum Fit {
 }
 
 fn fit(group: &Group, key: KeyRef<'_>) -> Fit {
-    if !group.membership.is_reserved() {
+    if !group.settings.is_reserved() {
         return Fit::ForAnybody;
     }
     let parts = key.parts();
     if group
-        .membership
+        .settings
         .lists(parts.address.map(ClientIp::ip), parts.message)
     {
         Fit::Reserved
@@ -274,11 +273,11 @@ fn fit(group: &Group, key: KeyRef<'_>) -> Fit {
 /// `failback` one that is no backup. Everybody leaves an address that has left, as that stick never expires.
 pub(crate) fn is_outranked(groups: &Groups, group: &Group, port: Port, key: KeyRef<'_>) -> bool {
     let rank = |it: &Group| {
-        let has_left = it.membership.has_left() && key.ip.is_everybody();
+        let has_left = it.settings.has_left() && key.ip.has_endless_stick();
         (
             has_left,
             fit(it, key),
-            it.membership.failback && it.is_backup(),
+            it.settings.service.failback && it.is_backup(),
         )
     };
     // A group that has never passed its checks takes no client from one that works.

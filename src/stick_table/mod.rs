@@ -15,6 +15,7 @@
 
 mod index; // finds slots by the hash of their key
 pub mod key; // what identifies a client
+mod lifetime; // how long an entry lives
 mod listing; // reads entries: of one key, of an address, page by page
 mod service_key; // the keys of named services
 mod store; // keeps entries, in shards and slots
@@ -44,6 +45,7 @@ pub use balance::candidates;
 pub(crate) use balance::{awaits_first_checks, candidates_for, is_outranked};
 pub use counts::Counts;
 pub use key::{ClientIp, Key, KeyError, KeyRef};
+pub(crate) use lifetime::Lifetime;
 pub use listing::{AddressFilter, Cursor, EntryView, PageLimits, TableReader};
 pub(crate) use open::Permit;
 pub use open::{GroupPast, Position, Silence, Standing};

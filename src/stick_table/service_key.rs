@@ -55,7 +55,7 @@ impl ClientIp {
         }
     }
 
-    /// Whether it is that of `key = "everybody"`, whose entry does not expire.
+    /// Whether it is that of `key = "everybody"`.
     pub(crate) fn is_everybody(self) -> bool {
         match self.service() {
             ServiceId::UNNAMED => {

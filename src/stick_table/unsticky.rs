@@ -80,7 +80,7 @@ impl StickTable for Sticks {
     }
 
     fn is_served(&self, group: GroupId, groups: &Groups) -> bool {
-        match groups.get(group).filter(|it| !it.membership.is_sticky) {
+        match groups.get(group).filter(|it| !it.settings.service.sticky) {
             Some(group) => group.status().is_usable(),
             None => self.table.is_served(group, groups),
         }

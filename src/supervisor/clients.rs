@@ -7,7 +7,8 @@ use super::orders::Report;
 use crate::config::{GroupId, MessagePart};
 use crate::control::ConnectionsFilter;
 use crate::groups::{Group, Status};
-use crate::proxy::{Generation, Selection};
+use crate::proxy::Selection;
+use crate::proxy::generation::Generation;
 use crate::stick_table::replicated::node::{Answers, NotPlaced};
 use crate::stick_table::{EntryView, Key, KeyParts, PageLimits, is_outranked};
 use crate::util::counted;
@@ -17,7 +18,7 @@ impl Supervisor {
         if *filter == ConnectionsFilter::default() {
             return Err("name the connections by --ip or --group".to_owned());
         }
-        let selection = filter.selection(&self.proxy.generation().groups)?;
+        let selection = filter.selection(&self.proxy.in_force().groups)?;
         let closed = self.proxy.view().count_sessions(&selection, true);
         let closed = closed.map_err(|busy| busy.to_string())?;
         let text = format!("{} closed", counted(closed, "connection"));
@@ -32,20 +33,20 @@ impl Supervisor {
 
     pub(super) fn remove_stick(&self, key: &str) -> Result<Report, String> {
         let remove = |key| self.mode.remove_stick(key, self.clock.now());
-        let mut report = remove_stick(&self.proxy.generation(), key, remove)?;
+        let mut report = remove_stick(&self.proxy.in_force(), key, remove)?;
         report.lines.extend(self.save_sticks());
         Ok(report)
     }
 
     pub(super) fn move_stick(&self, key: &str, group: &str, close: bool) -> Result<Report, String> {
-        let generation = self.proxy.generation();
+        let generation = self.proxy.in_force();
         let group = generation.groups.find(group)?;
         let key = self.key_in(&generation, group, key)?;
         let (shown, title) = (key.as_ref().to_string(), group.title());
         check_destination(&generation, group, &key)?;
         let before = self.mode.table_reader().get(key.as_ref(), self.clock.now());
         if before.is_none() {
-            self.check_other_keys(&generation, group, &key)?;
+            self.check_other_keys(group, &key)?;
         }
         let closed = self
             .place(&key, group.stick_id(), close)
@@ -84,12 +85,12 @@ impl Supervisor {
 
     /// The key that the group's service would make of the client that an operator names.
     fn key_in(&self, generation: &Generation, group: &Group, text: &str) -> Result<Key, String> {
-        let service = generation.config.service_of(group.id);
+        let service = &group.settings.service;
         if !service.sticky {
             return Err(format!("{} has no sticks (sticky = false)", group.title()));
         }
         let key = parse_key(generation, text)?;
-        let (parts, name) = (key.as_ref().parts(), service.service_name.as_deref());
+        let (parts, name) = (key.as_ref().parts(), service.name.as_deref());
         if parts.service.is_some() && parts.service != name {
             return Err(format!(
                 "{} belongs to another service than {text}",
@@ -97,7 +98,7 @@ impl Supervisor {
             ));
         }
         let rule = service.client_key(self.environment.key_type);
-        let is_reserved = |ip| generation.groups.reserve_for(service.service, ip);
+        let is_reserved = |ip| generation.groups.reserve_for(service.id, ip);
         let fits = match (parts.address, parts.message) {
             (_, Some(_)) if rule.message.is_none() => false,
             (Some(address), _) if is_reserved(address.ip()) => true,
@@ -137,13 +138,8 @@ impl Supervisor {
 
     /// Refuses an unknown key if another one of its address is probably meant, or would lose the ports that
     /// follow the address's latest key.
-    fn check_other_keys(
-        &self,
-        generation: &Generation,
-        group: &Group,
-        key: &Key,
-    ) -> Result<(), String> {
-        let service = generation.config.service_of(group.id);
+    fn check_other_keys(&self, group: &Group, key: &Key) -> Result<(), String> {
+        let service = &group.settings.service;
         let has_address = key.as_ref().parts().address.is_some();
         if !has_address || (key.slice.is_some() && service.first_message_ports.is_none()) {
             return Ok(());

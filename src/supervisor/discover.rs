@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use super::{ORDER_TIMEOUT, Supervisor, addresses_of, check_plan};
 use crate::cluster::Cluster;
-use crate::config::{Config, Origin};
+use crate::config::ProcessSettings;
 use crate::groups::discovery::{Discovery, Server, Sight};
 use crate::groups::saved_groups::SavedGroups;
 use crate::groups::{Group, Groups};
@@ -16,7 +16,11 @@ use crate::util::clock::Clock;
 use crate::util::event_log::EventKind;
 
 /// Gives a starting process its groups: those of the last one, and those of the first answers.
-pub(super) fn at_start(config: &mut Config, saved: &SavedGroups, names: &Resolver) -> Discovery {
+pub(super) fn at_start(
+    config: &mut ProcessSettings,
+    saved: &SavedGroups,
+    names: &Resolver,
+) -> Discovery {
     let mut discovery = Discovery::restored(saved.discovered());
     let sight = Sight {
         lookup: &|host| addresses_of(names, host),
@@ -31,23 +35,21 @@ pub(super) fn at_start(config: &mut Config, saved: &SavedGroups, names: &Resolve
     discovery
 }
 
-pub(super) fn is_configured(config: &Config) -> bool {
-    config.all_services().any(|it| it.discover.is_some())
+pub(super) fn is_configured(config: &ProcessSettings) -> bool {
+    config.services.iter().any(|it| it.discover.is_some())
 }
 
 /// The discovered groups, by their addresses.
-fn discovered(groups: &Groups) -> BTreeMap<Server, &Group> {
-    let with_server = |group| match Group::origin(group) {
-        (service, Origin::Discovered { ip, .. }) => Some(((service, ip), group)),
-        _ => None,
-    };
+fn discovered<'g>(groups: &'g Groups) -> BTreeMap<Server, &'g Group> {
+    let with_server =
+        |group: &'g Group| Some(((group.service, group.settings.discovered_ip()?), group));
     groups.iter().filter_map(with_server).collect()
 }
 
 impl Supervisor {
     /// Applies what lookups and other nodes have found since the last call.
     pub(super) fn discover(&mut self) {
-        let generation = self.proxy.generation();
+        let generation = self.proxy.in_force();
         if is_configured(&generation.config) {
             let mut discovery = self.discovery.clone();
             if self.update_discovery(&mut discovery, &generation.config) {
@@ -58,7 +60,7 @@ impl Supervisor {
             self.discovery = discovery;
         }
         if let Some(cluster) = self.mode.cluster_mut() {
-            let generation = self.proxy.generation();
+            let generation = self.proxy.in_force();
             let own = discovered(&generation.groups).into_iter();
             let own = own.map(|((service, ip), group)| Discovered {
                 service,
@@ -71,8 +73,12 @@ impl Supervisor {
     }
 
     /// Returns whether the groups have changed.
-    pub(super) fn update_discovery(&self, discovery: &mut Discovery, config: &Config) -> bool {
-        let (generation, cluster) = (self.proxy.generation(), self.mode.cluster());
+    pub(super) fn update_discovery(
+        &self,
+        discovery: &mut Discovery,
+        config: &ProcessSettings,
+    ) -> bool {
+        let (generation, cluster) = (self.proxy.in_force(), self.mode.cluster());
         let mut of_others = BTreeMap::new();
         for other in cluster
             .map(Cluster::discovered_by_others)
@@ -98,10 +104,10 @@ impl Supervisor {
     }
 
     /// Applies the configuration in force with other discovered groups.
-    fn change_groups(&mut self, config: Config) {
+    fn change_groups(&mut self, config: ProcessSettings) {
         let shared = self.mode.cluster().map(|it| Arc::clone(it.orders()));
         let mut orders = shared.as_ref().map(|it| it.lock());
-        let before = self.proxy.generation();
+        let before = self.proxy.in_force();
         let present = orders.as_mut().map(|orders| {
             self.saved_groups
                 .save_orders(&before.groups, &orders.unsent(&before));
@@ -109,19 +115,19 @@ impl Supervisor {
         });
         let groups = self.match_groups(&config);
         let checks = self.health.prepare_reload(check_plan(&config, &groups));
-        groups.register(&config, &self.registry);
+        groups.apply_to(&config, &self.registry);
         let (health, names) = (|id| checks.plan().status(id), &self.names);
         self.proxy
             .change_groups(config, &health, &|host| addresses_of(names, host));
         checks.apply();
         if let Some((mut orders, present)) = orders.zip(present) {
-            orders.give_changed(&self.proxy.generation(), &present);
+            orders.give_changed(&self.proxy.in_force(), &present);
         }
         self.saved_groups.save(groups);
     }
 
     fn report_discovered(&self, before: &Groups) {
-        let now = self.proxy.generation();
+        let now = self.proxy.in_force();
         for (list, other, what) in [
             (&now.groups, before, "is discovered"),
             (

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::{Supervisor, addresses_of};
+use super::Supervisor;
 use crate::control::Reply;
 use crate::evacuation::{OfferedMove, Parts};
 use crate::util::event_log::EventKind;
@@ -13,7 +13,7 @@ const MOVE_TIMEOUT: Duration = Duration::from_secs(120);
 impl Supervisor {
     /// `tcpffee evacuate`.
     pub(super) fn evacuate(&self, to: Option<&str>, reply: Reply) {
-        if self.proxy.generation().config.movable_addresses.is_empty() {
+        if self.proxy.in_force().config.movable_addresses.is_empty() {
             return reply.failed(
                 "no connection can move: movable_addresses is not set",
                 Vec::new(),
@@ -60,9 +60,7 @@ impl Supervisor {
     pub(super) fn take_connections(&self, offer: OfferedMove) {
         let _busy = self.watched.busy(MOVE_TIMEOUT);
         if let Some(parts) = self.parts_for_moves() {
-            let result = self
-                .evacuation
-                .receive(offer, parts, &|host| addresses_of(&self.names, host));
+            let result = self.evacuation.receive(offer, parts);
             self.note_move(result.is_err(), result.unwrap_or_else(|text| text));
         }
     }

@@ -1,6 +1,6 @@
 //! The life of the process: start, reload, upgrade, stop.
 //!
-//! [`Supervisor::start`] starts all parts in order. Then one thread waits for
+//! `Supervisor::launch` starts all parts in order. Then one thread waits for
 //! [orders](crate::control::Order) from operators and signals, and carries them out one at a time,
 //! until it stops the process.
 
@@ -29,7 +29,7 @@ use std::time::Duration;
 use crossbeam_channel::{Receiver, after, never, select};
 
 use crate::cluster::{self, Cluster};
-use crate::config::{Config, Environment, TargetAddr};
+use crate::config::{Environment, ProcessSettings, TargetAddr};
 use crate::control::pid_file::PidFile;
 use crate::control::{ControlSocket, Order, PendingOrder, Reply};
 use crate::evacuation::Evacuation;
@@ -51,7 +51,11 @@ use systemd::ServiceManager;
 use systemd::watchdog::Watchdog;
 use upgrade::{Committed, Program};
 
-pub use start::{Start, StartError};
+pub(crate) use start::Launch;
+pub use start::StartError;
+
+#[cfg(not(test))]
+pub use crate::released::supervisor::Start;
 
 /// How long the start and a reload wait for the first addresses of host names.
 const FIRST_LOOKUP_TIMEOUT: Duration = Duration::from_secs(3);
@@ -118,7 +122,7 @@ impl Supervisor {
             self.discover();
             self.save_addresses();
             // The log may have what this node discovered under an earlier file.
-            let generation = self.proxy.generation();
+            let generation = self.proxy.in_force();
             let cluster = self
                 .mode
                 .cluster()
@@ -160,7 +164,7 @@ impl Supervisor {
 
     /// Carries out one order.
     fn carry_out(&mut self, PendingOrder { order, reply }: PendingOrder) -> ControlFlow<Ending> {
-        let is_witness = self.proxy.generation().config.is_witness;
+        let is_witness = self.proxy.in_force().config.is_witness;
         let result = match &order {
             Order::Drain { .. }
             | Order::Disable { .. }
@@ -183,7 +187,7 @@ impl Supervisor {
                 return ControlFlow::Continue(());
             }
             Order::ClusterForm { yes } => {
-                let generation = self.proxy.generation();
+                let generation = self.proxy.in_force();
                 self.mode.form_cluster(&generation.config, *yes, reply);
                 return ControlFlow::Continue(());
             }
@@ -207,7 +211,7 @@ impl Supervisor {
 
     fn set_status(&mut self, group: &str, status: Status, keep: bool) -> Result<Report, String> {
         let (proxy, mode) = (&self.proxy, &self.mode);
-        let generation = proxy.generation();
+        let generation = proxy.in_force();
         let locked = mode.cluster().map(|cluster| cluster.orders().lock());
         let wait_for_cluster = || {
             if let (Some(mut orders), Ok(group)) = (locked, generation.groups.find(group)) {
@@ -225,15 +229,15 @@ impl Supervisor {
     fn save_cluster_orders(&mut self) {
         if let Some(cluster) = self.mode.cluster() {
             let _busy = self.watched.busy(Duration::MAX);
-            let generation = self.proxy.generation();
+            let generation = self.proxy.in_force();
             let unsent = cluster.orders().lock().unsent(&generation);
             self.saved_groups.save_orders(&generation.groups, &unsent);
         }
     }
 
     /// Finds the present groups, and those of the cluster, in another configuration.
-    fn match_groups(&self, config: &Config) -> GroupUpdate {
-        let mut groups = self.saved_groups.compare(config);
+    fn match_groups(&self, config: &ProcessSettings) -> GroupUpdate {
+        let mut groups = self.saved_groups.update_for(config);
         if self.saved_groups.has_cluster_ids()
             && let Some(known) = self.mode.cluster().and_then(Cluster::known_groups)
         {
@@ -250,23 +254,23 @@ impl Supervisor {
         };
         let _busy = self.watched.busy(Duration::MAX);
         let mut orders = cluster.orders().lock();
-        let generation = self.proxy.generation();
+        let generation = self.proxy.in_force();
         // The groups begin with the saved orders.
         let unsent = orders.unsent(&generation);
         self.saved_groups.save_orders(&generation.groups, &unsent);
-        let mut groups = self.saved_groups.compare(&generation.config);
+        let mut groups = self.saved_groups.update_for(&generation.config);
         let before = groups.cluster_ids();
         groups.follow(&known);
         if groups.cluster_ids() != before {
             log::info!(
                 "other nodes have numbered the groups differently; clients keep their servers"
             );
-            groups.register(&generation.config, &self.registry);
+            groups.apply_to(&generation.config, &self.registry);
             self.health.set_cluster_ids(groups.cluster_ids());
             let names = &self.names;
             self.proxy
                 .refresh_targets(&|host| addresses_of(names, host));
-            cluster.change_stick_ids(&generation.groups, &self.proxy.generation().groups);
+            cluster.change_stick_ids(&generation.groups, &self.proxy.in_force().groups);
         }
         drop(orders);
         cluster.confirm_stick_ids();
@@ -285,19 +289,19 @@ impl Supervisor {
         let names = Arc::clone(&self.names);
         self.proxy
             .refresh_targets(&|host| addresses_of(&names, host));
-        self.mode.refresh_peers(&self.proxy.generation().config);
+        self.mode.refresh_peers(&self.proxy.in_force().config);
     }
 }
 
 /// The health checks of a configuration.
-fn check_plan(config: &Config, groups: &GroupUpdate) -> Plan {
+fn check_plan(config: &ProcessSettings, groups: &GroupUpdate) -> Plan {
     let plan = Plan::from(config).with_stick_ids(&groups.stick_ids());
     plan.with_cluster_ids(groups.cluster_ids())
 }
 
 /// All host names in a configuration.
-fn host_names(config: &Config) -> BTreeSet<String> {
-    let targets = config.groups.iter().flat_map(Port::targets_of);
+fn host_names(config: &ProcessSettings) -> BTreeSet<String> {
+    let targets = config.groups.iter().flat_map(|it| Port::with_targets(it));
     let of_targets = targets.filter_map(|(_, target)| match target {
         TargetAddr::Name { host, .. } => Some(host.clone()),
         TargetAddr::Socket(_) | TargetAddr::Unix(_) => None,
@@ -306,16 +310,14 @@ fn host_names(config: &Config) -> BTreeSet<String> {
 }
 
 /// The names that are looked up often: in containers, servers and peers get new addresses at each start.
-fn changing_names(config: &Config) -> BTreeSet<String> {
-    let discovered = config.all_services().filter_map(Config::discovered_name);
-    discovered
-        .chain(cluster::names_to_resolve(config))
-        .collect()
+fn changing_names(config: &ProcessSettings) -> BTreeSet<String> {
+    let discovered = config.services.iter().filter_map(|it| it.discovered_name());
+    discovered.chain(cluster::peer_names(config)).collect()
 }
 
 /// Starts to look up every host name in a configuration, and waits a moment for the first
 /// addresses.
-fn look_up_names(names: &Resolver, config: &Config) {
+fn look_up_names(names: &Resolver, config: &ProcessSettings) {
     let hosts = host_names(config);
     names.set_discovered(changing_names(config));
     if hosts.is_empty() {

@@ -3,10 +3,11 @@
 use std::sync::Arc;
 
 use crate::cluster::{self, Cluster, PreparedCluster};
-use crate::config::Config;
+use crate::config::ProcessSettings;
 use crate::control::Reply;
 use crate::health;
-use crate::proxy::{Generation, Proxy};
+use crate::proxy::Proxy;
+use crate::proxy::generation::Generation;
 use crate::stick_table::save::{self, KeyShape, TableSaver};
 use crate::stick_table::{EntryView, Key, StickTable, Table, TableReader};
 use crate::supervisor::StartError;
@@ -30,9 +31,9 @@ pub(super) enum PreparedMode {
 }
 
 impl PreparedMode {
-    pub fn new(parts: &cluster::Parts<'_>) -> Result<PreparedMode, StartError> {
+    pub fn new(parts: &cluster::NodeParts<'_>) -> Result<PreparedMode, StartError> {
         if !parts.config.peers.is_empty() {
-            return Ok(PreparedMode::Clustered(Box::new(PreparedCluster::new(
+            return Ok(PreparedMode::Clustered(Box::new(PreparedCluster::prepare(
                 parts,
             )?)));
         }
@@ -64,11 +65,11 @@ impl PreparedMode {
     }
 
     /// Begins to save the stick table, or joins the cluster of the configuration.
-    pub fn start(self, parts: cluster::Parts<'_>, clock: Clock) -> Result<Mode, StartError> {
+    pub fn start(self, parts: cluster::NodeParts<'_>, clock: Clock) -> Result<Mode, StartError> {
         let table = match self {
             PreparedMode::Standalone(table) => table,
             PreparedMode::Clustered(cluster) => {
-                return Ok(Mode::Clustered(Box::new(cluster.start(parts)?)));
+                return Ok(Mode::Clustered(Box::new(cluster.join(parts)?)));
             }
         };
         let (config, path) = (parts.config, &parts.standalone_path);
@@ -150,7 +151,7 @@ impl Mode {
     }
 
     /// The node in the log line at the end of the start.
-    pub fn node_name(&self, config: &Config) -> String {
+    pub fn node_name(&self, config: &ProcessSettings) -> String {
         match self {
             Mode::Standalone { .. } => {
                 let system = rustix::system::uname();
@@ -179,28 +180,28 @@ impl Mode {
     /// Waits a moment until the cluster has applied an operator's order.
     pub fn wait_until_applied(&self, generation: &Generation) {
         if let Mode::Clustered(cluster) = self {
-            cluster.wait_until_applied(generation);
+            cluster.await_applied(generation);
         }
     }
 
-    pub fn refresh_peers(&self, config: &Config) {
+    pub fn refresh_peers(&self, config: &ProcessSettings) {
         if let Mode::Clustered(cluster) = self {
-            cluster.refresh_peers(config);
+            cluster.follow_names(config);
         }
     }
 
     /// `tcpffee cluster form`.
-    pub fn form_cluster(&mut self, config: &Config, yes: bool, reply: Reply) {
+    pub fn form_cluster(&mut self, config: &ProcessSettings, yes: bool, reply: Reply) {
         match self {
             Mode::Standalone { .. } => cluster::form(&mut [], yes, reply),
             Mode::Clustered(cluster) => {
-                cluster.with_raft_groups(config, |groups| cluster::form(groups, yes, reply));
+                cluster.with_form_targets(config, |groups| cluster::form(groups, yes, reply));
             }
         }
     }
 
     /// Checks whether a reload can change the peers like this.
-    pub fn check_config(&self, old: &Config, new: &Config) -> Result<(), String> {
+    pub fn check_config(&self, old: &ProcessSettings, new: &ProcessSettings) -> Result<(), String> {
         match (self, new.peers.is_empty()) {
             (Mode::Standalone { .. }, true) => Ok(()),
             (Mode::Standalone { .. }, false) => Err(
@@ -215,18 +216,18 @@ impl Mode {
             (Mode::Clustered(_), true) => {
                 Err("peers: restart this node to leave its cluster and run standalone".to_owned())
             }
-            (Mode::Clustered(cluster), false) => cluster.check_config(new),
+            (Mode::Clustered(cluster), false) => cluster.check_reload(new),
         }
     }
 
     /// Applies a configuration that is in force now.
-    pub fn apply_config(&mut self, new: &Config) {
+    pub fn apply_config(&mut self, new: &ProcessSettings) {
         match self {
             Mode::Standalone { table, saver } => {
                 table.apply(new.into());
                 saver.set_save_interval(new.stick_table_save_interval);
             }
-            Mode::Clustered(cluster) => cluster.apply_config(new),
+            Mode::Clustered(cluster) => cluster.reload(new),
         }
     }
 

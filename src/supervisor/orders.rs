@@ -12,7 +12,8 @@ use log::Level;
 use crate::config::GroupId;
 use crate::groups::saved_groups::SavedGroups;
 use crate::groups::{Group, Groups, Status, override_reason};
-use crate::proxy::{Generation, Proxy};
+use crate::proxy::Proxy;
+use crate::proxy::generation::Generation;
 
 /// The command that gives a group this status.
 fn command(status: Status) -> &'static str {
@@ -45,7 +46,7 @@ pub fn set_status(
     keep: bool,
     wait_for_cluster: impl FnOnce(),
 ) -> Result<Report, String> {
-    let generation = proxy.generation();
+    let generation = proxy.in_force();
     let group = match generation.groups.find(wanted) {
         Ok(group) => group,
         Err(error) if status == Status::Up => {
@@ -147,7 +148,7 @@ fn warnings(generation: &Generation, group: &Group, ordered: Status) -> Vec<Stri
     if intended > ordered {
         lines.push(format!(
             "warning: the configuration keeps it {intended}; `tcpffee enable {}` overrides that",
-            group.handle()
+            group.settings.handle()
         ));
     }
     if ordered != Status::Up
@@ -180,7 +181,7 @@ fn warn_unserved(generation: &Generation) -> Option<String> {
 /// How long the order applies.
 fn duration(group: &Group, lasting: Option<Status>) -> Option<String> {
     let ordered = group.status_override.get()?;
-    let id = group.handle();
+    let id = group.settings.handle();
     Some(match (ordered, lasting) {
         (ordered, Some(lasting)) if ordered == lasting => {
             format!("this applies through reloads and restarts, until `tcpffee enable {id}`")
@@ -227,7 +228,7 @@ pub fn present_orders(groups: &Groups, saved_groups: &SavedGroups) -> Vec<Previo
 
 /// Replaces every order by the lasting one, or ends it, after a reload that changed nothing else.
 pub fn keep_lasting(proxy: &Proxy, saved_groups: &SavedGroups) {
-    for group in proxy.generation().groups.iter() {
+    for group in proxy.in_force().groups.iter() {
         let lasting = saved_groups.order(group.id);
         let ordered = group.status_override.get();
         if ordered == lasting {
@@ -255,7 +256,7 @@ pub fn describe_after_reload(
     proxy: &Proxy,
     saved_groups: &SavedGroups,
 ) -> Vec<String> {
-    let generation = proxy.generation();
+    let generation = proxy.in_force();
     let describe = |previous: &PreviousOrder| {
         let reason = override_reason(previous.status, false);
         let group = numbers
@@ -271,7 +272,11 @@ pub fn describe_after_reload(
                 previous.title
             );
         };
-        let (title, id, command) = (group.title(), group.handle(), command(previous.status));
+        let (title, id, command) = (
+            group.title(),
+            group.settings.handle(),
+            command(previous.status),
+        );
         match saved_groups.order(group.id) {
             Some(lasting) if lasting == previous.status => {
                 format!("{title} stays {lasting}, as ordered by `tcpffee {command} --keep`")

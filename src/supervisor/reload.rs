@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::orders::{describe_after_reload, keep_lasting, present_orders};
 use super::{Supervisor, addresses_of, changing_names, check_plan, host_names, look_up_names};
-use crate::config::{self, Change, Config};
+use crate::config::{self, Change, ProcessSettings};
 use crate::control::Reply;
 use crate::groups::saved_groups::Renumbering;
 use crate::proxy;
@@ -23,7 +23,7 @@ impl Supervisor {
     /// the statistics and the client.
     pub(super) fn reload(&mut self, reply: Reply) {
         self.service_manager.reloading();
-        let orders = present_orders(&self.proxy.generation().groups, &self.saved_groups);
+        let orders = present_orders(&self.proxy.in_force().groups, &self.saved_groups);
         match self.reload_with_orders() {
             Ok(Reloaded {
                 changes,
@@ -34,7 +34,7 @@ impl Supervisor {
                     count => format!(
                         "configuration reloaded: {}, generation {}",
                         counted(count as u64, "change"),
-                        self.proxy.generation().number
+                        self.proxy.in_force().number
                     ),
                 };
                 log::info!("{summary}");
@@ -59,7 +59,7 @@ impl Supervisor {
             }
             Err(reasons) => {
                 // Ends look-ups of names that only the refused file has.
-                let config = &self.proxy.generation().config;
+                let config = &self.proxy.in_force().config;
                 self.names.retain(&host_names(config));
                 self.names.set_discovered(changing_names(config));
                 let summary = "reload refused; the running configuration stays as it is";
@@ -90,12 +90,12 @@ impl Supervisor {
             return self.try_reload();
         };
         let mut orders = shared.lock();
-        let generation = self.proxy.generation();
+        let generation = self.proxy.in_force();
         let (before, unsent) = (orders.present(&generation), orders.unsent(&generation));
         // The reload begins with the saved orders.
         self.saved_groups.save_orders(&generation.groups, &unsent);
         let reloaded = self.try_reload()?;
-        orders.give_changed(&self.proxy.generation(), &before);
+        orders.give_changed(&self.proxy.in_force(), &before);
         drop(orders);
         self.save_cluster_orders();
         Ok(reloaded)
@@ -108,7 +108,7 @@ impl Supervisor {
                 "the configuration is built in; there is no file to read".to_owned(),
             ]);
         };
-        let loaded = config::read(path, &self.environment)
+        let loaded = config::read_file(path, &self.environment)
             .map_err(|problems| problems.iter().map(ToString::to_string).collect::<Vec<_>>())?;
         // Warnings about the environment were logged at the start.
         for warning in &loaded.warnings {
@@ -117,8 +117,8 @@ impl Supervisor {
             }
         }
         let new = loaded.config;
-        let old = self.proxy.generation();
-        let diff = config::diff(&old.config, &new);
+        let old = self.proxy.in_force();
+        let diff = config::changes(&old.config, &new);
         if !diff.needs_restart.is_empty() {
             let describe = |change| format!("{change}: needs a restart");
             return Err(diff.needs_restart.iter().map(describe).collect());
@@ -132,7 +132,7 @@ impl Supervisor {
             .check_config(&old.config, &new)
             .map_err(|reason| vec![reason])?;
         if changes.is_empty() {
-            let groups = self.saved_groups.compare(&old.config);
+            let groups = self.saved_groups.update_for(&old.config);
             let renumbering = self.saved_groups.save(groups);
             keep_lasting(&self.proxy, &self.saved_groups);
             // The file with the peers' secret may have changed.
@@ -153,12 +153,12 @@ impl Supervisor {
             of: &|id| change.plan().status(id),
             descriptors: change.descriptors(),
         };
-        groups.register(&new, &self.registry);
+        groups.apply_to(&new, &self.registry);
         let names = Arc::clone(&self.names);
         self.proxy
-            .reload(new.clone(), checks, &|host| addresses_of(&names, host))
+            .apply(new.clone(), checks, &|host| addresses_of(&names, host))
             .map_err(|error| {
-                self.saved_groups.register(&old.config, &self.registry);
+                self.saved_groups.apply_to(&old.config, &self.registry);
                 vec![error.to_string()]
             })?;
         let mut renumbering = self.saved_groups.save(groups);
@@ -177,7 +177,7 @@ impl Supervisor {
 }
 
 /// Describes a change, with its consequence for a node of a cluster.
-fn describe_change(change: &Change, config: &Config) -> String {
+fn describe_change(change: &Change, config: &ProcessSettings) -> String {
     let is_shared = ["accept_proxy_from", "accept_proxy_optional_from"].contains(&&*change.key);
     match is_shared && !config.peers.is_empty() {
         true => format!(

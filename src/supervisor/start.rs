@@ -15,13 +15,13 @@ use super::starting::{Names, Starting};
 use super::systemd::{STEP_TIMEOUT, ServiceManager};
 use super::upgrade::{OldProcess, Program, TakeOverError};
 use super::{Supervisor, discover, look_up_names};
-use crate::config::{Config, Environment};
+use crate::config::{Environment, ProcessSettings, ServiceSettings};
 use crate::control::pid_file::{PidFile, PidFileError};
 use crate::control::{ControlError, ControlSocket, PendingOrder};
 use crate::groups::Group;
 use crate::groups::saved_groups::{self, SavedGroups};
 use crate::net::address::Port;
-use crate::proxy::Generation;
+use crate::proxy::generation::Generation;
 use crate::proxy::{self, InheritedListeners};
 use crate::stick_table::save;
 use crate::util::event_log::EventKind;
@@ -32,9 +32,9 @@ use crate::{cluster, health, stats};
 const REJOIN_POLL: Duration = Duration::from_millis(10);
 
 /// What the process is started with.
-pub struct Start {
+pub(crate) struct Launch {
     /// The configuration, as read.
-    pub config: Config,
+    pub config: ProcessSettings,
     /// The environment that it was read with.
     pub environment: Environment,
     /// The file for reloads; `None`: the configuration is built in and cannot be reloaded.
@@ -96,14 +96,17 @@ impl Supervisor {
     ///
     /// # Errors
     /// When a part cannot start. Those that have started are stopped again.
-    pub fn start(start: Start, old: Option<&mut OldProcess>) -> Result<Supervisor, StartError> {
+    pub(crate) fn launch(
+        start: Launch,
+        old: Option<&mut OldProcess>,
+    ) -> Result<Supervisor, StartError> {
         match old {
             None => Supervisor::start_cold(start),
             Some(old) => Supervisor::take_over(start, old),
         }
     }
 
-    fn start_cold(mut start: Start) -> Result<Supervisor, StartError> {
+    fn start_cold(mut start: Launch) -> Result<Supervisor, StartError> {
         let (config, environment) = (&mut start.config, &start.environment);
         let pid_file = PidFile::acquire(environment.pid_path())?;
         let control = ControlSocket::open(&pid_file, start.orders.clone())?;
@@ -134,7 +137,7 @@ impl Supervisor {
         Ok(supervisor)
     }
 
-    fn take_over(mut start: Start, old: &mut OldProcess) -> Result<Supervisor, StartError> {
+    fn take_over(mut start: Launch, old: &mut OldProcess) -> Result<Supervisor, StartError> {
         let (config, environment) = (&mut start.config, &start.environment);
 
         // Everything that may fail, while the old process can still continue.
@@ -157,7 +160,7 @@ impl Supervisor {
 
         // The commit.
         let (table, parts) = (starting.mode.table(), &starting.parts);
-        old.take_connections(&listening.proxy, table, &parts.event_log, &parts.names)?;
+        old.take_connections(&listening.proxy, table, &parts.event_log)?;
         pid_file.take_over();
 
         // The parts that only one process can run at a time.
@@ -198,7 +201,7 @@ impl Supervisor {
 
     fn report_ready(&mut self, upgraded_from: Option<&str>) {
         self.statistics_server.serve(Arc::clone(&self.statistics));
-        let mut ready = ready_line(&self.proxy.generation(), self.proxy.workers(), &self.mode);
+        let mut ready = ready_line(&self.proxy.in_force(), self.proxy.workers(), &self.mode);
         if let Some(version) = upgraded_from {
             ready += &format!("; upgraded from {version}");
         }
@@ -209,7 +212,7 @@ impl Supervisor {
 }
 
 /// The number of workers after a cold start.
-pub(super) fn workers(config: &Config) -> usize {
+pub(super) fn workers(config: &ProcessSettings) -> usize {
     let cpus = || std::thread::available_parallelism().map_or(1, usize::from);
     config.workers.unwrap_or_else(cpus)
 }
@@ -221,13 +224,10 @@ fn ready_line(generation: &Generation, workers: usize, mode: &Mode) -> String {
     if config.is_witness {
         return format!("tcpffee {version} ready: node {node}, a witness");
     }
-    let service = |service: &Config| {
+    let service = |service: &Arc<ServiceSettings>| {
         let addresses: Vec<String> = service.bind_addrs.iter().map(ToString::to_string).collect();
-        let name = service
-            .service_name
-            .as_ref()
-            .map(|name| format!(" for {name}"));
-        let ports = Port::show(Port::all_of(service));
+        let name = service.name.as_ref().map(|name| format!(" for {name}"));
+        let ports = Port::show(Port::of_service(service));
         (!ports.is_empty()).then(|| {
             format!(
                 "{} ports {ports}{}",
@@ -236,7 +236,7 @@ fn ready_line(generation: &Generation, workers: usize, mode: &Mode) -> String {
             )
         })
     };
-    let services: Vec<String> = config.all_services().filter_map(service).collect();
+    let services: Vec<String> = config.services.iter().filter_map(service).collect();
     let groups: Vec<String> = generation.groups.iter().map(Group::label).collect();
     format!(
         "tcpffee {version} ready: node {node}, {workers} workers, listening on {}, groups {}",

@@ -9,7 +9,7 @@ use crossbeam_channel::{Receiver, bounded};
 
 use super::mode::PreparedMode;
 use super::systemd::watchdog::Watchdog;
-use super::{Start, StartError, Supervisor, addresses_of, check_plan};
+use super::{Launch, StartError, Supervisor, addresses_of, check_plan};
 use crate::cluster::{self, Cluster};
 use crate::config::Environment;
 use crate::control::ControlSocket;
@@ -47,8 +47,8 @@ impl Names {
 /// The parts of a process that does not serve yet.
 pub(super) struct Starting<'a> {
     pub mode: PreparedMode,
-    pub parts: cluster::Parts<'a>,
-    start: &'a Start,
+    pub parts: cluster::NodeParts<'a>,
+    start: &'a Launch,
     workers: usize,
     descriptor_limit: usize,
     clock: Clock,
@@ -72,13 +72,13 @@ pub(super) struct Listening {
 impl<'a> Starting<'a> {
     /// Prepares groups, stick table and health checks. It writes no file and opens no port.
     pub fn new(
-        start: &'a Start,
+        start: &'a Launch,
         workers: usize,
         names: Names,
         (saved_groups, discovery): (SavedGroups, Discovery),
     ) -> Result<Starting<'a>, StartError> {
         let (config, environment) = (&start.config, &start.environment);
-        let parts = cluster::Parts {
+        let parts = cluster::NodeParts {
             config,
             environment,
             registry: Arc::new(GroupRegistry::new(workers)),
@@ -88,8 +88,8 @@ impl<'a> Starting<'a> {
             standalone_path: environment.stick_table_save_path.clone(),
             watched_loops: WatchedLoops::default(),
         };
-        let groups = saved_groups.compare(config);
-        groups.register(config, &parts.registry);
+        let groups = saved_groups.update_for(config);
+        groups.apply_to(config, &parts.registry);
         let plan = check_plan(config, &groups);
         Ok(Starting {
             mode: PreparedMode::new(&parts)?,
@@ -165,7 +165,7 @@ impl<'a> Starting<'a> {
             descriptors: health::descriptors(plan, self.descriptor_limit),
         };
         let lookup = |host: &str| addresses_of(&self.parts.names, host);
-        let proxy = Proxy::start(config.clone(), parts, checks, &lookup)?;
+        let proxy = Proxy::open(config.clone(), parts, checks, &lookup)?;
         let statistics_server = statistics_listener.try_clone().and_then(|listener| {
             let directory = run_directory(environment);
             stats::Server::prepare(listener, statistics_descriptors, directory, watched_loops)
@@ -223,7 +223,7 @@ impl<'a> Starting<'a> {
             if self.saved_groups.has_cluster_ids() {
                 cluster.confirm_stick_ids();
             }
-            let generation = proxy.generation();
+            let generation = proxy.in_force();
             let unsent = self.saved_groups.unsent();
             for group in unsent.filter_map(|id| generation.groups.get(id)) {
                 cluster.orders().lock().give(&generation, group, false);
@@ -279,7 +279,7 @@ impl<'a> Starting<'a> {
     }
 }
 
-fn start_watchdog(start: &Start, watched_loops: &WatchedLoops) -> Result<Watchdog, StartError> {
+fn start_watchdog(start: &Launch, watched_loops: &WatchedLoops) -> Result<Watchdog, StartError> {
     Watchdog::start(&start.service_manager, watched_loops).map_err(StartError::Watchdog)
 }
 

@@ -27,7 +27,7 @@ impl Supervisor {
     /// Refuses new clients, gives open connections `shutdown_grace`, and saves the state. Returns
     /// the exit code.
     pub(super) fn stop(mut self, reply: Reply, orders: Receiver<PendingOrder>) -> u8 {
-        let grace = self.proxy.generation().config.shutdown_grace;
+        let grace = self.proxy.in_force().config.shutdown_grace;
         self.evacuate_before_stop(&reply);
         self.proxy.stop_accepting();
         let open = counted(self.proxy.connections() as u64, "open connection");

@@ -10,8 +10,11 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::PathBuf;
 use std::{env, fs, process};
 
-use crate::config::{self, Environment, GroupConfig, Loaded, Problems, TargetAddr};
+use crate::config::{self, Checked, Environment, GroupSettings, Problems, TargetAddr};
 use server::Server;
+
+#[cfg(not(test))]
+pub use crate::released::cli::Demo;
 
 /// The example configuration, which runs as it is.
 const CONFIG: &str = include_str!("../../../tcpffee.toml");
@@ -53,20 +56,20 @@ pub enum DemoError {
 
 /// The running servers, and what to start the proxy with. Its directory is removed when it is dropped.
 #[derive(Debug)]
-pub struct Demo {
+pub(crate) struct DemoServers {
     /// The demo's configuration.
-    pub loaded: Loaded,
+    pub loaded: Checked,
     /// The given environment with all paths in the demo's directory.
     pub environment: Environment,
     directory: Directory,
 }
 
-impl Demo {
+impl DemoServers {
     /// Creates the directory and starts the servers.
     ///
     /// # Errors
     /// If the directory cannot be created or an address is taken.
-    pub fn start(environment: Environment) -> Result<Demo, DemoError> {
+    pub fn start(environment: Environment) -> Result<DemoServers, DemoError> {
         let directory = Directory::create()?;
         let path = &directory.0;
         let environment = Environment {
@@ -77,11 +80,11 @@ impl Demo {
             raft_path: path.join("raft"),
             ..environment
         };
-        let loaded = config::load(CONFIG, &environment.config_path, &environment)?;
+        let loaded = config::read_text(CONFIG, &environment.config_path, &environment)?;
         for group in &loaded.config.groups {
             start_servers(group)?;
         }
-        Ok(Demo {
+        Ok(DemoServers {
             loaded,
             environment,
             directory,
@@ -91,8 +94,8 @@ impl Demo {
     /// What to try, with the commands.
     pub fn instructions(&self) -> String {
         let config = &self.loaded.config;
-        let servers: Vec<String> = config.groups.iter().map(group_name).collect();
-        let proxy = config.bind_addrs.first();
+        let servers: Vec<String> = config.groups.iter().map(|it| group_name(it)).collect();
+        let proxy = config.top_level().bind_addrs.first();
         let proxy = proxy.map_or_else(String::new, ToString::to_string);
         let program = env::current_exe().unwrap_or_else(|_| "tcpffee".into());
         let (program, directory) = (program.display(), self.directory.0.display());
@@ -103,7 +106,7 @@ impl Demo {
              TCPFFEE_PID_PATH={directory}/{PID_NAME} {program} reload\n\n\
              Ctrl-C ends the demo.\n",
             servers.join(", "),
-            commands(&proxy, &config.ports, config.stats_bind_socket),
+            commands(&proxy, &config.top_level().ports, config.stats_bind_socket),
             config.expiration.as_secs_f64(),
         )
     }
@@ -144,13 +147,13 @@ fn commands(proxy: &str, ports: &[u16], statistics: SocketAddr) -> String {
     rows.iter().map(line).collect()
 }
 
-fn group_name(group: &GroupConfig) -> String {
+fn group_name(group: &GroupSettings) -> String {
     let unnamed = || format!("group {}", group.id);
     group.name.clone().unwrap_or_else(unnamed)
 }
 
 /// Starts a listener for each target of a group.
-fn start_servers(group: &GroupConfig) -> Result<(), DemoError> {
+fn start_servers(group: &GroupSettings) -> Result<(), DemoError> {
     for (&port, target) in &group.targets {
         if let TargetAddr::Socket(address) = *target {
             let name = group_name(group);

@@ -331,13 +331,11 @@ impl Group {
         if self.drained {
             parts.push("drained".to_owned());
         } else if let Some(draining) = &self.draining {
-            let end = match draining.drained_in_at_most_seconds {
-                // The stick of "everybody" lasts a year.
-                Some(seconds) if seconds < 300.0 * 86_400.0 => {
+            let end = draining
+                .drained_in_at_most_seconds
+                .map_or_else(String::new, |seconds| {
                     format!(", drained in at most {}", duration(seconds.ceil()))
-                }
-                _ => String::new(),
-            };
+                });
             parts.push(format!(
                 "{}, {} left{end}",
                 counted(self.sticks, "stick"),

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use super::matching::Matches;
 use super::{SavedGroup, groups_of};
-use crate::config::{Config, GroupId};
+use crate::config::{GroupId, ProcessSettings, derived_ids};
 use crate::util::stable_hash;
 
 /// A group as a file describes it. The hashes are part of the protocol between nodes.
@@ -51,7 +51,7 @@ impl Label {
 }
 
 /// The labels of the configured groups, in the order of their numbers.
-pub(crate) fn labels(config: &Config) -> Vec<Label> {
+pub(crate) fn labels(config: &ProcessSettings) -> Vec<Label> {
     let mut labels: Vec<Label> = groups_of(config).iter().map(SavedGroup::label).collect();
     labels.sort_by_key(|label| label.number);
     labels
@@ -59,7 +59,7 @@ pub(crate) fn labels(config: &Config) -> Vec<Label> {
 
 /// What an operator's order belongs to: the group's name, or else its targets, and its number only
 /// if another group has the same. A server that replaces another gets its stick id, but not this.
-pub(crate) fn identities(config: &Config) -> BTreeMap<GroupId, u64> {
+pub(crate) fn identities(config: &ProcessSettings) -> BTreeMap<GroupId, u64> {
     let labels = labels(config);
     let mut counts: HashMap<u64, usize> = HashMap::new();
     for label in &labels {
@@ -114,7 +114,7 @@ impl KnownGroups {
             }
         }
         let mut derived = |label: Label| {
-            let mut ids = GroupId::derived_from(label.identity());
+            let mut ids = derived_ids(label.identity()).map(GroupId);
             let free = ids.find(|id| !in_use.contains(id) && taken.insert(*id));
             free.unwrap_or(label.number)
         };

@@ -17,10 +17,11 @@ use std::fs::File;
 use std::io::{self, ErrorKind, Read};
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::config::{Config, GroupConfig, GroupId, Origin, ServiceId};
+use crate::config::{GroupId, GroupSettings, ProcessSettings, ServiceId};
 use crate::groups::{GroupRegistry, Groups, Status};
 use crate::net::address::Port;
 use crate::util::state_file::{self, set_aside_now, with_suffix};
@@ -165,7 +166,7 @@ impl SavedGroups {
     }
 
     /// Finds the present groups in another configuration, without changing anything yet.
-    pub fn compare(&self, config: &Config) -> GroupUpdate {
+    pub(crate) fn update_for(&self, config: &ProcessSettings) -> GroupUpdate {
         let has_cluster_ids = !config.peers.is_empty() && self.has_cluster_ids();
         let keeps_clients = config.peers.is_empty() || has_cluster_ids;
         let mut groups = groups_of(config);
@@ -291,7 +292,7 @@ impl SavedGroups {
 
     /// Sets the stick ids and lasting orders for the next generation of `config`, which is the one
     /// in force.
-    pub fn register(&self, config: &Config, registry: &GroupRegistry) {
+    pub(crate) fn apply_to(&self, config: &ProcessSettings, registry: &GroupRegistry) {
         register(&self.groups, config, registry);
     }
 
@@ -387,11 +388,11 @@ impl GroupUpdate {
 
     /// Sets the stick ids and lasting orders for the next generation; `config` is the compared
     /// configuration.
-    pub fn register(&self, config: &Config, registry: &GroupRegistry) {
+    pub(crate) fn apply_to(&self, config: &ProcessSettings, registry: &GroupRegistry) {
         register(&self.groups, config, registry);
     }
 
-    /// Continues with the addresses that were last in use. Call it after [`GroupUpdate::register`],
+    /// Continues with the addresses that were last in use. Call it after [`GroupUpdate::apply_to`],
     /// before the first generation.
     pub(crate) fn restore_addresses(&self, registry: &GroupRegistry) {
         for group in self.groups.iter().filter(|group| !group.is_gone) {
@@ -446,7 +447,7 @@ fn assign_cluster_ids(groups: &mut [SavedGroup], known: &KnownGroups) {
     }
 }
 
-fn register(groups: &[SavedGroup], config: &Config, registry: &GroupRegistry) {
+fn register(groups: &[SavedGroup], config: &ProcessSettings, registry: &GroupRegistry) {
     registry.renumber(if config.peers.is_empty() {
         stick_ids(groups, |group| GroupId(group.stick_id()))
     } else {
@@ -512,17 +513,14 @@ fn read_file(path: &Path) -> io::Result<Vec<SavedGroup>> {
     Ok(file.groups)
 }
 
-fn groups_of(config: &Config) -> Vec<SavedGroup> {
-    let saved = |group: &GroupConfig| SavedGroup {
+fn groups_of(config: &ProcessSettings) -> Vec<SavedGroup> {
+    let saved = |group: &Arc<GroupSettings>| SavedGroup {
         number: group.id.0,
         stick_id: None,
         cluster_id: None,
         name: group.name.clone(),
-        service: config.service_of(group.id).service_name.clone(),
-        discovered: match config.place_of(group.id).origin {
-            Origin::Discovered { ip, .. } => Some(ip),
-            _ => None,
-        },
+        service: group.service.name.clone(),
+        discovered: group.discovered_ip(),
         targets: targets(group),
         addresses: BTreeMap::new(),
         order: None,
@@ -532,8 +530,8 @@ fn groups_of(config: &Config) -> Vec<SavedGroup> {
     config.groups.iter().map(saved).collect()
 }
 
-fn targets(group: &GroupConfig) -> BTreeSet<String> {
-    let targets = Port::targets_of(group);
+fn targets(group: &GroupSettings) -> BTreeSet<String> {
+    let targets = Port::with_targets(group);
     let shown = |(port, target): (Port, &crate::config::TargetAddr)| {
         target
             .host_for(port.number())

@@ -104,12 +104,12 @@ fn a_warning_about_many_groups_is_short() {
     );
 }
 
-fn config(text: &str) -> Config {
+fn config(text: &str) -> ProcessSettings {
     crate::config::valid(&format!("ports = [80]\nexpiration = 9\n{text}"))
 }
 
 fn adopt(saved: &mut SavedGroups, text: &str) {
-    saved.save(saved.compare(&config(text)));
+    saved.save(saved.update_for(&config(text)));
 }
 
 /// The numbers that the stick table has for the groups in force.
@@ -154,7 +154,7 @@ fn a_start_in_a_cluster_keeps_the_stick_ids_of_the_standalone_table() {
 
     // A table of a version that did not write this file.
     let mut saved = SavedGroups::load(&save).unwrap();
-    let update = saved.compare(&config(&in_cluster));
+    let update = saved.update_for(&config(&in_cluster));
     assert_eq!(numbers(&update), [first, second]);
 
     adopt(
@@ -166,10 +166,10 @@ fn a_start_in_a_cluster_keeps_the_stick_ids_of_the_standalone_table() {
     for _ in 0..3 {
         let mut saved = SavedGroups::load(&save).unwrap();
         let config = config(&in_cluster);
-        let update = saved.compare(&config);
+        let update = saved.update_for(&config);
         assert_eq!(numbers(&update), [second, first]);
         let registry = GroupRegistry::new(1);
-        update.register(&config, &registry);
+        update.apply_to(&config, &registry);
         let in_cluster = registry.of_configured(GroupId(0)).stick_id();
         assert_eq!(in_cluster, first, "all nodes go by the configuration");
         saved.save(update);
@@ -300,11 +300,11 @@ fn the_ids_of_a_cluster_are_saved_and_follow_a_renumbering() {
         ))
     };
     let mut saved = SavedGroups::load(&save).unwrap();
-    let mut update = saved.compare(&file(&[1, 2, 3]));
+    let mut update = saved.update_for(&file(&[1, 2, 3]));
     update.follow(&KnownGroups::default());
     saved.save(update);
 
-    let update = SavedGroups::load(&save).unwrap().compare(&file(&[2, 3]));
+    let update = SavedGroups::load(&save).unwrap().update_for(&file(&[2, 3]));
     let ids = [(0, 1), (1, 2)].map(|(number, id)| (GroupId(number), GroupId(id)));
     assert_eq!(update.cluster_ids(), HashMap::from(ids));
     assert!(update.warnings()[0].contains("Their clients stay with them"));

@@ -5,13 +5,13 @@ use std::collections::BTreeMap;
 use proptest::prelude::*;
 
 use super::*;
-use crate::config::{Config, TargetAddr, valid};
+use crate::config::{ProcessSettings, TargetAddr, valid};
 use crate::health::descriptors;
 use crate::health::plan::Plan;
 use crate::health::probe::Failure;
 
 /// A configuration with these groups, each given by its id and further lines.
-fn groups(groups: &[(u32, &str)]) -> Config {
+fn groups(groups: &[(u32, &str)]) -> ProcessSettings {
     let mut text = "ports = [1000, 1001]\nexpiration = 10\n".to_owned();
     for (id, extra) in groups {
         text += &format!("[groups.{id}]\nportmap = \"192.0.2.{id}\"\n{extra}\n");
@@ -30,13 +30,13 @@ struct Running {
 }
 
 impl Running {
-    fn start(config: &Config) -> Running {
+    fn start(config: &ProcessSettings) -> Running {
         let plan = Plan::from(config);
         let checks = Checks::default().for_plan(&plan);
         Running { checks, plan }
     }
 
-    fn reload(&mut self, config: &Config) {
+    fn reload(&mut self, config: &ProcessSettings) {
         self.plan = Plan::from(config);
         self.checks = self.checks.for_plan(&self.plan);
     }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use crate::config::GroupId;
+use crate::groups::Groups;
 use crate::net::address::Port;
 use crate::proxy::End;
 use crate::proxy::generation::Generation;
@@ -52,7 +53,7 @@ impl View {
     }
 
     /// The generation in force.
-    pub fn generation(&self) -> Arc<Generation> {
+    pub(crate) fn in_force(&self) -> Arc<Generation> {
         self.shared.generation.load_full()
     }
 
@@ -178,10 +179,10 @@ impl View {
         }
     }
 
-    /// Connections of all groups that a generation does not have, without those that are open now.
+    /// Connections of all groups but these, without those that are open now.
     /// Groups beyond `MAX_GROUPS` are included.
-    pub fn other_groups(&self, generation: &Generation) -> GroupTraffic {
-        let is_excluded = |id| generation.groups.get(id).is_some();
+    pub(crate) fn groups_except(&self, groups: &Groups) -> GroupTraffic {
+        let is_excluded = |id| groups.get(id).is_some();
         self.shared.cells.groups_except(is_excluded)
     }
 }

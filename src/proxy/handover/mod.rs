@@ -83,7 +83,7 @@ impl Proxy {
     pub fn hand_over(&self) -> HandedProxy {
         let shared = &self.shared;
         HandedProxy {
-            groups: self.generation().groups.hand_over(),
+            groups: self.in_force().groups.hand_over(),
             counters: HandedCounters::of(shared),
             rates: shared.client_rates.hand_over(shared.clock.now()),
         }
@@ -91,7 +91,7 @@ impl Proxy {
 
     /// Continues with the shared state of the old process. This proxy is paused.
     pub fn take_over(&self, handed: HandedProxy) {
-        let generation = self.generation();
+        let generation = self.in_force();
         generation.groups.take_over(&handed.groups);
         self.statuses().accept_as_logged(&generation);
         handed.counters.add_to(&self.shared);

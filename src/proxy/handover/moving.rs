@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use super::{Adoption, HandedSessions, SESSIONS_PER_MESSAGE, result_of};
 use crate::net::channel::{Descriptor, Incoming, Outgoing};
 use crate::net::sys;
-use crate::proxy::generation::Lookup;
+
 use crate::proxy::session::AnySession;
 use crate::proxy::sockets::repair::{Addresses, SocketCopy};
 use crate::proxy::sockets::udp_ports::worker_of;
@@ -105,7 +105,7 @@ impl Proxy {
     /// packet arrives any more.
     pub(crate) fn plan_departure(&self) -> io::Result<Departure> {
         let addresses = Arc::new(Addresses {
-            movable: self.generation().config.movable_addresses.clone(),
+            movable: self.in_force().config.movable_addresses.clone(),
             own: sys::interface_addresses()?,
         });
         let plan = move |_, worker: &mut Worker| plan_share(worker, &addresses);
@@ -292,7 +292,6 @@ impl Proxy {
         arrival: Arrival,
         (rates, behind_ms): (HandedRates, i64),
         unblock: impl FnOnce(),
-        lookup: Lookup<'_>,
     ) -> io::Result<()> {
         // Or a datagram could begin a second session before its own is here.
         self.pause();
@@ -300,7 +299,7 @@ impl Proxy {
         unblock();
         arrival.for_each_socket(SocketCopy::start);
         self.shared.client_rates.add(rates, behind_ms);
-        let mut adoption = Adoption::new(self, lookup);
+        let mut adoption = Adoption::begin(self);
         adoption.is_arrival = true;
         let mut messages = arrival.messages.into_iter();
         let added =

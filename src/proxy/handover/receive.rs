@@ -6,20 +6,21 @@ use std::sync::Arc;
 use crossbeam_channel::Receiver;
 
 use super::{HandedSessions, result_of};
-use crate::config::ServiceId;
+use crate::config::{ServiceId, ServiceSettings};
 use crate::groups::SlotResult;
 use crate::net::channel::{Incoming, invalid};
 use crate::proxy::Proxy;
-use crate::proxy::generation::{Generation, Lookup};
+use crate::proxy::generation::Generation;
+use crate::proxy::service::Service;
 use crate::proxy::session::{Queued, Timeouts};
 use crate::proxy::sockets::udp_ports::UdpPortsByKey;
 
 /// Gives the sessions of the old process to the workers of a paused proxy.
 pub struct Adoption<'a> {
     proxy: &'a Proxy,
-    lookup: Lookup<'a>,
-    /// The generation in force, then its copies for sessions with timeouts from before a reload.
-    generations: Vec<Arc<Generation>>,
+    generation: Arc<Generation>,
+    /// The services in force, then their copies for sessions with timeouts from before a reload.
+    services: Vec<Arc<Service>>,
     udp_ports: Arc<UdpPortsByKey>,
     jobs: Vec<Receiver<io::Result<Vec<Queued>>>>,
     /// The sessions come from another machine, whose counters stay there.
@@ -28,11 +29,12 @@ pub struct Adoption<'a> {
 
 impl<'a> Adoption<'a> {
     /// No session yet.
-    pub fn new(proxy: &'a Proxy, lookup: Lookup<'a>) -> Adoption<'a> {
+    pub(crate) fn begin(proxy: &'a Proxy) -> Adoption<'a> {
+        let generation = proxy.in_force();
         Adoption {
             proxy,
-            lookup,
-            generations: vec![proxy.generation()],
+            services: generation.services.clone(),
+            generation,
             udp_ports: Arc::new(proxy.udp_ports.iter().map(|it| (it.key(), it)).collect()),
             jobs: Vec::new(),
             is_arrival: false,
@@ -46,15 +48,14 @@ impl<'a> Adoption<'a> {
         }
         let sessions = handed.sessions.into_iter();
         let sessions: Vec<_> = sessions
-            .map(|it| (self.generation_with(it.service, it.timeouts), it))
+            .map(|it| (self.service_with(it.service, it.timeouts), it))
             .collect();
         let (udp_ports, is_arrival) = (Arc::clone(&self.udp_ports), self.is_arrival);
         self.jobs
             .push(self.proxy.on_worker(handed.worker, move |worker| {
                 let mut queued = Vec::new();
-                for (generation, session) in sessions {
-                    let (id, waits) =
-                        worker.adopt(&session, generation, &udp_ports, &mut attached)?;
+                for (service, session) in sessions {
+                    let (id, waits) = worker.adopt(&session, service, &udp_ports, &mut attached)?;
                     queued.extend(waits);
                     if let Some(session) = worker.sessions().0.get(id).filter(|_| is_arrival) {
                         session.count_arrival();
@@ -65,17 +66,25 @@ impl<'a> Adoption<'a> {
         Ok(())
     }
 
-    fn generation_with(&mut self, service: ServiceId, timeouts: Timeouts) -> Arc<Generation> {
-        let mut known = self.generations.iter();
-        if let Some(same) = known.find(|it| Timeouts::of(it.config.of_service(service)) == timeouts)
-        {
+    /// The service of a session, with the timeouts that the session has had so far. If the file has lost
+    /// the service, one without ports stands in for it, with the defaults of the top level.
+    fn service_with(&mut self, id: ServiceId, timeouts: Timeouts) -> Arc<Service> {
+        let is_same =
+            |it: &&Arc<Service>| it.config.id == id && Timeouts::of(&it.config) == timeouts;
+        if let Some(same) = self.services.iter().find(is_same) {
             return Arc::clone(same);
         }
-        let (in_force, registry) = (&self.generations[0], &self.proxy.shared.registry);
-        let config = timeouts.applied_to(&in_force.config, service);
-        let copy = Arc::new(in_force.rebuilt(in_force.number, config, registry, self.lookup));
-        self.generations.push(Arc::clone(&copy));
-        copy
+        let file = &self.generation.config;
+        let stand_in = || ServiceSettings {
+            id,
+            ports: Vec::new(),
+            udp_ports: Vec::new(),
+            ..file.top_level().clone()
+        };
+        let config = file.service(id).map_or_else(stand_in, |it| (**it).clone());
+        let service = Arc::new(Service::new(file, Arc::new(timeouts.applied_to(config))));
+        self.services.push(Arc::clone(&service));
+        service
     }
 
     /// Waits until the workers have all sessions, and puts those that wait for a slot back in line.

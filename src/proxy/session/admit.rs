@@ -44,7 +44,7 @@ impl<T: Transport> Session<T> {
 
     /// Whose limits it counts for. Each service has its own.
     pub(super) fn limited_client(&self) -> ClientIp {
-        self.client_ip().in_service(self.service)
+        self.client_ip().in_service(self.config().id)
     }
 
     pub(super) fn refuse_address(&self, cx: &Context) -> End {

@@ -3,7 +3,7 @@
 use std::fmt::{self, Display};
 
 use super::{Session, Transport};
-use crate::groups::Group;
+
 use crate::logging::RateLimit;
 use crate::proxy::End;
 use crate::proxy::counters::SESSION_BOUNDS_US;
@@ -87,12 +87,12 @@ impl<T: Transport> Session<T> {
         let (key, (sent, received)) = (self.key(), self.transport.bytes());
         let service = self
             .config()
-            .service_name
+            .name
             .as_ref()
             .map(|name| format!(" service={name}"));
         let group = self.group().map(|id| {
             let group = self.generation.groups.get(id);
-            group.map_or_else(|| id.to_string(), Group::handle)
+            group.map_or_else(|| id.to_string(), |it| it.settings.handle())
         });
         let connect_ms = connected.map(|at| at.since(self.accepted).as_millis());
         log::info!(

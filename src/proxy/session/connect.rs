@@ -191,7 +191,7 @@ impl<T: Transport> Session<T> {
                 .open(cx, address, Some(Source::Own(source)), data_follows);
         }
         let client = self.client_ip().ip();
-        let sources = &upstream.service().sources;
+        let sources = &upstream.service.sources;
         sources.connect_client(client, address, |source| {
             let opened = self
                 .transport

@@ -41,7 +41,7 @@ impl<T: Transport> Session<T> {
             client: self.client_address,
             key: key.unwrap_or_else(|| self.key().to_key()),
             port: self.listened(),
-            service: self.config().service_name.clone(),
+            service: self.config().name.clone(),
             group: self
                 .assigned_group()
                 .map(|it| (it.stick_id(), it.name.clone())),

@@ -59,7 +59,7 @@ impl<T: Transport> Session<T> {
             in_use: upstream.target.session_of(client),
             can_probe: !T::IS_UDP,
             is_transparent: upstream.client.is_some(),
-            has_several_sources: upstream.service().sources.towards(failed).len() > 1,
+            has_several_sources: upstream.service.sources.towards(failed).len() > 1,
         };
         let next = match attempt.after_failure(fault, &addresses, cx.now)? {
             NextAddress::Probe(address) => return Some(address),
@@ -67,7 +67,7 @@ impl<T: Transport> Session<T> {
         };
         let is_target_fault = matches!(fault, Fault::Target(_));
         if let Some(left_out) = ADDRESS_FAILED.admit(cx.now) {
-            let (group, error) = (upstream.group.handle(), fault.errno());
+            let (group, error) = (upstream.group.settings.handle(), fault.errno());
             match is_target_fault {
                 true => log::warn!(
                     "group {group} does not answer at {failed}: {error}; {next} is tried \
@@ -178,7 +178,7 @@ impl<T: Transport> Session<T> {
                 (Endpoint::Unix(_), Errno::TIMEDOUT) => "its backlog is full".to_owned(),
                 _ => error.to_string(),
             };
-            let group = upstream.group.handle();
+            let group = upstream.group.settings.handle();
             log::warn!("group {group} does not answer at {endpoint}: {why}{left_out}");
         }
     }
@@ -218,7 +218,7 @@ impl<T: Transport> Session<T> {
         };
         const WIDEN: &str = "widen net.ipv4.ip_local_port_range";
         let sources = match endpoint {
-            Endpoint::Ip(address) => upstream.service().sources.towards(*address).len(),
+            Endpoint::Ip(address) => upstream.service.sources.towards(*address).len(),
             Endpoint::Unix(_) => 0,
         };
         let why = match (upstream.client, source) {

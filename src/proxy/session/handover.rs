@@ -12,13 +12,13 @@ use serde::{Deserialize, Serialize};
 use super::tcp::{Flush, Relay};
 use super::udp::HandedUdpClient;
 use super::{AfterPause, AnySession, MessageKey, Proxied, Session, State, Step, Tcp, Transport};
-use crate::config::{Config, GroupId, ServiceId, UnixPath};
+use crate::config::{GroupId, ServiceId, ServiceSettings, UnixPath};
 use crate::groups::{GroupCounters, Waiter};
 use crate::net::address::{Endpoint, Port};
 use crate::net::channel::{Incoming, Outgoing, invalid};
 use crate::proxy::End;
 use crate::proxy::decide::failover::{Affinity, Attempt};
-use crate::proxy::generation::LocalGeneration;
+use crate::proxy::generation::ServiceView;
 use crate::proxy::sockets::direction::HandedDirection;
 use crate::proxy::sockets::stream::{HandedStream, Stream, Watch};
 use crate::proxy::sockets::udp_ports::UdpPortsByKey;
@@ -111,7 +111,7 @@ pub struct Timeouts {
 }
 
 impl Timeouts {
-    pub fn of(config: &Config) -> Timeouts {
+    pub(crate) fn of(config: &ServiceSettings) -> Timeouts {
         Timeouts {
             idle_ms: config.idle_timeout.map(in_ms),
             half_closed_ms: in_ms(config.half_closed_timeout),
@@ -119,18 +119,14 @@ impl Timeouts {
         }
     }
 
-    /// The configuration with these timeouts in one service.
-    pub fn applied_to(self, config: &Config, service: ServiceId) -> Config {
-        let mut config = config.clone();
-        let at = config.services.iter().position(|it| it.service == service);
-        let own = match at {
-            Some(at) => &mut config.services[at],
-            None => &mut config,
-        };
-        own.idle_timeout = self.idle_ms.map(Duration::from_millis);
-        own.half_closed_timeout = Duration::from_millis(self.half_closed_ms);
-        own.tcp_keepalive = Duration::from_millis(self.keepalive_ms);
-        config
+    /// A service with these timeouts.
+    pub(crate) fn applied_to(self, service: ServiceSettings) -> ServiceSettings {
+        ServiceSettings {
+            idle_timeout: self.idle_ms.map(Duration::from_millis),
+            half_closed_timeout: Duration::from_millis(self.half_closed_ms),
+            tcp_keepalive: Duration::from_millis(self.keepalive_ms),
+            ..service
+        }
     }
 }
 
@@ -167,12 +163,12 @@ impl AnySession {
         cx: &mut Context,
         id: SessionId,
         handed: &HandedSession,
-        generation: Rc<LocalGeneration>,
+        generation: Rc<ServiceView>,
         udp_ports: &UdpPortsByKey,
         attached: &mut Incoming,
     ) -> io::Result<(AnySession, Option<Queued>)> {
         let directions = [handed.to_target, handed.to_client];
-        let (address, port) = (handed.client_address, (handed.service, handed.port));
+        let (address, port) = (handed.client_address, handed.port);
         match &handed.client {
             HandedClient::Tcp(client) => {
                 let transport = Tcp::take_over(cx, *client, directions, attached)?;
@@ -248,7 +244,7 @@ impl<T: HandedTransport> Session<T> {
             slot: self.slot.as_deref().and_then(|(_, group)| group.stick_id()),
             accepted: self.accepted,
             queued_ms: self.queued_ms,
-            service: self.service,
+            service: self.config().id,
             timeouts: Timeouts::of(self.config()),
             position: self.position,
         }
@@ -373,8 +369,7 @@ impl<T: Transport> Session<T> {
     /// A socket that the server may have accepted is kept: some ports take only one connection.
     pub(super) fn continue_connect(&mut self, cx: &mut Context, since: Millis) -> Step {
         if !cx.shared.sticks.is_ready() {
-            let config = &self.service_in_force(cx).config;
-            if cx.now.since(since) >= config.no_quorum_after + config.connect_timeout {
+            if cx.now.since(since) >= self.answer_timeout(cx) {
                 return Err(End::Unanswered);
             }
             return self.pause(

@@ -73,8 +73,11 @@ impl<T: Transport> Session<T> {
         // A client whose network has its own groups must not share an entry with others.
         let has_address = rule.has_address
             || (message.is_none() && !rule.is_everybody())
-            || self.generation.groups.reserve_for(self.service, ip.ip());
-        self.message_key = match (&self.config().service_name, has_address, message) {
+            || self
+                .generation
+                .groups
+                .reserve_for(self.config().id, ip.ip());
+        self.message_key = match (&self.config().name, has_address, message) {
             (None, true, None) => MessageKey::None,
             (None, true, Some(message)) => MessageKey::Slice(message.into()),
             (None, false, Some(message)) => MessageKey::SliceAlone(message.into()),
@@ -85,14 +88,14 @@ impl<T: Transport> Session<T> {
                     address: has_address.then_some(ip),
                     message,
                 };
-                MessageKey::InService(Box::new(parts.to_key_in(self.service, name)))
+                MessageKey::InService(Box::new(parts.to_key_in(self.config().id, name)))
             }
         };
     }
 
     /// The group that serves its clients and has this server as its target, at this port if possible.
     fn group_with(&self, server: SocketAddr) -> Option<GroupId> {
-        let groups = self.generation.groups.of_service(self.service);
+        let groups = self.generation.groups.of_service(self.config().id);
         let usable = groups.filter(|group| group.status().is_usable());
         let at_host = usable.filter_map(|group| {
             let addresses = group.targets().get(&self.listened())?.addresses();

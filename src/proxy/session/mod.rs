@@ -30,7 +30,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use crate::config::{Config, GroupId, IdleScope, ServiceId};
+use crate::config::{GroupId, IdleScope, ServiceSettings};
 use crate::groups::{AddressClaim, Group, GroupCounters, Groups};
 use crate::logging::RateLimit;
 use crate::net::address::{Endpoint, Port};
@@ -43,7 +43,8 @@ use crate::util::clock::Millis;
 use super::End;
 use super::counters::{GroupCell, PortCell};
 use super::decide::failover::{Attempt, Retry};
-use super::generation::{Generation, LocalGeneration};
+use super::generation::{Generation, ServiceView};
+use super::service::Service;
 use super::sockets::connector::{Source, Started};
 use super::sockets::stream::{Stream, Watch};
 use super::sockets::transparent::TransparentClient;
@@ -196,8 +197,8 @@ pub struct Session<T: Transport> {
     transport: T,
     /// There from the start of the connect on.
     target: Option<Stream>,
-    /// The configuration by which it was routed, or accepted until then.
-    generation: Rc<LocalGeneration>,
+    /// The configuration and the service by which it was routed, or accepted until then.
+    generation: Rc<ServiceView>,
     /// It is in the worker's ready list.
     is_ready: bool,
     accepted: Millis,
@@ -206,7 +207,7 @@ pub struct Session<T: Transport> {
     client_address: SocketAddr,
     /// What else that header said, until the target is connected.
     proxied: Option<Box<Proxied>>,
-    service: ServiceId,
+
     /// The listened port.
     port: u16,
     /// This worker's counters for the port.
@@ -274,8 +275,8 @@ impl<T: Transport> Session<T> {
         id: SessionId,
         transport: T,
         client_address: SocketAddr,
-        (service, port): (ServiceId, Port),
-        generation: Rc<LocalGeneration>,
+        port: Port,
+        generation: Rc<ServiceView>,
     ) -> Session<T> {
         Session {
             id,
@@ -288,7 +289,6 @@ impl<T: Transport> Session<T> {
             accepted: cx.now,
             client_address,
             proxied: None,
-            service,
             port: port.number(),
             port_cell: cx.cells.port(&cx.shared.cells, port),
             is_counted: false,
@@ -390,20 +390,19 @@ impl<T: Transport> Session<T> {
     }
 
     /// The generation that routes it from now on.
-    fn generation_in_force(&self, cx: &Context) -> Rc<LocalGeneration> {
-        cx.generation_for((self.service, self.listened()), &self.generation)
+    fn generation_in_force(&self, cx: &Context) -> Rc<ServiceView> {
+        cx.generation_for(self.listened(), &self.generation)
     }
 
     /// The settings of its service, as they were when it was routed.
-    fn config(&self) -> &Config {
-        self.generation.config.of_service(self.service)
+    fn config(&self) -> &ServiceSettings {
+        &self.generation.service.config
     }
 
     /// Its service as it is now, or as it was if a reload has removed it.
-    fn service_in_force<'s>(&'s self, cx: &'s Context) -> &'s Generation {
-        let in_force = Some(cx.generation.service(self.service));
-        let in_force = in_force.filter(|it| it.config.service == self.service);
-        in_force.unwrap_or_else(|| self.generation.service(self.service))
+    fn service_in_force<'s>(&'s self, cx: &'s Context) -> &'s Service {
+        let own = &self.generation.service;
+        cx.generation.service(own.config.id).unwrap_or(own)
     }
 
     /// The groups that would take it as a new client, except these.

@@ -70,9 +70,9 @@ impl<T: Transport> Session<T> {
     }
 
     pub(super) fn may_fail_back(&self, group: &Group) -> bool {
-        let membership = &group.membership;
-        ((membership.failback && group.is_backup()) || membership.has_left())
-            && membership.is_sticky
+        let (settings, service) = (&group.settings, &group.settings.service);
+        ((service.failback && group.is_backup()) || settings.has_left())
+            && service.sticky
             && self.key().ip.is_everybody()
     }
 
@@ -105,9 +105,13 @@ impl<T: Transport> Session<T> {
 
     /// Waits for the table's answer. `is_move`: it was asked for another group than before.
     pub(super) fn await_answer(&mut self, cx: &mut Context, is_move: bool) -> Step {
-        let config = &self.service_in_force(cx).config;
-        let deadline = cx.now + config.no_quorum_after + config.connect_timeout;
+        let deadline = cx.now + self.answer_timeout(cx);
         self.wait_in(cx, State::Routing { deadline, is_move })
+    }
+
+    /// How long it waits for the table of a cluster.
+    pub(super) fn answer_timeout(&self, cx: &Context) -> Duration {
+        cx.generation.config.no_quorum_after + self.service_in_force(cx).config.connect_timeout
     }
 
     /// The answer to a session that waits.

@@ -10,7 +10,7 @@ use std::time::Duration;
 use rustix::net::sockopt;
 use socket2::{Domain, Protocol, SockFilter, SockRef, Socket, Type};
 
-use crate::config::{self, Config};
+use crate::config::{self, ProcessSettings};
 use crate::net::sys;
 
 use super::outgoing_ports::{self, overlap};
@@ -29,11 +29,15 @@ pub struct BindOptions {
 
 impl BindOptions {
     /// Those of the service that listens there.
-    pub fn of(config: &Config, protocol: config::Protocol, address: SocketAddr) -> BindOptions {
-        let config = config.service_at(protocol, address).unwrap_or(config);
+    pub(crate) fn of(
+        config: &ProcessSettings,
+        protocol: config::Protocol,
+        address: SocketAddr,
+    ) -> BindOptions {
+        let service = config.service_at(protocol, address);
         BindOptions {
-            freebind: config.freebind,
-            v6only: config.is_v6only(),
+            freebind: service.is_some_and(|it| it.freebind),
+            v6only: service.is_some_and(|it| it.is_v6only()),
         }
     }
 
@@ -63,10 +67,11 @@ pub struct ListenOptions {
 }
 
 impl ListenOptions {
-    pub fn of(config: &Config) -> ListenOptions {
+    pub(crate) fn of(config: &ProcessSettings) -> ListenOptions {
         ListenOptions {
             backlog: config.listen_backlog,
-            keepalive: config.tcp_keepalive,
+            // A connection of a service with another value sets its own.
+            keepalive: config.top_level().tcp_keepalive,
             transparent: config.transparent_listen,
         }
     }
@@ -197,7 +202,7 @@ impl ListenError {
 /// be shared; any other listener there is an error. Without workers this only checks that it works.
 pub fn open(
     addresses: &[SocketAddr],
-    config: &Config,
+    config: &ProcessSettings,
     workers: usize,
     own: &[SocketAddr],
 ) -> Result<BoundSockets, ListenError> {
@@ -227,7 +232,7 @@ pub fn open(
 
 /// Checks that [`open`] could bind an address. The socket never listens, so it takes no client, and is
 /// in nobody's way.
-pub(crate) fn try_bind(address: SocketAddr, config: &Config) -> io::Result<()> {
+pub(crate) fn try_bind(address: SocketAddr, config: &ProcessSettings) -> io::Result<()> {
     bind_one(
         address,
         BindOptions::of(config, config::Protocol::Tcp, address),

@@ -11,7 +11,7 @@ use rustix::io::Errno;
 use rustix::net::{connect, getsockname, sockopt};
 use socket2::{Domain, Protocol, Socket, Type};
 
-use crate::config::Config;
+use crate::config::ProcessSettings;
 use crate::net::fault::{Fault, route_socket};
 use crate::net::sys;
 
@@ -40,10 +40,10 @@ pub enum TransparentError {
 
 /// Checks whether this process may do what the configuration says, with a socket that is not used
 /// otherwise. IPv4 and IPv6 need the same capability.
-pub fn check(config: &Config) -> Result<(), TransparentError> {
+pub(crate) fn check(config: &ProcessSettings) -> Result<(), TransparentError> {
     let group = config.groups.iter().find(|group| group.transparent);
     let setting = match group {
-        Some(group) => format!("groups.{}.transparent", group.id),
+        Some(group) => format!("{}.transparent", group.path()),
         None if config.transparent_listen => "transparent_listen".to_owned(),
         None => return Ok(()),
     };

@@ -14,7 +14,7 @@ use std::sync::{Arc, Weak};
 
 use socket2::{Domain, SockFilter, SockRef, Socket, Type};
 
-use crate::config::{Config, Protocol};
+use crate::config::{ProcessSettings, Protocol};
 use crate::net::sys;
 
 use super::datagrams;
@@ -66,7 +66,7 @@ impl UdpPorts {
     /// undoes everything.
     pub fn open(
         &mut self,
-        config: &Config,
+        config: &ProcessSettings,
         workers: usize,
     ) -> Result<Vec<Arc<UdpPort>>, ListenError> {
         self.0.retain(|port| port.strong_count() > 0);
@@ -123,7 +123,7 @@ impl UdpPorts {
 
 /// Tries to bind each address as [`UdpPorts::open`] does. That takes the port for a moment, so a process
 /// that is opening its ports waits.
-pub(crate) fn try_bind_all(config: &Config) -> Vec<(SocketAddr, io::Result<()>)> {
+pub(crate) fn try_bind_all(config: &ProcessSettings) -> Vec<(SocketAddr, io::Result<()>)> {
     let _lock = config.has_ports(Protocol::Udp).then(lock_opening);
     let bind = |address| {
         (
@@ -137,7 +137,7 @@ pub(crate) fn try_bind_all(config: &Config) -> Vec<(SocketAddr, io::Result<()>)>
         )
     };
     config
-        .udp_listen_addresses()
+        .listen_addresses(Protocol::Udp)
         .into_iter()
         .map(bind)
         .collect()

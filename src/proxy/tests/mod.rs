@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use crate::config::{self, Config, GroupId, KeyType};
+use crate::config::{self, GroupId, KeyType, ProcessSettings};
 use crate::groups::{GroupCounters, GroupRegistry, Groups, SharedStatus};
 use crate::stick_table::{
     Assignment, EntryRef, Refusal, Route, RouteRequest, Stale, StickTable, Ticket, UsedEntry,
@@ -157,7 +157,7 @@ impl Rig {
             event_log: Arc::default(),
             watched_loops: WatchedLoops::default(),
         };
-        let proxy = Proxy::start(config, parts, health(), &|_| Vec::new()).expect("starts");
+        let proxy = Proxy::open(config, parts, health(), &|_| Vec::new()).expect("starts");
         proxy.resume();
         Rig {
             proxy,
@@ -168,29 +168,29 @@ impl Rig {
         }
     }
 
-    fn config(port: u16, target: SocketAddr, extra: &str) -> Config {
+    fn config(port: u16, target: SocketAddr, extra: &str) -> ProcessSettings {
         Rig::parse(
             port,
             &format!("{extra}\n[groups.0.portmap]\n{port} = \"{target}\""),
         )
     }
 
-    fn parse(port: u16, rest: &str) -> Config {
+    fn parse(port: u16, rest: &str) -> ProcessSettings {
         config::valid(&format!(
             "bind_addr = \"127.0.0.1\"\nports = [{port}]\nexpiration = 10\n{rest}\n"
         ))
     }
 
-    fn reload(&mut self, config: Config) {
-        let reloaded = self.proxy.reload(config, health(), &|_| Vec::new());
+    fn reload(&mut self, config: ProcessSettings) {
+        let reloaded = self.proxy.apply(config, health(), &|_| Vec::new());
         reloaded.expect("a reload");
     }
 
     /// Waits until both workers have applied the generation in force.
     fn await_workers(&self) {
-        // The proxy's own reference, this one, and one of each worker.
-        let generation = self.proxy.generation();
-        wait_for("both workers", || Arc::strong_count(&generation) == 4);
+        // The proxy's own reference, this one, and two of each worker: one is the service's.
+        let generation = self.proxy.in_force();
+        wait_for("both workers", || Arc::strong_count(&generation) == 6);
     }
 
     fn counters(&self) -> Arc<GroupCounters> {

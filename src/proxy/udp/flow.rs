@@ -9,7 +9,7 @@ use std::net::SocketAddr;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
-use crate::config::{Config, MessagePart};
+use crate::config::{MessagePart, ServiceSettings};
 use crate::net::first_message::{self, Found};
 
 /// The client's address, the one that it writes to, and the tag of the key.
@@ -42,7 +42,7 @@ pub struct Tag([u8; 8]);
 
 impl Tag {
     /// The part that each datagram to this port of the service is searched for, if any.
-    pub fn part_at(service: &Config, port: u16) -> Option<&MessagePart> {
+    pub(crate) fn part_at(service: &ServiceSettings, port: u16) -> Option<&MessagePart> {
         let part = service.key.as_ref()?.message.as_ref()?;
         let ports = service.first_message_ports.as_ref();
         (part.is_per_datagram() && ports.is_none_or(|it| it.contains(&port))).then_some(part)

@@ -14,9 +14,10 @@ use mio::Interest;
 use mio::event::Event;
 use mio::unix::SourceFd;
 
-use crate::config::{Protocol, ServiceId};
+use crate::config::Protocol;
 use crate::net::sys;
 use crate::proxy::accept::LISTENERS_PER_TURN;
+use crate::proxy::generation::ServiceView;
 use crate::proxy::session::{AnySession, Session};
 use crate::proxy::sockets::datagrams::{self, BATCH, Datagram, Packet, Receiver};
 use crate::proxy::sockets::udp_ports::UdpPort;
@@ -183,7 +184,9 @@ impl Listeners {
         sessions.refresh_generation(cx);
         // The answers to this proxy's own listener would go round for ever.
         let service = Self::service_of(cx, port, ends.local).filter(|_| ends.client != ends.local);
-        let Some(service) = service.filter(|&it| make_room(sessions, cx, ends.flow(), it)) else {
+        let Some(service) =
+            service.filter(|it| make_room(sessions, cx, ends.flow(), &it.service.config))
+        else {
             return cx.count_dropped(datagrams.count());
         };
         let first = datagrams.next().unwrap_or_default();
@@ -200,12 +203,12 @@ impl Listeners {
 
     /// The service that takes new clients at an address. After a change of `bind_addr`, a closing
     /// socket may still get the datagrams that are meant for its successor.
-    fn service_of(cx: &Context, port: &UdpPort, local: SocketAddr) -> Option<ServiceId> {
-        let at = |address| cx.generation.config.service_at(Protocol::Udp, address);
+    fn service_of(cx: &Context, port: &UdpPort, local: SocketAddr) -> Option<Rc<ServiceView>> {
+        let at = |address| cx.generation.view_at(Protocol::Udp, address);
         let is_open = !port.is_closing.load(Ordering::SeqCst);
         let service = at(local).or_else(|| at(port.address).filter(|_| is_open))?;
         let is_accepting = cx.shared.is_accepting.load(Ordering::Relaxed);
-        is_accepting.then_some(service.service)
+        is_accepting.then(|| Rc::clone(service))
     }
 }
 

@@ -16,7 +16,7 @@ use foldhash::quality::RandomState;
 
 use super::flow::{Flow, FlowKey};
 use super::ranks::{Rank, Ranks};
-use crate::config::{Protocol, ServiceId};
+use crate::config::{Protocol, ServiceSettings};
 use crate::groups::GroupCounters;
 use crate::logging::RateLimit;
 use crate::proxy::session::{AnySession, Session};
@@ -159,7 +159,7 @@ pub(super) fn make_room(
     sessions: &mut Sessions,
     cx: &mut Context,
     (client, local, _): Flow,
-    service: ServiceId,
+    service: &ServiceSettings,
 ) -> bool {
     make_room_for_client(sessions, cx, client, (service, local.port()));
     let why = if limit_unanswered(sessions, cx) {
@@ -182,13 +182,13 @@ fn make_room_for_client(
     sessions: &mut Sessions,
     cx: &mut Context,
     client: SocketAddr,
-    (service, port): (ServiceId, u16),
+    (service, port): (&ServiceSettings, u16),
 ) {
-    let config = cx.generation.config.of_service(service);
-    let Some(max) = config.max_connections_per_client else {
+    let Some(max) = service.max_connections_per_client else {
         return;
     };
-    let client = ClientIp::new(client.ip(), config.key_ipv6_prefix).in_service(service);
+    let client =
+        ClientIp::new(client.ip(), cx.generation.config.key_ipv6_prefix).in_service(service.id);
     if cx.shared.clients.count(client) >= max {
         give_way(sessions, cx, &Need::OfClient(client, port));
     }
@@ -207,7 +207,15 @@ fn limit_unanswered(sessions: &mut Sessions, cx: &mut Context) -> bool {
 
 /// Keeps a part of the local ports free, as far as that is possible without harm.
 fn limit_ports(sessions: &mut Sessions, cx: &mut Context) {
-    let sources = cx.generation.sources.fewest_of_a_family();
+    let services = cx
+        .generation
+        .services
+        .iter()
+        .filter(|it| !it.config.udp_ports.is_empty());
+    let sources = services
+        .map(|it| it.sources.fewest_of_a_family())
+        .min()
+        .unwrap_or(1);
     let ports = match cx.udp_table.shortage {
         Some((sessions, until)) if cx.now < until => sessions,
         _ => cx.udp_sockets.ports(cx.now) * sources,

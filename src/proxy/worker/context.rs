@@ -7,10 +7,10 @@ use mio::Poll;
 
 use super::queue::Queue;
 use super::reactor::Reactor;
-use crate::config::ServiceId;
+
 use crate::net::address::Port;
 use crate::proxy::counters::{WorkerCells, WorkerCounters};
-use crate::proxy::generation::LocalGeneration;
+use crate::proxy::generation::{LocalGeneration, ServiceView};
 use crate::proxy::shared::Shared;
 use crate::proxy::sockets::datagrams::{Receiver, Sender};
 use crate::proxy::sockets::direction::BUFFER_BYTES;
@@ -57,7 +57,7 @@ impl Context {
         Context {
             index,
             now,
-            generation: Rc::new(LocalGeneration(shared.generation.load_full())),
+            generation: LocalGeneration::new(shared.generation.load_full()),
             shared,
             reactor: Reactor::new(poll, now),
             queue: Queue::default(),
@@ -87,14 +87,12 @@ impl Context {
     }
 
     /// The generation that routes a client of `port`: the one in force, or `last`, the last one with
-    /// targets for the port, if the port has been closed.
-    pub fn generation_for(
-        &self,
-        (service, port): (ServiceId, Port),
-        last: &Rc<LocalGeneration>,
-    ) -> Rc<LocalGeneration> {
-        let is_open = self.generation.serves(service, port);
-        Rc::clone(if is_open { &self.generation } else { last })
+    /// targets for the port, if the service has lost the port.
+    pub fn generation_for(&self, port: Port, last: &Rc<ServiceView>) -> Rc<ServiceView> {
+        let in_force = self.generation.view_of(last.service.config.id);
+        let has_port =
+            |it: &&Rc<ServiceView>| it.service.config.has_port(port.protocol(), port.number());
+        Rc::clone(in_force.filter(has_port).unwrap_or(last))
     }
 
     /// Has all sessions reviewed at that time, or earlier.

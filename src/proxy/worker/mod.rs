@@ -32,7 +32,8 @@ use crate::net::channel::Incoming;
 use crate::util::watched_loops::WatchedLoop;
 
 use super::accept::{LISTENERS_PER_TURN, Listeners};
-use super::generation::{Generation, LocalGeneration};
+use super::generation::ServiceView;
+use super::service::Service;
 use super::session::{AnySession, HandedSession, Queued};
 use super::shared::Shared;
 use super::sockets::listener::ListenOptions;
@@ -286,16 +287,15 @@ impl Worker {
     pub fn adopt(
         &mut self,
         handed: &HandedSession,
-        generation: Arc<Generation>,
+        service: Arc<Service>,
         udp_ports: &UdpPortsByKey,
         attached: &mut Incoming,
     ) -> io::Result<(SessionId, Option<Queued>)> {
         let cx = &mut self.cx;
         let id = self.sessions.next_id(cx);
-        let generation = if Arc::ptr_eq(&generation, &cx.generation.0) {
-            Rc::clone(&cx.generation)
-        } else {
-            Rc::new(LocalGeneration(generation))
+        let generation = match cx.generation.view_of(service.config.id) {
+            Some(view) if Arc::ptr_eq(&view.service, &service) => Rc::clone(view),
+            _ => ServiceView::new(Arc::clone(&cx.generation.shared), service),
         };
         let (session, queued) =
             AnySession::take_over(cx, id, handed, generation, udp_ports, attached)?;

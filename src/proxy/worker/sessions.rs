@@ -2,7 +2,7 @@
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
-use std::rc::Rc;
+
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -158,7 +158,7 @@ impl Sessions {
     pub fn refresh_generation(&mut self, cx: &mut Context) {
         let in_force = cx.shared.generation.load();
         if in_force.number != cx.generation.number {
-            cx.generation = Rc::new(LocalGeneration(Arc::clone(&in_force)));
+            cx.generation = LocalGeneration::new(Arc::clone(&in_force));
             cx.cells.forget_groups();
             self.count_in_limits(cx);
         }

@@ -5,7 +5,7 @@ use serde::Serialize;
 use utoipa::ToSchema;
 
 use super::Statistics;
-use crate::config;
+use crate::config::{self, Protocol};
 use crate::stats::request::Request;
 use crate::stats::response::Response;
 #[cfg(test)]
@@ -33,7 +33,7 @@ pub struct Configuration {
     pub loaded: Timestamp,
     /// The configuration file; null for the built-in configuration.
     pub path: Option<String>,
-    /// The listened ports, as in the file.
+    /// The listened TCP ports of all services, written as in the file.
     pub ports: String,
     /// The settings: first the global ones, then those of groups, checks and peers.
     pub settings: Vec<Setting>,
@@ -53,15 +53,15 @@ pub struct Setting {
 impl Statistics {
     /// The configuration in force.
     pub fn configuration(&self) -> Configuration {
-        let generation = self.sources.proxy.generation();
+        let generation = self.sources.proxy.in_force();
         let config = &generation.config;
         let path = self.sources.config_path.as_ref();
-        let settings = config::shown_settings(config).into_iter();
+        let settings = config.shown().into_iter();
         Configuration {
             generation: generation.number,
             loaded: self.reloads().in_force_since,
             path: path.map(|path| path.display().to_string()),
-            ports: config::show_ports(config.ports.iter().copied()),
+            ports: config::show_ports(config.all_ports(Protocol::Tcp)),
             settings: settings
                 .map(|(key, value)| Setting { key, value })
                 .collect(),

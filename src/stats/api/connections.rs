@@ -36,7 +36,7 @@ pub(in crate::stats) fn connections(request: &Request<'_>) -> Result<Response, R
     let (limit, after) = (query.limit()?, query.take("after", parse_cursor)?);
     let (group, generation) = (
         query.number("group", 0..=u32::MAX)?,
-        statistics.sources.proxy.generation(),
+        statistics.sources.proxy.in_force(),
     );
     let selection = Selection {
         address: query.take("ip", AddressFilter::parse)?,
@@ -102,7 +102,7 @@ impl Statistics {
     ) -> Result<ConnectionPage, WorkerBusy> {
         let proxy = &self.sources.proxy;
         let (sessions, next) = proxy.sessions(selection, after.unwrap_or_default(), limit)?;
-        let generation = proxy.generation();
+        let generation = proxy.in_force();
         Ok(ConnectionPage {
             entries: sessions
                 .into_iter()

@@ -12,13 +12,15 @@ use super::healthchecks::Check;
 use super::{Statistics, page_response, seconds};
 use crate::config::GroupId;
 use crate::groups::{self, Status};
-use crate::proxy::{End, Generation, GroupTraffic};
+use crate::proxy::generation::Generation;
+use crate::proxy::{End, GroupTraffic};
 use crate::stats::request::{Query, Request, quoted};
 #[cfg(test)]
 use crate::stats::response::Problem;
 use crate::stats::response::Response;
 #[cfg(test)]
 use crate::stats::spec::document::{Busy, Refused};
+use crate::stick_table::KeyParts;
 
 /// A page ends after this many targets; those of health checks count 16 times.
 const TARGETS_PER_PAGE: usize = 8_192;
@@ -150,7 +152,7 @@ pub struct Draining {
     /// Connections that are left.
     pub connections: u64,
     /// When nothing will be left if none of its clients comes back; null if connections may stay open
-    /// for any time.
+    /// for any time, or if it has the stick of `key = "everybody"`.
     pub drained_in_at_most_seconds: Option<f64>,
 }
 
@@ -186,12 +188,9 @@ pub(crate) struct ServiceGroup {
 
 impl Statistics {
     fn with_service(&self, group: Group) -> ServiceGroup {
-        let generation = self.sources.proxy.generation();
-        let service = generation
-            .config
-            .service_of(GroupId(group.id))
-            .service_name
-            .clone();
+        let generation = self.sources.proxy.in_force();
+        let found = generation.groups.get(GroupId(group.id));
+        let service = found.and_then(|it| it.settings.service.name.clone());
         ServiceGroup { group, service }
     }
 
@@ -210,7 +209,7 @@ impl Statistics {
 
     /// One group.
     pub fn group(&self, id: u32) -> Option<Group> {
-        let generation = self.sources.proxy.generation();
+        let generation = self.sources.proxy.in_force();
         let group = generation.groups.get(GroupId(id))?;
         Some(self.whole_group(group, &generation))
     }
@@ -218,7 +217,7 @@ impl Statistics {
     /// At most `limit` groups with larger ids than `after`, and whether more follow. Groups with very
     /// many targets make a page shorter, but never empty.
     pub fn groups_page(&self, limit: usize, after: Option<u32>) -> (Vec<Group>, bool) {
-        let generation = self.sources.proxy.generation();
+        let generation = self.sources.proxy.in_force();
         let groups = generation.groups.iter();
         let mut following = groups
             .filter(|group| after.is_none_or(|after| group.id.0 > after))
@@ -328,6 +327,7 @@ impl Statistics {
             .map(|timeout| timeout.saturating_sub(lasted));
         let left = match (counts.connections, counts.sticks) {
             (0, 0) => Some(Duration::ZERO),
+            (_, 1..) if self.has_endless_stick(group) => None,
             (0, _) => Some(self.last_stick_expiry(group.stick_id(), generation)),
             (_, 0) => timeout_left,
             // The entries of connections that are cut live for one more `expiration`.
@@ -339,6 +339,22 @@ impl Statistics {
             connections: counts.connections,
             drained_in_at_most_seconds: left.map(seconds),
         })
+    }
+
+    /// Whether the group has the stick that all clients of its service share.
+    fn has_endless_stick(&self, group: &groups::Group) -> bool {
+        let service = group.settings.service.name.as_deref();
+        let key = KeyParts {
+            service,
+            address: None,
+            message: None,
+        }
+        .to_key();
+        let stick = self
+            .sources
+            .table
+            .get(key.as_ref(), self.sources.clock.now());
+        stick.is_some_and(|it| it.group == group.stick_id() && it.key.ip.has_endless_stick())
     }
 
     /// When the last stick of a group without connections expires. The table is searched at most

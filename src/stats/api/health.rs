@@ -12,7 +12,8 @@ use super::raft::Raft;
 use super::{Statistics, cluster_health};
 use crate::config;
 use crate::groups::{Group, MAX_QUEUED, Status};
-use crate::proxy::{End, Generation};
+use crate::proxy::End;
+use crate::proxy::generation::Generation;
 use crate::stats::request::{Access, Request};
 #[cfg(test)]
 use crate::stats::response::Problem;
@@ -88,7 +89,7 @@ pub enum HealthStatus {
 impl Statistics {
     /// Whether this node is healthy, why not, and what needs attention.
     pub fn health(&self) -> Health {
-        let generation = self.sources.proxy.generation();
+        let generation = self.sources.proxy.in_force();
         let is_rejoining = self.is_rejoining();
         let raft = self.raft();
         let mut reasons = Vec::new();
@@ -227,10 +228,10 @@ fn groups_not_up(generation: &Generation) -> Vec<String> {
 /// Host names of targets that have never had an address.
 fn unresolved_names(generation: &Generation) -> Vec<String> {
     let mut lines = BTreeSet::new();
-    for service in generation.config.all_services() {
-        let mut groups = generation.groups.of_service(service.service);
+    for service in &generation.config.services {
+        let mut groups = generation.groups.of_service(service.id);
         if let Some(host) = service.discovered_name()
-            && !groups.any(|it| matches!(it.origin(), (_, config::Origin::Discovered { .. })))
+            && !groups.any(|it| it.settings.discovered_ip().is_some())
         {
             lines.insert(format!(
                 "{}discover: {host} does not resolve",

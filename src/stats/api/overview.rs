@@ -11,7 +11,8 @@ use utoipa::ToSchema;
 use super::process::Process;
 use super::{Statistics, seconds};
 use crate::groups::Status;
-use crate::proxy::{End, Generation};
+use crate::proxy::End;
+use crate::proxy::generation::Generation;
 use crate::stats::request::Request;
 use crate::stats::response::Response;
 #[cfg(test)]
@@ -198,7 +199,7 @@ impl Statistics {
     /// The node as a whole.
     pub fn overview(&self) -> Overview {
         let sources = &self.sources;
-        let generation = sources.proxy.generation();
+        let generation = sources.proxy.in_force();
         let cluster = sources.cluster.as_ref();
         Overview {
             version: env!("CARGO_PKG_VERSION").to_owned(),
@@ -235,7 +236,8 @@ impl Statistics {
             udp: Udp {
                 ports: generation
                     .config
-                    .all_services()
+                    .services
+                    .iter()
                     .map(|it| it.udp_ports.len() as u64)
                     .sum(),
                 sessions: proxy.udp_sessions(),

@@ -10,7 +10,7 @@ use utoipa::ToSchema;
 
 use super::Statistics;
 use super::raft::Member;
-use crate::cluster::hosts_by_id;
+use crate::cluster::peer_hosts;
 use crate::stats::request::Request;
 use crate::stats::response::Response;
 #[cfg(test)]
@@ -82,7 +82,7 @@ impl Statistics {
     }
 
     pub(super) fn host_names(&self) -> HostNames {
-        hosts_by_id(&self.sources.proxy.generation().config.peers)
+        peer_hosts(&self.sources.proxy.in_force().config.peers)
     }
 }
 

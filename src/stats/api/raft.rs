@@ -285,7 +285,7 @@ impl Statistics {
         let replica = cluster.node.replica();
         let (agreed, differences) = (replica.agreed(), cluster.differences());
         let mut node = ClusterNode::new(cluster.node.stats(), &agreed, &differences, &hosts);
-        let (generation, roles) = (self.sources.proxy.generation(), replica.roles());
+        let (generation, roles) = (self.sources.proxy.in_force(), replica.roles());
         for group in &mut node.agreed.groups {
             group.id = shown_number(&generation.groups, &roles, GroupId(group.id)).0;
         }

@@ -144,7 +144,7 @@ impl Statistics {
             slice_bytes: SLICE_BYTES_PER_PAGE,
             slots: SLOTS_PER_PAGE,
         };
-        let generation = self.sources.proxy.generation();
+        let generation = self.sources.proxy.in_force();
         let group = selection.group.map(|id| {
             let group = generation.groups.get(GroupId(id));
             group.map_or(GroupId(id), Group::stick_id)
@@ -158,7 +158,7 @@ impl Statistics {
                 let is_wanted =
                     |key: KeyRef<'_>, of| key.parts().address == Some(ip) && has_group(of);
                 // Each service has the client's entries in another place.
-                if generation.config.services.is_empty() {
+                if generation.config.named_services().is_empty() {
                     table.search_address(ip, selection.after, limits, now, |_, of| has_group(of))
                 } else {
                     table.search(from, limits, now, is_wanted)
@@ -184,7 +184,7 @@ impl Statistics {
 
     /// The stick of a key. With `key_ipv6_prefix`, any address of the client's network finds it.
     pub fn stick(&self, key: Key) -> Option<Stick> {
-        let generation = self.sources.proxy.generation();
+        let generation = self.sources.proxy.in_force();
         let key = key.cut_to(generation.config.key_ipv6_prefix);
         let table = &self.sources.table;
         let entry = table.get(key.as_ref(), self.sources.clock.now())?;

@@ -70,14 +70,14 @@ pub struct Snapshot {
 impl Snapshot {
     fn take(statistics: &Statistics) -> Snapshot {
         let proxy = &statistics.sources.proxy;
-        let generation = proxy.generation();
+        let generation = proxy.in_force();
         Snapshot {
             overview: statistics.overview(),
             is_healthy: statistics.health().status == HealthStatus::Ok,
             ports: proxy.ports(),
             ended_without_group: End::ALL.map(|end| proxy.ended_without_group(end)),
             groups: statistics.group_counts(&generation),
-            other_groups: proxy.other_groups(&generation),
+            other_groups: proxy.groups_except(&generation.groups),
             checks: statistics.check_counts(),
             check_durations: statistics.sources.health.durations(),
             raft: statistics.raft(),
@@ -92,10 +92,10 @@ impl Snapshot {
 
     fn text(&self, is_ready: bool, proxy: Option<&View>) -> String {
         let mut text = Text::default();
-        if let Some(generation) = proxy.map(View::generation) {
+        if let Some(generation) = proxy.map(View::in_force) {
             let groups = generation.groups.iter();
             let named = groups
-                .filter_map(|it| Some((it.id.to_string(), it.membership.service_name.clone()?)));
+                .filter_map(|it| Some((it.id.to_string(), it.settings.service.name.clone()?)));
             text.services = named.collect();
         }
         text.write(node::READY, &[(&[], &is_ready)]);

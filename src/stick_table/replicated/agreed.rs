@@ -45,24 +45,30 @@ impl Agreed {
         group.is_some_and(|group| group.status.is_usable())
     }
 
-    /// Whether failing health checks alone keep the group from getting new clients: it is Up on
-    /// every present member, so neither a file nor an operator drains or disables it.
+    /// [`Status::is_out_by_checks`], as agreed. A member that lacks the group keeps it out too.
     pub fn is_out_by_checks(&self, group: GroupId) -> bool {
-        let fails = |health: &HealthStatus| health.group == group && health.status != Status::Up;
-        let is_up_on = |member: &AgreedMember| {
-            let group = member.config.group(group);
-            group.is_some_and(|group| group.status == Status::Up)
-        };
-        let mut present = self.members.values().filter(|member| member.present);
-        self.health_statuses.iter().any(fails) && present.all(is_up_on)
+        let intended = self
+            .intended(group)
+            .map(|it| it.unwrap_or(Status::Disabled));
+        Status::is_out_by_checks(self.checked(group), intended)
     }
 
     /// Whether a file, an operator or a health check has taken the group out.
     pub(crate) fn is_kept_out(&self, group: GroupId) -> bool {
-        let fails = |health: &HealthStatus| health.group == group && health.status != Status::Up;
+        self.checked(group) != Status::Up
+            || self.intended(group).flatten().any(|it| it != Status::Up)
+    }
+
+    /// The group's status by its health checks.
+    fn checked(&self, group: GroupId) -> Status {
+        let of_group = self.health_statuses.iter().filter(|it| it.group == group);
+        of_group.fold(Status::Up, |worst, it| worst.max(it.status))
+    }
+
+    /// The group's status on each present member; `None` if the member lacks it.
+    fn intended(&self, group: GroupId) -> impl Iterator<Item = Option<Status>> {
         let present = self.members.values().filter(|member| member.present);
-        let mut stated = present.filter_map(|member| member.config.group(group));
-        self.health_statuses.iter().any(fails) || stated.any(|it| it.status != Status::Up)
+        present.map(move |member| Some(member.config.group(group)?.status))
     }
 
     /// Whether the group gets new clients. A backup does so only while no other group is Up, which

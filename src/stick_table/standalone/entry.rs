@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use crate::config::{GroupId, LONGEST_EXPIRATION};
+use crate::config::GroupId;
+use crate::stick_table::Lifetime;
 use crate::stick_table::listing::{ListedEntry, Moment};
 use crate::stick_table::store::{NO_SLOT, StoredEntry};
 use crate::stick_table::{ClientIp, KeyRef, Visits};
@@ -105,8 +106,10 @@ impl ListedEntry for Entry {
         match self.state {
             _ if self.open > 0 => None,
             EntryState::Lapsed => Some(Duration::ZERO),
-            _ if self.ip.is_everybody() => Some(LONGEST_EXPIRATION),
-            _ => Some((self.last_activity + at.expiration).since(at.now)),
+            _ => Some(match self.ip.lifetime(at.expiration) {
+                Lifetime::Limited(time) => (self.last_activity + time).since(at.now),
+                endless => endless.duration(),
+            }),
         }
     }
 
@@ -126,7 +129,11 @@ impl Entry {
         match self.state {
             EntryState::Free | EntryState::Lapsed => false,
             EntryState::Provisional | EntryState::Pinned | EntryState::Active => {
-                self.open > 0 || now < self.last_activity + expiration || self.ip.is_everybody()
+                self.open > 0
+                    || match self.ip.lifetime(expiration) {
+                        Lifetime::Limited(time) => now < self.last_activity + time,
+                        Lifetime::Endless => true,
+                    }
             }
         }
     }
@@ -146,6 +153,6 @@ impl Entry {
         self.state == EntryState::Active
             && self.open == 0
             && !has_sessions
-            && !self.ip.is_everybody()
+            && !self.ip.has_endless_stick()
     }
 }

@@ -31,8 +31,8 @@ use std::time::Duration;
 
 use crossbeam_utils::CachePadded;
 
-use crate::config::{Balance, Config, GroupId, StickTableFull};
-use crate::groups::{Group, GroupRegistry, Groups, Status};
+use crate::config::{Balance, GroupId, ProcessSettings, StickTableFull};
+use crate::groups::{Group, GroupRegistry, Groups};
 use crate::net::address::Port;
 use crate::util::clock::Millis;
 
@@ -65,13 +65,13 @@ pub struct Settings {
     pub balance: Balance,
 }
 
-impl From<&Config> for Settings {
-    fn from(config: &Config) -> Settings {
+impl From<&ProcessSettings> for Settings {
+    fn from(config: &ProcessSettings) -> Settings {
         Settings {
             expiration: config.expiration,
             max_entries: config.stick_table_max_entries,
             full: config.stick_table_full,
-            balance: config.balance,
+            balance: config.top_level().balance,
         }
     }
 }
@@ -306,7 +306,7 @@ impl Table {
             // A further port of a session is no reason to move it.
             matches!(request.client, Client::Key(_))
                 && entry.state == EntryState::Active
-                && (entry.open == 0 || group.membership.has_shared_keys)
+                && (entry.open == 0 || group.settings.service.has_shared_keys())
                 && is_outranked(request.groups, group, request.port, entry.key())
         };
         if let Some(group) =
@@ -354,7 +354,11 @@ impl Table {
     ) -> Option<Assignment> {
         let mut shard = self.shard_of(failed.stick)?;
         let now = shard.advance(request.now);
-        let is_dead = is_server_fault && is_out_by_checks(request.groups, failed.group);
+        let is_dead = is_server_fault
+            && request
+                .groups
+                .get(failed.group)
+                .is_some_and(Group::is_out_by_checks);
         let Some(slot) = shard.current(failed.stick) else {
             return match is_dead {
                 true => self.follow(&mut shard, request, tried, now),
@@ -619,14 +623,6 @@ impl StickTable for Table {
 fn usable(groups: &Groups, id: GroupId) -> Option<&Group> {
     let group = groups.by_stick_id(id);
     group.filter(|group| group.status().is_usable())
-}
-
-/// Whether failing health checks alone keep the group from getting new clients: neither the
-/// configuration nor an operator drains or disables it.
-fn is_out_by_checks(groups: &Groups, id: GroupId) -> bool {
-    groups
-        .get(id)
-        .is_some_and(|group| group.intended_status() == Status::Up && group.fails_checks())
 }
 
 fn assignment(shard: &Shard, slot: u32, group: &Group, created: bool) -> Assignment {

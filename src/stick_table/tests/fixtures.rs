@@ -1,12 +1,11 @@
 //! Groups, keys and requests for tests.
 
-use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
-use crate::config::{Balance, GroupConfig, GroupId, OnDisabled, StickTableFull};
+use crate::config::{Balance, GroupId, GroupSettings, ProcessSettings, StickTableFull, valid};
 use crate::groups::{Group, GroupRegistry, Groups, SharedStatus, Status, Target};
 use crate::net::address::Port;
 use crate::util::clock::Millis;
@@ -89,29 +88,21 @@ impl Cluster {
     }
 
     fn group(&self, wanted: &Wanted) -> Group {
-        let config = GroupConfig {
+        static PLAIN: LazyLock<ProcessSettings> =
+            LazyLock::new(|| valid("ports = 1\nexpiration = 9\ngroups.0.portmap = '192.0.2.1'"));
+        let config = Arc::new(GroupSettings {
             id: GroupId(wanted.id),
-            name: None,
-            targets: BTreeMap::new(),
-            udp_targets: BTreeMap::new(),
-            udp_timeout: None,
             weight: wanted.weight,
             drain: wanted.status == Status::Draining,
             disabled: wanted.status == Status::Disabled,
             backup: wanted.backup,
-            slow_start: None,
-            on_disabled: OnDisabled::Keep,
-            drain_timeout: None,
-            max_connections: None,
-            send_proxy: None,
-            transparent: false,
-            healthchecks: Vec::new(),
-        };
+            ..(*PLAIN.groups[0]).clone()
+        });
         let address = |port: Port| {
             Target::fixed(config.id, SocketAddr::from(([127, 0, 0, 1], port.number())))
         };
         let targets = wanted.ports.iter().map(|&port| (port, address(port)));
-        Group::new(
+        Group::configured_by(
             &config,
             targets.collect(),
             self.registry.counters(config.id),

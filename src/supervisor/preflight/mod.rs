@@ -17,7 +17,7 @@ use rustix::fs::{major, minor, statvfs};
 
 use super::files::{self, Folder};
 use super::start::workers;
-use crate::config::{self, Config, Environment, StateDir};
+use crate::config::{self, Environment, ProcessSettings, StateDir};
 use crate::control::ControlSocket;
 use crate::control::pid_file::PidFile;
 use crate::groups::saved_groups::SavedGroups;
@@ -30,7 +30,7 @@ use service::Service;
 
 /// All that stands in the way of a start, a line each.
 pub(crate) fn problems(
-    config: &Config,
+    config: &ProcessSettings,
     config_path: &Path,
     environment: &Environment,
     state: &StateDir,
@@ -39,8 +39,9 @@ pub(crate) fn problems(
     let environment = &service.complete(environment.clone());
     let mut lines = ports::problems(config, &service);
     let sources = config
-        .all_services()
-        .map(|it| SourceAddresses::of(it).probe(it.freebind));
+        .services
+        .iter()
+        .map(|it| SourceAddresses::new(config, it).probe(it.freebind));
     lines.extend(
         sources
             .filter_map(line)
@@ -88,7 +89,7 @@ pub(crate) fn problems(
             ));
             // A draft elsewhere gets its permissions when it is installed.
             if config_path == environment.config_path && config_path.is_file() {
-                lines.extend(line(config::read(config_path, environment)));
+                lines.extend(line(config::read_file(config_path, environment)));
             }
         }
         lines
@@ -101,7 +102,11 @@ fn line<T>(result: Result<T, impl ToString>) -> Option<String> {
 }
 
 /// Files that the start could not read, or whose content it would refuse.
-fn unusable_files(config: &Config, environment: &Environment, has_its_rights: bool) -> Vec<String> {
+fn unusable_files(
+    config: &ProcessSettings,
+    environment: &Environment,
+    has_its_rights: bool,
+) -> Vec<String> {
     let (pid, table) = (environment.pid_path(), &environment.stick_table_save_path);
     let mut errors: Vec<Box<dyn Error>> = Vec::new();
     errors.extend(PidFile::check_content(pid).err().map(Box::from));
@@ -123,7 +128,7 @@ fn unusable_files(config: &Config, environment: &Environment, has_its_rights: bo
 }
 
 /// Files whose disk has no free block or inode. The disk is that of the nearest folder that exists.
-fn full_disks(config: &Config, environment: &Environment) -> Vec<String> {
+fn full_disks(config: &ProcessSettings, environment: &Environment) -> Vec<String> {
     let state = if config.peers.is_empty() {
         &environment.stick_table_save_path
     } else {

@@ -10,19 +10,20 @@ use std::net::SocketAddr;
 use rustix::io::Errno;
 
 use super::service::Service;
-use crate::config::{Config, show_ports};
+use crate::config::Protocol;
+use crate::config::{ProcessSettings, show_ports};
 use crate::proxy::sockets::listener::{self, ListenError};
 use crate::proxy::sockets::outgoing_ports::{overlap, parse};
 use crate::proxy::sockets::udp_ports;
 use crate::stats;
 
-pub(super) fn problems(config: &Config, service: &Service) -> Vec<String> {
+pub(super) fn problems(config: &ProcessSettings, service: &Service) -> Vec<String> {
     let tcp = LazyCell::new(|| BoundPorts::read("tcp", service));
     let udp = LazyCell::new(|| BoundPorts::read("udp", service));
     let of_tcp =
         |address, bound: io::Result<()>| bound.err().and_then(|it| tcp.at_start(address, it));
 
-    let listeners = config.listen_addresses().into_iter();
+    let listeners = config.listen_addresses(Protocol::Tcp).into_iter();
     let failed = listeners.filter_map(|at| Some((at, of_tcp(at, listener::try_bind(at, config))?)));
     let mut lines = summarize(failed, ListenError::new);
 

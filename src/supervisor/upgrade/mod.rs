@@ -33,7 +33,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::config::{Config, Environment};
+use crate::config::{Environment, ProcessSettings};
 use crate::health::HandedChecks;
 use crate::net::channel::{ByteRange, Descriptor};
 use crate::proxy::{HandedListeners, HandedProxy, HandedSessions};
@@ -159,7 +159,7 @@ fn listed(addresses: &[IpAddr]) -> String {
 }
 
 fn fixed_settings(
-    config: &Config,
+    config: &ProcessSettings,
     environment: &Environment,
     workers: usize,
     node: Option<String>,

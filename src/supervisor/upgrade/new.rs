@@ -19,7 +19,7 @@ use super::{
     MOVABLE_ADDRESSES, Process, VERSION, fixed_settings, listed,
 };
 use crate::cluster;
-use crate::config::{Config, Environment};
+use crate::config::{Environment, ProcessSettings};
 use crate::control::pid_file::PidFile;
 use crate::health::HandedChecks;
 use crate::net::channel::{Channel, Incoming, invalid, is_closed};
@@ -159,7 +159,7 @@ impl OldProcess {
     pub(in crate::supervisor) fn look_up_names(
         &self,
         names: &Resolver,
-        config: &Config,
+        config: &ProcessSettings,
     ) -> Result<(), TakeOverError> {
         let hosts = host_names(config);
         for host in &hosts {
@@ -180,7 +180,7 @@ impl OldProcess {
     /// Checks that this process can serve all clients of the old one.
     pub(in crate::supervisor) fn check(
         &self,
-        config: &Config,
+        config: &ProcessSettings,
         environment: &Environment,
         node: Option<String>,
     ) -> Result<(), TakeOverError> {
@@ -197,7 +197,7 @@ impl OldProcess {
         }
         if let Some(cluster) = &self.about.cluster {
             cluster
-                .check(config, environment.key_type)
+                .are_met_by(config, environment.key_type)
                 .map_err(TakeOverError::Cluster)?;
             self.check_stores(config, environment)?;
         }
@@ -215,7 +215,7 @@ impl OldProcess {
 
     fn check_stores(
         &self,
-        config: &Config,
+        config: &ProcessSettings,
         environment: &Environment,
     ) -> Result<(), TakeOverError> {
         let (config, environment) = (config.clone(), environment.clone());
@@ -267,7 +267,10 @@ impl OldProcess {
     }
 
     /// Gets what the rest of the start needs.
-    pub(in crate::supervisor) fn reserve(&self, config: &Config) -> Result<Reserve, TakeOverError> {
+    pub(in crate::supervisor) fn reserve(
+        &self,
+        config: &ProcessSettings,
+    ) -> Result<Reserve, TakeOverError> {
         Ok(Reserve::take(config, self.about.pid)?)
     }
 
@@ -277,7 +280,6 @@ impl OldProcess {
         proxy: &Proxy,
         table: Option<&Table>,
         event_log: &EventLog,
-        names: &Resolver,
     ) -> Result<(), TakeOverError> {
         self.channel.send(&FromNew::Ready)?;
         let (
@@ -298,8 +300,8 @@ impl OldProcess {
         }
         proxy.take_over(shared);
         event_log.take_over(events);
-        let lookup = |host: &str| addresses_of(names, host);
-        let mut adoption = Adoption::new(proxy, &lookup);
+
+        let mut adoption = Adoption::begin(proxy);
         loop {
             match self.channel.receive()? {
                 (FromOld::Sessions(some), attached) => adoption.add(some, attached)?,

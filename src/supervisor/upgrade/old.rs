@@ -173,7 +173,7 @@ impl Supervisor {
 
     /// Sends all that can be sent while connections go on.
     fn send_copy(&self, channel: &Channel) -> io::Result<()> {
-        let generation = self.proxy.generation();
+        let generation = self.proxy.in_force();
         let (config, workers) = (&generation.config, self.proxy.workers());
         let node = self.mode.cluster().map(|cluster| cluster.id().to_string());
         let known = |host: String| {
@@ -244,7 +244,7 @@ impl Supervisor {
             paused_at_ms,
         } = upgrade;
 
-        let shutdown_grace = self.proxy.generation().config.shutdown_grace;
+        let shutdown_grace = self.proxy.in_force().config.shutdown_grace;
         // At once: a socket that the new process closes stays open while this one has a copy.
         self.proxy.quit();
         self.service_manager.hand_over(new.pid);

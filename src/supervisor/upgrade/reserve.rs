@@ -4,7 +4,7 @@ use std::os::fd::{AsFd, OwnedFd};
 use std::{fs, io};
 
 use crate::cluster;
-use crate::config::Config;
+use crate::config::ProcessSettings;
 use crate::util::threads::{self, Reservation};
 
 /// The watchdog, and the scheduler of the health checks.
@@ -24,7 +24,7 @@ pub(in crate::supervisor) struct Reserve {
 }
 
 impl Reserve {
-    pub(super) fn take(config: &Config, old_pid: u32) -> io::Result<Reserve> {
+    pub(super) fn take(config: &ProcessSettings, old_pid: u32) -> io::Result<Reserve> {
         let (threads, descriptors) = if config.peers.is_empty() {
             (STANDALONE_THREADS, 0)
         } else {

@@ -13,7 +13,8 @@ fn sources(list: &[&str]) -> SourceAddresses {
         "ports = [1000]\nexpiration = 10\nbind_source = {list:?}\n\
          [groups.0]\nportmap = \"192.0.2.1\"\n"
     );
-    SourceAddresses::of(&valid(&text))
+    let config = valid(&text);
+    SourceAddresses::new(&config, config.top_level())
 }
 
 /// Starts a server that answers. The receiver gets the source address of each connection.

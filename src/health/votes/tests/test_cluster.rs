@@ -20,7 +20,7 @@ use tcpffee_raft::wire::secrets::Secrets;
 use tcpffee_raft::{store, transport};
 use tempfile::TempDir;
 
-use crate::config::{Config, GroupId, valid};
+use crate::config::{GroupId, ProcessSettings, valid};
 use crate::groups::{SharedStatus, Status};
 use crate::health::test_support::eventually;
 use crate::health::votes::{HealthVotes, SharedVotes, VERSION, VoteState, machine};
@@ -146,7 +146,7 @@ impl Cluster {
         });
     }
 
-    fn checks_config(&self, number: usize, more: &str) -> Config {
+    fn checks_config(&self, number: usize, more: &str) -> ProcessSettings {
         let Node {
             server, has_check, ..
         } = &self.nodes[number];

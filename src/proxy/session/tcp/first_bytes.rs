@@ -143,7 +143,7 @@ impl Session<Tcp> {
     /// Whether its header is optional, and none has begun.
     fn may_lack_header(&self) -> bool {
         self.generation
-            .service(self.service)
+            .service
             .optional_balancers
             .contains(self.client_address.ip())
             && !proxy_protocol::has_signature(self.transport.to_target.buffered())

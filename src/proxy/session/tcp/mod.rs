@@ -17,14 +17,14 @@ use rustix::io::Errno;
 use rustix::net::{RecvFlags, getsockname, recv, sockopt};
 
 use super::{Session, Side, State, Step, Transport};
-use crate::config::ServiceId;
+
 use crate::groups::Groups;
 use crate::net::address::Port;
 use crate::net::fault::Fault;
 use crate::net::sys::{self, PeerState};
 use crate::proxy::End;
 use crate::proxy::decide::silence::PROBE_INTERVAL;
-use crate::proxy::generation::LocalGeneration;
+use crate::proxy::generation::ServiceView;
 use crate::proxy::sockets::connector::{self, Source, Started};
 use crate::proxy::sockets::direction::Direction;
 use crate::proxy::sockets::listener::set_keepalive;
@@ -93,8 +93,8 @@ impl Session<Tcp> {
         id: SessionId,
         socket: OwnedFd,
         peer: SocketAddr,
-        port: (ServiceId, Port),
-        generation: &Rc<LocalGeneration>,
+        port: Port,
+        generation: &Rc<ServiceView>,
     ) -> Session<Tcp> {
         let transport = Tcp {
             client: Stream::client(socket),
@@ -109,8 +109,8 @@ impl Session<Tcp> {
     /// arrived.
     pub fn begin(&mut self, cx: &mut Context, early: Option<impl FnOnce(bool)>) -> Step {
         self.port_cell.accepted.add(1);
-        let service = self.generation.service(self.service);
-        if service.config.tcp_keepalive != self.generation.config.tcp_keepalive {
+        let service = &self.generation.service;
+        if service.config.tcp_keepalive != self.generation.config.top_level().tcp_keepalive {
             // It has the top level's from its listener. A socket that is dead needs no probes.
             let _ = set_keepalive(&self.transport.client.socket, service.config.tcp_keepalive);
         }

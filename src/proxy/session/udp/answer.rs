@@ -162,8 +162,7 @@ impl Session<Udp> {
         if !is_answered {
             // As a failed connect, which has begun now.
             if self.retry.is_none() {
-                attempt.deadline =
-                    cx.now + generation.config.of_service(self.service).connect_timeout;
+                attempt.deadline = cx.now + generation.service.config.connect_timeout;
             }
             self.transport.queue.forget_sent(&cx.shared.buffered);
             self.stop_forwarding(cx);

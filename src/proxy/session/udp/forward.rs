@@ -315,9 +315,8 @@ impl Session<Udp> {
 impl Server {
     /// With the settings of its group.
     pub(super) fn new(exchange: Exchange, upstream: &Upstream<'_>) -> Server {
-        let config = &upstream.generation.config;
-        let of_group = config.udp_of(upstream.group.id);
-        let header = match (upstream.group.send_proxy, of_group.header) {
+        let of_group = &upstream.group.settings;
+        let header = match (upstream.group.send_proxy, of_group.udp_header) {
             (None, _) => Header::None,
             (Some(_), None | Some(UdpHeader::First)) => Header::Next,
             (Some(_), Some(UdpHeader::Every)) => Header::Every,
@@ -326,8 +325,8 @@ impl Server {
             exchange,
             header,
             responses: of_group
-                .responses
-                .or(upstream.service().config.udp_responses),
+                .udp_responses
+                .or(upstream.service.config.udp_responses),
             max_segment: u16::MAX,
             ..Server::default()
         }

@@ -23,7 +23,7 @@ use std::time::Duration;
 use rustix::io::Errno;
 
 use super::{AfterPause, Session, State, Step, Transport, watch_failed};
-use crate::config::{GroupId, ServiceId};
+use crate::config::GroupId;
 use crate::groups::Groups;
 use crate::net::address::Port;
 use crate::net::fault::Fault;
@@ -31,6 +31,7 @@ use crate::net::first_message;
 use crate::net::sys::PeerState;
 use crate::proxy::End;
 use crate::proxy::decide::flow::Exchange;
+use crate::proxy::generation::ServiceView;
 use crate::proxy::sockets::connector::{Source, Started};
 use crate::proxy::sockets::datagrams::Datagram;
 use crate::proxy::sockets::stream::Watch;
@@ -165,14 +166,21 @@ impl Session<Udp> {
         id: SessionId,
         port: Arc<UdpPort>,
         (client, local, tag): Flow,
-        service: ServiceId,
+        generation: Rc<ServiceView>,
     ) -> Session<Udp> {
         let transport = Box::new(Datagrams {
             tag,
             ..Datagrams::new(port, local, cx.now)
         });
-        let (port, generation) = (Port::Udp(local.port()), Rc::clone(&cx.generation));
-        Session::new(cx, id, transport, client, (service, port), generation)
+
+        Session::new(
+            cx,
+            id,
+            transport,
+            client,
+            Port::Udp(local.port()),
+            generation,
+        )
     }
 
     /// The first step, with the first datagram.
@@ -186,7 +194,7 @@ impl Session<Udp> {
         {
             self.take_key(cx, first_message::read(&part, first.bytes, true));
         }
-        let (service, client) = (self.generation.service(self.service), self.limited_client());
+        let (service, client) = (&self.generation.service, self.limited_client());
         let max = service.config.max_connections_per_client;
         if max.is_some_and(|max| cx.shared.clients.count(client) >= max)
             && service.access.admits(self.client_address.ip())

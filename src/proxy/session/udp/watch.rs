@@ -229,6 +229,7 @@ impl Session<Udp> {
         let of_group = self.assigned_group().and_then(|group| group.udp_timeout);
         let udp_timeout = of_group.unwrap_or(self.config().udp_timeout);
         let is_stopping = !cx.shared.is_accepting.load(Ordering::Relaxed);
+        let lifetime = self.key().ip.lifetime(cx.generation.config.expiration);
         let mut flow = Flow {
             exchange,
             last_datagram: self.transport.last_datagram,
@@ -240,7 +241,7 @@ impl Session<Udp> {
                 udp_timeout
             },
             connect_timeout: self.config().connect_timeout,
-            expiration: cx.generation.config.expiration,
+            expiration: lifetime.duration(),
             target_answered: history.and_then(|it| it.answered_at()),
             target_refused: history.and_then(|it| it.refused_at()),
             failing,
@@ -317,14 +318,8 @@ impl Session<Udp> {
         let has_answered =
             |group: &Group| target(group).is_some_and(|it| it.udp.answered_at().is_some());
         let is_expected = || {
-            let groups = &generation.config.groups;
-            let at = groups.binary_search_by_key(&own.id, |it| it.id).ok()?;
-            let (config, port) = (&groups[at], target(own)?.configured.port());
-            let is_single = generation
-                .config
-                .service_of(own.id)
-                .single_udp_ports
-                .contains(&self.port);
+            let (config, port) = (&own.settings, target(own)?.configured.port());
+            let is_single = config.service.single_udp_ports.contains(&self.port);
             let mut checks = config.healthchecks.iter().filter(|check| {
                 check.protocol == Protocol::Udp
                     && check.port.map_or(is_single, |it| Some(it) == port)
@@ -337,7 +332,10 @@ impl Session<Udp> {
         };
         has_answered(own)
             || is_expected() == Some(true)
-            || generation.groups.of_service(self.service).any(has_answered)
+            || generation
+                .groups
+                .of_service(self.config().id)
+                .any(has_answered)
     }
 
     /// Whether no TCP connection is open, and no server answers any more.

@@ -28,8 +28,8 @@ pub(super) struct Facts {
     pub cluster: Option<ClusterFacts>,
 }
 
-/// Whether this host has an address to connect from.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// Whether this host has an address to connect from. The worst of all services counts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Source {
     Held,
     /// Checks cannot run, but clients can be served: some targets need no address of `bind_source`,
@@ -71,7 +71,7 @@ pub(super) enum Table {
 pub(super) struct GroupFacts {
     pub id: GroupId,
     pub status: Status,
-    pub is_out_by_checks: bool,
+    pub fails_checks: bool,
     pub is_backup: bool,
     pub has_sticks: bool,
     /// If this node cannot reach the group: how much later other nodes may notice the same.
@@ -190,7 +190,7 @@ fn needed_but_unreachable(groups: &[GroupFacts]) -> BTreeMap<GroupId, Duration> 
     let is_needed = |group: &&GroupFacts| match group.status {
         Status::Up => group.has_sticks || !group.is_backup || uses_backups,
         // The clients of a dead server get another group, if there is one.
-        Status::Draining => group.has_sticks && !(group.is_out_by_checks && is_any_up),
+        Status::Draining => group.has_sticks && !(group.fails_checks && is_any_up),
         Status::Disabled => false,
     };
     let needed = groups.iter().filter(is_needed);

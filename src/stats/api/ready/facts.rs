@@ -8,9 +8,10 @@ use tcpffee_raft::transport::{LinkState, PeerStatus};
 use super::decision::{ClusterFacts, Facts, GroupFacts, Source, Table};
 use crate::cluster::ClusterView;
 use crate::config::NoQuorum;
-use crate::groups::{Group, Status, Target};
+use crate::groups::{Group, Groups, Target};
 use crate::health::HealthView;
-use crate::proxy::Generation;
+use crate::proxy::generation::Generation;
+use crate::proxy::service::Service;
 use crate::stats::Sources;
 use crate::stick_table::replicated::node::NodeStats;
 
@@ -18,25 +19,30 @@ use crate::stick_table::replicated::node::NodeStats;
 const LOOKUP_LAG: Duration = Duration::from_secs(10);
 
 pub(super) fn read(sources: &Sources) -> Facts {
-    let generation = sources.proxy.generation();
+    let generation = sources.proxy.in_force();
     let cluster = sources.cluster.as_ref();
+    let of_services = generation
+        .services
+        .iter()
+        .map(|it| source(it, &generation.groups));
     Facts {
         is_stopping: !sources.proxy.is_accepting(),
-        source: source(&generation),
+        source: of_services.fold(Source::Held, Source::max),
         cluster: cluster.map(|cluster| of_cluster(cluster, &generation, &sources.health)),
     }
 }
 
-fn source(generation: &Generation) -> Source {
-    let sources = &generation.sources;
+/// Whether the host has an address to connect from, for the clients of one service.
+pub(super) fn source(service: &Service, groups: &Groups) -> Source {
+    let (config, sources) = (&service.config, &service.sources);
     let needs_none = |target: &Target| {
         let is_unix = target.port().is_none();
         is_unix || target.addresses().iter().any(|&to| sources.leave_out(to))
     };
     let works_without = |it: &Group| it.transparent || it.targets().values().any(needs_none);
-    if !sources.are_all_gone() {
+    if !config.has_ports() || !sources.are_all_gone() {
         Source::Held
-    } else if generation.config.freebind || generation.groups.iter().any(works_without) {
+    } else if config.freebind || groups.of_service(config.id).any(works_without) {
         Source::Awaited
     } else {
         Source::Lost
@@ -51,7 +57,7 @@ fn of_cluster(cluster: &ClusterView, generation: &Generation, health: &HealthVie
         GroupFacts {
             id: group.stick_id(),
             status: group.status(),
-            is_out_by_checks: group.health.status() != Status::Up,
+            fails_checks: group.fails_checks(),
             is_backup: group.is_backup(),
             has_sticks: group.counters.sticks() > 0,
             unreachable: unresolved.or_else(|| health.failing_here(group.id)),

@@ -20,7 +20,7 @@ use utoipa::ToSchema;
 
 use super::health::{hide_reasons, limited, probe_response};
 use super::{Statistics, cluster_health};
-use crate::cluster::hosts_by_id;
+use crate::cluster::peer_hosts;
 use crate::config::GroupId;
 use crate::groups::Group;
 use crate::health::votes::Offer;
@@ -31,6 +31,7 @@ use crate::stats::response::Response;
 #[cfg(test)]
 use crate::stats::spec::document::Refused;
 use crate::util::clock::Millis;
+use decision::Source;
 use decision::{History, NotReady};
 
 /// Whether this node should get the traffic
@@ -119,7 +120,7 @@ impl Statistics {
     pub(in crate::stats) fn decide_ready(&self) -> Ready {
         // Locked first, so that facts are judged in the order of their times.
         let mut readiness = self.readiness();
-        if self.sources.proxy.generation().config.is_witness {
+        if self.sources.proxy.in_force().config.is_witness {
             self.sources.health.set_offer(Offer::Withdrawn);
             let (ready, reasons) = (false, vec!["this node is a witness".to_owned()]);
             return Ready { ready, reasons };
@@ -150,7 +151,18 @@ impl Statistics {
     fn explain(&self, why: NotReady) -> Vec<String> {
         match why {
             NotReady::Stopping => vec!["the process is stopping".to_owned()],
-            NotReady::NoSource => vec!["this host holds no address of bind_source".to_owned()],
+            NotReady::NoSource => {
+                let generation = self.sources.proxy.in_force();
+                let services = generation.services.iter();
+                let lost =
+                    services.filter(|it| facts::source(it, &generation.groups) == Source::Lost);
+                let mut names: Vec<String> = lost.map(|it| it.config.suffix()).collect();
+                if names.is_empty() {
+                    names.push(String::new()); // the address is back since the decision
+                }
+                let line = |name| format!("this host holds no address of bind_source{name}");
+                limited(names, line, "services have no source address")
+            }
             NotReady::NoTable => {
                 let mut raft = self.raft();
                 raft.healthchecks = None; // clients are served without it
@@ -159,8 +171,8 @@ impl Statistics {
                 reasons
             }
             NotReady::Better(node, groups) => {
-                let generation = self.sources.proxy.generation();
-                let host = hosts_by_id(&generation.config.peers).remove(&node);
+                let generation = self.sources.proxy.in_force();
+                let host = peer_hosts(&generation.config.peers).remove(&node);
                 let node = host.unwrap_or_else(|| node.to_string());
                 let line = |id| {
                     let title = generation.groups.by_stick_id(id).map(Group::title);

@@ -43,7 +43,7 @@ fn cluster_facts(node: usize, unreachable: u8) -> ClusterFacts {
     let group = |id| GroupFacts {
         id: GroupId(id),
         status: Up,
-        is_out_by_checks: false,
+        fails_checks: false,
         is_backup: false,
         has_sticks: false,
         unreachable: ((unreachable >> id) & 1 == 1).then_some(Duration::from_secs(LAG)),
@@ -238,7 +238,7 @@ fn an_election_changes_no_answer() {
 
 #[test]
 fn only_groups_that_clients_need_count() {
-    for case @ (status, is_out_by_checks, is_backup, has_sticks, others, counts) in [
+    for case @ (status, fails_checks, is_backup, has_sticks, others, counts) in [
         (Up, false, false, false, Up, true),
         (Up, false, true, false, Up, false),
         (Up, false, true, true, Up, true),
@@ -255,7 +255,7 @@ fn only_groups_that_clients_need_count() {
         cluster.groups[1].status = others;
         cluster.groups[0] = GroupFacts {
             status,
-            is_out_by_checks,
+            fails_checks,
             is_backup,
             has_sticks,
             ..cluster.groups[0]

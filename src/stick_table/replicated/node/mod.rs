@@ -123,7 +123,7 @@ pub struct Policy {
     pub no_quorum: NoQuorum,
     /// After how long without an answer.
     pub no_quorum_after_ms: u64,
-    /// How long connecting to a target may take.
+    /// How long connecting to a target may take, unless the service has its own time.
     pub connect_timeout_ms: u64,
     /// `stick_table_max_entries`. It also limits the keys assigned without a leader.
     pub max_entries: usize,

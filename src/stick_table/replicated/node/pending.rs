@@ -14,7 +14,7 @@ use crate::groups::Groups;
 use crate::net::address::Port;
 use crate::stick_table::replicated::command::{AssignedEntry, ClientKey, Op, Outcome};
 use crate::stick_table::{Client, Key, KeyRef, Refusal, Route, RouteRequest};
-use crate::util::clock::Millis;
+use crate::util::clock::{Millis, in_ms};
 
 use super::proposals::{Purpose, QueuedOp};
 use super::records::{LookupKind, PendingLookup, Waiter};
@@ -63,9 +63,9 @@ impl Node {
 
     pub(super) fn waiter(&self, ask: &RouteRequest<'_>) -> Waiter {
         let policy = self.policy.load();
-        let timeout_ms = policy
-            .no_quorum_after_ms
-            .saturating_add(policy.connect_timeout_ms);
+        let service = ask.groups.service(ask.client.new_key().ip.service());
+        let connect_ms = service.map_or(policy.connect_timeout_ms, |it| in_ms(it.connect_timeout));
+        let timeout_ms = policy.no_quorum_after_ms.saturating_add(connect_ms);
         Waiter {
             ticket: ask.ticket,
             port: ask.port,

@@ -136,7 +136,7 @@ impl Node {
             .entry(key)
             .filter(|it| !it.removed && it.made_by.is_none())?;
         let group = ask.groups.by_stick_id(seen.group)?;
-        let (version, at_once) = (seen.version, group.membership.has_shared_keys);
+        let (version, at_once) = (seen.version, group.settings.service.has_shared_keys());
         let is_open_here = || {
             let record = self.find(key);
             record.is_some_and(|(shard, slot)| shard.entry(slot).is_some_and(|it| it.open > 0))

@@ -3,13 +3,16 @@
 //! [`TableState::assign`] finds or creates a client's entry. All others name the version of an existing
 //! one, and do nothing if it has another version by now.
 
+use std::time::Duration;
+
 use std::sync::Arc;
 
 use tcpffee_raft::ids::{Index, LogTime};
 
 use super::entries::ExpiryKey;
 use super::{MAX_PURGED, Now, Sender, TableState};
-use crate::config::{GroupId, LONGEST_EXPIRATION};
+use crate::config::GroupId;
+use crate::stick_table::Lifetime;
 use crate::stick_table::listing::{ListedEntry, Shard as _, Sharded};
 use crate::stick_table::replicated::command::{
     AssignedEntry, ClientKey, IDLE_CHECKS, Outcome, SERVICES, StickTableFull,
@@ -213,10 +216,10 @@ impl TableState {
 
     /// How long an entry outlasts its last activity.
     pub(super) fn lifetime_ms(&self, ip: ClientIp) -> u64 {
-        if self.rules >= SERVICES && ip.is_everybody() {
-            in_ms(LONGEST_EXPIRATION)
-        } else {
-            self.agreement.expiration_ms()
+        let expiration_ms = self.agreement.expiration_ms();
+        match ip.lifetime(Duration::from_millis(expiration_ms)) {
+            endless @ Lifetime::Endless if self.rules >= SERVICES => in_ms(endless.duration()),
+            _ => expiration_ms,
         }
     }
 

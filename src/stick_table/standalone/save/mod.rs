@@ -38,7 +38,7 @@ mod tests;
 
 use std::fmt;
 
-use crate::config::{Config, KeyType};
+use crate::config::{KeyType, ProcessSettings};
 
 pub use load::{LoadError, Restored, load};
 pub(crate) use load::{inspect, load_with_visits};
@@ -54,7 +54,7 @@ pub struct KeyShape {
 }
 
 impl KeyShape {
-    pub(crate) fn of(config: &Config, key_type: KeyType) -> KeyShape {
+    pub(crate) fn of(config: &ProcessSettings, key_type: KeyType) -> KeyShape {
         KeyShape {
             key_type: config.key_type(key_type),
             ipv6_prefix: config.key_ipv6_prefix,

@@ -314,7 +314,7 @@ impl Node {
     fn replace(&self, shard: &mut Shard, key: KeyRef<'_>) -> Option<(GroupId, Visits)> {
         let seen = self.replica.entry(key)?;
         let has_lapsed = self.fallback.state().absence.has_lapsed;
-        if has_lapsed && key.ip.is_everybody() && !seen.removed {
+        if has_lapsed && key.ip.has_endless_stick() && !seen.removed {
             return Some((seen.group, self.replica.visits(key)?)); // it never lapses
         }
         if has_lapsed || !shard.replaced.insert(key.to_key()) {

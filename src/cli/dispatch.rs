@@ -1,0 +1,51 @@
+//! Calls the function for the command on the command line.
+
+use std::process::ExitCode;
+
+use super::run::{demo, run, with_log};
+use super::{Arguments, ClusterTask, ConnectionsTask, SticksTask, Task};
+use crate::cli;
+use crate::control::Order;
+use crate::logging;
+
+/// Runs the `tcpffee` program with the arguments of this process.
+pub fn main() -> ExitCode {
+    let arguments = Arguments::from_command_line();
+    let task = arguments.task();
+    let state = arguments.state_dir();
+    let send = |order: Order| cli::send(&state, order.into());
+    match task {
+        Task::Run(_) => with_log(logging::DEFAULT_FILTER, |service_manager| {
+            run(arguments.config, &state, service_manager)
+        }),
+        Task::Demo => with_log(logging::DEMO_FILTER, demo),
+        Task::Check(_) => {
+            let path = arguments
+                .config
+                .or_else(|| state.config_path_for_subcommand());
+            cli::check(&state, path.as_deref())
+        }
+        Task::Status { json, watch } => cli::status(&state, json, watch),
+        Task::Sticks { filter, task: None } => cli::sticks(&state, filter),
+        Task::Sticks {
+            task: Some(SticksTask::Remove { key }),
+            ..
+        } => send(Order::SticksRemove { key }),
+        Task::Sticks {
+            task: Some(SticksTask::Move { key, group, close }),
+            ..
+        } => send(Order::SticksMove { key, group, close }),
+        Task::Connections {
+            filter,
+            json,
+            task: None,
+        } => cli::connections(&state, &filter, json),
+        Task::Connections {
+            task: Some(ConnectionsTask::Close(filter)),
+            ..
+        } => send(Order::ConnectionsClose(filter)),
+        Task::Drain(drain) => cli::drain(&state, drain),
+        Task::Cluster(ClusterTask::Form { yes }) => send(Order::ClusterForm { yes }),
+        Task::Order(order) => send(order),
+    }
+}

@@ -1,0 +1,277 @@
+//! `tcpffee run` and `tcpffee demo`: from the configuration file to a running supervisor.
+
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+use std::time::Duration;
+
+use crate::cli::demo::{DemoError, DemoServers};
+use crate::cli::{self, Exit};
+use crate::cluster::{self, identity::NodeIdError};
+use crate::config::{self, Checked, Environment, Problems, StateDir, StateDirError};
+use crate::control::pid_file::{PidFile, PidFileError};
+use crate::control::{MAX_PENDING_ORDERS, Order, PendingOrder};
+use crate::logging::{self, LogGuard};
+use crate::supervisor::files::{self, ForeignState, PathsCollide, Unwritable};
+use crate::supervisor::signals::{self, SignalError};
+use crate::supervisor::systemd::ServiceManager;
+use crate::supervisor::upgrade::{self, OldProcess, Program};
+use crate::supervisor::{Launch, StartError, Supervisor};
+use crate::util::state_file::LockError;
+use crossbeam_channel::{Receiver, Sender, bounded};
+
+/// Filters in `RUST_LOG` know these lines by the name of the program.
+const LOG_TARGET: &str = "tcpffee";
+
+/// `tcpffee run`.
+pub(super) fn run(
+    config_path: Option<PathBuf>,
+    state: &StateDir,
+    service_manager: &ServiceManager,
+) -> Result<ExitCode, Failure> {
+    let orders = OrderQueue::open()?;
+    service_manager.set_main(!OldProcess::exists());
+    let old = OldProcess::exists().then(OldProcess::greet).transpose();
+    let mut old = old.map_err(StartError::from)?;
+    let started = start_from_file(config_path, state, &orders, service_manager, old.as_mut());
+    if let (Err(failure), Some(old)) = (&started, old) {
+        old.report(failure.for_upgrade());
+    }
+    let OrderQueue { sender, receiver } = orders;
+    drop(sender);
+    Ok(started?.map_or(0, |it| it.run(receiver)).into())
+}
+
+/// `None` if it is told to stop first.
+fn start_from_file(
+    config_path: Option<PathBuf>,
+    state: &StateDir,
+    orders: &OrderQueue,
+    service_manager: &ServiceManager,
+    old: Option<&mut OldProcess>,
+) -> Result<Option<Supervisor>, Failure> {
+    let mut environment = state.environment()?;
+    let config_path = config_path.unwrap_or_else(|| environment.config_path.clone());
+    let mut loaded = config::read_file(&config_path, &environment)?;
+    let mut wait = NameWait::default();
+    let pid_path = environment.pid_path().to_owned();
+    let wait_for_names = |why: &NodeIdError, pause| {
+        old.is_none() && wait.pause(why, pause, &pid_path, orders, service_manager)
+    };
+    match cluster::own_id_by_host(&loaded.config, &environment, wait_for_names) {
+        Ok(None) => {}
+        Ok(own) => {
+            // The role of this node decides how the file is read.
+            environment.mac_address = own;
+            loaded = config::read_file(&config_path, &environment)?;
+        }
+        Err(_) if wait.is_stopped => return Ok(None),
+        Err(error) => return Err(StartError::from(cluster::StartError::from(error)).into()),
+    }
+    drop(wait);
+    state.create()?;
+    let has_peers = !loaded.config.peers.is_empty();
+    let start = Launch {
+        program: Some(Program::of_this_process()),
+        ..prepare(
+            loaded,
+            environment.clone(),
+            config_path,
+            orders.sender.clone(),
+            service_manager,
+        )?
+    };
+    Supervisor::launch(start, old)
+        .map(Some)
+        .map_err(|error| Failure::from(error).with_all_unwritable(&environment, has_peers))
+}
+
+/// A start that waits until a peer's name leads to this host.
+#[derive(Default)]
+struct NameWait {
+    has_begun: bool,
+    is_stopped: bool,
+    /// Lets commands find the process. If it cannot be had, the start says why.
+    pid_file: Option<PidFile>,
+}
+
+impl NameWait {
+    /// Returns false if the process is told to stop.
+    fn pause(
+        &mut self,
+        why: &NodeIdError,
+        pause: Duration,
+        pid_path: &Path,
+        orders: &OrderQueue,
+        manager: &ServiceManager,
+    ) -> bool {
+        if !std::mem::replace(&mut self.has_begun, true) {
+            log::warn!(target: LOG_TARGET, "waiting for the peers' names: {why}");
+            self.pid_file = PidFile::acquire(pid_path).ok();
+        }
+        manager.progress("waiting for the peers' names");
+        let order = orders.receiver.recv_timeout(pause);
+        self.is_stopped = order.is_ok_and(|it| it.order == Order::Stop);
+        !self.is_stopped
+    }
+}
+
+/// `tcpffee demo`: the proxy with three small servers.
+pub(super) fn demo(service_manager: &ServiceManager) -> Result<ExitCode, Failure> {
+    let orders = OrderQueue::open()?;
+    let environment = StateDir::default().environment()?;
+    let demo = DemoServers::start(environment)?;
+    let (loaded, environment) = (demo.loaded.clone(), demo.environment.clone());
+    let config_path = environment.config_path.clone();
+    let start = prepare(
+        loaded,
+        environment,
+        config_path,
+        orders.sender,
+        service_manager,
+    )?;
+    let supervisor = Supervisor::launch(start, None)?;
+    cli::print(&demo.instructions());
+    Ok(supervisor.run(orders.receiver).into())
+}
+
+/// The supervisor's queue of orders.
+struct OrderQueue {
+    sender: Sender<PendingOrder>,
+    receiver: Receiver<PendingOrder>,
+}
+
+impl OrderQueue {
+    /// Signals arrive here from now on. This comes before anything else, as a signal to reload
+    /// would end the process otherwise.
+    fn open() -> Result<OrderQueue, SignalError> {
+        let (sender, receiver) = bounded(MAX_PENDING_ORDERS);
+        signals::listen(sender.clone())?;
+        Ok(OrderQueue { sender, receiver })
+    }
+}
+
+/// Logs the warnings of a configuration, and checks the paths of the process's files.
+fn prepare(
+    loaded: Checked,
+    environment: Environment,
+    config_path: PathBuf,
+    orders: Sender<PendingOrder>,
+    service_manager: &ServiceManager,
+) -> Result<Launch, Failure> {
+    for warning in &loaded.warnings {
+        log::warn!(target: LOG_TARGET, "{warning}");
+    }
+    files::check_distinct(&environment, &config_path)?;
+    files::check_owner(&environment)?;
+    Ok(Launch {
+        config: loaded.config,
+        environment,
+        config_path: Some(config_path),
+        service_manager: service_manager.clone(),
+        orders,
+        program: None,
+    })
+}
+
+/// Starts the log and runs a task. If the task fails, the log and the service manager get the
+/// reason.
+pub(super) fn with_log(
+    default_filter: &'static str,
+    task: impl FnOnce(&ServiceManager) -> Result<ExitCode, Failure>,
+) -> ExitCode {
+    let rust_log = std::env::var_os("RUST_LOG");
+    let settings = logging::Settings {
+        rust_log: rust_log.map(|value| value.to_string_lossy().into_owned()),
+        default_filter,
+    };
+    let _log: LogGuard = match logging::start(&settings) {
+        Ok(log) => log,
+        Err(error) => {
+            cli::print_error(&format!("tcpffee: cannot start the log: {error}"));
+            return Exit::CannotStart.into();
+        }
+    };
+    let service_manager = ServiceManager::from_process();
+    match task(&service_manager) {
+        Ok(exit) => exit,
+        Err(failure) => {
+            failure.log();
+            service_manager.failed(&failure);
+            failure.exit().into()
+        }
+    }
+}
+
+/// Why the proxy did not run.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Failure {
+    #[error("the configuration has errors ({})", .0.error_count())]
+    Configuration(#[from] Problems),
+    #[error(transparent)]
+    Paths(#[from] PathsCollide),
+    #[error(transparent)]
+    State(#[from] ForeignState),
+    #[error(transparent)]
+    StateDir(#[from] StateDirError),
+    #[error(transparent)]
+    Unwritable(#[from] Unwritable),
+    #[error(transparent)]
+    Signals(#[from] SignalError),
+    #[error(transparent)]
+    Start(#[from] StartError),
+    #[error(transparent)]
+    Demo(#[from] DemoError),
+}
+
+impl Failure {
+    /// If the start has failed because of one file, lists every file that cannot be written.
+    fn with_all_unwritable(self, environment: &Environment, has_peers: bool) -> Failure {
+        let is_of_files = matches!(
+            self,
+            Failure::Start(
+                StartError::PidFile(PidFileError::Unusable { .. })
+                    | StartError::Control(_)
+                    | StartError::Lock(LockError::Folder { .. } | LockError::Unlockable { .. })
+                    | StartError::Load(_)
+                    | StartError::SavedGroups(_)
+            )
+        );
+        let files = is_of_files.then(|| files::find_unwritable(environment, has_peers));
+        files.flatten().map_or(self, Failure::Unwritable)
+    }
+
+    /// The single problems, if there are several.
+    fn details(&self) -> Vec<String> {
+        match self {
+            Failure::Configuration(problems) => problems.iter().map(ToString::to_string).collect(),
+            Failure::Unwritable(Unwritable { files }) => files.clone(),
+            _ => Vec::new(),
+        }
+    }
+
+    fn for_upgrade(&self) -> upgrade::Failure {
+        upgrade::Failure {
+            reasons: [vec![self.to_string()], self.details()].concat(),
+            needs_restart: matches!(
+                self,
+                Failure::Start(StartError::TakeOver(upgrade::TakeOverError::NeedsRestart(
+                    _
+                )))
+            ),
+        }
+    }
+
+    fn log(&self) {
+        for line in self.details() {
+            log::error!(target: LOG_TARGET, "{line}");
+        }
+        log::error!(target: LOG_TARGET, "cannot start: {self}");
+    }
+
+    fn exit(&self) -> Exit {
+        match self {
+            Failure::Configuration(_) => Exit::Refused,
+            _ => Exit::CannotStart,
+        }
+    }
+}

@@ -1,0 +1,48 @@
+//! A service in force: its settings, and what is prepared from them for its sessions.
+
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+
+use super::limits::networks::{Access, Networks};
+use crate::config::{ProcessSettings, ServiceSettings};
+use crate::net::bind_source::SourceAddresses;
+
+/// One service of one generation.
+#[derive(Debug)]
+pub(crate) struct Service {
+    pub config: Arc<ServiceSettings>,
+    /// Which clients are accepted.
+    pub access: Access,
+    /// Load balancers whose connections begin with a PROXY protocol header.
+    pub balancers: Networks,
+    /// Those of them that may leave the header out.
+    pub optional_balancers: Networks,
+    /// The source addresses of connections to targets.
+    pub sources: SourceAddresses,
+}
+
+impl Service {
+    pub fn new(process: &ProcessSettings, config: Arc<ServiceSettings>) -> Service {
+        let optional = &config.accept_proxy_optional_from;
+        Service {
+            access: Access::new(&config.allow, &config.deny),
+            balancers: Networks::new(&[&config.accept_proxy_from[..], optional].concat()),
+            optional_balancers: Networks::new(optional),
+            sources: SourceAddresses::new(process, &config),
+            config,
+        }
+    }
+
+    /// Whether there may be clients with the IP family of `target`.
+    pub fn has_clients_like(&self, target: SocketAddr) -> bool {
+        let config = &self.config;
+        let is_ipv4 = target.ip().to_canonical().is_ipv4();
+        let is_alike = |bound: &IpAddr| {
+            bound.to_canonical().is_ipv4() == is_ipv4 || (bound.is_unspecified() && is_ipv4)
+        };
+        // A PROXY protocol header names clients of either family.
+        !config.accept_proxy_from.is_empty()
+            || !config.accept_proxy_optional_from.is_empty()
+            || config.bind_addrs.iter().any(is_alike)
+    }
+}

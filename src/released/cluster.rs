@@ -1,0 +1,124 @@
+//! The functions of a cluster that take a `Config`.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tcpffee_raft::ids::NodeId;
+
+use super::config::{Config, Peer};
+use super::proxy::Generation;
+use crate::cluster::identity::{self, LocalMacs, NodeIdError};
+use crate::cluster::{
+    self, Cluster, FormTarget, NodeParts, PreparedCluster, Requirements, StartError,
+};
+use crate::config::{Environment, KeyType, MacAddress, ProcessSettings};
+use crate::groups::GroupRegistry;
+use crate::net::resolve::Resolver;
+use crate::stick_table::RestoredEntry;
+use crate::util::event_log::EventLog;
+use crate::util::watched_loops::WatchedLoops;
+
+/// What a node of a cluster needs.
+pub struct Parts<'a> {
+    pub config: &'a Config,
+    pub environment: &'a Environment,
+    pub registry: Arc<GroupRegistry>,
+    pub names: Arc<Resolver>,
+    pub event_log: Arc<EventLog>,
+    pub standalone_entries: Vec<RestoredEntry>,
+    pub standalone_path: PathBuf,
+    pub watched_loops: WatchedLoops,
+}
+
+impl Parts<'_> {
+    fn private<'p>(&'p self, config: &'p ProcessSettings) -> NodeParts<'p> {
+        NodeParts {
+            config,
+            environment: self.environment,
+            registry: Arc::clone(&self.registry),
+            names: Arc::clone(&self.names),
+            event_log: Arc::clone(&self.event_log),
+            standalone_entries: self.standalone_entries.clone(),
+            standalone_path: self.standalone_path.clone(),
+            watched_loops: self.watched_loops.clone(),
+        }
+    }
+}
+
+impl PreparedCluster {
+    /// Checks all that can be checked without starting Raft.
+    pub fn new(parts: &Parts<'_>) -> Result<PreparedCluster, StartError> {
+        PreparedCluster::prepare(&parts.private(&parts.config.private()))
+    }
+
+    /// Starts both Raft groups. Connections wait until [`Cluster::attach_proxy`].
+    pub fn start(self, parts: Parts<'_>) -> Result<Cluster, StartError> {
+        self.join(parts.private(&parts.config.private()))
+    }
+}
+
+impl Cluster {
+    /// Checks a new configuration before it is applied.
+    pub fn check_config(&self, new: &Config) -> Result<(), String> {
+        self.check_reload(&new.private())
+    }
+
+    /// Applies a new configuration.
+    pub fn apply_config(&mut self, new: &Config) {
+        self.reload(&new.private());
+    }
+
+    /// Call this after a peer's host name may have got another address.
+    pub fn refresh_peers(&self, config: &Config) {
+        self.follow_names(&config.private());
+    }
+
+    /// Waits a moment until the cluster has applied this node's configuration and orders.
+    pub fn wait_until_applied(&self, generation: &Generation) {
+        self.await_applied(&generation.private);
+    }
+
+    /// Calls `act` with both Raft groups, for [`form`](cluster::form).
+    pub fn with_raft_groups<T>(
+        &mut self,
+        config: &Config,
+        act: impl FnOnce(&mut [FormTarget<'_>]) -> T,
+    ) -> T {
+        self.with_form_targets(&config.private(), act)
+    }
+}
+
+impl Requirements {
+    /// Checks the configuration of the new process.
+    pub fn check(&self, config: &Config, key_type: KeyType) -> Result<(), String> {
+        self.are_met_by(&config.private(), key_type)
+    }
+}
+
+/// The id of this node, if it has to find itself by `host`. `wait` returns whether to try again.
+pub fn find_by_host(
+    config: &Config,
+    environment: &Environment,
+    wait: impl FnMut(&NodeIdError, Duration) -> bool,
+) -> Result<Option<MacAddress>, NodeIdError> {
+    cluster::own_id_by_host(&config.private(), environment, wait)
+}
+
+/// The hosts of these peers by node.
+pub fn hosts_by_id(peers: &[Peer]) -> BTreeMap<NodeId, String> {
+    cluster::peer_hosts(&Peer::private(peers))
+}
+
+/// The peers' host names, which have to be resolved.
+pub fn names_to_resolve(config: &Config) -> BTreeSet<String> {
+    cluster::peer_names(&config.private())
+}
+
+/// The peer that this node is.
+pub fn own_peer<'p>(peers: &'p [Peer], own: &LocalMacs) -> Result<&'p Peer, NodeIdError> {
+    let id = identity::find_own(&Peer::private(peers), own)?.mac_address;
+    let peer = peers.iter().find(|peer| peer.mac_address == id);
+    Ok(peer.expect("it was found among these"))
+}

@@ -1,0 +1,427 @@
+//! `Config`, which has the settings of the process and of a service in one type, and its parts.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, SocketAddr};
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, LazyLock};
+use std::time::Duration;
+
+use crate::config::addresses::IpRange;
+use crate::config::group_settings::Origin;
+use crate::config::peer_settings::RaftSockets;
+use crate::config::*;
+use crate::net::address::Port;
+use crate::net::bind_source::SourceAddresses;
+use crate::{health, stick_table};
+
+/// Has the defaults of the settings that the released types lack.
+static DEFAULTS: LazyLock<ProcessSettings> = LazyLock::new(|| {
+    let text = "ports = 1\nexpiration = 9\ngroups.0.portmap = '192.0.2.1'\npeers = [{ host = '127.0.0.1' }]";
+    let checked = read_text(text, Path::new("defaults"), &Environment::default());
+    checked.expect("a valid configuration").config
+});
+
+/// Declares a struct whose fields stand in private structs under the same names.
+///
+/// Each `from NAME: TYPE` block has the fields of one of those. `copy_of` takes the private structs and
+/// the other fields, and the method `NAME` writes the fields into a private struct.
+macro_rules! flattened {
+    (
+        $(#[$attribute:meta])*
+        pub struct $struct:ident
+        $(from $part:ident: $private:ty { $($field:ident: $type:ty,)+ })+
+        and { $($other:ident: $other_type:ty,)* }
+    ) => {
+        $(#[$attribute])*
+        #[derive(Clone, Debug, PartialEq)]
+        pub struct $struct {
+            $($(pub $field: $type,)+)+
+            $(pub $other: $other_type,)*
+        }
+
+        impl $struct {
+            fn copy_of($($part: &$private,)+ ($($other,)*): ($($other_type,)*)) -> $struct {
+                $struct { $($($field: Clone::clone(&$part.$field),)+)+ $($other,)* }
+            }
+
+            $(fn $part(&self, mut private: $private) -> $private {
+                $(private.$field = Clone::clone(&self.$field);)+
+                private
+            })+
+        }
+    };
+}
+
+flattened! {
+    /// A checked configuration: what the file says, and defaults for the rest.
+    pub struct Config
+    from process_settings: ProcessSettings {
+        listen_backlog: u32,
+        workers: Option<usize>,
+        max_connections: Option<usize>,
+        max_buffered_bytes: u64,
+        expiration: Duration,
+        key_ipv6_prefix: u8,
+        stick_table_max_entries: usize,
+        stick_table_full: StickTableFull,
+        stick_table_save_interval: Duration,
+        shutdown_grace: Duration,
+        transparent_listen: bool,
+        stats_bind_socket: SocketAddr,
+        stats_hosts: Vec<HostPattern>,
+        raft_bind_addr: IpAddr,
+        raft_heartbeat: Duration,
+        raft_election_timeout: (Duration, Duration),
+        peer_secret_file: Option<PathBuf>,
+        no_quorum: NoQuorum,
+        no_quorum_after: Duration,
+        movable_addresses: Vec<IpAddr>,
+        raft_sockets: RaftSockets,
+        is_witness: bool,
+    }
+    from service_settings: ServiceSettings {
+        bind_addrs: Vec<IpAddr>,
+        freebind: bool,
+        ports: Vec<u16>,
+        udp_ports: Vec<u16>,
+        key: Option<ClientKey>,
+        sticky: bool,
+        failback: bool,
+        balance: Balance,
+        first_message_timeout: Duration,
+        first_message_ports: Option<Vec<u16>>,
+        connect_timeout: Duration,
+        idle_timeout: Option<Duration>,
+        idle_timeout_scope: IdleScope,
+        half_closed_timeout: Duration,
+        udp_timeout: Duration,
+        udp_responses: Option<u32>,
+        tcp_keepalive: Duration,
+        allow: Vec<IpNetwork>,
+        deny: Vec<IpNetwork>,
+        max_connections_per_client: Option<u32>,
+        max_new_connections_per_second_per_client: Option<PerSecond>,
+        queue_timeout: Duration,
+        accept_proxy_from: Vec<IpNetwork>,
+        accept_proxy_optional_from: Vec<IpNetwork>,
+        accept_proxy_optional_timeout: Duration,
+        bind_source: Vec<IpRange>,
+        servers: Vec<String>,
+        discover: Option<String>,
+        single_ports: BTreeSet<u16>,
+        single_udp_ports: BTreeSet<u16>,
+        bind_scopes: BTreeMap<IpAddr, u32>,
+    }
+    and {
+        service_name: Option<String>,
+        service: ServiceId,
+        discovery: Option<Box<WholeGroup>>,
+        services: Vec<Config>,
+        groups: Vec<GroupConfig>,
+        group_udp: BTreeMap<GroupId, GroupUdp>,
+        group_places: BTreeMap<GroupId, GroupPlace>,
+        peers: Vec<Peer>,
+        peer_roles: Vec<PeerRole>,
+    }
+}
+
+flattened! {
+    /// One `[groups.N]`.
+    pub struct GroupConfig
+    from group_settings: GroupSettings {
+        targets: BTreeMap<u16, TargetAddr>,
+        name: Option<String>,
+        weight: u32,
+        drain: bool,
+        disabled: bool,
+        backup: bool,
+        slow_start: Option<Duration>,
+        on_disabled: OnDisabled,
+        drain_timeout: Option<Duration>,
+        udp_timeout: Option<Duration>,
+        max_connections: Option<u64>,
+        send_proxy: Option<ProxyHeader>,
+        transparent: bool,
+        id: GroupId,
+        udp_targets: BTreeMap<u16, TargetAddr>,
+        healthchecks: Vec<HealthCheck>,
+    }
+    and {}
+}
+
+flattened! {
+    /// One `[[peers]]`.
+    #[derive(Eq)]
+    pub struct Peer
+    from peer_settings: PeerSettings {
+        host: String,
+        mac_address: MacAddress,
+        ports: PeerPorts,
+    }
+    and {}
+}
+
+/// The keys of `[groups.N]` that say how its servers use UDP.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct GroupUdp {
+    pub responses: Option<u32>,
+    pub header: Option<UdpHeader>,
+}
+
+/// What a node of `[[peers]]` does.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct PeerRole {
+    pub witness: bool,
+}
+
+/// Where a group stands in the file, and whom it serves.
+#[derive(Clone, Debug, PartialEq)]
+pub struct GroupPlace {
+    service: ServiceId,
+    origin: Origin,
+    clients: Vec<ClientPattern>,
+}
+
+impl Default for GroupPlace {
+    fn default() -> GroupPlace {
+        GroupPlace::of(&DEFAULTS.groups[0])
+    }
+}
+
+impl GroupPlace {
+    fn of(group: &GroupSettings) -> GroupPlace {
+        GroupPlace {
+            service: group.service.id,
+            origin: group.origin,
+            clients: group.clients.clone(),
+        }
+    }
+}
+
+/// The model of the groups that `discover` makes.
+#[derive(Clone, Debug, PartialEq)]
+pub struct WholeGroup(GroupSettings);
+
+impl Config {
+    pub(super) fn of(file: &ProcessSettings) -> Config {
+        let of_service = |service: &ServiceSettings| {
+            let model = file.group_model(service.id);
+            let model = model.map(|it| Box::new(WholeGroup(it.clone())));
+            let (name, id) = (service.name.clone(), service.id);
+            let (udp, places) = Default::default();
+            Config::copy_of(
+                file,
+                service,
+                (name, id, model, vec![], vec![], udp, places, vec![], vec![]),
+            )
+        };
+        let mut config = of_service(file.top_level());
+        config.expiration = crate::cluster::raft_group::stated_expiration(file);
+        config.services = file
+            .named_services()
+            .iter()
+            .map(|it| of_service(it))
+            .collect();
+        for group in &file.groups {
+            let (responses, header) = (group.udp_responses, group.udp_header);
+            config.groups.push(GroupConfig::copy_of(group, ()));
+            config
+                .group_udp
+                .insert(group.id, GroupUdp { responses, header });
+            config.group_places.insert(group.id, GroupPlace::of(group));
+        }
+        for peer in &file.peers {
+            config.peers.push(Peer::copy_of(peer, ()));
+            config.peer_roles.push(PeerRole {
+                witness: peer.witness,
+            });
+        }
+        config
+    }
+
+    pub(super) fn private(&self) -> ProcessSettings {
+        let mut file = self.process_settings(DEFAULTS.clone());
+        file.services.clear();
+        for config in [self].into_iter().chain(&self.services) {
+            let service = Arc::new(config.private_service());
+            if let Some(WholeGroup(model)) = config.discovery.as_deref().cloned() {
+                file.group_models.push(GroupSettings {
+                    service: Arc::clone(&service),
+                    ..model
+                });
+            }
+            file.services.push(service);
+        }
+        let group = |group: &GroupConfig| {
+            let udp = self.udp_of(group.id);
+            let place = self
+                .group_places
+                .get(&group.id)
+                .cloned()
+                .unwrap_or_default();
+            Arc::new(GroupSettings {
+                service: Arc::clone(file.service(place.service).unwrap_or(&file.services[0])),
+                origin: place.origin,
+                clients: place.clients,
+                udp_responses: udp.responses,
+                udp_header: udp.header,
+                ..group.private()
+            })
+        };
+        file.groups = self.groups.iter().map(group).collect();
+        file.peers = Peer::private(&self.peers);
+        for (peer, role) in file.peers.iter_mut().zip(&self.peer_roles) {
+            peer.witness = role.witness;
+        }
+        file
+    }
+
+    fn private_service(&self) -> ServiceSettings {
+        ServiceSettings {
+            id: self.service,
+            name: self.service_name.clone(),
+            ..self.service_settings(DEFAULTS.top_level().clone())
+        }
+    }
+
+    /// The listened ports of a protocol, in ascending order.
+    pub fn ports_of(&self, protocol: Protocol) -> &[u16] {
+        match protocol {
+            Protocol::Tcp => &self.ports,
+            Protocol::Udp => &self.udp_ports,
+        }
+    }
+
+    /// Those of them that are listed separately, not in a range.
+    pub fn single_ports_of(&self, protocol: Protocol) -> &BTreeSet<u16> {
+        match protocol {
+            Protocol::Tcp => &self.single_ports,
+            Protocol::Udp => &self.single_udp_ports,
+        }
+    }
+
+    /// Every address and TCP port to listen on, of all services.
+    pub fn listen_addresses(&self) -> Vec<SocketAddr> {
+        self.private().listen_addresses(Protocol::Tcp)
+    }
+
+    /// Every address and UDP port to listen on.
+    pub fn udp_listen_addresses(&self) -> Vec<SocketAddr> {
+        self.private().listen_addresses(Protocol::Udp)
+    }
+
+    /// The UDP settings of a group.
+    pub fn udp_of(&self, group: GroupId) -> GroupUdp {
+        self.group_udp.get(&group).copied().unwrap_or_default()
+    }
+
+    /// Whether IPv6 listeners accept no IPv4 connections: if there are IPv4 listeners too.
+    pub fn is_v6only(&self) -> bool {
+        self.private_service().is_v6only()
+    }
+}
+
+impl GroupConfig {
+    pub(super) fn private(&self) -> GroupSettings {
+        self.group_settings((*DEFAULTS.groups[0]).clone())
+    }
+
+    /// The target for each listened port of a protocol.
+    pub fn targets_of(&self, protocol: Protocol) -> &BTreeMap<u16, TargetAddr> {
+        match protocol {
+            Protocol::Tcp => &self.targets,
+            Protocol::Udp => &self.udp_targets,
+        }
+    }
+}
+
+impl Peer {
+    pub(super) fn private(peers: &[Peer]) -> Vec<PeerSettings> {
+        let private = |peer: &Peer| peer.peer_settings(DEFAULTS.peers[0].clone());
+        peers.iter().map(private).collect()
+    }
+}
+
+/// A configuration that can be used.
+#[derive(Clone, Debug)]
+pub struct Loaded {
+    pub config: Config,
+    pub warnings: Vec<Problem>,
+}
+
+impl Loaded {
+    pub(super) fn of(Checked { config, warnings }: Checked) -> Loaded {
+        let config = Config::of(&config);
+        Loaded { config, warnings }
+    }
+}
+
+/// Reads and checks a configuration file.
+pub fn read(path: &Path, env: &Environment) -> Result<Loaded, Problems> {
+    read_file(path, env).map(Loaded::of)
+}
+
+/// Checks the text of a configuration file; problems name it as `file`.
+pub fn load(text: &str, file: &Path, env: &Environment) -> Result<Loaded, Problems> {
+    read_text(text, file, env).map(Loaded::of)
+}
+
+/// What a reload from one configuration to another changes.
+pub fn diff(old: &Config, new: &Config) -> Changes {
+    changes(&old.private(), &new.private())
+}
+
+/// Every setting that applies except `ports`, as logs and pages may show it.
+pub fn shown_settings(config: &Config) -> Vec<(String, String)> {
+    config.private().shown()
+}
+
+impl HealthCheck {
+    /// The targets of a group that it asks.
+    pub fn targets<'g>(&self, group: &'g GroupConfig) -> &'g BTreeMap<u16, TargetAddr> {
+        match group.targets_of(self.protocol) {
+            none if none.is_empty() => group.targets_of(self.protocol.other()),
+            targets => targets,
+        }
+    }
+}
+
+impl Port {
+    /// All ports of one service, ascending.
+    pub fn all_of(config: &Config) -> impl Iterator<Item = Port> {
+        Vec::from_iter(Port::of_service(&config.private_service())).into_iter()
+    }
+
+    /// All targets of a group, with their ports.
+    pub fn targets_of(group: &GroupConfig) -> impl Iterator<Item = (Port, &TargetAddr)> {
+        let tcp = group
+            .targets
+            .iter()
+            .map(|(&port, to)| (Port::Tcp(port), to));
+        tcp.chain(
+            group
+                .udp_targets
+                .iter()
+                .map(|(&port, to)| (Port::Udp(port), to)),
+        )
+    }
+}
+
+impl SourceAddresses {
+    /// The source addresses of a configuration.
+    pub fn of(config: &Config) -> SourceAddresses {
+        SourceAddresses::new(&config.private(), &config.private_service())
+    }
+}
+
+impl From<&Config> for health::Plan {
+    fn from(config: &Config) -> health::Plan {
+        health::Plan::from(&config.private())
+    }
+}
+
+impl From<&Config> for stick_table::Settings {
+    fn from(config: &Config) -> stick_table::Settings {
+        stick_table::Settings::from(&config.private())
+    }
+}
