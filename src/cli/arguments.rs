@@ -11,7 +11,8 @@ use super::exit;
 use super::sticks::SticksFilter;
 use crate::config::StateDir;
 use crate::config::environment::Instance;
-use crate::control::{ConnectionsFilter, Order};
+use crate::control::ConnectionsFilter;
+use crate::control::order::Order;
 
 /// Shown at the end of `--help`.
 fn after_help() -> String {
@@ -113,7 +114,7 @@ pub struct Arguments {
 
 /// What to do.
 #[derive(Clone, Debug, PartialEq, Eq, Subcommand)]
-pub enum Task {
+pub(crate) enum Task {
     /// Run the proxy in the foreground; the default
     Run(ConfigFile),
     /// Check the configuration: print a summary, or everything that is wrong with it
@@ -181,7 +182,7 @@ pub struct ConfigFile {
 
 /// Changes to the stick table.
 #[derive(Clone, Debug, PartialEq, Eq, Subcommand)]
-pub enum SticksTask {
+pub(crate) enum SticksTask {
     /// Remove a stick: the client gets a group anew when it connects next; open connections stay
     ///
     /// Exits with 1 if there is no such stick.
@@ -216,7 +217,7 @@ Examples:
 
 /// Changes to open connections.
 #[derive(Clone, Debug, PartialEq, Eq, Subcommand)]
-pub enum ConnectionsTask {
+pub(crate) enum ConnectionsTask {
     /// Reset connections of this node, and end its UDP sessions; the clients keep their groups
     #[command(group = ArgGroup::new("which").args(["ip", "group"]).required(true).multiple(true))]
     Close(ConnectionsFilter),
@@ -224,7 +225,7 @@ pub enum ConnectionsTask {
 
 /// Commands for clusters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Subcommand)]
-pub enum ClusterTask {
+pub(crate) enum ClusterTask {
     /// Form a cluster by hand; without --yes, only show what would happen and what is lost
     ///
     /// A cluster forms by itself when all of its peers run for the first time. Use this command if
@@ -248,7 +249,7 @@ impl Arguments {
     }
 
     /// What to do.
-    pub fn task(&self) -> Task {
+    pub(crate) fn chosen_task(&self) -> Task {
         let run = || Task::Run(ConfigFile::default());
         self.task.clone().unwrap_or_else(run)
     }
@@ -263,7 +264,7 @@ impl Arguments {
     /// Takes the file of `run FILE` and `check FILE` as `config`. Fails if options contradict each
     /// other.
     fn with_config_file(mut self) -> Result<Arguments, String> {
-        let task = self.task();
+        let task = self.chosen_task();
         if let (Some(_), Some(reason)) = (&self.config, task.without_config()) {
             return Err(format!("--config cannot be used here: {reason}"));
         }
@@ -346,7 +347,7 @@ mod tests {
     #[test]
     fn run_is_the_default() {
         let arguments = parsed(&["tcpffee"]).unwrap();
-        assert_eq!(arguments.task(), Task::Run(ConfigFile::default()));
+        assert_eq!(arguments.chosen_task(), Task::Run(ConfigFile::default()));
     }
 
     #[test]

@@ -9,15 +9,16 @@ use super::output::{print, print_error};
 use super::{Arguments, Exit};
 use crate::config::StateDir;
 use crate::config::environment::Instance;
+use crate::control::command::Command;
 use crate::control::pid_file::{self, Holder};
-use crate::control::{self, Command, Response, ResponseKind, UNKNOWN_COMMAND};
+use crate::control::{self, Response, ResponseKind, UNKNOWN_COMMAND};
 
 /// Printed if the running process does not know a command.
 const OLDER_PROCESS: &str = "the running process may be an older version without this command; restart \
                              it, or use `tcpffee upgrade`, to run the installed version";
 
 /// Sends a command to the running process and prints the result.
-pub fn send(state: &StateDir, command: Command) -> ExitCode {
+pub(crate) fn send(state: &StateDir, command: Command) -> ExitCode {
     let result = RunningProcess::new(state).order(command);
     result.unwrap_or_else(|failure| failure.print())
 }
@@ -73,8 +74,8 @@ impl RunningProcess {
         on_progress: &mut dyn FnMut(&Response),
     ) -> Result<Response, Failure> {
         let name = command.to_string();
-        let is_upgrade = command == Command::Order(control::Order::Upgrade);
-        let outcome = control::request(&self.pid_paths, command, on_progress);
+        let is_upgrade = command == Command::Order(control::order::Order::Upgrade);
+        let outcome = control::client::request(&self.pid_paths, command, on_progress);
         let response = outcome
             .map_err(|error| self.no_answer(&name, error))?
             .response;

@@ -9,7 +9,8 @@ use super::client::RunningProcess;
 use super::output::{Table, bytes, duration, left, right};
 use super::pages::{List, cell, group_cell};
 use crate::config::StateDir;
-use crate::control::{Command, ConnectionsFilter};
+use crate::control::ConnectionsFilter;
+use crate::control::command::Command;
 
 /// Prints the connections.
 pub fn connections(state: &StateDir, filter: &ConnectionsFilter, json: bool) -> ExitCode {

@@ -2,18 +2,18 @@
 
 use std::process::ExitCode;
 
+use super::Arguments;
 use super::run::{demo, run, with_log};
-use super::{Arguments, ClusterTask, ConnectionsTask, SticksTask, Task};
-use crate::cli;
-use crate::control::Order;
-use crate::logging;
+use crate::cli::arguments::{ClusterTask, ConnectionsTask, SticksTask, Task};
+use crate::control::order::Order;
+use crate::{cli, logging};
 
 /// Runs the `tcpffee` program with the arguments of this process.
 pub fn main() -> ExitCode {
     let arguments = Arguments::from_command_line();
-    let task = arguments.task();
+    let task = arguments.chosen_task();
     let state = arguments.state_dir();
-    let send = |order: Order| cli::send(&state, order.into());
+    let send = |order: Order| cli::client::send(&state, order.into());
     match task {
         Task::Run(_) => with_log(logging::DEFAULT_FILTER, |service_manager| {
             run(arguments.config, &state, service_manager)

@@ -10,7 +10,8 @@ use super::Exit;
 use super::client::{Failure, RunningProcess};
 use super::output::{duration, escaped, print, print_error};
 use crate::config::StateDir;
-use crate::control::{Command, Order};
+use crate::control::command::Command;
+use crate::control::order::Order;
 use crate::stats::remaining::Remaining;
 use crate::util::counted;
 

@@ -1,12 +1,11 @@
 //! The commands of `tcpffee`.
 //!
-//! `main` parses the command line into [`Arguments`] and calls one function for each [`Task`]. Commands
-//! to the running process go through [`send`]. To add one, add it to
-//! [`Order`](crate::control::Order).
+//! `dispatch` parses the command line into [`Arguments`], and calls one function for each `Task`. Commands
+//! to the running process go through `client`.
 
-mod arguments; // the command line: commands, options, help
+pub(crate) mod arguments; // the command line: commands, options, help
 mod check; // tcpffee check
-mod client; // asks the running process
+pub(crate) mod client; // asks the running process
 mod connections; // tcpffee connections
 pub mod demo; // tcpffee demo
 pub(crate) mod dispatch; // from the command line to one of these files
@@ -16,11 +15,11 @@ mod output; // lines, tables, sizes and times
 mod pages; // long lists
 mod run; // tcpffee run
 mod status; // tcpffee status
-mod sticks; // tcpffee sticks
+pub(crate) mod sticks; // tcpffee sticks
 
-pub use arguments::{Arguments, ClusterTask, ConnectionsTask, SticksTask, Task};
+pub use arguments::Arguments;
 pub use check::check;
-pub use client::send;
+
 pub use connections::connections;
 
 pub use drain::{Drain, drain};
@@ -28,3 +27,6 @@ pub use exit::Exit;
 pub use output::{print, print_error};
 pub use status::status;
 pub use sticks::sticks;
+
+#[cfg(not(test))]
+pub use crate::released::cli::{ClusterTask, ConnectionsTask, SticksTask, Task, send};

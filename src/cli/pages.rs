@@ -8,7 +8,7 @@ use serde_json::Value;
 use super::client::{Failure, RunningProcess};
 use super::output::{Table, escaped, print_error};
 use crate::config::GroupId;
-use crate::control::Command;
+use crate::control::command::Command;
 
 #[derive(Debug, Deserialize)]
 struct Page {

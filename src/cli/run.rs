@@ -8,8 +8,9 @@ use crate::cli::demo::{DemoError, DemoServers};
 use crate::cli::{self, Exit};
 use crate::cluster::{self, identity::NodeIdError};
 use crate::config::{self, Checked, Environment, Problems, StateDir, StateDirError};
+use crate::control::MAX_PENDING_ORDERS;
+use crate::control::order::{Order, PendingOrder};
 use crate::control::pid_file::{PidFile, PidFileError};
-use crate::control::{MAX_PENDING_ORDERS, Order, PendingOrder};
 use crate::logging::{self, LogGuard};
 use crate::supervisor::files::{self, ForeignState, PathsCollide, Unwritable};
 use crate::supervisor::signals::{self, SignalError};
@@ -38,7 +39,7 @@ pub(super) fn run(
     }
     let OrderQueue { sender, receiver } = orders;
     drop(sender);
-    Ok(started?.map_or(0, |it| it.run(receiver)).into())
+    Ok(started?.map_or(0, |it| it.serve(receiver)).into())
 }
 
 /// `None` if it is told to stop first.
@@ -131,7 +132,7 @@ pub(super) fn demo(service_manager: &ServiceManager) -> Result<ExitCode, Failure
     )?;
     let supervisor = Supervisor::launch(start, None)?;
     cli::print(&demo.instructions());
-    Ok(supervisor.run(orders.receiver).into())
+    Ok(supervisor.serve(orders.receiver).into())
 }
 
 /// The supervisor's queue of orders.
@@ -145,7 +146,7 @@ impl OrderQueue {
     /// would end the process otherwise.
     fn open() -> Result<OrderQueue, SignalError> {
         let (sender, receiver) = bounded(MAX_PENDING_ORDERS);
-        signals::listen(sender.clone())?;
+        signals::send_as_orders(sender.clone())?;
         Ok(OrderQueue { sender, receiver })
     }
 }

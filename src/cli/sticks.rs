@@ -9,7 +9,8 @@ use super::client::RunningProcess;
 use super::output::{Column, Table, duration, left, right};
 use super::pages::{List, cell};
 use crate::config::StateDir;
-use crate::control::{Command, SticksQuery, address_or_network};
+use crate::control::command::Command;
+use crate::control::{SticksQuery, address_or_network};
 
 /// Which sticks to print, and how.
 #[derive(Clone, Debug, PartialEq, Eq, clap::Args)]

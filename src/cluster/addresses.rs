@@ -10,11 +10,10 @@ use std::time::Duration;
 use tcpffee_raft::ids::Index;
 
 use super::stick_ids::uses_labels;
-use crate::config::GroupId;
-use crate::groups::{GroupRegistry, NameAddresses};
+use crate::groups::{GroupRegistry, NameAddresses, StickId};
 use crate::stick_table::replicated::MAX_NAMES;
-use crate::stick_table::replicated::command::{GroupName, LABELS, Logged, Op};
 use crate::stick_table::replicated::node::{Node, Submission};
+use crate::stick_table::replicated::ops::{GroupName, LABELS, Logged, Op};
 use crate::util::clock::Millis;
 use crate::util::stable_hash;
 
@@ -28,7 +27,7 @@ const AVOID_FOR: Duration = Duration::from_secs(60);
 /// What the sync thread remembers.
 #[derive(Default)]
 pub(super) struct AddressSync {
-    names: BTreeMap<(GroupId, String), (GroupName, Choice)>,
+    names: BTreeMap<(StickId, String), (GroupName, Choice)>,
     was_current: bool,
     sending: Option<Submission>,
 }
@@ -107,7 +106,7 @@ impl AddressSync {
         let may_send = !ops.is_empty() && node.replica().version() >= LABELS;
         if may_send && self.sending.as_ref().is_none_or(Submission::is_done) {
             ops.truncate(MAX_SENT);
-            self.sending = Some(node.submit(ops));
+            self.sending = Some(node.submit_ops(ops));
         }
     }
 }

@@ -4,9 +4,11 @@ use std::fmt;
 use std::time::Duration;
 
 use super::peers::NodeNames;
-use crate::config::{GroupId, ProcessSettings};
-use crate::stick_table::replicated::command::{MemberConfig, MemberGroup};
-use crate::stick_table::replicated::{Agreed, AgreedGroup, Roles};
+use crate::config::ProcessSettings;
+use crate::groups::StickId;
+use crate::stick_table::replicated::agreed::Agreed;
+use crate::stick_table::replicated::ops::{MemberConfig, MemberGroup};
+use crate::stick_table::replicated::{AgreedGroup, Roles};
 
 /// The most differences that are listed. The others are counted.
 const MAX_DIFFERENCES: usize = 100;
@@ -15,7 +17,7 @@ const MAX_DIFFERENCES: usize = 100;
 pub(super) fn differences(
     agreed: &Agreed,
     names: &NodeNames,
-    number: impl Fn(GroupId) -> String,
+    number: impl Fn(StickId) -> String,
 ) -> Vec<String> {
     let Some(member) = agreed.members.get(&names.own()) else {
         return Vec::new();
@@ -130,11 +132,11 @@ mod tests {
     use super::*;
     use crate::config::StickTableFull;
     use crate::groups::Status;
-    use crate::stick_table::replicated::AgreedMember;
+    use crate::stick_table::replicated::agreed::AgreedMember;
 
     fn group(id: u32, weight: u32) -> MemberGroup {
         MemberGroup {
-            id: GroupId(id),
+            id: StickId(id),
             status: Status::Up,
             weight,
             backup: id == 3,

@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use tcpffee_raft::driver::boot_time;
@@ -18,10 +18,10 @@ use super::{Cluster, ClusterView, raft_group};
 use crate::config::{KeyType, ProcessSettings};
 use crate::stick_table::replicated::node::NodeCounts;
 use crate::util::histogram::Buckets;
+use crate::util::wait_until;
 
 /// How long an upgrade waits for another leader, and for this node's leases.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(5);
-const SETTLE_POLL: Duration = Duration::from_millis(2);
 
 /// What a node has counted.
 #[derive(Debug, Serialize, Deserialize)]
@@ -99,7 +99,7 @@ impl Cluster {
         let led = members.into_iter().filter(|it| it.handle.step_down());
         let led: Vec<_> = led.collect();
         // If this fails, the stop of Raft tries again.
-        settles(SETTLE_TIMEOUT, || {
+        wait_until(SETTLE_TIMEOUT, || {
             led.iter()
                 .all(|it| it.status().leader.is_some_and(|id| id != self.own))
         });
@@ -126,7 +126,7 @@ impl Cluster {
 
     /// Waits a moment until this node answers clients by the cluster's table. Returns whether it does.
     pub(crate) fn await_agreed_table(&self, timeout: Duration) -> bool {
-        settles(timeout, || {
+        wait_until(timeout, || {
             !self.node.decides_alone() && self.node.is_settled()
         })
     }
@@ -134,22 +134,11 @@ impl Cluster {
     /// Waits until this node answers clients. Returns whether it does.
     pub fn await_leases(&self, timeout: Duration) -> bool {
         let checks = self.checks_lease();
-        settles(timeout, || {
+        wait_until(timeout, || {
             let has_verdicts = self.node.is_alone() || checks.until(boot_time()).is_some();
             self.node.is_settled() && has_verdicts
         })
     }
-}
-
-fn settles(timeout: Duration, condition: impl Fn() -> bool) -> bool {
-    let deadline = Instant::now() + timeout;
-    while !condition() {
-        if Instant::now() >= deadline {
-            return false;
-        }
-        std::thread::sleep(SETTLE_POLL);
-    }
-    true
 }
 
 impl ClusterView {

@@ -45,8 +45,8 @@ use crate::health::votes::{HealthVotes, SharedVotes};
 use crate::proxy::generation::Generation;
 use crate::proxy::{Completer, Statuses, View};
 use crate::stick_table::Key;
-use crate::stick_table::replicated::command::{Discovered, ORDERS, Op, SERVICES};
-use crate::stick_table::replicated::node::{Node, Policy, Submission, TICK_MS, TickState};
+use crate::stick_table::replicated::node::{Answers, Node, Policy, Submission, TICK_MS, TickState};
+use crate::stick_table::replicated::ops::{Discovered, ORDERS, Op, SERVICES};
 use crate::util::clock::{Clock, in_ms};
 use crate::util::event_log::EventLog;
 use crate::util::threads;
@@ -126,7 +126,7 @@ impl Cluster {
     /// The groups of `before` have the stick ids of `after` from now on.
     pub(crate) fn change_stick_ids(&self, before: &Groups, after: &Groups) {
         let ids = before.iter().zip(after.iter());
-        let ids = ids.map(|(before, after)| (before.stick_id(), after.stick_id()));
+        let ids = ids.map(|(before, after)| (before.stick_id, after.stick_id));
         let changed = ids.filter(|(before, after)| before != after);
         self.node.change_own_ids(&changed.collect());
     }
@@ -170,7 +170,7 @@ impl Cluster {
             && replica.version() >= SERVICES
             && self.discovered.as_ref().is_none_or(Submission::is_done)
         {
-            self.discovered = Some(self.node.submit(vec![Op::Discovered(own)]));
+            self.discovered = Some(self.node.submit_ops(vec![Op::Discovered(own)]));
         }
     }
 
@@ -206,7 +206,7 @@ impl Cluster {
     ///
     /// # Errors
     /// A thread cannot be started.
-    pub fn attach_proxy(
+    pub(crate) fn serve_proxy(
         &mut self,
         completer: Completer,
         view: View,
@@ -319,7 +319,7 @@ impl Cluster {
         let clock = Clock::start();
         let deadline = clock.now() + APPLY_TIMEOUT;
         let is_applied = || {
-            let agreed = self.node.replica().agreed();
+            let agreed = self.node.replica().load_agreed();
             let is_sent =
                 self.node.replica().version() < ORDERS || !self.orders.lock().has_unsent();
             is_sent && sync::is_applied(&agreed, self.own, generation)
@@ -399,6 +399,13 @@ impl ClusterView {
     /// What messages call a node.
     pub(crate) fn name(&self, node: NodeId) -> String {
         self.names.name(node)
+    }
+
+    /// The nodes that have connections, each as `2 on NODE`.
+    pub(crate) fn busy_nodes(&self, answers: &Answers) -> Vec<String> {
+        let busy = answers.connections.iter().filter(|(_, count)| **count > 0);
+        busy.map(|(&node, count)| format!("{count} on {}", self.name(node)))
+            .collect()
     }
 
     /// The peers whose names have never had an address.

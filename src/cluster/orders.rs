@@ -12,12 +12,12 @@ use tcpffee_raft::ids::{Index, NodeId};
 
 use crate::config::GroupId;
 use crate::groups::saved_groups::identities;
-use crate::groups::{Group, Status, override_reason};
+use crate::groups::{Group, Status, StickId, override_reason};
 use crate::proxy::generation::Generation;
 use crate::proxy::{Statuses, View};
 use crate::stick_table::replicated::Roles;
-use crate::stick_table::replicated::command::{GroupOrder, LoggedOrder, ORDERS, Op};
 use crate::stick_table::replicated::node::{Node, Submission};
+use crate::stick_table::replicated::ops::{GroupOrder, LoggedOrder, ORDERS, Op};
 
 /// The most orders in one proposal.
 const MAX_SENT: usize = 256;
@@ -98,7 +98,7 @@ impl Orders {
                     state.unsent.entry(own.group).or_insert((own, None));
                 }
                 if let Some(order) = state.still_unsent(own.group, logged) {
-                    let number = group.stick_id();
+                    let number = group.stick_id;
                     ops.push(Op::Order { order, number });
                 } else if let Some(logged) = logged {
                     let is_news = before.is_some_and(|before| before != Some(logged));
@@ -117,12 +117,12 @@ impl Orders {
                     status: None,
                     lasting: None,
                 },
-                number: GroupId(0),
+                number: StickId(0),
             }));
             state.followed = Some(roles);
             if !ops.is_empty() && state.sending.as_ref().is_none_or(Submission::is_done) {
                 ops.truncate(MAX_SENT);
-                state.sending = Some(node.submit(ops));
+                state.sending = Some(node.submit_ops(ops));
             }
         }
         if has_changed || state.unsent.len() != unsent_before {

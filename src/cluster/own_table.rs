@@ -43,12 +43,12 @@ impl OwnTable {
     pub fn start(node: &Arc<Node>, parts: &NodeParts<'_>) -> Result<OwnTable, StartError> {
         let (path, shape) = files(parts.config, parts.environment);
         let absence_path = path.with_file_name("absence");
-        let (restored, visits) = save::load_with_visits(&path, &shape, SystemTime::now())?;
+        let restored = save::load_sticks(&path, &shape, SystemTime::now())?;
         // Without an absence the log has them all, and may have decided otherwise.
         let saved = if absence_path.exists() {
-            (restored.entries, visits)
+            restored.entries
         } else {
-            Default::default()
+            Vec::new()
         };
         node.restore_own_table(saved, restored.clean, read_absence(&absence_path));
         let saver = TableSaver::start(

@@ -1,12 +1,11 @@
 //! The two Raft groups of a node, and what each is started with.
 
-use std::fs;
-use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
+use std::{fs, io};
 
 use sha2::{Digest, Sha256};
 use tcpffee_raft::driver::{
@@ -27,9 +26,10 @@ use super::peers;
 use crate::config::{Environment, IpNetwork, KeyType, PeerSettings, ProcessSettings};
 use crate::health::votes;
 use crate::net::resolve::Resolver;
-use crate::stick_table::replicated::command;
+use crate::stick_table::replicated::ops;
 use crate::stick_table::save::KeyShape;
-use crate::stick_table::{KeyRef, RestoredEntry, replicated};
+use crate::stick_table::standalone::restore::RestoredEntry;
+use crate::stick_table::{KeyRef, replicated};
 use crate::util::clock::in_ms;
 use crate::util::state_file;
 use crate::util::watched_loops::{WatchedLoop, WatchedLoops};
@@ -68,7 +68,7 @@ impl RaftGroup {
     /// The newest version of its commands that this node understands.
     fn command_version(self) -> u16 {
         match self {
-            RaftGroup::StickTable => command::VERSION,
+            RaftGroup::StickTable => ops::VERSION,
             RaftGroup::HealthChecks => votes::VERSION,
         }
     }
@@ -315,7 +315,7 @@ pub(super) fn seed(entries: Vec<RestoredEntry>, config: &ProcessSettings) -> Opt
     let keys = entries.into_iter().map(|entry| (entry.key, entry.group));
     Some(Seed {
         entries: count,
-        state: replicated::seed(keys, in_ms(stated_expiration(config))),
+        state: replicated::snapshot::seed(keys, in_ms(stated_expiration(config))),
     })
 }
 
@@ -364,7 +364,7 @@ mod tests {
     #[test]
     fn each_group_states_the_version_of_its_own_commands() {
         let stated = |group| statement(group, &[]).version;
-        assert_eq!(stated(RaftGroup::StickTable), command::VERSION);
+        assert_eq!(stated(RaftGroup::StickTable), ops::VERSION);
         assert_eq!(stated(RaftGroup::HealthChecks), votes::VERSION);
         assert_ne!(
             votes::VERSION,
@@ -386,5 +386,17 @@ mod tests {
             "keys by IP_WITH_FIRST_MESSAGE_SLICE 3..9, key_ipv6_prefix 128; PROXY protocol accepted \
              from nobody"
         );
+    }
+
+    #[test]
+    fn a_file_for_everybody_keeps_its_expiration_and_states_that_of_earlier_versions() {
+        let everybody = load("key = 'everybody'");
+        assert_eq!(everybody.expiration, Duration::from_secs(10));
+        assert_eq!(stated_expiration(&everybody), config::LONGEST_EXPIRATION);
+        let beside_another =
+            load("key = 'everybody'\nservices.a = { ports = 1, servers = '192.0.2.2' }");
+        for config in [load(""), beside_another] {
+            assert_eq!(stated_expiration(&config), Duration::from_secs(10));
+        }
     }
 }

@@ -9,8 +9,10 @@ use tcpffee_raft::proposals::ReplyCallback;
 
 use crate::groups::Groups;
 use crate::proxy::{Completer, View};
-use crate::stick_table::replicated::node::Runtime;
-use crate::stick_table::{Question, Route, Ticket};
+use crate::stick_table::Ticket;
+use crate::stick_table::question::Question;
+use crate::stick_table::replicated::node::runtime::Runtime;
+use crate::stick_table::route::Route;
 use crate::util::clock::{Clock, Millis};
 use crate::util::event_log::{EventKind, EventLog};
 
@@ -43,7 +45,7 @@ impl NodeRuntime {
     pub fn attach_proxy(&self, completer: Completer, view: View) {
         let mut early = self.early.lock().unwrap_or_else(PoisonError::into_inner);
         for (ticket, route) in early.drain(..) {
-            completer.complete(ticket, route);
+            completer.deliver(ticket, route);
         }
         // A process has one proxy.
         let _ = self.proxy.set((completer, view));
@@ -67,12 +69,12 @@ impl Runtime for Arc<NodeRuntime> {
 
     fn complete(&self, ticket: Ticket, route: Route) {
         if let Some((completer, _)) = self.proxy.get() {
-            return completer.complete(ticket, route);
+            return completer.deliver(ticket, route);
         }
         let mut early = self.early.lock().unwrap_or_else(PoisonError::into_inner);
         // The proxy may have been attached while this thread waited for the lock.
         match self.proxy.get() {
-            Some((completer, _)) => completer.complete(ticket, route),
+            Some((completer, _)) => completer.deliver(ticket, route),
             None => early.push((ticket, route)),
         }
     }

@@ -25,8 +25,9 @@ use crate::groups::GroupRegistry;
 use crate::health::votes::{SharedVotes, machine as health_machine};
 use crate::net::resolve::Resolver;
 use crate::stick_table::replicated::node::{Identity, Node};
-use crate::stick_table::replicated::{Replica, machine};
-use crate::stick_table::{RestoredEntry, save};
+use crate::stick_table::replicated::{Replica, machine::machine};
+use crate::stick_table::save;
+use crate::stick_table::standalone::restore::RestoredEntry;
 use crate::util::event_log::EventLog;
 use crate::util::threads;
 use crate::util::watched_loops::WatchedLoops;
@@ -163,7 +164,7 @@ impl PreparedCluster {
         let boot = raft_group::random_number().map_err(StartError::Random)?;
         let lease = raft_group::lease(RaftGroup::StickTable, config);
         let runtime = Arc::new(NodeRuntime::new(Arc::clone(&parts.event_log)));
-        let node = Node::new(
+        let node = Node::with_runtime(
             Identity { node: own, boot },
             Replica::new(Arc::clone(&parts.registry)),
             Arc::clone(&parts.registry),
@@ -219,7 +220,7 @@ impl PreparedCluster {
     }
 
     /// Starts both Raft groups. This node joins or forms the cluster in the background. Connections
-    /// wait until [`Cluster::attach_proxy`].
+    /// wait until [`Cluster::serve_proxy`].
     ///
     /// # Errors
     /// Why the node cannot start. Nothing is left running.

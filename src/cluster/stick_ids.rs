@@ -11,11 +11,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use crossbeam_channel::{Receiver, Sender, bounded};
 
 use crate::config::GroupId;
-use crate::groups::Groups;
 use crate::groups::saved_groups::{KnownGroups, Label, labels};
+use crate::groups::{Groups, StickId};
 use crate::proxy::generation::Generation;
-use crate::stick_table::replicated::command::{LABELS, Op};
 use crate::stick_table::replicated::node::Node;
+use crate::stick_table::replicated::ops::{LABELS, Op};
 use crate::stick_table::replicated::{Labels, Roles};
 
 /// Shared by the supervisor, which sets the stick ids, and the sync thread.
@@ -55,7 +55,7 @@ pub(super) fn known_groups(node: &Node) -> Option<KnownGroups> {
         return None;
     }
     let replica = node.replica();
-    let (roles, agreed) = (replica.roles(), replica.agreed());
+    let (roles, agreed) = (replica.roles(), replica.load_agreed());
     let mut labels: Vec<_> = roles.labels.iter().collect();
     labels.sort_by_key(|(_, logged)| Reverse(logged.at));
     let own = agreed.members.get(&node.id()).into_iter();
@@ -67,8 +67,8 @@ pub(super) fn known_groups(node: &Node) -> Option<KnownGroups> {
 }
 
 /// The number to show for a stick id: that in this node's file, or else in another node's.
-pub(crate) fn shown_number(groups: &Groups, roles: &Roles, id: GroupId) -> GroupId {
-    let own = groups.by_stick_id(id);
+pub(crate) fn shown_number(groups: &Groups, roles: &Roles, id: StickId) -> GroupId {
+    let own = groups.of_stick(id);
     own.map_or_else(|| roles.number_of(id), |group| group.id)
 }
 
@@ -77,7 +77,7 @@ pub(crate) fn shown_number(groups: &Groups, roles: &Roles, id: GroupId) -> Group
 pub(super) struct LabelSync {
     generation: u64,
     /// The stick ids and labels of that generation.
-    own: Vec<(GroupId, Label)>,
+    own: Vec<(StickId, Label)>,
     /// The log's labels when they last gave these ids.
     compared: Option<Labels>,
     /// The log has had these labels. Another node may have replaced them since, with those of its
@@ -90,7 +90,7 @@ impl LabelSync {
     pub fn has_agreed_ids(&mut self, node: &Node, generation: &Generation, ids: &StickIds) -> bool {
         if self.generation != generation.number {
             self.generation = generation.number;
-            let stick_ids = generation.groups.iter().map(|group| group.stick_id());
+            let stick_ids = generation.groups.iter().map(|group| group.stick_id);
             let own = stick_ids.zip(labels(&generation.config)).collect();
             if self.own != own {
                 (self.own, self.compared, self.is_stated) = (own, None, false);
@@ -123,7 +123,7 @@ impl LabelSync {
     pub fn unstated(&mut self, node: &Node) -> Option<Op> {
         let takes_labels = node.replica().version() >= LABELS;
         let logged = self.compared.as_ref().filter(|_| takes_labels)?;
-        let is_logged = |(id, label): &(GroupId, Label)| {
+        let is_logged = |(id, label): &(StickId, Label)| {
             let found = logged.get(id);
             found.is_some_and(|it| self.is_stated || it.value == *label)
         };

@@ -23,19 +23,19 @@ use super::orders::Orders;
 use super::peers::{NodeNames, PeerAddresses};
 use super::raft_group::stated_expiration;
 use super::stick_ids::{LabelSync, StickIds};
-use crate::config::{GroupId, ServiceId};
-use crate::groups::{self, GroupRegistry};
+use crate::config::ServiceId;
+use crate::groups::{self, GroupRegistry, StickId};
 use crate::health::votes::SharedVotes;
 use crate::proxy::generation::Generation;
 use crate::proxy::{Statuses, View};
-use crate::stick_table::StickTable;
-use crate::stick_table::replicated::command::{
-    HealthStatus, MemberConfig, MemberGroup, Op, SERVICES,
-};
+use crate::stick_table::replicated::Roles;
+use crate::stick_table::replicated::agreed::Agreed;
+use crate::stick_table::replicated::machine::Listener;
 use crate::stick_table::replicated::node::{
-    Absence, LeaderDuties, Node, RegistrationSync, StoredTable, Submission, leader_duties,
+    Absence, LeaderDuties, Node, RegistrationSync, StoredTable, Submission, due_ops,
 };
-use crate::stick_table::replicated::{Agreed, Listener, Roles};
+use crate::stick_table::replicated::ops::{HealthStatus, MemberConfig, MemberGroup, Op, SERVICES};
+use crate::stick_table::route::StickTable;
 use crate::util::clock::{Clock, Millis, in_ms};
 use crate::util::event_log::{EventKind, EventLog};
 use crate::util::liveness::Liveness;
@@ -43,7 +43,8 @@ use crate::util::watched_loops::WatchedLoop;
 
 /// The status of every group that the health checks do not find Up, with the reason. None while
 /// this is not known.
-pub type HealthStatuses = Box<dyn Fn() -> Option<Vec<(GroupId, groups::Status, String)>> + Send>;
+pub(crate) type HealthStatuses =
+    Box<dyn Fn() -> Option<Vec<(StickId, groups::Status, String)>> + Send>;
 
 /// How long the thread sleeps if nothing wakes it.
 const INTERVAL: Duration = Duration::from_millis(100);
@@ -168,7 +169,7 @@ impl ClusterSync {
         *self.handle.thread() = Some(std::thread::current());
         while !self.is_stopping.load(Ordering::Acquire) {
             self.watched.alive();
-            let agreed = self.node.replica().agreed();
+            let agreed = self.node.replica().load_agreed();
             let status = self.raft.status();
             self.follow_absence(&agreed, &status);
             if self.node.decides_alone() {
@@ -221,22 +222,22 @@ impl ClusterSync {
             let wanted = member_config(&generation);
             let labels = self.state.labels.unstated(&self.node);
             let registration = &mut self.state.registration;
-            registration.set_config_with(&self.node, agreed, wanted, labels);
+            registration.state_config(&self.node, agreed, wanted, labels);
         }
-        self.state_service_keys(generation.config.service_keys());
+        self.state_service_keys(&generation.service_keys);
     }
 
-    fn state_service_keys(&mut self, own: Vec<(ServiceId, u64)>) {
+    fn state_service_keys(&mut self, own: &[(ServiceId, u64)]) {
         let (replica, sent) = (self.node.replica(), &mut self.state.service_keys);
         let roles = replica.roles();
         if roles
             .service_keys
             .get(&self.node.id())
-            .is_some_and(|it| **it != own)
+            .is_some_and(|it| **it != *own)
             && replica.version() >= SERVICES
             && sent.as_ref().is_none_or(Submission::is_done)
         {
-            *sent = Some(self.node.submit(vec![Op::ServiceKeys(own)]));
+            *sent = Some(self.node.submit_ops(vec![Op::ServiceKeys(own.to_vec())]));
         }
     }
 
@@ -276,7 +277,7 @@ impl ClusterSync {
 
     /// Applies to this node's groups what the cluster has agreed on.
     fn apply(&mut self, agreed: &Arc<Agreed>) {
-        let is_registered = self.node.own_registration(agreed).is_some();
+        let is_registered = self.node.registration_in(agreed).is_some();
         let catches_up = !self.state.has_caught_up && is_registered;
         self.state.has_caught_up |= catches_up;
         if (self.is_upgrade || self.state.was_alone) && !self.state.has_caught_up {
@@ -284,7 +285,7 @@ impl ClusterSync {
         }
         for group in self.view.in_force().groups.iter() {
             let (status, reason) = agreed_status(agreed, group);
-            if let Some(known) = agreed.groups.get(&group.stick_id()) {
+            if let Some(known) = agreed.groups.get(&group.stick_id) {
                 group
                     .counters
                     .set_cluster_weight(known.weight, known.backup);
@@ -329,7 +330,7 @@ impl ClusterSync {
     fn record_differences(&self, agreed: &Agreed, roles: &Roles) {
         let generation = self.view.in_force();
         let number = |id| {
-            let own = generation.groups.by_stick_id(id);
+            let own = generation.groups.of_stick(id);
             own.map_or_else(
                 || roles.number_of(id).to_string(),
                 |it| it.settings.handle(),
@@ -376,9 +377,9 @@ impl ClusterSync {
         });
         liveness.update(now, agreed.members.keys(), status);
         // Neither a witness is registered, nor a node whose stick ids may be wrong.
-        let has_checks = self.node.own_registration(agreed).is_some();
+        let has_checks = self.node.registration_in(agreed).is_some();
         let is_current = has_checks && now.since(*since) >= HEALTH_DELAY;
-        duties.submit(&self.node, || {
+        duties.submit_due(&self.node, || {
             let health_statuses = (self.health_statuses)().filter(|_| is_current).map(sorted);
             // Each question waits for the driver: only the newest and the oldest change are asked
             // about.
@@ -386,7 +387,7 @@ impl ClusterSync {
             let mut changes = changes.into_iter().flatten().copied();
             let applied = changes.find(|&index| self.raft.fence(index));
             let silence = |node| liveness.silence(node);
-            leader_duties(agreed, status.node, silence, health_statuses, applied)
+            due_ops(agreed, status.node, silence, health_statuses, applied)
         });
     }
 
@@ -399,7 +400,7 @@ impl ClusterSync {
     }
 }
 
-fn sorted(statuses: Vec<(GroupId, groups::Status, String)>) -> Vec<HealthStatus> {
+fn sorted(statuses: Vec<(StickId, groups::Status, String)>) -> Vec<HealthStatus> {
     let statuses = statuses.into_iter();
     let mut statuses: Vec<HealthStatus> = statuses
         .map(|(group, status, reason)| HealthStatus::new(group, status, &reason))
@@ -410,7 +411,7 @@ fn sorted(statuses: Vec<(GroupId, groups::Status, String)>) -> Vec<HealthStatus>
 
 /// A group's status in the cluster, with the reason if it is not Up.
 fn agreed_status(agreed: &Agreed, group: &groups::Group) -> (groups::Status, String) {
-    let id = group.stick_id();
+    let id = group.stick_id;
     // Without sticks, a group need not wait until all nodes have it.
     if !group.settings.service.sticky && !agreed.is_kept_out(id) {
         return (groups::Status::Up, String::new());
@@ -445,7 +446,7 @@ pub(super) fn is_applied(agreed: &Agreed, own: NodeId, generation: &Generation) 
 fn member_config(generation: &Generation) -> MemberConfig {
     let config = &generation.config;
     let groups = generation.groups.iter().map(|group| MemberGroup {
-        id: group.stick_id(),
+        id: group.stick_id,
         status: group.intended_status(),
         weight: group.weight,
         backup: group.backup,

@@ -10,12 +10,11 @@ use toml::de::DeTable;
 
 use super::environment::Environment;
 use super::problems::{Fault, Problem, Problems, Report};
-use super::services;
 use super::settings::ProcessSettings;
 use super::sockets::OutgoingPorts;
 use super::table::Table;
-use super::text;
 use super::unknown_names::report_unknown_keys;
+use super::{services, text};
 
 /// The largest file that is read, in bytes.
 pub const MAX_FILE_BYTES: u64 = 4 << 20;

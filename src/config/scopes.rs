@@ -65,3 +65,30 @@ pub(super) fn is_for_all_groups(key: &str) -> bool {
 pub(super) fn is_for_all_groups_at_top(key: &str) -> bool {
     is_for_all_groups(key) && key != "max_connections"
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_lists_follow_from_the_declarations() {
+        for key in ServiceSettings::KEYS {
+            assert_ne!(
+                OWN_KEYS.contains(&key.name()),
+                INHERITED_KEYS.contains(&key.name()),
+                "{}",
+                key.name()
+            );
+        }
+        assert!(OWN_KEYS.contains(&"ports") && OWN_KEYS.contains(&"weight"));
+        assert!(
+            INHERITED_KEYS.contains(&"bind_addr") && INHERITED_KEYS.contains(&"send_proxy_udp")
+        );
+        for key in ["workers", "backup"] {
+            assert!(
+                !OWN_KEYS.contains(&key) && !INHERITED_KEYS.contains(&key),
+                "{key}"
+            );
+        }
+    }
+}

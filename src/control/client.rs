@@ -1,18 +1,19 @@
 //! Sends a command to the running process and waits for the result. An unresponsive process is
 //! reported within seconds, with the reason if it is known.
 
-use std::fs;
 use std::io::{self, ErrorKind, Write};
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
-use std::thread;
 use std::time::{Duration, Instant};
+use std::{fs, thread};
 
 use socket2::{Domain, SockAddr, Socket, Type};
 
 use super::lines::Lines;
-use super::{Command, Order, Request, Response, ResponseKind, socket_path};
+use super::{Request, Response, ResponseKind, socket_path};
+use crate::control::command::Command;
+use crate::control::order::Order;
 use crate::control::pid_file::{self, Holder};
 
 /// The limit for connecting and for sending the request.
@@ -43,7 +44,7 @@ pub struct Outcome {
 
 /// Why a command has no result.
 #[derive(Debug, thiserror::Error)]
-pub enum RequestError {
+pub(crate) enum RequestError {
     /// No PID file.
     #[error(
         "no running tcpffee found: there is no PID file {}; \
@@ -171,7 +172,7 @@ fn remedy(error: &io::Error) -> &'static str {
 ///
 /// # Errors
 /// When there is no such process, it cannot be reached, or it does not respond.
-pub fn request(
+pub(crate) fn request(
     pid_paths: &[PathBuf],
     command: Command,
     on_progress: &mut dyn FnMut(&Response),

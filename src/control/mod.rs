@@ -5,17 +5,18 @@
 //! end of the stream. `tcpffee disable 2` sends `{"command":{"disable":{"group":"2"}}}` and gets
 //! `{"kind":"done","text":"group 2 (cedar): Up -> Disabled","lines":["this applies …"],"exit":0}`.
 //!
-//! - An [`Order`] changes something. It goes into the supervisor's queue and is carried out in
+//! - An `Order` changes something. It goes into the supervisor's queue and is carried out in
 //!   turn.
 //! - The other commands only read. The client's own thread answers them
-//!   from a [`StatusSource`], so they work while the supervisor is busy.
+//!   from a `StatusSource`, so they work while the supervisor is busy.
 //!
 //! Clients and processes of different versions talk to each other during an upgrade. To add a
 //! command, add a variant; a process that does not know it answers [`UNKNOWN_COMMAND`].
 
-mod client; // the side of the command line
+pub(crate) mod client; // the side of the command line
+pub(crate) mod command; // what a client can send
 mod lines; // lines from a stream, with limits
-mod order; // what an operator can order
+pub(crate) mod order; // what an operator can order
 pub mod pid_file; // finds the running process, and keeps a second one from starting
 mod server; // the side of the running process
 
@@ -26,10 +27,12 @@ use serde_json::Value;
 
 use crate::util::state_file::with_suffix;
 
-pub use client::request;
-pub use order::{ConnectionsFilter, MAX_PENDING_ORDERS, Order, PendingOrder, Reply};
+pub use order::{ConnectionsFilter, MAX_PENDING_ORDERS, Reply};
 pub(crate) use order::{address_filter, address_or_network};
 pub use server::{ControlError, ControlSocket};
+
+#[cfg(not(test))]
+pub use crate::released::control::{Command, Order, PendingOrder, StatusSource, request};
 
 /// The start of the response to an unknown command.
 pub const UNKNOWN_COMMAND: &str = "no such request";
@@ -46,57 +49,6 @@ pub const EXIT_UPGRADE_FAILED: u8 = 6;
 /// The same if trying again will not help: only a restart can do it.
 pub const EXIT_NEEDS_RESTART: u8 = 7;
 
-/// What a client can send.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(
-    rename_all = "snake_case",
-    deny_unknown_fields,
-    expecting = "this version of tcpffee does not know the command, or not in this form"
-)]
-pub enum Command {
-    /// Report the node's state: `{"group": ...}` for each group, and `{"overview": ..., "health":
-    /// ..., "cluster": {"raft": ..., "peers": ...}}` at the end.
-    Status,
-    /// Return a page of the stick table.
-    Sticks(SticksQuery),
-    /// Return a page of this node's connections.
-    Connections {
-        /// Which ones.
-        filter: ConnectionsFilter,
-        /// The `next` of the page before.
-        after: Option<String>,
-    },
-    /// Report which clients a group still has, in the whole cluster.
-    Remaining {
-        /// The group's id, or its name.
-        group: String,
-        /// From an earlier response. By it the group is found if it has got another id, or is gone.
-        stick_id: Option<u32>,
-    },
-    /// Change something.
-    #[serde(untagged)]
-    Order(Order),
-}
-
-impl From<Order> for Command {
-    fn from(order: Order) -> Command {
-        Command::Order(order)
-    }
-}
-
-/// As typed on the command line.
-impl std::fmt::Display for Command {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self {
-            Command::Status => f.write_str("status"),
-            Command::Sticks(_) => f.write_str("sticks"),
-            Command::Connections { .. } => f.write_str("connections"),
-            Command::Remaining { .. } => f.write_str("drain --wait"),
-            Command::Order(order) => order.fmt(f),
-        }
-    }
-}
-
 /// A page of the stick table.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -110,26 +62,6 @@ pub struct SticksQuery {
     /// Only entries of this address, or of this network (`192.0.2.0/24`).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ip: Option<String>,
-}
-
-/// Answers the commands that only read, from any thread.
-pub trait StatusSource: Send + Sync {
-    /// The response to [`Command::Status`], `done` or `failed` last. Each line is computed when it
-    /// is about to be sent.
-    fn status(&self) -> Box<dyn Iterator<Item = Response> + '_>;
-
-    /// The response to [`Command::Sticks`]: entries, and where the next page begins.
-    fn sticks(&self, query: &SticksQuery) -> Response;
-
-    /// The response to [`Command::Connections`].
-    fn connections(&self, _filter: &ConnectionsFilter, _after: Option<&str>) -> Response {
-        Response::failed(UNKNOWN_COMMAND)
-    }
-
-    /// The response to [`Command::Remaining`].
-    fn remaining(&self, _group: &str, _stick_id: Option<u32>) -> Response {
-        Response::failed(UNKNOWN_COMMAND)
-    }
 }
 
 /// The line that a client sends.

@@ -29,7 +29,7 @@ Examples:
 /// help.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, clap::Subcommand)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
-pub enum Order {
+pub(crate) enum Order {
     /// Apply the changed configuration file, and print what changed
     Reload,
     /// Replace the running program by the installed one; no connection is cut or refused
@@ -190,7 +190,7 @@ pub(crate) fn address_or_network(text: &str) -> Result<String, String> {
 
 /// An order in the supervisor's queue.
 #[derive(Debug)]
-pub struct PendingOrder {
+pub(crate) struct PendingOrder {
     /// What to do.
     pub order: Order,
     /// Where the result goes.

@@ -1,25 +1,23 @@
 //! The control socket of the running process. One thread accepts, and each client gets a
 //! short-lived thread.
 
-use std::fs;
 use std::io::{self, ErrorKind, Write};
 use std::os::fd::OwnedFd;
 use std::os::unix::fs::{FileTypeExt, PermissionsExt};
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError};
-use std::thread;
 use std::time::{Duration, Instant};
+use std::{fs, thread};
 
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender};
 use socket2::{Domain, SockAddr, Socket, Type};
 
 use super::lines::Lines;
 use super::pid_file::PidFile;
-use super::{
-    Command, EXIT_NO_ANSWER, PendingOrder, Reply, Request, Response, ResponseKind, StatusSource,
-    UNKNOWN_COMMAND, socket_path,
-};
+use super::{EXIT_NO_ANSWER, Reply, Request, Response, ResponseKind, UNKNOWN_COMMAND, socket_path};
+use crate::control::command::{Command, StatusSource};
+use crate::control::order::PendingOrder;
 
 /// Clients at once. Further ones are rejected, and told to try again.
 const MAX_CLIENTS: usize = 16;
@@ -76,7 +74,7 @@ impl ControlSocket {
     ///
     /// # Errors
     /// When the socket cannot be made or its thread cannot be started.
-    pub fn open(
+    pub(crate) fn listen(
         pid_file: &PidFile,
         orders: Sender<PendingOrder>,
     ) -> Result<ControlSocket, ControlError> {
@@ -86,8 +84,8 @@ impl ControlSocket {
     /// Opens the socket under another name, as the old process of an upgrade still has its own.
     ///
     /// # Errors
-    /// As [`ControlSocket::open`].
-    pub fn open_beside(
+    /// As [`ControlSocket::listen`].
+    pub(crate) fn listen_beside(
         pid_file: &PidFile,
         orders: Sender<PendingOrder>,
     ) -> Result<ControlSocket, ControlError> {
@@ -148,7 +146,7 @@ impl ControlSocket {
     }
 
     /// Answers the commands that only read from now on. Call it once.
-    pub fn set_status_source(&self, source: Arc<dyn StatusSource>) {
+    pub(crate) fn answer_from(&self, source: Arc<dyn StatusSource>) {
         let _ = self.server.status_source.set(source);
     }
 

@@ -1,15 +1,16 @@
-use std::fs;
 use std::io::{BufRead, BufReader, ErrorKind, Read, Write};
 use std::net::Shutdown;
 use std::os::unix::fs::PermissionsExt;
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::sync::Arc;
-use std::thread;
 use std::time::{Duration, Instant};
+use std::{fs, thread};
 
 use crossbeam_channel::{Receiver, unbounded};
 
-use super::client::{Outcome, RequestError};
+use super::client::{Outcome, RequestError, request};
+use super::command::{Command, StatusSource};
+use super::order::{Order, PendingOrder};
 use super::*;
 use crate::control::order::MAX_PENDING_RESPONSES;
 use crate::control::pid_file::PidFile;
@@ -30,7 +31,7 @@ impl Running {
         let pid_path = dir.path().join("tcpffee.pid");
         let pid_file = PidFile::acquire(&pid_path).unwrap();
         let (sender, orders) = unbounded();
-        let socket = ControlSocket::open(&pid_file, sender).unwrap();
+        let socket = ControlSocket::listen(&pid_file, sender).unwrap();
         let running = Running {
             pid_path,
             socket: Some(socket),
@@ -238,7 +239,7 @@ fn the_socket_replaces_a_stale_one_and_is_closed_to_others() {
     assert!(path.exists());
     let pid_file = PidFile::acquire(&pid_path).unwrap();
     let (sender, _orders) = unbounded();
-    let socket = ControlSocket::open(&pid_file, sender).unwrap();
+    let socket = ControlSocket::listen(&pid_file, sender).unwrap();
     assert_eq!(
         fs::metadata(&path).unwrap().permissions().mode() & 0o777,
         0o660
@@ -251,7 +252,7 @@ fn the_socket_replaces_a_stale_one_and_is_closed_to_others() {
 fn a_socket_path_that_is_too_long_is_a_clear_error() {
     let dir = tempfile::tempdir().unwrap();
     let pid_file = PidFile::acquire(&dir.path().join(format!("{}.pid", "x".repeat(120)))).unwrap();
-    let error = ControlSocket::open(&pid_file, unbounded().0).unwrap_err();
+    let error = ControlSocket::listen(&pid_file, unbounded().0).unwrap_err();
     assert!(error.to_string().contains("107 bytes"), "{error}");
 }
 
@@ -414,11 +415,7 @@ fn status_is_answered_while_the_supervisor_is_busy() {
         "{}",
         response.text
     );
-    running
-        .socket
-        .as_ref()
-        .unwrap()
-        .set_status_source(Arc::new(Fake));
+    running.socket.as_ref().unwrap().answer_from(Arc::new(Fake));
     let mut groups = Vec::new();
     let paths = [running.pid_path.clone()];
     let outcome = request(&paths, Command::Status, &mut |line| {

@@ -10,7 +10,8 @@ use tcpffee_raft::wire::secrets::Secrets;
 
 use super::block::{Block, OUTBOUND};
 use super::link::{ANSWER_TIMEOUT, Link, explain, out_of_order};
-use super::receive::ADDRESS_POLL;
+use crate::util::wait_until;
+
 use super::standby::Hold;
 use super::{
     Evacuation, FORMAT, FromLeaving, FromOther, Offer, Parts, Shared, check_rights, netlink,
@@ -432,18 +433,6 @@ impl Drop for Leaving<'_> {
             let _ = link.send(&FromLeaving::Done);
         }
     }
-}
-
-/// Returns false at the timeout.
-pub(super) fn wait_until(timeout: Duration, condition: impl Fn() -> bool) -> bool {
-    let deadline = Instant::now() + timeout;
-    while !condition() {
-        if Instant::now() >= deadline {
-            return false;
-        }
-        sleep(ADDRESS_POLL);
-    }
-    true
 }
 
 fn moved(departure: &Departure, host: &str, pause: Duration) -> Report {

@@ -2,21 +2,20 @@
 
 use std::collections::BTreeSet;
 use std::io;
-use std::net::IpAddr;
+
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use tcpffee_raft::transport::SideStreamHandler;
 
-use super::leave::wait_until;
 use super::link::{ANSWER_TIMEOUT, Link, explain, out_of_order};
 use super::{Evacuation, FORMAT, FromLeaving, FromOther, Offer, Parts, Shared};
 use crate::config::Protocol;
 use crate::proxy::{Arrival, HandedRates};
 use crate::util::clock::Clock;
-use crate::util::counted;
+use crate::util::{counted, wait_until};
 
-/// The most links at a time. Anybody who reaches the ports of Raft can begin one.
+/// The most links at a time. Any host that reaches the ports of Raft can begin one.
 const MAX_LINKS: usize = 16;
 /// How long an offer waits for the supervisor, and then for the stick table.
 const BUSY_TIMEOUT: Duration = Duration::from_millis(1_500);
@@ -24,7 +23,6 @@ const BUSY_TIMEOUT: Duration = Duration::from_millis(1_500);
 const SESSIONS_TIMEOUT: Duration = Duration::from_secs(12);
 /// How long the sockets wait for the address. The leaving node gives up earlier.
 const ADDRESS_TIMEOUT: Duration = Duration::from_secs(8);
-pub(super) const ADDRESS_POLL: Duration = Duration::from_millis(2);
 /// The longest time on standby for another node.
 const ASIDE_TIMEOUT: Duration = Duration::from_secs(60);
 /// If the leaving node is lost, the receiving one has so long to get the address.
@@ -160,13 +158,9 @@ impl Evacuation {
         let (arrival, rates) = receive_sessions(link)?;
         link.send(&FromOther::Accepted)?;
         // The link is not needed for this: if the other node dies now, its connections are saved.
-        let deadline = Instant::now() + ADDRESS_TIMEOUT;
-        while !shared.has_all_addresses()
-            && !shared.decisions.is_decided(offer.id)
-            && Instant::now() < deadline
-        {
-            std::thread::sleep(ADDRESS_POLL);
-        }
+        wait_until(ADDRESS_TIMEOUT, || {
+            shared.has_all_addresses() || shared.decisions.is_decided(offer.id)
+        });
         if !block.has_held() {
             return Err(io::Error::other("it was paused for too long"));
         }

@@ -73,7 +73,7 @@ impl Standby {
                 .open(&self.path)?;
             file.write_all(if is_on { b"1\n" } else { b"0\n" })?;
             file.set_len(2)?;
-            // It fails if the file belongs to another user, who has chosen its mode.
+            // It fails if the file belongs to another user. That user has chosen its mode.
             let _ = file.set_permissions(Permissions::from_mode(0o644));
             Ok(())
         };

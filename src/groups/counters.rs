@@ -10,7 +10,7 @@ use super::addresses::NameAddresses;
 use super::slots::Slots;
 use super::target::TargetState;
 use super::udp::LastTime;
-use super::{SharedStatus, Status, StatusOverride};
+use super::{SharedStatus, Status, StatusOverride, StickId};
 use crate::config::{GroupId, TargetAddr};
 use crate::util::clock::Millis;
 
@@ -26,7 +26,7 @@ pub struct GroupCounters {
     /// The order of `tcpffee drain --keep` or `disable --keep`, with which each generation begins.
     pub lasting_order: StatusOverride,
     /// Its id in the stick table; `None`: that of the configuration.
-    stick_id: Option<GroupId>,
+    pub(crate) stick_id: Option<StickId>,
     /// The status that the cluster has agreed on; Up on a standalone node.
     pub cluster_status: SharedStatus,
     /// The weight that the cluster has agreed on; 0: the configured one applies.
@@ -66,11 +66,6 @@ impl GroupCounters {
                 .map(|_| CachePadded::new(AtomicI64::new(0)))
                 .collect(),
         }
-    }
-
-    /// Its id in the stick table, if it differs from the configured one.
-    pub fn stick_id(&self) -> Option<GroupId> {
-        self.stick_id
     }
 
     /// The weight that the cluster has agreed on, and whether the group is a backup; `None`: the
@@ -169,14 +164,14 @@ impl GroupCounters {
 pub struct GroupRegistry {
     workers: usize,
     /// By stick id.
-    counters: Mutex<HashMap<GroupId, Arc<GroupCounters>>>,
+    counters: Mutex<HashMap<StickId, Arc<GroupCounters>>>,
     /// Configured ids and the stick ids that differ from them.
-    renumbered: Mutex<HashMap<GroupId, GroupId>>,
+    renumbered: Mutex<HashMap<GroupId, StickId>>,
     /// By configured id, stick id and address.
-    targets: Mutex<HashMap<(GroupId, GroupId, TargetAddr), Arc<TargetState>>>,
+    targets: Mutex<HashMap<(GroupId, StickId, TargetAddr), Arc<TargetState>>>,
     /// By stick id and host name: all ports of a group use the same address of a name. A client's
     /// session stays at its address even if the group is renumbered.
-    names: Mutex<HashMap<(GroupId, String), Arc<NameAddresses>>>,
+    names: Mutex<HashMap<(StickId, String), Arc<NameAddresses>>>,
 }
 
 impl GroupRegistry {
@@ -193,7 +188,7 @@ impl GroupRegistry {
 
     /// Ends the draining of groups that are `gone`. If they are configured again, their
     /// `drain_timeout` restarts.
-    pub fn forget_draining(&self, gone: impl Fn(GroupId) -> bool) {
+    pub(crate) fn end_draining(&self, gone: impl Fn(StickId) -> bool) {
         let counters = self.lock_counters();
         for counters in counters
             .iter()
@@ -207,7 +202,8 @@ impl GroupRegistry {
     /// Removes the counters of groups that the files gave no number, once nothing uses them.
     pub(crate) fn forget_unused_counters(&self) {
         let mut all = self.lock_counters();
-        let unused = all.extract_if(|id, it| id.may_be_derived() && Arc::strong_count(it) == 1);
+        let unused =
+            all.extract_if(|id, it| id.as_number().may_be_derived() && Arc::strong_count(it) == 1);
         // A table may have counted an entry in between.
         let needed = unused.filter_map(|(id, counters)| match Arc::try_unwrap(counters) {
             Ok(counters) if counters.sticks.load(Ordering::Relaxed) == 0 => None,
@@ -218,7 +214,7 @@ impl GroupRegistry {
         all.extend(needed);
     }
 
-    fn lock_counters(&self) -> MutexGuard<'_, HashMap<GroupId, Arc<GroupCounters>>> {
+    fn lock_counters(&self) -> MutexGuard<'_, HashMap<StickId, Arc<GroupCounters>>> {
         self.counters.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -237,7 +233,7 @@ impl GroupRegistry {
     }
 
     /// Sets the stick ids of renumbered groups, by their configured ids.
-    pub fn renumber(&self, stick_ids: HashMap<GroupId, GroupId>) {
+    pub(crate) fn set_stick_ids(&self, stick_ids: HashMap<GroupId, StickId>) {
         let mut renumbered = self
             .renumbered
             .lock()
@@ -247,20 +243,23 @@ impl GroupRegistry {
 
     /// The counters of the group with this configured id.
     pub fn of_configured(&self, id: GroupId) -> Arc<GroupCounters> {
-        self.counters(self.stick_id(id))
+        self.counters_of(self.stick_id(id))
     }
 
     /// The stick id for a configured id.
-    pub(super) fn stick_id(&self, configured: GroupId) -> GroupId {
+    pub(super) fn stick_id(&self, configured: GroupId) -> StickId {
         let renumbered = self
             .renumbered
             .lock()
             .unwrap_or_else(PoisonError::into_inner);
-        renumbered.get(&configured).copied().unwrap_or(configured)
+        renumbered
+            .get(&configured)
+            .copied()
+            .unwrap_or(StickId::same_as(configured))
     }
 
     /// The counters of the group with this stick id, created if missing.
-    pub fn counters(&self, id: GroupId) -> Arc<GroupCounters> {
+    pub(crate) fn counters_of(&self, id: StickId) -> Arc<GroupCounters> {
         let mut counters = self.lock_counters();
         let made = || {
             Arc::new(GroupCounters {
@@ -272,7 +271,7 @@ impl GroupRegistry {
     }
 
     /// Open connections with the group with this stick id.
-    pub fn connections(&self, id: GroupId) -> u64 {
+    pub(crate) fn connections_of(&self, id: StickId) -> u64 {
         let counters = self.lock_counters();
         counters
             .get(&id)
@@ -295,12 +294,12 @@ impl GroupRegistry {
     }
 
     /// All host names in use, by stick id and name.
-    pub(crate) fn names(&self) -> HashMap<(GroupId, String), Arc<NameAddresses>> {
+    pub(crate) fn names(&self) -> HashMap<(StickId, String), Arc<NameAddresses>> {
         let names = self.names.lock().unwrap_or_else(PoisonError::into_inner);
         names.clone()
     }
 
-    pub(super) fn name(&self, stick_id: GroupId, host: &str) -> Arc<NameAddresses> {
+    pub(super) fn name(&self, stick_id: StickId, host: &str) -> Arc<NameAddresses> {
         let mut names = self.names.lock().unwrap_or_else(PoisonError::into_inner);
         let host = host.trim_end_matches('.').to_ascii_lowercase();
         Arc::clone(names.entry((stick_id, host)).or_default())
@@ -334,8 +333,8 @@ mod tests {
         let before = [target(0, 21), target(1, 21)];
         let _open = before[0].claim(client, address, None);
         // The two groups swap their ids.
-        let [zero, one] = [GroupId(0), GroupId(1)];
-        registry.renumber(HashMap::from([(zero, one), (one, zero)]));
+        let swapped = [(GroupId(0), StickId(1)), (GroupId(1), StickId(0))];
+        registry.set_stick_ids(HashMap::from(swapped));
         for port in [21, 22] {
             assert_eq!(target(1, port).session_of(client), Some(address));
             assert_eq!(target(0, port).session_of(client), None);

@@ -6,13 +6,14 @@ use std::net::IpAddr;
 use serde::{Deserialize, Serialize};
 
 use super::{FirstCheck, Group, Groups, SharedStatus, Status};
-use crate::config::{GroupId, TargetAddr};
+use crate::config::TargetAddr;
+use crate::groups::StickId;
 use crate::util::clock::Millis;
 
 /// Everything about a group that is neither configured nor follows from its connections.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct HandedGroup {
-    stick_id: GroupId,
+    stick_id: StickId,
     order: Option<Status>,
     health: (Status, String),
     #[serde(default)]
@@ -38,7 +39,7 @@ impl Groups {
     /// Continues with the state of those groups that are still configured.
     pub fn take_over(&self, groups: &[HandedGroup]) {
         for handed in groups {
-            if let Some(group) = self.by_stick_id(handed.stick_id) {
+            if let Some(group) = self.of_stick(handed.stick_id) {
                 group.take_over(handed);
             }
         }
@@ -66,7 +67,7 @@ impl Group {
             }
         }
         HandedGroup {
-            stick_id: self.stick_id(),
+            stick_id: self.stick_id,
             order: self.status_override.get(),
             health: status(&self.health),
             first_check: self.health.first_check(),

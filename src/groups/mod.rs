@@ -15,6 +15,7 @@ pub mod saved_groups; // recognises renumbered groups after a reload or a restar
 
 mod slots; // max_connections, and the queue for it
 mod status; // Up, Draining, Disabled, and who decides
+mod stick_id; // the id by which the stick table knows a group
 mod target; // where a group's connections go
 mod udp; // what UDP sessions and health checks find out about the server
 
@@ -35,6 +36,7 @@ pub use handover::HandedGroup;
 pub use slots::{MAX_QUEUED, SlotResult, Waiter};
 pub(crate) use status::FirstCheck;
 pub use status::{SharedStatus, Status, StatusOverride, override_reason};
+pub(crate) use stick_id::StickId;
 pub use target::{Target, TargetState};
 pub(crate) use udp::{FailedChecks, ICMP_GAP, Reply};
 
@@ -49,7 +51,7 @@ const MAX_LISTED: usize = 20;
 pub struct Groups {
     list: Vec<Group>,
     /// Indices in the list by stick id, in ascending order; empty if all stick ids equal the ids.
-    by_stick_id: Vec<(GroupId, usize)>,
+    by_stick_id: Vec<(StickId, usize)>,
     /// Some group is reserved, has `failback`, or has left its name.
     has_preferences: bool,
     /// The services that have these groups, in ascending order of their ids.
@@ -61,8 +63,11 @@ impl Groups {
     pub fn new(mut list: Vec<Group>) -> Groups {
         list.sort_by_key(|group| group.id);
         let mut by_stick_id = Vec::new();
-        if list.iter().any(|group| group.stick_id() != group.id) {
-            by_stick_id.extend(list.iter().map(Group::stick_id).zip(0..));
+        if list
+            .iter()
+            .any(|group| group.stick_id != StickId::same_as(group.id))
+        {
+            by_stick_id.extend(list.iter().map(|it| it.stick_id).zip(0..));
             by_stick_id.sort();
         }
         let is_special = |Group { settings, .. }: &Group| {
@@ -105,10 +110,10 @@ impl Groups {
         self.has_preferences && self.of_service(service).any(lists)
     }
 
-    /// The group with this [stick id](Group::stick_id).
-    pub fn by_stick_id(&self, id: GroupId) -> Option<&Group> {
+    /// The group with this stick id.
+    pub(crate) fn of_stick(&self, id: StickId) -> Option<&Group> {
         if self.by_stick_id.is_empty() {
-            return self.get(id);
+            return self.get(id.as_number());
         }
         let found = self.by_stick_id.binary_search_by_key(&id, |(id, _)| *id);
         found.ok().map(|at| &self.list[self.by_stick_id[at].1])
@@ -116,17 +121,17 @@ impl Groups {
 
     /// The id to show for a stick id: that of its group in the configuration. If the group is not
     /// configured any more, the stick id itself, or 4294967295 if another group has this id now.
-    pub fn id_for_stick_id(&self, id: GroupId) -> GroupId {
-        match (self.by_stick_id(id), self.get(id)) {
+    pub(crate) fn number_for(&self, id: StickId) -> GroupId {
+        match (self.of_stick(id), self.get(id.as_number())) {
             (Some(group), _) => group.id,
-            (None, None) => id,
+            (None, None) => id.as_number(),
             (None, Some(_)) => GroupId(u32::MAX),
         }
     }
 
-    /// The stick id for an id that [`Groups::id_for_stick_id`] has returned.
-    pub(crate) fn stick_id_for(&self, id: GroupId) -> GroupId {
-        self.get(id).map_or(id, Group::stick_id)
+    /// The stick id for an id that [`Groups::number_for`] has returned.
+    pub(crate) fn stick_id_for(&self, id: GroupId) -> StickId {
+        self.get(id).map_or(StickId::same_as(id), |it| it.stick_id)
     }
 
     /// The group with this id, if configured.
@@ -173,9 +178,9 @@ impl Groups {
 
     /// [`Groups::find`] for a stick id. Any number counts: a group that has left the file may still have
     /// sticks and connections.
-    pub(crate) fn find_stick_id(&self, wanted: &str) -> Result<GroupId, String> {
-        let found = self.find(wanted).map(Group::stick_id);
-        found.or_else(|error| wanted.parse().map(GroupId).map_err(|_| error))
+    pub(crate) fn find_stick_id(&self, wanted: &str) -> Result<StickId, String> {
+        let found = self.find(wanted).map(|it| it.stick_id);
+        found.or_else(|error| wanted.parse().map(StickId).map_err(|_| error))
     }
 
     /// Gives a group a `slow_start`.
@@ -269,6 +274,8 @@ pub struct Group {
     pub health: Arc<SharedStatus>,
     /// An operator's order; a reload ends it, unless it is a lasting one.
     pub status_override: Arc<StatusOverride>,
+    /// Its id in the stick table.
+    pub(crate) stick_id: StickId,
     /// All that the file says about it.
     pub(crate) settings: Arc<GroupSettings>,
     /// As in `settings`. Choosing a group compares it for all groups.
@@ -294,6 +301,7 @@ impl Group {
         health.set_udp_targets(udp::UdpTargets::new(udp.map(|(_, target)| &target.state)));
         Group {
             id: config.id,
+            stick_id: counters.stick_id.unwrap_or(StickId::same_as(config.id)),
             name: config.name.clone(),
             weight: config.weight,
             backup: config.backup,
@@ -379,12 +387,6 @@ impl Group {
     pub fn is_backup(&self) -> bool {
         let agreed = self.counters.cluster_weight();
         agreed.map_or(self.backup, |(_, backup)| backup)
-    }
-
-    /// Its id in the stick table. It differs from the configured one if the group was renumbered
-    /// after it got its clients: see [`saved_groups`].
-    pub fn stick_id(&self) -> GroupId {
-        self.counters.stick_id().unwrap_or(self.id)
     }
 
     /// The status by the configuration alone.

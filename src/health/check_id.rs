@@ -5,7 +5,8 @@ use std::fmt::{self, Write};
 
 use sha2::{Digest, Sha256};
 
-use crate::config::{CheckHeader, GroupId, HealthCheck, HttpCheck, Protocol};
+use crate::config::{CheckHeader, HealthCheck, HttpCheck, Protocol};
+use crate::groups::StickId;
 
 /// A check, identified by the hash of its definition. Shown as 16 hexadecimal digits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -49,7 +50,7 @@ impl fmt::Display for CheckId {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct CheckKey {
     /// The group.
-    pub group: GroupId,
+    pub(crate) group: StickId,
     /// The check.
     pub check: CheckId,
 }

@@ -39,7 +39,7 @@ use std::thread::JoinHandle;
 use crossbeam_channel::{Receiver, Sender};
 
 use crate::config::GroupId;
-use crate::groups::TargetState;
+use crate::groups::{StickId, TargetState};
 use crate::net::resolve::Resolver;
 use crate::util::clock::Clock;
 use crate::util::state_file::{LockError, PathLock, lock_path};
@@ -245,7 +245,7 @@ impl Health {
     }
 
     /// Votes by other stick ids from now on. See [`Plan::with_cluster_ids`].
-    pub(crate) fn set_cluster_ids(&self, ids: HashMap<GroupId, GroupId>) {
+    pub(crate) fn set_cluster_ids(&self, ids: HashMap<GroupId, StickId>) {
         self.checks.write().checks().cluster_ids = ClusterIds(ids);
         if let Some(votes) = &self.votes {
             votes.shared.wake();

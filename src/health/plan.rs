@@ -7,8 +7,8 @@ use crate::config::{
     GroupId, GroupSettings, HealthCheck, ProcessSettings, Protocol, ProxyHeader, ServiceSettings,
     TargetAddr, UdpHeader,
 };
-use crate::groups::SharedStatus;
 use crate::groups::own_listeners::OwnListeners;
+use crate::groups::{SharedStatus, StickId};
 use crate::net::bind_source::SourceAddresses;
 
 use super::check_id::CheckId;
@@ -43,7 +43,7 @@ impl ConnectOptions {
 #[derive(Debug)]
 pub(super) struct PlannedGroup {
     /// The group's id in the stick table. It stays when a reload renumbers the group.
-    pub stick_id: GroupId,
+    pub stick_id: StickId,
     /// The status that follows from the checks, shared with the proxy.
     pub status: Arc<SharedStatus>,
     /// Its address has left the name of `discover`. That counts like a check that drains it.
@@ -80,15 +80,15 @@ impl Plan {
     /// Sets the groups' ids in the stick table, if they differ from those in the file. By them a
     /// reload or restart finds the state of each check.
     #[must_use]
-    pub fn with_stick_ids(mut self, stick_ids: &HashMap<GroupId, GroupId>) -> Plan {
+    pub(crate) fn with_standalone_ids(mut self, stick_ids: &HashMap<GroupId, StickId>) -> Plan {
         for (id, group) in &mut self.groups {
-            group.stick_id = stick_ids.get(id).copied().unwrap_or(*id);
+            group.stick_id = stick_ids.get(id).copied().unwrap_or(StickId::same_as(*id));
         }
         self
     }
 
     /// Sets the stick ids of a cluster, if they differ from the ids in the file.
-    pub(crate) fn with_cluster_ids(self, cluster_ids: HashMap<GroupId, GroupId>) -> Plan {
+    pub(crate) fn with_cluster_ids(self, cluster_ids: HashMap<GroupId, StickId>) -> Plan {
         Plan {
             cluster_ids: ClusterIds(cluster_ids),
             ..self
@@ -153,7 +153,7 @@ fn planned(group: &GroupSettings) -> PlannedGroup {
         });
     }
     PlannedGroup {
-        stick_id: group.id,
+        stick_id: StickId::same_as(group.id),
         handle: group.handle(),
         has_left: group.has_left(),
         status: Arc::new(SharedStatus::up()),

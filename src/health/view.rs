@@ -6,7 +6,7 @@ use std::time::Duration;
 use tcpffee_raft::ids::NodeId;
 
 use crate::config::{FallAction, GroupId, HealthCheck, TargetAddr};
-use crate::groups::Status;
+use crate::groups::{Status, StickId};
 use crate::util::clock::Clock;
 
 use super::Health;
@@ -104,7 +104,7 @@ impl Health {
 impl HealthView {
     /// The groups that are not Up because of their checks, each with the reason. In a cluster they
     /// are named by their stick ids.
-    pub fn statuses(&self) -> Vec<(GroupId, Status, String)> {
+    pub(crate) fn groups_not_up(&self) -> Vec<(StickId, Status, String)> {
         self.checks.read().statuses()
     }
 

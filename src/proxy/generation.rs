@@ -25,6 +25,8 @@ pub(crate) struct Generation {
     pub groups: Groups,
     /// In the order of `config.services`.
     pub services: Vec<Arc<Service>>,
+    /// [`ProcessSettings::service_keys`], which a cluster compares several times a second.
+    pub service_keys: Vec<(ServiceId, u64)>,
 }
 
 /// Returns the addresses of a host name, the preferred one first; none while it is not resolved.
@@ -65,6 +67,7 @@ impl Generation {
                 &config.services,
             ),
             services: config.services.iter().map(service).collect(),
+            service_keys: config.service_keys(),
             config,
         }
     }
@@ -84,15 +87,6 @@ impl Generation {
         let mut generation = Generation::new(number, config, registry, &health, lookup);
         generation.groups.keep_overrides_of(&self.groups);
         generation
-    }
-
-    /// The id in this generation of the group that had `id` in `before`: a reload may renumber
-    /// groups. If the group is gone, it is an id that no group has.
-    pub fn number_of(&self, id: GroupId, before: &Generation) -> GroupId {
-        match before.groups.get(id) {
-            Some(group) => self.groups.id_for_stick_id(group.stick_id()),
-            None => id,
-        }
     }
 
     pub fn service(&self, id: ServiceId) -> Option<&Service> {

@@ -20,7 +20,8 @@ use mio::Poll;
 use crate::config::{GroupId, KeyType, ProcessSettings, Protocol, ServiceSettings};
 use crate::groups::{GroupRegistry, TargetState};
 use crate::net::bind_source::{BindSourceError, SourceAddresses};
-use crate::stick_table::{Route, StickTable, Sticks, Ticket};
+use crate::stick_table::route::{Route, StickTable};
+use crate::stick_table::{Sticks, Ticket};
 use crate::util::clock::Clock;
 use crate::util::event_log::EventLog;
 use crate::util::watched_loops::WatchedLoops;
@@ -51,7 +52,7 @@ const CLOSE_PATIENCE: Duration = Duration::from_secs(5);
 const CLOSE_POLL: Duration = Duration::from_millis(10);
 
 /// What the proxy needs besides its configuration.
-pub struct Parts {
+pub(crate) struct ProxyParts {
     /// Number of workers.
     pub workers: usize,
     /// What makes a key.
@@ -140,7 +141,7 @@ pub struct Completer {
 
 impl Completer {
     /// Delivers the answer to the connection that the ticket names. Never blocks.
-    pub fn complete(&self, ticket: Ticket, route: Route) {
+    pub(crate) fn deliver(&self, ticket: Ticket, route: Route) {
         if let Some(worker) = self.shared.workers.get(ticket.worker as usize) {
             worker.send(Message::Route(ticket, route));
         }
@@ -154,7 +155,7 @@ impl Proxy {
     /// The configuration cannot be applied. Nothing is left running.
     pub(crate) fn open(
         config: ProcessSettings,
-        parts: Parts,
+        parts: ProxyParts,
         health: Health<'_>,
         lookup: Lookup<'_>,
     ) -> Result<Proxy, ApplyError> {
@@ -359,7 +360,7 @@ impl Proxy {
     /// Puts a generation into force, and has the workers apply it.
     fn publish(&self, old: &Generation, generation: Generation) {
         let registry = &self.shared.registry;
-        registry.forget_draining(|id| generation.groups.by_stick_id(id).is_none());
+        registry.end_draining(|id| generation.groups.of_stick(id).is_none());
         let known = old.warnings();
         let warnings = generation.warnings();
         for warning in warnings.iter().filter(|warning| !known.contains(warning)) {

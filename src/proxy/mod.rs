@@ -28,6 +28,7 @@
 mod worker; // the event loop: where to start reading
 
 mod accept; // TCP listeners
+mod early_data; // whether the clients of a port send first
 mod session; // a connection or UDP session, and its steps
 mod udp; // UDP listeners, and room for their sessions
 
@@ -55,12 +56,12 @@ pub use end::End;
 
 pub use handover::{Adoption, HandedListeners, HandedProxy, HandedSessions, InheritedListeners};
 pub(crate) use handover::{Arrival, Departure, MovedSessions};
-pub(crate) use lifecycle::check_descriptors;
-pub use lifecycle::{ApplyError, Completer, Health, Parts, Proxy};
+pub use lifecycle::{ApplyError, Completer, Health, Proxy};
+pub(crate) use lifecycle::{ProxyParts, check_descriptors};
 pub(crate) use limits::client_rates::HandedRates;
 pub use limits::descriptors::{open_now as open_descriptors, raise_limit};
 pub(crate) use open_sessions::{OpenSession, Selection, WorkerBusy};
 pub use statuses::Statuses;
 
 #[cfg(not(test))]
-pub use crate::released::proxy::Generation;
+pub use crate::released::proxy::{Generation, Parts};

@@ -6,9 +6,10 @@ use std::time::{Duration, Instant};
 
 use super::worker::Worker;
 use super::{End, Proxy, View};
-use crate::config::GroupId;
+use crate::groups::StickId;
 use crate::net::address::{Endpoint, Port};
-use crate::stick_table::{AddressFilter, Cursor, Key, Question};
+use crate::stick_table::question::Question;
+use crate::stick_table::{AddressFilter, Cursor, Key};
 
 /// The most sessions that a worker describes at once. Its traffic waits meanwhile.
 const DESCRIBED_AT_ONCE: usize = 200;
@@ -20,9 +21,9 @@ const WORKER_TIMEOUT: Duration = Duration::from_secs(1);
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Selection {
     pub address: Option<AddressFilter>,
-    pub group: Option<GroupId>,
+    pub group: Option<StickId>,
     /// Those of this client that are connected to another group than this one.
-    pub elsewhere: Option<(Key, GroupId)>,
+    pub elsewhere: Option<(Key, StickId)>,
 }
 
 impl From<&Question> for Selection {
@@ -48,7 +49,7 @@ pub(crate) struct OpenSession {
     pub port: Port,
     pub service: Option<String>,
     /// The stick id and the name.
-    pub group: Option<(GroupId, Option<String>)>,
+    pub group: Option<(StickId, Option<String>)>,
     /// `None` until it is connected.
     pub target: Option<Endpoint>,
     pub age: Duration,

@@ -66,7 +66,7 @@ impl Shared {
     /// is published: sessions that wait for a group that is gone have to find that out.
     pub fn lift_slot_limits(&self, generation: &Generation, before: &Generation) {
         let is_limited = |group: &&Group| {
-            let group = generation.groups.by_stick_id(group.stick_id());
+            let group = generation.groups.of_stick(group.stick_id);
             group.is_some_and(|group| group.max_connections.is_some())
         };
         for group in before.groups.iter().filter(|group| !is_limited(group)) {

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use log::Level;
 
 use crate::config::GroupId;
-use crate::groups::{Group, Status};
+use crate::groups::{Group, Status, StickId};
 use crate::util::event_log::{EventKind, EventLog};
 
 use super::generation::Generation;
@@ -19,7 +19,7 @@ pub struct Statuses {
     shared: Arc<Shared>,
     event_log: Arc<EventLog>,
     /// By the stick table's numbers, which stay when the configuration renumbers the groups.
-    logged: Mutex<HashMap<GroupId, Status>>,
+    logged: Mutex<HashMap<StickId, Status>>,
 }
 
 /// The log target of all lines about statuses, wherever they are written.
@@ -62,7 +62,7 @@ impl Statuses {
     pub(super) fn report_all(&self, generation: &Generation) {
         let mut logged = self.logged();
         let is_start = logged.is_empty();
-        logged.retain(|&id, _| generation.groups.by_stick_id(id).is_some());
+        logged.retain(|&id, _| generation.groups.of_stick(id).is_some());
         for group in generation.groups.iter() {
             self.update(&mut logged, group, None, is_start);
         }
@@ -73,7 +73,7 @@ impl Statuses {
         let (mut logged, now) = (self.logged(), self.shared.clock.now());
         for group in generation.groups.iter() {
             group.counters.note_status(group.status(), now);
-            logged.insert(group.stick_id(), group.status());
+            logged.insert(group.stick_id, group.status());
         }
     }
 
@@ -81,7 +81,7 @@ impl Statuses {
     /// starts slowly, and so does a new one, unless the process has just started (`is_start`).
     fn update(
         &self,
-        logged: &mut HashMap<GroupId, Status>,
+        logged: &mut HashMap<StickId, Status>,
         group: &Group,
         cause: Option<&str>,
         is_start: bool,
@@ -89,13 +89,13 @@ impl Statuses {
         let (status, reason) = (group.status(), group.reason());
         let now = self.shared.clock.now();
         group.counters.note_status(status, now);
-        let before = logged.get(&group.stick_id()).copied();
+        let before = logged.get(&group.stick_id).copied();
         let was_down = before.map_or(!is_start, |before| before != Status::Up);
         if status == Status::Up && was_down {
             group.counters.note_up(now);
         }
         let title = group.title();
-        let before = match logged.entry(group.stick_id()) {
+        let before = match logged.entry(group.stick_id) {
             Entry::Vacant(entry) => {
                 entry.insert(status);
                 if status != Status::Up {
@@ -132,7 +132,7 @@ impl Statuses {
             .note(EventKind::Status, level == Level::Warn, text);
     }
 
-    fn logged(&self) -> MutexGuard<'_, HashMap<GroupId, Status>> {
+    fn logged(&self) -> MutexGuard<'_, HashMap<StickId, Status>> {
         self.logged.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

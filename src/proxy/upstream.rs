@@ -2,9 +2,9 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use crate::config::{GroupId, Protocol};
+use crate::config::Protocol;
 use crate::groups::own_listeners::OwnListeners;
-use crate::groups::{AddressClaim, Group, Target};
+use crate::groups::{AddressClaim, Group, StickId, Target};
 use crate::net::address::{Endpoint, Port};
 use crate::net::fault::Fault;
 use crate::util::clock::Millis;
@@ -31,11 +31,11 @@ impl<'g> Upstream<'g> {
     /// `None` if the generation has no such target.
     pub fn new(
         generation: &'g Generation,
-        group: GroupId,
+        group: StickId,
         port: Port,
         client: TransparentClient,
     ) -> Option<Upstream<'g>> {
-        let group = generation.groups.get(group)?;
+        let group = generation.groups.of_stick(group)?;
         Some(Upstream {
             generation,
             service: generation.service(group.service)?,

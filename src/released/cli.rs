@@ -1,8 +1,112 @@
 //! The command line.
 
+use std::process::ExitCode;
+
+use clap::CommandFactory;
+use clap::error::ErrorKind;
+
 use super::config::Loaded;
+use super::control::{Command, Order};
+use super::mirror::{Mirror, mirror, unchanged};
+use crate::cli::arguments::{self, ConfigFile};
 use crate::cli::demo::{DemoError, DemoServers};
-use crate::config::Environment;
+use crate::cli::sticks::SticksFilter;
+use crate::cli::{Arguments, Drain, client};
+use crate::config::{Environment, StateDir};
+use crate::control::ConnectionsFilter;
+
+unchanged!(ConfigFile, Drain, SticksFilter);
+
+mirror! {
+    /// What to do.
+    #[derive(Clone, Debug, PartialEq, Eq)]
+    pub enum Task = arguments::Task {
+        Run(file: ConfigFile),
+        Check(file: ConfigFile),
+        Order(order: Order),
+        Drain(drain: Drain),
+        Status { json: bool, watch: bool },
+        Sticks { filter: SticksFilter, task: Option<SticksTask> },
+        Connections { filter: ConnectionsFilter, json: bool, task: Option<ConnectionsTask> },
+        Cluster(task: ClusterTask),
+        Demo,
+    }
+}
+
+mirror! {
+    /// Changes to the stick table.
+    #[derive(Clone, Debug, PartialEq, Eq)]
+    pub enum SticksTask = arguments::SticksTask {
+        Remove { key: String },
+        Move { key: String, group: String, close: bool },
+    }
+}
+
+mirror! {
+    /// Changes to open connections.
+    #[derive(Clone, Debug, PartialEq, Eq)]
+    pub enum ConnectionsTask = arguments::ConnectionsTask { Close(filter: ConnectionsFilter), }
+}
+
+mirror! {
+    /// Commands for clusters.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+    pub enum ClusterTask = arguments::ClusterTask { Form { yes: bool }, }
+}
+
+pub(super) fn later_command() -> clap::Error {
+    Arguments::command().error(
+        ErrorKind::InvalidSubcommand,
+        "this program lacks the command",
+    )
+}
+
+/// Has clap read these types as it reads the private ones.
+macro_rules! subcommands {
+    ($($type:ident),+) => {$(
+        impl clap::FromArgMatches for $type {
+            fn from_arg_matches(matches: &clap::ArgMatches) -> Result<$type, clap::Error> {
+                let private = clap::FromArgMatches::from_arg_matches(matches)?;
+                $type::released(private).ok_or_else($crate::released::cli::later_command)
+            }
+
+            fn update_from_arg_matches(&mut self, matches: &clap::ArgMatches) -> Result<(), clap::Error> {
+                let mut private = Clone::clone(self).private();
+                private.update_from_arg_matches(matches)?;
+                *self = $type::released(private).ok_or_else($crate::released::cli::later_command)?;
+                Ok(())
+            }
+        }
+
+        impl clap::Subcommand for $type {
+            fn augment_subcommands(command: clap::Command) -> clap::Command {
+                <$type as Mirror>::Private::augment_subcommands(command)
+            }
+
+            fn augment_subcommands_for_update(command: clap::Command) -> clap::Command {
+                <$type as Mirror>::Private::augment_subcommands_for_update(command)
+            }
+
+            fn has_subcommand(name: &str) -> bool {
+                <$type as Mirror>::Private::has_subcommand(name)
+            }
+        }
+    )+};
+}
+pub(super) use subcommands;
+subcommands!(Task, SticksTask, ConnectionsTask, ClusterTask);
+
+impl Arguments {
+    /// What to do.
+    pub fn task(&self) -> Task {
+        Task::released(self.chosen_task()).unwrap_or_else(|| later_command().exit())
+    }
+}
+
+/// Sends a command to the running process and prints the result.
+pub fn send(state: &StateDir, command: Command) -> ExitCode {
+    client::send(state, command.private())
+}
 
 /// The running servers of `tcpffee demo`, and what to start the proxy with.
 #[derive(Debug)]

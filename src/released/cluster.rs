@@ -8,15 +8,17 @@ use std::time::Duration;
 use tcpffee_raft::ids::NodeId;
 
 use super::config::{Config, Peer};
+use super::mirror::Mirror;
 use super::proxy::Generation;
+use super::stick_table::RestoredEntry;
 use crate::cluster::identity::{self, LocalMacs, NodeIdError};
 use crate::cluster::{
     self, Cluster, FormTarget, NodeParts, PreparedCluster, Requirements, StartError,
 };
-use crate::config::{Environment, KeyType, MacAddress, ProcessSettings};
-use crate::groups::GroupRegistry;
+use crate::config::{Environment, GroupId, KeyType, MacAddress, ProcessSettings};
+use crate::groups::{GroupRegistry, Status};
 use crate::net::resolve::Resolver;
-use crate::stick_table::RestoredEntry;
+use crate::proxy::{Completer, Statuses, View};
 use crate::util::event_log::EventLog;
 use crate::util::watched_loops::WatchedLoops;
 
@@ -40,7 +42,7 @@ impl Parts<'_> {
             registry: Arc::clone(&self.registry),
             names: Arc::clone(&self.names),
             event_log: Arc::clone(&self.event_log),
-            standalone_entries: self.standalone_entries.clone(),
+            standalone_entries: self.standalone_entries.clone().private(),
             standalone_path: self.standalone_path.clone(),
             watched_loops: self.watched_loops.clone(),
         }
@@ -59,7 +61,29 @@ impl PreparedCluster {
     }
 }
 
+type HealthStatuses = Box<dyn Fn() -> Option<Vec<(GroupId, Status, String)>> + Send>;
+
 impl Cluster {
+    /// The proxy runs: answers the connections that wait, and applies what the cluster agrees on.
+    pub fn attach_proxy(
+        &mut self,
+        completer: Completer,
+        view: View,
+        statuses: Arc<Statuses>,
+        health_statuses: HealthStatuses,
+        is_upgrade: bool,
+    ) -> Result<(), StartError> {
+        let by_stick_id = Box::new(move || {
+            let groups = health_statuses()?.into_iter();
+            Some(
+                groups
+                    .map(|(id, status, reason)| (id.private(), status, reason))
+                    .collect(),
+            )
+        });
+        self.serve_proxy(completer, view, statuses, by_stick_id, is_upgrade)
+    }
+
     /// Checks a new configuration before it is applied.
     pub fn check_config(&self, new: &Config) -> Result<(), String> {
         self.check_reload(&new.private())

@@ -14,7 +14,12 @@
 
 pub mod cli;
 pub mod cluster;
+pub mod command;
 pub mod config;
+pub mod control;
 mod groups;
+mod mirror;
 pub mod proxy;
+pub mod replicated;
+pub mod stick_table;
 pub mod supervisor;

@@ -2,15 +2,26 @@
 
 use std::sync::Arc;
 
+use crossbeam_channel::Sender;
+
 use super::config::Config;
-use crate::config::GroupId;
-use crate::groups::{Group, GroupRegistry, Groups};
+use super::mirror::Mirror;
+use super::stick_table::{OtherTable, Route, StickTable};
+use crate::config::{GroupId, KeyType};
+use crate::groups::{Group, GroupRegistry, Groups, TargetState};
 use crate::net::address::Port;
 use crate::net::bind_source::SourceAddresses;
 use crate::proxy::generation::{self as private, HealthOf, Lookup};
 use crate::proxy::limits::networks::{Access, Networks};
 use crate::proxy::service::Service;
-use crate::proxy::{Adoption, ApplyError, GroupTraffic, Health, Parts, Proxy, View};
+use crate::proxy::{
+    Adoption, ApplyError, Completer, GroupTraffic, Health, InheritedListeners, Proxy, ProxyParts,
+    View,
+};
+use crate::stick_table::Ticket;
+use crate::util::clock::Clock;
+use crate::util::event_log::EventLog;
+use crate::util::watched_loops::WatchedLoops;
 
 /// One configuration in force.
 #[derive(Debug)]
@@ -81,7 +92,8 @@ impl Generation {
 
     /// The id in this generation of the group that had `id` in `before`.
     pub fn number_of(&self, id: GroupId, before: &Generation) -> GroupId {
-        self.private.number_of(id, &before.private)
+        let group = before.groups.get(id);
+        group.map_or(id, |group| self.groups.number_for(group.stick_id))
     }
 
     /// Whether the top level has the port.
@@ -89,6 +101,28 @@ impl Generation {
         self.config
             .ports_of(port.protocol())
             .contains(&port.number())
+    }
+}
+
+/// What the proxy needs besides its configuration.
+pub struct Parts {
+    pub workers: usize,
+    pub key_type: KeyType,
+    pub sticks: Arc<dyn StickTable>,
+    pub registry: Arc<GroupRegistry>,
+    pub clock: Clock,
+    pub failed_targets: Sender<Arc<TargetState>>,
+    pub descriptor_limit: usize,
+    pub statistics_descriptors: usize,
+    pub event_log: Arc<EventLog>,
+    pub watched_loops: WatchedLoops,
+    pub inherited: InheritedListeners,
+}
+
+impl Completer {
+    /// Delivers the answer to the connection that the ticket names. Never blocks.
+    pub fn complete(&self, ticket: Ticket, route: Route) {
+        self.deliver(ticket, route.private());
     }
 }
 
@@ -100,6 +134,19 @@ impl Proxy {
         health: Health<'_>,
         lookup: Lookup<'_>,
     ) -> Result<Proxy, ApplyError> {
+        let parts = ProxyParts {
+            workers: parts.workers,
+            key_type: parts.key_type,
+            sticks: Arc::new(OtherTable(parts.sticks)),
+            registry: parts.registry,
+            clock: parts.clock,
+            failed_targets: parts.failed_targets,
+            descriptor_limit: parts.descriptor_limit,
+            statistics_descriptors: parts.statistics_descriptors,
+            event_log: parts.event_log,
+            watched_loops: parts.watched_loops,
+            inherited: parts.inherited,
+        };
         Proxy::open(config.private(), parts, health, lookup)
     }
 

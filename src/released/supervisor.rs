@@ -1,12 +1,14 @@
-//! Starts the process from a `Config`.
+//! Starts the process from a `Config`, and with the released queue of orders.
 
 use std::path::PathBuf;
 
-use crossbeam_channel::Sender;
+use crossbeam_channel::{Receiver, Sender};
 
 use super::config::Config;
+use super::control::{PendingOrder, private_receiver, private_sender};
 use crate::config::Environment;
-use crate::control::PendingOrder;
+
+use crate::supervisor::signals::{self, SignalError};
 use crate::supervisor::systemd::ServiceManager;
 use crate::supervisor::upgrade::{OldProcess, Program};
 use crate::supervisor::{Launch, StartError, Supervisor};
@@ -29,9 +31,19 @@ impl Supervisor {
             environment: start.environment,
             config_path: start.config_path,
             service_manager: start.service_manager,
-            orders: start.orders,
+            orders: private_sender(start.orders),
             program: start.program,
         };
         Supervisor::launch(launch, old)
     }
+
+    /// Carries out orders until one ends the process. Returns the exit code.
+    pub fn run(self, orders: Receiver<PendingOrder>) -> u8 {
+        self.serve(private_receiver(orders))
+    }
+}
+
+/// Catches signals from now on, and sends them as orders. Call it once.
+pub fn listen(orders: Sender<PendingOrder>) -> Result<(), SignalError> {
+    signals::send_as_orders(private_sender(orders))
 }

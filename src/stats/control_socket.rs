@@ -5,9 +5,8 @@ use serde_json::{Value, json};
 
 use super::api::Statistics;
 use super::api::stick_table::StickSelection;
-use crate::control::{
-    ConnectionsFilter, Response, ResponseKind, StatusSource, SticksQuery, address_filter,
-};
+use crate::control::command::StatusSource;
+use crate::control::{ConnectionsFilter, Response, ResponseKind, SticksQuery, address_filter};
 use crate::stick_table::Cursor;
 
 /// Sticks or connections in one response.

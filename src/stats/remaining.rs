@@ -6,10 +6,10 @@ use serde::{Deserialize, Serialize};
 
 use super::api::Statistics;
 use crate::cluster::ClusterView;
-use crate::config::GroupId;
-use crate::groups::{Group, Status};
+use crate::groups::{Group, Status, StickId};
 use crate::proxy::Selection;
-use crate::stick_table::{Cursor, PageLimits, Question};
+use crate::stick_table::question::Question;
+use crate::stick_table::{Cursor, PageLimits};
 
 /// So many clients are named.
 const MAX_NAMED: usize = 5;
@@ -45,10 +45,10 @@ impl Statistics {
     ) -> Result<Remaining, String> {
         let (sources, generation) = (&self.sources, self.sources.proxy.in_force());
         let id = match stick_id {
-            Some(id) => GroupId(id),
-            None => generation.groups.find(wanted)?.stick_id(),
+            Some(id) => StickId(id),
+            None => generation.groups.find(wanted)?.stick_id,
         };
-        let group = generation.groups.by_stick_id(id);
+        let group = generation.groups.of_stick(id);
         // If only its checks fail, its clients come back when they pass.
         let serving = group.filter(|it| it.intended_status().is_usable());
         let mut remaining = Remaining {
@@ -66,7 +66,7 @@ impl Statistics {
             let (entries, _) =
                 sources
                     .table
-                    .search(Cursor::START, limits, sources.clock.now(), |_, of| of == id);
+                    .find(Cursor::START, limits, sources.clock.now(), |_, of| of == id);
             let keys = entries.iter().map(|it| it.key.as_ref());
             remaining.everybody = keys
                 .clone()
@@ -97,14 +97,14 @@ impl Statistics {
 }
 
 impl Remaining {
-    fn ask(&mut self, cluster: &ClusterView, group: GroupId) {
+    fn ask(&mut self, cluster: &ClusterView, group: StickId) {
         let node = &cluster.node;
         if node.is_alone() {
             let warning =
                 "this node serves alone; if other nodes still run, their clients are not counted";
             return self.warnings.push(warning.to_owned());
         }
-        if !node.can_ask() && node.replica().agreed().members.len() > 1 {
+        if !node.can_ask() && node.replica().load_agreed().members.len() > 1 {
             let warning = "some node runs an older version; other nodes' connections without a stick are not counted";
             return self.warnings.push(warning.to_owned());
         }
@@ -117,10 +117,7 @@ impl Remaining {
             }
         };
         self.connections = self.connections.max(answers.total());
-        let busy = answers.connections.iter().filter(|(_, count)| **count > 0);
-        self.by_node = busy
-            .map(|(&node, count)| format!("{count} on {}", cluster.name(node)))
-            .collect();
+        self.by_node = cluster.busy_nodes(&answers);
         for (node, is_present) in answers.silent {
             let name = cluster.name(node);
             if is_present {

@@ -5,13 +5,12 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 
 use crate::config::{Balance, GroupId};
-use crate::groups::{FirstCheck, Group, Groups, Status};
+use crate::groups::{FirstCheck, Group, Groups, Status, StickId};
 use crate::net::address::Port;
 use crate::util::clock::Millis;
 
-use super::RouteRequest;
 use super::key::{ClientIp, KeyRef};
-use super::rendezvous;
+use super::{RouteRequest, rendezvous};
 
 /// One new key, in the units of [`Balancer::allowances`].
 const WHOLE_KEY: u64 = 1 << 32;
@@ -58,7 +57,7 @@ impl Balancer {
         groups: &'g Groups,
         port: Port,
         key: KeyRef<'_>,
-        tried: &[GroupId],
+        tried: &[StickId],
         now: Millis,
     ) -> Option<&'g Group> {
         let candidates = with_room(candidates_for(groups, port, key, tried));
@@ -85,7 +84,7 @@ impl Balancer {
     pub fn choose_for_connection<'g>(
         &self,
         request: &RouteRequest<'g>,
-        tried: &[GroupId],
+        tried: &[StickId],
     ) -> Option<&'g Group> {
         let (groups, key, now) = (request.groups, request.client.new_key(), request.now);
         let candidates = candidates_for(groups, request.port, key, tried);
@@ -210,27 +209,22 @@ fn with_room(mut candidates: Vec<&Group>) -> Vec<&Group> {
     candidates
 }
 
-/// The groups of the top level that take any new client on a listening port, except those in `tried`,
-/// ascending. They may be full.
-pub fn candidates<'g>(groups: &'g Groups, port: Port, tried: &[GroupId]) -> Vec<&'g Group> {
-    let (ip, slice) = (ClientIp::NONE, None);
-    candidates_for(groups, port, KeyRef { ip, slice }, tried)
-}
-
-/// The same for the client with this key, in its service.
+/// The groups of a client's service that take it as a new client on a listening port, except those in
+/// `tried`, ascending. They may be full.
 pub(crate) fn candidates_for<'g>(
     groups: &'g Groups,
     port: Port,
     key: KeyRef<'_>,
-    tried: &[GroupId],
+    tried: &[StickId],
 ) -> Vec<&'g Group> {
     let mut candidates = up_for(groups, port, key);
     keep_trusted(&mut candidates);
     let ordinary = candidates.iter().any(|group| !group.is_backup());
     let mut tried = tried.to_vec();
     tried.sort_unstable();
-    candidates
-        .retain(|group| group.is_backup() != ordinary && tried.binary_search(&group.id).is_err());
+    candidates.retain(|group| {
+        group.is_backup() != ordinary && tried.binary_search(&group.stick_id).is_err()
+    });
     candidates
 }
 

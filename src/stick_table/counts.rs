@@ -7,8 +7,7 @@ use std::sync::{Arc, Weak};
 
 use arc_swap::ArcSwap;
 
-use crate::config::GroupId;
-use crate::groups::{GroupCounters, GroupRegistry};
+use crate::groups::{GroupCounters, GroupRegistry, StickId};
 
 /// Counts since the table was created; `entries` is the present number.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
@@ -64,7 +63,7 @@ impl AddAssign<ShardCounts> for Counts {
 #[derive(Debug)]
 pub(super) struct GroupCounts {
     registry: Arc<GroupRegistry>,
-    known: ArcSwap<HashMap<GroupId, Weak<GroupCounters>>>,
+    known: ArcSwap<HashMap<StickId, Weak<GroupCounters>>>,
 }
 
 impl GroupCounts {
@@ -75,24 +74,24 @@ impl GroupCounts {
         }
     }
 
-    pub fn add(&self, group: GroupId, entries: u64) {
+    pub fn add(&self, group: StickId, entries: u64) {
         self.with(group, |counters| {
             counters.sticks.fetch_add(entries, Ordering::Relaxed);
         });
     }
 
-    pub fn subtract(&self, group: GroupId, entries: u64) {
+    pub fn subtract(&self, group: StickId, entries: u64) {
         self.with(group, |counters| {
             let before = counters.sticks.fetch_sub(entries, Ordering::Relaxed);
             debug_assert!(before >= entries, "group {group} counted fewer entries");
         });
     }
 
-    fn with(&self, group: GroupId, change: impl FnOnce(&GroupCounters)) {
+    fn with(&self, group: StickId, change: impl FnOnce(&GroupCounters)) {
         if let Some(counters) = self.known.load().get(&group).and_then(Weak::upgrade) {
             return change(&counters);
         }
-        let counters = self.registry.counters(group);
+        let counters = self.registry.counters_of(group);
         self.known.rcu(|known| {
             let mut known = HashMap::clone(known);
             known.retain(|_, counters| counters.strong_count() > 0);

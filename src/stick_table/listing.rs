@@ -11,7 +11,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use crate::config::{self, GroupId, IpNetwork};
+use crate::config::{self, IpNetwork};
+use crate::groups::StickId;
 use crate::util::clock::Millis;
 
 use super::replicated::node::Node;
@@ -103,11 +104,11 @@ pub struct PageLimits {
 
 /// An entry at one moment.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct EntryView {
+pub(crate) struct EntryView {
     /// The client.
     pub key: Key,
     /// Its group.
-    pub group: GroupId,
+    pub group: StickId,
     /// Time until it expires; `None` while connections are open, zero if it has expired and was not
     /// removed yet.
     pub expires_in: Option<Duration>,
@@ -230,27 +231,27 @@ pub(super) trait Sharded {
         self.search(from, limits, now, |_, _| true)
     }
 
-    /// [`TableReader::search`]
+    /// [`TableReader::find`]
     fn search(
         &self,
         from: Cursor,
         limits: PageLimits,
         now: Millis,
-        is_wanted: impl Fn(KeyRef<'_>, GroupId) -> bool,
+        is_wanted: impl Fn(KeyRef<'_>, StickId) -> bool,
     ) -> (Vec<EntryView>, Option<Cursor>) {
         let mut page = Page::new(limits, self.moment(now));
         let next = self.fill(&mut page, from, SHARDS as u32, &is_wanted);
         (page.entries, next)
     }
 
-    /// [`TableReader::search_address`]
+    /// [`TableReader::find_of_address`]
     fn search_address(
         &self,
         ip: ClientIp,
         from: Option<Cursor>,
         limits: PageLimits,
         now: Millis,
-        is_wanted: impl Fn(KeyRef<'_>, GroupId) -> bool,
+        is_wanted: impl Fn(KeyRef<'_>, StickId) -> bool,
     ) -> (Vec<EntryView>, Option<Cursor>) {
         let mut page = Page::new(limits, self.moment(now));
         let shard = shard_of(self.hasher().ip(ip)) as u32;
@@ -270,15 +271,15 @@ pub(super) trait Sharded {
         (page.entries, next)
     }
 
-    /// [`TableReader::last_remaining`]
+    /// [`TableReader::last_expiries`]
     fn last_remaining(
         &self,
-        groups: &BTreeSet<GroupId>,
+        groups: &BTreeSet<StickId>,
         most_slots: usize,
         now: Millis,
-    ) -> BTreeMap<GroupId, Duration> {
+    ) -> BTreeMap<StickId, Duration> {
         let at = self.moment(now);
-        let mut last: BTreeMap<GroupId, Duration> = groups
+        let mut last: BTreeMap<StickId, Duration> = groups
             .iter()
             .map(|&group| (group, Duration::ZERO))
             .collect();
@@ -307,7 +308,7 @@ pub(super) trait Sharded {
         page: &mut Page,
         from: Cursor,
         end: u32,
-        is_wanted: &impl Fn(KeyRef<'_>, GroupId) -> bool,
+        is_wanted: &impl Fn(KeyRef<'_>, StickId) -> bool,
     ) -> Option<Cursor> {
         let mut next = Some(from);
         while let Some(cursor) = next.filter(|cursor| cursor.shard < end)
@@ -329,7 +330,7 @@ pub(super) trait Sharded {
         &self,
         ip: ClientIp,
         page: &mut Page,
-        is_wanted: &impl Fn(KeyRef<'_>, GroupId) -> bool,
+        is_wanted: &impl Fn(KeyRef<'_>, StickId) -> bool,
     ) -> bool {
         let ip_hash = self.hasher().ip(ip);
         let shard = self.lock(shard_of(ip_hash));
@@ -387,7 +388,7 @@ impl Page {
     fn add(
         &mut self,
         entry: &impl ListedEntry,
-        is_wanted: &impl Fn(KeyRef<'_>, GroupId) -> bool,
+        is_wanted: &impl Fn(KeyRef<'_>, StickId) -> bool,
     ) -> ControlFlow<()> {
         let key = entry.key();
         if is_wanted(key, entry.group()) {
@@ -438,7 +439,7 @@ impl TableReader {
             TableReader::Standalone(table) => table.settings(),
             TableReader::Replicated(node) if node.is_alone() => node.own_table().settings(),
             TableReader::Replicated(node) => {
-                let agreed = node.replica().agreed();
+                let agreed = node.replica().load_agreed();
                 Settings {
                     expiration: Duration::from_millis(agreed.expiration_ms),
                     max_entries: usize::try_from(agreed.max_entries).unwrap_or(usize::MAX),
@@ -450,7 +451,7 @@ impl TableReader {
     }
 
     /// The entry of exactly this key.
-    pub fn get(&self, key: KeyRef<'_>, now: Millis) -> Option<EntryView> {
+    pub(crate) fn stick(&self, key: KeyRef<'_>, now: Millis) -> Option<EntryView> {
         match self {
             TableReader::Standalone(table) => table.get(key, now),
             TableReader::Replicated(node) => node.get(key, now),
@@ -459,12 +460,12 @@ impl TableReader {
 
     /// The entries from a position on that are wanted, and where to continue: `None` at the end of
     /// the table. A page can end before that, even without an entry.
-    pub fn search(
+    pub(crate) fn find(
         &self,
         from: Cursor,
         limits: PageLimits,
         now: Millis,
-        is_wanted: impl Fn(KeyRef<'_>, GroupId) -> bool,
+        is_wanted: impl Fn(KeyRef<'_>, StickId) -> bool,
     ) -> (Vec<EntryView>, Option<Cursor>) {
         match self {
             TableReader::Standalone(table) => table.search(from, limits, now, is_wanted),
@@ -472,15 +473,15 @@ impl TableReader {
         }
     }
 
-    /// [`TableReader::search`] for the entries of one address. If they are few they are found
+    /// [`TableReader::find`] for the entries of one address. If they are few they are found
     /// directly, otherwise by a search through their shard.
-    pub fn search_address(
+    pub(crate) fn find_of_address(
         &self,
         ip: ClientIp,
         from: Option<Cursor>,
         limits: PageLimits,
         now: Millis,
-        is_wanted: impl Fn(KeyRef<'_>, GroupId) -> bool,
+        is_wanted: impl Fn(KeyRef<'_>, StickId) -> bool,
     ) -> (Vec<EntryView>, Option<Cursor>) {
         match self {
             TableReader::Standalone(table) => {
@@ -492,12 +493,12 @@ impl TableReader {
 
     /// The time until the last entry of each of these groups expires. Nothing if more than
     /// `most_slots` have to be looked at to know.
-    pub fn last_remaining(
+    pub(crate) fn last_expiries(
         &self,
-        groups: &BTreeSet<GroupId>,
+        groups: &BTreeSet<StickId>,
         most_slots: usize,
         now: Millis,
-    ) -> BTreeMap<GroupId, Duration> {
+    ) -> BTreeMap<StickId, Duration> {
         match self {
             TableReader::Standalone(table) => table.last_remaining(groups, most_slots, now),
             TableReader::Replicated(node) => node.last_remaining(groups, most_slots, now),

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::StickTable;
+use crate::stick_table::route::StickTable;
 use crate::util::clock::Millis;
 
 /// How long [`Standing::Valid`] stays true, if the node has a lease and its [`Position`] stays.

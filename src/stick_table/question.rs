@@ -1,19 +1,19 @@
 //! What an operator's command needs to know of the open connections of every node.
 
 use super::Key;
-use crate::config::GroupId;
+use crate::groups::StickId;
 
-/// Each node answers with a number of connections. Groups are named by their stick ids.
+/// Each node answers with a number of connections.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Question {
+pub(crate) enum Question {
     /// How many does this group have?
-    InGroup(GroupId),
+    InGroup(StickId),
     /// How many does this client have with other groups?
     Elsewhere {
         /// The client.
         key: Key,
         /// Its connections with this group do not count.
-        group: GroupId,
+        group: StickId,
         /// The node closes them before it answers.
         close: bool,
     },

@@ -6,7 +6,7 @@ use std::ops::{Index, IndexMut};
 
 use foldhash::quality::SeedableRandomState;
 
-use crate::config::GroupId;
+use crate::groups::StickId;
 
 use super::index::SlotIndex;
 use super::key::{ClientIp, KeyRef};
@@ -74,7 +74,7 @@ pub(super) trait StoredEntry {
     /// The next free slot, if this one is free.
     fn next_free(&self) -> Option<u32>;
     fn key(&self) -> KeyRef<'_>;
-    fn group(&self) -> GroupId;
+    fn group(&self) -> StickId;
 }
 
 /// The entries of one shard. An entry keeps its slot as long as it exists.
@@ -209,8 +209,8 @@ mod tests {
             }
         }
 
-        fn group(&self) -> GroupId {
-            GroupId(0)
+        fn group(&self) -> StickId {
+            StickId(0)
         }
     }
 

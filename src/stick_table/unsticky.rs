@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use super::balance::Balancer;
 use super::{
-    Assignment, EntryRef, GroupPast, KeyRef, Position, Refusal, Route, RouteRequest, Silence,
-    Stale, Standing, StickTable, UsedEntry,
+    EntryRef, GroupPast, KeyRef, Position, Refusal, RouteRequest, Silence, Stale, Standing,
+    UsedEntry,
 };
-use crate::config::GroupId;
-use crate::groups::Groups;
+use crate::groups::{Groups, StickId};
+use crate::stick_table::route::{Assignment, Route, StickTable};
 use crate::util::clock::Millis;
 
 impl EntryRef {
@@ -22,7 +22,7 @@ impl EntryRef {
 }
 
 impl Assignment {
-    pub(crate) fn without_entry(group: GroupId) -> Assignment {
+    pub(crate) fn without_entry(group: StickId) -> Assignment {
         Assignment {
             group,
             stick: EntryRef::NONE,
@@ -32,7 +32,7 @@ impl Assignment {
 }
 
 /// A table, and the connections that need none.
-pub struct Sticks {
+pub(crate) struct Sticks {
     table: Arc<dyn StickTable>,
     balancer: Balancer,
 }
@@ -44,10 +44,10 @@ impl Sticks {
     }
 
     /// A group for this connection alone.
-    pub(crate) fn balance(&self, request: &RouteRequest<'_>, tried: &[GroupId]) -> Route {
+    pub(crate) fn balance(&self, request: &RouteRequest<'_>, tried: &[StickId]) -> Route {
         let chosen = self.balancer.choose_for_connection(request, tried);
         match chosen {
-            Some(group) => Route::Group(Assignment::without_entry(group.id)),
+            Some(group) => Route::Group(Assignment::without_entry(group.stick_id)),
             None if tried.is_empty() => Route::Refuse(Refusal::NoGroup),
             None => Route::Refuse(Refusal::ConnectFailed),
         }
@@ -79,8 +79,11 @@ impl StickTable for Sticks {
             .is_none_or(|it| it.note_unanswered(entry, groups, now))
     }
 
-    fn is_served(&self, group: GroupId, groups: &Groups) -> bool {
-        match groups.get(group).filter(|it| !it.settings.service.sticky) {
+    fn is_served(&self, group: StickId, groups: &Groups) -> bool {
+        match groups
+            .of_stick(group)
+            .filter(|it| !it.settings.service.sticky)
+        {
             Some(group) => group.status().is_usable(),
             None => self.table.is_served(group, groups),
         }
@@ -100,7 +103,7 @@ impl StickTable for Sticks {
         &self,
         request: &RouteRequest<'_>,
         failed: Assignment,
-        tried: &[GroupId],
+        tried: &[StickId],
     ) -> Route {
         match self.of(failed.stick) {
             Some(table) => table.connect_failed(request, failed, tried),
@@ -112,7 +115,7 @@ impl StickTable for Sticks {
         &self,
         request: &RouteRequest<'_>,
         failed: Assignment,
-        tried: &[GroupId],
+        tried: &[StickId],
     ) -> Route {
         match self.of(failed.stick) {
             Some(table) => table.cannot_serve(request, failed, tried),
@@ -148,7 +151,7 @@ impl StickTable for Sticks {
         self.table.is_ready()
     }
 
-    fn standing(&self, entry: EntryRef, key: KeyRef<'_>, group: GroupId) -> Standing {
+    fn standing(&self, entry: EntryRef, key: KeyRef<'_>, group: StickId) -> Standing {
         self.of(entry)
             .map_or(Standing::Valid, |it| it.standing(entry, key, group))
     }
@@ -162,7 +165,7 @@ impl StickTable for Sticks {
         self.table.position()
     }
 
-    fn past_of(&self, group: GroupId, after: Position, age: Duration) -> GroupPast {
+    fn past_of(&self, group: StickId, after: Position, age: Duration) -> GroupPast {
         self.table.past_of(group, after, age)
     }
 

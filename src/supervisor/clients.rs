@@ -4,13 +4,14 @@
 use super::Supervisor;
 use super::mode::Mode;
 use super::orders::Report;
-use crate::config::{GroupId, MessagePart};
+use crate::config::MessagePart;
 use crate::control::ConnectionsFilter;
-use crate::groups::{Group, Status};
+use crate::groups::{Group, Status, StickId};
 use crate::proxy::Selection;
 use crate::proxy::generation::Generation;
+use crate::stick_table::listing::EntryView;
 use crate::stick_table::replicated::node::{Answers, NotPlaced};
-use crate::stick_table::{EntryView, Key, KeyParts, PageLimits, is_outranked};
+use crate::stick_table::{Key, KeyParts, PageLimits, is_outranked};
 use crate::util::counted;
 
 impl Supervisor {
@@ -44,12 +45,15 @@ impl Supervisor {
         let key = self.key_in(&generation, group, key)?;
         let (shown, title) = (key.as_ref().to_string(), group.title());
         check_destination(&generation, group, &key)?;
-        let before = self.mode.table_reader().get(key.as_ref(), self.clock.now());
+        let before = self
+            .mode
+            .table_reader()
+            .stick(key.as_ref(), self.clock.now());
         if before.is_none() {
             self.check_other_keys(group, &key)?;
         }
         let closed = self
-            .place(&key, group.stick_id(), close)
+            .place(&key, group.stick_id, close)
             .map_err(|why| match why {
                 NotPlaced::InUse(open) => format!(
                     "{shown} is not moved: it has {}{}; add --close to end them",
@@ -63,7 +67,7 @@ impl Supervisor {
             })?;
         let text = match before.map(|it| it.group) {
             None => format!("{shown} belongs to {title} now; it had no stick"),
-            Some(id) if id == group.stick_id() => format!("{shown} stays with {title}"),
+            Some(id) if id == group.stick_id => format!("{shown} stays with {title}"),
             Some(id) => format!(
                 "{shown} is moved from {} to {title}",
                 title_of(&generation, id)
@@ -140,8 +144,10 @@ impl Supervisor {
     /// follow the address's latest key.
     fn check_other_keys(&self, group: &Group, key: &Key) -> Result<(), String> {
         let service = &group.settings.service;
-        let has_address = key.as_ref().parts().address.is_some();
-        if !has_address || (key.slice.is_some() && service.first_message_ports.is_none()) {
+        let parts = key.as_ref().parts();
+        if parts.address.is_none()
+            || (parts.message.is_some() && service.first_message_ports.is_none())
+        {
             return Ok(());
         }
         let limits = PageLimits {
@@ -150,7 +156,7 @@ impl Supervisor {
             slots: usize::MAX,
         };
         let table = self.mode.table_reader();
-        let (others, _) = table.search_address(key.ip, None, limits, self.clock.now(), |it, _| {
+        let (others, _) = table.find_of_address(key.ip, None, limits, self.clock.now(), |it, _| {
             it.ip == key.ip
         });
         others.first().map_or(Ok(()), |other| {
@@ -162,7 +168,7 @@ impl Supervisor {
         })
     }
 
-    fn place(&self, key: &Key, group: GroupId, close: bool) -> Result<Answers, NotPlaced> {
+    fn place(&self, key: &Key, group: StickId, close: bool) -> Result<Answers, NotPlaced> {
         let place: &dyn Fn() -> bool = match &self.mode {
             Mode::Standalone { table, .. } => {
                 &|| table.place(key.as_ref(), group, self.clock.now())
@@ -201,9 +207,7 @@ impl Supervisor {
         else {
             return String::new();
         };
-        let busy = answers.connections.iter().filter(|(_, count)| **count > 0);
-        let busy = busy.map(|(&node, count)| format!("{count} on {}", cluster.view().name(node)));
-        format!(" ({})", Vec::from_iter(busy).join(", "))
+        format!(" ({})", cluster.view().busy_nodes(answers).join(", "))
     }
 
     /// Which nodes may not have followed a move.
@@ -260,8 +264,8 @@ fn parse_key(generation: &Generation, text: &str) -> Result<Key, String> {
     Ok(key.cut_to(generation.config.key_ipv6_prefix))
 }
 
-fn title_of(generation: &Generation, stick_id: GroupId) -> String {
-    match generation.groups.by_stick_id(stick_id) {
+fn title_of(generation: &Generation, stick_id: StickId) -> String {
+    match generation.groups.of_stick(stick_id) {
         Some(group) => group.title(),
         None => format!("group {stick_id}, which is not configured any more"),
     }

@@ -10,8 +10,8 @@ use crate::groups::discovery::{Discovery, Server, Sight};
 use crate::groups::saved_groups::SavedGroups;
 use crate::groups::{Group, Groups};
 use crate::net::resolve::Resolver;
-use crate::stick_table::StickTable;
-use crate::stick_table::replicated::command::Discovered;
+use crate::stick_table::replicated::ops::Discovered;
+use crate::stick_table::route::StickTable;
 use crate::util::clock::Clock;
 use crate::util::event_log::EventKind;
 
@@ -65,7 +65,7 @@ impl Supervisor {
             let own = own.map(|((service, ip), group)| Discovered {
                 service,
                 ip,
-                group: group.stick_id(),
+                group: group.stick_id,
                 is_listed: self.discovery.is_listed((service, ip)),
             });
             cluster.state_discovered(own.collect());
@@ -84,7 +84,7 @@ impl Supervisor {
             .map(Cluster::discovered_by_others)
             .unwrap_or_default()
         {
-            if other.is_listed || self.registry.counters(other.group).sticks() > 0 {
+            if other.is_listed || self.registry.counters_of(other.group).sticks() > 0 {
                 *of_others.entry((other.service, other.ip)).or_default() |= other.is_listed;
             }
         }

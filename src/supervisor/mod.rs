@@ -1,7 +1,7 @@
 //! The life of the process: start, reload, upgrade, stop.
 //!
 //! `Supervisor::launch` starts all parts in order. Then one thread waits for
-//! [orders](crate::control::Order) from operators and signals, and carries them out one at a time,
+//! orders from operators and signals, and carries them out one at a time,
 //! until it stops the process.
 
 mod clients; // sticks remove, sticks move, connections close
@@ -30,8 +30,9 @@ use crossbeam_channel::{Receiver, after, never, select};
 
 use crate::cluster::{self, Cluster};
 use crate::config::{Environment, ProcessSettings, TargetAddr};
+use crate::control::order::{Order, PendingOrder};
 use crate::control::pid_file::PidFile;
-use crate::control::{ControlSocket, Order, PendingOrder, Reply};
+use crate::control::{ControlSocket, Reply};
 use crate::evacuation::Evacuation;
 use crate::groups::discovery::Discovery;
 use crate::groups::saved_groups::{GroupUpdate, SavedGroups};
@@ -109,7 +110,7 @@ enum Ending {
 
 impl Supervisor {
     /// Carries out orders until one ends the process. Returns the exit code.
-    pub fn run(mut self, orders: Receiver<PendingOrder>) -> u8 {
+    pub(crate) fn serve(mut self, orders: Receiver<PendingOrder>) -> u8 {
         let cluster_orders = self.mode.cluster().map(|it| it.orders().changed());
         let cluster_orders = cluster_orders.unwrap_or_else(never);
         let stick_ids_due = self
@@ -295,7 +296,7 @@ impl Supervisor {
 
 /// The health checks of a configuration.
 fn check_plan(config: &ProcessSettings, groups: &GroupUpdate) -> Plan {
-    let plan = Plan::from(config).with_stick_ids(&groups.stick_ids());
+    let plan = Plan::from(config).with_standalone_ids(&groups.standalone_ids());
     plan.with_cluster_ids(groups.cluster_ids())
 }
 

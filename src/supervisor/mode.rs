@@ -8,8 +8,10 @@ use crate::control::Reply;
 use crate::health;
 use crate::proxy::Proxy;
 use crate::proxy::generation::Generation;
+use crate::stick_table::listing::EntryView;
+use crate::stick_table::route::StickTable;
 use crate::stick_table::save::{self, KeyShape, TableSaver};
-use crate::stick_table::{EntryView, Key, StickTable, Table, TableReader};
+use crate::stick_table::{Key, Table, TableReader};
 use crate::supervisor::StartError;
 use crate::util::clock::{Clock, Millis};
 
@@ -102,9 +104,9 @@ impl Mode {
         // verdicts.
         let health_statuses = Box::new(move || {
             let lease = checks.until(tcpffee_raft::driver::boot_time());
-            lease.map(|_| health.statuses())
+            lease.map(|_| health.groups_not_up())
         });
-        cluster.attach_proxy(
+        cluster.serve_proxy(
             completer,
             view,
             proxy.statuses(),
@@ -166,9 +168,9 @@ impl Mode {
     /// Removes an entry from the stick table. Returns it, if there was one.
     pub fn remove_stick(&self, key: Key, now: Millis) -> Result<Option<EntryView>, String> {
         match self {
-            Mode::Standalone { table, .. } => Ok(table.remove(key.as_ref(), now)),
+            Mode::Standalone { table, .. } => Ok(table.remove_stick(key.as_ref(), now)),
             Mode::Clustered(cluster) => {
-                let found = self.table_reader().get(key.as_ref(), now);
+                let found = self.table_reader().stick(key.as_ref(), now);
                 match found.filter(|_| cluster.has_entry(&key)) {
                     Some(found) => cluster.remove_entry(key).map(|()| Some(found)),
                     None => Ok(None),

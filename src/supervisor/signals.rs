@@ -4,16 +4,19 @@
 //! SIGPIPE is ignored in every Rust program. If a signal arrives while the same one is being
 //! delivered, the kernel delivers it once more afterwards.
 
-use std::io;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
-use std::{process, thread};
+use std::{io, process, thread};
 
 use crossbeam_channel::Sender;
 use signal_hook::consts::{SIGHUP, SIGTERM, SIGUSR1};
 use signal_hook::iterator::Signals;
 
-use crate::control::{EXIT_FAILED, Order, PendingOrder};
+use crate::control::EXIT_FAILED;
+use crate::control::order::{Order, PendingOrder};
+
+#[cfg(not(test))]
+pub use crate::released::supervisor::listen;
 
 /// How long the process may take to end after a second signal to stop.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -36,7 +39,7 @@ pub enum SignalError {
 ///
 /// # Errors
 /// When the system refuses a handler or a thread.
-pub fn listen(orders: Sender<PendingOrder>) -> Result<(), SignalError> {
+pub(crate) fn send_as_orders(orders: Sender<PendingOrder>) -> Result<(), SignalError> {
     let interrupts = orders.clone();
     ctrlc::set_handler(move || send_stop(&interrupts, "SIGINT"))?;
     let mut signals = Signals::new([SIGTERM, SIGUSR1, SIGHUP])?;

@@ -16,8 +16,9 @@ use super::systemd::{STEP_TIMEOUT, ServiceManager};
 use super::upgrade::{OldProcess, Program, TakeOverError};
 use super::{Supervisor, discover, look_up_names};
 use crate::config::{Environment, ProcessSettings, ServiceSettings};
+use crate::control::order::PendingOrder;
 use crate::control::pid_file::{PidFile, PidFileError};
-use crate::control::{ControlError, ControlSocket, PendingOrder};
+use crate::control::{ControlError, ControlSocket};
 use crate::groups::Group;
 use crate::groups::saved_groups::{self, SavedGroups};
 use crate::net::address::Port;
@@ -109,7 +110,7 @@ impl Supervisor {
     fn start_cold(mut start: Launch) -> Result<Supervisor, StartError> {
         let (config, environment) = (&mut start.config, &start.environment);
         let pid_file = PidFile::acquire(environment.pid_path())?;
-        let control = ControlSocket::open(&pid_file, start.orders.clone())?;
+        let control = ControlSocket::listen(&pid_file, start.orders.clone())?;
         let progress = start.service_manager.extend_timeout(STEP_TIMEOUT);
 
         progress.step("starting: looking up host names");
@@ -142,7 +143,7 @@ impl Supervisor {
 
         // Everything that may fail, while the old process can still continue.
         let mut pid_file = old.pid_file(environment.pid_path())?;
-        let control = ControlSocket::open_beside(&pid_file, start.orders.clone())?;
+        let control = ControlSocket::listen_beside(&pid_file, start.orders.clone())?;
         let names = Names::new();
         old.look_up_names(&names.resolver, config)?;
         let saved_groups = SavedGroups::read(&environment.stick_table_save_path);

@@ -114,14 +114,13 @@ impl<'a> Starting<'a> {
         self.groups.restore_addresses(&parts.registry);
         let path = &parts.standalone_path;
         let shape = KeyShape::of(parts.config, parts.environment.key_type);
-        let (restored, visits) = save::load_with_visits(path, &shape, SystemTime::now())?;
-        let mut entries = restored.entries;
+        let mut entries = save::load_sticks(path, &shape, SystemTime::now())?.entries;
         if let Some(table) = self.mode.table() {
-            let count = table.restore_with_visits(&entries, &visits, self.clock.now());
+            let count = table.restore_sticks(entries, self.clock.now());
             log::info!("{count} stick entries restored from {}", path.display());
         } else {
             entries.retain_mut(|entry| {
-                let id = self.groups.number_for_cluster(entry.group);
+                let id = self.groups.id_in_cluster(entry.group);
                 entry.group = id.unwrap_or(entry.group);
                 id.is_some()
             });
@@ -146,7 +145,7 @@ impl<'a> Starting<'a> {
         let (failed_sender, failed_targets) = bounded(health::QUEUE_FAILED_TARGETS);
         let statistics_descriptors = stats::descriptors(self.descriptor_limit);
         let watched_loops = &self.parts.watched_loops;
-        let parts = proxy::Parts {
+        let parts = proxy::ProxyParts {
             workers: self.workers,
             key_type: environment.key_type,
             sticks: self.mode.sticks(),
@@ -243,7 +242,7 @@ impl<'a> Starting<'a> {
             event_log: Arc::clone(&event_log),
             cluster: mode.cluster().map(Cluster::view),
         }));
-        control.set_status_source(Arc::clone(&statistics) as _);
+        control.answer_from(Arc::clone(&statistics) as _);
         let (watched, wakeups) = watched_loops.register_channel("supervisor");
         let watchdog = match self.watchdog {
             Some(watchdog) => watchdog,

@@ -10,6 +10,8 @@ pub mod state_file; // files that keep state: locked, replaced whole
 pub(crate) mod threads; // starts threads, also in advance
 pub mod watched_loops; // event loops that the watchdog probes
 
+use std::time::{Duration, Instant};
+
 /// `1 connection`, `2 connections`.
 pub fn counted(count: u64, noun: &str) -> String {
     match count {
@@ -23,4 +25,16 @@ pub(crate) fn stable_hash(text: &str) -> u64 {
     let bytes = <sha2::Sha256 as sha2::Digest>::digest(text).into_iter();
     let bytes = bytes.take(size_of::<u64>());
     bytes.fold(0, |hash, byte| hash << 8 | u64::from(byte))
+}
+
+/// Looks at a condition every 2 ms until it holds. Returns false at the timeout.
+pub(crate) fn wait_until(timeout: Duration, condition: impl Fn() -> bool) -> bool {
+    let deadline = Instant::now() + timeout;
+    while !condition() {
+        if Instant::now() >= deadline {
+            return false;
+        }
+        std::thread::sleep(Duration::from_millis(2));
+    }
+    true
 }

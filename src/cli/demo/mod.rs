@@ -4,11 +4,10 @@
 mod server;
 
 use std::fs::DirBuilder;
-use std::io;
 use std::net::SocketAddr;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::PathBuf;
-use std::{env, fs, process};
+use std::{env, fs, io, process};
 
 use crate::config::{self, Checked, Environment, GroupSettings, Problems, TargetAddr};
 use server::Server;

@@ -14,7 +14,7 @@ use super::Exit;
 use super::client::{Failure, RunningProcess};
 use super::output::{Table, bytes, duration, escaped, left, print, print_error, right};
 use crate::config::{GroupId, StateDir};
-use crate::control::Command;
+use crate::control::command::Command;
 use crate::util::counted;
 use cluster::Cluster;
 

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use super::matching::Matches;
 use super::{SavedGroup, groups_of};
 use crate::config::{GroupId, ProcessSettings, derived_ids};
+use crate::groups::StickId;
 use crate::util::stable_hash;
 
 /// A group as a file describes it. The hashes are part of the protocol between nodes.
@@ -22,9 +23,9 @@ pub struct Label {
 #[derive(Debug, Default)]
 pub(crate) struct KnownGroups {
     /// With their stick ids, the one that was stated last first.
-    pub labels: Vec<(GroupId, Label)>,
+    pub labels: Vec<(StickId, Label)>,
     /// The stick ids that this node has stated.
-    pub own: BTreeSet<GroupId>,
+    pub own: BTreeSet<StickId>,
 }
 
 impl SavedGroup {
@@ -85,18 +86,18 @@ impl KnownGroups {
     /// 3. The id of the known group with the same number, whose server it replaces, unless their
     ///    names differ.
     /// 4. Its number, or else an id that all nodes derive alike.
-    pub fn ids_for(&self, groups: &[(Label, Option<GroupId>)]) -> Vec<GroupId> {
+    pub fn ids_for(&self, groups: &[(Label, Option<StickId>)]) -> Vec<StickId> {
         let known: Vec<Label> = self.labels.iter().map(|(_, label)| *label).collect();
         let own: Vec<Label> = groups.iter().map(|(label, _)| *label).collect();
         let matches = Matches::by_name_or_targets(&known, |_| false, &own);
         let id_at = |at: &Option<usize>| at.map(|at| self.labels[at].0);
-        let mut ids: Vec<Option<GroupId>> = matches.before.iter().map(id_at).collect();
-        let mut taken: BTreeSet<GroupId> = ids.iter().flatten().copied().collect();
+        let mut ids: Vec<Option<StickId>> = matches.before.iter().map(id_at).collect();
+        let mut taken: BTreeSet<StickId> = ids.iter().flatten().copied().collect();
 
-        let in_use: BTreeSet<GroupId> = self.labels.iter().map(|(id, _)| *id).collect();
+        let in_use: BTreeSet<StickId> = self.labels.iter().map(|(id, _)| *id).collect();
         let by_number = self.labels.iter().rev().map(|it| (it.1.number, *it));
-        let by_number: HashMap<GroupId, (GroupId, Label)> = by_number.collect();
-        type Rule<'r> = &'r dyn Fn(Label, Option<GroupId>) -> Option<GroupId>;
+        let by_number: HashMap<GroupId, (StickId, Label)> = by_number.collect();
+        type Rule<'r> = &'r dyn Fn(Label, Option<StickId>) -> Option<StickId>;
         let rules: [Rule<'_>; 3] = [
             &|_, so_far| so_far.filter(|id| self.own.contains(id) || !in_use.contains(id)),
             &|label, _| {
@@ -104,7 +105,7 @@ impl KnownGroups {
                 // Two names may have the same hash, and be different servers.
                 (!label.has_other_name(*known) && !label.number.may_be_derived()).then_some(*id)
             },
-            &|label, _| Some(label.number).filter(|id| !in_use.contains(id)),
+            &|label, _| Some(StickId::same_as(label.number)).filter(|id| !in_use.contains(id)),
         ];
         for rule in rules {
             for (id, &(label, so_far)) in ids.iter_mut().zip(groups) {
@@ -114,9 +115,9 @@ impl KnownGroups {
             }
         }
         let mut derived = |label: Label| {
-            let mut ids = derived_ids(label.identity()).map(GroupId);
+            let mut ids = derived_ids(label.identity()).map(StickId);
             let free = ids.find(|id| !in_use.contains(id) && taken.insert(*id));
-            free.unwrap_or(label.number)
+            free.unwrap_or(StickId::same_as(label.number))
         };
         let ids = ids.into_iter().zip(own);
         ids.map(|(id, label)| id.unwrap_or_else(|| derived(label)))

@@ -22,7 +22,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use crate::config::{GroupId, GroupSettings, ProcessSettings, ServiceId};
-use crate::groups::{GroupRegistry, Groups, Status};
+use crate::groups::{GroupRegistry, Groups, Status, StickId};
 use crate::net::address::Port;
 use crate::util::state_file::{self, set_aside_now, with_suffix};
 
@@ -54,7 +54,7 @@ struct SavedGroup {
     /// Its id in the stick table of a cluster. Without one, as beside nodes of an older version, the
     /// number is the id.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    cluster_id: Option<GroupId>,
+    cluster_id: Option<StickId>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     name: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -217,21 +217,21 @@ impl SavedGroups {
         let in_force = |at| old(at).filter(|group| !group.is_gone);
         let mut taken: BTreeSet<u32> = before
             .iter()
-            .filter_map(|at| Some(in_force(at)?.stick_id()))
+            .filter_map(|at| Some(in_force(at)?.standalone_id()))
             .collect();
         let numbers = groups.iter().map(|group| group.number);
-        let known = self.groups.iter().map(SavedGroup::stick_id);
+        let known = self.groups.iter().map(SavedGroup::standalone_id);
         let highest = numbers.chain(known).max().unwrap_or(0);
         let mut spare = highest.saturating_add(1)..u32::MAX;
         for (group, before) in groups.iter_mut().zip(before) {
             let id = match in_force(before) {
-                Some(before) => before.stick_id(),
+                Some(before) => before.standalone_id(),
                 None => {
                     // In turn for a group that comes back, one that replaces another, and a new
                     // one.
                     let replaced = self.groups.iter().find(|old| old.number == group.number);
                     let wanted = [old(before), replaced].into_iter().flatten();
-                    let wanted = wanted.map(SavedGroup::stick_id).chain([group.number]);
+                    let wanted = wanted.map(SavedGroup::standalone_id).chain([group.number]);
                     let mut free = wanted.chain(spare.by_ref()).chain(0..=u32::MAX);
                     let id = free.find(|id| !taken.contains(id)).unwrap_or(group.number);
                     taken.insert(id);
@@ -259,7 +259,7 @@ impl SavedGroups {
 
     /// Records the order of each host name's addresses, if it has changed.
     pub(crate) fn save_addresses(&mut self, registry: &GroupRegistry) {
-        let mut by_group: HashMap<GroupId, BTreeMap<_, _>> = HashMap::new();
+        let mut by_group: HashMap<StickId, BTreeMap<_, _>> = HashMap::new();
         for ((stick_id, host), name) in registry.names() {
             by_group
                 .entry(stick_id)
@@ -409,20 +409,20 @@ impl GroupUpdate {
     }
 
     /// The stick ids that differ from the configured ids, in a cluster.
-    pub(crate) fn cluster_ids(&self) -> HashMap<GroupId, GroupId> {
+    pub(crate) fn cluster_ids(&self) -> HashMap<GroupId, StickId> {
         stick_ids(&self.groups, SavedGroup::cluster_id)
     }
 
     /// The stick ids that differ from the configured ids, on a standalone node.
-    pub fn stick_ids(&self) -> HashMap<GroupId, GroupId> {
-        stick_ids(&self.groups, |group| GroupId(group.stick_id()))
+    pub(crate) fn standalone_ids(&self) -> HashMap<GroupId, StickId> {
+        stick_ids(&self.groups, |group| StickId(group.standalone_id()))
     }
 
     /// Converts a stick id of a standalone node's table to that of a cluster that takes over the
     /// table. `None`: the group is gone, and another one has this id.
-    pub fn number_for_cluster(&self, stick_id: GroupId) -> Option<GroupId> {
+    pub(crate) fn id_in_cluster(&self, stick_id: StickId) -> Option<StickId> {
         let in_force = || self.groups.iter().filter(|group| !group.is_gone);
-        if let Some(group) = in_force().find(|group| group.stick_id() == stick_id.0) {
+        if let Some(group) = in_force().find(|group| group.standalone_id() == stick_id.0) {
             return Some(group.cluster_id());
         }
         let is_taken = in_force().any(|group| group.cluster_id() == stick_id);
@@ -431,10 +431,11 @@ impl GroupUpdate {
 }
 
 /// The ids that differ from the numbers, by number.
-fn stick_ids(groups: &[SavedGroup], id: fn(&SavedGroup) -> GroupId) -> HashMap<GroupId, GroupId> {
+fn stick_ids(groups: &[SavedGroup], id: fn(&SavedGroup) -> StickId) -> HashMap<GroupId, StickId> {
     let in_force = groups.iter().filter(|group| !group.is_gone);
     let ids = in_force.map(|group| (GroupId(group.number), id(group)));
-    ids.filter(|(number, id)| number != id).collect()
+    ids.filter(|&(number, id)| id != StickId::same_as(number))
+        .collect()
 }
 
 fn assign_cluster_ids(groups: &mut [SavedGroup], known: &KnownGroups) {
@@ -448,8 +449,8 @@ fn assign_cluster_ids(groups: &mut [SavedGroup], known: &KnownGroups) {
 }
 
 fn register(groups: &[SavedGroup], config: &ProcessSettings, registry: &GroupRegistry) {
-    registry.renumber(if config.peers.is_empty() {
-        stick_ids(groups, |group| GroupId(group.stick_id()))
+    registry.set_stick_ids(if config.peers.is_empty() {
+        stick_ids(groups, |group| StickId(group.standalone_id()))
     } else {
         stick_ids(groups, SavedGroup::cluster_id)
     });
@@ -461,7 +462,7 @@ fn register(groups: &[SavedGroup], config: &ProcessSettings, registry: &GroupReg
 }
 
 impl SavedGroup {
-    fn stick_id(&self) -> u32 {
+    fn standalone_id(&self) -> u32 {
         self.stick_id.unwrap_or(self.number)
     }
 
@@ -473,8 +474,8 @@ impl SavedGroup {
         ))
     }
 
-    fn cluster_id(&self) -> GroupId {
-        self.cluster_id.unwrap_or(GroupId(self.number))
+    fn cluster_id(&self) -> StickId {
+        self.cluster_id.unwrap_or(StickId(self.number))
     }
 }
 

@@ -116,7 +116,7 @@ fn adopt(saved: &mut SavedGroups, text: &str) {
 fn stick_ids(saved: &SavedGroups) -> Vec<(u32, u32)> {
     let groups = saved.groups.iter().filter(|group| !group.is_gone);
     groups
-        .map(|group| (group.number, group.stick_id()))
+        .map(|group| (group.number, group.standalone_id()))
         .collect()
 }
 
@@ -149,8 +149,8 @@ fn a_start_in_a_cluster_keeps_the_stick_ids_of_the_standalone_table() {
     let alone = format!("[groups.0]\n{birch}[groups.1]\n{alder}");
     let in_cluster =
         format!("{alone}[[peers]]\nhost = \"localhost\"\nmac_address = \"02:00:00:00:00:01\"\n");
-    let numbers = |update: &GroupUpdate| [0, 1].map(|id| update.number_for_cluster(GroupId(id)));
-    let (first, second) = (Some(GroupId(0)), Some(GroupId(1)));
+    let numbers = |update: &GroupUpdate| [0, 1].map(|id| update.id_in_cluster(StickId(id)));
+    let (first, second) = (Some(StickId(0)), Some(StickId(1)));
 
     // A table of a version that did not write this file.
     let mut saved = SavedGroups::load(&save).unwrap();
@@ -170,7 +170,7 @@ fn a_start_in_a_cluster_keeps_the_stick_ids_of_the_standalone_table() {
         assert_eq!(numbers(&update), [second, first]);
         let registry = GroupRegistry::new(1);
         update.apply_to(&config, &registry);
-        let in_cluster = registry.of_configured(GroupId(0)).stick_id();
+        let in_cluster = registry.of_configured(GroupId(0)).stick_id;
         assert_eq!(in_cluster, first, "all nodes go by the configuration");
         saved.save(update);
     }
@@ -242,12 +242,12 @@ fn a_damaged_file_is_set_aside_and_an_unreadable_one_stays() {
 fn cluster_ids(known: &[&str], own: &[u32], node: &[&str]) -> Vec<u32> {
     let read = |line: &&str| {
         let (id, group) = line.split_once(": ").unwrap();
-        (groups(&[group])[0].label(), id.parse().ok().map(GroupId))
+        (groups(&[group])[0].label(), id.parse().ok().map(StickId))
     };
     let labels = known.iter().map(read);
     let known = KnownGroups {
         labels: labels.map(|(label, id)| (id.unwrap(), label)).collect(),
-        own: own.iter().copied().map(GroupId).collect(),
+        own: own.iter().copied().map(StickId).collect(),
     };
     let mut node: Vec<_> = node.iter().map(read).collect();
     let ids = known.ids_for(&node);
@@ -305,7 +305,7 @@ fn the_ids_of_a_cluster_are_saved_and_follow_a_renumbering() {
     saved.save(update);
 
     let update = SavedGroups::load(&save).unwrap().update_for(&file(&[2, 3]));
-    let ids = [(0, 1), (1, 2)].map(|(number, id)| (GroupId(number), GroupId(id)));
+    let ids = [(0, 1), (1, 2)].map(|(number, id)| (GroupId(number), StickId(id)));
     assert_eq!(update.cluster_ids(), HashMap::from(ids));
     assert!(update.warnings()[0].contains("Their clients stay with them"));
 }

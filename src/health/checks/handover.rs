@@ -5,8 +5,7 @@ use std::collections::{BTreeMap, HashMap};
 use serde::{Deserialize, Serialize};
 
 use super::{Check, Checks};
-use crate::config::GroupId;
-use crate::groups::FirstCheck;
+use crate::groups::{FirstCheck, StickId};
 use crate::health::history::TargetHistory;
 use crate::health::streak::{CheckState, Streak};
 use crate::util::histogram::Buckets;
@@ -22,7 +21,7 @@ pub struct HandedChecks {
 
 #[derive(Debug, Serialize, Deserialize)]
 struct HandedCheck {
-    stick_id: GroupId,
+    stick_id: StickId,
     id: u64,
     verdict: CheckState,
     votes: String,
@@ -80,7 +79,7 @@ impl Checks {
 }
 
 impl Check {
-    fn hand_over(&self, stick_id: GroupId) -> HandedCheck {
+    fn hand_over(&self, stick_id: StickId) -> HandedCheck {
         let targets = self.targets.iter().map(|target| {
             let handed = HandedTarget {
                 state: target.streak.state,

@@ -25,7 +25,7 @@ use std::time::Duration;
 use log::Level;
 
 use crate::config::{FallAction, GroupId, HealthCheck, TargetAddr};
-use crate::groups::{FailedChecks, FirstCheck, SharedStatus, Status, TargetState};
+use crate::groups::{FailedChecks, FirstCheck, SharedStatus, Status, StickId, TargetState};
 use crate::util::clock::Millis;
 
 use super::check_id::{CheckId, CheckKey};
@@ -69,11 +69,14 @@ pub(super) struct Checks {
 
 /// The ids by which the nodes of a cluster vote on groups, if they differ from those in the file.
 #[derive(Clone, Debug, Default)]
-pub(super) struct ClusterIds(pub HashMap<GroupId, GroupId>);
+pub(super) struct ClusterIds(pub HashMap<GroupId, StickId>);
 
 impl ClusterIds {
-    fn of(&self, group: GroupId) -> GroupId {
-        self.0.get(&group).copied().unwrap_or(group)
+    fn of(&self, group: GroupId) -> StickId {
+        self.0
+            .get(&group)
+            .copied()
+            .unwrap_or(StickId::same_as(group))
     }
 
     pub fn key(&self, group: GroupId, check: &Check) -> CheckKey {
@@ -95,7 +98,7 @@ struct Position {
 #[derive(Debug)]
 struct CheckedGroup {
     /// As in [`PlannedGroup`](super::plan::PlannedGroup).
-    stick_id: GroupId,
+    stick_id: StickId,
     has_left: bool,
     handle: String,
     status: Arc<SharedStatus>,
@@ -307,7 +310,7 @@ impl Checks {
 
     /// The groups that are not Up because of their checks, by their ids in the cluster, each with
     /// the reason.
-    pub fn statuses(&self) -> Vec<(GroupId, Status, String)> {
+    pub fn statuses(&self) -> Vec<(StickId, Status, String)> {
         let groups = self.groups.iter().map(|(&id, group)| {
             let (status, reason) = group.status.with_reason();
             (self.cluster_ids.of(id), status, reason.to_string())

@@ -4,8 +4,8 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use crate::config::{GroupId, TargetAddr};
-use crate::groups::FirstCheck;
+use crate::config::TargetAddr;
+use crate::groups::{FirstCheck, StickId};
 use crate::health::check_id::ProbeId;
 use crate::health::plan::{Plan, PlannedCheck, PlannedTarget};
 use crate::health::probe::Probe;
@@ -35,7 +35,7 @@ impl Checks {
             ..Checks::default()
         };
         let groups = self.groups.values();
-        let before: HashMap<GroupId, &CheckedGroup> =
+        let before: HashMap<StickId, &CheckedGroup> =
             groups.map(|group| (group.stick_id, group)).collect();
         for (&id, planned) in &plan.groups {
             let before = before.get(&planned.stick_id);
@@ -149,7 +149,7 @@ impl Checks {
     pub fn restore(&mut self, saved: &[SavedState]) -> usize {
         let mut failing = 0;
         let groups = self.groups.values_mut();
-        let mut groups: HashMap<GroupId, &mut CheckedGroup> =
+        let mut groups: HashMap<StickId, &mut CheckedGroup> =
             groups.map(|group| (group.stick_id, group)).collect();
         for state in saved {
             let group = groups.get_mut(&state.group);

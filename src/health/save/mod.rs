@@ -24,7 +24,8 @@ use std::str;
 
 use serde::{Deserialize, Serialize};
 
-use crate::config::{GroupId, TargetAddr, UnixPath};
+use crate::config::{TargetAddr, UnixPath};
+use crate::groups::StickId;
 use crate::util::state_file::set_aside_now;
 
 use super::check_id::CheckId;
@@ -43,7 +44,7 @@ const MAX_FILE_BYTES: u64 = 64 * 1024 * 1024;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct SavedState {
     /// The group's id in the stick table.
-    pub group: GroupId,
+    pub group: StickId,
     pub check: CheckId,
     /// The address that is checked, as configured.
     pub target: TargetAddr,
@@ -176,7 +177,7 @@ fn parse(line: &str) -> Result<SavedState, String> {
     let states = [CheckState::Passing, CheckState::Failing];
     let state = states.into_iter().find(|it| it.as_str() == line.state);
     Ok(SavedState {
-        group: GroupId(line.group),
+        group: StickId(line.group),
         check: CheckId(check.map_err(|_| format!("check {:?}", line.check))?),
         target: parse_target(&line.target).ok_or_else(|| format!("target {:?}", line.target))?,
         state: state.ok_or_else(|| format!("state {:?}", line.state))?,

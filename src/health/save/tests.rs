@@ -11,7 +11,7 @@ use crate::health::test_support::eventually;
 
 fn state(group: u32, target: &str, state: CheckState) -> SavedState {
     SavedState {
-        group: GroupId(group),
+        group: StickId(group),
         check: CheckId(0x0123_4567_89ab_cdef),
         target: TargetAddr::Socket(target.parse().unwrap()),
         state,
@@ -202,7 +202,7 @@ proptest! {
         let states: Vec<SavedState> = states
             .into_iter()
             .map(|(group, check, target, fails, run)| SavedState {
-                group: GroupId(group),
+                group: StickId(group),
                 check: CheckId(check),
                 target,
                 state: if fails { CheckState::Failing } else { CheckState::Passing },

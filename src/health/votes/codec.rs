@@ -9,7 +9,7 @@ use std::sync::Arc;
 use bytes::{BufMut, Bytes};
 use tcpffee_raft::ids::{Index, NodeId};
 
-use crate::config::GroupId;
+use crate::groups::StickId;
 use crate::health::check_id::{CheckId, CheckKey};
 use crate::health::streak::CheckState;
 use crate::util::bytes::{Malformed, Reader};
@@ -218,7 +218,7 @@ fn read_checks<T>(
     let mut checks: Vec<(CheckKey, T)> = Vec::with_capacity(count);
     for _ in 0..count {
         let key = CheckKey {
-            group: GroupId(reader.u32()?),
+            group: StickId(reader.u32()?),
             check: CheckId(reader.u64()?),
         };
         if checks.last().is_some_and(|(last, _)| *last >= key) {

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use tcpffee_raft::ids::NodeId;
 
-use crate::config::GroupId;
+use crate::groups::StickId;
 use crate::health::check_id::{CheckId, CheckKey};
 use crate::health::streak::CheckState;
 
@@ -16,14 +16,14 @@ use super::state::{NodeReport, VoteState};
 
 /// The node serves clients. It is the greatest key, so it is the last of a report in several commands.
 const SERVES: CheckKey = CheckKey {
-    group: GroupId(u32::MAX),
+    group: StickId(u32::MAX),
     check: CheckId(u64::MAX),
 };
 /// The node cannot reach the group of the key.
 const UNREACHABLE: CheckId = CheckId(u64::MAX - 1);
 
 /// The nodes that serve clients, each with the groups that it cannot reach.
-pub(crate) type Offers = BTreeMap<NodeId, BTreeSet<GroupId>>;
+pub(crate) type Offers = BTreeMap<NodeId, BTreeSet<StickId>>;
 
 /// What this node reports about itself.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -34,7 +34,7 @@ pub(crate) enum Offer {
     /// No node may leave the traffic to this one.
     Withdrawn,
     Serves {
-        unreachable: BTreeSet<GroupId>,
+        unreachable: BTreeSet<StickId>,
     },
 }
 
@@ -64,7 +64,7 @@ impl Offer {
 }
 
 impl NodeReport {
-    fn offer(&self) -> Option<BTreeSet<GroupId>> {
+    fn offer(&self) -> Option<BTreeSet<StickId>> {
         let unreachable = self.checks.keys().filter(|key| key.check == UNREACHABLE);
         let serves = self.checks.contains_key(&SERVES);
         serves.then(|| unreachable.map(|key| key.group).collect())

@@ -173,8 +173,9 @@ impl View {
 
     /// Connections of one group since the start, across all reloads.
     pub fn group(&self, id: GroupId) -> GroupTraffic {
+        let stick_id = self.shared.generation.load().groups.stick_id_for(id);
         GroupTraffic {
-            connections: self.shared.registry.connections(id),
+            connections: self.shared.registry.connections_of(stick_id),
             ..self.shared.cells.group(id)
         }
     }

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use rustix::io::Errno;
 
-use crate::config::GroupId;
+use crate::groups::StickId;
 use crate::net::address::Endpoint;
 use crate::net::fault::Fault;
 use crate::proxy::End;
@@ -66,7 +66,7 @@ pub enum Affinity {
 #[derive(Clone, Copy, Debug)]
 pub struct Retry {
     /// The group that refused last.
-    pub group: GroupId,
+    pub group: StickId,
     /// When the first connect failed.
     pub since: Millis,
     /// When the last one is given up.
@@ -218,7 +218,7 @@ impl Attempt {
 
 impl Retry {
     /// After a failed attempt. All tries together get the time of the first.
-    pub fn after(before: Option<&Retry>, group: GroupId, attempt: &Attempt, now: Millis) -> Retry {
+    pub fn after(before: Option<&Retry>, group: StickId, attempt: &Attempt, now: Millis) -> Retry {
         let (since, until) = before.map_or((now, attempt.deadline), |it| (it.since, it.until));
         Retry {
             group,

@@ -8,8 +8,8 @@ use rustix::io::Errno;
 use super::failover::{Addresses, Affinity, Attempt, Blame, NO_PROBE, NextAddress, Retry};
 use super::silence::Probed;
 use super::stay::Open;
-use crate::config::{GroupId, OnDisabled};
-use crate::groups::Status;
+use crate::config::OnDisabled;
+use crate::groups::{Status, StickId};
 use crate::net::address::Endpoint;
 use crate::net::fault::Fault;
 use crate::net::sys::PeerState;
@@ -148,7 +148,7 @@ fn an_address_gets_its_share_of_the_time_and_a_dead_host_less() {
 
 #[test]
 fn retries_slow_down_and_end_with_the_first_deadline() {
-    let first = Retry::after(None, GroupId(0), &attempt(1), Millis(0));
+    let first = Retry::after(None, StickId(0), &attempt(1), Millis(0));
     for (now, expected) in [
         (0, Some(100)),
         (600, Some(900)),
@@ -160,7 +160,7 @@ fn retries_slow_down_and_end_with_the_first_deadline() {
             deadline: Millis(99_000),
             ..attempt(1)
         };
-        let retry = Retry::after(Some(&first), GroupId(0), &later, Millis(now));
+        let retry = Retry::after(Some(&first), StickId(0), &later, Millis(now));
         let next = retry.next_try(End::ConnectFailed, None, Millis(now));
         assert_eq!(next, expected.map(Millis), "at {now}");
     }

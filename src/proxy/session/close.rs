@@ -8,7 +8,7 @@ use crate::logging::RateLimit;
 use crate::proxy::End;
 use crate::proxy::counters::SESSION_BOUNDS_US;
 use crate::proxy::worker::Context;
-use crate::stick_table::StickTable;
+use crate::stick_table::route::StickTable;
 use crate::util::clock::Millis;
 
 /// One for each reason, so that a flood of one hides no other.
@@ -91,8 +91,12 @@ impl<T: Transport> Session<T> {
             .as_ref()
             .map(|name| format!(" service={name}"));
         let group = self.group().map(|id| {
-            let group = self.generation.groups.get(id);
-            group.map_or_else(|| id.to_string(), |it| it.settings.handle())
+            let groups = &self.generation.groups;
+            let group = groups.of_stick(id);
+            group.map_or_else(
+                || groups.number_for(id).to_string(),
+                |it| it.settings.handle(),
+            )
         });
         let connect_ms = connected.map(|at| at.since(self.accepted).as_millis());
         log::info!(

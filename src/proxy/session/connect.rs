@@ -24,7 +24,7 @@ use crate::proxy::sockets::connector::{self, Progress, Source, Started};
 use crate::proxy::sockets::stream::{Stream, Watch};
 use crate::proxy::upstream::Upstream;
 use crate::proxy::worker::Context;
-use crate::stick_table::{Assignment, StickTable};
+use crate::stick_table::route::{Assignment, StickTable};
 use crate::util::clock::Millis;
 
 use super::{AfterPause, Session, State, Step, Transport};
@@ -45,7 +45,8 @@ impl<T: Transport> Session<T> {
         T::assigned(self, cx, assignment.group);
         let before = self.assignment.replace(assignment);
         self.attempt = None;
-        let cell = cx.cells.group(&cx.shared.cells, assignment.group);
+        let number = self.generation.groups.number_for(assignment.group);
+        let cell = cx.cells.group(&cx.shared.cells, number);
         // One that asks again and gets the same group is no further connection.
         if self
             .group_cell
@@ -107,7 +108,7 @@ impl<T: Transport> Session<T> {
         let upstream = upstream.filter(|upstream| upstream.target.has_endpoint());
         let upstream = upstream.ok_or(End::NoTarget)?;
         let deadline = match &self.retry {
-            Some(retry) if retry.group == upstream.group.id => retry.until,
+            Some(retry) if retry.group == upstream.group.stick_id => retry.until,
             _ => cx.now + self.config().connect_timeout,
         };
         if let Some(Endpoint::Unix(path)) = upstream.target.endpoint() {

@@ -1,14 +1,15 @@
 //! What operators see of a session, and whether they mean it.
 
 use super::{Session, Transport};
-use crate::groups::Group;
+
 use crate::proxy::open_sessions::{OpenSession, Selection};
 use crate::proxy::worker::Context;
-use crate::stick_table::{Client, Key, KeyRef, StickTable};
+use crate::stick_table::route::StickTable;
+use crate::stick_table::{Client, Key, KeyRef};
 
 impl<T: Transport> Session<T> {
     pub(super) fn is_selected(&self, cx: &Context, selection: &Selection) -> bool {
-        let group = || self.assigned_group().map(Group::stick_id);
+        let group = || self.assigned_group().map(|it| it.stick_id);
         let is_elsewhere = |(key, except): &(Key, _)| {
             T::connected(self).is_some() && self.is_of(cx, key.as_ref()) && group() != Some(*except)
         };
@@ -44,7 +45,7 @@ impl<T: Transport> Session<T> {
             service: self.config().name.clone(),
             group: self
                 .assigned_group()
-                .map(|it| (it.stick_id(), it.name.clone())),
+                .map(|it| (it.stick_id, it.name.clone())),
             target: T::connected(self).and(self.endpoint().cloned()),
             age: cx.now.since(self.accepted),
             idle: cx

@@ -15,7 +15,7 @@ use crate::proxy::End;
 use crate::proxy::decide::failover::{Addresses, Affinity, Attempt, Blame, NextAddress, Retry};
 use crate::proxy::upstream::Upstream;
 use crate::proxy::worker::Context;
-use crate::stick_table::{Assignment, Route, StickTable};
+use crate::stick_table::route::{Assignment, Route, StickTable};
 
 use super::{AfterPause, Session, Step, Transport};
 
@@ -276,10 +276,8 @@ impl<T: Transport> Session<T> {
     /// that. If the client has to stay, the session goes on with its target.
     pub(super) fn leave_group(&mut self, cx: &mut Context) -> Step {
         let failed = self.assignment.take().ok_or(End::NoGroup)?;
-        let generation = self.generation_in_force(cx);
-        let group = generation.number_of(failed.group, &self.generation);
-        self.generation = generation;
-        let moved = self.ask_for_another(cx, Assignment { group, ..failed }, End::TargetLost);
+        self.generation = self.generation_in_force(cx);
+        let moved = self.ask_for_another(cx, failed, End::TargetLost);
         if self.follow_move(cx, moved)? {
             return Ok(());
         }

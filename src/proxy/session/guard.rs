@@ -19,7 +19,8 @@ use crate::proxy::End;
 use crate::proxy::decide::silence::Probed;
 use crate::proxy::decide::stay::Open;
 use crate::proxy::worker::Context;
-use crate::stick_table::{Client, Permit, Position, Silence, Standing, StickTable};
+use crate::stick_table::route::StickTable;
+use crate::stick_table::{Client, Permit, Position, Silence, Standing};
 use crate::util::clock::Millis;
 
 /// Limits of the time between two questions for a permit. It is a quarter of the wait so far.
@@ -84,7 +85,7 @@ impl<T: Transport> Session<T> {
             let resets = group.on_disabled == OnDisabled::Reset;
             let after = after.filter(|_| resets || group.drain_timeout.is_some());
             let (sticks, age) = (&cx.shared.sticks, cx.now.since(connected));
-            let past = after.map(|after| sticks.past_of(group.stick_id(), after, age));
+            let past = after.map(|after| sticks.past_of(group.stick_id, after, age));
             let mut open = Open {
                 connected,
                 status: group.status(),
@@ -145,7 +146,7 @@ impl<T: Transport> Session<T> {
         match cx
             .shared
             .sticks
-            .standing(assignment.stick, self.key(), group.stick_id())
+            .standing(assignment.stick, self.key(), group.stick_id)
         {
             // Its entry had the key of another connection, which cannot be looked up any more.
             Standing::Lost if matches!(self.client(), Client::LatestOf(_)) => Standing::Moved,

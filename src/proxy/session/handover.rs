@@ -12,8 +12,8 @@ use serde::{Deserialize, Serialize};
 use super::tcp::{Flush, Relay};
 use super::udp::HandedUdpClient;
 use super::{AfterPause, AnySession, MessageKey, Proxied, Session, State, Step, Tcp, Transport};
-use crate::config::{GroupId, ServiceId, ServiceSettings, UnixPath};
-use crate::groups::{GroupCounters, Waiter};
+use crate::config::{ServiceId, ServiceSettings, UnixPath};
+use crate::groups::{GroupCounters, StickId, Waiter};
 use crate::net::address::{Endpoint, Port};
 use crate::net::channel::{Incoming, Outgoing, invalid};
 use crate::proxy::End;
@@ -24,7 +24,8 @@ use crate::proxy::sockets::stream::{HandedStream, Stream, Watch};
 use crate::proxy::sockets::udp_ports::UdpPortsByKey;
 use crate::proxy::worker::Context;
 use crate::proxy::worker::arena::SessionId;
-use crate::stick_table::{Assignment, EntryRef, Position, StickTable, UsedEntry};
+use crate::stick_table::route::{Assignment, StickTable};
+use crate::stick_table::{EntryRef, Position, UsedEntry};
 use crate::util::clock::{Millis, in_ms};
 
 /// Between two looks at a stick table that is not ready.
@@ -43,7 +44,7 @@ pub struct HandedSession {
     message_key: MessageKey,
     assignment: Option<HandedAssignment>,
     /// The stick id of the group of which it has a slot.
-    slot: Option<GroupId>,
+    slot: Option<StickId>,
     accepted: Millis,
     queued_ms: u32,
     pub timeouts: Timeouts,
@@ -95,7 +96,7 @@ pub struct HandedTarget {
 
 #[derive(Debug, Serialize, Deserialize)]
 pub struct HandedAssignment {
-    pub stick_id: GroupId,
+    pub stick_id: StickId,
     #[serde(default)]
     needs_no_entry: bool,
     pub entry: Option<UsedEntry>,
@@ -236,12 +237,12 @@ impl<T: HandedTransport> Session<T> {
             port: self.listened(),
             message_key: self.message_key.clone(),
             assignment: self.assignment.map(|assignment| HandedAssignment {
-                stick_id: group.map_or(assignment.group, |group| group.stick_id()),
+                stick_id: assignment.group,
                 entry: cx.shared.sticks.describe(assignment.stick),
                 created: assignment.created,
                 needs_no_entry: assignment.stick == EntryRef::NONE,
             }),
-            slot: self.slot.as_deref().and_then(|(_, group)| group.stick_id()),
+            slot: self.slot.as_deref().map(|(group, _)| *group),
             accepted: self.accepted,
             queued_ms: self.queued_ms,
             service: self.config().id,
@@ -270,12 +271,9 @@ impl<T: HandedTransport> Session<T> {
         if let Some(target) = &handed.target {
             self.adopt_target(target, attached)?;
         }
-        if let Some(group) = handed
-            .slot
-            .and_then(|id| cx.generation.groups.by_stick_id(id))
-        {
+        if let Some(group) = handed.slot.and_then(|id| cx.generation.groups.of_stick(id)) {
             group.counters.slots.count_existing();
-            self.slot = Some(Box::new((group.id, Arc::clone(&group.counters))));
+            self.slot = Some(Box::new((group.stick_id, Arc::clone(&group.counters))));
         }
         cx.shared.connections.count_existing();
         self.enter(cx, handed.stage)
@@ -283,7 +281,7 @@ impl<T: HandedTransport> Session<T> {
     }
 
     fn adopt_assignment(&mut self, cx: &mut Context, handed: &HandedAssignment) {
-        let group = self.generation.groups.id_for_stick_id(handed.stick_id);
+        let number = self.generation.groups.number_for(handed.stick_id);
         let stick = match &handed.entry {
             Some(entry) => cx
                 .shared
@@ -293,11 +291,11 @@ impl<T: HandedTransport> Session<T> {
             None => EntryRef::STALE,
         };
         self.assignment = Some(Assignment {
-            group,
+            group: handed.stick_id,
             stick,
             created: handed.created,
         });
-        self.group_cell = Some(cx.cells.group(&cx.shared.cells, group));
+        self.group_cell = Some(cx.cells.group(&cx.shared.cells, number));
         if let Some(group) = self.assigned_group()
             && T::connected(self).is_some()
         {

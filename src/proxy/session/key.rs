@@ -5,7 +5,8 @@ use std::borrow::Cow;
 use std::net::SocketAddr;
 
 use super::{Session, Transport};
-use crate::config::{ClientKey, GroupId};
+use crate::config::ClientKey;
+use crate::groups::StickId;
 use crate::net::first_message::{Found, Missing};
 use crate::proxy::worker::Context;
 use crate::stick_table::{Client, ClientIp, Key, KeyParts, KeyRef};
@@ -55,7 +56,7 @@ impl<T: Transport> Session<T> {
         &mut self,
         cx: &Context,
         found: Result<Found<'_>, Missing>,
-    ) -> Option<GroupId> {
+    ) -> Option<StickId> {
         let named = match found {
             Ok(Found::Key(message)) => {
                 self.set_key(cx, Some(&message));
@@ -94,15 +95,15 @@ impl<T: Transport> Session<T> {
     }
 
     /// The group that serves its clients and has this server as its target, at this port if possible.
-    fn group_with(&self, server: SocketAddr) -> Option<GroupId> {
+    fn group_with(&self, server: SocketAddr) -> Option<StickId> {
         let groups = self.generation.groups.of_service(self.config().id);
         let usable = groups.filter(|group| group.status().is_usable());
         let at_host = usable.filter_map(|group| {
             let addresses = group.targets().get(&self.listened())?.addresses();
             let address = addresses.iter().find(|it| it.ip() == server.ip())?;
-            Some((address.port() != server.port(), group.id))
+            Some((address.port() != server.port(), group.id, group.stick_id))
         });
-        at_host.min().map(|(_, group)| group)
+        at_host.min().map(|(_, _, group)| group)
     }
 
     /// The client's address as keys use it.

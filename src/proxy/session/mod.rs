@@ -24,20 +24,22 @@ mod moving; // the same on the way to another machine
 mod tcp;
 mod udp;
 
+use std::cell::OnceCell;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use crate::config::{GroupId, IdleScope, ServiceSettings};
-use crate::groups::{AddressClaim, Group, GroupCounters, Groups};
+use crate::config::{IdleScope, ServiceSettings};
+use crate::groups::{AddressClaim, Group, GroupCounters, Groups, StickId};
 use crate::logging::RateLimit;
 use crate::net::address::{Endpoint, Port};
 use crate::net::fault::Fault;
 use crate::net::proxy_protocol::Tlvs;
 use crate::net::sys::PeerState;
-use crate::stick_table::{Assignment, EntryRef, Position, StickTable, candidates_for};
+use crate::stick_table::route::{Assignment, StickTable};
+use crate::stick_table::{EntryRef, Position, candidates_for};
 use crate::util::clock::Millis;
 
 use super::End;
@@ -102,7 +104,7 @@ pub trait Transport: Sized {
         Ok(false)
     }
     /// The stick table has chosen this group, which the session does not use yet.
-    fn assigned(_session: &mut Session<Self>, _cx: &mut Context, _group: GroupId) {}
+    fn assigned(_session: &mut Session<Self>, _cx: &mut Context, _group: StickId) {}
     /// When the target was connected, if it is.
     fn connected(session: &Session<Self>) -> Option<Millis>;
     /// When data last moved, if any has.
@@ -212,6 +214,9 @@ pub struct Session<T: Transport> {
     port: u16,
     /// This worker's counters for the port.
     port_cell: Arc<PortCell>,
+    /// The place in `movable_addresses` of the address that the client has reached, if it has one. It takes a
+    /// system call to find out, so that is done once.
+    movable_at: OnceCell<Option<u8>>,
     /// It counts among the connections of its client, as those are limited.
     is_counted: bool,
     /// What the key has besides the client's address.
@@ -222,7 +227,7 @@ pub struct Session<T: Transport> {
     /// This worker's counters for the group that the session was last given to.
     group_cell: Option<Arc<GroupCell>>,
     /// The group of which it has a slot, if the group's connections are limited.
-    slot: Option<Box<(GroupId, Arc<GroupCounters>)>>,
+    slot: Option<Box<(StickId, Arc<GroupCounters>)>>,
     /// How long it has waited for slots so far. The present wait is added when it ends.
     queued_ms: u32,
 
@@ -231,7 +236,7 @@ pub struct Session<T: Transport> {
     /// All that is kept of it from then on.
     connected_to: Option<Endpoint>,
     /// Groups that could not be reached, in order.
-    tried: Box<[GroupId]>,
+    tried: Box<[StickId]>,
     /// Set while a server that refuses is tried again.
     retry: Option<Box<Retry>>,
     /// How often the table's answer was outdated before the target was connected.
@@ -291,6 +296,7 @@ impl<T: Transport> Session<T> {
             proxied: None,
             port: port.number(),
             port_cell: cx.cells.port(&cx.shared.cells, port),
+            movable_at: OnceCell::new(),
             is_counted: false,
             message_key: MessageKey::None,
             assignment: None,
@@ -406,28 +412,22 @@ impl<T: Transport> Session<T> {
     }
 
     /// The groups that would take it as a new client, except these.
-    fn candidates<'g>(&self, groups: &'g Groups, tried: &[GroupId]) -> Vec<&'g Group> {
+    fn candidates<'g>(&self, groups: &'g Groups, tried: &[StickId]) -> Vec<&'g Group> {
         candidates_for(groups, self.listened(), self.key(), tried)
     }
 
     /// Its group in the generation in force, where the group may have another number.
     fn group_in_force<'g>(&self, cx: &'g Context) -> Option<&'g Group> {
-        cx.generation
-            .groups
-            .by_stick_id(self.assigned_group()?.stick_id())
+        cx.generation.groups.of_stick(self.assignment?.group)
     }
 
     /// By the stick table's answer; `None` if the generation has no such target.
     fn upstream<'g>(&self, generation: &'g Generation) -> Option<Upstream<'g>> {
-        self.upstream_of(generation, self.assignment?.group)
-    }
-
-    fn upstream_of<'g>(&self, generation: &'g Generation, group: GroupId) -> Option<Upstream<'g>> {
         let client = TransparentClient {
             address: self.client_address,
             is_from_header: self.proxied.is_some(),
         };
-        Upstream::new(generation, group, self.listened(), client)
+        Upstream::new(generation, self.assignment?.group, self.listened(), client)
     }
 
     /// How long it has waited for slots, without the present wait.
@@ -443,11 +443,11 @@ impl<T: Transport> Session<T> {
 
     /// The group that the stick table has chosen, as in the session's generation.
     fn assigned_group(&self) -> Option<&Group> {
-        self.generation.groups.get(self.assignment?.group)
+        self.generation.groups.of_stick(self.assignment?.group)
     }
 
-    /// The number of its group, or of the last one that it could not reach.
-    fn group(&self) -> Option<GroupId> {
+    /// Its group, or the last one that it could not reach.
+    fn group(&self) -> Option<StickId> {
         self.assignment
             .map(|assignment| assignment.group)
             .or_else(|| self.tried.last().copied())

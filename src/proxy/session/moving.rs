@@ -17,14 +17,18 @@ use crate::proxy::sockets::direction::Flow;
 use crate::proxy::sockets::repair::{self, Addresses, Rest, SocketCopy};
 use crate::proxy::sockets::stream::{HandedStream, Stream};
 use crate::proxy::worker::Context;
-use crate::stick_table::StickTable;
+use crate::stick_table::route::StickTable;
 
 impl<T: Transport> Session<T> {
     /// The address that the client has reached, if it is one of `movable_addresses`.
     pub(super) fn movable_address(&self, cx: &Context) -> Option<IpAddr> {
         let movable = &cx.generation.config.movable_addresses;
         movable.first()?;
-        self.transport.local_ip().filter(|ip| movable.contains(ip))
+        let at = self.movable_at.get_or_init(|| {
+            let reached = self.transport.local_ip()?;
+            u8::try_from(movable.iter().position(|&ip| ip == reached)?).ok()
+        });
+        movable.get(usize::from((*at)?)).copied()
     }
 
     /// The source of its connection to a target, if that has to be able to move too.

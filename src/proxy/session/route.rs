@@ -9,9 +9,8 @@ use super::{AfterPause, Session, State, Step, Transport};
 use crate::groups::{Group, Groups};
 use crate::proxy::End;
 use crate::proxy::worker::Context;
-use crate::stick_table::{
-    Assignment, Refusal, Route, RouteRequest, StickTable, Ticket, awaits_first_checks, is_outranked,
-};
+use crate::stick_table::route::{Assignment, Route, StickTable};
+use crate::stick_table::{Refusal, RouteRequest, Ticket, awaits_first_checks, is_outranked};
 
 /// How often a connection asks again because its entry changed while it was being connected.
 const MAX_REROUTES: u8 = 4;
@@ -59,7 +58,7 @@ impl<T: Transport> Session<T> {
         let groups = &self.generation.groups;
         groups.has_preferences()
             && groups
-                .get(assignment.group)
+                .of_stick(assignment.group)
                 .is_some_and(|it| self.fails_back(groups, it))
             && cx.now < self.accepted + self.config().connect_timeout
     }
@@ -121,10 +120,10 @@ impl<T: Transport> Session<T> {
         }
         // A node that has just joined may have given its groups other stick ids meanwhile.
         let in_force = self.generation_in_force(cx);
-        if matches!(route, Route::Group(it) if in_force.groups.by_stick_id(it.group).is_some()) {
+        if matches!(route, Route::Group(it) if in_force.groups.of_stick(it.group).is_some()) {
             self.generation = in_force;
         }
-        let route = route.numbered_by(&self.generation.groups);
+
         self.follow(cx, route)
     }
 
@@ -146,7 +145,10 @@ impl<T: Transport> Session<T> {
             client: self.client(),
             port: self.listened(),
             groups: &self.generation.groups,
-            slot_in: self.slot.as_deref().map(|(group, _)| *group),
+            slot_in: self
+                .slot
+                .as_deref()
+                .map(|(group, _)| self.generation.groups.number_for(*group)),
             ticket: Ticket {
                 worker: cx.index as u32,
                 token: self.id.to_u64(),

@@ -10,21 +10,20 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::{Session, State, Step, Transport};
-use crate::config::GroupId;
-use crate::groups::{GroupCounters, SlotResult, Waiter};
+use crate::groups::{GroupCounters, SlotResult, StickId, Waiter};
 use crate::proxy::End;
 use crate::proxy::worker::Context;
-use crate::stick_table::StickTable;
+use crate::stick_table::route::StickTable;
 use crate::util::clock::Millis;
 
 impl<T: Transport> Session<T> {
     /// Takes a slot of the group that the stick table has chosen. Returns whether the session may
     /// connect now; if not, it waits, or has moved to another group.
-    pub(super) fn take_slot(&mut self, cx: &mut Context, group: GroupId) -> Step<bool> {
+    pub(super) fn take_slot(&mut self, cx: &mut Context, group: StickId) -> Step<bool> {
         let waiter = self.waiter(cx);
         let generation = Rc::clone(&self.generation);
-        let group = generation.groups.get(group);
-        // Compared by the counters: the group's number may have changed since.
+        let group = generation.groups.of_stick(group);
+
         if let (Some((_, taken)), Some(group)) = (self.slot.as_deref(), group)
             && Arc::ptr_eq(taken, &group.counters)
         {
@@ -52,7 +51,7 @@ impl<T: Transport> Session<T> {
         match result {
             SlotResult::NotNeeded => Ok(true),
             SlotResult::Taken => {
-                self.slot = Some(Box::new((group.id, Arc::clone(&group.counters))));
+                self.slot = Some(Box::new((group.stick_id, Arc::clone(&group.counters))));
                 Ok(true)
             }
             SlotResult::Queued => {
@@ -126,11 +125,10 @@ impl<T: Transport> Session<T> {
         let assignment = self.assignment.ok_or(End::NoGroup)?;
         // A generation that was published while it waited applies to it too.
         let generation = self.generation_in_force(cx);
-        let number = generation.number_of(assignment.group, &self.generation);
-        self.slot = Some(Box::new((number, Arc::clone(&counters))));
+
+        self.slot = Some(Box::new((assignment.group, Arc::clone(&counters))));
         let groups = &generation.groups;
-        // The answer's number may be another group's now.
-        let group = groups.get(assignment.group);
+        let group = groups.of_stick(assignment.group);
         let is_same = group.is_some_and(|group| Arc::ptr_eq(&group.counters, &counters));
         let sticks = &cx.shared.sticks;
         if !is_same || !sticks.still_holds(assignment.stick, groups, cx.now) {
@@ -148,8 +146,11 @@ impl<T: Transport> Session<T> {
         let (State::Queued { .. }, Some(assignment)) = (&self.state, self.assignment) else {
             return Ok(());
         };
-        let group = cx.generation.number_of(assignment.group, &self.generation);
-        if cx.shared.sticks.is_served(group, &cx.generation.groups) {
+        if cx
+            .shared
+            .sticks
+            .is_served(assignment.group, &cx.generation.groups)
+        {
             return Ok(());
         }
         self.release_slot(cx);
@@ -172,17 +173,14 @@ impl<T: Transport> Session<T> {
         };
         // A generation that was published while it waited applies to it too.
         let generation = self.generation_in_force(cx);
-        let number_now = |id| generation.number_of(id, &self.generation);
-        let tried: Vec<GroupId> = self.tried.iter().copied().map(number_now).collect();
-        let mut passed_over = tried.clone();
-        passed_over.push(number_now(assignment.group));
+        let passed_over = [&self.tried[..], &[assignment.group]].concat();
         let others = self.candidates(&generation.groups, &passed_over);
         if !others.iter().any(|group| group.counters.slots.has_room()) {
             return Ok(false);
         }
         self.release_slot(cx);
         self.assignment = None;
-        self.tried = tried.into();
+
         self.generation = generation;
         let sticks = &cx.shared.sticks;
         let moved = sticks.cannot_serve(&self.request(cx), assignment, &passed_over);
@@ -202,7 +200,7 @@ impl<T: Transport> Session<T> {
             && group.max_connections.is_some()
         {
             group.counters.slots.count_existing();
-            self.slot = Some(Box::new((group.id, Arc::clone(&group.counters))));
+            self.slot = Some(Box::new((group.stick_id, Arc::clone(&group.counters))));
         }
     }
 }

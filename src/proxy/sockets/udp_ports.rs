@@ -192,8 +192,10 @@ pub fn worker_of(client: SocketAddr, workers: usize) -> usize {
 /// Has the kernel choose among the sockets of a port as [`worker_of`] does. Its own hash is a secret of
 /// each machine, and a session that moves has to reach the worker that will get its datagrams.
 fn steer_by_client(sockets: &[OwnedFd]) -> io::Result<()> {
-    use libc::{BPF_A, BPF_ABS, BPF_ALU, BPF_B, BPF_H, BPF_IND, BPF_JEQ, BPF_JMP, BPF_LD, BPF_LDX};
-    use libc::{BPF_MISC, BPF_MOD, BPF_MSH, BPF_RET, BPF_RSH, BPF_TAX, BPF_W, BPF_X, BPF_XOR};
+    use libc::{
+        BPF_A, BPF_ABS, BPF_ALU, BPF_B, BPF_H, BPF_IND, BPF_JEQ, BPF_JMP, BPF_LD, BPF_LDX,
+        BPF_MISC, BPF_MOD, BPF_MSH, BPF_RET, BPF_RSH, BPF_TAX, BPF_W, BPF_X, BPF_XOR,
+    };
     let jump = |code: u32, k, jt| libc::sock_filter {
         code: code as u16,
         jt,

@@ -181,9 +181,8 @@ fn drain_timeout_applies_if_the_group_was_renumbered_during_the_connect() {
     let mut rig = Rig::new("");
     let client = rig.connect();
     let ticket = rig.table.ticket(); // with the numbers of now
-    let [zero, one] = [GroupId(0), GroupId(1)];
-    rig.registry
-        .renumber(HashMap::from([(zero, one), (one, zero)]));
+    let swapped = [(GroupId(0), StickId(1)), (GroupId(1), StickId(0))];
+    rig.registry.set_stick_ids(HashMap::from(swapped));
     let other = TcpListener::bind("127.0.0.1:0").expect("bind");
     let address = |server: &TcpListener| server.local_addr().expect("address");
     let (port, target, other) = (rig.address.port(), address(&rig.server), address(&other));

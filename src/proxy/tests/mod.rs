@@ -10,10 +10,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use crate::config::{self, GroupId, KeyType, ProcessSettings};
-use crate::groups::{GroupCounters, GroupRegistry, Groups, SharedStatus};
-use crate::stick_table::{
-    Assignment, EntryRef, Refusal, Route, RouteRequest, Stale, StickTable, Ticket, UsedEntry,
-};
+use crate::groups::{GroupCounters, GroupRegistry, Groups, SharedStatus, StickId};
+use crate::stick_table::route::{Assignment, Route, StickTable};
+use crate::stick_table::{EntryRef, Refusal, RouteRequest, Stale, Ticket, UsedEntry};
 use crate::util::clock::{Clock, Millis};
 use crate::util::watched_loops::WatchedLoops;
 
@@ -79,7 +78,7 @@ impl StickTable for LateTable {
     fn still_holds(&self, _: EntryRef, _: &Groups, _: Millis) -> bool {
         !self.is_stale.load(Ordering::SeqCst)
     }
-    fn is_served(&self, _: GroupId, _: &Groups) -> bool {
+    fn is_served(&self, _: StickId, _: &Groups) -> bool {
         !self.is_unserved.load(Ordering::SeqCst)
     }
     fn is_movable(&self, _: Assignment) -> bool {
@@ -89,7 +88,7 @@ impl StickTable for LateTable {
         self.seen().calls.push("established");
         Ok(())
     }
-    fn connect_failed(&self, ask: &RouteRequest<'_>, _: Assignment, _: &[GroupId]) -> Route {
+    fn connect_failed(&self, ask: &RouteRequest<'_>, _: Assignment, _: &[StickId]) -> Route {
         let mut seen = self.seen();
         seen.calls.push("connect_failed");
         if !self.may_move.load(Ordering::SeqCst) {
@@ -144,7 +143,7 @@ impl Rig {
         let config = Rig::config(address.port(), target, extra);
         let table = Arc::new(LateTable::default());
         let registry = Arc::new(GroupRegistry::new(2));
-        let parts = Parts {
+        let parts = ProxyParts {
             inherited: Default::default(),
             workers: 2,
             key_type: KeyType::Ip,
@@ -194,7 +193,7 @@ impl Rig {
     }
 
     fn counters(&self) -> Arc<GroupCounters> {
-        self.registry.counters(GroupId(0))
+        self.registry.counters_of(StickId(0))
     }
 
     fn connect(&self) -> TcpStream {
@@ -227,7 +226,7 @@ impl Rig {
     }
 
     fn answer(&self, ticket: Ticket, route: Route) {
-        self.proxy.completer().complete(ticket, route);
+        self.proxy.completer().deliver(ticket, route);
     }
 }
 
@@ -239,7 +238,7 @@ fn group(number: u32) -> Route {
         version: 1,
     };
     Route::Group(Assignment {
-        group: GroupId(number),
+        group: StickId(number),
         stick,
         created: true,
     })

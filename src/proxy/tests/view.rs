@@ -87,3 +87,19 @@ fn a_client_that_ends_before_it_has_a_group_is_counted_without_one() {
     assert_eq!(view.group(GroupId(0)).connections_total, 0);
     rig.proxy.quit();
 }
+
+#[test]
+fn open_connections_count_for_their_group_after_it_was_renumbered() {
+    let mut rig = Rig::new("");
+    let _client = rig.connect();
+    rig.let_through();
+    let _served = rig.accept();
+    wait_for("the connection", || rig.counters().connections() == 1);
+    let swapped = [(GroupId(0), StickId(1)), (GroupId(1), StickId(0))];
+    rig.registry.set_stick_ids(swapped.into());
+    let groups = "groups.0.portmap = '192.0.2.1'\ngroups.1.portmap = '192.0.2.2'";
+    rig.reload(Rig::parse(rig.address.port(), groups));
+    let open = [0, 1].map(|id| rig.proxy.view().group(GroupId(id)).connections);
+    assert_eq!(open, [0, 1]);
+    rig.proxy.quit();
+}

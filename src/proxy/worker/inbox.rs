@@ -15,7 +15,8 @@ use crate::proxy::End;
 use crate::proxy::sockets::listener::ListenOptions;
 use crate::proxy::sockets::udp_ports::UdpPort;
 use crate::proxy::udp::Need;
-use crate::stick_table::{Route, Ticket};
+use crate::stick_table::Ticket;
+use crate::stick_table::route::Route;
 
 use super::Worker;
 use super::arena::{SessionId, Subject};

@@ -12,11 +12,10 @@ use super::arena::{Arena, SessionId};
 use super::inbox::Message;
 use crate::groups::Status;
 use crate::net::bind_source;
-use crate::proxy::End;
 use crate::proxy::generation::LocalGeneration;
 use crate::proxy::session::{AnySession, Review, Session, Step, Tcp, Udp};
-use crate::proxy::udp;
-use crate::stick_table::{Route, StickTable};
+use crate::proxy::{End, udp};
+use crate::stick_table::route::{Route, StickTable};
 use crate::util::clock::Millis;
 
 #[derive(Default)]

@@ -12,7 +12,7 @@ use super::peers::HostNames;
 use super::seconds;
 use crate::config::NoQuorum;
 use crate::groups::Status;
-use crate::stick_table::replicated::Agreed;
+use crate::stick_table::replicated::agreed::Agreed;
 use crate::stick_table::replicated::node::{NodeCounts, NodeStats};
 use crate::util::histogram::Histogram;
 

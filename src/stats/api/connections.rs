@@ -116,14 +116,14 @@ impl Statistics {
 
 fn shown(session: OpenSession, groups: &Groups) -> Connection {
     let (group, name) = session.group.unzip();
-    let in_force = group.and_then(|id| groups.by_stick_id(id));
+    let in_force = group.and_then(|id| groups.of_stick(id));
     Connection {
         client: canonical(session.client).to_string(),
         key: session.key.as_ref().to_string(),
         protocol: if session.port.is_udp() { "udp" } else { "tcp" }.to_owned(),
         port: session.port.number(),
         service: session.service,
-        group: group.map(|id| groups.id_for_stick_id(id).0),
+        group: group.map(|id| groups.number_for(id).0),
         group_name: in_force.map_or(name.flatten(), |it| it.name.clone()),
         target: session.target.map(|it| it.to_string()),
         age_seconds: seconds(session.age),

@@ -11,7 +11,7 @@ use utoipa::ToSchema;
 use super::healthchecks::Check;
 use super::{Statistics, page_response, seconds};
 use crate::config::GroupId;
-use crate::groups::{self, Status};
+use crate::groups::{self, Status, StickId};
 use crate::proxy::generation::Generation;
 use crate::proxy::{End, GroupTraffic};
 use crate::stats::request::{Query, Request, quoted};
@@ -328,7 +328,7 @@ impl Statistics {
         let left = match (counts.connections, counts.sticks) {
             (0, 0) => Some(Duration::ZERO),
             (_, 1..) if self.has_endless_stick(group) => None,
-            (0, _) => Some(self.last_stick_expiry(group.stick_id(), generation)),
+            (0, _) => Some(self.last_stick_expiry(group.stick_id, generation)),
             (_, 0) => timeout_left,
             // The entries of connections that are cut live for one more `expiration`.
             _ => timeout_left.map(|left| left + generation.config.expiration),
@@ -353,14 +353,14 @@ impl Statistics {
         let stick = self
             .sources
             .table
-            .get(key.as_ref(), self.sources.clock.now());
-        stick.is_some_and(|it| it.group == group.stick_id() && it.key.ip.has_endless_stick())
+            .stick(key.as_ref(), self.sources.clock.now());
+        stick.is_some_and(|it| it.group == group.stick_id && it.key.ip.has_endless_stick())
     }
 
     /// When the last stick of a group without connections expires. The table is searched at most
     /// once a second, for all such groups at once. The age of the result is not subtracted: a client
     /// may have come back meanwhile, and the API says "at most".
-    fn last_stick_expiry(&self, id: GroupId, generation: &Generation) -> Duration {
+    fn last_stick_expiry(&self, id: StickId, generation: &Generation) -> Duration {
         let mut expiries = self
             .last_stick_expiries
             .lock()
@@ -369,10 +369,10 @@ impl Statistics {
         if !expiries.0.as_ref().is_some_and(is_recent) {
             let groups = generation.groups.iter();
             let draining = groups.filter(|group| group.status() == Status::Draining);
-            let ids: BTreeSet<GroupId> = draining.map(groups::Group::stick_id).collect();
+            let ids: BTreeSet<StickId> = draining.map(|it| it.stick_id).collect();
             let now = self.sources.clock.now();
             let table = &self.sources.table;
-            let found = table.last_remaining(&ids, MAX_SEARCHED_SLOTS, now);
+            let found = table.last_expiries(&ids, MAX_SEARCHED_SLOTS, now);
             expiries.0 = Some((Instant::now(), found));
         }
         let found = expiries.0.as_ref();
@@ -383,7 +383,7 @@ impl Statistics {
 
 /// When the last sticks of Draining groups expire, and when that was found out.
 #[derive(Default)]
-pub(super) struct LastStickExpiries(Option<(Instant, BTreeMap<GroupId, Duration>)>);
+pub(super) struct LastStickExpiries(Option<(Instant, BTreeMap<StickId, Duration>)>);
 
 fn targets(group: &groups::Group) -> Vec<Target> {
     let targets = group.targets().iter().take(MAX_TARGETS);

@@ -15,7 +15,7 @@ use crate::stats::request::Request;
 use crate::stats::response::Response;
 #[cfg(test)]
 use crate::stats::spec::document::{Busy, Refused};
-use crate::stick_table::replicated::Agreed;
+use crate::stick_table::replicated::agreed::Agreed;
 
 /// The nodes of the cluster
 ///
@@ -75,7 +75,7 @@ impl Statistics {
         Peers::new(
             &cluster.stick_table.status(),
             &cluster.healthchecks.status(),
-            &cluster.node.replica().agreed_ref(),
+            &cluster.node.replica().peek_agreed(),
             &self.host_names(),
             boot_time(),
         )

@@ -13,7 +13,7 @@ use super::Statistics;
 use super::cluster_node::ClusterNode;
 use super::peers::HostNames;
 use crate::cluster::{RaftMember, shown_number};
-use crate::config::GroupId;
+use crate::groups::StickId;
 use crate::stats::request::Request;
 use crate::stats::response::Response;
 #[cfg(test)]
@@ -283,11 +283,11 @@ impl Statistics {
             RaftGroup::new(&status, observed.leader_changes(), &hosts, boot_time())
         };
         let replica = cluster.node.replica();
-        let (agreed, differences) = (replica.agreed(), cluster.differences());
+        let (agreed, differences) = (replica.load_agreed(), cluster.differences());
         let mut node = ClusterNode::new(cluster.node.stats(), &agreed, &differences, &hosts);
         let (generation, roles) = (self.sources.proxy.in_force(), replica.roles());
         for group in &mut node.agreed.groups {
-            group.id = shown_number(&generation.groups, &roles, GroupId(group.id)).0;
+            group.id = shown_number(&generation.groups, &roles, StickId(group.id)).0;
         }
         Raft {
             stick_table: Some(group(&cluster.stick_table)),

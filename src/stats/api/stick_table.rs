@@ -6,14 +6,15 @@ use utoipa::ToSchema;
 
 use super::{Statistics, seconds};
 use crate::config::{GroupId, IpNetwork};
-use crate::groups::{Group, Groups};
+use crate::groups::{Groups, StickId};
 use crate::stats::request::{Query, Request, quoted};
 #[cfg(test)]
 use crate::stats::response::Problem;
 use crate::stats::response::Response;
 #[cfg(test)]
 use crate::stats::spec::document::{Busy, Refused};
-use crate::stick_table::{AddressFilter, ClientIp, Cursor, EntryView, Key, KeyRef, PageLimits};
+use crate::stick_table::listing::EntryView;
+use crate::stick_table::{AddressFilter, ClientIp, Cursor, Key, KeyRef, PageLimits};
 
 /// A page ends after this many bytes of slices. Clients choose them, and each byte may take ten in
 /// JSON.
@@ -145,23 +146,22 @@ impl Statistics {
             slots: SLOTS_PER_PAGE,
         };
         let generation = self.sources.proxy.in_force();
-        let group = selection.group.map(|id| {
-            let group = generation.groups.get(GroupId(id));
-            group.map_or(GroupId(id), Group::stick_id)
-        });
-        let has_group = |found: GroupId| group.is_none_or(|group| group == found);
+        let group = selection
+            .group
+            .map(|id| generation.groups.stick_id_for(GroupId(id)));
+        let has_group = |found: StickId| group.is_none_or(|group| group == found);
         let from = selection.after.unwrap_or(Cursor::START);
         let (entries, next) = match selection.address {
-            None => table.search(from, limits, now, |_, of| has_group(of)),
+            None => table.find(from, limits, now, |_, of| has_group(of)),
             Some(AddressFilter::One(ip)) => {
                 let ip = ClientIp::new(ip, generation.config.key_ipv6_prefix);
                 let is_wanted =
                     |key: KeyRef<'_>, of| key.parts().address == Some(ip) && has_group(of);
                 // Each service has the client's entries in another place.
                 if generation.config.named_services().is_empty() {
-                    table.search_address(ip, selection.after, limits, now, |_, of| has_group(of))
+                    table.find_of_address(ip, selection.after, limits, now, |_, of| has_group(of))
                 } else {
-                    table.search(from, limits, now, is_wanted)
+                    table.find(from, limits, now, is_wanted)
                 }
             }
             Some(AddressFilter::Network(network)) => {
@@ -169,7 +169,7 @@ impl Statistics {
                 let is_wanted = |key: KeyRef<'_>, of| {
                     key.parts().address.is_some_and(|ip| network.contains(ip)) && has_group(of)
                 };
-                table.search(from, limits, now, is_wanted)
+                table.find(from, limits, now, is_wanted)
             }
         };
         let entries = entries.iter();
@@ -187,7 +187,7 @@ impl Statistics {
         let generation = self.sources.proxy.in_force();
         let key = key.cut_to(generation.config.key_ipv6_prefix);
         let table = &self.sources.table;
-        let entry = table.get(key.as_ref(), self.sources.clock.now())?;
+        let entry = table.stick(key.as_ref(), self.sources.clock.now())?;
         Some(shown(&entry, &generation.groups))
     }
 }
@@ -196,7 +196,7 @@ fn shown(entry: &EntryView, groups: &Groups) -> Stick {
     let key = entry.key.as_ref().to_string();
     // An address has no slash.
     let slice = key.split_once('/').map(|(_, slice)| slice.to_owned());
-    let (parts, group) = (entry.key.as_ref().parts(), groups.by_stick_id(entry.group));
+    let (parts, group) = (entry.key.as_ref().parts(), groups.of_stick(entry.group));
     Stick {
         ip: parts
             .address
@@ -205,7 +205,7 @@ fn shown(entry: &EntryView, groups: &Groups) -> Stick {
         service: parts.service.map(str::to_owned),
         slice,
         key,
-        group: groups.id_for_stick_id(entry.group).0,
+        group: groups.number_for(entry.group).0,
         expires_in_seconds: entry.expires_in.map(seconds),
         connections: entry.connections,
         provisional: entry.provisional,
@@ -272,7 +272,7 @@ mod tests {
                 ip: ClientIp::new("192.0.2.7".parse().unwrap(), 128),
                 slice: Some(slice[..].into()),
             },
-            group: GroupId(3),
+            group: StickId(3),
             expires_in: None,
             connections: 2,
             provisional: false,

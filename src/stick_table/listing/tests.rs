@@ -5,8 +5,10 @@ use std::collections::{HashMap, HashSet};
 use std::time::Instant;
 
 use super::*;
+use crate::stick_table::Remaining;
+use crate::stick_table::route::StickTable;
+use crate::stick_table::standalone::restore::RestoredEntry;
 use crate::stick_table::tests::fixtures::*;
-use crate::stick_table::{Remaining, RestoredEntry, StickTable};
 
 const WIDE: PageLimits = PageLimits {
     limit: 100,
@@ -42,13 +44,13 @@ fn every_wanted_entry_is_found_once_with_any_page_size() {
     }
     for slots in [1, 70, 10_000] {
         let search = PageLimits { slots, ..WIDE };
-        let wanted = |_: KeyRef<'_>, group| group == GroupId(2);
+        let wanted = |_: KeyRef<'_>, group| group == StickId(2);
         let found = all(search, |from| {
             table.search(from.unwrap_or_default(), search, second(1), wanted)
         });
         let keys: HashSet<Key> = found.iter().map(|entry| entry.key.clone()).collect();
         assert_eq!((found.len(), keys.len()), (2_500, 2_500), "{slots}");
-        assert!(found.iter().all(|entry| entry.group == GroupId(2)));
+        assert!(found.iter().all(|entry| entry.group == StickId(2)));
     }
 }
 
@@ -132,7 +134,7 @@ fn the_last_entry_of_each_group_is_found_or_nothing_is_reported() {
             );
         }
     }
-    let ids = BTreeSet::from([GroupId(1), GroupId(2), GroupId(3)]);
+    let ids = BTreeSet::from([StickId(1), StickId(2), StickId(3)]);
     let last = table.last_remaining(&ids, 100_000, second(4));
     let seconds: Vec<u64> = last.values().map(Duration::as_secs).collect();
     assert_eq!(seconds, [9, 10, 0]);
@@ -154,13 +156,13 @@ fn a_page_of_a_table_of_a_million_entries_looks_at_a_bounded_part_of_it() {
             ip: ip(number),
             slice: slice.map(|slice: u32| slice.to_be_bytes().into()),
         },
-        group: GroupId(number % 3),
+        group: StickId(number % 3),
         remaining: Remaining::Full,
-        returned: true,
+        visits: crate::stick_table::Visits::Regular,
     });
     let entries: Vec<_> = entries.collect();
     let count = entries.len();
-    assert_eq!(table.restore(entries, second(0)), count);
+    assert_eq!(table.restore_sticks(entries, second(0)), count);
     let search = PageLimits {
         limit: 1_000,
         slice_bytes: usize::MAX,
@@ -263,7 +265,7 @@ fn an_entry_is_shown_at_each_moment_of_its_life() {
     table.closed(answer.stick, second(60));
     let idle = table.get(key(1), second(64)).unwrap();
     assert_eq!(idle.expires_in, Some(Duration::from_secs(6)));
-    assert_eq!((idle.key, idle.group), (owned(1), GroupId(1)));
+    assert_eq!((idle.key, idle.group), (owned(1), StickId(1)));
     let expired = table.get(key(1), second(90)).unwrap();
     assert_eq!(expired.expires_in, Some(Duration::ZERO));
 }

@@ -6,19 +6,19 @@ use std::sync::Arc;
 
 use tcpffee_raft::ids::{Index, NodeId};
 
-use super::command::{
+use super::ops::{
     Discovered, GroupName, HealthStatus, Logged, LoggedOrder, MemberConfig, StickTableFull,
 };
 use crate::config::{GroupId, ServiceId};
-use crate::groups::Status;
 use crate::groups::saved_groups::Label;
+use crate::groups::{Status, StickId};
 
 /// Most fences that are listed. The others follow when the first have passed.
 pub(super) const MAX_FENCES: usize = 1024;
 
 /// What is agreed on after one index of the log.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Agreed {
+pub(crate) struct Agreed {
     /// The index of the last change here.
     pub index: Index,
     /// `expiration` in milliseconds; 0 before any member has sent its configuration.
@@ -28,25 +28,25 @@ pub struct Agreed {
     /// `stick_table_full`
     pub full: StickTableFull,
     /// Every group that a present member has, and those that are gone but still have entries.
-    pub groups: BTreeMap<GroupId, AgreedGroup>,
+    pub groups: BTreeMap<StickId, AgreedGroup>,
     /// The members that have sent their configuration.
     pub members: BTreeMap<NodeId, AgreedMember>,
     /// The status of groups by their health checks.
     pub health_statuses: Vec<HealthStatus>,
-    /// The indexes of changes that wait for [`Op::Passed`](super::command::Op::Passed), ascending,
+    /// The indexes of changes that wait for [`Op::Passed`](super::ops::Op::Passed), ascending,
     /// each once, at most 1,024.
     pub fences: Vec<Index>,
 }
 
 impl Agreed {
     /// Whether the group serves its clients.
-    pub fn is_usable(&self, group: GroupId) -> bool {
+    pub fn is_usable(&self, group: StickId) -> bool {
         let group = self.groups.get(&group);
         group.is_some_and(|group| group.status.is_usable())
     }
 
     /// [`Status::is_out_by_checks`], as agreed. A member that lacks the group keeps it out too.
-    pub fn is_out_by_checks(&self, group: GroupId) -> bool {
+    pub fn is_out_by_checks(&self, group: StickId) -> bool {
         let intended = self
             .intended(group)
             .map(|it| it.unwrap_or(Status::Disabled));
@@ -54,26 +54,26 @@ impl Agreed {
     }
 
     /// Whether a file, an operator or a health check has taken the group out.
-    pub(crate) fn is_kept_out(&self, group: GroupId) -> bool {
+    pub(crate) fn is_kept_out(&self, group: StickId) -> bool {
         self.checked(group) != Status::Up
             || self.intended(group).flatten().any(|it| it != Status::Up)
     }
 
     /// The group's status by its health checks.
-    fn checked(&self, group: GroupId) -> Status {
+    fn checked(&self, group: StickId) -> Status {
         let of_group = self.health_statuses.iter().filter(|it| it.group == group);
         of_group.fold(Status::Up, |worst, it| worst.max(it.status))
     }
 
     /// The group's status on each present member; `None` if the member lacks it.
-    fn intended(&self, group: GroupId) -> impl Iterator<Item = Option<Status>> {
+    fn intended(&self, group: StickId) -> impl Iterator<Item = Option<Status>> {
         let present = self.members.values().filter(|member| member.present);
         present.map(move |member| Some(member.config.group(group)?.status))
     }
 
     /// Whether the group gets new clients. A backup does so only while no other group is Up, which
     /// the proposing node has to check.
-    pub fn takes_new(&self, group: GroupId) -> bool {
+    pub fn takes_new(&self, group: StickId) -> bool {
         self.groups.get(&group).is_some_and(|group| group.takes_new)
     }
 }
@@ -97,7 +97,7 @@ pub(crate) struct Roles {
 }
 
 /// The label that was last stated for each stick id.
-pub(crate) type Labels = Arc<BTreeMap<GroupId, Logged<Label>>>;
+pub(crate) type Labels = Arc<BTreeMap<StickId, Logged<Label>>>;
 
 /// The address in use of each host name.
 pub(crate) type Addresses = Arc<BTreeMap<GroupName, Logged<IpAddr>>>;
@@ -107,8 +107,10 @@ pub(crate) const MAX_NAMES: usize = 8_192;
 
 impl Roles {
     /// The number to show for a stick id: that in the file that has last stated it.
-    pub fn number_of(&self, id: GroupId) -> GroupId {
-        self.labels.get(&id).map_or(id, |label| label.value.number)
+    pub fn number_of(&self, id: StickId) -> GroupId {
+        self.labels
+            .get(&id)
+            .map_or(id.as_number(), |label| label.value.number)
     }
 }
 
@@ -129,7 +131,7 @@ pub struct AgreedGroup {
 
 /// A member of the cluster that has sent its configuration.
 #[derive(Clone, Debug, PartialEq)]
-pub struct AgreedMember {
+pub(crate) struct AgreedMember {
     /// The process that sent it.
     pub boot: u64,
     /// Whether its configuration counts for the status of groups: it was not absent since.

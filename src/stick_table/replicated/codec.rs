@@ -8,9 +8,10 @@ mod values;
 use bytes::{BufMut, Bytes};
 use tcpffee_raft::ids::{Index, NodeId};
 
-use super::command::{AssignedEntry, Batch, BatchResult, Claim, ClientKey, Op, Outcome};
-use crate::config::GroupId;
-use crate::stick_table::{Key, KeyRef, Question, Visits};
+use super::ops::{AssignedEntry, Batch, BatchResult, Claim, ClientKey, Op, Outcome};
+use crate::groups::StickId;
+use crate::stick_table::question::Question;
+use crate::stick_table::{Key, KeyRef, Visits};
 use crate::util::bytes::{Malformed, Reader, put_bytes, put_option, put_varint};
 pub(in crate::stick_table) use values::*;
 
@@ -23,7 +24,7 @@ pub const MAX_OPS: usize = 4096;
 pub(super) const MAX_GROUPS: usize = 4096;
 
 /// Writes a batch as a command of the log. [`Batch::decode`] does not read more than `MAX_OPS`.
-pub fn encode(batch: &Batch) -> Bytes {
+pub(crate) fn encode(batch: &Batch) -> Bytes {
     let mut out = Vec::with_capacity(20 + batch.ops.len() * 32);
     out.put_u64_le(batch.from.0);
     out.put_u64_le(batch.boot);
@@ -222,7 +223,7 @@ fn put_op(out: &mut Vec<u8>, op: &Op) {
     }
 }
 
-fn put_placement(out: &mut Vec<u8>, kind: u8, key: &Key, group: GroupId, close: bool) {
+fn put_placement(out: &mut Vec<u8>, kind: u8, key: &Key, group: StickId, close: bool) {
     out.put_u8(kind);
     put_key(out, key.as_ref());
     put_varint(out, group.0.into());
@@ -251,7 +252,7 @@ fn get_claim(reader: &mut Reader<'_>) -> Result<Claim> {
 }
 
 /// `kind` is that of a client with a key. One that is known by its address has the next.
-fn put_assign(out: &mut Vec<u8>, kind: u8, client: &ClientKey, group: Option<GroupId>) {
+fn put_assign(out: &mut Vec<u8>, kind: u8, client: &ClientKey, group: Option<StickId>) {
     let (kind, key) = match *client {
         ClientKey::Key(ref key) => (kind, key.as_ref()),
         ClientKey::LatestOf(ip) => (kind + 1, KeyRef { ip, slice: None }),

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use tcpffee_raft::ids::{Index, LogTime};
 
-use super::command::EXCHANGES;
-use crate::config::GroupId;
+use super::ops::EXCHANGES;
+use crate::groups::StickId;
 use crate::stick_table::listing::{ListedEntry, Moment};
 use crate::stick_table::store::StoredEntry;
 use crate::stick_table::{ClientIp, KeyRef, Visits};
@@ -61,7 +61,7 @@ pub(in crate::stick_table) struct Entry {
     pub nodes: u64,
     /// The index at which an operator removed it, or nodes were asked about it; else 0.
     pub marked_at: Index,
-    pub group: GroupId,
+    pub group: StickId,
     pub state: EntryState,
     /// [`Visits::Regular`] if the client came before the log recorded visits.
     pub visits: Visits,
@@ -84,7 +84,7 @@ impl StoredEntry for Entry {
             expires: LogTime(0),
             nodes: 0,
             marked_at: Index(0),
-            group: GroupId(0),
+            group: StickId(0),
             state: EntryState::Free,
             visits: Visits::Regular,
             maker: 0,
@@ -103,7 +103,7 @@ impl StoredEntry for Entry {
         }
     }
 
-    fn group(&self) -> GroupId {
+    fn group(&self) -> StickId {
         self.group
     }
 }

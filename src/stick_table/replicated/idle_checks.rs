@@ -23,10 +23,10 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use tcpffee_raft::ids::{Index, LogTime, NodeId};
 
-#[cfg(doc)]
-use super::command::Op;
-use super::command::{Outcome, STATUS_HISTORY};
 use super::entry::{Entry, EntryState};
+#[cfg(doc)]
+use super::ops::Op;
+use super::ops::{Outcome, STATUS_HISTORY};
 use super::replica::Replica;
 use super::state::entries::ExpiryKey;
 use super::state::{Now, Sender, TableState};

@@ -8,12 +8,12 @@ use tcpffee_raft::ids::{Index, LogTime, NodeId, Term};
 use tcpffee_raft::machine::{Applied, Event, SnapshotSource, StateMachine};
 
 use super::agreed::Agreed;
-use super::command::{Batch, BatchResult, VERSION};
+use super::ops::{Batch, BatchResult, VERSION};
 use super::replica::Replica;
 use super::state::TableState;
 
 /// Is told what happens in the log, on the thread that applies it. Calls have to be short.
-pub trait Listener: Send {
+pub(crate) trait Listener: Send {
     /// Something that is agreed on has changed. Workers see it already.
     fn agreed_changed(&mut self, agreed: &Arc<Agreed>);
 
@@ -41,7 +41,7 @@ impl Listener for () {
 
 /// The state machine that writes to a replica, which it empties first. `own` is this node, for log
 /// lines.
-pub fn machine(
+pub(crate) fn machine(
     replica: Arc<Replica>,
     own: NodeId,
     listener: Box<dyn Listener>,

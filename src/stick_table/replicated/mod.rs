@@ -9,22 +9,22 @@
 //!
 //! The state depends on the log alone: on its commands, memberships and times, in their order. The
 //! [`Replica`] is the part that workers read while the log is applied: the entries, and what is
-//! agreed on ([`Agreed`]). The rest of the state belongs to the thread that applies the log.
+//! agreed on (`Agreed`). The rest of the state belongs to the thread that applies the log.
 
-pub(super) mod codec; // commands and results as bytes
-pub mod command; // what nodes propose, and the results
+pub(crate) mod codec; // commands and results as bytes
+pub(crate) mod ops; // what nodes propose, and the results
 
-mod machine; // connects the state to Raft
+pub(crate) mod machine; // connects the state to Raft
 mod state; // what commands do
 
-mod agreed; // settings, groups and members
+pub(crate) mod agreed; // settings, groups and members
 mod entry; // one entry
 mod history; // past statuses, for nodes that have missed them
 mod idle_checks; // which entries no node uses
 mod questions; // what operators ask all nodes about their connections
-mod replica; // what workers read
+pub(crate) mod replica; // what workers read
 mod shard; // entries, and copies for a snapshot
-mod snapshot; // the state as bytes
+pub(crate) mod snapshot; // the state as bytes
 mod surplus; // entries beyond the limit, for clients that are not answered yet
 
 pub mod node; // what a node answers its connections, and reports to the log
@@ -32,10 +32,16 @@ pub mod node; // what a node answers its connections, and reports to the log
 #[cfg(any(test, feature = "testing"))]
 pub mod exercise; // checks for arbitrary bytes, for tests and fuzz targets
 
-pub use agreed::{Agreed, AgreedGroup, AgreedMember};
+pub use agreed::AgreedGroup;
 pub(crate) use agreed::{Labels, MAX_NAMES, Roles};
-pub use codec::encode;
+
 pub use idle_checks::IdleCheck;
-pub use machine::{Listener, machine};
-pub use replica::{Replica, ReplicaEntry};
-pub use snapshot::seed;
+
+pub use replica::Replica;
+
+#[cfg(not(test))]
+pub use crate::released::command;
+#[cfg(not(test))]
+pub use crate::released::replicated::{
+    Agreed, AgreedMember, Listener, ReplicaEntry, encode, machine, seed,
+};

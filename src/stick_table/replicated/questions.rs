@@ -8,7 +8,7 @@ use tcpffee_raft::ids::NodeId;
 
 use super::agreed::Agreed;
 use super::node::Identity;
-use crate::stick_table::Question;
+use crate::stick_table::question::Question;
 
 /// Beyond so many, the oldest question is forgotten.
 const MAX_QUESTIONS: usize = 256;

@@ -18,8 +18,7 @@ use super::history::StatusHistory;
 use super::idle_checks::IdleChecks;
 use super::questions::Questions;
 use super::shard::Shard;
-use crate::config::GroupId;
-use crate::groups::GroupRegistry;
+use crate::groups::{GroupRegistry, StickId};
 use crate::stick_table::counts::GroupCounts;
 use crate::stick_table::listing::{ListedEntry, Moment, Shard as _, Sharded};
 use crate::stick_table::store::{KeyHasher, SHARDS, StoredEntry, shard_of};
@@ -35,7 +34,7 @@ pub struct Replica {
     members: MemberSlots,
     agreed: ArcSwap<Agreed>,
     /// Replaced before `agreed`, so it is never the older one.
-    pub(super) histories: ArcSwap<BTreeMap<GroupId, StatusHistory>>,
+    pub(super) histories: ArcSwap<BTreeMap<StickId, StatusHistory>>,
     /// The same.
     pub(super) roles: ArcSwap<Roles>,
     applied: AtomicU64,
@@ -57,9 +56,9 @@ type MemberSlots = [AtomicU64; MAX_MEMBERS];
 
 /// An entry as workers see it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ReplicaEntry {
+pub(crate) struct ReplicaEntry {
     /// The group.
-    pub group: GroupId,
+    pub group: StickId,
     /// The index of its creation, reassignment or last move.
     pub version: Index,
     /// When it expires; `HELD` while a node holds it.
@@ -73,7 +72,7 @@ pub struct ReplicaEntry {
     /// asked. A node may use the entry only if the log has given it the entry later than this.
     pub asked_at: Index,
     /// It is a regular client. Otherwise, the node that answers it may send
-    /// [`Op::Returned`](super::command::Op::Returned).
+    /// [`Op::Returned`](super::ops::Op::Returned).
     pub returned: bool,
 }
 
@@ -96,7 +95,7 @@ impl Sharded for Replica {
     fn moment(&self, _: Millis) -> Moment {
         Moment {
             now: Millis(self.time().0),
-            expiration: Duration::from_millis(self.agreed_ref().expiration_ms),
+            expiration: Duration::from_millis(self.peek_agreed().expiration_ms),
         }
     }
 }
@@ -127,7 +126,7 @@ impl Replica {
     }
 
     /// The entry of exactly this key, valid or not.
-    pub fn entry(&self, key: KeyRef<'_>) -> Option<ReplicaEntry> {
+    pub(crate) fn stick(&self, key: KeyRef<'_>) -> Option<ReplicaEntry> {
         self.look_at(key, |entry| self.as_seen(entry))
     }
 
@@ -157,10 +156,10 @@ impl Replica {
     }
 
     /// The newest valid entry of an address that has a slice and a usable group. An
-    /// [`Op::Assign`](super::command::Op::Assign) for the address would find the same one. It may
+    /// [`Op::Assign`](super::ops::Op::Assign) for the address would find the same one. It may
     /// be provisional.
-    pub fn latest_of(&self, ip: ClientIp) -> Option<(Key, ReplicaEntry)> {
-        let agreed = self.agreed_ref();
+    pub(crate) fn latest_stick(&self, ip: ClientIp) -> Option<(Key, ReplicaEntry)> {
+        let agreed = self.peek_agreed();
         let time = self.time();
         let ip_hash = self.hasher.ip(ip);
         let shard = self.lock(shard_of(ip_hash));
@@ -190,7 +189,7 @@ impl Replica {
     }
 
     /// What the nodes have agreed on.
-    pub fn agreed(&self) -> Arc<Agreed> {
+    pub(crate) fn load_agreed(&self) -> Arc<Agreed> {
         self.agreed.load_full()
     }
 
@@ -199,7 +198,7 @@ impl Replica {
     }
 
     /// [`Replica::agreed`] for a short use, without counting a reference.
-    pub fn agreed_ref(&self) -> Guard<Arc<Agreed>> {
+    pub(crate) fn peek_agreed(&self) -> Guard<Arc<Agreed>> {
         self.agreed.load()
     }
 

@@ -8,9 +8,9 @@
 //! - entries of unanswered clients, whatever `stick_table_full` says;
 //! - with `"evict"`, one answered client for each first answer, while those alone exceed the limit.
 
-use super::command::StickTableFull;
 use super::entry::after;
 use super::idle_checks::ASKED_AT_ONCE;
+use super::ops::StickTableFull;
 use super::state::{Now, TableState};
 use crate::stick_table::Visits;
 

@@ -2,11 +2,10 @@
 
 use std::time::Duration;
 
-use crate::config::GroupId;
-use crate::stick_table::Lifetime;
+use crate::groups::StickId;
 use crate::stick_table::listing::{ListedEntry, Moment};
 use crate::stick_table::store::{NO_SLOT, StoredEntry};
-use crate::stick_table::{ClientIp, KeyRef, Visits};
+use crate::stick_table::{ClientIp, KeyRef, Lifetime, Visits};
 use crate::util::clock::Millis;
 
 /// Where an entry is in its life.
@@ -37,7 +36,7 @@ pub(in crate::stick_table) struct Entry {
     pub last_activity: Millis,
     /// Different for each creation and reassignment; 0 in a free slot.
     pub version: u64,
-    pub group: GroupId,
+    pub group: StickId,
     /// Established connections.
     pub open: u32,
     /// Connections that were given this entry and are still connecting.
@@ -73,7 +72,7 @@ impl StoredEntry for Entry {
             slice: None,
             last_activity: Millis(0),
             version: 0,
-            group: GroupId(0),
+            group: StickId(0),
             open: 0,
             connecting: 0,
             prev: NO_SLOT,
@@ -96,7 +95,7 @@ impl StoredEntry for Entry {
         }
     }
 
-    fn group(&self) -> GroupId {
+    fn group(&self) -> StickId {
         self.group
     }
 }

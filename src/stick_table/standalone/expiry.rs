@@ -8,7 +8,8 @@ use std::collections::HashMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use crate::config::{GroupId, StickTableFull};
+use crate::config::StickTableFull;
+use crate::groups::StickId;
 use crate::stick_table::Visits;
 use crate::stick_table::store::{SHARDS, SLOTS_PER_LOCK};
 use crate::util::clock::Millis;
@@ -49,7 +50,7 @@ impl Table {
         if !has_expired(cell.oldest(), now, expiration) {
             return false;
         }
-        let mut removed: HashMap<(GroupId, Visits), usize> = HashMap::new();
+        let mut removed: HashMap<(StickId, Visits), usize> = HashMap::new();
         let mut shard = cell.lock();
         let now = shard.advance(now);
         for _ in 0..SLOTS_PER_LOCK {

@@ -5,7 +5,7 @@ use std::ops::ControlFlow;
 
 use super::Table;
 use super::shard::Shard;
-use crate::config::GroupId;
+use crate::groups::StickId;
 use crate::stick_table::listing::{Shard as _, Sharded};
 use crate::stick_table::store::{SLOTS_PER_LOCK, StoredEntry, shard_of};
 use crate::stick_table::{Client, ClientIp, Cursor, EntryRef, Key, KeyRef, Visits};
@@ -15,7 +15,7 @@ use crate::util::clock::Millis;
 #[derive(Clone, Debug)]
 pub(in crate::stick_table) struct Use {
     pub key: Key,
-    pub group: GroupId,
+    pub group: StickId,
     pub visits: Visits,
     /// Now, while a connection is open.
     pub active_at: Millis,
@@ -27,7 +27,7 @@ impl Table {
     pub(in crate::stick_table) fn add_known(
         &self,
         key: KeyRef<'_>,
-        group: GroupId,
+        group: StickId,
         visits: Visits,
         now: Millis,
     ) {
@@ -49,7 +49,7 @@ impl Table {
     }
 
     /// Replaces the stick ids of groups.
-    pub(in crate::stick_table) fn change_ids(&self, new_ids: &HashMap<GroupId, GroupId>) {
+    pub(in crate::stick_table) fn change_ids(&self, new_ids: &HashMap<StickId, StickId>) {
         let mut next = Some(Cursor::START);
         while let Some(from) = next {
             (_, next) = self.visit(from, SLOTS_PER_LOCK, |shard, slot| {

@@ -16,7 +16,7 @@ use bytes::BufMut;
 
 use super::Table;
 use super::entry::{Entry, EntryState};
-use crate::config::GroupId;
+use crate::groups::StickId;
 use crate::stick_table::listing::Sharded;
 use crate::stick_table::replicated::codec::{get_key, put_key};
 use crate::stick_table::store::{NO_SLOT, SLOTS_PER_LOCK, StoredEntry, shard_of};
@@ -45,7 +45,7 @@ pub struct TableCopy(Vec<Record>);
 struct Record {
     key: Key,
     flags: u8,
-    group: GroupId,
+    group: StickId,
     activity: Millis,
 }
 
@@ -75,7 +75,7 @@ impl TableCopy {
             self.0.push(Record {
                 key,
                 flags,
-                group: GroupId(group),
+                group: StickId(group),
                 activity: Millis(activity),
             });
         }
@@ -229,7 +229,7 @@ impl Table {
     }
 
     /// Counts an entry whatever the limit: as at a reload, a lower limit removes nothing.
-    pub(super) fn count_entry(&self, group: GroupId, visits: Visits) {
+    pub(super) fn count_entry(&self, group: StickId, visits: Visits) {
         self.count_of(visits).fetch_add(1, Ordering::Relaxed);
         self.group_counts.add(group, 1);
     }

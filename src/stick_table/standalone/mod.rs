@@ -20,7 +20,7 @@ mod handover;
 mod journal_queue;
 pub(super) mod lists;
 mod operators;
-mod restore;
+pub(crate) mod restore;
 pub mod save;
 pub(super) mod shard;
 
@@ -31,8 +31,8 @@ use std::time::Duration;
 
 use crossbeam_utils::CachePadded;
 
-use crate::config::{Balance, GroupId, ProcessSettings, StickTableFull};
-use crate::groups::{Group, GroupRegistry, Groups};
+use crate::config::{Balance, ProcessSettings, StickTableFull};
+use crate::groups::{Group, GroupRegistry, Groups, StickId};
 use crate::net::address::Port;
 use crate::util::clock::Millis;
 
@@ -41,15 +41,15 @@ use super::counts::{Counts, GroupCounts};
 use super::listing::{ListedEntry, Moment, Shard as _, Sharded};
 use super::store::{KeyHasher, SHARDS, StoredEntry, shard_of};
 use super::{
-    Assignment, Client, EntryRef, KeyRef, Refusal, Route, RouteRequest, Silence, Stale, Standing,
-    StickTable, UsedEntry, Visits,
+    Client, EntryRef, KeyRef, Refusal, RouteRequest, Silence, Stale, Standing, UsedEntry, Visits,
 };
+use crate::stick_table::route::{Assignment, Route, StickTable};
 use entry::EntryState;
 pub(super) use fallback::Use;
 pub use handover::TableCopy;
 use journal_queue::JournalSignal;
 use lists::NEVER;
-pub use restore::{Remaining, RestoredEntry};
+pub use restore::Remaining;
 use shard::Shard;
 
 /// The table's part of the configuration.
@@ -337,7 +337,7 @@ impl Table {
     fn reassign(&self, shard: &mut Shard, slot: u32, group: &Group, port: Port, now: Millis) {
         let before = shard.store[slot].group;
         self.recount(shard, slot, |shard| {
-            shard.reassign(slot, group.stick_id(), Visits::first_at(port), now);
+            shard.reassign(slot, group.stick_id, Visits::first_at(port), now);
         });
         self.group_counts.subtract(before, 1);
         group.counters.sticks.fetch_add(1, Ordering::Relaxed);
@@ -349,7 +349,7 @@ impl Table {
         &self,
         request: &RouteRequest<'_>,
         failed: Assignment,
-        tried: &[GroupId],
+        tried: &[StickId],
         is_server_fault: bool,
     ) -> Option<Assignment> {
         let mut shard = self.shard_of(failed.stick)?;
@@ -357,7 +357,7 @@ impl Table {
         let is_dead = is_server_fault
             && request
                 .groups
-                .get(failed.group)
+                .of_stick(failed.group)
                 .is_some_and(Group::is_out_by_checks);
         let Some(slot) = shard.current(failed.stick) else {
             return match is_dead {
@@ -396,14 +396,14 @@ impl Table {
         &self,
         shard: &mut Shard,
         request: &RouteRequest<'_>,
-        tried: &[GroupId],
+        tried: &[StickId],
         now: Millis,
     ) -> Option<Assignment> {
         let ip_hash = self.hasher.ip(request.client.new_key().ip);
         let slot = self.find(shard, ip_hash, request, now)?;
         let entry = &shard.store[slot];
         let group = usable(request.groups, entry.group)
-            .filter(|group| group.serves(request.port) && !tried.contains(&group.id))?;
+            .filter(|group| group.serves(request.port) && !tried.contains(&group.stick_id))?;
         if !entry.is_valid(now, shard.settings.expiration) {
             return None;
         }
@@ -468,7 +468,7 @@ impl StickTable for Table {
                 return refuse(&mut shard, Refusal::TableFull);
             }
         }
-        let slot = shard.insert(ip_hash, key, group.stick_id(), visits, now);
+        let slot = shard.insert(ip_hash, key, group.stick_id, visits, now);
         shard.counts.assignments += 1;
         group.counters.sticks.fetch_add(1, Ordering::Relaxed);
         Route::Group(assignment(&shard, slot, group, true))
@@ -513,9 +513,8 @@ impl StickTable for Table {
             })
     }
 
-    fn is_served(&self, group: GroupId, groups: &Groups) -> bool {
-        let group = groups.get(group);
-        group.is_some_and(|group| group.status().is_usable())
+    fn is_served(&self, group: StickId, groups: &Groups) -> bool {
+        usable(groups, group).is_some()
     }
 
     fn established(&self, entry: EntryRef, groups: &Groups, now: Millis) -> Result<(), Stale> {
@@ -541,7 +540,7 @@ impl StickTable for Table {
         &self,
         request: &RouteRequest<'_>,
         assignment: Assignment,
-        tried: &[GroupId],
+        tried: &[StickId],
     ) -> Route {
         moved(self.move_on(request, assignment, tried, true))
     }
@@ -550,7 +549,7 @@ impl StickTable for Table {
         &self,
         request: &RouteRequest<'_>,
         assignment: Assignment,
-        tried: &[GroupId],
+        tried: &[StickId],
     ) -> Route {
         moved(self.move_on(request, assignment, tried, false))
     }
@@ -568,7 +567,7 @@ impl StickTable for Table {
         latest.unwrap_or(at)
     }
 
-    fn standing(&self, entry: EntryRef, key: KeyRef<'_>, group: GroupId) -> Standing {
+    fn standing(&self, entry: EntryRef, key: KeyRef<'_>, group: StickId) -> Standing {
         let ip_hash = self.hasher.ip(key.ip);
         let at = shard_of(ip_hash);
         let shard = self.shards[at].lock();
@@ -620,14 +619,14 @@ impl StickTable for Table {
 }
 
 /// The group of an entry, if it serves its clients.
-fn usable(groups: &Groups, id: GroupId) -> Option<&Group> {
-    let group = groups.by_stick_id(id);
+fn usable(groups: &Groups, id: StickId) -> Option<&Group> {
+    let group = groups.of_stick(id);
     group.filter(|group| group.status().is_usable())
 }
 
 fn assignment(shard: &Shard, slot: u32, group: &Group, created: bool) -> Assignment {
     Assignment {
-        group: group.id,
+        group: group.stick_id,
         stick: shard.entry_ref(slot),
         created,
     }

@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering;
 
 use super::Table;
 use super::entry::EntryState;
-use crate::config::GroupId;
+use crate::groups::StickId;
 use crate::stick_table::listing::{EntryView, ListedEntry, Moment, Sharded};
 use crate::stick_table::store::shard_of;
 use crate::stick_table::{KeyRef, Visits};
@@ -14,7 +14,7 @@ impl Table {
     /// Removes the entry of exactly this key, even while connections are open, and returns it. The
     /// client's next connection gets a new assignment. Open connections stay with their target, and
     /// those being made ask again.
-    pub fn remove(&self, key: KeyRef<'_>, now: Millis) -> Option<EntryView> {
+    pub(crate) fn remove_stick(&self, key: KeyRef<'_>, now: Millis) -> Option<EntryView> {
         let ip_hash = self.hasher.ip(key.ip);
         let mut shard = self.shards[shard_of(ip_hash)].lock();
         let now = shard.advance(now);
@@ -32,7 +32,7 @@ impl Table {
 
     /// Gives a client the group with this stick id. Connections that are being made to another group ask
     /// again. Returns false if the client is new and the table is full.
-    pub(crate) fn place(&self, key: KeyRef<'_>, group: GroupId, now: Millis) -> bool {
+    pub(crate) fn place(&self, key: KeyRef<'_>, group: StickId, now: Millis) -> bool {
         let (ip_hash, settings) = (self.hasher.ip(key.ip), self.settings());
         let (at, visits) = (shard_of(ip_hash), Visits::Regular);
         let is_known = self.get(key, now).is_some();

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::config::GroupId;
+use crate::groups::StickId;
 use crate::stick_table::store::shard_of;
 use crate::stick_table::{Key, Visits};
 use crate::util::clock::Millis;
@@ -11,25 +11,15 @@ use super::Table;
 
 /// An entry from a save or a journal.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct RestoredEntry {
+pub(crate) struct RestoredEntry {
     /// The client.
     pub key: Key,
     /// Its group.
-    pub group: GroupId,
+    pub group: StickId,
     /// How long it lives from now on.
     pub remaining: Remaining,
-    /// The client has connected more than once, as far as is known.
-    pub returned: bool,
-}
-
-impl RestoredEntry {
-    fn visits(&self) -> Visits {
-        if self.returned {
-            Visits::Regular
-        } else {
-            Visits::Once
-        }
-    }
+    /// What the client has done, as far as is known.
+    pub visits: Visits,
 }
 
 /// How long a restored entry lives.
@@ -48,30 +38,19 @@ impl Table {
     ///
     /// Entries of groups that no longer exist are restored too. The groups may come back; if not,
     /// their clients get another one when they connect.
-    pub fn restore(&self, entries: Vec<RestoredEntry>, now: Millis) -> usize {
-        let visits: Vec<_> = entries.iter().map(RestoredEntry::visits).collect();
-        self.restore_with_visits(&entries, &visits, now)
-    }
-
-    /// [`Table::restore`], with the visits of each entry.
-    pub(crate) fn restore_with_visits(
-        &self,
-        entries: &[RestoredEntry],
-        visits: &[Visits],
-        now: Millis,
-    ) -> usize {
+    pub(crate) fn restore_sticks(&self, mut entries: Vec<RestoredEntry>, now: Millis) -> usize {
         let settings = self.settings();
-        let mut entries: Vec<_> = visits.iter().copied().zip(entries).collect();
-        entries.retain(|(_, entry)| entry.remaining != Remaining::Left(Duration::ZERO));
+
+        entries.retain(|entry| entry.remaining != Remaining::Left(Duration::ZERO));
         let surplus = entries.len().saturating_sub(settings.max_entries);
         if surplus > 0 {
-            entries.sort_by_key(|&(visits, entry)| (visits, entry.remaining));
+            entries.sort_by_key(|entry| (entry.visits, entry.remaining));
             entries.drain(..surplus);
         }
-        entries.sort_by_key(|(_, entry)| entry.remaining); // idle lists are in the order of activity
+        entries.sort_by_key(|entry| entry.remaining); // idle lists are in the order of activity
         let mut restored = 0;
-        for (visits, entry) in entries {
-            let key = entry.key.as_ref();
+        for entry in entries {
+            let (key, visits) = (entry.key.as_ref(), entry.visits);
             let ip_hash = self.hasher.ip(key.ip);
             let mut shard = self.shards[shard_of(ip_hash)].lock();
             let is_known = shard.store.find(ip_hash, key).is_some();
@@ -93,8 +72,9 @@ impl Table {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::stick_table::Settings;
+    use crate::stick_table::route::StickTable;
     use crate::stick_table::tests::fixtures::*;
-    use crate::stick_table::{Settings, StickTable};
 
     fn entry(number: u32, group: u32, remaining: Remaining) -> RestoredEntry {
         RestoredEntry {
@@ -102,9 +82,9 @@ mod tests {
                 ip: ip(number),
                 slice: None,
             },
-            group: GroupId(group),
+            group: StickId(group),
             remaining,
-            returned: true,
+            visits: Visits::Regular,
         }
     }
 
@@ -123,7 +103,7 @@ mod tests {
             entry(4, 2, left(0)),
             entry(5, 2, left(1_000)),
         ];
-        assert_eq!(table.restore(entries, second(0)), 4);
+        assert_eq!(table.restore_sticks(entries, second(0)), 4);
         assert_eq!((cluster.sticks(1), cluster.sticks(2)), (1, 3));
         assert_eq!(table.sweep(second(1)), 1);
         assert_eq!(table.sweep(second(3)), 1);
@@ -137,9 +117,9 @@ mod tests {
         let cluster = Cluster::new();
         let table = cluster.table(settings());
         let groups = cluster.groups([up(1), up(2)]);
-        table.restore(vec![entry(1, 2, left(3))], second(0));
+        table.restore_sticks(vec![entry(1, 2, left(3))], second(0));
         let answer = route(&table, key(1), &groups, second(2));
-        assert_eq!((answer.group, answer.created), (GroupId(2), false));
+        assert_eq!((answer.group, answer.created), (StickId(2), false));
         table.established(answer.stick, &groups, second(2)).unwrap();
     }
 
@@ -151,7 +131,7 @@ mod tests {
             ..settings()
         });
         let entries = (1..=5).map(|number| entry(number, 1, left(number.into())));
-        assert_eq!(table.restore(entries.collect(), second(0)), 2);
+        assert_eq!(table.restore_sticks(entries.collect(), second(0)), 2);
         assert!(table.get(key(4), second(0)).is_some());
         assert!(table.get(key(5), second(0)).is_some());
         assert_eq!(cluster.sticks(1), 2);
@@ -163,9 +143,16 @@ mod tests {
             max_entries: 2,
             ..settings()
         });
-        let entries = [(1, 1), (2, 8), (3, 9)].map(|(it, time)| entry(it, 1, left(time)));
-        let visits = [Visits::Once, Visits::Unanswered, Visits::Unanswered];
-        assert_eq!(table.restore_with_visits(&entries, &visits, second(0)), 2);
+        let entries = [
+            (1, 1, Visits::Once),
+            (2, 8, Visits::Unanswered),
+            (3, 9, Visits::Unanswered),
+        ];
+        let entries = entries.map(|(it, time, visits)| RestoredEntry {
+            visits,
+            ..entry(it, 1, left(time))
+        });
+        assert_eq!(table.restore_sticks(entries.into(), second(0)), 2);
         let visits = [1, 2, 3].map(|number| visits_of(&table, key(number)));
         assert_eq!(visits, [Some(Visits::Once), None, Some(Visits::Unanswered)]);
     }
@@ -180,9 +167,9 @@ mod tests {
         let entries = (1..=6).map(|number| entry(number, 1, left(number.into())));
         let mut entries: Vec<RestoredEntry> = entries.collect();
         for scanned in &mut entries[2..] {
-            scanned.returned = false;
+            scanned.visits = Visits::Once;
         }
-        assert_eq!(table.restore(entries, second(0)), 3);
+        assert_eq!(table.restore_sticks(entries, second(0)), 3);
         for number in [1, 2, 6] {
             assert!(
                 table.get(key(number), second(0)).is_some(),

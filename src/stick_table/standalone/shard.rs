@@ -4,12 +4,11 @@
 
 use std::collections::{HashSet, VecDeque};
 
-use crate::config::GroupId;
-use crate::stick_table::Silence;
+use crate::groups::StickId;
 use crate::stick_table::counts::ShardCounts;
 use crate::stick_table::listing::{self, ListedEntry};
 use crate::stick_table::store::{KeyHasher, NO_SLOT, SHARDS, SLOTS_PER_LOCK, Store, StoredEntry};
-use crate::stick_table::{ClientIp, EntryRef, Key, KeyRef, Settings, Visits};
+use crate::stick_table::{ClientIp, EntryRef, Key, KeyRef, Settings, Silence, Visits};
 use crate::util::clock::Millis;
 
 use super::entry::{Entry, EntryState, SliceKey};
@@ -100,7 +99,7 @@ impl Shard {
         &mut self,
         ip_hash: u64,
         key: KeyRef<'_>,
-        group: GroupId,
+        group: StickId,
         visits: Visits,
         now: Millis,
     ) -> u32 {
@@ -134,7 +133,7 @@ impl Shard {
 
     /// Gives an entry to another group: provisional, with a new version and one connection
     /// connecting. Existing references become stale. `first`: the visits of a new client.
-    pub fn reassign(&mut self, slot: u32, group: GroupId, first: Visits, now: Millis) {
+    pub fn reassign(&mut self, slot: u32, group: StickId, first: Visits, now: Millis) {
         self.note_change(slot);
         self.leave_idle_list(slot);
         let version = self.take_version();
@@ -157,7 +156,7 @@ impl Shard {
     }
 
     /// The group of an entry has got another stick id.
-    pub fn change_id(&mut self, slot: u32, id: GroupId) {
+    pub fn change_id(&mut self, slot: u32, id: StickId) {
         self.note_change(slot);
         let entry = &mut self.store[slot];
         (entry.group, entry.stored) = (id, false);
@@ -381,7 +380,7 @@ impl Shard {
         &mut self,
         ip_hash: u64,
         key: KeyRef<'_>,
-        group: GroupId,
+        group: StickId,
         visits: Visits,
         activity: Millis,
     ) {
@@ -417,7 +416,7 @@ impl Shard {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::stick_table) enum Expired {
     /// It was removed from this group.
-    Removed(GroupId, Visits),
+    Removed(StickId, Visits),
     /// It stays while connections are being made on it.
     Lapsed,
 }

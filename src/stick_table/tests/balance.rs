@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use crate::config::{Balance, GroupId};
-use crate::groups::{Groups, Status};
+use crate::groups::{Groups, Status, StickId};
 use crate::util::clock::Millis;
 
 use super::fixtures::*;
@@ -127,7 +127,7 @@ fn only_groups_that_are_up_with_a_target_are_candidates() {
 fn backups_take_keys_only_without_another_candidate() {
     let cluster = Cluster::new();
     let balancer = Balancer::default();
-    let choose = |groups: &Groups, tried: &[GroupId]| {
+    let choose = |groups: &Groups, tried: &[StickId]| {
         balancer
             .choose(Balance::LeastSticks, groups, PORT, key(1), tried, NOW)
             .map(|group| group.id.0)
@@ -135,7 +135,7 @@ fn backups_take_keys_only_without_another_candidate() {
     let ordinary = cluster.groups([up(1).backup(), up(2)]);
     assert_eq!(choose(&ordinary, &[]), Some(2));
     // A failed connect does not bring in the backups: group 2 still is Up.
-    assert_eq!(choose(&ordinary, &[GroupId(2)]), None);
+    assert_eq!(choose(&ordinary, &[StickId(2)]), None);
     for other in [
         up(2).status(Status::Draining),
         up(2).status(Status::Disabled),
@@ -289,7 +289,7 @@ fn slow_start_moves_hash_keys_only_to_the_starting_group() {
 #[test]
 fn new_clients_go_to_groups_that_have_passed_or_wait_for_first_results() {
     use crate::groups::FirstCheck::{Failed, Passed, Running, Slow};
-    use crate::stick_table::{awaits_first_checks, candidates};
+    use crate::stick_table::{awaits_first_checks, candidates_for};
     let groups = Cluster::new().groups([up(0), up(1), up(2).backup()]);
     for (results, expected) in [
         ([Passed, Passed, Running], &[0, 1][..]),
@@ -304,7 +304,7 @@ fn new_clients_go_to_groups_that_have_passed_or_wait_for_first_results() {
         for (group, result) in groups.iter().zip(results) {
             group.health.set_first_check(result);
         }
-        let found: Vec<u32> = candidates(&groups, PORT, &[])
+        let found: Vec<u32> = candidates_for(&groups, PORT, key(1), &[])
             .iter()
             .map(|it| it.id.0)
             .collect();

@@ -2,7 +2,8 @@
 
 use super::fixtures::*;
 use crate::config::StickTableFull;
-use crate::stick_table::{Refusal, Settings, StickTable};
+use crate::stick_table::route::StickTable;
+use crate::stick_table::{Refusal, Settings};
 
 #[test]
 fn a_full_table_refuses_new_keys_and_serves_known_ones() {

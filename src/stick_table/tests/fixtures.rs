@@ -6,15 +6,15 @@ use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use crate::config::{Balance, GroupId, GroupSettings, ProcessSettings, StickTableFull, valid};
-use crate::groups::{Group, GroupRegistry, Groups, SharedStatus, Status, Target};
+use crate::groups::{Group, GroupRegistry, Groups, SharedStatus, Status, StickId, Target};
 use crate::net::address::Port;
 use crate::util::clock::Millis;
 
 pub(in crate::stick_table) use crate::stick_table::listing::Sharded;
+use crate::stick_table::route::{Assignment, Route, StickTable};
 use crate::stick_table::store::shard_of;
 use crate::stick_table::{
-    Assignment, Client, ClientIp, KeyRef, Refusal, Route, RouteRequest, Settings, StickTable,
-    Table, Ticket, Visits,
+    Client, ClientIp, KeyRef, Refusal, RouteRequest, Settings, Table, Ticket, Visits,
 };
 
 /// The port that every group serves unless a test says otherwise.
@@ -105,14 +105,14 @@ impl Cluster {
         Group::configured_by(
             &config,
             targets.collect(),
-            self.registry.counters(config.id),
+            self.registry.counters_of(StickId(wanted.id)),
             Arc::new(SharedStatus::up()),
         )
     }
 
     pub fn sticks(&self, id: u32) -> u64 {
         self.registry
-            .counters(GroupId(id))
+            .counters_of(StickId(id))
             .sticks
             .load(Ordering::Relaxed)
     }

@@ -2,20 +2,18 @@
 
 use std::time::Duration;
 
-use crate::config::GroupId;
-use crate::groups::{Groups, Status};
+use crate::groups::{Groups, Status, StickId};
 use crate::util::clock::Millis;
 
 use super::fixtures::*;
-use crate::stick_table::{
-    Assignment, Client, Refusal, Route, RouteRequest, Settings, Stale, StickTable, Table,
-};
+use crate::stick_table::route::{Assignment, Route, StickTable};
+use crate::stick_table::{Client, Refusal, RouteRequest, Settings, Stale, Table};
 
 /// The answer to a connection that failed, if its client may not change its group.
 const KEEPS_GROUP: Route = Route::Refuse(Refusal::ConnectFailed);
 
 fn fail(table: &Table, groups: &Groups, answer: Assignment, tried: &[u32], now: Millis) -> Route {
-    let tried: Vec<GroupId> = tried.iter().map(|&id| GroupId(id)).collect();
+    let tried: Vec<StickId> = tried.iter().map(|&id| StickId(id)).collect();
     table.connect_failed(&ask(key(1), groups, now), answer, &tried)
 }
 
@@ -25,14 +23,14 @@ fn a_key_keeps_its_group_until_expiration_after_its_last_close() {
     let table = cluster.table(settings());
     let both = cluster.groups([up(1), up(2)]);
     let first = visit(&table, key(1), &both, second(0));
-    assert_eq!(first.group, GroupId(1));
+    assert_eq!(first.group, StickId(1));
     assert!(first.created);
 
     // Group 1 now has more sticks, so a new key would go to group 2.
     let again = visit(&table, key(1), &both, second(9));
-    assert_eq!((again.group, again.created), (GroupId(1), false));
+    assert_eq!((again.group, again.created), (StickId(1), false));
     let again = visit(&table, key(1), &both, Millis(second(19).0 - 1));
-    assert_eq!(again.group, GroupId(1));
+    assert_eq!(again.group, StickId(1));
 
     visit(&table, key(2), &both, second(28));
     visit(&table, key(3), &both, second(28)); // a tie, so group 1 again
@@ -40,7 +38,7 @@ fn a_key_keeps_its_group_until_expiration_after_its_last_close() {
     assert!(!just_before.created);
     table.abandoned(just_before.stick, second(29));
     let reassigned = route(&table, key(1), &both, Millis(second(29).0 - 1));
-    assert_eq!((reassigned.group, reassigned.created), (GroupId(2), true));
+    assert_eq!((reassigned.group, reassigned.created), (StickId(2), true));
 }
 
 #[test]
@@ -52,7 +50,7 @@ fn an_open_connection_holds_its_entry() {
     table.established(first.stick, &groups, second(0)).unwrap();
     assert_eq!(table.sweep(second(1000)), 0);
     let later = route(&table, key(1), &groups, second(1000));
-    assert_eq!((later.group, later.created), (GroupId(1), false));
+    assert_eq!((later.group, later.created), (StickId(1), false));
     table.closed(first.stick, second(1001));
     table.abandoned(later.stick, second(1001));
     assert_eq!(table.sweep(second(1010)), 0);
@@ -70,12 +68,12 @@ fn connecting_does_not_extend_an_entry() {
     let groups = cluster.groups([up(1).status(Status::Draining), up(2)]);
     for now in 1..10 {
         let answer = route(&table, key(1), &groups, second(now));
-        assert_eq!(answer.group, GroupId(1), "the stick binds at {now} s");
+        assert_eq!(answer.group, StickId(1), "the stick binds at {now} s");
         let after = fail(&table, &groups, answer, &[1], second(now));
         assert_eq!(after, KEEPS_GROUP);
     }
     let elsewhere = route(&table, key(1), &groups, second(10));
-    assert_eq!(elsewhere.group, GroupId(2));
+    assert_eq!(elsewhere.group, StickId(2));
 }
 
 #[test]
@@ -86,7 +84,7 @@ fn overlapping_connects_to_a_dead_group_do_not_extend_a_provisional_entry() {
     let mut last = route(&table, key(1), &groups, second(0));
     for now in 1..10 {
         let next = route(&table, key(1), &groups, second(now));
-        assert_eq!(next.group, GroupId(1));
+        assert_eq!(next.group, StickId(1));
         assert_eq!(fail(&table, &groups, last, &[1], second(now)), KEEPS_GROUP);
         last = next;
     }
@@ -95,10 +93,10 @@ fn overlapping_connects_to_a_dead_group_do_not_extend_a_provisional_entry() {
     assert_eq!(fail(&table, &groups, last, &[1], second(10)), KEEPS_GROUP);
     let Route::Group(moved) = fail(&table, &groups, fresh, &[1], second(10)) else {
         // It may have been given group 2 at once.
-        assert_eq!(fresh.group, GroupId(2));
+        assert_eq!(fresh.group, StickId(2));
         return;
     };
-    assert_eq!(moved.group, GroupId(2));
+    assert_eq!(moved.group, StickId(2));
 }
 
 #[test]
@@ -110,7 +108,7 @@ fn only_the_first_connection_moves_a_new_entry() {
     let Route::Group(moved) = fail(&table, &groups, first, &[1], second(1)) else {
         panic!("not moved");
     };
-    assert_eq!((moved.group, moved.created), (GroupId(2), true));
+    assert_eq!((moved.group, moved.created), (StickId(2), true));
     assert_ne!(moved.stick.version, first.stick.version);
     assert_eq!((cluster.sticks(1), cluster.sticks(2)), (0, 1));
     assert_eq!(
@@ -173,7 +171,7 @@ fn a_key_of_a_disabled_or_removed_group_is_assigned_anew() {
     let held = route(&table, key(1), &cluster.groups([up(1)]), second(0));
     let disabled = cluster.groups([up(1).status(Status::Disabled), up(2)]);
     let reassigned = route(&table, key(1), &disabled, second(1));
-    assert_eq!((reassigned.group, reassigned.created), (GroupId(2), true));
+    assert_eq!((reassigned.group, reassigned.created), (StickId(2), true));
     assert_eq!((cluster.sticks(1), cluster.sticks(2)), (0, 1));
 
     // References to the old assignment don't change the new one.
@@ -189,7 +187,7 @@ fn a_key_of_a_disabled_or_removed_group_is_assigned_anew() {
         .unwrap();
 
     let removed = cluster.groups([up(3)]);
-    assert_eq!(route(&table, key(1), &removed, second(2)).group, GroupId(3));
+    assert_eq!(route(&table, key(1), &removed, second(2)).group, StickId(3));
     assert_eq!(table.counts().reassignments, 2);
 }
 
@@ -200,7 +198,7 @@ fn a_provisional_entry_of_a_disabled_group_is_assigned_anew() {
     let creator = route(&table, key(1), &cluster.groups([up(1)]), second(0));
     let groups = cluster.groups([up(1).status(Status::Disabled), up(2)]);
     let other = route(&table, key(1), &groups, second(0));
-    assert_eq!((other.group, other.created), (GroupId(2), true));
+    assert_eq!((other.group, other.created), (StickId(2), true));
     assert_eq!(
         table.established(creator.stick, &groups, second(0)),
         Err(Stale)
@@ -221,7 +219,7 @@ fn establishing_on_a_group_disabled_meanwhile_is_stale() {
         Err(Stale)
     );
     let reassigned = route(&table, key(1), &disabled, second(0));
-    assert_eq!((reassigned.group, reassigned.created), (GroupId(2), true));
+    assert_eq!((reassigned.group, reassigned.created), (StickId(2), true));
 }
 
 #[test]
@@ -230,9 +228,9 @@ fn a_draining_group_keeps_its_keys_and_takes_no_new_ones() {
     let table = cluster.table(settings());
     visit(&table, key(1), &cluster.groups([up(1)]), second(0));
     let groups = cluster.groups([up(1).status(Status::Draining), up(2)]);
-    assert_eq!(route(&table, key(1), &groups, second(1)).group, GroupId(1));
-    assert_eq!(route(&table, key(2), &groups, second(1)).group, GroupId(2));
-    assert_eq!(route(&table, key(3), &groups, second(1)).group, GroupId(2));
+    assert_eq!(route(&table, key(1), &groups, second(1)).group, StickId(1));
+    assert_eq!(route(&table, key(2), &groups, second(1)).group, StickId(2));
+    assert_eq!(route(&table, key(3), &groups, second(1)).group, StickId(2));
 }
 
 #[test]
@@ -244,9 +242,9 @@ fn a_missing_target_never_moves_an_entry() {
     let mut on_other_port = ask(key(1), &groups, second(1));
     on_other_port.port = OTHER_PORT;
     assert_eq!(refusal(&table, &on_other_port), Refusal::NoTarget);
-    assert_eq!(route(&table, key(1), &groups, second(1)).group, GroupId(1));
+    assert_eq!(route(&table, key(1), &groups, second(1)).group, StickId(1));
     on_other_port.client = Client::Key(key(2));
-    assert_eq!(group_of(table.route(&on_other_port)).group, GroupId(2));
+    assert_eq!(group_of(table.route(&on_other_port)).group, StickId(2));
 }
 
 #[test]
@@ -359,7 +357,7 @@ fn ports_without_a_slice_use_the_latest_slice_entry_of_the_address() {
     let a = visit(&table, slice_key(1, b"a"), &groups, second(0)).group;
     let b = visit(&table, slice_key(1, b"b"), &groups, second(1)).group;
     let c = visit(&table, slice_key(1, b"c"), &groups, second(2)).group;
-    assert_eq!([a, b, c], [GroupId(1), GroupId(2), GroupId(3)]);
+    assert_eq!([a, b, c], [StickId(1), StickId(2), StickId(3)]);
     assert_eq!(latest(&groups, second(3)).group, c);
     visit(&table, slice_key(1, b"a"), &groups, second(4));
     assert_eq!(latest(&groups, second(5)).group, a);
@@ -400,7 +398,7 @@ fn a_late_clock_reading_does_not_disorder_the_shard() {
 /// Two groups. The checks of the first one fail.
 fn first_fails(cluster: &Cluster) -> Groups {
     let groups = cluster.groups([up(1), up(2)]);
-    let first = groups.get(GroupId(1)).unwrap();
+    let first = groups.of_stick(StickId(1)).unwrap();
     first.health.set(Status::Draining, "a check fails");
     groups
 }
@@ -412,13 +410,13 @@ fn a_known_client_of_a_dead_server_gets_another_group() {
     visit(&table, key(1), &cluster.groups([up(1)]), second(0));
     let groups = first_fails(&cluster);
     let known = route(&table, key(1), &groups, second(1));
-    assert_eq!((known.group, known.created), (GroupId(1), false));
+    assert_eq!((known.group, known.created), (StickId(1), false));
     let Route::Group(moved) = fail(&table, &groups, known, &[1], second(1)) else {
         panic!("its server is dead");
     };
-    assert_eq!((moved.group, moved.created), (GroupId(2), true));
+    assert_eq!((moved.group, moved.created), (StickId(2), true));
     table.established(moved.stick, &groups, second(1)).unwrap();
-    assert_eq!(route(&table, key(1), &groups, second(1)).group, GroupId(2));
+    assert_eq!(route(&table, key(1), &groups, second(1)).group, StickId(2));
     assert_eq!((cluster.sticks(1), cluster.sticks(2)), (0, 1));
     assert_eq!((table.counts().reassignments, table.counts().moves), (1, 0));
 }
@@ -429,14 +427,14 @@ fn only_a_failing_check_lets_a_known_client_change_its_group() {
     let operator = |status| {
         move |groups: &Groups| {
             groups
-                .get(GroupId(1))
+                .of_stick(StickId(1))
                 .unwrap()
                 .status_override
                 .set(Some(status))
         }
     };
     let check = |groups: &Groups| {
-        let first = groups.get(GroupId(1)).unwrap();
+        let first = groups.of_stick(StickId(1)).unwrap();
         first.health.set(Status::Draining, "a check fails");
     };
     let drain = operator(Status::Draining);
@@ -458,7 +456,7 @@ fn only_a_failing_check_lets_a_known_client_change_its_group() {
         let known = route(&table, key(1), &groups, second(1));
         let after = fail(&table, &groups, known, &[1], second(1));
         assert_eq!(after, KEEPS_GROUP, "{case}");
-        assert_eq!(route(&table, key(1), &groups, second(1)).group, GroupId(1));
+        assert_eq!(route(&table, key(1), &groups, second(1)).group, StickId(1));
     }
     // The same with a group that the file drains.
     let cluster = Cluster::new();
@@ -486,7 +484,7 @@ fn an_open_connection_keeps_the_client_with_its_failing_group() {
     table.closed(open.stick, second(2));
     let third = route(&table, key(1), &groups, second(3));
     let after = fail(&table, &groups, third, &[1], second(3));
-    assert!(matches!(after, Route::Group(moved) if moved.group == GroupId(2)));
+    assert!(matches!(after, Route::Group(moved) if moved.group == StickId(2)));
 }
 
 #[test]
@@ -497,9 +495,9 @@ fn a_known_client_stays_with_a_group_that_cannot_serve_it() {
     let groups = first_fails(&cluster);
     let known = route(&table, key(1), &groups, second(1));
     let asked = ask(key(1), &groups, second(1));
-    let after = table.cannot_serve(&asked, known, &[GroupId(1)]);
+    let after = table.cannot_serve(&asked, known, &[StickId(1)]);
     assert_eq!(after, KEEPS_GROUP);
-    assert_eq!(route(&table, key(1), &groups, second(1)).group, GroupId(1));
+    assert_eq!(route(&table, key(1), &groups, second(1)).group, StickId(1));
 }
 
 #[test]
@@ -509,7 +507,7 @@ fn connections_that_fail_together_move_to_one_group() {
     visit(&table, key(1), &cluster.groups([up(1)]), second(0));
     let groups = cluster.groups([up(1), up(2), up(3)]);
     groups
-        .get(GroupId(1))
+        .of_stick(StickId(1))
         .unwrap()
         .health
         .set(Status::Draining, "a check fails");
@@ -534,13 +532,17 @@ fn without_another_group_a_known_client_keeps_its_own() {
     let groups = cluster.groups([up(1)]);
     visit(&table, key(1), &groups, second(0));
     groups
-        .get(GroupId(1))
+        .of_stick(StickId(1))
         .unwrap()
         .health
         .set(Status::Draining, "a check fails");
     let known = route(&table, key(1), &groups, second(1));
     assert_eq!(fail(&table, &groups, known, &[1], second(1)), KEEPS_GROUP);
-    groups.get(GroupId(1)).unwrap().health.set(Status::Up, "");
+    groups
+        .of_stick(StickId(1))
+        .unwrap()
+        .health
+        .set(Status::Up, "");
     assert!(!route(&table, key(1), &groups, second(2)).created);
 }
 
@@ -551,12 +553,12 @@ fn the_next_connection_of_a_removed_key_is_assigned_anew() {
     visit(&table, key(1), &cluster.groups([up(1)]), second(0));
     let both = cluster.groups([up(1), up(2)]);
     visit(&table, key(2), &cluster.groups([up(1)]), second(0));
-    let removed = table.remove(key(1), second(1)).unwrap();
-    assert_eq!((removed.group, removed.connections), (GroupId(1), 0));
-    assert_eq!(table.remove(key(1), second(1)), None);
+    let removed = table.remove_stick(key(1), second(1)).unwrap();
+    assert_eq!((removed.group, removed.connections), (StickId(1), 0));
+    assert_eq!(table.remove_stick(key(1), second(1)), None);
     assert_eq!((cluster.sticks(1), table.counts().entries), (1, 1));
     let reassigned = route(&table, key(1), &both, second(2));
-    assert_eq!((reassigned.group, reassigned.created), (GroupId(2), true));
+    assert_eq!((reassigned.group, reassigned.created), (StickId(2), true));
 }
 
 #[test]
@@ -567,7 +569,10 @@ fn connections_of_a_removed_entry_do_not_touch_its_successor() {
     let open = route(&table, key(1), &groups, second(0));
     table.established(open.stick, &groups, second(0)).unwrap();
     let [made, failing, leaving] = [1, 2, 3].map(|at| route(&table, key(1), &groups, second(at)));
-    assert_eq!(table.remove(key(1), second(4)).unwrap().connections, 1);
+    assert_eq!(
+        table.remove_stick(key(1), second(4)).unwrap().connections,
+        1
+    );
     // The new entry gets the same slot.
     let successor = visit(&table, key(1), &groups, second(5));
     assert_eq!(successor.stick.slot, open.stick.slot);
@@ -577,7 +582,7 @@ fn connections_of_a_removed_entry_do_not_touch_its_successor() {
         table.established(made.stick, &groups, second(6)),
         Err(Stale)
     );
-    let after = table.connect_failed(&ask(key(1), &groups, second(7)), failing, &[GroupId(1)]);
+    let after = table.connect_failed(&ask(key(1), &groups, second(7)), failing, &[StickId(1)]);
     assert_eq!(after, KEEPS_GROUP);
     table.abandoned(leaving.stick, second(8));
     assert_eq!(table.get(key(1), second(9)), before);
@@ -591,8 +596,8 @@ fn a_removed_entry_that_had_expired_counts_as_expired() {
     let groups = cluster.groups([up(1)]);
     visit(&table, key(1), &groups, second(0));
     visit(&table, key(2), &groups, second(0));
-    assert!(table.remove(key(1), second(9)).is_some());
+    assert!(table.remove_stick(key(1), second(9)).is_some());
     assert_eq!(table.counts().expiries, 0);
-    assert!(table.remove(key(2), second(10)).is_some());
+    assert!(table.remove_stick(key(2), second(10)).is_some());
     assert_eq!(table.counts().expiries, 1);
 }

@@ -2,7 +2,8 @@
 
 use super::fixtures::*;
 use crate::config::StickTableFull;
-use crate::stick_table::{Route, Settings, StickTable};
+use crate::stick_table::Settings;
+use crate::stick_table::route::{Route, StickTable};
 
 /// When all connections have ended and all entries have expired, nothing is left.
 #[test]

@@ -1,11 +1,10 @@
 //! Clients whose servers do not answer: they keep their groups, and give way to all others.
 
 use super::fixtures::*;
-use crate::config::{GroupId, StickTableFull};
-use crate::groups::{Groups, Status};
-use crate::stick_table::{
-    Refusal, Route, Settings, Silence, StickTable, Table, TableCopy, UsedEntry, Visits,
-};
+use crate::config::StickTableFull;
+use crate::groups::{Groups, Status, StickId};
+use crate::stick_table::route::{Route, StickTable};
+use crate::stick_table::{Refusal, Settings, Silence, Table, TableCopy, UsedEntry, Visits};
 
 const POLICIES: [StickTableFull; 2] = [StickTableFull::Refuse, StickTableFull::Evict];
 
@@ -99,7 +98,7 @@ fn another_group_changes_nothing_about_answers() {
     for (number, is_answered) in [(1, false), (2, true)] {
         assert_eq!(
             send(&table, key(number), &groups, second(1)).group,
-            GroupId(2)
+            StickId(2)
         );
         let visits = visits_of(&table, key(number)).unwrap();
         assert_eq!(visits.is_answered(), is_answered);

@@ -10,8 +10,7 @@ use std::net::SocketAddr;
 use rustix::io::Errno;
 
 use super::service::Service;
-use crate::config::Protocol;
-use crate::config::{ProcessSettings, show_ports};
+use crate::config::{ProcessSettings, Protocol, show_ports};
 use crate::proxy::sockets::listener::{self, ListenError};
 use crate::proxy::sockets::outgoing_ports::{overlap, parse};
 use crate::proxy::sockets::udp_ports;

@@ -18,8 +18,10 @@ use super::{
     ANSWER_TIMEOUT, EXIT_TIMEOUT, FORMAT, Failure, FromNew, FromOld, LOADING_TIMEOUT, Process,
     VERSION, fixed_settings,
 };
-use crate::control::{self, EXIT_FAILED, EXIT_NEEDS_RESTART, EXIT_UPGRADE_FAILED};
-use crate::control::{ControlSocket, Order, PendingOrder, Reply, ResponseKind};
+use crate::control::order::{Order, PendingOrder};
+use crate::control::{
+    self, ControlSocket, EXIT_FAILED, EXIT_NEEDS_RESTART, EXIT_UPGRADE_FAILED, Reply, ResponseKind,
+};
 use crate::net::channel::{Channel, Outgoing, invalid, is_closed};
 use crate::proxy;
 use crate::supervisor::systemd::{STEP_TIMEOUT, ServiceManager};
@@ -337,7 +339,7 @@ fn forward_orders(
             });
             continue;
         }
-        let outcome = control::request(&pid_paths, order.into(), &mut |it| {
+        let outcome = control::client::request(&pid_paths, order.into(), &mut |it| {
             reply.progress(&*it.text)
         });
         match outcome.map(|outcome| outcome.response) {

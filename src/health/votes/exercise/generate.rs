@@ -5,7 +5,7 @@ use tcpffee_raft::ids::{Index, NodeId};
 use tcpffee_raft::membership::{Member, Membership, Role};
 use tcpffee_raft::wire::source::Source;
 
-use crate::config::GroupId;
+use crate::groups::StickId;
 use crate::health::check_id::{CheckId, CheckKey};
 use crate::health::streak::CheckState;
 use crate::health::votes::command::{Command, Reply, ReplyStatus};
@@ -77,11 +77,11 @@ impl<'a> Generator<'a> {
     fn key(&mut self) -> CheckKey {
         match self.source.byte() {
             255 => CheckKey {
-                group: GroupId(self.source.short().into()),
+                group: StickId(self.source.short().into()),
                 check: CheckId(self.source.long()),
             },
             byte => CheckKey {
-                group: GroupId(u32::from(byte / 4 % 2)),
+                group: StickId(u32::from(byte / 4 % 2)),
                 check: CheckId(u64::from(byte % 4)),
             },
         }

@@ -3,8 +3,7 @@
 use tcpffee_raft::ids::NodeId;
 
 use super::test_cluster::Cluster;
-use crate::config::GroupId;
-use crate::groups::Status;
+use crate::groups::{Status, StickId};
 use crate::health::TargetLimits;
 use crate::health::streak::CheckState::{Failing, Passing};
 use crate::health::test_support::eventually;
@@ -23,7 +22,10 @@ fn two_of_three_nodes_change_the_verdict_everywhere_and_back() {
     cluster.wait_for_status(Status::Draining);
     cluster.wait_for_vote(0, Failing);
     cluster.wait_for_vote(1, Failing);
-    let check = &cluster.health(2).view().checks_of(GroupId(1), ALL)[0];
+    let check = &cluster
+        .health(2)
+        .view()
+        .checks_of(StickId(1).as_number(), ALL)[0];
     assert_eq!((check.observation, check.verdict), (Passing, Failing));
     let votes: Vec<_> = check
         .votes
@@ -41,11 +43,11 @@ fn two_of_three_nodes_change_the_verdict_everywhere_and_back() {
         cluster.reason(2).contains(words)
     });
     assert!(cluster.has_change(2, "health check TCP is failing by vote"));
-    let statuses = cluster.health(2).view().statuses();
+    let statuses = cluster.health(2).view().groups_not_up();
     assert_eq!(statuses.len(), 1);
     assert_eq!(
         (statuses[0].0, statuses[0].1),
-        (GroupId(1), Status::Draining)
+        (StickId(1), Status::Draining)
     );
     assert!(
         statuses[0].2.contains("health check TCP is failing"),
@@ -55,7 +57,7 @@ fn two_of_three_nodes_change_the_verdict_everywhere_and_back() {
     cluster.set_server_up(1, true);
     cluster.wait_for_status(Status::Up);
     assert!(cluster.has_change(2, "health check TCP is passing by vote"));
-    assert!(cluster.health(2).view().statuses().is_empty());
+    assert!(cluster.health(2).view().groups_not_up().is_empty());
 }
 
 #[test]

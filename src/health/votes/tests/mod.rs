@@ -13,14 +13,14 @@ use tcpffee_raft::ids::NodeId;
 use super::command::{Command, ReplyStatus};
 use super::exercise::membership;
 use super::state::VoteState;
-use crate::config::GroupId;
+use crate::groups::StickId;
 use crate::health::check_id::{CheckId, CheckKey};
 use crate::health::streak::CheckState::{self, Failing, Passing};
 
 /// A check of group 1.
 fn check(number: u64) -> CheckKey {
     CheckKey {
-        group: GroupId(1),
+        group: StickId(1),
         check: CheckId(number),
     }
 }

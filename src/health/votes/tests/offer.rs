@@ -17,7 +17,7 @@ fn report(votes: &mut Votes, node: u64, boot: u64, offer: &Offer) {
 /// Three nodes vote, but only node 1 makes an offer: the others run an older version.
 fn one_offer() -> (Votes, Offers) {
     let mut votes = Votes::all_passing(3);
-    let unreachable = BTreeSet::from([GroupId(1), GroupId(u32::MAX)]);
+    let unreachable = BTreeSet::from([StickId(1), StickId(u32::MAX)]);
     let offers = Offers::from([(NodeId(1), unreachable.clone())]);
     report(&mut votes, 1, BOOT, &Offer::Serves { unreachable });
     (votes, offers)

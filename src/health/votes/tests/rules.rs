@@ -189,7 +189,7 @@ fn removed_members_lose_their_votes() {
 fn equal_checks_of_two_groups_have_their_own_verdicts() {
     let mut votes = Votes::of_nodes(1);
     let other = CheckKey {
-        group: GroupId(2),
+        group: StickId(2),
         ..check(1)
     };
     votes.register(1, &[(check(1), Passing), (other, Passing)]);

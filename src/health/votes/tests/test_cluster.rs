@@ -20,8 +20,8 @@ use tcpffee_raft::wire::secrets::Secrets;
 use tcpffee_raft::{store, transport};
 use tempfile::TempDir;
 
-use crate::config::{GroupId, ProcessSettings, valid};
-use crate::groups::{SharedStatus, Status};
+use crate::config::{ProcessSettings, valid};
+use crate::groups::{SharedStatus, Status, StickId};
 use crate::health::test_support::eventually;
 use crate::health::votes::{HealthVotes, SharedVotes, VERSION, VoteState, machine};
 use crate::health::{CheckState, Dependencies, Health, Prepared};
@@ -125,7 +125,7 @@ impl Cluster {
         let saved = self.folder.path().join(format!("{number}.healthchecks"));
         let mut prepared = Prepared::new(&config, &saved).expect("health checks");
         prepared.restore(&saved, None).expect("the state file");
-        let status = prepared.plan().status(GroupId(1));
+        let status = prepared.plan().status(StickId(1).as_number());
         let changes = Arc::clone(&self.nodes[number].changes);
         let health = prepared.start(Dependencies {
             names: Arc::new(Resolver::new(Box::new(|_| ()))),
@@ -196,7 +196,7 @@ impl Cluster {
         let config = self.checks_config(number, more);
         let node = self.nodes[number].running.as_mut().expect("it is running");
         let reload = node.health.prepare_reload(&config);
-        node.status = reload.plan().status(GroupId(1));
+        node.status = reload.plan().status(StickId(1).as_number());
         reload.apply();
     }
 

@@ -10,8 +10,7 @@ use rustix::io::Errno;
 use rustix::net::{RecvFlags, getsockname, recv};
 
 use super::{Stage, Tcp};
-use crate::config::MessagePart;
-use crate::config::ProxyHeader;
+use crate::config::{MessagePart, ProxyHeader};
 use crate::logging::RateLimit;
 use crate::net::first_message::{self, Found, Missing};
 use crate::net::proxy_protocol::{self, Addresses, Header, MAX_HEADER_BYTES, Tlvs};
@@ -20,7 +19,7 @@ use crate::proxy::session::{Proxied, Session, State, Step};
 use crate::proxy::sockets::direction::{BUFFER_BYTES, Flow};
 use crate::proxy::sockets::stream::Watch;
 use crate::proxy::worker::Context;
-use crate::stick_table::Assignment;
+use crate::stick_table::route::Assignment;
 
 /// From accept to the whole PROXY protocol header.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(5);

@@ -32,7 +32,8 @@ use crate::proxy::sockets::stream::{Stream, Watch};
 use crate::proxy::upstream::Upstream;
 use crate::proxy::worker::Context;
 use crate::proxy::worker::arena::{SessionId, Subject};
-use crate::stick_table::{EntryRef, StickTable};
+use crate::stick_table::EntryRef;
+use crate::stick_table::route::StickTable;
 use crate::util::clock::Millis;
 
 /// The most unanswered probes that Linux allows before it gives a connection up.

@@ -16,7 +16,7 @@ use crate::proxy::End;
 use crate::proxy::session::{Session, State, Step, Transport};
 use crate::proxy::sockets::datagrams::{BATCH, Receiver};
 use crate::proxy::worker::Context;
-use crate::stick_table::StickTable;
+use crate::stick_table::route::StickTable;
 
 /// After one ICMP error, those about the datagrams that were sent with it come within this time.
 const FURTHER_ERRORS: Duration = Duration::from_millis(15);

@@ -23,8 +23,7 @@ use std::time::Duration;
 use rustix::io::Errno;
 
 use super::{AfterPause, Session, State, Step, Transport, watch_failed};
-use crate::config::GroupId;
-use crate::groups::Groups;
+use crate::groups::{Groups, StickId};
 use crate::net::address::Port;
 use crate::net::fault::Fault;
 use crate::net::first_message;
@@ -40,7 +39,8 @@ use crate::proxy::udp::{Flow, LocalPort, Need, Rank, Tag, ask_other_workers};
 use crate::proxy::upstream::Upstream;
 use crate::proxy::worker::Context;
 use crate::proxy::worker::arena::SessionId;
-use crate::stick_table::{EntryRef, StickTable};
+use crate::stick_table::EntryRef;
+use crate::stick_table::route::StickTable;
 use crate::util::clock::Millis;
 
 pub use handover::HandedUdpClient;
@@ -79,7 +79,7 @@ pub struct Datagrams {
     /// `None` for a socket from another process.
     local_port: Option<LocalPort>,
     /// The group that it has last asked to leave, and when.
-    asked: Option<(GroupId, Millis)>,
+    asked: Option<(StickId, Millis)>,
     /// How often no local port was left.
     port_tries: u8,
     /// See [`Path::max_segment`](crate::proxy::sockets::datagrams::Path::max_segment).
@@ -341,7 +341,7 @@ impl Transport for Udp {
         Ok(true)
     }
 
-    fn assigned(session: &mut Session<Udp>, cx: &mut Context, group: GroupId) {
+    fn assigned(session: &mut Session<Udp>, cx: &mut Context, group: StickId) {
         session.note_new_group(cx, group);
     }
 

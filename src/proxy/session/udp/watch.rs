@@ -8,17 +8,17 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use super::{Phase, Udp};
-use crate::config::{GroupId, Protocol, Step as CheckStep};
-use crate::groups::{Group, Status};
+use crate::config::{Protocol, Step as CheckStep};
+use crate::groups::{Group, Status, StickId};
 use crate::net::sys;
 use crate::proxy::End;
 use crate::proxy::decide::failover::Attempt;
 use crate::proxy::decide::flow::{Exchange, Failing, Flow, FlowStep, POLL, is_recent};
-use crate::proxy::generation::Generation;
+
 use crate::proxy::session::{Session, Step, Transport};
-use crate::proxy::upstream::Upstream;
+
 use crate::proxy::worker::Context;
-use crate::stick_table::StickTable;
+use crate::stick_table::route::StickTable;
 use crate::util::clock::Millis;
 
 /// The longest `udp_timeout` while the process stops. No client says that it has finished, so every
@@ -175,14 +175,14 @@ impl Session<Udp> {
     /// Returns whether it asks for the first time in this group.
     fn note_asking(&mut self, cx: &Context) -> bool {
         let is_first = self.asked_at().is_none();
-        let group = self.assigned_group().map(Group::stick_id);
+        let group = self.assigned_group().map(|it| it.stick_id);
         self.transport.asked = group.map(|group| (group, cx.now));
         is_first
     }
 
     fn asked_at(&self) -> Option<Millis> {
         let (group, at) = self.transport.asked?;
-        (self.assigned_group()?.stick_id() == group).then_some(at)
+        (self.assigned_group()?.stick_id == group).then_some(at)
     }
 
     fn may_ask(&self, cx: &Context) -> bool {
@@ -191,7 +191,7 @@ impl Session<Udp> {
 
     /// A session that was answered has got a group again. With another one it begins anew, so that the
     /// log has a line for each server.
-    pub(super) fn note_new_group(&mut self, cx: &mut Context, group: GroupId) {
+    pub(super) fn note_new_group(&mut self, cx: &mut Context, group: StickId) {
         let exchange = self.transport.server.exchange;
         if exchange.last_answer().is_none() || self.group() == Some(group) {
             return;
@@ -265,25 +265,22 @@ impl Session<Udp> {
     pub(super) fn is_served(&self, cx: &Context) -> bool {
         self.group_in_force(cx).is_some_and(|group| {
             group.status().is_usable()
-                || cx.shared.sticks.is_served(group.id, &cx.generation.groups)
+                || cx
+                    .shared
+                    .sticks
+                    .is_served(group.stick_id, &cx.generation.groups)
         })
     }
 
     /// Whether it is worth asking for another group. The client of a group that an operator drains
     /// gets none.
     fn can_leave(&self, cx: &Context, group: &Group, is_movable: bool) -> bool {
-        let passed_over = [&self.tried[..], &[group.id]].concat();
+        let passed_over = [&self.tried[..], &[group.stick_id]].concat();
         self.may_ask(cx)
             && (is_movable || group.intended_status() == Status::Up)
             && !self
                 .candidates(&cx.generation.groups, &passed_over)
                 .is_empty()
-    }
-
-    /// Its target in the configuration in force.
-    fn upstream_in<'g>(&self, generation: &'g Generation) -> Option<Upstream<'g>> {
-        let group = generation.number_of(self.assignment?.group, &self.generation);
-        self.upstream_of(generation, group)
     }
 
     pub(super) fn address(&self) -> Option<SocketAddr> {
@@ -292,7 +289,7 @@ impl Session<Udp> {
 
     /// Whether its target has another address than the session's, now.
     fn has_other_address(&self, cx: &Context) -> bool {
-        let upstream = self.upstream_in(&cx.generation);
+        let upstream = self.upstream(&cx.generation);
         let addresses = upstream.map_or(&[][..], |it| it.target.addresses());
         addresses
             .iter()
@@ -300,7 +297,7 @@ impl Session<Udp> {
     }
 
     fn is_replaced(&self, cx: &Context) -> bool {
-        let upstream = self.upstream_in(&cx.generation);
+        let upstream = self.upstream(&cx.generation);
         let first = upstream.and_then(|it| it.first_attempt(self.client_ip().ip(), cx.now));
         first.is_some_and(|first| first.address() != self.address())
     }

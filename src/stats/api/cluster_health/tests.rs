@@ -8,7 +8,7 @@ use tcpffee_raft::ids::NodeId;
 use super::super::cluster_node::tests::serving_node;
 use super::super::raft::tests::{NOW, hosts, leader};
 use super::*;
-use crate::stick_table::replicated::Agreed;
+use crate::stick_table::replicated::agreed::Agreed;
 use crate::stick_table::replicated::node::NodeStats;
 
 /// A leader without problems.

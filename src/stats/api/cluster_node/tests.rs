@@ -6,7 +6,8 @@ use std::sync::Arc;
 use tcpffee_raft::ids::NodeId;
 
 use super::*;
-use crate::config::{Balance, GroupId, StickTableFull};
+use crate::config::{Balance, StickTableFull};
+use crate::groups::StickId;
 use crate::stick_table::replicated;
 use crate::stick_table::replicated::node::Policy;
 
@@ -26,7 +27,7 @@ fn agreed(groups: u32) -> Agreed {
             reason: if is_last { "drain = true" } else { "" }.to_owned(),
         }
     };
-    let member = replicated::AgreedMember {
+    let member = replicated::agreed::AgreedMember {
         boot: 0xab,
         present: true,
         unregistered_at: Index(0),
@@ -38,7 +39,7 @@ fn agreed(groups: u32) -> Agreed {
         expiration_ms: 2_500,
         max_entries: 100,
         full: StickTableFull::Evict,
-        groups: (1..=groups).map(|id| (GroupId(id), group(id))).collect(),
+        groups: (1..=groups).map(|id| (StickId(id), group(id))).collect(),
         members: BTreeMap::from([(NodeId(2), member)]),
         fences: vec![Index(3)],
         ..Agreed::default()

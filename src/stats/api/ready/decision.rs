@@ -9,8 +9,7 @@ use std::time::Duration;
 
 use tcpffee_raft::ids::NodeId;
 
-use crate::config::GroupId;
-use crate::groups::Status;
+use crate::groups::{Status, StickId};
 use crate::health::votes::{Offer, Offers};
 use crate::util::clock::Millis;
 
@@ -69,7 +68,7 @@ pub(super) enum Table {
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct GroupFacts {
-    pub id: GroupId,
+    pub id: StickId,
     pub status: Status,
     pub fails_checks: bool,
     pub is_backup: bool,
@@ -86,7 +85,7 @@ pub(super) enum NotReady {
     /// Its stick table answers no client.
     NoTable,
     /// This other node would serve better, as it reaches these groups.
-    Better(NodeId, Vec<GroupId>),
+    Better(NodeId, Vec<StickId>),
 }
 
 /// What the decision needs to know of the past.
@@ -99,7 +98,7 @@ pub(super) struct History {
     trouble_since: Option<Millis>,
     offers_current_at: Option<Millis>,
     /// Since when a node with a better offer has reached a group that this node cannot reach.
-    pub behind_since: BTreeMap<(NodeId, GroupId), Millis>,
+    pub behind_since: BTreeMap<(NodeId, StickId), Millis>,
 }
 
 impl History {
@@ -150,7 +149,7 @@ impl History {
     fn better_node(
         &mut self,
         cluster: &ClusterFacts,
-        unreachable: &BTreeMap<GroupId, Duration>,
+        unreachable: &BTreeMap<StickId, Duration>,
         now: Millis,
     ) -> Option<NotReady> {
         let before = std::mem::take(&mut self.behind_since);
@@ -162,7 +161,7 @@ impl History {
         }
         // Only as far as the log has it, or two nodes could leave the traffic to each other.
         let offered = cluster.offers.get(&cluster.node)?.iter().copied();
-        let own: BTreeSet<GroupId> = offered.filter(|id| unreachable.contains_key(id)).collect();
+        let own: BTreeSet<StickId> = offered.filter(|id| unreachable.contains_key(id)).collect();
         let mut better = None;
         let offers = cluster.offers.iter();
         for (&node, theirs) in offers.filter(|(_, theirs)| theirs.len() < own.len()) {
@@ -184,7 +183,7 @@ impl History {
 }
 
 /// The groups that clients need and this node cannot reach.
-fn needed_but_unreachable(groups: &[GroupFacts]) -> BTreeMap<GroupId, Duration> {
+fn needed_but_unreachable(groups: &[GroupFacts]) -> BTreeMap<StickId, Duration> {
     let up = || groups.iter().filter(|group| group.status == Status::Up);
     let (is_any_up, uses_backups) = (up().next().is_some(), up().all(|group| group.is_backup));
     let is_needed = |group: &&GroupFacts| match group.status {

@@ -55,7 +55,7 @@ fn of_cluster(cluster: &ClusterView, generation: &Generation, health: &HealthVie
         let has_addresses = group.targets().values().all(Target::has_endpoint);
         let unresolved = (!has_addresses).then_some(LOOKUP_LAG);
         GroupFacts {
-            id: group.stick_id(),
+            id: group.stick_id,
             status: group.status(),
             fails_checks: group.fails_checks(),
             is_backup: group.is_backup(),

@@ -21,8 +21,7 @@ use utoipa::ToSchema;
 use super::health::{hide_reasons, limited, probe_response};
 use super::{Statistics, cluster_health};
 use crate::cluster::peer_hosts;
-use crate::config::GroupId;
-use crate::groups::Group;
+use crate::groups::{Group, StickId};
 use crate::health::votes::Offer;
 use crate::stats::request::{Access, Request};
 #[cfg(test)]
@@ -31,8 +30,7 @@ use crate::stats::response::Response;
 #[cfg(test)]
 use crate::stats::spec::document::Refused;
 use crate::util::clock::Millis;
-use decision::Source;
-use decision::{History, NotReady};
+use decision::{History, NotReady, Source};
 
 /// Whether this node should get the traffic
 ///
@@ -77,7 +75,7 @@ pub(super) struct Readiness {
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct HandedReadiness {
     reasons: Option<Vec<String>>,
-    behind_since: Vec<(u64, GroupId, Millis)>,
+    behind_since: Vec<(u64, StickId, Millis)>,
 }
 
 impl Readiness {
@@ -175,7 +173,7 @@ impl Statistics {
                 let host = peer_hosts(&generation.config.peers).remove(&node);
                 let node = host.unwrap_or_else(|| node.to_string());
                 let line = |id| {
-                    let title = generation.groups.by_stick_id(id).map(Group::title);
+                    let title = generation.groups.of_stick(id).map(Group::title);
                     let title = title.unwrap_or_else(|| format!("group {id}"));
                     format!("this node cannot reach {title}, but node {node} can")
                 };

@@ -7,8 +7,9 @@ use tcpffee_raft::ids::NodeId;
 
 use super::decision::Table::{Assigning, Leased, NoLeaderAnywhere, Refusing, Waiting};
 use super::decision::{ClusterFacts, Facts, GroupFacts, History, Source};
-use crate::config::{GroupId, NoQuorum};
+use crate::config::NoQuorum;
 use crate::groups::Status::{Disabled, Draining, Up};
+use crate::groups::StickId;
 use crate::health::votes::{Offer, Offers};
 use crate::stats::api::cluster_node::tests::serving_node;
 use crate::stats::api::raft::tests::leader;
@@ -41,7 +42,7 @@ type Node = (State, u8);
 
 fn cluster_facts(node: usize, unreachable: u8) -> ClusterFacts {
     let group = |id| GroupFacts {
-        id: GroupId(id),
+        id: StickId(id),
         status: Up,
         fails_checks: false,
         is_backup: false,
@@ -261,7 +262,7 @@ fn only_groups_that_clients_need_count() {
             ..cluster.groups[0]
         };
         let (_, offer) = History::default().decide(&facts(cluster), Millis(0));
-        let unreachable = counts.then_some(GroupId(0)).into_iter().collect();
+        let unreachable = counts.then_some(StickId(0)).into_iter().collect();
         assert_eq!(offer, Offer::Serves { unreachable }, "{case:?}");
     }
 }

@@ -3,10 +3,10 @@ use proptest::prelude::*;
 use tcpffee_raft::ids::{Index, LogTime, NodeId};
 
 use super::*;
-use crate::config::{GroupId, ServiceId};
-use crate::groups::Status;
+use crate::config::ServiceId;
 use crate::groups::saved_groups::Label;
-use crate::stick_table::replicated::command::*;
+use crate::groups::{Status, StickId};
+use crate::stick_table::replicated::ops::*;
 use crate::stick_table::{ClientIp, Key};
 use std::net::IpAddr;
 
@@ -38,8 +38,8 @@ fn indexes() -> impl Strategy<Value = Index> {
     numbers().prop_map(Index)
 }
 
-fn group_ids() -> impl Strategy<Value = GroupId> {
-    any::<u32>().prop_map(GroupId)
+fn group_ids() -> impl Strategy<Value = StickId> {
+    any::<u32>().prop_map(StickId)
 }
 
 fn statuses() -> impl Strategy<Value = Status> {
@@ -178,7 +178,7 @@ fn discovered() -> impl Strategy<Value = Discovered> {
 fn labels() -> impl Strategy<Value = Label> {
     let parts = (group_ids(), prop::option::of(numbers()), numbers());
     parts.prop_map(|(number, name, targets)| Label {
-        number,
+        number: number.as_number(),
         name,
         targets,
     })
@@ -294,7 +294,7 @@ fn more_operations_than_a_batch_may_have_are_refused() {
 #[test]
 fn a_long_reason_is_cut_at_a_character() {
     let health = HealthStatus {
-        group: GroupId(1),
+        group: StickId(1),
         status: Status::Disabled,
         reason: "é".repeat(MAX_REASON_BYTES),
     };
@@ -322,7 +322,7 @@ fn a_slice_longer_than_a_key_has_is_refused() {
 #[test]
 fn duplicate_and_unordered_groups_are_refused() {
     let group = |id| MemberGroup {
-        id: GroupId(id),
+        id: StickId(id),
         status: Status::Up,
         weight: 1,
         backup: false,

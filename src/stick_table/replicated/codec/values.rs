@@ -6,27 +6,27 @@ use bytes::BufMut;
 use tcpffee_raft::ids::{Index, LogTime};
 
 use super::{MAX_GROUPS, Result};
-use crate::config::{GroupId, MAX_SLICE_END, ServiceId};
-use crate::groups::Status;
+use crate::config::{MAX_SLICE_END, ServiceId};
 use crate::groups::saved_groups::Label;
-use crate::stick_table::replicated::command::{
+use crate::groups::{Status, StickId};
+use crate::stick_table::replicated::ops::{
     Discovered, GroupName, GroupOrder, HealthStatus, MAX_REASON_BYTES, MemberConfig, MemberGroup,
     StickTableFull,
 };
 use crate::stick_table::{ClientIp, Key, KeyRef};
 use crate::util::bytes::{Malformed, Reader, put_bytes, put_option, put_text, put_varint};
 
-pub(in super::super) fn put_label(out: &mut Vec<u8>, id: GroupId, label: Label) {
+pub(in super::super) fn put_label(out: &mut Vec<u8>, id: StickId, label: Label) {
     put_varint(out, id.0.into());
     put_varint(out, label.number.0.into());
     put_option(out, label.name, BufMut::put_u64_le);
     out.put_u64_le(label.targets);
 }
 
-pub(in super::super) fn get_label(reader: &mut Reader<'_>) -> Result<(GroupId, Label)> {
+pub(in super::super) fn get_label(reader: &mut Reader<'_>) -> Result<(StickId, Label)> {
     let id = get_group_id(reader)?;
     let label = Label {
-        number: get_group_id(reader)?,
+        number: get_group_id(reader)?.as_number(),
         name: reader.option(Reader::u64)?,
         targets: reader.u64()?,
     };
@@ -188,8 +188,8 @@ pub(in super::super) fn get_status(reader: &mut Reader<'_>) -> Result<Status> {
     }
 }
 
-pub(in super::super) fn get_group_id(reader: &mut Reader<'_>) -> Result<GroupId> {
-    reader.varint32().map(GroupId)
+pub(in super::super) fn get_group_id(reader: &mut Reader<'_>) -> Result<StickId> {
+    reader.varint32().map(StickId)
 }
 
 pub(in super::super) fn get_index(reader: &mut Reader<'_>) -> Result<Index> {

@@ -8,10 +8,10 @@ use tcpffee_raft::ids::{Index, LogTime, NodeId};
 use tcpffee_raft::membership::{Member, Membership, Role};
 use tcpffee_raft::wire::source::Source;
 
-use crate::config::{GroupId, ServiceId};
-use crate::groups::Status;
+use crate::config::ServiceId;
 use crate::groups::saved_groups::Label;
-use crate::stick_table::replicated::command::{
+use crate::groups::{Status, StickId};
+use crate::stick_table::replicated::ops::{
     AssignedEntry, Batch, BatchResult, Claim, ClientKey, Discovered, GroupName, GroupOrder,
     HealthStatus, MAX_REASON_BYTES, MemberConfig, MemberGroup, Op, Outcome, StickTableFull,
 };
@@ -109,7 +109,7 @@ impl<'a> Generator<'a> {
     /// A node sends a configuration whose groups get new clients.
     pub fn usual_config(&mut self, node: u64) -> Batch {
         let group = |id| MemberGroup {
-            id: GroupId(id),
+            id: StickId(id),
             status: Status::Up,
             weight: 1,
             backup: false,
@@ -263,7 +263,7 @@ impl<'a> Generator<'a> {
 
     fn label(&mut self) -> Label {
         Label {
-            number: self.group(),
+            number: self.group().as_number(),
             name: self.maybe(Self::number),
             targets: self.number(),
         }
@@ -317,7 +317,7 @@ impl<'a> Generator<'a> {
         let max_entries = self.number();
         let full = self.full();
         let mut groups = match self.source.byte() {
-            0..=199 => (1..=4).map(|id| self.member_group(GroupId(id))).collect(),
+            0..=199 => (1..=4).map(|id| self.member_group(StickId(id))).collect(),
             _ => self.list(|it| {
                 let id = it.group();
                 it.member_group(id)
@@ -333,7 +333,7 @@ impl<'a> Generator<'a> {
         }
     }
 
-    fn member_group(&mut self, id: GroupId) -> MemberGroup {
+    fn member_group(&mut self, id: StickId) -> MemberGroup {
         MemberGroup {
             id,
             status: self.status(),
@@ -386,16 +386,16 @@ impl<'a> Generator<'a> {
         }
     }
 
-    fn group(&mut self) -> GroupId {
+    fn group(&mut self) -> StickId {
         match self.source.byte() {
-            255 => GroupId(self.source.long() as u32),
-            byte => GroupId(u32::from(byte % 5)),
+            255 => StickId(self.source.long() as u32),
+            byte => StickId(u32::from(byte % 5)),
         }
     }
 
-    fn maybe_group(&mut self) -> Option<GroupId> {
+    fn maybe_group(&mut self) -> Option<StickId> {
         let group = self.group();
-        (group != GroupId(0)).then_some(group)
+        (group != StickId(0)).then_some(group)
     }
 
     fn ip(&mut self) -> ClientIp {

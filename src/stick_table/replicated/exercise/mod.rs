@@ -10,8 +10,8 @@ use bytes::{BufMut, Bytes};
 use tcpffee_raft::wire::source::Source;
 
 use super::codec::{MAX_GROUPS, MAX_OPS, encode};
-use super::command::{Batch, BatchResult, MAX_REASON_BYTES};
 use super::entry::Entry;
+use super::ops::{Batch, BatchResult, MAX_REASON_BYTES};
 use super::snapshot::{FORMAT, MAX_HEADER_BYTES, MAX_PAGE_BYTES, put_first_header};
 use crate::config::MAX_SLICE_END;
 use crate::stick_table::store::{PAGE_SLOTS, SHARDS};

@@ -13,8 +13,8 @@ use tcpffee_raft::wire::source::Source;
 use super::generate::Generator;
 use crate::groups::GroupRegistry;
 use crate::stick_table::replicated::codec::encode;
-use crate::stick_table::replicated::command::{Batch, BatchResult, VERSION};
 use crate::stick_table::replicated::machine::Machine;
+use crate::stick_table::replicated::ops::{Batch, BatchResult, VERSION};
 use crate::stick_table::replicated::replica::Replica;
 use crate::stick_table::replicated::snapshot::{FORMAT, digest, put_end, put_first_header};
 
@@ -97,7 +97,7 @@ impl Node {
             other.machine.state
         );
         let (one, other) = (&self.replica, &other.replica);
-        assert_eq!(one.agreed(), other.agreed());
+        assert_eq!(one.load_agreed(), other.load_agreed());
         assert_eq!(one.counts(), other.counts());
         let at = |replica: &Replica| (replica.applied(), replica.time());
         assert_eq!(at(one), at(other));

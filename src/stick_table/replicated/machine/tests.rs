@@ -1,10 +1,9 @@
 use std::sync::Mutex;
 
 use super::*;
-use crate::config::GroupId;
-use crate::groups::GroupRegistry;
-use crate::stick_table::replicated::command::{ClientKey, MemberConfig, Op, Outcome};
-use crate::stick_table::replicated::encode;
+use crate::groups::{GroupRegistry, StickId};
+use crate::stick_table::replicated::codec::encode;
+use crate::stick_table::replicated::ops::{ClientKey, MemberConfig, Op, Outcome};
 use crate::stick_table::replicated::state::tests::fixtures::{A, config_of, key, try_read};
 
 /// The calls of a listener, as text.
@@ -69,7 +68,7 @@ fn each_command_has_a_result_and_the_listener_is_told_about_changes() {
     let state = body(vec![Op::SetConfig(statement())]);
     let assign = body(vec![Op::Assign {
         client: ClientKey::Key(key(1)),
-        group: Some(GroupId(1)),
+        group: Some(StickId(1)),
     }]);
     let time = Applied {
         index: Index(2),
@@ -136,7 +135,7 @@ fn a_new_machine_empties_the_replica() {
         Op::SetConfig(statement()),
         Op::Assign {
             client: ClientKey::Key(key(1)),
-            group: Some(GroupId(1)),
+            group: Some(StickId(1)),
         },
     ];
     machine.apply(&[command(1, &body(ops))], &mut Vec::new());
@@ -144,5 +143,5 @@ fn a_new_machine_empties_the_replica() {
     drop(machine);
     let _again = super::machine(Arc::clone(&replica), A, Box::new(heard));
     assert_eq!((replica.entries(), replica.applied()), (0, Index(0)));
-    assert!(replica.agreed().groups.is_empty());
+    assert!(replica.load_agreed().groups.is_empty());
 }

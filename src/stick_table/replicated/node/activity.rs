@@ -7,8 +7,8 @@ use std::sync::atomic::Ordering;
 
 use tcpffee_raft::ids::{Index, LogTime};
 
-use crate::stick_table::replicated::command::{Op, Outcome};
 use crate::stick_table::replicated::entry::EntryState;
+use crate::stick_table::replicated::ops::{Op, Outcome};
 use crate::stick_table::{Key, KeyRef};
 
 use super::proposals::{Purpose, QueuedOp};
@@ -47,8 +47,11 @@ impl Node {
     }
 
     /// Reports the entries that were used for the first time. Returns how many records wait for
-    /// [`Node::report_all`].
+    /// [`Node::report_all`], or 0 if none was added since the last call.
     pub(super) fn report_first_uses(&self) -> usize {
+        if !self.has_news.swap(false, Ordering::Relaxed) {
+            return 0;
+        }
         let mut waiting = 0;
         for shard in &self.shards {
             let mut shard = lock(shard);

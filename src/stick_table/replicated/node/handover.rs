@@ -7,7 +7,8 @@ use tcpffee_raft::ids::{Index, LogTime};
 
 use super::Node;
 use super::records::FALLBACK;
-use crate::stick_table::{EntryRef, StickTable, UsedEntry};
+use crate::stick_table::route::StickTable;
+use crate::stick_table::{EntryRef, UsedEntry};
 use crate::util::clock::Millis;
 
 impl Node {

@@ -4,10 +4,9 @@ use std::time::Duration;
 
 use tcpffee_raft::ids::{Index, NodeId};
 
-use crate::config::GroupId;
-use crate::groups::Status;
-use crate::stick_table::replicated::Agreed;
-use crate::stick_table::replicated::command::{HealthStatus, Op};
+use crate::groups::{Status, StickId};
+use crate::stick_table::replicated::agreed::Agreed;
+use crate::stick_table::replicated::ops::{HealthStatus, Op};
 
 use super::{Node, Submission};
 
@@ -24,10 +23,10 @@ pub struct LeaderDuties {
 
 impl LeaderDuties {
     /// Submits what is due, unless an earlier batch is still pending.
-    pub fn submit(&mut self, node: &Node, due: impl FnOnce() -> Vec<Op>) {
+    pub(crate) fn submit_due(&mut self, node: &Node, due: impl FnOnce() -> Vec<Op>) {
         if self.pending.as_ref().is_none_or(Submission::is_done) {
             let ops = due();
-            self.pending = (!ops.is_empty()).then(|| node.submit(ops));
+            self.pending = (!ops.is_empty()).then(|| node.submit_ops(ops));
         }
     }
 }
@@ -39,7 +38,7 @@ impl LeaderDuties {
 /// - the `health_statuses`, if they are known and a status has changed;
 /// - the newest change that all nodes have `applied`, or cannot contradict. Entries of groups that
 ///   the change made unusable may be assigned anew from then on.
-pub fn leader_duties(
+pub(crate) fn due_ops(
     agreed: &Agreed,
     leader: NodeId,
     silence: impl Fn(NodeId) -> Duration,
@@ -65,7 +64,7 @@ pub fn leader_duties(
     ops
 }
 
-fn statuses(health_statuses: &[HealthStatus]) -> Vec<(GroupId, Status)> {
+fn statuses(health_statuses: &[HealthStatus]) -> Vec<(StickId, Status)> {
     let health_statuses = health_statuses.iter();
     health_statuses
         .map(|health| (health.group, health.status))

@@ -48,34 +48,37 @@ mod quorum; // whether a leader answers
 mod reassign; // another group for a connection that cannot use its own
 mod records; // what this node knows about its own connections' keys
 mod registration; // this process's registration in the log
+pub(crate) mod runtime; // what a node needs from the process around it
 mod stats; // what statistics show
 mod submit; // operations of other parts of the process
+mod table; // the node as the proxy's stick table
 mod tick; // what is due regularly
 
 #[cfg(test)]
 mod tests;
 
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use arc_swap::{ArcSwap, ArcSwapOption};
-use bytes::Bytes;
+
 use crossbeam_utils::CachePadded;
-use tcpffee_raft::ids::{NodeId, NodeTime};
+use tcpffee_raft::ids::NodeId;
 use tcpffee_raft::lease::LeaseReader;
-use tcpffee_raft::proposals::ReplyCallback;
 
 use crate::config::{Balance, NoQuorum};
 use crate::groups::{FirstCheck, GroupRegistry, Groups};
 use crate::net::address::Port;
 use crate::stick_table::balance::Balancer;
+use crate::stick_table::route::Route;
 use crate::stick_table::store::{KeyHasher, SHARDS, shard_of};
-use crate::stick_table::{EntryRef, KeyRef, Question, Refusal, Route, Ticket};
+use crate::stick_table::{EntryRef, KeyRef, Refusal};
 use crate::util::clock::Millis;
 
 use super::replica::Replica;
 pub(crate) use fallback::Absence;
-pub use leader_duties::{LeaderDuties, leader_duties};
+pub use leader_duties::LeaderDuties;
+pub(crate) use leader_duties::due_ops;
 pub(crate) use operators::{Answers, NotPlaced};
 pub(crate) use quorum::StoredTable;
 pub use registration::RegistrationSync;
@@ -83,36 +86,15 @@ pub use stats::{Counters, NodeCounts, NodeStats};
 pub use submit::Submission;
 pub use tick::{TICK_MS, TickState};
 
+#[cfg(not(test))]
+pub use crate::released::replicated::{Runtime, leader_duties};
+
 use fallback::Fallback;
 use proposals::ProposalQueue;
 use quorum::{Moment, Quorum};
 use records::{Shard, Waiter};
 use registration::Registration;
 use stats::{Latency, count};
-
-/// What a node needs from the process around it: clocks, Raft, the proxy, the log.
-pub trait Runtime: Send + Sync {
-    /// The clock of leases. It continues while the process is paused.
-    fn boot_time(&self) -> NodeTime;
-    /// The time in which this process ran. Use it to judge whether others are silent.
-    fn running_time(&self) -> Millis;
-    /// Proposes a command to the stick table's log. `done` gets the result, in any thread.
-    fn propose(&self, body: Bytes, version: u16, deadline: NodeTime, done: ReplyCallback);
-    /// Answers a connection that waits.
-    fn complete(&self, ticket: Ticket, route: Route);
-    /// Calls `look` with the groups of the configuration in force, once there is one.
-    fn with_groups(&self, look: &mut dyn FnMut(&Groups));
-    /// Logs something that people should know.
-    fn note(&self, is_warning: bool, text: String);
-    /// The commands at the end of this node's log that it has not applied.
-    fn unapplied_commands(&self) -> Vec<Bytes> {
-        Vec::new()
-    }
-    /// The answer to a question about this node's connections; `None` if it cannot be given now.
-    fn answer(&self, _question: &Question) -> Option<u64> {
-        Some(0)
-    }
-}
 
 /// The configuration of a node's decisions. Times are in milliseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -147,9 +129,11 @@ pub struct Node {
     replica: Arc<Replica>,
     registry: Arc<GroupRegistry>,
     lease: LeaseReader,
-    runtime: Box<dyn Runtime>,
+    runtime: Box<dyn runtime::Runtime>,
     policy: ArcSwap<Policy>,
     shards: Box<[CachePadded<Mutex<Shard>>]>,
+    /// Some record has become due since the last tick. Otherwise the tick locks no shard for first uses.
+    has_news: Arc<AtomicBool>,
     hasher: KeyHasher,
     balancer: Balancer,
     queue: ProposalQueue,
@@ -168,16 +152,23 @@ pub struct Node {
 
 impl Node {
     /// A node whose log does not know this process yet.
-    pub fn new(
+    pub(crate) fn with_runtime(
         identity: Identity,
         replica: Arc<Replica>,
         registry: Arc<GroupRegistry>,
         lease: LeaseReader,
         policy: Policy,
-        runtime: Box<dyn Runtime>,
+        runtime: Box<dyn runtime::Runtime>,
     ) -> Arc<Node> {
         let hasher = KeyHasher::default();
-        let shard = |number| CachePadded::new(Mutex::new(Shard::new(number, hasher.clone())));
+        let has_news = Arc::new(AtomicBool::new(false));
+        let shard = |number| {
+            CachePadded::new(Mutex::new(Shard::new(
+                number,
+                hasher.clone(),
+                Arc::clone(&has_news),
+            )))
+        };
         let now = moment(&*runtime);
         Arc::new_cyclic(|this| Node {
             this: Weak::clone(this),
@@ -189,6 +180,7 @@ impl Node {
             runtime,
             policy: ArcSwap::from_pointee(policy),
             shards: (0..SHARDS as u32).map(shard).collect(),
+            has_news: Arc::clone(&has_news),
             hasher: hasher.clone(),
             balancer: Balancer::default(),
             queue: ProposalQueue::default(),
@@ -327,7 +319,7 @@ fn for_each_slot(shard: &Mutex<Shard>, mut visit: impl FnMut(&mut Shard, u32)) {
 }
 
 /// The time by both clocks.
-fn moment(runtime: &dyn Runtime) -> Moment {
+fn moment(runtime: &dyn runtime::Runtime) -> Moment {
     let boot = runtime.boot_time();
     let running = match mutated!(CountsPauses) {
         true => Millis(boot.0),

@@ -7,14 +7,14 @@ use std::time::Duration;
 use tcpffee_raft::ids::{Index, LogTime};
 
 use super::Node;
-use crate::config::GroupId;
+use crate::groups::StickId;
 use crate::stick_table::open::VALID_FOR;
 use crate::stick_table::replicated::entry::EntryState;
 use crate::stick_table::{EntryRef, GroupPast, KeyRef, Silence, Standing};
 use crate::util::clock::in_ms;
 
 impl Node {
-    pub(super) fn standing_of(&self, entry: EntryRef, key: KeyRef<'_>, group: GroupId) -> Standing {
+    pub(super) fn standing_of(&self, entry: EntryRef, key: KeyRef<'_>, group: StickId) -> Standing {
         if self.is_alone() {
             return self.standing_alone(key, group);
         }
@@ -22,7 +22,7 @@ impl Node {
         if !has_lease && mutated!(RelaysWithoutLease) {
             return Standing::Valid;
         }
-        let agreed = self.replica.agreed_ref();
+        let agreed = self.replica.peek_agreed();
         if !has_lease || !self.is_registered(&agreed) {
             return Standing::Unknown;
         }
@@ -33,7 +33,7 @@ impl Node {
             None => None,
         };
         let Some(seen) = seen.filter(|seen| !seen.removed && agreed.is_usable(seen.group)) else {
-            return match self.replica.entry(key) {
+            return match self.replica.stick(key) {
                 _ if mutated!(RelaysByLostEntries) => Standing::Valid,
                 Some(other) if other.group != group => match self.replica.state_of(key) {
                     Some(EntryState::Arriving) => Standing::MovedByOperator,
@@ -70,7 +70,7 @@ impl Node {
         }
     }
 
-    pub(super) fn group_past(&self, group: GroupId, after: Index, age: Duration) -> GroupPast {
+    pub(super) fn group_past(&self, group: StickId, after: Index, age: Duration) -> GroupPast {
         let latest = self.lease.latest_time(self.runtime.boot_time());
         let connected = LogTime(latest.0.saturating_sub(in_ms(age)));
         let histories = self.replica.histories.load();

@@ -9,9 +9,10 @@ use tcpffee_raft::ids::NodeId;
 use super::proposals::batch_length;
 use super::submit::POLL_INTERVAL;
 use super::{Node, Submission};
-use crate::config::GroupId;
-use crate::stick_table::replicated::command::{Op, Outcome, QUESTIONS};
-use crate::stick_table::{Client, Key, Question};
+use crate::groups::StickId;
+use crate::stick_table::question::Question;
+use crate::stick_table::replicated::ops::{Op, Outcome, QUESTIONS};
+use crate::stick_table::{Client, Key};
 
 /// How long an operator waits for the log's answer.
 const OPERATOR_TIMEOUT: Duration = Duration::from_secs(8);
@@ -76,26 +77,18 @@ impl Node {
         }
         let Some(seen) = self
             .replica
-            .entry(key.as_ref())
+            .stick(key.as_ref())
             .filter(|seen| !seen.removed)
         else {
             return Ok(());
         };
         let before = seen.version;
-        let submission = self.submit(vec![Op::Remove { key: key.clone() }]);
-        match self.wait_for(&submission, OPERATOR_TIMEOUT) {
-            Some(Outcome::Done) => {}
-            Some(_) => return Err("this node is not a member of the cluster".to_owned()),
-            None => {
-                return Err(
-                    "no leader of the cluster has answered; the entry may still be removed later"
-                        .to_owned(),
-                );
-            }
+        if self.first_outcome(vec![Op::Remove { key: key.clone() }])? != Outcome::Done {
+            return Err("this node is not a member of the cluster".to_owned());
         }
         let deadline = self.runtime.running_time() + OPERATOR_TIMEOUT;
         let is_there = || {
-            let seen = self.replica.entry(key.as_ref());
+            let seen = self.replica.stick(key.as_ref());
             seen.is_some_and(|seen| seen.removed || seen.version == before)
         };
         while is_there() {
@@ -114,7 +107,7 @@ impl Node {
     pub(crate) fn place(
         &self,
         key: &Key,
-        group: GroupId,
+        group: StickId,
         close: bool,
     ) -> Result<Answers, NotPlaced> {
         if self.unclaimed(Client::Key(key.as_ref())).is_some() {
@@ -192,7 +185,10 @@ impl Node {
             self.first_outcome(op.into_iter().chain([Op::Ask { id, question }]).collect())?;
         let deadline = self.runtime.running_time() + ANSWER_TIMEOUT;
         loop {
-            let (connections, agreed) = (self.replica.questions.answers(id), self.replica.agreed());
+            let (connections, agreed) = (
+                self.replica.questions.answers(id),
+                self.replica.load_agreed(),
+            );
             let silent = agreed
                 .members
                 .iter()
@@ -218,7 +214,7 @@ impl Node {
         if self.has_lost_quorum() {
             return Err("no leader of the cluster answers");
         }
-        let outcome = self.wait_for(&self.submit(ops), OPERATOR_TIMEOUT);
+        let outcome = self.wait_for(&self.submit_ops(ops), OPERATOR_TIMEOUT);
         outcome.ok_or("no leader of the cluster has answered; the command may still take effect")
     }
 
@@ -237,7 +233,7 @@ impl Node {
         }
         if !ops.is_empty() && sent.as_ref().is_none_or(Submission::is_done) {
             ops.truncate(batch_length(ops.iter()));
-            *sent = Some(self.submit(ops));
+            *sent = Some(self.submit_ops(ops));
         }
     }
 

@@ -10,10 +10,11 @@ use std::time::Duration;
 use tcpffee_raft::ids::Index;
 
 use crate::config::GroupId;
-use crate::groups::Groups;
+use crate::groups::{Groups, StickId};
 use crate::net::address::Port;
-use crate::stick_table::replicated::command::{AssignedEntry, ClientKey, Op, Outcome};
-use crate::stick_table::{Client, Key, KeyRef, Refusal, Route, RouteRequest};
+use crate::stick_table::replicated::ops::{AssignedEntry, ClientKey, Op, Outcome};
+use crate::stick_table::route::Route;
+use crate::stick_table::{Client, Key, KeyRef, Refusal, RouteRequest};
 use crate::util::clock::{Millis, in_ms};
 
 use super::proposals::{Purpose, QueuedOp};
@@ -83,23 +84,23 @@ impl Node {
         at: (Port, Option<GroupId>),
         key: KeyRef<'_>,
         now: Option<Millis>,
-    ) -> Option<GroupId> {
+    ) -> Option<StickId> {
         let now = self.balancer.time(now);
         let balance = self.policy.load().balance;
         let group = self.balancer.choose_with(balance, groups, at, key, now)?;
         group.counters.sticks.fetch_add(1, Ordering::Relaxed);
-        Some(group.stick_id())
+        Some(group.stick_id)
     }
 
     /// The log has answered, or will not be asked: the proposed group no longer counts the extra stick.
-    pub(super) fn settle_proposed(&self, proposed: Option<GroupId>) {
+    pub(super) fn settle_proposed(&self, proposed: Option<StickId>) {
         if let Some(group) = proposed {
-            let counters = self.registry.counters(group);
+            let counters = self.registry.counters_of(group);
             counters.sticks.fetch_sub(1, Ordering::Relaxed);
         }
     }
 
-    fn queue_lookup(&self, key: Key, kind: LookupKind, port: Port, group: Option<GroupId>) {
+    fn queue_lookup(&self, key: Key, kind: LookupKind, port: Port, group: Option<StickId>) {
         if self.awaits_claims() {
             return self.defer_lookup(&key, kind);
         }
@@ -311,8 +312,8 @@ impl Node {
     fn may_have_entry(&self, key: &Key) -> bool {
         let is_absent = self.absence().is_some(); // the replica may not have a claim yet
         is_absent
-            || self.replica.entry(key.as_ref()).is_some()
-            || self.replica.latest_of(key.ip).is_some()
+            || self.replica.stick(key.as_ref()).is_some()
+            || self.replica.latest_stick(key.ip).is_some()
     }
 }
 

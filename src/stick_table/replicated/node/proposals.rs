@@ -13,11 +13,11 @@ use crossbeam_channel::Sender;
 use tcpffee_raft::ids::{Index, NodeTime};
 use tcpffee_raft::proposals::ProposalError;
 
-use crate::config::GroupId;
+use crate::groups::StickId;
 use crate::logging::RateLimit;
 use crate::stick_table::Key;
-use crate::stick_table::replicated::command::{Batch, BatchResult, Op, Outcome};
-use crate::stick_table::replicated::encode;
+use crate::stick_table::replicated::codec::encode;
+use crate::stick_table::replicated::ops::{Batch, BatchResult, Op, Outcome};
 
 use super::activity::Report;
 use super::records::{LookupKind, Waiter};
@@ -65,7 +65,7 @@ pub(super) enum Purpose {
         report: Report,
     },
     /// A client that was served alone, with this group.
-    Claim { key: Key, group: GroupId },
+    Claim { key: Key, group: StickId },
     /// A [`Submission`](super::Submission).
     Submission(Sender<Outcome>),
     /// Nothing depends on the result.

@@ -8,15 +8,15 @@
 
 use tcpffee_raft::ids::{Index, LogTime};
 
-use crate::config::GroupId;
-use crate::groups::Group;
-use crate::stick_table::replicated::command::{
+use crate::groups::StickId;
+
+use crate::stick_table::replicated::ops::{
     AssignedEntry, IDLE_CHECKS, Op, SERVICES, STATUS_HISTORY,
 };
 use crate::stick_table::replicated::replica::{HELD, ReplicaEntry};
+use crate::stick_table::route::{Assignment, Route};
 use crate::stick_table::{
-    Assignment, Client, EntryRef, Key, KeyRef, Refusal, Route, RouteRequest, candidates_for,
-    is_outranked,
+    Client, EntryRef, Key, KeyRef, Refusal, RouteRequest, candidates_for, is_outranked,
 };
 
 use super::proposals::{Purpose, QueuedOp};
@@ -29,13 +29,13 @@ impl Node {
         &self,
         ask: &RouteRequest<'_>,
         answer: Assignment,
-        tried: &[GroupId],
+        tried: &[StickId],
         refused: bool,
     ) -> Route {
         if let Some(route) = self.reassign_alone(ask, answer, tried, refused) {
             return route;
         }
-        let failed = ask.groups.stick_id_for(answer.group);
+        let failed = answer.group;
         let keeps_group = Route::Refuse(Refusal::ConnectFailed);
         let Some(mut shard) = self.shard_of(answer.stick) else {
             return keeps_group;
@@ -55,13 +55,14 @@ impl Node {
             let balancer = &self.balancer;
             balancer.choose(balance, ask.groups, ask.port, key.as_ref(), tried, ask.now)
         });
-        let Some(to) = next.flatten().map(Group::stick_id) else {
+        let Some(to) = next.flatten().map(|it| it.stick_id) else {
             let has_lost_server = refused && self.has_lost_server(entry, key.as_ref(), ask, tried);
             let version = entry.version;
             // Another node may have found the server dead first.
-            let seen = self.replica.entry(key.as_ref());
-            let is_tried = |group| tried.contains(&ask.groups.id_for_stick_id(group));
-            let has_left = seen.is_some_and(|it| it.version > version && !is_tried(it.group));
+            let seen = self.replica.stick(key.as_ref());
+
+            let has_left =
+                seen.is_some_and(|it| it.version > version && !tried.contains(&it.group));
             self.leave(&mut shard, answer.stick);
             drop(shard);
             return if has_lost_server {
@@ -102,10 +103,10 @@ impl Node {
         entry: &LocalEntry,
         key: KeyRef<'_>,
         ask: &RouteRequest<'_>,
-        tried: &[GroupId],
+        tried: &[StickId],
     ) -> bool {
         let is_idle = entry.open == 0 && entry.hold == Hold::No;
-        let seen = self.replica.entry(key);
+        let seen = self.replica.stick(key);
         let is_settled = |seen: &ReplicaEntry| {
             seen.made_by.is_none() || self.replica.version() >= STATUS_HISTORY
         };
@@ -117,9 +118,9 @@ impl Node {
     }
 
     /// Whether clients of a group may leave it because failing checks took it out.
-    fn is_dead(&self, group: GroupId) -> bool {
+    fn is_dead(&self, group: StickId) -> bool {
         let is_understood = self.replica.version() >= IDLE_CHECKS;
-        is_understood && self.replica.agreed_ref().is_out_by_checks(group)
+        is_understood && self.replica.peek_agreed().is_out_by_checks(group)
     }
 
     /// Asks the log for another group, if one suits a known client better and the client may leave.
@@ -133,9 +134,9 @@ impl Node {
         };
         let seen = self
             .replica
-            .entry(key)
+            .stick(key)
             .filter(|it| !it.removed && it.made_by.is_none())?;
-        let group = ask.groups.by_stick_id(seen.group)?;
+        let group = ask.groups.of_stick(seen.group)?;
         let (version, at_once) = (seen.version, group.settings.service.has_shared_keys());
         let is_open_here = || {
             let record = self.find(key);

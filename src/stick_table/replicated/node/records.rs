@@ -2,16 +2,18 @@
 //! connections are open on it, and what of that the log knows.
 
 use std::collections::HashSet;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use tcpffee_raft::ids::{Index, LogTime};
 
 use crate::config::GroupId;
+use crate::groups::StickId;
 use crate::net::address::Port;
 use crate::stick_table::index::SlotIndex;
+use crate::stick_table::route::Assignment;
 use crate::stick_table::store::{KeyHasher, SHARDS};
-use crate::stick_table::{
-    Assignment, Client, EntryRef, Key, KeyRef, Silence, Ticket, UsedEntry, Visits,
-};
+use crate::stick_table::{Client, EntryRef, Key, KeyRef, Silence, Ticket, UsedEntry, Visits};
 use crate::util::clock::Millis;
 
 /// The version of entries that this node assigned without a leader: the log does not know them.
@@ -26,7 +28,7 @@ const LATEST_ACTIVITY: u64 = u64::MAX / 2;
 pub(super) struct LocalEntry {
     /// Identifies this assignment in a [`EntryRef`]: a later one of the same key has another.
     pub serial: u64,
-    pub group: GroupId,
+    pub group: StickId,
     /// The entry's version in the log, or [`FALLBACK`].
     pub version: Index,
     /// The entry in the own table that counts the same connections. Only for a fallback entry.
@@ -158,7 +160,7 @@ impl LocalEntry {
 pub(super) struct PendingLookup {
     pub waiters: Vec<Waiter>,
     /// The group proposed for a new key. Until the answer, it counts one more stick.
-    pub proposed: Option<GroupId>,
+    pub proposed: Option<StickId>,
     /// The log could not answer yet: the lookup is to be sent again.
     pub is_deferred: bool,
 }
@@ -225,6 +227,8 @@ pub(super) struct Shard {
     pub due: Vec<u32>,
     /// Records whose first use is reported at the next tick.
     pub first_uses: Vec<u32>,
+    /// Shared by all shards: some record has become due since the last tick.
+    has_news: Arc<AtomicBool>,
     /// Lookups to be sent again.
     pub deferred: Vec<(u32, LookupKind)>,
     /// Keys whose entries in the replica do not count, because the own table has decided about them.
@@ -237,7 +241,7 @@ pub(super) struct Shard {
 }
 
 impl Shard {
-    pub fn new(number: u32, hasher: KeyHasher) -> Shard {
+    pub fn new(number: u32, hasher: KeyHasher, has_news: Arc<AtomicBool>) -> Shard {
         Shard {
             number,
             index: SlotIndex::default(),
@@ -246,6 +250,7 @@ impl Shard {
             free: Vec::new(),
             due: Vec::new(),
             first_uses: Vec::new(),
+            has_news,
             deferred: Vec::new(),
             replaced: HashSet::new(),
             next_serial: SHARDS as u64 + u64::from(number),
@@ -337,7 +342,7 @@ impl Shard {
     pub fn assign(
         &mut self,
         slot: u32,
-        group: GroupId,
+        group: StickId,
         version: Index,
         expires: LogTime,
     ) -> Option<&mut LocalEntry> {
@@ -391,6 +396,10 @@ impl Shard {
 
     /// Notes that the record has something to report to the log.
     pub fn mark_due(&mut self, slot: u32) {
+        // Only the first worker in a tick writes to the shared cache line.
+        if !self.has_news.load(Ordering::Relaxed) {
+            self.has_news.store(true, Ordering::Relaxed);
+        }
         if let Some(record) = self.record_mut(slot)
             && !record.is_due
         {
@@ -428,13 +437,13 @@ mod tests {
 
     #[test]
     fn activity_is_new_even_if_an_earlier_one_was_reported_with_a_later_time() {
-        let mut shard = Shard::new(0, KeyHasher::default());
+        let mut shard = Shard::new(0, KeyHasher::default(), Arc::default());
         let key = KeyRef {
             ip: crate::stick_table::tests::fixtures::ip(1),
             slice: None,
         };
         let slot = shard.find_or_insert(0, key);
-        let entry = shard.assign(slot, GroupId(1), Index(7), LogTime(0));
+        let entry = shard.assign(slot, StickId(1), Index(7), LogTime(0));
         let entry = entry.expect("the record exists");
         for latest in [2_260, 1_730, u64::MAX, 1_800] {
             entry.note_activity(LogTime(latest));

@@ -10,8 +10,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use tcpffee_raft::ids::Index;
 
-use crate::stick_table::replicated::command::{MemberConfig, ORDERS, Op};
-use crate::stick_table::replicated::{Agreed, AgreedMember};
+use crate::stick_table::replicated::agreed::{Agreed, AgreedMember};
+use crate::stick_table::replicated::ops::{MemberConfig, ORDERS, Op};
 
 use super::records::Hold;
 use super::{Node, Submission, for_each_slot};
@@ -49,20 +49,15 @@ pub struct RegistrationSync {
 }
 
 impl RegistrationSync {
-    /// Makes sure that the log has this node's configuration.
-    pub fn set_config(&mut self, node: &Node, agreed: &Agreed, wanted: MemberConfig) {
-        self.set_config_with(node, agreed, wanted, None);
-    }
-
-    /// The same, together with `labels` that the log lacks.
-    pub(crate) fn set_config_with(
+    /// Makes sure that the log has this node's configuration, together with `labels` that the log lacks.
+    pub(crate) fn state_config(
         &mut self,
         node: &Node,
         agreed: &Agreed,
         wanted: MemberConfig,
         labels: Option<Op>,
     ) {
-        let own = node.own_registration(agreed);
+        let own = node.registration_in(agreed);
         node.set_stated(own.is_some());
         let is_stated = own.is_some_and(|own| *own.config == wanted);
         let config = (!is_stated).then_some(Op::SetConfig(wanted));
@@ -70,7 +65,7 @@ impl RegistrationSync {
         if ops.is_empty() {
             self.pending = None;
         } else if self.pending.as_ref().is_none_or(Submission::is_done) {
-            self.pending = Some(node.submit(ops));
+            self.pending = Some(node.submit_ops(ops));
         }
     }
 
@@ -80,14 +75,14 @@ impl RegistrationSync {
         let is_known = witnesses.contains(&node.identity.node) || node.replica.version() < ORDERS;
         node.set_stated(is_known);
         if !is_known && self.pending.as_ref().is_none_or(Submission::is_done) {
-            self.pending = Some(node.submit(vec![Op::Witness]));
+            self.pending = Some(node.submit_ops(vec![Op::Witness]));
         }
     }
 }
 
 impl Node {
     /// What the log says about this process, if it is registered and counts.
-    pub fn own_registration<'a>(&self, agreed: &'a Agreed) -> Option<&'a AgreedMember> {
+    pub(crate) fn registration_in<'a>(&self, agreed: &'a Agreed) -> Option<&'a AgreedMember> {
         let own = agreed.members.get(&self.identity.node);
         own.filter(|own| own.boot == self.identity.boot && own.present && own.is_registered)
     }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use crossbeam_channel::{Receiver, RecvTimeoutError, TryRecvError, bounded};
 
-use crate::stick_table::replicated::command::{Op, Outcome};
+use crate::stick_table::replicated::ops::{Op, Outcome};
 
 use super::Node;
 use super::proposals::{Purpose, QueuedOp};
@@ -27,7 +27,7 @@ impl Submission {
 
 impl Node {
     /// Proposes operations at once, even before the log knows this process.
-    pub fn submit(&self, ops: Vec<Op>) -> Submission {
+    pub(crate) fn submit_ops(&self, ops: Vec<Op>) -> Submission {
         let (sender, receiver) = bounded(ops.len().max(1));
         let queued = ops.into_iter().map(|op| QueuedOp {
             op,

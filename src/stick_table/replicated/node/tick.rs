@@ -6,7 +6,7 @@ use std::time::Duration;
 use tcpffee_raft::ids::{Index, NodeTime};
 
 use crate::config::NoQuorum;
-use crate::stick_table::replicated::command::Op;
+use crate::stick_table::replicated::ops::Op;
 
 use super::fallback::{ClaimProgress, StartState};
 use super::pending::{awaited_lookups, deferred_lookups};
@@ -19,7 +19,7 @@ pub const TICK_MS: u64 = 20;
 /// How often connections are reported in an `expiration`.
 const REPORTS_PER_EXPIRATION: u64 = 6;
 /// With so many unreported clients they are reported earlier: each takes three times the memory of its entry.
-const MAX_UNREPORTED: usize = 8_192;
+pub(super) const MAX_UNREPORTED: usize = 8_192;
 
 /// While no leader answers, an empty proposal is sent this often to find out whether one does.
 const PROBE_MS: u64 = 200;
@@ -53,7 +53,7 @@ impl Node {
     /// Does what is due. To be called by one thread, every [`TICK_MS`].
     pub fn tick(&self, state: &mut TickState) {
         let now = self.runtime.boot_time();
-        let agreed = self.replica.agreed();
+        let agreed = self.replica.load_agreed();
         if let Some(own) = agreed.members.get(&self.identity.node)
             && own.boot == self.identity.boot
         {
@@ -113,7 +113,7 @@ impl Node {
         let objections = entries.filter_map(|(key, version)| self.objection(key, *version));
         let mut ops: Vec<Op> = objections.chain([Op::Checked(check.upto)]).collect();
         ops.truncate(batch_length(ops.iter()));
-        state.idle_answer = Some(self.submit(ops));
+        state.idle_answer = Some(self.submit_ops(ops));
     }
 
     fn watch_quorum(&self, state: &mut TickState, now: NodeTime) {

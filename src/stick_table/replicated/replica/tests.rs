@@ -1,8 +1,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use crate::config::GroupId;
-use crate::stick_table::replicated::command::{ClientKey, MemberConfig, Op};
+use crate::groups::StickId;
+use crate::stick_table::replicated::ops::{ClientKey, MemberConfig, Op};
 use crate::stick_table::replicated::state::tests::fixtures::*;
 use crate::stick_table::{Cursor, Key, PageLimits};
 use crate::util::clock::Millis;
@@ -24,7 +24,7 @@ fn many(entries: u32) -> TestLog {
             0 => key(number),
             _ => sliced(7, &number.to_string()),
         }),
-        group: Some(GroupId(1 + number % 2)),
+        group: Some(StickId(1 + number % 2)),
     };
     for from in (0..entries).step_by(4000) {
         log.batch(A, 1, (from..entries.min(from + 4000)).map(assign).collect());
@@ -47,7 +47,7 @@ fn every_entry_is_on_one_page() {
     let (mut seen, mut next) = (Vec::new(), Some(Cursor::START));
     while let Some(from) = next {
         let (entries, after) =
-            replica.search(from, search(100), NOW, |_, group| group == GroupId(1));
+            replica.search(from, search(100), NOW, |_, group| group == StickId(1));
         assert!(entries.len() <= 100);
         seen.extend(entries.into_iter().map(|entry| entry.key));
         next = after;
@@ -103,7 +103,7 @@ fn the_last_entry_of_each_group_is_found_or_nothing_is_reported() {
     let given = log.given(A, &key(2), 2);
     log.hold(A, &key(2), given.version);
     let replica = &log.state.entries.replica;
-    let groups: BTreeSet<GroupId> = [GroupId(1), GroupId(2), GroupId(3)].into();
+    let groups: BTreeSet<StickId> = [StickId(1), StickId(2), StickId(3)].into();
     let last = replica.last_remaining(&groups, 100_000, NOW);
     let left: Vec<u64> = last.values().map(|left| left.as_millis() as u64).collect();
     assert_eq!(left, [EXPIRATION - 1000, EXPIRATION, 0]);

@@ -16,10 +16,10 @@ use crate::stick_table::replicated::codec::{
     put_discovered, put_full, put_health_statuses, put_key, put_label, put_member_config,
     put_order, put_service_keys,
 };
-use crate::stick_table::replicated::command::{IDLE_CHECKS, Logged, LoggedOrder, STATUS_HISTORY};
 use crate::stick_table::replicated::entry::{Entry, EntryState};
 use crate::stick_table::replicated::history::{Drain, MAX_DRAINS, StatusHistory};
 use crate::stick_table::replicated::idle_checks::LaggingNodes;
+use crate::stick_table::replicated::ops::{IDLE_CHECKS, Logged, LoggedOrder, STATUS_HISTORY};
 use crate::stick_table::replicated::state::TableState;
 use crate::stick_table::replicated::state::agreement::{
     Agreement, Group, Member, Settings, Unusable,

@@ -21,4 +21,4 @@ pub(super) use format::put_page;
 pub(super) use format::{FORMAT, MAX_HEADER_BYTES, MAX_PAGE_BYTES, put_end, put_first_header};
 #[cfg(any(test, feature = "testing"))]
 pub(super) use write::digest;
-pub use write::seed;
+pub(crate) use write::seed;

@@ -4,9 +4,9 @@ use std::sync::Arc;
 use proptest::prelude::*;
 
 use super::{FORMAT, digest, put_end, put_first_header, put_page};
-use crate::config::GroupId;
-use crate::stick_table::replicated::command::*;
+use crate::groups::StickId;
 use crate::stick_table::replicated::entry::{Entry, EntryState};
+use crate::stick_table::replicated::ops::*;
 use crate::stick_table::replicated::snapshot::seed;
 use crate::stick_table::replicated::state::tests::fixtures::*;
 use crate::stick_table::store::StoredEntry;
@@ -27,7 +27,7 @@ fn furnished(entries: u32) -> TestLog {
                 0 => key(number),
                 _ => sliced(number % 1000, &number.to_string()),
             }),
-            group: Some(GroupId(1 + number % 3)),
+            group: Some(StickId(1 + number % 3)),
         };
         let ops = (from..entries.min(from + 1000)).map(assign).collect();
         log.batch(A, 1, ops);
@@ -59,7 +59,7 @@ fn a_snapshot_has_the_state_of_the_moment_when_it_was_started() {
     for from in (0..20_000_u32).step_by(1000) {
         let assign = |number| Op::Assign {
             client: ClientKey::Key(key(50_000 + number)),
-            group: Some(GroupId(1)),
+            group: Some(StickId(1)),
         };
         log.batch(B, 1, (from..from + 1000).map(assign).collect());
         if from % 10_000 == 0 {
@@ -143,15 +143,15 @@ fn a_new_state_empties_the_replica() {
     let replica = Arc::clone(&log.state.entries.replica);
     let state = crate::stick_table::replicated::state::TableState::new(Arc::clone(&replica));
     assert_eq!((replica.entries(), log.sticks(1)), (0, 0));
-    assert!(replica.entry(key(2).as_ref()).is_none());
-    assert!(replica.agreed().groups.is_empty());
+    assert!(replica.stick(key(2).as_ref()).is_none());
+    assert!(replica.load_agreed().groups.is_empty());
     assert_eq!(replica.applied(), state.index);
 }
 
 #[test]
 fn entries_of_a_standalone_node_start_with_a_full_expiration() {
     let keys: Vec<_> = (0..3000).map(key).chain([sliced(1, "x")]).collect();
-    let group = |number: usize| GroupId(1 + number as u32 % 2);
+    let group = |number: usize| StickId(1 + number as u32 % 2);
     let table: Vec<_> = keys
         .iter()
         .cloned()
@@ -293,7 +293,7 @@ fn a_snapshot_tells_what_a_node_has_missed_once_all_members_can_read_that() {
         log.state = TestLog::empty().state;
         log.state.restore(&mut &bytes[..]).unwrap();
         let histories = log.state.entries.replica.histories.load();
-        let past = |group| histories[&GroupId(group)].past(before, connected, log.state.time);
+        let past = |group| histories[&StickId(group)].past(before, connected, log.state.time);
         assert_eq!(
             (past(1).was_disabled, past(2).was_disabled),
             (is_known, false)

@@ -8,7 +8,8 @@ use tcpffee_raft::ids::{Index, LogTime};
 use tcpffee_raft::machine::SnapshotSource;
 
 use super::format::{self, FORMAT, put_end, put_first_header, put_header, put_page};
-use crate::config::{GroupId, MAX_SLICE_END};
+use crate::config::MAX_SLICE_END;
+use crate::groups::StickId;
 use crate::stick_table::listing::Sharded;
 use crate::stick_table::replicated::entry::{Entry, EntryState, after};
 use crate::stick_table::replicated::replica::Replica;
@@ -108,8 +109,8 @@ impl Drop for Snapshot {
 /// The table of a standalone node as the first state of a cluster. All entries are active, live for
 /// `expiration_ms` from log time 0, and have version 1, the index at which the cluster starts. No
 /// key may occur twice.
-pub fn seed(
-    entries: impl Iterator<Item = (Key, GroupId)> + Send + 'static,
+pub(crate) fn seed(
+    entries: impl Iterator<Item = (Key, StickId)> + Send + 'static,
     expiration_ms: u64,
 ) -> Box<dyn SnapshotSource> {
     let is_valid = |key: &Key| {
@@ -126,14 +127,14 @@ pub fn seed(
 
 struct Seed {
     /// Until all are read.
-    entries: Option<Box<dyn Iterator<Item = (Key, GroupId)> + Send>>,
+    entries: Option<Box<dyn Iterator<Item = (Key, StickId)> + Send>>,
     expires: LogTime,
     next_serial: u64,
     has_begun: bool,
 }
 
 impl Seed {
-    fn entry(&mut self, key: Key, group: GroupId) -> Entry {
+    fn entry(&mut self, key: Key, group: StickId) -> Entry {
         let serial = self.next_serial;
         self.next_serial += 1;
         Entry {
@@ -165,7 +166,7 @@ impl SnapshotSource for Seed {
             let Some(entries) = &mut self.entries else {
                 return Ok(());
             };
-            let page: Vec<(Key, GroupId)> = entries.take(PAGE_SLOTS).collect();
+            let page: Vec<(Key, StickId)> = entries.take(PAGE_SLOTS).collect();
             if page.is_empty() {
                 self.entries = None;
                 put_end(out, self.next_serial);

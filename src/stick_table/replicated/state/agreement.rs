@@ -7,15 +7,15 @@ use std::sync::Arc;
 use tcpffee_raft::ids::{Index, NodeId};
 
 use super::entries::Entries;
-use crate::config::{GroupId, ServiceId};
-use crate::groups::Status;
+use crate::config::ServiceId;
+use crate::groups::{Status, StickId};
 use crate::stick_table::replicated::agreed::{
     Addresses, Agreed, AgreedGroup, AgreedMember, Labels, MAX_FENCES, Roles,
 };
-use crate::stick_table::replicated::command::{
+use crate::stick_table::replicated::history::StatusHistory;
+use crate::stick_table::replicated::ops::{
     Discovered, HealthStatus, LoggedOrder, MemberConfig, StickTableFull,
 };
-use crate::stick_table::replicated::history::StatusHistory;
 
 /// One member of the cluster.
 #[derive(Clone, Debug)]
@@ -78,7 +78,7 @@ pub(in super::super) struct Agreement {
     pub settings: Settings,
     /// The last change of `expiration`, until every node knows it.
     pub expiration_fence: Option<Index>,
-    pub groups: BTreeMap<GroupId, Group>,
+    pub groups: BTreeMap<StickId, Group>,
     /// By the identity of each group.
     pub orders: BTreeMap<u64, LoggedOrder>,
     pub labels: Labels,
@@ -89,19 +89,19 @@ pub(in super::super) struct Agreement {
 
 impl Agreement {
     /// Whether the group serves its clients.
-    pub fn is_usable(&self, group: GroupId) -> bool {
+    pub fn is_usable(&self, group: StickId) -> bool {
         let group = self.groups.get(&group);
         group.is_some_and(|group| group.unusable.is_none())
     }
 
     /// Whether clients of an unusable group may get another one.
-    pub fn may_reassign(&self, group: GroupId) -> bool {
+    pub fn may_reassign(&self, group: StickId) -> bool {
         let unusable = self.groups.get(&group).and_then(|group| group.unusable);
         unusable.is_some_and(|unusable| unusable.passed)
     }
 
     /// Whether the group gets new clients.
-    pub fn takes_new(&self, group: GroupId) -> bool {
+    pub fn takes_new(&self, group: StickId) -> bool {
         let group = self.groups.get(&group);
         group.is_some_and(|group| group.agreed.takes_new)
     }
@@ -227,7 +227,7 @@ impl Agreement {
 
     fn update_groups(&mut self, index: Index, entries: &Entries) {
         let configs = present_configs(&self.members);
-        let configured: BTreeSet<GroupId> = configs
+        let configured: BTreeSet<StickId> = configs
             .iter()
             .flat_map(|(_, config)| config.groups.iter().map(|group| group.id))
             .collect();
@@ -238,7 +238,7 @@ impl Agreement {
             all.extend(self.groups.keys());
             // A dead node would keep clients from every server that is discovered after its death.
             let found = self.members.values().flat_map(|it| it.discovered.iter());
-            let discovered: BTreeSet<GroupId> = found.map(|it| it.group).collect();
+            let discovered: BTreeSet<StickId> = found.map(|it| it.group).collect();
             let mut running = configs.clone();
             running.retain(|(node, _)| self.members[node].is_registered);
             for id in all {
@@ -269,7 +269,7 @@ impl Agreement {
 
     /// The most severe status of all present members and of the health checks. A group that only
     /// some members have gets no new clients, and one that none has is gone.
-    fn agreed_group(&self, id: GroupId, configs: &[(NodeId, Arc<MemberConfig>)]) -> AgreedGroup {
+    fn agreed_group(&self, id: StickId, configs: &[(NodeId, Arc<MemberConfig>)]) -> AgreedGroup {
         let (mut by_members, mut by): (_, Vec<NodeId>) = (Status::Up, Vec::new());
         let mut lacking = Vec::new();
         for (node, config) in configs {

@@ -12,8 +12,8 @@ use super::operations::assigned;
 use super::{Now, Sender, TableState};
 use crate::stick_table::Key;
 use crate::stick_table::listing::{ListedEntry, Shard as _, Sharded};
-use crate::stick_table::replicated::command::{Claim, Outcome};
 use crate::stick_table::replicated::entry::{Entry, EntryState, USE_UNKNOWN, after};
+use crate::stick_table::replicated::ops::{Claim, Outcome};
 use crate::stick_table::store::shard_of;
 
 /// Claims may fill the table to so many times its limit: it still has the entries that expired

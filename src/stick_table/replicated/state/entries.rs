@@ -9,7 +9,7 @@ use tcpffee_raft::ids::{Index, LogTime};
 use tcpffee_raft::membership::MAX_MEMBERS;
 
 use super::sorted::SortedSet;
-use crate::config::GroupId;
+use crate::groups::StickId;
 use crate::stick_table::listing::{ListedEntry, Shard as _, Sharded};
 use crate::stick_table::replicated::entry::{Entry, EntryState};
 use crate::stick_table::replicated::idle_checks::mark;
@@ -85,7 +85,7 @@ pub(in super::super) struct Entries {
     order: [SortedSet<PackedKey>; EvictionRank::COUNT],
     removed: BTreeSet<Removed>,
     /// Number of entries of each group that has some.
-    groups: BTreeMap<GroupId, u64>,
+    groups: BTreeMap<StickId, u64>,
     /// Number of entries that have each member's bit.
     bits: [u64; MAX_MEMBERS],
     pub next_serial: u64,
@@ -105,7 +105,7 @@ impl Entries {
             let empty = Shard::new(replica.hasher.clone());
             // Freed without the lock.
             let shard = std::mem::replace(&mut *replica.lock(shard), empty);
-            let mut groups: BTreeMap<GroupId, u64> = BTreeMap::new();
+            let mut groups: BTreeMap<StickId, u64> = BTreeMap::new();
             for slot in 0..shard.store().slots() {
                 let entry = shard.entry(slot);
                 if entry.state != EntryState::Free {
@@ -176,12 +176,12 @@ impl Entries {
     }
 
     /// Number of entries of a group.
-    pub fn of_group(&self, group: GroupId) -> u64 {
+    pub fn of_group(&self, group: StickId) -> u64 {
         self.groups.get(&group).copied().unwrap_or(0)
     }
 
     /// The groups that have entries.
-    pub fn groups(&self) -> impl Iterator<Item = GroupId> + '_ {
+    pub fn groups(&self) -> impl Iterator<Item = StickId> + '_ {
         self.groups.keys().copied()
     }
 
@@ -356,13 +356,13 @@ impl Entries {
         }
     }
 
-    fn count(&mut self, group: GroupId) {
+    fn count(&mut self, group: StickId) {
         *self.groups.entry(group).or_default() += 1;
         self.counts.entries += 1;
         self.replica.group_counts.add(group, 1);
     }
 
-    fn uncount(&mut self, group: GroupId) {
+    fn uncount(&mut self, group: StickId) {
         let entries = self.groups.entry(group).or_default();
         *entries = entries.saturating_sub(1);
         if *entries == 0 {
@@ -379,7 +379,7 @@ struct Facts {
     order: Option<ExpiryKey>,
     removed: Option<Removed>,
     nodes: u64,
-    group: GroupId,
+    group: StickId,
     is_unanswered: bool,
 }
 

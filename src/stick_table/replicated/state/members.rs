@@ -8,8 +8,8 @@ use tcpffee_raft::membership::{MAX_MEMBERS, Membership};
 use super::agreement::Member;
 use super::{Now, TableState};
 use crate::config::ServiceId;
-use crate::stick_table::replicated::command::{MemberConfig, Outcome, QUESTIONS};
 use crate::stick_table::replicated::entry::after;
+use crate::stick_table::replicated::ops::{MemberConfig, Outcome, QUESTIONS};
 
 impl TableState {
     /// A process sends its configuration. This registers it.

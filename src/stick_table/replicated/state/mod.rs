@@ -24,11 +24,11 @@ use tcpffee_raft::membership::Membership;
 use self::agreement::Agreement;
 use self::entries::Entries;
 use super::agreed::Agreed;
-use super::command::{
-    Batch, BatchResult, EXCHANGES, IDLE_CHECKS, Op, Outcome, STATUS_HISTORY, VERSION,
-};
 use super::entry::Entry;
 use super::idle_checks::LaggingNodes;
+use super::ops::{
+    Batch, BatchResult, EXCHANGES, IDLE_CHECKS, Op, Outcome, STATUS_HISTORY, VERSION,
+};
 use super::replica::Replica;
 use crate::stick_table::Visits;
 

@@ -11,16 +11,15 @@ use tcpffee_raft::ids::{Index, LogTime};
 
 use super::entries::ExpiryKey;
 use super::{MAX_PURGED, Now, Sender, TableState};
-use crate::config::GroupId;
-use crate::stick_table::Lifetime;
+use crate::groups::StickId;
 use crate::stick_table::listing::{ListedEntry, Shard as _, Sharded};
-use crate::stick_table::replicated::command::{
+use crate::stick_table::replicated::entry::{Entry, EntryState, after, pause_before};
+use crate::stick_table::replicated::ops::{
     AssignedEntry, ClientKey, IDLE_CHECKS, Outcome, SERVICES, StickTableFull,
 };
-use crate::stick_table::replicated::entry::{Entry, EntryState, after, pause_before};
 use crate::stick_table::replicated::shard::Shard;
 use crate::stick_table::store::shard_of;
-use crate::stick_table::{ClientIp, Key, KeyRef, Visits};
+use crate::stick_table::{ClientIp, Key, KeyRef, Lifetime, Visits};
 use crate::util::clock::in_ms;
 
 /// Whether a client may use its existing entry.
@@ -41,7 +40,7 @@ impl TableState {
         now: Now,
         sender: Sender,
         (client, first): (&ClientKey, Visits),
-        proposed: Option<GroupId>,
+        proposed: Option<StickId>,
         slice_bytes_left: &mut usize,
     ) -> Outcome {
         let replica = Arc::clone(&self.entries.replica);
@@ -108,7 +107,7 @@ impl TableState {
         }
     }
 
-    fn standing(&self, entry: &Entry, proposed: Option<GroupId>, time: LogTime) -> Standing {
+    fn standing(&self, entry: &Entry, proposed: Option<StickId>, time: LogTime) -> Standing {
         if entry.has_expired(time) {
             Standing::Free { has_expired: true }
         } else if entry.is_removed() {
@@ -122,7 +121,7 @@ impl TableState {
         }
     }
 
-    fn standing_in_usable_group(&self, entry: &Entry, proposed: Option<GroupId>) -> Standing {
+    fn standing_in_usable_group(&self, entry: &Entry, proposed: Option<StickId>) -> Standing {
         let is_leaving = match entry.state {
             EntryState::Arriving if !self.is_idle_since(entry.marked_at) => {
                 return Standing::Fenced;
@@ -167,7 +166,7 @@ impl TableState {
         at: usize,
         slot: u32,
         (now, sender): (Now, Sender),
-        (group, first): (GroupId, Visits),
+        (group, first): (StickId, Visits),
     ) {
         let ip = shard.entry(slot).ip;
         let new = self.new_entry(now, sender, KeyRef { ip, slice: None }, group, first);
@@ -195,7 +194,7 @@ impl TableState {
         now: Now,
         sender: Sender,
         key: KeyRef<'_>,
-        group: GroupId,
+        group: StickId,
         visits: Visits,
     ) -> Entry {
         Entry {
@@ -274,7 +273,7 @@ impl TableState {
         sender: Sender,
         key: &Key,
         version: Index,
-        to: GroupId,
+        to: StickId,
     ) -> Outcome {
         // A late operation of an earlier process is not about this one's connections.
         if !sender.is_current || !self.agreement.takes_new(to) {

@@ -4,10 +4,9 @@
 use std::sync::Arc;
 
 use super::{Now, Sender, TableState};
-use crate::config::GroupId;
-use crate::groups::Status;
+use crate::groups::{Status, StickId};
 use crate::stick_table::replicated::codec::MAX_GROUPS;
-use crate::stick_table::replicated::command::{GroupOrder, LoggedOrder, Outcome};
+use crate::stick_table::replicated::ops::{GroupOrder, LoggedOrder, Outcome};
 
 impl TableState {
     /// `number`: the group's stick id.
@@ -16,7 +15,7 @@ impl TableState {
         now: Now,
         sender: Sender,
         order: GroupOrder,
-        number: GroupId,
+        number: StickId,
     ) -> Outcome {
         if !sender.is_current {
             return Outcome::Stale;
@@ -40,7 +39,7 @@ impl TableState {
     }
 
     /// What a dead node has stated counts for another minute, and it cannot follow the order.
-    fn enable_everywhere(&mut self, number: GroupId) {
+    fn enable_everywhere(&mut self, number: StickId) {
         let members = self.agreement.members.values_mut();
         for config in members.filter_map(|member| member.config.as_mut()) {
             let groups = Arc::make_mut(config).groups.iter_mut();

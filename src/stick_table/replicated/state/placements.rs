@@ -8,10 +8,10 @@ use std::sync::Arc;
 
 use super::operations::assigned;
 use super::{Now, Sender, TableState};
-use crate::config::GroupId;
+use crate::groups::StickId;
 use crate::stick_table::listing::{ListedEntry, Shard as _, Sharded};
-use crate::stick_table::replicated::command::Outcome;
 use crate::stick_table::replicated::entry::{Entry, EntryState};
+use crate::stick_table::replicated::ops::Outcome;
 use crate::stick_table::store::shard_of;
 use crate::stick_table::{Key, Visits};
 
@@ -31,7 +31,7 @@ impl TableState {
         now: Now,
         sender: Sender,
         key: &Key,
-        group: GroupId,
+        group: StickId,
         close: bool,
     ) -> Outcome {
         if !self.agreement.is_usable(group) {
@@ -75,7 +75,7 @@ impl TableState {
         }
     }
 
-    fn next_step(&self, entry: &Entry, now: Now, group: GroupId, close: bool) -> Next {
+    fn next_step(&self, entry: &Entry, now: Now, group: StickId, close: bool) -> Next {
         let is_checked = || self.is_idle_since(entry.marked_at);
         match entry.state {
             _ if entry.has_expired(now.time) => Next::Replace,

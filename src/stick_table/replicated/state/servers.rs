@@ -8,10 +8,10 @@ use tcpffee_raft::ids::Index;
 
 use super::agreement::Agreement;
 use super::{Now, Sender, TableState};
-use crate::config::GroupId;
+use crate::groups::StickId;
 use crate::groups::saved_groups::Label;
 use crate::stick_table::replicated::agreed::MAX_NAMES;
-use crate::stick_table::replicated::command::{Discovered, GroupName, Logged, Outcome};
+use crate::stick_table::replicated::ops::{Discovered, GroupName, Logged, Outcome};
 
 /// The most addresses. The oldest one gives way, whose name a file has most likely lost.
 pub(in super::super) const MAX_ADDRESSES: usize = 2 * MAX_NAMES;
@@ -21,7 +21,7 @@ impl TableState {
         &mut self,
         now: Now,
         sender: Sender,
-        labels: Vec<(GroupId, Label)>,
+        labels: Vec<(StickId, Label)>,
     ) -> Outcome {
         if !sender.is_current {
             return Outcome::Stale;
@@ -82,7 +82,7 @@ impl TableState {
 
 impl Agreement {
     /// Whether entries or a member have this stick id, even a member that is absent.
-    fn has_group(&self, id: GroupId) -> bool {
+    fn has_group(&self, id: StickId) -> bool {
         let mut configs = self.members.values().filter_map(|it| it.config.as_ref());
         self.groups.contains_key(&id) || configs.any(|config| config.group(id).is_some())
     }

@@ -15,7 +15,8 @@
 //! version 3 the header repeats the version, so that a checksum covers it, and a journal has 'R' frames:
 //! removed entries, of which only the key counts.
 
-use crate::config::{GroupId, KeyType, MAX_SLICE_END, ServiceId};
+use crate::config::{KeyType, MAX_SLICE_END, ServiceId};
+use crate::groups::StickId;
 use crate::stick_table::standalone::entry::Entry;
 use crate::stick_table::store::StoredEntry;
 use crate::stick_table::{ClientIp, Key, KeyRef, Visits};
@@ -109,7 +110,7 @@ pub(super) enum Payload<'a> {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct SavedEntry {
     pub key: Key,
-    pub group: GroupId,
+    pub group: StickId,
     pub left_ms: u64,
     pub visits: Visits,
 }
@@ -178,10 +179,10 @@ pub(super) fn put_entry(bytes: &mut Vec<u8>, entry: &Entry, left_ms: u64) {
 
 /// Adds a removed entry to the frame at the end of `bytes`.
 pub(super) fn put_removed(bytes: &mut Vec<u8>, key: KeyRef<'_>) {
-    put(bytes, key, Visits::Regular, GroupId(0), 0);
+    put(bytes, key, Visits::Regular, StickId(0), 0);
 }
 
-fn put(bytes: &mut Vec<u8>, key: KeyRef<'_>, visits: Visits, group: GroupId, left_ms: u64) {
+fn put(bytes: &mut Vec<u8>, key: KeyRef<'_>, visits: Visits, group: StickId, left_ms: u64) {
     let ipv4 = key.ip.ipv4_octets();
     let mut form = 0;
     if ipv4.is_none() {
@@ -287,7 +288,7 @@ fn entry(reader: &mut Reader<'_>, shape: KeyShape) -> Result<SavedEntry> {
     };
     Ok(SavedEntry {
         key: Key { ip, slice },
-        group: GroupId(reader.u32()?),
+        group: StickId(reader.u32()?),
         left_ms: reader.u64()?,
         visits,
     })

@@ -7,8 +7,9 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use log::{error, info};
 
-use crate::config::GroupId;
-use crate::stick_table::{Key, Remaining, RestoredEntry, Visits};
+use crate::groups::StickId;
+use crate::stick_table::standalone::restore::RestoredEntry;
+use crate::stick_table::{Key, Remaining, Visits};
 use crate::util::clock::in_ms;
 use crate::util::state_file::set_aside;
 
@@ -19,8 +20,8 @@ use super::paths::Paths;
 
 /// The saved entries.
 #[derive(Debug, Default)]
-pub struct Restored {
-    /// For [`Table::restore`](crate::stick_table::Table::restore).
+pub(crate) struct Restored {
+    /// For `Table::restore_sticks`.
     pub entries: Vec<RestoredEntry>,
     /// The last process stopped cleanly, or there was none. Entries have the time they had left,
     /// less the downtime. Otherwise each has a full expiration.
@@ -36,16 +37,11 @@ pub struct Restored {
 ///
 /// # Errors
 /// If a file can't be read. It may be intact, so no file is changed then.
-pub fn load(path: &Path, shape: &KeyShape, now: SystemTime) -> Result<Restored, LoadError> {
-    Ok(load_with_visits(path, shape, now)?.0)
-}
-
-/// [`load`], with the visits of each entry.
-pub(crate) fn load_with_visits(
+pub(crate) fn load_sticks(
     path: &Path,
     shape: &KeyShape,
     now: SystemTime,
-) -> Result<(Restored, Vec<Visits>), LoadError> {
+) -> Result<Restored, LoadError> {
     let mut loading = Loading {
         paths: Paths::new(path),
         shape: *shape,
@@ -70,15 +66,14 @@ pub(crate) fn load_with_visits(
     if let Some(error) = loading.unreadable {
         return Err(error);
     }
-    let restored = Restored {
-        entries: entries.restored,
+    Ok(Restored {
+        entries,
         clean,
         notes: loading.notes,
-    };
-    Ok((restored, entries.visits))
+    })
 }
 
-/// The files that [`load`] would set aside because of their headers, a line each. Changes nothing.
+/// The files that [`load_sticks`] would set aside because of their headers, a line each. Changes nothing.
 pub(crate) fn inspect(path: &Path, shape: KeyShape) -> Result<Vec<String>, LoadError> {
     let paths = Paths::new(path);
     let journals = paths.journals().unwrap_or_default().into_iter();
@@ -117,25 +112,7 @@ pub struct LoadError {
 }
 
 /// The last record of each key.
-type Latest = HashMap<Key, (GroupId, Visits)>;
-
-#[derive(Default)]
-struct Entries {
-    restored: Vec<RestoredEntry>,
-    visits: Vec<Visits>,
-}
-
-impl Entries {
-    fn add(&mut self, key: Key, group: GroupId, visits: Visits, remaining: Remaining) {
-        self.visits.push(visits);
-        self.restored.push(RestoredEntry {
-            key,
-            group,
-            remaining,
-            returned: visits > Visits::Once || visits == Visits::Reconnected,
-        });
-    }
-}
+type Latest = HashMap<Key, (StickId, Visits)>;
 
 struct Loading {
     paths: Paths,
@@ -181,26 +158,35 @@ impl Loading {
     }
 
     /// The entries that have time left after the downtime.
-    fn after_clean_stop(&mut self, header: &Header, saved: Vec<SavedEntry>) -> Entries {
+    fn after_clean_stop(&mut self, header: &Header, saved: Vec<SavedEntry>) -> Vec<RestoredEntry> {
         // If the wall clock went back, the downtime is unknown and nothing is deducted.
         let downtime_ms = self.now_ms.saturating_sub(header.wall_ms);
         let found = saved.len();
-        let mut entries = Entries::default();
+        let mut entries = Vec::new();
         for entry in saved.into_iter().filter(|it| it.left_ms > downtime_ms) {
             let left = Duration::from_millis(entry.left_ms - downtime_ms);
-            entries.add(entry.key, entry.group, entry.visits, Remaining::Left(left));
+            entries.push(RestoredEntry {
+                key: entry.key,
+                group: entry.group,
+                remaining: Remaining::Left(left),
+                visits: entry.visits,
+            });
         }
         self.note(format!(
             "found {found} sticks in {}, saved at a clean stop {:.1} s ago; {} have not expired since",
             self.paths.save().display(),
             downtime_ms as f64 / 1000.0,
-            entries.restored.len()
+            entries.len()
         ));
         entries
     }
 
     /// The save with the journals applied. Each entry gets a full expiration.
-    fn after_unclean_end(&mut self, saved: Vec<SavedEntry>, journals: &[u64]) -> Entries {
+    fn after_unclean_end(
+        &mut self,
+        saved: Vec<SavedEntry>,
+        journals: &[u64],
+    ) -> Vec<RestoredEntry> {
         let in_save = saved.len();
         let mut latest: Latest = saved
             .into_iter()
@@ -218,9 +204,14 @@ impl Loading {
                 self.paths.save().display(),
             ));
         }
-        let mut entries = Entries::default();
+        let mut entries = Vec::new();
         for (key, (group, visits)) in latest {
-            entries.add(key, group, visits, Remaining::Full);
+            entries.push(RestoredEntry {
+                key,
+                group,
+                remaining: Remaining::Full,
+                visits,
+            });
         }
         entries
     }

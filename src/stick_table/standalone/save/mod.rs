@@ -27,7 +27,7 @@
 
 mod codec; // the format of both files
 mod file; // reads one file
-mod load; // reads all files at start
+pub(crate) mod load; // reads all files at start
 mod paths; // file names
 mod saver; // the handle
 mod thread; // what is done when
@@ -40,9 +40,12 @@ use std::fmt;
 
 use crate::config::{KeyType, ProcessSettings};
 
-pub use load::{LoadError, Restored, load};
-pub(crate) use load::{inspect, load_with_visits};
+pub use load::LoadError;
+pub(crate) use load::{inspect, load_sticks};
 pub use saver::{SaveCounts, SaveStatus, StartError, StopError, TableSaver};
+
+#[cfg(not(test))]
+pub use crate::released::stick_table::{Restored, load};
 
 /// How keys are formed. Saved entries are useless if this has changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::GROUPS;
 use super::world::{World, owned};
-use crate::config::GroupId;
+use crate::groups::StickId;
 use crate::stick_table::listing::Sharded;
 use crate::stick_table::standalone::entry::EntryState;
 use crate::stick_table::store::NO_SLOT;
@@ -30,7 +30,7 @@ impl World {
                 .view(key)
                 .unwrap_or_else(|| panic!("{key:?} is missing"));
             assert!(listed.contains(&view));
-            assert_eq!(view.group, GroupId(entry.group));
+            assert_eq!(view.group, StickId(entry.group));
             assert_eq!(view.connections as usize, entry.open);
             assert_eq!(view.provisional, !entry.is_active);
             assert_eq!(

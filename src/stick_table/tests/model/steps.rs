@@ -3,11 +3,10 @@
 use super::super::fixtures::*;
 use super::Asking;
 use super::world::{Connection, Expected, Plain, PlainKey, Rank, World, owned};
-use crate::config::GroupId;
+use crate::groups::StickId;
 use crate::net::address::Port;
-use crate::stick_table::{
-    Assignment, Client, KeyRef, Refusal, Route, RouteRequest, Stale, StickTable, Visits,
-};
+use crate::stick_table::route::{Assignment, Route, StickTable};
+use crate::stick_table::{Client, KeyRef, Refusal, RouteRequest, Stale, Visits};
 use crate::util::clock::Millis;
 
 impl World {
@@ -38,7 +37,7 @@ impl World {
             (Expected::Known(key), Route::Group(answer)) => {
                 assert!(!answer.created);
                 let entry = self.entries.get_mut(&key).unwrap();
-                assert_eq!(answer.group, GroupId(entry.group));
+                assert_eq!(answer.group, StickId(entry.group));
                 entry.pending += 1;
                 entry.shared = true;
                 entry.routed = self.routes;
@@ -209,7 +208,7 @@ impl World {
             .connect_failed(&ask, connection.answer, &connection.tried);
         match (target, after) {
             (Some(group), Route::Group(answer)) => {
-                assert_eq!((answer.group, answer.created), (GroupId(group), true));
+                assert_eq!((answer.group, answer.created), (StickId(group), true));
                 let key = key.unwrap();
                 let routed = self.entries[&key].routed;
                 self.assign(key, connection.port, answer, routed);
@@ -279,7 +278,9 @@ impl World {
 
     pub fn remove(&mut self, key: PlainKey) {
         let seen = self.view(&key);
-        let removed = self.table.remove(owned(key).as_ref(), Millis(self.now));
+        let removed = self
+            .table
+            .remove_stick(owned(key).as_ref(), Millis(self.now));
         assert_eq!(removed, seen);
         assert_eq!(self.entries.remove(&key).is_some(), removed.is_some());
     }

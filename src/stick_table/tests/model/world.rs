@@ -5,10 +5,12 @@ use std::time::Duration;
 
 use super::super::fixtures::*;
 use super::{Asking, EXPIRATIONS_MS, GROUPS};
-use crate::config::{Balance, GroupId, StickTableFull};
-use crate::groups::{Groups, Status};
+use crate::config::{Balance, StickTableFull};
+use crate::groups::{Groups, Status, StickId};
 use crate::net::address::Port;
-use crate::stick_table::{Assignment, EntryView, Key, Refusal, Settings, Table, Visits};
+use crate::stick_table::listing::EntryView;
+use crate::stick_table::route::Assignment;
+use crate::stick_table::{Key, Refusal, Settings, Table, Visits};
 use crate::util::clock::Millis;
 
 /// A key of the model: number of the address, byte of the slice.
@@ -47,7 +49,7 @@ pub struct Connection {
     pub port: Port,
     pub answer: Assignment,
     pub assignment: u64,
-    pub tried: Vec<GroupId>,
+    pub tried: Vec<StickId>,
 }
 
 pub struct World {
@@ -118,15 +120,15 @@ impl World {
         port == PORT || group == 1
     }
 
-    pub fn candidates(&self, port: Port, tried: &[GroupId]) -> Vec<u32> {
+    pub fn candidates(&self, port: Port, tried: &[StickId]) -> Vec<u32> {
         let up = self.statuses.iter().filter(|(id, status)| {
-            **status == Status::Up && World::serves(**id, port) && !tried.contains(&GroupId(**id))
+            **status == Status::Up && World::serves(**id, port) && !tried.contains(&StickId(**id))
         });
         up.map(|(&id, _)| id).collect()
     }
 
     /// Fewest sticks, lower id among equals.
-    pub fn lightest(&self, port: Port, tried: &[GroupId]) -> Option<u32> {
+    pub fn lightest(&self, port: Port, tried: &[StickId]) -> Option<u32> {
         let sticks = |id: &u32| {
             self.entries
                 .values()

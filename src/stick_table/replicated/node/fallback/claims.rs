@@ -9,16 +9,15 @@ use std::time::Duration;
 use tcpffee_raft::ids::{Index, LogTime};
 
 use super::{Contact, State};
-use crate::config::GroupId;
-use crate::groups::{Group, Groups};
+use crate::groups::{Group, Groups, StickId};
 use crate::logging::RateLimit;
 use crate::stick_table::listing::ListedEntry;
-use crate::stick_table::replicated::command::{AssignedEntry, CLAIMS, Claim, Op, Outcome};
 use crate::stick_table::replicated::node::leader_duties::REGISTRATION_TIMEOUT;
 use crate::stick_table::replicated::node::lookup::LogEntry;
 use crate::stick_table::replicated::node::proposals::{Purpose, QueuedOp};
 use crate::stick_table::replicated::node::records::LookupKind;
 use crate::stick_table::replicated::node::{Node, Shard, count, lock};
+use crate::stick_table::replicated::ops::{AssignedEntry, CLAIMS, Claim, Op, Outcome};
 use crate::stick_table::standalone::Use;
 use crate::stick_table::store::StoredEntry;
 use crate::stick_table::{Client, Cursor, Key, KeyRef};
@@ -60,9 +59,9 @@ impl Node {
         let Some(contact) = self.contact() else {
             return false;
         };
-        let agreed = self.replica.agreed();
+        let agreed = self.replica.load_agreed();
         let is_same =
-            |group: &Group| group.status().is_usable() == agreed.is_usable(group.stick_id());
+            |group: &Group| group.status().is_usable() == agreed.is_usable(group.stick_id);
         let agrees = || {
             let are_same = self.with_groups(|groups: &Groups| groups.iter().all(is_same));
             are_same == Some(true) && !self.fallback.is_held_back.load(Ordering::Acquire)
@@ -174,7 +173,7 @@ impl Node {
         if used.has_expired {
             let (_, mut shard) = self.lock_shard(used.key.as_ref());
             shard.replaced.remove(&used.key);
-            self.fallback.table.remove(used.key.as_ref(), now);
+            self.fallback.table.remove_stick(used.key.as_ref(), now);
             return;
         }
         let is_known = state.crashed_at.is_none_or(|at| used.active_at > at);
@@ -202,7 +201,7 @@ impl Node {
     pub(in super::super) fn claim_done(
         &self,
         key: &Key,
-        group: GroupId,
+        group: StickId,
         answer: Option<(Index, Outcome)>,
     ) {
         self.fallback.claims_out.fetch_sub(1, Ordering::AcqRel);
@@ -223,7 +222,7 @@ impl Node {
             Some(given) => self.use_claimed(&mut shard, slot, given, &used),
             None => count(&self.counters.yielded),
         }
-        table.remove(key.as_ref(), now);
+        table.remove_stick(key.as_ref(), now);
         shard.replaced.remove(key);
         shard.remove_if_unused(slot);
         drop(shard);
@@ -267,7 +266,7 @@ impl Node {
     }
 
     /// Two sides have served a client with different groups. `agreed`: the other side's has won.
-    fn note_conflict(&self, key: KeyRef<'_>, own: GroupId, agreed: Option<GroupId>) {
+    fn note_conflict(&self, key: KeyRef<'_>, own: StickId, agreed: Option<StickId>) {
         count(&self.counters.yielded);
         let Some(left_out) = YIELDED.admit(self.runtime.running_time()) else {
             return;
@@ -293,7 +292,7 @@ impl Node {
             return None; // the log's own time has expired them
         }
         let absence = self.fallback.state().absence;
-        let lapsed_at = contact.log_time.0 + self.replica.agreed_ref().expiration_ms;
+        let lapsed_at = contact.log_time.0 + self.replica.peek_agreed().expiration_ms;
         let (mut old, mut next) = (Vec::new(), Some(from));
         let mut passed = 0;
         while let Some(from) = next.filter(|_| passed < PER_TICK) {

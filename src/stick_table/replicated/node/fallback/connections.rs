@@ -6,14 +6,14 @@
 
 use tcpffee_raft::ids::LogTime;
 
-use crate::config::GroupId;
-use crate::groups::Groups;
+use crate::groups::{Groups, StickId};
 use crate::stick_table::listing::Sharded;
 use crate::stick_table::replicated::node::records::{FALLBACK, Hold, LocalEntry, LookupKind};
 use crate::stick_table::replicated::node::{Node, Shard, count};
+use crate::stick_table::route::{Assignment, Route, StickTable};
 use crate::stick_table::{
-    Assignment, Client, EntryRef, Key, KeyRef, Refusal, Route, RouteRequest, Silence, Stale,
-    Standing, StickTable, Table, UsedEntry, Visits,
+    Client, EntryRef, Key, KeyRef, Refusal, RouteRequest, Silence, Stale, Standing, Table,
+    UsedEntry, Visits,
 };
 use crate::util::clock::Millis;
 
@@ -23,7 +23,7 @@ impl Node {
         let (table, key) = (&self.fallback.table, request.client.new_key());
         let (ip_hash, mut shard) = self.lock_shard(key);
         let latest = match request.client {
-            Client::LatestOf(ip) if !table.has_slices(ip) => self.replica.latest_of(ip),
+            Client::LatestOf(ip) if !table.has_slices(ip) => self.replica.latest_stick(ip),
             _ => None,
         };
         for key in latest.iter().map(|(key, _)| key.as_ref()).chain([key]) {
@@ -120,7 +120,7 @@ impl Node {
         &self,
         ask: &RouteRequest<'_>,
         failed: Assignment,
-        tried: &[GroupId],
+        tried: &[StickId],
         refused: bool,
     ) -> Option<Route> {
         let mut shard = self.shard_of(failed.stick)?;
@@ -149,7 +149,7 @@ impl Node {
     }
 
     /// The cluster may have other plans, so nothing is valid for certain.
-    pub(in super::super) fn standing_alone(&self, key: KeyRef<'_>, group: GroupId) -> Standing {
+    pub(in super::super) fn standing_alone(&self, key: KeyRef<'_>, group: StickId) -> Standing {
         match self.fallback.table.standing(EntryRef::STALE, key, group) {
             Standing::Moved => Standing::Moved,
             _ => Standing::Unknown,
@@ -161,11 +161,11 @@ impl Node {
         let (_, mut shard) = self.lock_shard(key.as_ref());
         self.replace(&mut shard, key.as_ref());
         let now = self.runtime.running_time();
-        self.fallback.table.remove(key.as_ref(), now);
+        self.fallback.table.remove_stick(key.as_ref(), now);
     }
 
     /// [`Table::place`] for a node that serves alone.
-    pub(crate) fn place_alone(&self, key: KeyRef<'_>, group: GroupId) -> bool {
+    pub(crate) fn place_alone(&self, key: KeyRef<'_>, group: StickId) -> bool {
         let (table, now) = (&self.fallback.table, self.runtime.running_time());
         let (_, mut shard) = self.lock_shard(key);
         if let Some((known, visits)) = self.replace(&mut shard, key) {

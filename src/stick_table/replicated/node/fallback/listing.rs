@@ -4,11 +4,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use crate::config::GroupId;
-use crate::stick_table::listing::Sharded;
+use crate::groups::StickId;
+use crate::stick_table::listing::{EntryView, Sharded};
 use crate::stick_table::replicated::node::Node;
 use crate::stick_table::store::SHARDS;
-use crate::stick_table::{ClientIp, Counts, Cursor, EntryView, KeyRef, PageLimits};
+use crate::stick_table::{ClientIp, Counts, Cursor, KeyRef, PageLimits};
 use crate::util::clock::Millis;
 
 /// Added to the shard of a position in the own table.
@@ -53,7 +53,7 @@ impl Node {
     /// Whether there is an entry for the key that is not being removed.
     pub(crate) fn has_entry(&self, key: KeyRef<'_>) -> bool {
         let now = self.runtime.running_time();
-        let is_logged = self.replica.entry(key).is_some_and(|seen| !seen.removed);
+        let is_logged = self.replica.stick(key).is_some_and(|seen| !seen.removed);
         self.fallback.table.get(key, now).is_some() || (is_logged && self.get(key, now).is_some())
     }
 
@@ -62,7 +62,7 @@ impl Node {
         from: Cursor,
         limits: PageLimits,
         now: Millis,
-        is_wanted: impl Fn(KeyRef<'_>, GroupId) -> bool,
+        is_wanted: impl Fn(KeyRef<'_>, StickId) -> bool,
     ) -> Page {
         let (replica, table) = (&self.replica, &self.fallback.table);
         self.both(
@@ -78,7 +78,7 @@ impl Node {
         from: Option<Cursor>,
         limits: PageLimits,
         now: Millis,
-        is_wanted: impl Fn(KeyRef<'_>, GroupId) -> bool,
+        is_wanted: impl Fn(KeyRef<'_>, StickId) -> bool,
     ) -> Page {
         let (replica, table) = (&self.replica, &self.fallback.table);
         self.both(
@@ -90,10 +90,10 @@ impl Node {
 
     pub(in crate::stick_table) fn last_remaining(
         &self,
-        groups: &BTreeSet<GroupId>,
+        groups: &BTreeSet<StickId>,
         most_slots: usize,
         now: Millis,
-    ) -> BTreeMap<GroupId, Duration> {
+    ) -> BTreeMap<StickId, Duration> {
         if !self.is_alone() {
             return self.replica.last_remaining(groups, most_slots, now);
         }

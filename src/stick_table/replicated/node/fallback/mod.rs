@@ -24,13 +24,14 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use tcpffee_raft::ids::LogTime;
 
-use crate::config::{Balance, GroupId, NoQuorum, StickTableFull};
-use crate::groups::GroupRegistry;
+use crate::config::{Balance, NoQuorum, StickTableFull};
+use crate::groups::{GroupRegistry, StickId};
 use crate::stick_table::listing::{Shard as _, Sharded};
-use crate::stick_table::replicated::command::{Batch, ClientKey, Op};
 use crate::stick_table::replicated::entry::Entry;
+use crate::stick_table::replicated::ops::{Batch, ClientKey, Op};
+use crate::stick_table::standalone::restore::RestoredEntry;
 use crate::stick_table::store::SLOTS_PER_LOCK;
-use crate::stick_table::{Cursor, Key, KeyRef, RestoredEntry, Settings, Table, Visits};
+use crate::stick_table::{Cursor, Key, KeyRef, Settings, Table, Visits};
 use crate::util::clock::Millis;
 
 use super::{Node, Shard, StoredTable, for_each_slot, lock};
@@ -135,15 +136,15 @@ impl Node {
         });
     }
 
-    /// Continues with what an earlier process has saved: entries, and their visits.
+    /// Continues with what an earlier process has saved.
     pub(crate) fn restore_own_table(
         &self,
-        (entries, visits): (Vec<RestoredEntry>, Vec<Visits>),
+        entries: Vec<RestoredEntry>,
         was_clean: bool,
         absence: Option<Absence>,
     ) {
         let (table, now) = (&self.fallback.table, self.runtime.running_time());
-        table.restore_with_visits(&entries, &visits, now);
+        table.restore_sticks(entries, now);
         // The connections of an upgrade have come before the table.
         self.link_records(false, now);
         *lock(&self.fallback.state) = State {
@@ -159,7 +160,7 @@ impl Node {
     }
 
     /// Groups have got other stick ids, by their old ones. Clients served alone stay with them.
-    pub(crate) fn change_own_ids(&self, new_ids: &HashMap<GroupId, GroupId>) {
+    pub(crate) fn change_own_ids(&self, new_ids: &HashMap<StickId, StickId>) {
         self.fallback.table.change_ids(new_ids);
         for shard in &self.shards {
             for_each_slot(shard, |shard, slot| {
@@ -219,7 +220,7 @@ impl Node {
         if !self.is_alone() && self.should_be_alone() {
             self.begin_alone();
         } else if self.is_alone() && (!assigns || self.quorum.is_present()) {
-            let (fallback, index) = (&self.fallback, self.replica.agreed_ref().index);
+            let (fallback, index) = (&self.fallback, self.replica.peek_agreed().index);
             if fallback.state().contact.is_some_and(|it| !it.had_majority) {
                 fallback.outdated_upto.store(index.0, Ordering::Release);
             }
@@ -249,7 +250,7 @@ impl Node {
             (state.since, state.contact) = (now, None);
             state.absence
         };
-        let left_at = self.replica.agreed_ref().index;
+        let left_at = self.replica.peek_agreed().index;
         fallback.left_at.store(left_at.0, Ordering::Release);
         fallback.is_absent.store(true, Ordering::Release);
         self.registry.clear_outdated_sticks();
@@ -276,13 +277,13 @@ impl Node {
     fn let_replica_lapse(&self) {
         lock(&self.fallback.state).absence.has_lapsed = true;
         self.forget_replaced();
-        let mut sticks: BTreeMap<GroupId, u64> = BTreeMap::new();
+        let mut sticks: BTreeMap<StickId, u64> = BTreeMap::new();
         let mut next = Some(Cursor::START);
         while let Some(from) = next {
             next = self.visit_replica(from, |entry| *sticks.entry(entry.group).or_default() += 1);
         }
         for (group, sticks) in sticks {
-            let outdated = &self.registry.counters(group).outdated_sticks;
+            let outdated = &self.registry.counters_of(group).outdated_sticks;
             outdated.store(sticks, Ordering::Relaxed);
         }
     }
@@ -311,8 +312,8 @@ impl Node {
 
     /// From now on only the own table decides about a key. Returns the group and the visits that
     /// the replica has for it, if those were valid until now.
-    fn replace(&self, shard: &mut Shard, key: KeyRef<'_>) -> Option<(GroupId, Visits)> {
-        let seen = self.replica.entry(key)?;
+    fn replace(&self, shard: &mut Shard, key: KeyRef<'_>) -> Option<(StickId, Visits)> {
+        let seen = self.replica.stick(key)?;
         let has_lapsed = self.fallback.state().absence.has_lapsed;
         if has_lapsed && key.ip.has_endless_stick() && !seen.removed {
             return Some((seen.group, self.replica.visits(key)?)); // it never lapses
@@ -320,7 +321,7 @@ impl Node {
         if has_lapsed || !shard.replaced.insert(key.to_key()) {
             return None;
         }
-        let outdated = &self.registry.counters(seen.group).outdated_sticks;
+        let outdated = &self.registry.counters_of(seen.group).outdated_sticks;
         outdated.fetch_add(1, Ordering::Relaxed);
         let is_valid = !seen.removed && seen.expires > self.replica.time();
         is_valid.then_some((seen.group, self.replica.visits(key)?))
@@ -338,7 +339,7 @@ impl Node {
         let batches = self.runtime.unapplied_commands().into_iter();
         let batches = batches.filter_map(|body| Batch::decode(&body).ok());
         let of_others = batches.filter(|batch| batch.boot != self.identity.boot);
-        let mut assigned: HashMap<Key, (GroupId, Visits)> = HashMap::new();
+        let mut assigned: HashMap<Key, (StickId, Visits)> = HashMap::new();
         for op in of_others.flat_map(|batch| batch.ops) {
             let (client, group, visits) = match op {
                 Op::Assign { client, group } => (client, group, Visits::Connected),
@@ -351,10 +352,10 @@ impl Node {
             };
             let key = match client {
                 ClientKey::Key(key) => key,
-                ClientKey::LatestOf(ip) if self.replica.latest_of(ip).is_some() => continue,
+                ClientKey::LatestOf(ip) if self.replica.latest_stick(ip).is_some() => continue,
                 ClientKey::LatestOf(ip) => Key { ip, slice: None },
             };
-            let (seen, agreed) = (self.replica.entry(key.as_ref()), self.replica.agreed_ref());
+            let (seen, agreed) = (self.replica.stick(key.as_ref()), self.replica.peek_agreed());
             let keeps_group = seen.is_some_and(|seen| agreed.is_usable(seen.group));
             if let Some(group) = group.filter(|_| !keeps_group) {
                 assigned.entry(key).or_insert((group, visits));

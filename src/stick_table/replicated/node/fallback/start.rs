@@ -5,8 +5,8 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use crate::config::NoQuorum;
-use crate::stick_table::replicated::command::{CLAIMS, Op};
 use crate::stick_table::replicated::node::{Node, Submission};
+use crate::stick_table::replicated::ops::{CLAIMS, Op};
 use crate::util::clock::Millis;
 
 /// How long after the first lease the other node may still announce claims.
@@ -80,7 +80,7 @@ impl Node {
             && state.announcement.as_ref().is_none_or(Submission::is_done)
             && (self.has_lease() || self.has_table())
         {
-            state.announcement = Some(self.submit(vec![Op::Claiming(has_claims)]));
+            state.announcement = Some(self.submit_ops(vec![Op::Claiming(has_claims)]));
         }
     }
 }

@@ -6,13 +6,11 @@ use std::sync::Arc;
 
 use super::history::Visit;
 use super::world::{EXPIRATION_MS, World};
-use crate::config::GroupId;
-use crate::groups::Groups;
+use crate::groups::{Groups, StickId};
 use crate::net::address::Port;
+use crate::stick_table::route::{Assignment, Route, StickTable};
 use crate::stick_table::tests::fixtures::{OTHER_PORT, PORT, key};
-use crate::stick_table::{
-    Assignment, Client, Permit, Route, RouteRequest, Standing, StickTable, Ticket,
-};
+use crate::stick_table::{Client, Permit, RouteRequest, Standing, Ticket};
 use crate::util::clock::Millis;
 
 /// As in the proxy.
@@ -27,7 +25,7 @@ const NOTE_EVERY_MS: u64 = 250;
 pub struct Attempt {
     key: u32,
     /// Groups that it failed to reach.
-    tried: Vec<GroupId>,
+    tried: Vec<StickId>,
     reroutes: u8,
     sending: Option<Sending>,
 }
@@ -125,12 +123,12 @@ impl World {
     }
 
     /// Connects a client and closes again. Returns its group, if it was served.
-    pub fn visit(&mut self, host: usize, key: u32) -> Option<GroupId> {
+    pub fn visit(&mut self, host: usize, key: u32) -> Option<StickId> {
         self.connect_for(host, key, 0)
     }
 
     /// Connects a client until [`World::close_all`].
-    pub fn open(&mut self, host: usize, key: u32) -> GroupId {
+    pub fn open(&mut self, host: usize, key: u32) -> StickId {
         let group = self.connect_for(host, key, u64::MAX);
         group.expect("the client is served")
     }
@@ -143,7 +141,7 @@ impl World {
         }
     }
 
-    fn connect_for(&mut self, host: usize, key: u32, end: u64) -> Option<GroupId> {
+    fn connect_for(&mut self, host: usize, key: u32, end: u64) -> Option<StickId> {
         let token = self.next_token;
         self.begin(host, key, None);
         loop {
@@ -256,7 +254,7 @@ impl World {
         let host = &self.hosts[number];
         let groups = Arc::clone(&host.groups);
         let ask = RouteRequest {
-            slot_in: host.kept.get(&token).map(|answer| answer.group),
+            slot_in: host.kept.get(&token).map(|answer| answer.group.as_number()),
             ..ask(&attempt, token, &groups, self.clock(number))
         };
         match host.node.route(&ask) {

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::config::GroupId;
+use crate::groups::StickId;
 
 use super::world::{EXPIRATION_MS, STEP_MS};
 
@@ -19,7 +19,7 @@ const ENABLED_WITHIN_MS: u64 = 15_000;
 #[derive(Clone, Debug)]
 pub struct Visit {
     pub key: u32,
-    pub group: GroupId,
+    pub group: StickId,
     pub node: usize,
     pub began: u64,
     /// When it ended or its node was cut off, whichever is earlier.
@@ -39,7 +39,7 @@ pub struct Violation {
 pub struct History {
     visits: Vec<Visit>,
     /// When any node's configuration had a group disabled: from, to.
-    disabled: BTreeMap<GroupId, Vec<(u64, u64)>>,
+    disabled: BTreeMap<StickId, Vec<(u64, u64)>>,
     /// When a node was cut off or down: node, from, to.
     losses: Vec<(usize, u64, u64)>,
     /// The first time that bytes of one client flowed to two groups at once.
@@ -67,7 +67,7 @@ impl History {
     }
 
     /// Some node's configuration has the group disabled now.
-    pub fn disabled(&mut self, group: GroupId, at: u64) {
+    pub fn disabled(&mut self, group: StickId, at: u64) {
         let times = self.disabled.entry(group).or_default();
         match times.last_mut() {
             Some((_, to)) if at <= *to + STEP_MS => *to = at,
@@ -81,7 +81,7 @@ impl History {
     }
 
     /// Bytes of a client flow through these nodes to these groups. Nothing excuses two groups.
-    pub fn flowed(&mut self, key: u32, flows: [(usize, GroupId); 2], at: u64) {
+    pub fn flowed(&mut self, key: u32, flows: [(usize, StickId); 2], at: u64) {
         self.flowing_steps += 1;
         if flows[0].1 != flows[1].1 {
             let text = format!("bytes of key {key} flow to two groups at {at}: {flows:?}");
@@ -146,7 +146,7 @@ impl History {
     }
 
     /// Whether the group may have been unusable at some time between two moments.
-    fn may_be_unusable(&self, group: GroupId, from: u64, to: u64) -> bool {
+    fn may_be_unusable(&self, group: StickId, from: u64, to: u64) -> bool {
         let mut times = self.disabled.get(&group).into_iter().flatten();
         times.any(|&(since, until)| since <= to && until + ENABLED_WITHIN_MS >= from)
     }

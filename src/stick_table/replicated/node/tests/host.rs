@@ -13,15 +13,18 @@ use tcpffee_raft::proposals::ReplyCallback;
 
 use super::clients::Connection;
 use super::world::{EXPIRATION_MS, GROUPS, HIT_LEASE_MS};
-use crate::config::{Balance, GroupId, NoQuorum, StickTableFull};
-use crate::groups::{Groups, Status};
-use crate::stick_table::replicated::command::{MemberConfig, MemberGroup};
+use crate::config::{Balance, NoQuorum, StickTableFull};
+use crate::groups::{Groups, Status, StickId};
+use crate::stick_table::replicated::node::runtime::Runtime;
 use crate::stick_table::replicated::node::{
-    Identity, LeaderDuties, Node, Policy, RegistrationSync, Runtime, TickState,
+    Identity, LeaderDuties, Node, Policy, RegistrationSync, TickState,
 };
+use crate::stick_table::replicated::ops::{MemberConfig, MemberGroup};
 use crate::stick_table::replicated::{Replica, machine};
+use crate::stick_table::route::{Assignment, Route};
+use crate::stick_table::standalone::restore::RestoredEntry;
 use crate::stick_table::tests::fixtures::{Cluster, Wanted, up};
-use crate::stick_table::{Assignment, Cursor, Remaining, RestoredEntry, Route, Settings, Ticket};
+use crate::stick_table::{Cursor, Remaining, Settings, Ticket};
 use crate::util::clock::Millis;
 
 /// What a node sees and sends.
@@ -134,7 +137,7 @@ impl Host {
             connect_timeout_ms: 5_000,
             max_entries: 1_000_000,
         };
-        let node = Node::new(
+        let node = Node::with_runtime(
             Identity { node: id, boot },
             Arc::clone(&replica),
             Arc::clone(&fixtures.registry),
@@ -149,7 +152,7 @@ impl Host {
         let mut host = Host {
             id,
             boot,
-            machine: machine(Arc::clone(&replica), id, Box::new(())),
+            machine: machine::machine(Arc::clone(&replica), id, Box::new(())),
             runtime,
             node,
             replica,
@@ -180,14 +183,13 @@ impl Host {
 
     /// Reads what a crashed process has served alone.
     pub fn restore_own_table(&self, crashed: &Host, now: u64) {
-        let (table, mut saved) = (crashed.node.own_table(), (Vec::new(), Vec::new()));
+        let (table, mut saved) = (crashed.node.own_table(), Vec::new());
         for used in table.uses(Cursor::START, usize::MAX, Millis(now)).0 {
-            saved.1.push(used.visits);
-            saved.0.push(RestoredEntry {
+            saved.push(RestoredEntry {
                 key: used.key,
                 group: used.group,
                 remaining: Remaining::Full,
-                returned: true,
+                visits: used.visits,
             });
         }
         self.runtime.set_time(now, 0);
@@ -207,7 +209,7 @@ impl Host {
     /// What its configuration says. `room`: how many entries the table has room for, 0 for all.
     pub fn config(&self, room: u64) -> MemberConfig {
         let group = |(id, status)| MemberGroup {
-            id: GroupId(id),
+            id: StickId(id),
             status,
             weight: 1,
             backup: false,

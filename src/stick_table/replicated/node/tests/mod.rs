@@ -5,11 +5,12 @@ mod history; // what they got, and whether it was right
 mod host; // one node
 pub(super) mod mutation; // faults injected on purpose
 mod pair; // two nodes, with and without a witness
+mod single; // one node, called directly
 mod unanswered; // clients whose servers do not answer
 mod world; // the cluster: log, leader, faults
 
 use crate::config::NoQuorum;
-use crate::stick_table::replicated::command::Op;
+use crate::stick_table::replicated::ops::Op;
 use mutation::Mutation;
 use world::{Odds, World};
 

@@ -2,8 +2,8 @@
 
 use super::world::{EXPIRATION_MS, Odds, World};
 use super::{CALM, assert_no_violation, seeds};
-use crate::config::{GroupId, NoQuorum};
-use crate::groups::Status;
+use crate::config::NoQuorum;
+use crate::groups::{Status, StickId};
 use crate::stick_table::tests::fixtures::key;
 use crate::stick_table::{Cursor, PageLimits};
 use crate::util::clock::Millis;
@@ -32,18 +32,18 @@ fn split() -> World {
 }
 
 /// The group that one connection of the client gets.
-fn visit(world: &mut World, host: usize, client: u32) -> GroupId {
+fn visit(world: &mut World, host: usize, client: u32) -> StickId {
     world.visit(host, client).expect("the client is served")
 }
 
 /// The client's group on a node, as statistics show it.
-fn shown(world: &World, host: usize, client: u32) -> Option<GroupId> {
+fn shown(world: &World, host: usize, client: u32) -> Option<StickId> {
     let entry = world.hosts[host].node.get(key(client), Millis(world.now));
     entry.map(|entry| entry.group)
 }
 
 /// Makes a node that is alone give the client another group than `from`.
-fn move_away(world: &mut World, host: usize, from: GroupId) -> GroupId {
+fn move_away(world: &mut World, host: usize, from: StickId) -> StickId {
     let mut statuses = [Status::Up; 3];
     statuses[from.0 as usize] = Status::Disabled;
     world.hosts[host].reload(statuses);
@@ -53,7 +53,7 @@ fn move_away(world: &mut World, host: usize, from: GroupId) -> GroupId {
     to
 }
 
-fn assert_joined_with(world: &mut World, group: GroupId) {
+fn assert_joined_with(world: &mut World, group: StickId) {
     world.run(REJOIN_MS);
     for host in 0..2 {
         assert!(!world.hosts[host].node.is_alone(), "node {host}");
@@ -131,7 +131,7 @@ fn with_a_witness_a_strict_pair_serves_through_the_loss_of_either_proxy() {
         assert!(!fail_in_turn(&mut world));
         assert_no_violation(seed, &world);
         assert_eq!(world.history.refused, 0, "STICK_SEED={seed}");
-        assert_eq!(world.hosts[0].replica.agreed().members.len(), 2);
+        assert_eq!(world.hosts[0].replica.load_agreed().members.len(), 2);
     }
 }
 
@@ -150,7 +150,7 @@ fn a_client_that_the_survivor_has_not_applied_yet_keeps_its_group() {
         world.leader_at(0);
         world.hosts[1].slow_until = world.now + 500;
         let group = visit(&mut world, 0, client);
-        assert_eq!(world.hosts[1].replica.entry(key(client)), None);
+        assert_eq!(world.hosts[1].replica.stick(key(client)), None);
         world.switch_off(0, FOREVER);
         world.run(ALONE_MS);
         assert_eq!(visit(&mut world, 1, client), group);
@@ -319,6 +319,6 @@ fn a_log_with_members_of_version_2_takes_the_new_clients_of_an_absence() {
     let group = visit(&mut world, 0, CLIENT);
     world.cut(1, 0);
     assert_joined_with(&mut world, group);
-    let entry = world.hosts[1].replica.entry(key(CLIENT));
+    let entry = world.hosts[1].replica.stick(key(CLIENT));
     assert_eq!(entry.unwrap().made_by, None);
 }

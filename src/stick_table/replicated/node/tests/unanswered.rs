@@ -3,8 +3,8 @@
 use super::CALM;
 use super::mutation::{self, Mutation};
 use super::world::{EXPIRATION_MS, Odds, World};
-use crate::stick_table::replicated::ReplicaEntry;
-use crate::stick_table::replicated::command::IDLE_CHECKS;
+use crate::stick_table::replicated::ops::IDLE_CHECKS;
+use crate::stick_table::replicated::replica::ReplicaEntry;
 use crate::stick_table::tests::fixtures::key;
 
 const SENDER: u32 = 100;
@@ -20,7 +20,7 @@ fn started(room: u64) -> World {
 }
 
 fn entry(world: &World, number: u32) -> Option<ReplicaEntry> {
-    world.hosts[2].replica.entry(key(number))
+    world.hosts[2].replica.stick(key(number))
 }
 
 fn is_unanswered(world: &World, number: u32) -> bool {

@@ -18,10 +18,10 @@ use tcpffee_raft::proposals::{ProposalError, ReplyCallback};
 use super::clients::Connection;
 use super::history::History;
 use super::host::Host;
-use crate::config::{GroupId, NoQuorum};
-use crate::groups::Status;
-use crate::stick_table::replicated::command::{Batch, HealthStatus, Op, VERSION};
-use crate::stick_table::replicated::node::{LeaderDuties, StoredTable, leader_duties};
+use crate::config::NoQuorum;
+use crate::groups::{Status, StickId};
+use crate::stick_table::replicated::node::{LeaderDuties, StoredTable, due_ops};
+use crate::stick_table::replicated::ops::{Batch, HealthStatus, Op, VERSION};
 use crate::stick_table::tests::fixtures::{ip, key};
 use crate::util::clock::{LONGEST_STEP, Millis};
 use tcpffee_test_support::rng::Rng;
@@ -257,7 +257,7 @@ impl World {
     pub fn lose_server_of(&mut self, number: u32) {
         let seen = self.hosts[0]
             .replica
-            .entry(key(number))
+            .stick(key(number))
             .expect("it is known");
         self.dead_until[seen.group.0 as usize] = u64::MAX;
     }
@@ -307,7 +307,7 @@ impl World {
     }
 
     /// Whether a group's server refuses new connections.
-    pub(super) fn is_dead(&self, group: GroupId) -> bool {
+    pub(super) fn is_dead(&self, group: StickId) -> bool {
         self.now < self.dead_until[group.0 as usize]
     }
 
@@ -324,7 +324,7 @@ impl World {
         for host in &self.hosts {
             for (group, status) in (0..).zip(host.statuses) {
                 if status == Status::Disabled {
-                    self.history.disabled(GroupId(group), self.now);
+                    self.history.disabled(StickId(group), self.now);
                 }
             }
         }
@@ -679,16 +679,16 @@ impl World {
             if !self.now.is_multiple_of(100) {
                 continue;
             }
-            let agreed = host.replica.agreed();
+            let agreed = host.replica.load_agreed();
             let is_alone = host.node.is_alone();
             host.node
                 .own_table()
                 .sweep(Millis(self.now - host.paused_ms));
             for group in host.groups.iter() {
-                let fails = is_alone && health_statuses.iter().any(|it| it.group == group.id);
+                let fails = is_alone && health_statuses.iter().any(|it| it.group == group.stick_id);
                 let health = if fails { Status::Draining } else { Status::Up };
                 group.health.set(health, "");
-                let agreed = agreed.groups.get(&group.id).filter(|_| !is_alone);
+                let agreed = agreed.groups.get(&group.stick_id).filter(|_| !is_alone);
                 let status = agreed.map_or(Status::Up, |group| group.status);
                 group.counters.cluster_status.set(status, "");
             }
@@ -696,25 +696,26 @@ impl World {
             if self.witness == Some(number) {
                 host.registration.set_witness(&host.node);
             } else {
-                host.registration.set_config(&host.node, &agreed, config);
+                host.registration
+                    .state_config(&host.node, &agreed, config, None);
             }
             if self.leader != Some(number) {
                 host.duties = LeaderDuties::default();
                 continue;
             }
-            host.duties.submit(&host.node, || {
+            host.duties.submit_due(&host.node, || {
                 let silence =
                     |node| Duration::from_millis(silence.get(&node).copied().unwrap_or(0));
                 let mut fences = agreed.fences.iter().rev();
                 let passed = fences.find(|index| applied >= index.0).copied();
-                leader_duties(&agreed, host.id, silence, Some(health_statuses), passed)
+                due_ops(&agreed, host.id, silence, Some(health_statuses), passed)
             });
         }
     }
 
     /// What the health checks find.
     fn health_statuses(&self) -> Vec<HealthStatus> {
-        let groups = (0..GROUPS).map(GroupId);
+        let groups = (0..GROUPS).map(StickId);
         let dead = groups.filter(|&group| self.is_dead(group));
         dead.map(|group| HealthStatus::new(group, Status::Draining, "it refuses"))
             .collect()

@@ -1,12 +1,11 @@
 use super::fixtures::*;
-use crate::config::GroupId;
-use crate::groups::Status;
-use crate::stick_table::replicated::command::*;
+use crate::groups::{Status, StickId};
+use crate::stick_table::replicated::ops::*;
 
 fn with_status(id: u32, status: Status) -> MemberConfig {
     let mut statement = config_of(&[1, 2, 3]);
     for group in &mut statement.groups {
-        if group.id == GroupId(id) {
+        if group.id == StickId(id) {
             group.status = status;
         }
     }
@@ -137,7 +136,7 @@ fn a_group_that_no_node_has_is_forgotten_without_entries_and_fence() {
     assert_eq!(log.group(3).status, Status::Disabled, "it has an entry");
     log.given(B, &key(1), 1);
     log.passed();
-    assert!(!log.state.agreed().groups.contains_key(&GroupId(3)));
+    assert!(!log.state.agreed().groups.contains_key(&StickId(3)));
 }
 
 #[test]
@@ -179,7 +178,7 @@ fn nothing_is_published_without_a_change() {
     log.down(&[]);
     log.given(A, &key(1), 1);
     assert_eq!(log.state.agreed().index, before);
-    let published = log.state.entries.replica.agreed();
+    let published = log.state.entries.replica.load_agreed();
     assert!(std::sync::Arc::ptr_eq(&published, log.state.agreed()));
 }
 

@@ -1,12 +1,12 @@
 use super::fixtures::*;
-use crate::config::GroupId;
+use crate::groups::StickId;
 use crate::stick_table::listing::Shard;
-use crate::stick_table::replicated::command::*;
+use crate::stick_table::replicated::ops::*;
 use crate::stick_table::{Counts, Key};
 
 fn latest_of(log: &mut TestLog, number: u32, group: Option<u32>) -> Outcome {
     let client = ClientKey::LatestOf(ip(number));
-    let group = group.map(GroupId);
+    let group = group.map(StickId);
     log.op(A, Op::Assign { client, group })
 }
 
@@ -15,10 +15,10 @@ fn a_new_key_gets_the_proposed_group_and_keeps_it() {
     let mut log = TestLog::new();
     let first = log.given(A, &key(1), 2);
     assert!(first.created && first.provisional);
-    assert_eq!((first.group, first.version.0), (GroupId(2), log.index));
+    assert_eq!((first.group, first.version.0), (StickId(2), log.index));
     let second = log.given(B, &key(1), 3);
     assert!(!second.created && second.provisional);
-    assert_eq!((second.group, second.version), (GroupId(2), first.version));
+    assert_eq!((second.group, second.version), (StickId(2), first.version));
     assert_eq!(log.sticks(2), 1);
 }
 
@@ -72,7 +72,7 @@ fn a_client_of_an_unusable_group_moves_only_when_every_node_knows() {
     assert!(log.fences().is_empty());
     let moved = log.given(B, &key(1), 2);
     assert!(moved.created && moved.provisional);
-    assert_eq!((moved.group, moved.version.0), (GroupId(2), log.index));
+    assert_eq!((moved.group, moved.version.0), (StickId(2), log.index));
     assert_eq!(log.hold(A, &key(1), given.version), Outcome::Stale);
     let counts = log.state.entries.counts;
     assert_eq!((counts.reassignments, counts.assignments), (1, 1));
@@ -102,7 +102,7 @@ fn a_fence_ahead_of_the_log_does_not_pass_later_changes() {
     let passed = Op::Passed(tcpffee_raft::ids::Index(u64::MAX));
     let health = |status| {
         Op::HealthStatuses(vec![HealthStatus {
-            group: GroupId(1),
+            group: StickId(1),
             status,
             reason: String::new(),
         }])
@@ -130,7 +130,7 @@ fn an_expired_entry_is_replaced_in_its_slot() {
         time: tcpffee_raft::ids::LogTime(EXPIRATION),
     };
     let client = ClientKey::Key(sliced(1, "x"));
-    let group = Some(GroupId(2));
+    let group = Some(StickId(2));
     let batch = Batch {
         from: B,
         boot: 1,
@@ -141,7 +141,7 @@ fn an_expired_entry_is_replaced_in_its_slot() {
         panic!("{answer:?}");
     };
     assert!(new.created && new.version > old.version);
-    assert_eq!(replica.lock(at).entry(slot).group, GroupId(2));
+    assert_eq!(replica.lock(at).entry(slot).group, StickId(2));
     let after = log.state.entries.counts;
     assert_eq!(after.expiries, counts.expiries + 1);
     assert_eq!(after.assignments, counts.assignments + 1);
@@ -158,10 +158,10 @@ fn the_latest_entry_of_an_address_is_the_newest_valid_one_on_a_usable_group() {
         panic!("there are two");
     };
     assert_eq!(latest.slice.as_deref(), Some(&b"new"[..]));
-    assert_eq!(latest.group, GroupId(2));
+    assert_eq!(latest.group, StickId(2));
     log.down(&[2]);
     let replica = &log.state.entries.replica;
-    assert_eq!(replica.latest_of(ip(1)).unwrap().0, sliced(1, "old"));
+    assert_eq!(replica.latest_stick(ip(1)).unwrap().0, sliced(1, "old"));
     let Outcome::Entry(latest) = latest_of(&mut log, 1, Some(3)) else {
         panic!("there is one");
     };
@@ -171,8 +171,8 @@ fn the_latest_entry_of_an_address_is_the_newest_valid_one_on_a_usable_group() {
         panic!("the address alone is a key");
     };
     assert_eq!((bare.slice, bare.created), (None, true));
-    assert_eq!(log.look(&key(1)).unwrap().group, GroupId(3));
-    assert!(log.state.entries.replica.latest_of(ip(1)).is_none());
+    assert_eq!(log.look(&key(1)).unwrap().group, StickId(3));
+    assert!(log.state.entries.replica.latest_stick(ip(1)).is_none());
 }
 
 #[test]

@@ -3,10 +3,9 @@
 use tcpffee_raft::ids::LogTime;
 
 use super::fixtures::*;
-use crate::config::GroupId;
-use crate::groups::Status;
+use crate::groups::{Status, StickId};
 use crate::stick_table::Visits;
-use crate::stick_table::replicated::command::{Claim, GroupOrder, Op, Outcome, VERSION};
+use crate::stick_table::replicated::ops::{Claim, GroupOrder, Op, Outcome, VERSION};
 
 pub(super) fn newest() -> TestLog {
     let mut log = TestLog::new();
@@ -30,7 +29,7 @@ fn connect(log: &mut TestLog) {
 fn claim(log: &TestLog, has_majority: bool) -> Claim {
     Claim {
         key: key(1),
-        group: GroupId(2),
+        group: StickId(2),
         visits: Visits::Regular,
         idle_ms: Some(0),
         first_unseen: log.state.entries.next_serial,
@@ -96,7 +95,7 @@ fn an_entry_that_has_expired_on_a_node_alone_ends_soon_unless_it_is_used() {
         connect(&mut log);
         let expires = |log: &TestLog| {
             let replica = &log.state.entries.replica;
-            replica.entry(key(1).as_ref()).map(|seen| seen.expires)
+            replica.stick(key(1).as_ref()).map(|seen| seen.expires)
         };
         let before = expires(&log).unwrap();
         let expire = Op::Expire {
@@ -120,15 +119,15 @@ fn enable_overrides_what_a_dead_node_has_stated() {
     let mut config = config_of(&[1, 2, 3]);
     config.groups[0].status = Status::Draining;
     log.set_config(C, &config);
-    assert!(!log.state.agreed().takes_new(GroupId(1)));
+    assert!(!log.state.agreed().takes_new(StickId(1)));
     let order = GroupOrder {
         group: 77,
         status: Some(Status::Up),
         lasting: None,
     };
-    let number = GroupId(1);
+    let number = StickId(1);
     log.op(A, Op::Order { order, number });
-    assert!(log.state.agreed().takes_new(GroupId(1)));
+    assert!(log.state.agreed().takes_new(StickId(1)));
     assert_eq!(log.state.entries.replica.roles().orders[&77].order, order);
 }
 
@@ -144,5 +143,5 @@ fn a_witness_has_no_say_even_if_it_was_a_proxy() {
     log.set_config(A, &config);
     let agreed = log.state.agreed();
     assert_eq!(agreed.expiration_ms, config.expiration_ms);
-    assert!(agreed.takes_new(GroupId(2)) && agreed.groups[&GroupId(3)].backup);
+    assert!(agreed.takes_new(StickId(2)) && agreed.groups[&StickId(3)].backup);
 }

@@ -14,7 +14,7 @@ fn an_entry_is_valid_until_its_last_millisecond() {
 #[test]
 fn at_most_4096_entries_are_purged_at_each_index() {
     let mut log = TestLog::new();
-    let many = crate::stick_table::replicated::command::MemberConfig {
+    let many = crate::stick_table::replicated::ops::MemberConfig {
         max_entries: 100_000,
         ..config_of(&[1, 2, 3])
     };
@@ -46,7 +46,7 @@ fn time_never_runs_backwards() {
 fn the_longest_expiration_does_not_overflow() {
     let mut log = TestLog::empty();
     log.membership(&[A]);
-    let endless = crate::stick_table::replicated::command::MemberConfig {
+    let endless = crate::stick_table::replicated::ops::MemberConfig {
         expiration_ms: u64::MAX,
         ..config_of(&[1])
     };

@@ -7,15 +7,15 @@ use tcpffee_raft::ids::{Index, LogTime, NodeId};
 use tcpffee_raft::machine::SnapshotSource;
 use tcpffee_raft::membership::{Member, Membership, Role};
 
-use crate::config::GroupId;
-use crate::groups::{GroupRegistry, Status};
+use crate::groups::{GroupRegistry, Status, StickId};
+use crate::stick_table::listing::EntryView;
 pub(in crate::stick_table) use crate::stick_table::listing::Sharded;
 use crate::stick_table::replicated::agreed::AgreedGroup;
 use crate::stick_table::replicated::codec::encode;
-use crate::stick_table::replicated::command::*;
+use crate::stick_table::replicated::ops::*;
 use crate::stick_table::replicated::replica::{Replica, ReplicaEntry};
 use crate::stick_table::replicated::state::TableState;
-use crate::stick_table::{ClientIp, EntryView, Key};
+use crate::stick_table::{ClientIp, Key};
 use crate::util::clock::Millis;
 
 /// `expiration` in all configurations here.
@@ -129,7 +129,7 @@ impl TestLog {
 
     pub fn assign(&mut self, node: NodeId, key: &Key, group: u32) -> Outcome {
         let client = ClientKey::Key(key.clone());
-        let group = Some(GroupId(group));
+        let group = Some(StickId(group));
         self.op(node, Op::Assign { client, group })
     }
 
@@ -159,7 +159,7 @@ impl TestLog {
     }
 
     pub fn move_to(&mut self, node: NodeId, key: &Key, version: Index, to: u32) -> Outcome {
-        let (key, to) = (key.clone(), GroupId(to));
+        let (key, to) = (key.clone(), StickId(to));
         self.op(node, Op::Move { key, version, to })
     }
 
@@ -224,7 +224,7 @@ impl TestLog {
     /// The health checks give these groups a status, and all others are Up.
     pub fn found(&mut self, groups: &[u32], status: Status) {
         let health = |&group| HealthStatus {
-            group: GroupId(group),
+            group: StickId(group),
             status,
             reason: "refused".to_owned(),
         };
@@ -233,7 +233,7 @@ impl TestLog {
     }
 
     pub fn look(&self, key: &Key) -> Option<ReplicaEntry> {
-        self.state.entries.replica.entry(key.as_ref())
+        self.state.entries.replica.stick(key.as_ref())
     }
 
     /// An entry as statistics show it.
@@ -248,7 +248,7 @@ impl TestLog {
     }
 
     pub fn group(&self, id: u32) -> AgreedGroup {
-        self.state.agreed().groups[&GroupId(id)].clone()
+        self.state.agreed().groups[&StickId(id)].clone()
     }
 
     pub fn fences(&self) -> Vec<u64> {
@@ -257,14 +257,14 @@ impl TestLog {
     }
 
     pub fn sticks(&self, group: u32) -> u64 {
-        self.registry.counters(GroupId(group)).sticks()
+        self.registry.counters_of(StickId(group)).sticks()
     }
 }
 
 /// A configuration with these groups, all Up.
 pub fn config_of(groups: &[u32]) -> MemberConfig {
     let group = |&id| MemberGroup {
-        id: GroupId(id),
+        id: StickId(id),
         status: Status::Up,
         weight: 1,
         backup: false,

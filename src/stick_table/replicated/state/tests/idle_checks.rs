@@ -2,10 +2,9 @@
 //! of dead servers.
 
 use super::fixtures::*;
-use crate::config::GroupId;
-use crate::groups::Status;
+use crate::groups::{Status, StickId};
 use crate::stick_table::Key;
-use crate::stick_table::replicated::command::*;
+use crate::stick_table::replicated::ops::*;
 use crate::stick_table::replicated::snapshot::digest;
 
 /// A table that evicts entries.
@@ -116,7 +115,7 @@ fn a_client_that_returns_during_the_check_stays() {
     assert_eq!(asked_at.0, log.index);
     log.all_checked();
     let back = log.given(B, &key(1), 2);
-    assert_eq!((back.group, back.created), (GroupId(1), false));
+    assert_eq!((back.group, back.created), (StickId(1), false));
     assert_eq!(log.look(&key(1)).unwrap().asked_at.0, 0);
     assert_eq!(log.assign(A, &key(2), 1), Outcome::Fenced, "asked again");
 }
@@ -164,7 +163,7 @@ fn a_client_of_a_dead_server_gets_another_group_when_it_is_idle() {
     log.found(&[1], Status::Draining);
     assert_eq!(
         log.given(B, &key(1), 2).group,
-        GroupId(1),
+        StickId(1),
         "Draining keeps it"
     );
     assert_eq!(unreached(&mut log, &key(1)), Outcome::Done);
@@ -173,7 +172,7 @@ fn a_client_of_a_dead_server_gets_another_group_when_it_is_idle() {
     assert_eq!(log.assign(B, &key(1), 2), Outcome::Fenced);
     log.all_checked();
     let moved = log.given(B, &key(1), 2);
-    assert_eq!((moved.group, moved.created), (GroupId(2), true));
+    assert_eq!((moved.group, moved.created), (StickId(2), true));
     assert!(log.look(&key(1)).unwrap().returned);
     assert_eq!(log.state.entries.counts.reassignments, 1);
 }
@@ -210,7 +209,7 @@ fn a_client_stays_if_it_is_connected_or_its_server_is_not_dead() {
     // A node has a connection that it had not reported.
     log.hold(C, &key(1), version);
     log.all_checked();
-    assert_eq!(log.given(A, &key(1), 2).group, GroupId(1));
+    assert_eq!(log.given(A, &key(1), 2).group, StickId(1));
 }
 
 #[test]
@@ -221,7 +220,7 @@ fn a_client_stays_if_its_server_recovers_in_time() {
     unreached(&mut log, &key(1));
     log.found(&[], Status::Up);
     let back = log.given(B, &key(1), 2);
-    assert_eq!((back.group, back.created), (GroupId(1), false));
+    assert_eq!((back.group, back.created), (StickId(1), false));
     assert!(log.asked(A).is_empty());
 }
 
@@ -273,5 +272,5 @@ fn a_new_client_with_several_connects_leaves_a_dead_server() {
     assert_eq!(unreached(&mut log, &key(1)), Outcome::Done);
     assert_eq!(log.assign(B, &key(1), 2), Outcome::Fenced);
     log.all_checked();
-    assert_eq!(log.given(B, &key(1), 2).group, GroupId(2));
+    assert_eq!(log.given(B, &key(1), 2).group, StickId(2));
 }

@@ -1,5 +1,5 @@
 use super::fixtures::*;
-use crate::stick_table::replicated::command::*;
+use crate::stick_table::replicated::ops::*;
 use tcpffee_raft::ids::NodeId;
 
 #[test]

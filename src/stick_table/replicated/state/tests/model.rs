@@ -4,9 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use tcpffee_raft::ids::{Index, LogTime, NodeId};
 
-use crate::config::GroupId;
-use crate::groups::Status;
-use crate::stick_table::replicated::command::*;
+use crate::groups::{Status, StickId};
+use crate::stick_table::replicated::ops::*;
 use crate::stick_table::{ClientIp, Key};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -289,7 +288,7 @@ impl Model {
         index: u64,
         from: NodeId,
         client: &ClientKey,
-        proposed: Option<GroupId>,
+        proposed: Option<StickId>,
     ) -> Outcome {
         let proposed = proposed.filter(|group| self.takes_new(group.0));
         let key = match client {
@@ -342,7 +341,7 @@ impl Model {
         index: u64,
         from: NodeId,
         key: Key,
-        group: GroupId,
+        group: StickId,
         named: bool,
     ) -> AssignedEntry {
         self.serial += 1;
@@ -505,7 +504,7 @@ fn activate(entry: &mut Entry) {
 fn given(entry: &Entry, created: bool, named: bool) -> AssignedEntry {
     AssignedEntry {
         slice: entry.key.slice.clone().filter(|_| named),
-        group: GroupId(entry.group),
+        group: StickId(entry.group),
         version: Index(entry.version),
         expires: LogTime(entry.expires),
         created,

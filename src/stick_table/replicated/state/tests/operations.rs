@@ -1,8 +1,8 @@
 use tcpffee_raft::ids::Index;
 
 use super::fixtures::*;
-use crate::config::GroupId;
-use crate::stick_table::replicated::command::*;
+use crate::groups::StickId;
+use crate::stick_table::replicated::ops::*;
 
 #[test]
 fn only_its_maker_moves_an_entry_and_only_while_no_other_node_uses_it() {
@@ -14,7 +14,7 @@ fn only_its_maker_moves_an_entry_and_only_while_no_other_node_uses_it() {
     let Outcome::Entry(moved) = log.move_to(A, &key(1), given.version, 2) else {
         panic!("it is A's");
     };
-    assert_eq!((moved.group, moved.version.0), (GroupId(2), log.index));
+    assert_eq!((moved.group, moved.version.0), (StickId(2), log.index));
     assert!(moved.provisional && !moved.created);
     assert_eq!(log.move_to(A, &key(1), given.version, 3), Outcome::Stale);
     assert_eq!((log.sticks(1), log.sticks(2)), (0, 1));
@@ -145,7 +145,7 @@ fn the_fence_of_a_removal_ends_when_the_entry_expires() {
     let mut log = TestLog::new();
     log.given(A, &sliced(1, "x"), 1);
     log.remove(&sliced(1, "x"));
-    assert!(log.state.entries.replica.latest_of(ip(1)).is_none());
+    assert!(log.state.entries.replica.latest_stick(ip(1)).is_none());
     log.pass(EXPIRATION);
     assert!(log.fences().is_empty());
 }

@@ -1,8 +1,8 @@
 //! An operator gives a client a group.
 
 use super::fixtures::*;
-use crate::config::GroupId;
-use crate::stick_table::replicated::command::{Op, Outcome, QUESTIONS};
+use crate::groups::StickId;
+use crate::stick_table::replicated::ops::{Op, Outcome, QUESTIONS};
 
 /// Client 1 has group 1, and node B has or has had a connection of it.
 fn with_client(is_held: bool) -> TestLog {
@@ -18,7 +18,7 @@ fn with_client(is_held: bool) -> TestLog {
 }
 
 fn place(log: &mut TestLog, client: u32, group: u32, close: bool) -> Result<u32, Outcome> {
-    let (key, group) = (key(client), GroupId(group));
+    let (key, group) = (key(client), StickId(group));
     match log.op(A, Op::Place { key, group, close }) {
         Outcome::Entry(entry) => Ok(entry.group.0),
         other => Err(other),
@@ -34,7 +34,7 @@ fn an_idle_client_moves_when_all_nodes_have_checked() {
     assert_eq!(place(&mut log, 1, 2, false), Err(Outcome::Fenced));
     log.checked(C);
     assert_eq!(place(&mut log, 1, 2, false), Ok(2));
-    assert_eq!(log.given(C, &key(1), 3).group, GroupId(2));
+    assert_eq!(log.given(C, &key(1), 3).group, StickId(2));
     assert_eq!((log.sticks(1), log.sticks(2)), (0, 1));
 }
 
@@ -43,7 +43,7 @@ fn a_connection_that_begins_meanwhile_keeps_the_client_where_it_is() {
     let mut log = with_client(false);
     assert_eq!(place(&mut log, 1, 2, false), Err(Outcome::Fenced));
     let given = log.given(C, &key(1), 3);
-    assert_eq!(given.group, GroupId(1));
+    assert_eq!(given.group, StickId(1));
     log.hold(C, &key(1), given.version);
     log.all_checked();
     assert_eq!(place(&mut log, 1, 2, false), Err(Outcome::Stale));
@@ -60,7 +60,7 @@ fn with_close_the_client_waits_for_all_nodes_even_if_the_operator_is_gone() {
     log.checked(C);
     assert_eq!(log.assign(C, &key(1), 3), Outcome::Fenced);
     log.checked(B);
-    assert_eq!(log.given(C, &key(1), 3).group, GroupId(2));
+    assert_eq!(log.given(C, &key(1), 3).group, StickId(2));
 }
 
 #[test]
@@ -68,7 +68,7 @@ fn an_unknown_client_gets_a_stick_but_only_of_a_usable_group() {
     let mut log = with_client(false);
     assert_eq!(place(&mut log, 2, 9, false), Err(Outcome::NotUp));
     assert_eq!(place(&mut log, 2, 3, false), Ok(3));
-    assert_eq!(log.given(B, &key(2), 1).group, GroupId(3));
+    assert_eq!(log.given(B, &key(2), 1).group, StickId(3));
 }
 
 #[test]
@@ -81,5 +81,5 @@ fn the_new_process_of_an_upgrade_has_to_close_the_connections() {
     log.checked(C);
     assert_eq!(log.assign(C, &key(1), 3), Outcome::Fenced);
     log.checked(B);
-    assert_eq!(log.given(C, &key(1), 3).group, GroupId(2));
+    assert_eq!(log.given(C, &key(1), 3).group, StickId(2));
 }

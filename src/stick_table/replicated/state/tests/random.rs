@@ -9,16 +9,14 @@ use tcpffee_raft::machine::SnapshotSource;
 
 use super::fixtures::*;
 use super::model::{Entry, EntryPhase, Model};
-use crate::config::GroupId;
-use crate::groups::Status;
+use crate::groups::{Status, StickId};
 use crate::stick_table::Key;
 use crate::stick_table::listing::Shard;
-use crate::stick_table::replicated::command::*;
 use crate::stick_table::replicated::entry::EntryState;
+use crate::stick_table::replicated::ops::*;
 use crate::stick_table::replicated::snapshot::digest;
 use crate::stick_table::replicated::state::TableState;
-use crate::stick_table::store::SHARDS;
-use crate::stick_table::store::StoredEntry;
+use crate::stick_table::store::{SHARDS, StoredEntry};
 
 const NODES: [NodeId; 4] = [A, B, C, NodeId(13)];
 
@@ -69,7 +67,7 @@ fn statements() -> impl Strategy<Value = MemberConfig> {
     (groups, expiration, 2_u64..9, any::<bool>()).prop_map(
         |(groups, expiration_ms, most, evict)| {
             let group = |(id, number)| MemberGroup {
-                id: GroupId(id),
+                id: StickId(id),
                 status: status(number),
                 weight: 1,
                 backup: false,
@@ -127,11 +125,11 @@ impl Act {
         match self {
             Act::Assign(number, group) => Op::Assign {
                 client: ClientKey::Key(key_of(*number)),
-                group: group.map(GroupId),
+                group: group.map(StickId),
             },
             Act::Latest(number, group) => Op::Assign {
                 client: ClientKey::LatestOf(key_of(*number).ip),
-                group: group.map(GroupId),
+                group: group.map(StickId),
             },
             &Act::Named(op, number, wrong, activity, to) => {
                 let key = key_of(number);
@@ -141,7 +139,7 @@ impl Act {
                     0 => Op::Move {
                         key,
                         version,
-                        to: GroupId(to),
+                        to: StickId(to),
                     },
                     1 => Op::GiveUp { key, version },
                     2 => Op::Hold { key, version },
@@ -168,7 +166,7 @@ impl Act {
             &Act::Absent(node) => Op::Absent { node: NODES[node] },
             Act::HealthStatuses(health_statuses) => {
                 let health = |&(group, number): &(u32, u8)| HealthStatus {
-                    group: GroupId(group),
+                    group: StickId(group),
                     status: status(number),
                     reason: format!("check {number}"),
                 };
@@ -225,11 +223,11 @@ fn check(log: &TestLog, model: &Model) {
     expected.sort_by_key(|entry| entry.serial);
     assert_eq!(entries_of(state), expected);
     for id in 1..5 {
-        let takes_new = state.agreed().takes_new(GroupId(id));
+        let takes_new = state.agreed().takes_new(StickId(id));
         assert_eq!(takes_new, model.takes_new(id), "group {id}");
         let of_group = expected.iter().filter(|entry| entry.group == id).count() as u64;
         assert_eq!(log.sticks(id), of_group);
-        assert_eq!(state.entries.of_group(GroupId(id)), of_group);
+        assert_eq!(state.entries.of_group(StickId(id)), of_group);
     }
     assert_eq!(state.entries.counts.entries, expected.len() as u64);
     let removals: BTreeSet<u64> = state.entries.removals().map(|index| index.0).collect();
@@ -241,7 +239,7 @@ fn check(log: &TestLog, model: &Model) {
         assert_eq!(seen.made_by, entry.maker);
     }
     assert!(log.look(&key(77)).is_none());
-    let published = state.entries.replica.agreed();
+    let published = state.entries.replica.load_agreed();
     assert!(Arc::ptr_eq(&published, state.agreed()));
 }
 

@@ -6,14 +6,14 @@ use tcpffee_raft::ids::Index;
 
 use super::claims::newest;
 use super::fixtures::*;
-use crate::config::GroupId;
+use crate::groups::StickId;
 use crate::groups::saved_groups::Label;
-use crate::stick_table::replicated::command::{GroupName, Op, Outcome};
+use crate::stick_table::replicated::ops::{GroupName, Op, Outcome};
 
 #[test]
 fn of_two_proposals_for_an_address_the_first_wins() {
     let mut log = newest();
-    let (group, host, seen) = (GroupId(1), 7, Index(0));
+    let (group, host, seen) = (StickId(1), 7, Index(0));
     let name = GroupName { group, host };
     let ips = [1, 2].map(|last| IpAddr::from([192, 0, 2, last]));
     let outcomes =
@@ -29,15 +29,15 @@ fn of_two_proposals_for_an_address_the_first_wins() {
 fn labels_and_addresses_end_with_their_group() {
     let mut log = newest();
     let label = |id: u32| Label {
-        number: GroupId(id + 10),
+        number: StickId(id + 10).as_number(),
         name: None,
         targets: id.into(),
     };
     log.op(
         A,
-        Op::Labels([1, 3, 9].map(|id| (GroupId(id), label(id))).into()),
+        Op::Labels([1, 3, 9].map(|id| (StickId(id), label(id))).into()),
     );
-    let (group, host) = (GroupId(3), 7);
+    let (group, host) = (StickId(3), 7);
     let (name, ip) = (GroupName { group, host }, IpAddr::from([192, 0, 2, 1]));
     log.op(
         A,

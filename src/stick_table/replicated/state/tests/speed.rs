@@ -4,8 +4,8 @@
 use std::time::{Duration, Instant};
 
 use super::fixtures::*;
-use crate::config::GroupId;
-use crate::stick_table::replicated::command::*;
+use crate::groups::StickId;
+use crate::stick_table::replicated::ops::*;
 
 const ENTRIES: u32 = 1_000_000;
 const BATCH: u32 = 256;
@@ -24,7 +24,7 @@ fn assigns(log: &mut TestLog, keys: std::ops::Range<u32>, is_sliced: bool) -> Du
                 true => sliced(number, "0123456789abcdef"),
                 false => key(number),
             }),
-            group: Some(GroupId(1 + number % 3)),
+            group: Some(StickId(1 + number % 3)),
         };
         let ops = (from..keys.end.min(from + BATCH)).map(assign).collect();
         log.batch(A, 1, ops);

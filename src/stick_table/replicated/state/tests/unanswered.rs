@@ -4,9 +4,8 @@ use proptest::prelude::*;
 use tcpffee_raft::ids::LogTime;
 
 use super::fixtures::*;
-use crate::config::GroupId;
-use crate::groups::Status;
-use crate::stick_table::replicated::command::*;
+use crate::groups::{Status, StickId};
+use crate::stick_table::replicated::ops::*;
 use crate::stick_table::replicated::snapshot::digest;
 
 const POLICIES: [StickTableFull; 2] = [StickTableFull::Refuse, StickTableFull::Evict];
@@ -31,7 +30,7 @@ fn small(max_entries: u64, full: StickTableFull) -> TestLog {
 /// The steps of the clients, by their numbers.
 impl TestLog {
     fn ask_udp(&mut self, number: u32, group: u32) -> Outcome {
-        let (client, group) = (ClientKey::Key(key(number)), Some(GroupId(group)));
+        let (client, group) = (ClientKey::Key(key(number)), Some(StickId(group)));
         self.op(A, Op::AssignUnanswered { client, group })
     }
 
@@ -137,7 +136,7 @@ fn another_group_changes_nothing_about_answers() {
     for (number, is_unanswered) in [(1, true), (2, false)] {
         log.ask_udp(number, 2);
         log.deliver(number);
-        assert_eq!(log.look(&key(number)).unwrap().group, GroupId(2));
+        assert_eq!(log.look(&key(number)).unwrap().group, StickId(2));
         assert_eq!(log.is_unanswered(number), is_unanswered);
     }
 }
@@ -157,7 +156,7 @@ fn a_sender_does_not_tie_its_client_to_a_dead_server() {
     );
     log.deliver(1);
     log.all_checked();
-    assert_eq!(log.given(B, &key(1), 2).group, GroupId(2));
+    assert_eq!(log.given(B, &key(1), 2).group, StickId(2));
 }
 
 #[test]

@@ -152,7 +152,7 @@ fn an_unreadable_file_prevents_the_start_and_is_not_changed() {
     let folder = tempfile::tempdir().unwrap();
     let path = sticks_path(&folder);
     fs::create_dir(&path).unwrap(); // opens, and cannot be read
-    let error = super::super::load(&path, &SLICES, wall(0)).unwrap_err();
+    let error = super::super::load_sticks(&path, &SLICES, wall(0)).unwrap_err();
     assert_eq!(error.path, path);
     assert!(error.to_string().contains("move it away"), "{error}");
     assert!(path.is_dir());

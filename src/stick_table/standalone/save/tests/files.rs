@@ -4,7 +4,8 @@ use std::net::{IpAddr, Ipv6Addr};
 
 use super::*;
 use crate::groups::Status;
-use crate::stick_table::{ClientIp, Remaining, StickTable};
+use crate::stick_table::route::StickTable;
+use crate::stick_table::{ClientIp, Remaining};
 
 #[test]
 fn a_clean_stop_keeps_every_key_with_its_group_and_time_left() {
@@ -68,7 +69,9 @@ fn an_unclean_end_gives_every_entry_a_full_expiration() {
     let restored = load(by_hand.paths.save(), &SLICES, wall(3600));
     assert!(!restored.clean);
     assert_eq!(restored.entries.len(), 2);
-    let full = |entry: &crate::stick_table::RestoredEntry| entry.remaining == Remaining::Full;
+    let full = |entry: &crate::stick_table::standalone::restore::RestoredEntry| {
+        entry.remaining == Remaining::Full
+    };
     assert!(restored.entries.iter().all(full));
 }
 
@@ -190,7 +193,12 @@ fn a_revived_entry_that_is_not_in_the_save_is_journalled() {
 fn returned(restored: &Restored) -> BTreeMap<Vec<u8>, bool> {
     let entries = restored.entries.iter();
     entries
-        .map(|entry| (name(&entry.key), entry.returned))
+        .map(|entry| {
+            (
+                name(&entry.key),
+                entry.visits > Visits::Once || entry.visits == Visits::Reconnected,
+            )
+        })
         .collect()
 }
 

@@ -5,19 +5,19 @@ mod files;
 mod saver;
 
 use std::collections::BTreeMap;
-use std::fs;
 use std::path::{Path, PathBuf};
-use std::thread;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::{fs, thread};
 
 use tempfile::TempDir;
 
+use super::KeyShape;
 use super::codec::{FRAME_HEAD_BYTES, Header, PREAMBLE_BYTES, finish_frame};
 use super::paths::Paths;
 use super::write::{Journal, write_save};
-use super::{KeyShape, Restored};
 use crate::config::KeyType;
 use crate::groups::Groups;
+use crate::stick_table::standalone::save::load::Restored;
 use crate::stick_table::tests::fixtures::*;
 use crate::stick_table::{Cursor, Key, KeyRef, Table, Visits};
 use crate::util::clock::Millis;
@@ -53,7 +53,7 @@ fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
 
 /// Loads files that can all be read.
 fn load(path: &Path, shape: &KeyShape, now: SystemTime) -> Restored {
-    super::load(path, shape, now).expect("readable files")
+    super::load_sticks(path, shape, now).expect("readable files")
 }
 
 fn sticks_path(folder: &TempDir) -> PathBuf {
@@ -140,10 +140,10 @@ impl ByHand {
 
     /// The visits of the clients 1 to 4 in a table that is restored from the files.
     fn restored_visits(&self) -> [Option<Visits>; 4] {
-        let loaded = super::load_with_visits(self.paths.save(), &SLICES, wall(0));
-        let (restored, visits) = loaded.unwrap();
+        let loaded = super::load_sticks(self.paths.save(), &SLICES, wall(0));
+
         let table = Cluster::new().table(settings());
-        table.restore_with_visits(&restored.entries, &visits, second(0));
+        table.restore_sticks(loaded.unwrap().entries, second(0));
         [1, 2, 3, 4].map(|number| visits_of(&table, key(number)))
     }
 

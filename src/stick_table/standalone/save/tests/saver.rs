@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::super::TableSaver;
 use super::*;
-use crate::config::GroupId;
+use crate::groups::StickId;
 use crate::stick_table::Settings;
 use crate::util::clock::Clock;
 use crate::util::watched_loops::WatchedLoops;
@@ -24,7 +24,7 @@ impl Process {
         let clock = Clock::start();
         let table = Arc::new(cluster.table(settings));
         let restored = load(path, &IPS, SystemTime::now());
-        table.restore(restored.entries, clock.now());
+        table.restore_sticks(restored.entries, clock.now());
         let saver = TableSaver::start(
             Arc::clone(&table),
             path,
@@ -43,7 +43,7 @@ impl Process {
         }
     }
 
-    fn visit(&self, number: u32) -> GroupId {
+    fn visit(&self, number: u32) -> StickId {
         let groups = self.cluster.groups([up(1), up(2)]);
         visit(&self.table, key(number), &groups, self.clock.now()).group
     }
@@ -137,7 +137,7 @@ fn nothing_is_lost_while_saves_run_under_traffic() {
 
     // Known, expired and new keys while saves go on. After that no save can make up for a missing
     // record.
-    let last_visits: Vec<(u32, GroupId, Millis)> = (0..500)
+    let last_visits: Vec<(u32, StickId, Millis)> = (0..500)
         .chain(20_000..20_500)
         .chain(5_000_000..5_000_500)
         .map(|number| (number, process.visit(number), process.clock.now()))

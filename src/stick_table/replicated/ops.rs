@@ -7,13 +7,14 @@ use std::net::IpAddr;
 
 use tcpffee_raft::ids::{Index, LogTime, NodeId};
 
-use crate::config::{GroupId, MAX_SLICE_END, ServiceId};
-use crate::groups::Status;
+use crate::config::{MAX_SLICE_END, ServiceId};
 use crate::groups::saved_groups::Label;
-use crate::stick_table::{ClientIp, Key, Question, Visits};
+use crate::groups::{Status, StickId};
+use crate::stick_table::question::Question;
+use crate::stick_table::{ClientIp, Key, Visits};
 use crate::util::bytes::truncated;
 
-pub use crate::config::StickTableFull;
+pub(crate) use crate::config::StickTableFull;
 
 /// The newest version of commands that this build understands. Each node tells it to the others.
 /// Commands are proposed in the version that [`Replica::version`](super::Replica::version) gives.
@@ -53,7 +54,7 @@ pub(crate) const QUESTIONS: u16 = 3;
 
 /// Operations of one node, applied one after the other at one index of the log.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Batch {
+pub(crate) struct Batch {
     /// The node.
     pub from: NodeId,
     /// Its process, a random number drawn at each start. Operations of an earlier process can't
@@ -65,7 +66,7 @@ pub struct Batch {
 
 /// One operation.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Op {
+pub(crate) enum Op {
     /// A connection needs a group. The outcome is the client's entry, which is created if
     /// necessary.
     Assign {
@@ -73,7 +74,7 @@ pub enum Op {
         client: ClientKey,
         /// The group for a new entry. If there is none and a new entry is needed, the outcome is
         /// [`Outcome::NotUp`].
-        group: Option<GroupId>,
+        group: Option<StickId>,
     },
     /// The connection that created the entry could not use its group. Moves the entry if it still
     /// is provisional and no other connection uses it.
@@ -83,7 +84,7 @@ pub enum Op {
         /// The entry's version.
         version: Index,
         /// The new group.
-        to: GroupId,
+        to: StickId,
     },
     /// None of this node's connections with the provisional entry was established.
     GiveUp {
@@ -169,7 +170,7 @@ pub enum Op {
         /// The client.
         client: ClientKey,
         /// The group for a new entry.
-        group: Option<GroupId>,
+        group: Option<StickId>,
     },
     /// [`Op::Renew`] for a session whose server has not answered. An entry that was about to be
     /// evicted stays.
@@ -208,14 +209,14 @@ pub enum Op {
         /// The order.
         order: GroupOrder,
         /// The group's stick id.
-        number: GroupId,
+        number: StickId,
     },
     /// The node is a witness: it has no configuration, and does not count for settings.
     Witness,
     /// Whether the node has clients that it has not claimed yet.
     Claiming(bool),
     /// What the node's file says about each stick id of its configuration.
-    Labels(Vec<(GroupId, Label)>),
+    Labels(Vec<(StickId, Label)>),
     /// All nodes are to use this address of a host name.
     Address {
         /// The name.
@@ -245,7 +246,7 @@ pub enum Op {
         /// The client.
         key: Key,
         /// Its group from now on.
-        group: GroupId,
+        group: StickId,
         /// Even if it has connections. An [`Op::Ask`] that closes them must follow in the same batch.
         close: bool,
     },
@@ -271,7 +272,7 @@ pub struct Discovered {
     pub(crate) service: ServiceId,
     pub(crate) ip: IpAddr,
     /// The stick id of its group.
-    pub(crate) group: GroupId,
+    pub(crate) group: StickId,
     /// This node's last lookup has it.
     pub(crate) is_listed: bool,
 }
@@ -279,7 +280,7 @@ pub struct Discovered {
 /// A host name among the targets of one group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct GroupName {
-    pub(crate) group: GroupId,
+    pub(crate) group: StickId,
     /// The hash of the name.
     pub(crate) host: u64,
 }
@@ -324,7 +325,7 @@ pub(crate) struct LoggedOrder {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Claim {
     pub(super) key: Key,
-    pub(super) group: GroupId,
+    pub(super) group: StickId,
     pub(super) visits: Visits,
     /// The time since its last use; `None` if the node has crashed since.
     pub(super) idle_ms: Option<u64>,
@@ -431,7 +432,7 @@ impl ClientKey {
 
 /// The stick table's part of a node's configuration, including its operators' orders.
 #[derive(Clone, Debug, PartialEq, Default)]
-pub struct MemberConfig {
+pub(crate) struct MemberConfig {
     /// `expiration`, in milliseconds.
     pub expiration_ms: u64,
     /// `stick_table_max_entries`.
@@ -444,7 +445,7 @@ pub struct MemberConfig {
 
 impl MemberConfig {
     /// One group.
-    pub fn group(&self, id: GroupId) -> Option<&MemberGroup> {
+    pub fn group(&self, id: StickId) -> Option<&MemberGroup> {
         let at = self.groups.binary_search_by_key(&id, |group| group.id);
         at.ok().map(|at| &self.groups[at])
     }
@@ -452,9 +453,9 @@ impl MemberConfig {
 
 /// One group in a node's configuration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct MemberGroup {
+pub(crate) struct MemberGroup {
     /// The group.
-    pub id: GroupId,
+    pub id: StickId,
     /// Its status by the file and by operators.
     pub status: Status,
     /// Its share of new clients.
@@ -465,9 +466,9 @@ pub struct MemberGroup {
 
 /// The status of a group by its health checks.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct HealthStatus {
+pub(crate) struct HealthStatus {
     /// The group.
-    pub group: GroupId,
+    pub group: StickId,
     /// Its status.
     pub status: Status,
     /// Why, for people; at most [`MAX_REASON_BYTES`].
@@ -476,7 +477,7 @@ pub struct HealthStatus {
 
 impl HealthStatus {
     /// A status; a longer reason is cut.
-    pub fn new(group: GroupId, status: Status, reason: &str) -> HealthStatus {
+    pub fn new(group: StickId, status: Status, reason: &str) -> HealthStatus {
         HealthStatus {
             group,
             status,
@@ -490,7 +491,7 @@ pub const MAX_REASON_BYTES: usize = 256;
 
 /// The result of a [`Batch`].
 #[derive(Clone, Debug, PartialEq)]
-pub struct BatchResult {
+pub(crate) struct BatchResult {
     /// The index of the log at which it was applied.
     pub index: Index,
     /// One for each operation.
@@ -499,7 +500,7 @@ pub struct BatchResult {
 
 /// The result of one operation.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Outcome {
+pub(crate) enum Outcome {
     /// The client's entry now, after `Assign` or a successful `Move`.
     Entry(AssignedEntry),
     /// Done, or there was nothing to do.
@@ -518,11 +519,11 @@ pub enum Outcome {
 
 /// An entry that a node may use.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct AssignedEntry {
+pub(crate) struct AssignedEntry {
     /// The slice of its key, if the request was [`ClientKey::LatestOf`].
     pub slice: Option<Box<[u8]>>,
     /// The group.
-    pub group: GroupId,
+    pub group: StickId,
     /// The version: the index of its creation, reassignment or last move.
     pub version: Index,
     /// The earliest time at which it expires.

@@ -1,0 +1,77 @@
+//! What a client can send to the running process, and who answers the commands that only read.
+
+use serde::{Deserialize, Serialize};
+
+use super::order::Order;
+use super::{ConnectionsFilter, Response, SticksQuery, UNKNOWN_COMMAND};
+
+/// What a client can send.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(
+    rename_all = "snake_case",
+    deny_unknown_fields,
+    expecting = "this version of tcpffee does not know the command, or not in this form"
+)]
+pub(crate) enum Command {
+    /// Report the node's state: `{"group": ...}` for each group, and `{"overview": ..., "health":
+    /// ..., "cluster": {"raft": ..., "peers": ...}}` at the end.
+    Status,
+    /// Return a page of the stick table.
+    Sticks(SticksQuery),
+    /// Return a page of this node's connections.
+    Connections {
+        /// Which ones.
+        filter: ConnectionsFilter,
+        /// The `next` of the page before.
+        after: Option<String>,
+    },
+    /// Report which clients a group still has, in the whole cluster.
+    Remaining {
+        /// The group's id, or its name.
+        group: String,
+        /// From an earlier response. By it the group is found if it has got another id, or is gone.
+        stick_id: Option<u32>,
+    },
+    /// Change something.
+    #[serde(untagged)]
+    Order(Order),
+}
+
+impl From<Order> for Command {
+    fn from(order: Order) -> Command {
+        Command::Order(order)
+    }
+}
+
+/// As typed on the command line.
+impl std::fmt::Display for Command {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Command::Status => f.write_str("status"),
+            Command::Sticks(_) => f.write_str("sticks"),
+            Command::Connections { .. } => f.write_str("connections"),
+            Command::Remaining { .. } => f.write_str("drain --wait"),
+            Command::Order(order) => order.fmt(f),
+        }
+    }
+}
+
+/// Answers the commands that only read, from any thread.
+pub(crate) trait StatusSource: Send + Sync {
+    /// The response to [`Command::Status`], `done` or `failed` last. Each line is computed when it
+    /// is about to be sent.
+    fn status(&self) -> Box<dyn Iterator<Item = Response> + '_>;
+
+    /// The response to [`Command::Sticks`]: entries, and where the next page begins.
+    fn sticks(&self, query: &SticksQuery) -> Response;
+
+    /// The response to [`Command::Connections`].
+    fn connections(&self, _filter: &ConnectionsFilter, _after: Option<&str>) -> Response {
+        Response::failed(UNKNOWN_COMMAND)
+    }
+
+    /// The response to [`Command::Remaining`].
+    fn remaining(&self, _group: &str, _stick_id: Option<u32>) -> Response {
+        Response::failed(UNKNOWN_COMMAND)
+    }
+}

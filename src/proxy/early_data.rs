@@ -1,0 +1,59 @@
+//! Learns whether the clients of a port send first. Reading right after accept then saves a wake-up,
+//! and a segment towards the target. If the server sends first, it would only cost a system call.
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct EarlyData {
+    score: i8,
+    skipped: u8,
+}
+
+impl EarlyData {
+    const TRIES_ONE_IN: u8 = 32;
+    const LIMIT: i8 = 16;
+
+    /// Expects data until it has learnt otherwise.
+    pub(super) fn new() -> EarlyData {
+        EarlyData {
+            score: Self::LIMIT,
+            skipped: 0,
+        }
+    }
+
+    /// Whether to try a read now.
+    pub(super) fn is_expected(&mut self) -> bool {
+        if self.score >= 0 {
+            return true;
+        }
+        self.skipped = (self.skipped + 1) % Self::TRIES_ONE_IN;
+        self.skipped == 0
+    }
+
+    pub(super) fn learn(&mut self, has_sent: bool) {
+        let step = if has_sent { 4 } else { -1 };
+        self.score = (self.score + step).clamp(-Self::LIMIT, Self::LIMIT);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_port_whose_server_sends_first_is_soon_read_only_now_and_then() {
+        let mut early = EarlyData::new();
+        let mut reads = 0;
+        for _ in 0..1_000 {
+            if early.is_expected() {
+                reads += 1;
+                early.learn(false);
+            }
+        }
+        assert!((18..100).contains(&reads), "{reads} reads");
+        for _ in 0..EarlyData::TRIES_ONE_IN as usize * 8 {
+            if early.is_expected() {
+                early.learn(true);
+            }
+        }
+        assert!(early.is_expected() && early.is_expected());
+    }
+}

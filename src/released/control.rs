@@ -1,0 +1,206 @@
+//! The commands of the control socket, and the queue of orders.
+
+use std::fmt;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use crossbeam_channel::{Receiver, Sender, bounded};
+use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
+
+use super::cli::subcommands;
+use super::mirror::{Mirror, mirror, unchanged};
+use crate::control::client::{self, Outcome};
+use crate::control::pid_file::PidFile;
+use crate::control::{
+    ConnectionsFilter, ControlError, ControlSocket, Reply, Response, SticksQuery, UNKNOWN_COMMAND,
+    command, order,
+};
+use crate::stats::Statistics;
+
+unchanged!(ConnectionsFilter, SticksQuery);
+
+mirror! {
+    /// A command that changes something in the running process.
+    #[derive(Clone, Debug, PartialEq, Eq)]
+    pub enum Order = order::Order {
+        Reload,
+        Upgrade,
+        Evacuate { to: Option<String> },
+        Stop,
+        Drain { group: String, keep: bool },
+        Disable { group: String, keep: bool },
+        Enable { group: String },
+        SticksRemove { key: String },
+        SticksMove { key: String, group: String, close: bool },
+        ConnectionsClose(filter: ConnectionsFilter),
+        ClusterForm { yes: bool },
+    }
+}
+subcommands!(Order);
+
+mirror! {
+    /// What a client can send.
+    #[derive(Clone, Debug, PartialEq, Eq)]
+    pub enum Command = command::Command {
+        Status,
+        Sticks(query: SticksQuery),
+        Connections { filter: ConnectionsFilter, after: Option<String> },
+        Remaining { group: String, stick_id: Option<u32> },
+        Order(order: Order),
+    }
+}
+
+impl From<Order> for Command {
+    fn from(order: Order) -> Command {
+        Command::Order(order)
+    }
+}
+
+macro_rules! written_as_private {
+    ($($type:ident),+) => {$(
+        impl fmt::Display for $type {
+            fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+                self.clone().private().fmt(f)
+            }
+        }
+
+        impl Serialize for $type {
+            fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+                self.clone().private().serialize(serializer)
+            }
+        }
+
+        impl<'de> Deserialize<'de> for $type {
+            fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<$type, D::Error> {
+                let released = $type::released(Deserialize::deserialize(deserializer)?);
+                released.ok_or_else(|| de::Error::custom(UNKNOWN_COMMAND))
+            }
+        }
+    )+};
+}
+written_as_private!(Order, Command);
+
+/// An order in the supervisor's queue.
+#[derive(Debug)]
+pub struct PendingOrder {
+    pub order: Order,
+    pub reply: Reply,
+}
+
+impl PendingOrder {
+    /// An order that came as a signal.
+    pub fn from_signal(order: Order) -> PendingOrder {
+        let reply = Reply::to_nobody();
+        PendingOrder { order, reply }
+    }
+}
+
+/// A queue whose orders a thread passes on to this one.
+pub(super) fn private_sender(released: Sender<PendingOrder>) -> Sender<order::PendingOrder> {
+    let (sender, receiver) = bounded::<order::PendingOrder>(0);
+    std::thread::spawn(move || {
+        for order::PendingOrder { order, reply } in receiver {
+            let Some(order) = Order::released(order) else {
+                reply.failed(UNKNOWN_COMMAND, Vec::new());
+                continue;
+            };
+            if released.send(PendingOrder { order, reply }).is_err() {
+                return;
+            }
+        }
+    });
+    sender
+}
+
+/// A queue that gets the orders of this one from a thread.
+pub(super) fn private_receiver(released: Receiver<PendingOrder>) -> Receiver<order::PendingOrder> {
+    let (sender, receiver) = bounded(crate::control::MAX_PENDING_ORDERS);
+    std::thread::spawn(move || {
+        released
+            .iter()
+            .try_for_each(|PendingOrder { order, reply }| {
+                let order = order.private();
+                sender.send(order::PendingOrder { order, reply }).ok()
+            })
+    });
+    receiver
+}
+
+/// Answers the commands that only read, from any thread.
+pub trait StatusSource: Send + Sync {
+    fn status(&self) -> Box<dyn Iterator<Item = Response> + '_>;
+    fn sticks(&self, query: &SticksQuery) -> Response;
+    fn connections(&self, _filter: &ConnectionsFilter, _after: Option<&str>) -> Response {
+        Response::failed(UNKNOWN_COMMAND)
+    }
+    fn remaining(&self, _group: &str, _stick_id: Option<u32>) -> Response {
+        Response::failed(UNKNOWN_COMMAND)
+    }
+}
+
+/// Implements one of the two traits by the other.
+macro_rules! status_source {
+    ($trait:path, $type:ty, |$this:ident| $source:expr, $other:path) => {
+        impl $trait for $type {
+            fn status(&$this) -> Box<dyn Iterator<Item = Response> + '_> {
+                <_ as $other>::status($source)
+            }
+
+            fn sticks(&$this, query: &SticksQuery) -> Response {
+                <_ as $other>::sticks($source, query)
+            }
+
+            fn connections(&$this, filter: &ConnectionsFilter, after: Option<&str>) -> Response {
+                <_ as $other>::connections($source, filter, after)
+            }
+
+            fn remaining(&$this, group: &str, stick_id: Option<u32>) -> Response {
+                <_ as $other>::remaining($source, group, stick_id)
+            }
+        }
+    };
+}
+status_source!(StatusSource, Statistics, |self| self, command::StatusSource);
+status_source!(
+    command::StatusSource,
+    Arc<dyn StatusSource>,
+    |self| &**self,
+    StatusSource
+);
+
+impl ControlSocket {
+    /// Opens the socket beside the PID file. Orders go to this queue.
+    pub fn open(
+        pid_file: &PidFile,
+        orders: Sender<PendingOrder>,
+    ) -> Result<ControlSocket, ControlError> {
+        ControlSocket::listen(pid_file, private_sender(orders))
+    }
+
+    /// The same while the old process of an upgrade still has the socket.
+    pub fn open_beside(
+        pid_file: &PidFile,
+        orders: Sender<PendingOrder>,
+    ) -> Result<ControlSocket, ControlError> {
+        ControlSocket::listen_beside(pid_file, private_sender(orders))
+    }
+
+    /// Sets who answers the commands that only read.
+    pub fn set_status_source(&self, source: Arc<dyn StatusSource>) {
+        self.answer_from(Arc::new(source));
+    }
+}
+
+/// Why a command got no answer.
+#[derive(Debug, thiserror::Error)]
+#[error(transparent)]
+pub struct RequestError(client::RequestError);
+
+/// Sends a command to the running process, and returns its last response.
+pub fn request(
+    pid_paths: &[PathBuf],
+    command: Command,
+    on_progress: &mut dyn FnMut(&Response),
+) -> Result<Outcome, RequestError> {
+    client::request(pid_paths, command.private(), on_progress).map_err(RequestError)
+}

@@ -1,0 +1,179 @@
+//! Declares released types that mirror private ones, field by field.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use crate::config::GroupId;
+use crate::groups::StickId;
+
+/// A released type, which converts to and from its private counterpart.
+pub(super) trait Mirror: Sized {
+    type Private;
+
+    fn private(self) -> Self::Private;
+
+    /// `None` if the value has a variant that the released type lacks.
+    fn released(private: Self::Private) -> Option<Self>;
+}
+
+/// [`Mirror::released`] for a type without enums.
+pub(super) fn released<T: Mirror>(private: T::Private) -> T {
+    T::released(private).expect("only an enum can lack a variant")
+}
+
+/// Where a mirrored type has a `GroupId`, it means the stick id.
+impl Mirror for GroupId {
+    type Private = StickId;
+
+    fn private(self) -> StickId {
+        StickId::same_as(self)
+    }
+
+    fn released(private: StickId) -> Option<GroupId> {
+        Some(private.as_number())
+    }
+}
+
+impl<T: Mirror> Mirror for Option<T> {
+    type Private = Option<T::Private>;
+
+    fn private(self) -> Self::Private {
+        self.map(T::private)
+    }
+
+    fn released(private: Self::Private) -> Option<Self> {
+        private.map_or(Some(None), |it| T::released(it).map(Some))
+    }
+}
+
+impl<T: Mirror> Mirror for Vec<T> {
+    type Private = Vec<T::Private>;
+
+    fn private(self) -> Self::Private {
+        self.into_iter().map(T::private).collect()
+    }
+
+    fn released(private: Self::Private) -> Option<Self> {
+        private.into_iter().map(T::released).collect()
+    }
+}
+
+impl<A: Mirror, B: Mirror> Mirror for (A, B) {
+    type Private = (A::Private, B::Private);
+
+    fn private(self) -> Self::Private {
+        (self.0.private(), self.1.private())
+    }
+
+    fn released((a, b): Self::Private) -> Option<Self> {
+        Some((A::released(a)?, B::released(b)?))
+    }
+}
+
+impl<K: Mirror<Private: Ord> + Ord, V: Mirror> Mirror for BTreeMap<K, V> {
+    type Private = BTreeMap<K::Private, V::Private>;
+
+    fn private(self) -> Self::Private {
+        self.into_iter().map(Mirror::private).collect()
+    }
+
+    fn released(private: Self::Private) -> Option<Self> {
+        private.into_iter().map(Mirror::released).collect()
+    }
+}
+
+impl<T: Mirror<Private: Clone> + Clone> Mirror for Arc<T> {
+    type Private = Arc<T::Private>;
+
+    fn private(self) -> Self::Private {
+        Arc::new(Arc::unwrap_or_clone(self).private())
+    }
+
+    fn released(private: Self::Private) -> Option<Self> {
+        T::released(Arc::unwrap_or_clone(private)).map(Arc::new)
+    }
+}
+
+/// Types that the program still uses as they were released.
+macro_rules! unchanged {
+    ($($type:ty),+ $(,)?) => {$(
+        impl $crate::released::mirror::Mirror for $type {
+            type Private = $type;
+
+            fn private(self) -> $type {
+                self
+            }
+
+            fn released(private: $type) -> Option<$type> {
+                Some(private)
+            }
+        }
+    )+};
+}
+pub(super) use unchanged;
+
+unchanged!(
+    bool,
+    u32,
+    u64,
+    String,
+    std::net::IpAddr,
+    std::time::Duration
+);
+
+/// `pub struct Released = Private { … }`, or the same with `enum`. The one field of a tuple variant needs
+/// a name here: `Passed(index: Index)`.
+macro_rules! mirror {
+    ($(#[$attribute:meta])* pub struct $name:ident = $private:ty { $($field:ident: $type:ty,)+ }) => {
+        $(#[$attribute])*
+        pub struct $name {
+            $(pub $field: $type,)+
+        }
+
+        impl Mirror for $name {
+            type Private = $private;
+
+            fn private(self) -> $private {
+                type Private = $private;
+                Private { $($field: Mirror::private(self.$field),)+ }
+            }
+
+            fn released(private: $private) -> Option<$name> {
+                Some($name { $($field: Mirror::released(private.$field)?,)+ })
+            }
+        }
+    };
+    (
+        $(#[$attribute:meta])*
+        pub enum $name:ident = $private:ty {
+            $($variant:ident $(($value:ident: $value_type:ty))? $({ $($field:ident: $type:ty),+ })?,)+
+        }
+    ) => {
+        $(#[$attribute])*
+        pub enum $name {
+            $($variant $(($value_type))? $({ $($field: $type),+ })?,)+
+        }
+
+        impl Mirror for $name {
+            type Private = $private;
+
+            fn private(self) -> $private {
+                type Private = $private;
+                match self {
+                    $($name::$variant $(($value))? $({ $($field),+ })? => Private::$variant
+                        $((Mirror::private($value)))? $({ $($field: Mirror::private($field)),+ })?,)+
+                }
+            }
+
+            fn released(private: $private) -> Option<$name> {
+                type Private = $private;
+                match private {
+                    $(Private::$variant $(($value))? $({ $($field,)+ .. })? => Some($name::$variant
+                        $((Mirror::released($value)?))? $({ $($field: Mirror::released($field)?),+ })?),)+
+                    _ => None,
+                }
+            }
+        }
+    };
+}
+pub(super) use mirror;
