@@ -4,6 +4,7 @@
 use std::collections::HashMap;
 use std::fmt;
 use std::io::Read;
+use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -70,6 +71,11 @@ impl Authorities {
 /// A certificate with its private key. Displays as `checksum 1c291ca3`.
 #[derive(Debug)]
 pub struct ClientCertificate(pub(crate) Arc<CertifiedKey>);
+
+// rustls has the key as a trait object without these traits. A key never changes, so a panic cannot
+// leave it half changed. Without these lines, no type that holds a health check would have them.
+impl UnwindSafe for ClientCertificate {}
+impl RefUnwindSafe for ClientCertificate {}
 
 impl PartialEq for ClientCertificate {
     fn eq(&self, other: &ClientCertificate) -> bool {

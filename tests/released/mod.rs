@@ -15,6 +15,7 @@
 //!
 //! `record.py` makes the archive of a release; add it to [`RELEASES`]. An archive never changes.
 
+mod auto_traits; // `Sync` and the like, of released types
 mod live; // upgrades of a running release
 
 use std::collections::BTreeMap;

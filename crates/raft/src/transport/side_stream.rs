@@ -7,6 +7,7 @@
 use std::collections::VecDeque;
 use std::io::{self, ErrorKind, Read, Write};
 use std::net::TcpStream;
+use std::sync::{Mutex, PoisonError};
 
 use super::Transport;
 use super::connection::Origin;
@@ -14,13 +15,14 @@ use crate::wire::noise::{self, DecryptError, HANDSHAKE_BYTES, Noise};
 use crate::wire::secrets::{Key, Secrets};
 
 /// A release without side streams takes it for an unknown protocol, and closes the connection.
-const GREETING: &[u8; 10] = b"TCPFSIDE\x01\0";
+pub(super) const GREETING: &[u8; 10] = b"TCPFSIDE\x01\0";
 const READ_BYTES: usize = 256 * 1024;
 
 /// Gets the sockets that have sent the greeting, for [`SideStream::accept`]. It must not block.
 pub type SideStreamHandler = Box<dyn FnMut(TcpStream, Secrets) + Send>;
 
-pub(super) struct Acceptor(SideStreamHandler);
+/// The mutex is never locked. It keeps [`Transport`] `Sync`, which a handler need not be.
+pub(super) struct Acceptor(Mutex<SideStreamHandler>);
 
 impl std::fmt::Debug for Acceptor {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -133,7 +135,7 @@ impl Write for SideStream {
 
 impl Transport {
     pub(crate) fn accept_side_streams(&mut self, handler: SideStreamHandler) {
-        self.side_streams = Some(Acceptor(handler));
+        self.side_streams = Some(Acceptor(Mutex::new(handler)));
     }
 
     /// Gives a connection away if the `length` bytes in the buffer are its first, and are the greeting.
@@ -148,6 +150,7 @@ impl Transport {
         {
             // It fails only for a socket that is not watched.
             let _ = self.registry.deregister(&mut connection.stream);
+            let handler = handler.get_mut().unwrap_or_else(PoisonError::into_inner);
             handler(connection.stream.into(), self.local.secrets.clone());
             return true;
         }
