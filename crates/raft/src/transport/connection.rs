@@ -69,6 +69,8 @@ pub(super) struct Connection {
     pub queued: bool,
     /// Bytes read in this turn.
     pub turn_bytes: usize,
+    /// How many bytes have arrived, as long as they may be the greeting of a side stream.
+    pub greeting_bytes: Option<usize>,
     pub counters: Counters,
     queue: SendQueue,
     /// Encoded data. The part before `written` has been sent.
@@ -95,6 +97,7 @@ impl Connection {
             writable: matches!(origin, Origin::Incoming(_)),
             queued: false,
             turn_bytes: 0,
+            greeting_bytes: matches!(origin, Origin::Incoming(_)).then_some(0),
             counters: Counters::default(),
             queue: SendQueue::new(limits),
             writing: Vec::new(),

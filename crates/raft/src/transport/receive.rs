@@ -169,11 +169,8 @@ impl Transport {
         let Some(bytes) = connection.read(&mut self.buffer[..limit])? else {
             return Ok(Next::Wait);
         };
-        if !connection.is_closing()
-            && !self.give_away_side_stream(slot, bytes)
-            && let Some(connection) = self.connections.get_mut(slot)
-        {
-            connection.protocol.receive(&self.buffer[..bytes])?;
+        if !connection.is_closing() {
+            self.receive_or_give_away(slot, bytes)?;
         }
         Ok(Next::Continue)
     }

@@ -10,7 +10,7 @@ use std::net::TcpStream;
 use std::sync::{Mutex, PoisonError};
 
 use super::Transport;
-use super::connection::Origin;
+use crate::wire::error::ProtocolError;
 use crate::wire::noise::{self, DecryptError, HANDSHAKE_BYTES, Noise};
 use crate::wire::secrets::{Key, Secrets};
 
@@ -138,22 +138,34 @@ impl Transport {
         self.side_streams = Some(Acceptor(Mutex::new(handler)));
     }
 
-    /// Gives a connection away if the `length` bytes in the buffer are its first, and are the greeting.
-    pub(super) fn give_away_side_stream(&mut self, slot: usize, length: usize) -> bool {
-        let is_first = self.connections.get(slot).is_some_and(|it| {
-            matches!(it.origin, Origin::Incoming(_)) && it.counters.received_bytes == length as u64
-        });
-        if is_first
-            && &self.buffer[..length] == GREETING
-            && let Some(Acceptor(handler)) = &mut self.side_streams
-            && let Some(mut connection) = self.connections.remove(slot)
-        {
+    /// Passes the `length` bytes in the buffer to the connection's protocol. Bytes that may still become
+    /// the greeting are held back, and after the whole greeting the connection is given away.
+    pub(super) fn receive_or_give_away(
+        &mut self,
+        slot: usize,
+        length: usize,
+    ) -> Result<(), ProtocolError> {
+        let Some(connection) = self.connections.get_mut(slot) else {
+            return Ok(());
+        };
+        let bytes = &self.buffer[..length];
+        let Some(held) = connection.greeting_bytes.take() else {
+            return connection.protocol.receive(bytes);
+        };
+        let is_greeting = GREETING[held..].starts_with(bytes);
+        let Some(Acceptor(handler)) = self.side_streams.as_mut().filter(|_| is_greeting) else {
+            return connection
+                .protocol
+                .receive(&[&GREETING[..held], bytes].concat());
+        };
+        if held + length < GREETING.len() {
+            connection.greeting_bytes = Some(held + length);
+        } else if let Some(mut connection) = self.connections.remove(slot) {
             // It fails only for a socket that is not watched.
             let _ = self.registry.deregister(&mut connection.stream);
             let handler = handler.get_mut().unwrap_or_else(PoisonError::into_inner);
             handler(connection.stream.into(), self.local.secrets.clone());
-            return true;
         }
-        false
+        Ok(())
     }
 }
