@@ -9,14 +9,17 @@
 //! | `stopped` | a standalone node after a stop: a complete save |
 //! | `killed` | a standalone node that was killed: a journal |
 //! | `cluster/0` to `cluster/2` | the nodes of a cluster: their Raft logs and snapshots |
+//! | `services` | since cb4ee22: see [`services`] |
 //!
 //! `expected.json` in each folder has the server of each client. `statuses.json` has the status of
 //! each group, as lasting orders and health checks left it; the oldest archive has none.
 //!
-//! `record.py` makes the archive of a release; add it to [`RELEASES`]. An archive never changes.
+//! `record.py` makes the archive of a release; add it to `RELEASES` here and in [`services`]. An
+//! archive never changes.
 
 mod auto_traits; // `Sync` and the like, of released types
 mod live; // upgrades of a running release
+mod services; // saved state with services
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -29,7 +32,7 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 /// The versions whose state is kept here.
-const RELEASES: &[&str] = &["ee38d18", "43fe733"];
+const RELEASES: &[&str] = &["ee38d18", "43fe733", "cb4ee22"];
 
 /// The address of all servers in the samples.
 const SERVERS: Ipv4Addr = Ipv4Addr::LOCALHOST;
@@ -92,19 +95,19 @@ impl Sample {
     }
 }
 
-/// Changes the time of the stop in a save to now. Its entries expire 3,000 seconds later.
-fn stop_now(save: &Path) {
-    // A preamble of 12 bytes, then the header's length, its checksum, and the header, which ends
-    // with the milliseconds since 1970 and a byte that says how the process ended.
+/// Changes the time of the stop in a save. Its entries expire 3,000 seconds later.
+fn set_time_of_stop(save: &Path, time: SystemTime) {
+    // A preamble of 12 bytes, then the header's length, its checksum, and the header, which has the
+    // milliseconds since 1970.
+    const LENGTH: usize = 12;
     const CHECKSUM: usize = 16;
     const HEADER: usize = 20;
-    const HEADER_END: usize = HEADER + 28;
-    const MOMENT: usize = HEADER_END - 9;
+    const MOMENT: usize = HEADER + 19;
     let mut bytes = std::fs::read(save).unwrap();
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap();
-    let now = u64::try_from(now.as_millis()).unwrap();
-    bytes[MOMENT..MOMENT + 8].copy_from_slice(&now.to_le_bytes());
-    let checksum = crc32fast::hash(&bytes[HEADER..HEADER_END]);
+    let length = u32::from_le_bytes(bytes[LENGTH..CHECKSUM].try_into().unwrap());
+    let millis = u64::try_from(time.duration_since(UNIX_EPOCH).unwrap().as_millis()).unwrap();
+    bytes[MOMENT..MOMENT + 8].copy_from_slice(&millis.to_le_bytes());
+    let checksum = crc32fast::hash(&bytes[HEADER..][..length as usize]);
     bytes[CHECKSUM..HEADER].copy_from_slice(&checksum.to_le_bytes());
     std::fs::write(save, bytes).unwrap();
 }
@@ -153,7 +156,7 @@ fn a_node_that_was_stopped_keeps_its_clients() {
     netns::in_new_namespace(|| {
         for release in RELEASES {
             let sample = Sample::unpack(release);
-            stop_now(&sample.path("stopped/stick"));
+            set_time_of_stop(&sample.path("stopped/stick"), SystemTime::now());
             assert_node_keeps_all(&sample, "stopped");
         }
     });

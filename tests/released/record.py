@@ -13,10 +13,35 @@ import sys
 import tempfile
 import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 PORT, STATISTICS, CHECKED = 20400, 24174, 20499
 SERVERS = [20401, 20402, 20403]
+SERVICE_PORTS = {None: PORT, "users": 20410, "names": 20411, "devices": 20412, "writer": 20413}
+SERVICES = """
+[services.users]
+ports = 20410
+groups.alder.portmap = "127.0.0.1:20401"
+groups.birch.portmap = "127.0.0.1:20402"
+groups.cedar.portmap = "127.0.0.1:20403"
+[services.names]
+ports = 20411
+key = { regex = 'user=([^;]+);' }
+servers = ["127.0.0.1:20401", "127.0.0.1:20402", "127.0.0.1:20403"]
+[services.devices]
+ports = 20412
+key = ["address", { slice = [0, 8] }]
+servers = ["127.0.0.1:20402", "127.0.0.1:20403"]
+[services.writer]
+ports = 20413
+key = "everybody"
+servers = ["127.0.0.1:20401", "127.0.0.1:20402", "127.0.0.1:20403"]
+[services.readers]
+ports = 20414
+sticky = false
+servers = ["127.0.0.1:20401"]
+"""
 PROGRAM, ARCHIVE = (Path(argument).resolve() for argument in sys.argv[1:])
 
 
@@ -33,9 +58,14 @@ def wait_until(condition):
 
 
 def serve(listener):
-    while True:
-        with listener.accept()[0] as connection:
+    def answer(connection):
+        with connection:
             connection.sendall(b"%d" % listener.getsockname()[1])
+            while connection.recv(4096):
+                pass
+
+    while True:
+        threading.Thread(target=answer, args=[listener.accept()[0]], daemon=True).start()
 
 
 def client_address(number):
@@ -43,20 +73,10 @@ def client_address(number):
 
 
 class Node:
-    def __init__(self, folder, number=1, peers=()):
+    def __init__(self, folder, number=1, peers=(), services="", shift=0):
         self.address = f"127.0.86.{number}"
-        text = f'bind_addr = "{self.address}"\nports = [{PORT}]\nexpiration = 3000\n'
-        text += f'stats_bind_socket = "{self.address}:{STATISTICS}"\n'
-        sockets = [f"{a}_{b}" for a in ("healthchecks", "stick_table") for b in ("logs", "proposals")]
-        for port, name in enumerate(sockets, STATISTICS + 1):
-            text += f'raft_{name}_bind_socket = "{self.address}:{port}"\n'
-        for group, port in enumerate(SERVERS):
-            text += f'[groups.{group}]\nportmap.{PORT} = "127.0.0.1:{port}"\n'
-        text += f"[[groups.2.healthchecks]]\nport = {CHECKED}\ninterval = 0.5\ntimeout = 0.5\nfall = 2\nrise = 1000\n"
-        for peer in peers:
-            text += f'[[peers]]\nhost = "127.0.86.{peer}"\nmac_address = "02:00:00:00:00:0{peer}"\n'
-        folder.mkdir(parents=True, exist_ok=True)
-        (folder / "tcpffee.toml").write_text(text)
+        self.folder, self.peers, self.services = folder, peers, services
+        self.write_config(shift)
         self.environment = {
             "TCPFFEE_CONFIG_PATH": folder / "tcpffee.toml",
             "TCPFFEE_PID_PATH": folder / "pid",
@@ -69,18 +89,54 @@ class Node:
         self.process = subprocess.Popen([PROGRAM, "run"], env=self.environment)
         atexit.register(self.process.kill)
 
+    def write_config(self, shift):
+        """`shift` gives the groups of the top level other numbers."""
+        text = f'bind_addr = "{self.address}"\nports = [{PORT}]\nexpiration = 3000\n'
+        text += f'stats_bind_socket = "{self.address}:{STATISTICS}"\n'
+        sockets = [f"{a}_{b}" for a in ("healthchecks", "stick_table") for b in ("logs", "proposals")]
+        for port, name in enumerate(sockets, STATISTICS + 1):
+            text += f'raft_{name}_bind_socket = "{self.address}:{port}"\n'
+        for group, port in enumerate(SERVERS):
+            text += f'[groups.{(group + shift) % 3}]\nportmap.{PORT} = "127.0.0.1:{port}"\n'
+        check = f"[[groups.2.healthchecks]]\nport = {CHECKED}\ninterval = 0.5\ntimeout = 0.5\nfall = 2\nrise = 1000\n"
+        text += self.services or check
+        for peer in self.peers:
+            text += f'[[peers]]\nhost = "127.0.86.{peer}"\nmac_address = "02:00:00:00:00:0{peer}"\n'
+        self.folder.mkdir(parents=True, exist_ok=True)
+        (self.folder / "tcpffee.toml").write_text(text)
+
+    def command(self, *words):
+        subprocess.run([PROGRAM, *words], env=self.environment, check=True, stdout=subprocess.DEVNULL)
+
     def api(self, path):
         connection = http.client.HTTPConnection(self.address, STATISTICS, timeout=10)
         connection.request("GET", f"/api/v1/{path}")
         return connection.getresponse()
 
-    def servers_of(self, clients):
+    def wait_healthy(self):
         wait_until(lambda: self.api("health").status == 200)
-        servers = {}
+
+    def server_of(self, client, port=PORT, message=""):
+        with socket.create_connection((self.address, port), 20, (client_address(client), 0)) as stream:
+            stream.sendall(message.encode())
+            return int(stream.recv(5))
+
+    def servers_of(self, clients):
+        self.wait_healthy()
+        return {client: self.server_of(client) for client in clients}
+
+    def visit_services(self, clients):
+        """Each client connects to each service with sticks."""
+        visits = []
         for client in clients:
-            with socket.create_connection((self.address, PORT), 10, (client_address(client), 0)) as stream:
-                servers[client] = int(stream.recv(5))
-        return servers
+            for service, port in SERVICE_PORTS.items():
+                message = f"user={client:03};" if service in ("names", "devices") else ""
+                server = self.server_of(client, port, message)
+                visits.append({"from": client_address(client), "port": port, "message": message, "server": server})
+        return visits
+
+    def stick_count(self):
+        return json.load(self.api("stick_table?limit=1"))["total"]
 
     def stop(self):
         self.process.terminate()
@@ -89,10 +145,10 @@ class Node:
 
 def drain_two_groups(nodes, folder):
     """Group 1 by a lasting order, and group 2 by its check, whose port is closed by now."""
-    subprocess.run([PROGRAM, "drain", "1", "--keep"], env=nodes[0].environment, check=True)
+    nodes[0].command("drain", "1", "--keep")
     statuses = ["Up", "Draining", "Draining"]
     for node in nodes:
-        wait_until(lambda: [json.load(node.api(f"groups/{n}"))["status"] for n in range(3)] == statuses)
+        wait_until(lambda node=node: [json.load(node.api(f"groups/{n}"))["status"] for n in range(3)] == statuses)
     (folder / "statuses.json").write_text(json.dumps(statuses))
 
 
@@ -120,6 +176,78 @@ def record_cluster(folder):
     return nodes
 
 
+def use_services(nodes):
+    """Gives the nodes clients before and after a renumbering, and orders. Returns the clients' visits."""
+    for node in nodes:
+        node.wait_healthy()
+    nodes[0].visit_services([0, 99])
+    # No table that has forgotten this client chooses the last server.
+    nodes[0].command("sticks", "move", "writer@*", "writer/127.0.0.1:20403")
+    nodes[0].command("sticks", "remove", f"users@{client_address(99)}")
+    visits = nodes[-1].visit_services(range(12))
+    for node in nodes:
+        node.write_config(shift=1)
+        node.command("reload")
+    visits += nodes[0].visit_services(range(12, 24))
+    nodes[0].command("drain", "0", "--keep")
+    nodes[0].command("drain", "users/birch", "--keep")
+    return visits
+
+
+def write_expected(folder, node, visits):
+    groups = json.load(node.api("groups"))
+    groups = [{key: group.get(key) for key in ("id", "service", "name", "status")} for group in groups]
+    expected = {"groups": groups, "sticks": node.stick_count(), "visits": visits}
+    (folder / "expected.json").write_text(json.dumps(expected))
+
+
+def record_services(folder):
+    node = Node(folder, services=SERVICES)
+    write_expected(folder, node, use_services([node]))
+    return node
+
+
+def record_services_of_cluster(folder):
+    nodes = [Node(folder / str(n), n + 1, (1, 2, 3), SERVICES) for n in range(3)]
+    visits = use_services(nodes)
+    # A snapshot is taken after 4 MiB of log. Long keys get there soon, and pack well.
+    for first in range(0, 5000, 100):
+        messages = [f"user={'x' * 1000}{number};" for number in range(first, first + 100)]
+        with ThreadPoolExecutor(50) as pool:
+            list(pool.map(lambda message: nodes[0].server_of(0, SERVICE_PORTS["names"], message), messages))
+        if all(has_taken_snapshot(node) for node in nodes):
+            break
+    assert all(has_taken_snapshot(node) for node in nodes)
+    # The log after the snapshot has clients and an order too.
+    nodes[1].command("drain", "names/127.0.0.1:20401", "--keep")
+    visits += nodes[2].visit_services(range(24, 30))
+    write_expected(folder, nodes[2], visits)
+    return nodes
+
+
+def has_taken_snapshot(node):
+    """The snapshot with which a cluster begins does not count: it has the oldest format."""
+    return json.load(node.api("raft"))["stick_table"]["snapshot"] not in (None, 1)
+
+
+def record_services_of_pair(folder):
+    """The first node outlives the second, and gets clients that the log does not have."""
+    first, second = (Node(folder / str(n), n + 1, (1, 2), SERVICES) for n in range(2))
+    visits = use_services([first, second])
+    kill([second])
+    wait_until((folder / "0/raft/alone/absence").exists)
+    visits += first.visit_services(range(18, 36))
+    write_expected(folder, first, visits)
+    return first
+
+
+def kill(nodes):
+    time.sleep(2)  # Journals and the states of checks are saved in the background.
+    for node in nodes:
+        node.process.kill()
+        node.process.wait()
+
+
 def main():
     subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
     for port in SERVERS:
@@ -127,14 +255,16 @@ def main():
     with tempfile.TemporaryDirectory() as directory:
         root = Path(directory)
         record_standalone(root / "stopped").stop()
-        for record in (lambda: [record_standalone(root / "killed")], lambda: record_cluster(root / "cluster")):
-            nodes = record()
-            time.sleep(2)  # The states of checks are saved in the background.
-            for node in nodes:
-                node.process.kill()
-                node.process.wait()
+        kill([record_standalone(root / "killed")])
+        kill(record_cluster(root / "cluster"))
+        record_services(root / "services/stopped").stop()
+        kill([record_services(root / "services/killed")])
+        kill(record_services_of_cluster(root / "services/cluster"))
+        kill([record_services_of_pair(root / "services/pair")])
+        for log in root.rglob("*.log"):  # Most of a Raft log is zeros.
+            subprocess.run(["fallocate", "--dig-holes", log], check=True)
         pack = ["tar", "--create", "--gzip", "--sparse", "--sort=name", "--exclude=pid*", "--file", ARCHIVE]
-        subprocess.run([*pack, "cluster", "killed", "stopped"], cwd=root, check=True)
+        subprocess.run([*pack, "cluster", "killed", "services", "stopped"], cwd=root, check=True)
 
 
 main()

@@ -1,6 +1,8 @@
-//! The last release hands its open connections and sessions over to this version.
+//! A release hands its open connections and sessions over to this version.
 //!
-//! `TESTS_RELEASED` is the path of its program; `.ci/long released` builds it and runs these tests.
+//! `TESTS_RELEASED` is the path of its program; `.ci/released` builds each release and runs these tests.
+
+mod services; // for releases that have services
 
 use std::net::TcpStream;
 use std::path::PathBuf;
@@ -18,8 +20,7 @@ const UDP_PORT: u16 = 500;
 
 fn released_program() -> PathBuf {
     let path = std::env::var_os("TESTS_RELEASED");
-    let path =
-        path.unwrap_or_else(|| cannot_run("TESTS_RELEASED is not set; see `.ci/long released`"));
+    let path = path.unwrap_or_else(|| cannot_run("TESTS_RELEASED is not set; see `.ci/released`"));
     std::fs::canonicalize(path).expect("TESTS_RELEASED names a file")
 }
 
