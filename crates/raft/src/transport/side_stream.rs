@@ -7,20 +7,22 @@
 use std::collections::VecDeque;
 use std::io::{self, ErrorKind, Read, Write};
 use std::net::TcpStream;
+use std::sync::{Mutex, PoisonError};
 
 use super::Transport;
-use super::connection::Origin;
+use crate::wire::error::ProtocolError;
 use crate::wire::noise::{self, DecryptError, HANDSHAKE_BYTES, Noise};
 use crate::wire::secrets::{Key, Secrets};
 
 /// A release without side streams takes it for an unknown protocol, and closes the connection.
-const GREETING: &[u8; 10] = b"TCPFSIDE\x01\0";
+pub(super) const GREETING: &[u8; 10] = b"TCPFSIDE\x01\0";
 const READ_BYTES: usize = 256 * 1024;
 
 /// Gets the sockets that have sent the greeting, for [`SideStream::accept`]. It must not block.
 pub type SideStreamHandler = Box<dyn FnMut(TcpStream, Secrets) + Send>;
 
-pub(super) struct Acceptor(SideStreamHandler);
+/// The mutex is never locked. It keeps [`Transport`] `Sync`, which a handler need not be.
+pub(super) struct Acceptor(Mutex<SideStreamHandler>);
 
 impl std::fmt::Debug for Acceptor {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -133,24 +135,37 @@ impl Write for SideStream {
 
 impl Transport {
     pub(crate) fn accept_side_streams(&mut self, handler: SideStreamHandler) {
-        self.side_streams = Some(Acceptor(handler));
+        self.side_streams = Some(Acceptor(Mutex::new(handler)));
     }
 
-    /// Gives a connection away if the `length` bytes in the buffer are its first, and are the greeting.
-    pub(super) fn give_away_side_stream(&mut self, slot: usize, length: usize) -> bool {
-        let is_first = self.connections.get(slot).is_some_and(|it| {
-            matches!(it.origin, Origin::Incoming(_)) && it.counters.received_bytes == length as u64
-        });
-        if is_first
-            && &self.buffer[..length] == GREETING
-            && let Some(Acceptor(handler)) = &mut self.side_streams
-            && let Some(mut connection) = self.connections.remove(slot)
-        {
+    /// Passes the `length` bytes in the buffer to the connection's protocol. Bytes that may still become
+    /// the greeting are held back, and after the whole greeting the connection is given away.
+    pub(super) fn receive_or_give_away(
+        &mut self,
+        slot: usize,
+        length: usize,
+    ) -> Result<(), ProtocolError> {
+        let Some(connection) = self.connections.get_mut(slot) else {
+            return Ok(());
+        };
+        let bytes = &self.buffer[..length];
+        let Some(held) = connection.greeting_bytes.take() else {
+            return connection.protocol.receive(bytes);
+        };
+        let is_greeting = GREETING[held..].starts_with(bytes);
+        let Some(Acceptor(handler)) = self.side_streams.as_mut().filter(|_| is_greeting) else {
+            return connection
+                .protocol
+                .receive(&[&GREETING[..held], bytes].concat());
+        };
+        if held + length < GREETING.len() {
+            connection.greeting_bytes = Some(held + length);
+        } else if let Some(mut connection) = self.connections.remove(slot) {
             // It fails only for a socket that is not watched.
             let _ = self.registry.deregister(&mut connection.stream);
+            let handler = handler.get_mut().unwrap_or_else(PoisonError::into_inner);
             handler(connection.stream.into(), self.local.secrets.clone());
-            return true;
         }
-        false
+        Ok(())
     }
 }
