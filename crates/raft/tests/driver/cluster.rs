@@ -1,8 +1,8 @@
 //! A cluster of nodes with sockets on loopback addresses, and files in temporary folders.
 
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, Once};
 
 use bytes::Bytes;
@@ -16,6 +16,7 @@ use tempfile::TempDir;
 use crate::config::config;
 use crate::disk::{Disk, DiskFaults};
 use crate::register::{Register, VERSION};
+use tcpffee_test_support::AddressBlock;
 use tcpffee_test_support::wait::{eventually, eventually_some};
 
 pub struct Cluster {
@@ -24,6 +25,7 @@ pub struct Cluster {
     /// Changes the configuration of each node before it starts.
     pub adjust: fn(&mut Config),
     pub nodes: Vec<Node>,
+    _block: AddressBlock,
 }
 
 /// A node, running or not.
@@ -41,14 +43,10 @@ impl Node {
     }
 }
 
-/// Loopback addresses that nothing else on this machine uses.
-fn addresses(count: usize) -> Vec<PeerAddress> {
-    static NEXT: AtomicU8 = AtomicU8::new(1);
-    let cluster = NEXT.fetch_add(1, Ordering::Relaxed);
-    let process = (std::process::id() % 200) as u8 + 40;
+fn addresses(block: &AddressBlock, count: usize) -> Vec<PeerAddress> {
     (1..=count as u8)
         .map(|number| {
-            let host = Ipv4Addr::new(127, process, cluster, number);
+            let host = block.address(1, number);
             PeerAddress {
                 id: NodeId(number.into()),
                 logs: SocketAddr::from((host, 9401)),
@@ -123,11 +121,13 @@ impl Cluster {
             disk: Arc::default(),
             events: Arc::default(),
         };
+        let block = AddressBlock::claim();
         Cluster {
             folder: TempDir::with_prefix("raft-driver-").expect("a temporary folder"),
-            addresses: addresses(count),
+            addresses: addresses(&block, count),
             adjust,
             nodes: (0..count).map(node).collect(),
+            _block: block,
         }
     }
 

@@ -1,8 +1,7 @@
 //! A cluster in one process, with health checks of real listeners, and with Raft on real sockets
 //! and files.
 
-use std::net::{Ipv4Addr, SocketAddr, TcpListener};
-use std::sync::atomic::{AtomicU8, Ordering};
+use std::net::{SocketAddr, TcpListener};
 use std::sync::{Arc, Mutex};
 
 use crossbeam_channel::never;
@@ -18,6 +17,7 @@ use tcpffee_raft::transport::PeerAddress;
 use tcpffee_raft::wire::hello::SharedSettings;
 use tcpffee_raft::wire::secrets::Secrets;
 use tcpffee_raft::{store, transport};
+use tcpffee_test_support::AddressBlock;
 use tempfile::TempDir;
 
 use crate::config::{Config, GroupId, valid};
@@ -36,6 +36,7 @@ pub struct Cluster {
     folder: TempDir,
     peers: Vec<PeerAddress>,
     pub nodes: Vec<Node>,
+    _block: AddressBlock,
 }
 
 /// One node, running or stopped.
@@ -62,10 +63,8 @@ struct Running {
 impl Cluster {
     /// Nodes that are not running yet. All servers work.
     pub fn prepare(count: u8) -> Cluster {
-        static NEXT: AtomicU8 = AtomicU8::new(1);
-        let cluster = NEXT.fetch_add(1, Ordering::Relaxed);
-        let process = (std::process::id() % 200) as u8 + 40;
-        let host = |number| Ipv4Addr::new(127, process, cluster + 100, number);
+        let block = AddressBlock::claim();
+        let host = |number| block.address(1, number);
         let peer = |number: u8| PeerAddress {
             id: NodeId(number.into()),
             logs: SocketAddr::from((host(number), 9411)),
@@ -82,6 +81,7 @@ impl Cluster {
             folder: TempDir::with_prefix("health-votes-").expect("a temporary folder"),
             peers: (1..=count).map(peer).collect(),
             nodes: (1..=count).map(node).collect(),
+            _block: block,
         };
         for number in 0..usize::from(count) {
             cluster.set_server_up(number, true);
