@@ -50,7 +50,7 @@ pub fn find(program: &str) -> Option<PathBuf> {
 pub struct Program {
     name: &'static str,
     child: Child,
-    log: Log,
+    pub log: Log,
 }
 
 impl Program {

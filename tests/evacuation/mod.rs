@@ -10,6 +10,8 @@ mod speed;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, TcpStream};
 use std::process::Command;
 
+use rustix::process::{Pid, Signal, kill_process};
+
 use crate::cluster::guides::{self, Program};
 use crate::support::cluster::{ClusterConfig, TestCluster, network};
 use crate::support::guide::{block, changed};
@@ -135,19 +137,32 @@ impl Scene {
             command.arg("--use-file").arg(node.path("keepalived.conf"));
             command.arg("--pid").arg(node.path("keepalived.pid"));
             command.arg("--vrrp_pid").arg(node.path("vrrp.pid"));
+            command.env("TMPDIR", node.path("")); // for its statistics
             self.keepalived
                 .push(Program::start("keepalived", node.host(), command));
             // The first one has the address, and keeps it.
             eventually("node 1 has the address", || self.holders() == [1]);
         }
         // A node takes the address only after it has heard from the one that has it.
-        self.cluster
-            .sleep(std::time::Duration::from_millis(if has_script {
-                3_000
-            } else {
-                700
-            }));
+        for (&number, keepalived) in self.nodes.iter().zip(&self.keepalived).skip(1) {
+            let what = format!("keepalived on node {number} is a backup of node 1");
+            eventually(&what, || {
+                is_backup(keepalived) && self.advertisements_at(number).is_some_and(|it| it > 0)
+            });
+        }
         self
+    }
+
+    /// The advertisements that a node's keepalived has received. It writes the number after a signal,
+    /// so this returns the answer to an earlier call.
+    fn advertisements_at(&self, node: usize) -> Option<u32> {
+        let read = |name| std::fs::read_to_string(self.cluster.node(node).path(name)).ok();
+        let statistics = read("keepalived.stats");
+        let pid = Pid::from_raw(read("vrrp.pid")?.trim().parse().ok()?)?;
+        kill_process(pid, Signal::USR2).ok()?;
+        let statistics = statistics?;
+        let (_, rest) = statistics.split_once("Received: ")?;
+        rest.lines().next()?.parse().ok()
     }
 
     fn host(&self, node: usize) -> &Host {
@@ -254,4 +269,11 @@ fn expect(output: &CommandOutput, code: i32, part: &str) {
         output.code == code && output.text.contains(part),
         "{output:?}"
     );
+}
+
+/// Whether the last change of state that keepalived has logged made it a backup.
+fn is_backup(keepalived: &Program) -> bool {
+    let lines = keepalived.log.lines();
+    let last = lines.iter().rfind(|line| line.contains(") Entering "));
+    last.is_some_and(|line| line.contains("BACKUP STATE"))
 }

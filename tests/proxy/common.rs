@@ -8,7 +8,7 @@ use std::net::{IpAddr, SocketAddr, TcpStream};
 use crate::support;
 pub use support::HostNames;
 use support::host::Host;
-use support::{Backend, Fleet, client};
+use support::{Backend, Fleet, Proxy, client, eventually, http};
 
 /// Runs `body` on a host of its own; fails the test if this process may not make one.
 pub fn on_a_host(body: impl FnOnce() + Send + 'static) {
@@ -48,4 +48,12 @@ pub fn use_up_ports(from: IpAddr, to: SocketAddr, most: usize) -> Vec<TcpStream>
 pub fn sources_of(servers: &[&Backend]) -> BTreeSet<String> {
     let arrivals = servers.iter().flat_map(|server| server.arrivals());
     arrivals.map(|(peer, _)| peer.ip().to_string()).collect()
+}
+
+/// Waits until the proxy has accepted a connection and chosen a group for it.
+pub fn wait_connecting(proxy: &Proxy) {
+    eventually("the connection has a group", || {
+        let page = http::json(proxy.statistics(), "/api/v1/connections");
+        page["entries"][0]["group"].is_number()
+    });
 }

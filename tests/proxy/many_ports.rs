@@ -77,6 +77,7 @@ fn an_open_connection_does_not_wait_for_thousands_of_ports() {
         .unwrap();
     let (pid, worker) = (proxy.pid(), *worker);
     let (_, stream) = client::greet(fleet.block.client(0), fleet.listener(PORT)).unwrap();
+    let before = proxy.settled_descriptors();
     let (stop, stopped) = std::sync::mpsc::channel::<()>();
     let pinging = std::thread::spawn(move || {
         let mut slowest = Duration::ZERO;
@@ -89,10 +90,12 @@ fn an_open_connection_does_not_wait_for_thousands_of_ports() {
         slowest
     });
     for _ in 0..2 {
-        for settings in [&many, &many.clone().set("listen_backlog", 100), &few] {
+        for settings in [&many, &many.clone().set("listen_backlog", 100)] {
             proxy.reload_ok(settings);
-            std::thread::sleep(Duration::from_millis(1_500)); // closing listeners are closed by now
+            eventually("all ports are open", || proxy.descriptors() > 4_000);
         }
+        proxy.reload_ok(&few);
+        eventually("they are closed again", || proxy.descriptors() <= before);
     }
     drop(stop);
     let slowest = pinging.join().unwrap();

@@ -6,7 +6,6 @@ use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader, Write};
 use std::os::unix::net::UnixListener;
 use std::process::{Command, Stdio};
-use std::time::Instant;
 
 use super::common::client_of;
 use crate::support;
@@ -14,7 +13,7 @@ use serde_json::Value;
 use support::client::{self, StreamEnd};
 use support::health::{changes, http, status_log, wait_change};
 use support::proxy::{CommandOutput, ProxyFiles, binary, subcommand};
-use support::{Fleet, HealthServer, Log, PATIENCE, Proxy, eventually, parallel};
+use support::{Fleet, HealthServer, Log, Proxy, eventually, parallel};
 use tcpffee::control::pid_file::PidFile;
 use tcpffee::control::socket_path;
 
@@ -470,7 +469,8 @@ fn keys(text: &str) -> Vec<String> {
 fn sticks_shows_ten_thousand_entries_each_once() {
     const CLIENTS: u32 = 10_000;
     let fleet = scene();
-    let proxy = Proxy::start(&fleet.settings);
+    // No entry expires, however long a busy machine takes for all clients.
+    let proxy = Proxy::start(&fleet.settings.clone().set("expiration", 3_600));
     parallel(16, CLIENTS, |client| fleet.served_by(client, PORT));
     let expected: BTreeSet<String> = (0..CLIENTS)
         .map(|client| fleet.block.client(client).to_string())
@@ -628,10 +628,8 @@ fn status_watch_prints_one_json_object_per_line_until_nobody_reads() {
         .map(|whole| whole["overview"]["uptime_seconds"].as_f64().unwrap())
         .collect();
     assert!(uptimes[0] < uptimes[1], "{uptimes:?}");
-    let deadline = Instant::now() + PATIENCE;
-    while child.try_wait().unwrap().is_none() {
-        assert!(Instant::now() < deadline, "it goes on though nobody reads");
-        std::thread::sleep(std::time::Duration::from_millis(20));
-    }
+    eventually("it ends when nobody reads", || {
+        child.try_wait().unwrap().is_some()
+    });
     assert_eq!(child.wait().unwrap().code(), Some(0));
 }

@@ -113,7 +113,7 @@ fn connect_timeout_does_not_count_a_pause() {
     let settings = fleet.settings.clone().set("connect_timeout", 3);
     let proxy = Proxy::start(&settings.group(0, fleet.block.backend(7)));
     let stream = client::connect(fleet.block.client(0), fleet.listener(PORT)).unwrap();
-    std::thread::sleep(Duration::from_millis(300));
+    super::common::wait_connecting(&proxy);
     pause(&proxy, 4, || ());
     std::thread::sleep(Duration::from_secs(1));
     assert_eq!(

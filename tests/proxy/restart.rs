@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use crate::support;
 use support::client;
-use support::{Fleet, Proxy, Settings, http, parallel};
+use support::{Fleet, Proxy, Settings, eventually, http, parallel};
 
 const PORT: u16 = 5280;
 
@@ -126,7 +126,10 @@ fn a_key_assigned_again_after_its_expiration_survives_kill_9() {
         .set("stick_table_save_interval", 1000);
     let mut proxy = Proxy::start(&settings);
     assert_eq!(fleet.served_by(0, PORT), "g0");
-    std::thread::sleep(Duration::from_millis(2500));
+    eventually("the entry expires", || {
+        let table = http::json(proxy.statistics(), "/api/v1/stick_table");
+        table["total"] == 0
+    });
     let (name, held) = client::greet(fleet.block.client(0), fleet.listener(PORT)).unwrap();
     assert_eq!(name, "g1", "it has expired");
     std::thread::sleep(JOURNAL_DELAY);

@@ -196,7 +196,7 @@ fn a_client_that_leaves_during_the_connect_is_noticed() {
         .group(0, block.backend(0));
     let proxy = Proxy::start(&settings);
     let stream = client::connect(block.client(0), block.listener(PORT)).unwrap();
-    std::thread::sleep(Duration::from_millis(300));
+    super::common::wait_connecting(&proxy);
     client::reset(stream);
     let session = proxy.log.wait_session("the client that left", |_| true);
     assert_eq!(session.end, "client_left");

@@ -104,10 +104,10 @@ fn a_second_connection_fixes_the_group_that_the_first_is_connecting_to() {
         .set("connect_timeout", 2)
         .group(0, block.backend(0))
         .group(1, block.backend(1));
-    let _proxy = Proxy::start(&settings);
+    let proxy = Proxy::start(&settings);
     let from = block.client(0);
     let first = client::connect(from, block.listener(5280)).unwrap();
-    std::thread::sleep(Duration::from_millis(200));
+    super::common::wait_connecting(&proxy);
     assert_eq!(client::ask(from, block.listener(5281)).unwrap(), "g0");
     // The first connection made the entry, but may not move it any more.
     assert_eq!(client::drain(&first), (0, StreamEnd::Reset));

@@ -286,6 +286,8 @@ fn proposals_during_a_stop_all_get_a_result() {
     let sync_ms = &cluster.nodes[0].disk.sync_ms;
     sync_ms.store(300, Ordering::Relaxed);
     let (sender, answers) = std::sync::mpsc::channel();
+    let is_proposing = Arc::new(AtomicBool::new(false));
+    let has_proposed = Arc::clone(&is_proposing);
     let proposing = std::thread::spawn(move || {
         let mut asked = 0;
         let stopped = Arc::new(AtomicBool::new(false));
@@ -298,6 +300,7 @@ fn proposals_during_a_stop_all_get_a_result() {
             let body = Bytes::from_static(b"add n 1");
             handle.propose(body, VERSION, boot_time().plus(60_000), done);
             asked += 1;
+            has_proposed.store(asked >= 50, Ordering::Relaxed);
             std::thread::sleep(Duration::from_micros(200));
         }
         // These arrive while the node waits for its disk.
@@ -311,7 +314,9 @@ fn proposals_during_a_stop_all_get_a_result() {
         }
         asked
     });
-    std::thread::sleep(Duration::from_millis(20));
+    eventually("proposals are under way", || {
+        is_proposing.load(Ordering::Relaxed)
+    });
     cluster.stop(0);
     let asked: usize = proposing.join().expect("it ends with the node");
     assert_eq!(answers.iter().count(), asked);
