@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use super::{FILE, assert_reset, expect, words};
 use crate::services::{Scene, mqtt};
 use crate::support::udp::{UdpClient, UdpServer};
-use crate::support::{client, eventually, http, proxy};
+use crate::support::{client, eventually, http, named_service, proxy};
 
 fn listed(scene: &Scene, options: &str) -> Vec<Value> {
     let text = scene.command(format!("connections --json {options}").trim());
@@ -155,7 +155,7 @@ fn hints_have_the_folder_that_the_user_gave() {
     let mut drain = Command::new(proxy::binary());
     let output = drain
         .env_clear()
-        .args(["drain", "b", "--state"])
+        .args(named_service::arguments(&["drain", "b", "--state"]))
         .arg(&folder)
         .output()
         .unwrap();

@@ -7,7 +7,7 @@ use std::process::Command;
 
 use super::common::on_a_host;
 use crate::support::proxy::{ProxyFiles, binary};
-use crate::support::{AddressBlock, Proxy, Settings, netns};
+use crate::support::{AddressBlock, Proxy, Settings, named_service, netns};
 
 const MAC: &str = "02:00:00:00:00:01";
 
@@ -23,7 +23,8 @@ fn clustered(settings: Settings, mac: &str) -> Settings {
 
 /// The warnings about this host. `prefix` runs the command. It must succeed.
 fn warnings(prefix: &str, files: &ProxyFiles, settings: &Settings) -> String {
-    fs::write(files.config_path(), settings.text()).unwrap();
+    let text = named_service::file(&settings.text(), &[]);
+    fs::write(files.config_path(), text).unwrap();
     let output = Command::new("env")
         // Other users may not reach the program by its whole path.
         .current_dir(binary().parent().unwrap())
@@ -35,7 +36,7 @@ fn warnings(prefix: &str, files: &ProxyFiles, settings: &Settings) -> String {
         .output()
         .unwrap();
     assert!(output.status.success(), "{output:?}");
-    let text = String::from_utf8(output.stdout).unwrap();
+    let text = named_service::output(String::from_utf8(output.stdout).unwrap());
     let lines = text.split_inclusive('\n');
     lines
         .filter(|line| line.contains("on this host: "))

@@ -2,13 +2,14 @@
 
 #![allow(clippy::unwrap_used, reason = "in a test it is an assertion")]
 
+use std::collections::BTreeSet;
 use std::io::Write;
 use std::net::{Shutdown, SocketAddr};
 use std::process::Command;
 
 use crate::support;
 use support::client::{self, StreamEnd};
-use support::{AddressBlock, Backend, Session, bulk, netns};
+use support::{AddressBlock, Backend, Fleet, Proxy, Session, bulk, http, named_service, netns};
 
 #[test]
 fn two_blocks_do_not_share_addresses() {
@@ -101,4 +102,26 @@ fn session_lines_are_parsed() {
     assert_eq!((session.group, session.bytes_out), (None, 12));
     assert_eq!((session.queued_ms, session.connect_ms), (2, None));
     assert_eq!(session.end, "no_group");
+}
+
+#[test]
+fn the_switch_for_a_named_service_moves_every_key_that_a_service_can_have() {
+    use tcpffee::config::reference::{INHERITED_KEYS, OWN_KEYS};
+    let mut keys = BTreeSet::from_iter(OWN_KEYS.iter().chain(INHERITED_KEYS));
+    keys.remove(&"max_connections");
+    assert_eq!(BTreeSet::from_iter(named_service::MOVED_KEYS), keys);
+}
+
+/// Asks without the translation, which would hide a switch that does nothing.
+#[test]
+fn the_groups_are_in_a_named_service_only_with_the_switch() {
+    let fleet = Fleet::new(1);
+    let proxy = Proxy::start(&fleet.settings);
+    let request = b"GET /api/v1/groups HTTP/1.0\r\n\r\n";
+    let groups = http::ask(proxy.statistics(), request).unwrap().json();
+    assert_eq!(
+        groups[0]["service"].is_string(),
+        named_service::is_on(),
+        "{groups}"
+    );
 }

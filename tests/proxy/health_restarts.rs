@@ -291,6 +291,7 @@ fn states_of_removed_checks_are_dropped() {
     assert!(status_log(&proxy, 1).is_empty());
     assert_eq!(proxy.stop(), 0);
     let text = fs::read_to_string(proxy.state().health_path()).unwrap();
+    let text = support::named_service::output(text);
     assert!(
         text.contains("\"group\":0") && !text.contains("\"group\":1"),
         "{text}"

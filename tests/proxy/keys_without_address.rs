@@ -6,7 +6,7 @@ use std::io::Write;
 
 use crate::support::health::wait_change;
 use crate::support::udp::{UdpClient, UdpServer, WHO};
-use crate::support::{Backend, Fleet, Proxy, client, http};
+use crate::support::{Backend, Fleet, Proxy, client, http, named_service};
 
 const PORT: u16 = 5280;
 
@@ -80,7 +80,7 @@ fn everybody_stays_with_the_active_server_until_it_fails() {
     all_get(&fleet, "g1");
     assert_eq!(
         http::json(proxy.statistics(), "/api/v1/")["key_type"],
-        "NONE"
+        named_service::either("NONE", "IP") // it is that of the top level
     );
     assert_eq!(proxy.subcommand(&["sticks", "remove", "*"]).code, 0);
 }

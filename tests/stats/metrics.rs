@@ -15,7 +15,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use crate::support::real;
-use crate::support::{Fleet, Proxy, client, eventually};
+use crate::support::{Fleet, Proxy, client, eventually, named_service};
 use exposition::Exposition;
 use snapshot::snapshot;
 use tcpffee::net::address::Port;
@@ -195,7 +195,7 @@ fn scrape(address: SocketAddr) -> Exposition {
     let (head, body) = answer.split_once("\r\n\r\n").unwrap();
     assert!(head.starts_with("HTTP/1.1 200 OK\r\n"), "{head}");
     assert!(head.contains("Content-Type: text/plain; version=0.0.4; charset=utf-8\r\n"));
-    Exposition::parse(body)
+    Exposition::parse(&named_service::output(body.to_owned()))
 }
 
 #[test]

@@ -6,7 +6,7 @@ use std::net::{IpAddr, SocketAddr, TcpStream};
 
 use serde_json::Value;
 
-use super::client;
+use super::{client, named_service};
 
 /// A response.
 #[derive(Clone, Debug)]
@@ -39,8 +39,16 @@ impl HttpResponse {
 
 /// Sends a GET over a new connection.
 pub fn get(server: SocketAddr, path: &str) -> HttpResponse {
+    let path = named_service::path(path);
     let request = format!("GET {path} HTTP/1.1\r\nHost: {server}\r\nConnection: close\r\n\r\n");
-    ask(server, request.as_bytes()).unwrap_or_else(|error| panic!("GET {path}: {error}"))
+    let answer = ask(server, request.as_bytes());
+    let mut answer = answer.unwrap_or_else(|error| panic!("GET {path}: {error}"));
+    if named_service::is_on()
+        && let Ok(text) = str::from_utf8(&answer.body)
+    {
+        answer.body = named_service::output(text.to_owned()).into_bytes();
+    }
+    answer
 }
 
 /// Sends a GET that must succeed, and returns the JSON.

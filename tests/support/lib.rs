@@ -19,6 +19,7 @@ pub mod host; // a network and mounts of its own
 mod host_names;
 pub mod http; // a client of the statistics server
 pub mod log; // the log of a process
+pub mod named_service; // the same tests in a named service
 pub mod netns; // network namespaces
 pub mod process; // what /proc says about a process
 pub mod proxy; // the program under test

@@ -23,7 +23,8 @@ impl Log {
         let filled = log.clone();
         std::thread::spawn(move || {
             for line in BufReader::new(source).split(b'\n').map_while(Result::ok) {
-                filled.push(String::from_utf8_lossy(&line).into_owned());
+                let line = String::from_utf8_lossy(&line).into_owned();
+                filled.push(super::named_service::output(line));
             }
             filled.end();
         });

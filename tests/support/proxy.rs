@@ -15,7 +15,7 @@ use rustix::process::{
 use tempfile::TempDir;
 
 use super::wait::{PATIENCE, eventually, eventually_some, holds_within};
-use super::{Log, Settings, process};
+use super::{Log, Settings, named_service, process};
 
 /// The program under test. Cargo builds it for the integration tests of its package.
 pub fn binary() -> &'static Path {
@@ -62,6 +62,11 @@ impl ProxyFiles {
     /// The configuration file.
     pub fn config_path(&self) -> PathBuf {
         self.path("tcpffee.toml")
+    }
+
+    fn write_config(&self, text: &str, env: &[(String, String)]) {
+        let text = named_service::file(text, env);
+        std::fs::write(self.config_path(), text).expect("the configuration can be written");
     }
 
     /// The PID file.
@@ -170,8 +175,7 @@ impl Builder {
 
     /// Starts it without waiting, see [`Proxy::wait_ready`].
     pub fn launch(self) -> Proxy {
-        let config_path = self.state.config_path();
-        std::fs::write(&config_path, &self.text).expect("the configuration can be written");
+        self.state.write_config(&self.text, &self.env);
         let mut command = self.command();
         // The new process of an upgrade becomes a child of this one.
         set_child_subreaper(Some(getpid())).expect("any process may adopt orphans");
@@ -215,7 +219,7 @@ impl Builder {
             .args(["run", "--config"])
             .arg(self.state.config_path());
         environment(&mut command, &self.state);
-        command.envs(self.env.iter().map(|(name, value)| (name, value)));
+        command.envs(named_service::variables(&self.env));
         command
             .stdin(Stdio::null())
             .stdout(Stdio::null())
@@ -327,14 +331,16 @@ fn without_warnings(text: &str, part: &str) -> String {
 /// Runs the binary with these arguments and the files of a state.
 pub fn subcommand(state: &ProxyFiles, arguments: &[&str]) -> CommandOutput {
     let mut command = Command::new(binary());
-    command.args(arguments).stdin(Stdio::null());
+    command
+        .args(named_service::arguments(arguments))
+        .stdin(Stdio::null());
     environment(&mut command, state);
     let output = command.output().expect("the binary can be started");
     let mut text = String::from_utf8_lossy(&output.stdout).into_owned();
     text.push_str(&String::from_utf8_lossy(&output.stderr));
     CommandOutput {
         code: code(output.status),
-        text,
+        text: named_service::output(text),
     }
 }
 
@@ -455,7 +461,7 @@ impl Proxy {
     /// Writes a configuration to the file, without a reload.
     pub fn write_config(&mut self, text: &str) {
         self.listeners = listeners_of(text);
-        std::fs::write(self.state.config_path(), text).expect("the configuration can be written");
+        self.state.write_config(text, &self.env);
     }
 
     /// `tcpffee reload` with a new configuration, which may be refused.
@@ -499,7 +505,7 @@ impl Proxy {
     /// Gives a command this proxy's environment.
     pub fn pass_environment(&self, command: &mut Command) {
         environment(command, &self.state);
-        command.envs(self.env.iter().cloned());
+        command.envs(named_service::variables(&self.env));
     }
 
     /// `tcpffee upgrade`, which must succeed. Returns its output.

@@ -208,10 +208,8 @@ fn the_configuration_is_shown_without_secrets() {
     let answer = http::get(server, "/api/v1/config");
     assert!(!answer.text().contains("hunter"), "{}", answer.text());
     let config = answer.json();
-    assert_eq!(
-        (&config["generation"], &config["ports"]),
-        (&json!(1), &json!("5280-5282"))
-    );
+    assert_eq!(config["generation"], 1);
+    let ports = config["ports"].clone();
     assert!(config["path"].as_str().unwrap().ends_with("tcpffee.toml"));
     let shown: BTreeMap<&str, &str> = list(&config["settings"])
         .iter()
@@ -249,6 +247,7 @@ fn the_configuration_is_shown_without_secrets() {
     let config = http::json(server, "/api/v1/config");
     assert_eq!(config["generation"], 3);
     assert_ne!(config["loaded"], loaded);
+    assert_eq!(ports, "5280-5282");
 }
 
 #[test]

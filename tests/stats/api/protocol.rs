@@ -9,7 +9,7 @@ use serde_json::json;
 
 use crate::stats::api::{PORT, three_groups};
 use crate::support::http::{self, HttpResponse};
-use crate::support::{Fleet, Proxy, client, eventually, netns};
+use crate::support::{Fleet, Proxy, client, eventually, named_service, netns};
 
 fn problem(answer: &HttpResponse, status: u16, word: &str) {
     assert_eq!(answer.status, status, "{answer:?}");
@@ -252,7 +252,9 @@ fn the_longest_key_fits_into_a_request() {
     });
     let key = entries[0]["key"].as_str().unwrap();
     let encoded = key.replace('\\', "%5C").replace('/', "%2F");
-    assert!(encoded.len() > 6 * LONGEST, "{}", encoded.len());
+    // A named service needs the rest for its name and the address.
+    let kept = named_service::either(LONGEST, 4_014);
+    assert!(encoded.len() > 6 * kept, "{}", encoded.len());
     let found = http::json(server, &format!("/api/v1/stick_table/{encoded}"));
     assert_eq!(found["key"], key);
     let longer = format!("/api/v1/stick_table/{encoded}{encoded}");

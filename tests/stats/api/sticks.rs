@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use crate::stats::api::{PORT, list};
 use crate::support::http;
-use crate::support::{Fleet, Proxy, Traffic, client, eventually};
+use crate::support::{Fleet, Proxy, Traffic, client, eventually, named_service};
 
 /// The entries of all pages.
 fn sticks(server: SocketAddr, query: &str) -> Vec<Value> {
@@ -151,5 +151,6 @@ fn keys_are_found_whatever_bytes_their_slices_have() {
         assert_eq!(key, format!("{from}/{}", entry["slice"].as_str().unwrap()));
     }
     let overview = http::json(server, "/api/v1/");
-    assert_eq!(overview["key_type"], "IP_WITH_FIRST_MESSAGE_SLICE");
+    let of_top_level = named_service::either("IP_WITH_FIRST_MESSAGE_SLICE", "IP");
+    assert_eq!(overview["key_type"], of_top_level);
 }
