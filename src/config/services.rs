@@ -69,29 +69,36 @@ pub(super) fn read(top: &Table<'_>, env: &Environment) -> Option<ProcessSettings
     let top_has_ports = !is_witness
         && (top.get("services").is_none() || serving_keys.iter().any(|key| top.get(key).is_some()));
     let has_ports = |name: &Option<&str>| name.is_some() || top_has_ports;
-    let mut serving = tables.iter().filter(|(name, _)| has_ports(name));
-    let role = Role {
-        is_witness,
-        has_expiring_sticks: serving.any(|(_, table)| has_expiring_sticks(table)),
-    };
-    let mut config = ProcessSettings::read(top, role)?;
-    let (mut services, mut groups) = (Vec::new(), GroupReader::default());
+    let mut services = Vec::new();
     for (name, table) in &tables {
         let mut service = ServiceSettings::read(table, *name, has_ports(name))?;
         if name.is_some() {
             // `TCPFFEE_KEY_TYPE` is for the top level.
             service.key.get_or_insert(ClientKey::ADDRESS);
         }
-        let service = Arc::new(service);
+        services.push((Arc::new(service), table));
+    }
+    let has_expiring_sticks = services.iter().any(|(it, _)| {
+        let is_for_everybody = it.key.as_ref().is_some_and(ClientKey::is_everybody);
+        has_ports(&it.name.as_deref()) && it.sticky && !is_for_everybody
+    });
+    let mut config = ProcessSettings::read(
+        top,
+        Role {
+            is_witness,
+            has_expiring_sticks,
+        },
+    )?;
+    let mut groups = GroupReader::default();
+    for (service, table) in &services {
         let key = service.client_key(env.key_type);
-        config.is_for_everybody = tables.len() == 1 && key.is_everybody();
-        if has_ports(name) {
-            groups.read(table, &config, &service, &key);
-            checks::check_service(table, &config, &service, &key, &groups.of(service.id));
+        config.is_for_everybody = services.len() == 1 && key.is_everybody();
+        if has_ports(&service.name.as_deref()) {
+            groups.read(table, &config, service, &key);
+            checks::check_service(table, &config, service, &key, &groups.of(service.id));
         } else if !is_witness {
             warn_of_unused(table);
         }
-        services.push((service, table));
     }
     sockets::report_conflicts(top, &config, &services);
     config.services = services.into_iter().map(|(service, _)| service).collect();
@@ -134,14 +141,6 @@ fn named_tables<'a>(top: &Table<'a>) -> Vec<(Option<&'a str>, Table<'a>)> {
         Some((Some(name), table.with_defaults(top, is_inherited)))
     };
     members.into_iter().filter_map(read).collect()
-}
-
-fn has_expiring_sticks(service: &Table<'_>) -> bool {
-    let value = |key| service.get(key).map(|entry| entry.value.get_ref());
-    value("sticky").and_then(|it| it.as_bool()) != Some(false)
-        && !value("key")
-            .and_then(|it| it.as_str())
-            .is_some_and(|it| it.eq_ignore_ascii_case("everybody"))
 }
 
 fn warn_of_unused(top: &Table<'_>) {

@@ -114,6 +114,14 @@ pub trait Listener: Send {
     fn applied(&mut self, index: Index, time: LogTime);
 }
 
+/// Ignores everything.
+impl Listener for () {
+    fn agreed_changed(&mut self, _: &Arc<Agreed>) {}
+    fn became_leader(&mut self) {}
+    fn ceased_to_lead(&mut self) {}
+    fn applied(&mut self, _: Index, _: LogTime) {}
+}
+
 impl state_machine::Listener for Box<dyn Listener> {
     fn agreed_changed(&mut self, agreed: &Arc<agreed::Agreed>) {
         (**self).agreed_changed(&released(Arc::clone(agreed)));

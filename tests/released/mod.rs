@@ -18,6 +18,7 @@
 //! archive never changes.
 
 mod auto_traits; // `Sync` and the like, of released types
+mod library; // the adapters of released Rust items
 mod live; // upgrades of a running release
 mod services; // saved state with services
 
