@@ -104,7 +104,7 @@ fn a_changed_field_of_a_config_takes_effect() {
 #[test]
 fn a_table_answers_by_the_number_and_lists_by_the_stick_id() {
     let config = load(
-        "expiration = 9\nports = 80\ngroups.0.portmap = '192.0.2.1'\ngroups.1.portmap = '192.0.2.2'",
+        "expiration = 9\nports = 80\ngroups.0.portmap = '192.0.2.1:81'\ngroups.1.portmap = '192.0.2.2:81'",
     );
     let registry = Arc::new(GroupRegistry::new(1));
     registry.renumber(HashMap::from([
