@@ -1,21 +1,22 @@
 //! A million sticks in at most 100 MB, and no more when others take their place. Alone in its
 //! process, so that the process's resident memory is the table's.
 
-use std::collections::BTreeMap;
+#[path = "../crates/bench/src/group.rs"]
+mod group;
+
 use std::fs;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use tcpffee::config::{Balance, GroupConfig, GroupId, OnDisabled, StickTableFull};
-use tcpffee::groups::{Group, GroupRegistry, Groups, SharedStatus, Target};
-use tcpffee::net::address::Port;
+use tcpffee::config::{Balance, StickTableFull};
+use tcpffee::groups::{GroupRegistry, Groups};
 use tcpffee::stick_table::{
     Client, ClientIp, KeyRef, Route, RouteRequest, Settings, StickTable, Table, Ticket,
 };
 use tcpffee::util::clock::Millis;
 
-const PORT: Port = Port::Tcp(5280);
+use group::{PORT, group};
 
 /// Resident memory of this process, in bytes.
 fn resident_bytes() -> u64 {
@@ -27,36 +28,10 @@ fn resident_bytes() -> u64 {
         * 1024
 }
 
-fn one_group(registry: &GroupRegistry) -> Groups {
-    let config = GroupConfig {
-        udp_targets: BTreeMap::new(),
-        udp_timeout: None,
-        id: GroupId(1),
-        name: None,
-        targets: BTreeMap::new(),
-        weight: 1,
-        drain: false,
-        disabled: false,
-        backup: false,
-        slow_start: None,
-        on_disabled: OnDisabled::Keep,
-        drain_timeout: None,
-        max_connections: None,
-        send_proxy: None,
-        transparent: false,
-        healthchecks: Vec::new(),
-    };
-    let target = Target::fixed(config.id, SocketAddr::from(([127, 0, 0, 1], 9)));
-    let targets = BTreeMap::from([(PORT, target)]);
-    let counters = registry.counters(config.id);
-    let health = Arc::new(SharedStatus::up());
-    Groups::new(vec![Group::new(&config, targets, counters, health)])
-}
-
 #[test]
 fn a_million_ipv4_entries_take_at_most_100_mb() {
     let registry = Arc::new(GroupRegistry::new(1));
-    let groups = one_group(&registry);
+    let groups = Groups::new(vec![group(1, &registry)]);
     let settings = Settings {
         expiration: Duration::from_secs(3600),
         max_entries: 1_000_000,

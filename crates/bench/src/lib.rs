@@ -1,19 +1,20 @@
 //! The stick table of a standalone node without sockets, for the program and the benches of this crate.
 
-use std::collections::BTreeMap;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+mod group;
+
+use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use tcpffee::config::{Balance, GroupConfig, GroupId, OnDisabled, StickTableFull};
-use tcpffee::groups::{Group, GroupRegistry, Groups, SharedStatus, Target};
-use tcpffee::net::address::Port;
+use tcpffee::config::{Balance, StickTableFull};
+use tcpffee::groups::{GroupRegistry, Groups};
 use tcpffee::stick_table::{
     Assignment, Client, ClientIp, KeyRef, Route, RouteRequest, Settings, StickTable, Table, Ticket,
 };
 use tcpffee::util::clock::Millis;
 
-const PORT: Port = Port::Tcp(5280);
+use group::{PORT, group};
+
 /// Of the table's entries.
 pub const EXPIRATION: Duration = Duration::from_secs(3600);
 
@@ -79,29 +80,4 @@ impl BareTable {
         self.establish(answer, now);
         self.table.closed(answer.stick, now);
     }
-}
-
-fn group(id: u32, registry: &GroupRegistry) -> Group {
-    let config = GroupConfig {
-        id: GroupId(id),
-        name: None,
-        targets: BTreeMap::new(),
-        udp_targets: BTreeMap::new(),
-        udp_timeout: None,
-        weight: 1,
-        drain: false,
-        disabled: false,
-        backup: false,
-        on_disabled: OnDisabled::Keep,
-        drain_timeout: None,
-        max_connections: None,
-        send_proxy: None,
-        slow_start: None,
-        transparent: false,
-        healthchecks: Vec::new(),
-    };
-    let target = Target::fixed(config.id, SocketAddr::from(([127, 0, 0, 1], 9)));
-    let targets = BTreeMap::from([(PORT, target)]);
-    let health = Arc::new(SharedStatus::up());
-    Group::new(&config, targets, registry.counters(config.id), health)
 }
