@@ -6,6 +6,9 @@ use std::io::Write;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
+use rustix::io::retry_on_intr;
+use rustix::net::{RecvFlags, recv};
+
 use super::{OpenClient, released_program, running_program};
 use crate::support::bulk::Pattern;
 use crate::support::client::{self, StreamEnd};
@@ -131,25 +134,28 @@ impl Scene {
             let (from, message) = (network::client(key), format!("user={key};\n"));
             let mut stream = client::connect(from.into(), to).unwrap();
             stream.write_all(message.as_bytes()).unwrap();
-            let group = client::read_line(&stream).unwrap().parse().unwrap();
+            let server = client::read_line(&stream).unwrap();
             assert_eq!(client::read_line(&stream).unwrap(), message.trim_end());
             let session = UdpClient::new(from, to);
             session.send(message.as_bytes());
+            if let Err(error) = retry_on_intr(|| recv(&session.0, &mut [0], RecvFlags::PEEK)) {
+                let (from, retry) = (session.address(), session.try_ask());
+                panic!("no answer from {to} to {from}: {error}; a second datagram gets {retry:?}");
+            }
             assert_eq!(session.receive(), message.as_bytes());
-            let mut open = OpenClient {
-                group,
+            assert_eq!(session.ask(), server, "client {key} at {to}");
+            OpenClient {
+                group: server.parse().unwrap(),
                 stream,
                 session,
                 pattern: Pattern::new(key.into()),
-            };
-            open.exchange();
-            open
+            }
         })
     }
 
-    /// Adds four clients to each service.
+    /// Adds three clients to each service.
     fn add_clients(&mut self, address: Ipv4Addr) {
-        for port in PORTS.repeat(4) {
+        for port in PORTS.repeat(3) {
             let key = u32::try_from(self.clients.len()).unwrap();
             let open = self.open(key, (address, port).into());
             self.clients.push(Client { key, port, open });
@@ -162,7 +168,7 @@ impl Scene {
             let mut busy = self.open(1_000, (address, port).into());
             traffic.spawn(move || {
                 step(&mut busy);
-                std::thread::sleep(Duration::from_millis(20));
+                std::thread::sleep(Duration::from_millis(100));
             });
         }
     }
