@@ -216,7 +216,6 @@ fn optional_rows(file: &ProcessSettings, config: &ServiceSettings) -> Vec<(&'sta
     if let Some(name) = &config.discover {
         rows.push(("discover", format!("a group for each address of {name}")));
     }
-
     rows
 }
 

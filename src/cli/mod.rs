@@ -19,7 +19,6 @@ pub(crate) mod sticks; // tcpffee sticks
 
 pub use arguments::Arguments;
 pub use check::check;
-
 pub use connections::connections;
 
 pub use drain::{Drain, drain};

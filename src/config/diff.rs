@@ -95,7 +95,6 @@ fn check_settings(path: &str, check: &HealthCheck) -> Vec<Setting> {
 
 fn peer_settings(path: &str, peer: &PeerSettings) -> Vec<Setting> {
     let mut settings = peer.settings(path);
-
     settings.extend(peer.ports.settings(&format!("{path}ports.")));
     settings
 }
@@ -296,7 +295,6 @@ impl Changes {
             let path = format!("{path}.");
             let mut settings = group.settings(&path);
             settings.retain(|setting| setting.key.pattern != "groups.N.portmap");
-
             settings
         };
         self.compare(settings(old), settings(new));

@@ -13,7 +13,6 @@ use serde::{Deserialize, Serialize};
 use super::choices::Protocol;
 use super::client_key::ClientKey;
 use super::environment::Environment;
-
 use super::groups::GroupReader;
 use super::key_type::KeyType;
 use super::scopes::OWN_KEYS;

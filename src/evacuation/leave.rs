@@ -10,8 +10,6 @@ use tcpffee_raft::wire::secrets::Secrets;
 
 use super::block::{Block, OUTBOUND};
 use super::link::{ANSWER_TIMEOUT, Link, explain, out_of_order};
-use crate::util::wait_until;
-
 use super::standby::Hold;
 use super::{
     Evacuation, FORMAT, FromLeaving, FromOther, Offer, Parts, Shared, check_rights, netlink,
@@ -21,6 +19,7 @@ use crate::config::Protocol;
 use crate::proxy::{Departure, Proxy};
 use crate::util::clock::Clock;
 use crate::util::counted;
+use crate::util::wait_until;
 
 /// How long to wait for a leader.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(2);

@@ -12,7 +12,6 @@ pub(crate) mod discovery; // the addresses that `discover` has groups for
 mod handover; // their state at an upgrade
 pub mod own_listeners; // the proxy's own listeners as targets
 pub mod saved_groups; // recognises renumbered groups after a reload or a restart; lasting orders
-
 mod slots; // max_connections, and the queue for it
 mod status; // Up, Draining, Disabled, and who decides
 mod stick_id; // the id by which the stick table knows a group
@@ -32,7 +31,6 @@ pub use addresses::AddressClaim;
 pub(crate) use addresses::NameAddresses;
 pub use counters::{GroupCounters, GroupRegistry};
 pub use handover::HandedGroup;
-
 pub use slots::{MAX_QUEUED, SlotResult, Waiter};
 pub(crate) use status::FirstCheck;
 pub use status::{SharedStatus, Status, StatusOverride, override_reason};

@@ -53,7 +53,6 @@ mod tests;
 
 pub use counters::{GroupTraffic, OTHER_PORT, PortTraffic, View};
 pub use end::End;
-
 pub use handover::{Adoption, HandedListeners, HandedProxy, HandedSessions, InheritedListeners};
 pub(crate) use handover::{Arrival, Departure, MovedSessions};
 pub use lifecycle::{ApplyError, Completer, Health, Proxy};

@@ -14,11 +14,11 @@ use crate::net::address::Port;
 use crate::net::bind_source::SourceAddresses;
 use crate::{health, stick_table};
 
-/// Has the defaults of the settings that the released types lack.
-static DEFAULTS: LazyLock<ProcessSettings> = LazyLock::new(|| {
+/// The source of values that were not read from a file.
+static DEFAULTS: LazyLock<Arc<ProcessSettings>> = LazyLock::new(|| {
     let text = "ports = 1\nexpiration = 9\ngroups.0.portmap = '192.0.2.1'\npeers = [{ host = '127.0.0.1' }]";
     let checked = read_text(text, Path::new("defaults"), &Environment::default());
-    checked.expect("a valid configuration").config
+    Arc::new(checked.expect("a valid configuration").config)
 });
 
 /// Declares a struct whose fields stand in private structs under the same names.
@@ -174,39 +174,58 @@ pub struct PeerRole {
     pub witness: bool,
 }
 
+/// The file that a `Config` was read from. It has the settings that the released types lack.
+#[derive(Clone)]
+struct Source(Arc<ProcessSettings>);
+
+impl PartialEq for Source {
+    fn eq(&self, _: &Source) -> bool {
+        true
+    }
+}
+
+impl std::fmt::Debug for Source {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("..")
+    }
+}
+
 /// Where a group stands in the file, and whom it serves.
 #[derive(Clone, Debug, PartialEq)]
 pub struct GroupPlace {
     service: ServiceId,
     origin: Origin,
     clients: Vec<ClientPattern>,
+    source: Source,
 }
 
 impl Default for GroupPlace {
     fn default() -> GroupPlace {
-        GroupPlace::of(&DEFAULTS.groups[0])
+        GroupPlace::of(&DEFAULTS.groups[0], Source(Arc::clone(&DEFAULTS)))
     }
 }
 
 impl GroupPlace {
-    fn of(group: &GroupSettings) -> GroupPlace {
+    fn of(group: &GroupSettings, source: Source) -> GroupPlace {
         GroupPlace {
             service: group.service.id,
             origin: group.origin,
             clients: group.clients.clone(),
+            source,
         }
     }
 }
 
 /// The model of the groups that `discover` makes.
 #[derive(Clone, Debug, PartialEq)]
-pub struct WholeGroup(GroupSettings);
+pub struct WholeGroup(GroupSettings, Source);
 
 impl Config {
     pub(super) fn of(file: &ProcessSettings) -> Config {
+        let source = Source(Arc::new(file.clone()));
         let of_service = |service: &ServiceSettings| {
             let model = file.group_model(service.id);
-            let model = model.map(|it| Box::new(WholeGroup(it.clone())));
+            let model = model.map(|it| Box::new(WholeGroup(it.clone(), source.clone())));
             let (name, id) = (service.name.clone(), service.id);
             let (udp, places) = Default::default();
             Config::copy_of(
@@ -228,7 +247,9 @@ impl Config {
             config
                 .group_udp
                 .insert(group.id, GroupUdp { responses, header });
-            config.group_places.insert(group.id, GroupPlace::of(group));
+            config
+                .group_places
+                .insert(group.id, GroupPlace::of(group, source.clone()));
         }
         for peer in &file.peers {
             config.peers.push(Peer::copy_of(peer, ()));
@@ -240,11 +261,14 @@ impl Config {
     }
 
     pub(super) fn private(&self) -> ProcessSettings {
-        let mut file = self.process_settings(DEFAULTS.clone());
-        file.services.clear();
+        let source = self.source();
+        let mut file = self.process_settings(source.clone());
+        // `Config` has the `expiration` that a cluster states.
+        file.is_for_everybody = false;
+        (file.services, file.group_models) = (Vec::new(), Vec::new());
         for config in [self].into_iter().chain(&self.services) {
-            let service = Arc::new(config.private_service());
-            if let Some(WholeGroup(model)) = config.discovery.as_deref().cloned() {
+            let service = Arc::new(config.private_service(source));
+            if let Some(WholeGroup(model, _)) = config.discovery.as_deref().cloned() {
                 file.group_models.push(GroupSettings {
                     service: Arc::clone(&service),
                     ..model
@@ -254,6 +278,8 @@ impl Config {
         }
         let group = |group: &GroupConfig| {
             let udp = self.udp_of(group.id);
+            let at = source.groups.binary_search_by_key(&group.id, |it| it.id);
+            let as_read = at.map_or(&DEFAULTS.groups[0], |at| &source.groups[at]);
             let place = self
                 .group_places
                 .get(&group.id)
@@ -265,7 +291,7 @@ impl Config {
                 clients: place.clients,
                 udp_responses: udp.responses,
                 udp_header: udp.header,
-                ..group.private()
+                ..group.group_settings((**as_read).clone())
             })
         };
         file.groups = self.groups.iter().map(group).collect();
@@ -276,11 +302,25 @@ impl Config {
         file
     }
 
-    fn private_service(&self) -> ServiceSettings {
+    /// Only types that no program can build have room for it, so a file without groups has the defaults.
+    fn source(&self) -> &ProcessSettings {
+        let of_groups = self.group_places.values().map(|it| &it.source);
+        let services = [self].into_iter().chain(&self.services);
+        let of_models = services.filter_map(|it| Some(&it.discovery.as_ref()?.1));
+        of_groups
+            .chain(of_models)
+            .next()
+            .map_or(&DEFAULTS, |it| &it.0)
+    }
+
+    fn private_service(&self, source: &ProcessSettings) -> ServiceSettings {
+        let as_read = source
+            .service(self.service)
+            .unwrap_or(&DEFAULTS.services[0]);
         ServiceSettings {
             id: self.service,
             name: self.service_name.clone(),
-            ..self.service_settings(DEFAULTS.top_level().clone())
+            ..self.service_settings((**as_read).clone())
         }
     }
 
@@ -317,7 +357,7 @@ impl Config {
 
     /// Whether IPv6 listeners accept no IPv4 connections: if there are IPv4 listeners too.
     pub fn is_v6only(&self) -> bool {
-        self.private_service().is_v6only()
+        self.private_service(&DEFAULTS).is_v6only()
     }
 }
 
@@ -389,7 +429,7 @@ impl HealthCheck {
 impl Port {
     /// All ports of one service, ascending.
     pub fn all_of(config: &Config) -> impl Iterator<Item = Port> {
-        Vec::from_iter(Port::of_service(&config.private_service())).into_iter()
+        Vec::from_iter(Port::of_service(&config.private_service(&DEFAULTS))).into_iter()
     }
 
     /// All targets of a group, with their ports.
@@ -410,7 +450,7 @@ impl Port {
 impl SourceAddresses {
     /// The source addresses of a configuration.
     pub fn of(config: &Config) -> SourceAddresses {
-        SourceAddresses::new(&config.private(), &config.private_service())
+        SourceAddresses::new(&config.private(), &config.private_service(&DEFAULTS))
     }
 }
 

@@ -5,7 +5,8 @@
 //! here. It is re-exported at its old path, and converts to the private one and back. A released method
 //! with such a type in its signature moves here too, and calls the private one, which has another name.
 //!
-//! These items know nothing of later features: a newer setting has its default.
+//! A `Config` that was read from a file keeps the settings that it has no field for. Other later features
+//! are not available here.
 
 // The released versions have the documentation of fields and variants.
 #![allow(missing_docs)]

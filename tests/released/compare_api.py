@@ -20,6 +20,8 @@ Json = Any
 
 AUTO_TRAITS = ("Send", "Sync", "Unpin", "UnwindSafe", "RefUnwindSafe")
 UNSTABLE_TRAITS = ("Freeze", "UnsafeUnpin")
+# No program can name these, so none can match the first, and no function returns the second.
+OPAQUE_TYPES = ("~RequestError", "~CheckKey")
 
 
 def kind_of(value: Json) -> tuple[str, Json]:
@@ -250,6 +252,8 @@ def compare(old: Api, new: Api) -> bool:
     """Prints the differences. Returns whether code that uses `old` still compiles."""
     broken = []
     for name, fact in sorted(old.facts.items()):
+        if name in OPAQUE_TYPES or (name.startswith(OPAQUE_TYPES) and fact != "impl"):
+            continue
         if name not in new.facts:
             broken.append(f"missing  {name}\n    was  {fact}")
         elif new.facts[name] != fact:

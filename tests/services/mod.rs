@@ -7,6 +7,7 @@ mod files;
 mod keys;
 mod lifecycle;
 mod routing;
+mod statistics;
 
 use std::io::Write;
 use std::net::{IpAddr, SocketAddr, TcpStream};

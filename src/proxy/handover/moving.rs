@@ -12,7 +12,6 @@ use serde::{Deserialize, Serialize};
 use super::{Adoption, HandedSessions, SESSIONS_PER_MESSAGE, result_of};
 use crate::net::channel::{Descriptor, Incoming, Outgoing};
 use crate::net::sys;
-
 use crate::proxy::session::AnySession;
 use crate::proxy::sockets::repair::{Addresses, SocketCopy};
 use crate::proxy::sockets::udp_ports::worker_of;

@@ -3,7 +3,6 @@
 use std::fmt::{self, Display};
 
 use super::{Session, Transport};
-
 use crate::logging::RateLimit;
 use crate::proxy::End;
 use crate::proxy::counters::SESSION_BOUNDS_US;

@@ -1,7 +1,6 @@
 //! What operators see of a session, and whether they mean it.
 
 use super::{Session, Transport};
-
 use crate::proxy::open_sessions::{OpenSession, Selection};
 use crate::proxy::worker::Context;
 use crate::stick_table::route::StickTable;

@@ -209,7 +209,6 @@ pub struct Session<T: Transport> {
     client_address: SocketAddr,
     /// What else that header said, until the target is connected.
     proxied: Option<Box<Proxied>>,
-
     /// The listened port.
     port: u16,
     /// This worker's counters for the port.

@@ -123,7 +123,6 @@ impl<T: Transport> Session<T> {
         if matches!(route, Route::Group(it) if in_force.groups.of_stick(it.group).is_some()) {
             self.generation = in_force;
         }
-
         self.follow(cx, route)
     }
 

@@ -23,7 +23,6 @@ impl<T: Transport> Session<T> {
         let waiter = self.waiter(cx);
         let generation = Rc::clone(&self.generation);
         let group = generation.groups.of_stick(group);
-
         if let (Some((_, taken)), Some(group)) = (self.slot.as_deref(), group)
             && Arc::ptr_eq(taken, &group.counters)
         {
@@ -125,7 +124,6 @@ impl<T: Transport> Session<T> {
         let assignment = self.assignment.ok_or(End::NoGroup)?;
         // A generation that was published while it waited applies to it too.
         let generation = self.generation_in_force(cx);
-
         self.slot = Some(Box::new((assignment.group, Arc::clone(&counters))));
         let groups = &generation.groups;
         let group = groups.of_stick(assignment.group);
@@ -180,7 +178,6 @@ impl<T: Transport> Session<T> {
         }
         self.release_slot(cx);
         self.assignment = None;
-
         self.generation = generation;
         let sticks = &cx.shared.sticks;
         let moved = sticks.cannot_serve(&self.request(cx), assignment, &passed_over);

@@ -7,7 +7,6 @@ use mio::Poll;
 
 use super::queue::Queue;
 use super::reactor::Reactor;
-
 use crate::net::address::Port;
 use crate::proxy::counters::{WorkerCells, WorkerCounters};
 use crate::proxy::generation::{LocalGeneration, ServiceView};

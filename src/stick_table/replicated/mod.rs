@@ -34,9 +34,7 @@ pub mod exercise; // checks for arbitrary bytes, for tests and fuzz targets
 
 pub use agreed::AgreedGroup;
 pub(crate) use agreed::{Labels, MAX_NAMES, Roles};
-
 pub use idle_checks::IdleCheck;
-
 pub use replica::Replica;
 
 #[cfg(not(test))]

@@ -40,7 +40,6 @@ impl Table {
     /// their clients get another one when they connect.
     pub(crate) fn restore_sticks(&self, mut entries: Vec<RestoredEntry>, now: Millis) -> usize {
         let settings = self.settings();
-
         entries.retain(|entry| entry.remaining != Remaining::Left(Duration::ZERO));
         let surplus = entries.len().saturating_sub(settings.max_entries);
         if surplus > 0 {

@@ -300,7 +300,6 @@ impl OldProcess {
         }
         proxy.take_over(shared);
         event_log.take_over(events);
-
         let mut adoption = Adoption::begin(proxy);
         loop {
             match self.channel.receive()? {

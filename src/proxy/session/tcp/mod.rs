@@ -17,7 +17,6 @@ use rustix::io::Errno;
 use rustix::net::{RecvFlags, getsockname, recv, sockopt};
 
 use super::{Session, Side, State, Step, Transport};
-
 use crate::groups::Groups;
 use crate::net::address::Port;
 use crate::net::fault::Fault;

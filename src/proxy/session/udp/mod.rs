@@ -172,7 +172,6 @@ impl Session<Udp> {
             tag,
             ..Datagrams::new(port, local, cx.now)
         });
-
         Session::new(
             cx,
             id,

@@ -14,9 +14,7 @@ use crate::net::sys;
 use crate::proxy::End;
 use crate::proxy::decide::failover::Attempt;
 use crate::proxy::decide::flow::{Exchange, Failing, Flow, FlowStep, POLL, is_recent};
-
 use crate::proxy::session::{Session, Step, Transport};
-
 use crate::proxy::worker::Context;
 use crate::stick_table::route::StickTable;
 use crate::util::clock::Millis;

@@ -61,7 +61,6 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use arc_swap::{ArcSwap, ArcSwapOption};
-
 use crossbeam_utils::CachePadded;
 use tcpffee_raft::ids::NodeId;
 use tcpffee_raft::lease::LeaseReader;

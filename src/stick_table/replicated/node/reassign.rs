@@ -9,7 +9,6 @@
 use tcpffee_raft::ids::{Index, LogTime};
 
 use crate::groups::StickId;
-
 use crate::stick_table::replicated::ops::{
     AssignedEntry, IDLE_CHECKS, Op, SERVICES, STATUS_HISTORY,
 };
@@ -60,7 +59,6 @@ impl Node {
             let version = entry.version;
             // Another node may have found the server dead first.
             let seen = self.replica.stick(key.as_ref());
-
             let has_left =
                 seen.is_some_and(|it| it.version > version && !tried.contains(&it.group));
             self.leave(&mut shard, answer.stick);

@@ -141,7 +141,6 @@ impl ByHand {
     /// The visits of the clients 1 to 4 in a table that is restored from the files.
     fn restored_visits(&self) -> [Option<Visits>; 4] {
         let loaded = super::load_sticks(self.paths.save(), &SLICES, wall(0));
-
         let table = Cluster::new().table(settings());
         table.restore_sticks(loaded.unwrap().entries, second(0));
         [1, 2, 3, 4].map(|number| visits_of(&table, key(number)))
