@@ -44,7 +44,7 @@ const LAST_LEASE_MS: u64 = 2_000;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct IdleCheck {
     /// Entries by key and version. The node has to hold those with open connections, then send
-    /// [`Op::Checked`].
+    /// `Op::Checked`.
     pub entries: Vec<(Key, Index)>,
     /// These are all marked entries up to this index.
     pub upto: Index,

@@ -21,7 +21,7 @@ pub(crate) use crate::config::StickTableFull;
 pub const VERSION: u16 = 3;
 
 /// Since this version the log can ask nodes which entries are idle. Older commands can't have
-/// [`Op::Returned`], [`Op::Unreached`] and [`Op::Checked`].
+/// `Op::Returned`, `Op::Unreached` and `Op::Checked`.
 pub const IDLE_CHECKS: u16 = 2;
 
 /// Since this version the state keeps the past statuses of groups, and [`Op::Unreached`] applies to
@@ -347,7 +347,18 @@ impl Op {
             Op::Labels(_) | Op::Address { .. } => LABELS,
             Op::Leave { .. } | Op::Discovered(_) | Op::ServiceKeys(_) => SERVICES,
             Op::Place { .. } | Op::Ask { .. } | Op::Answer { .. } => QUESTIONS,
-            _ => 1,
+            Op::Assign { .. }
+            | Op::Move { .. }
+            | Op::GiveUp { .. }
+            | Op::Hold { .. }
+            | Op::Renew { .. }
+            | Op::Release { .. }
+            | Op::Remove { .. }
+            | Op::SetConfig(_)
+            | Op::Unregister { .. }
+            | Op::Absent { .. }
+            | Op::HealthStatuses(_)
+            | Op::Passed(_) => 1,
         }
     }
 
@@ -486,7 +497,7 @@ impl HealthStatus {
     }
 }
 
-/// Most bytes of [`HealthStatus::reason`].
+/// Most bytes of the reason in a `HealthStatus`.
 pub const MAX_REASON_BYTES: usize = 256;
 
 /// The result of a [`Batch`].
