@@ -279,8 +279,9 @@ impl Proxy {
         let after = config.listeners(Protocol::Tcp);
         let budget = usable_budget(self.descriptors, &config, workers, health.descriptors)?;
         for service in &config.services {
-            let before = old.config.service(service.id);
-            if before.is_none_or(|it| it.bind_source != service.bind_source) {
+            // An address that is lost since an earlier reload must not block this one.
+            let mut before = old.config.services.iter();
+            if before.all(|it| it.bind_source != service.bind_source) {
                 SourceAddresses::new(&config, service).probe(service.freebind)?;
             }
         }

@@ -209,3 +209,46 @@ fn a_service_without_sticks_serves_at_once_and_other_keys_are_reported() {
         !ALL.iter().any(|&it| warns(&cluster, it))
     });
 }
+
+#[test]
+#[ignore = "takes long, needs root"]
+fn the_stick_of_everybody_counts_on_a_node_that_is_alone_for_longer_than_the_expiration() {
+    let everybody = "key = 'everybody'\ngroups.main.portmap = '$0'\n\
+                     groups.spare = { portmap = '$1', backup = true }";
+    let services = format!(
+        "ports = 5280\n{everybody}\n[services.db]\nports = 5281\n{everybody}\n\
+         [services.each]\nports = 5282\nservers = '$0:5280'"
+    );
+    let file = config(&[1, 2], &services).with(|it| it.set("expiration", 3));
+    let mut cluster = TestCluster::started_with(file, 2);
+    let sticks = |cluster: &TestCluster| {
+        let (_, page) = api::get(cluster.node(1).host(), 1, "/api/v1/stick_table").unwrap();
+        let keys = page["entries"].as_array().unwrap().iter();
+        distinct(keys.map(|it| it["key"].as_str().unwrap().to_owned()))
+    };
+    order(&cluster, 1, "sticks move * spare");
+    order(&cluster, 1, "sticks move db@* db/spare");
+    // Its stick is held until the other node is gone, and ends with the copy of the table.
+    let (_, open) = connect(&cluster, 0, (2, 5282), Vec::new());
+    eventually("both nodes have all sticks", || sticks(&cluster).len() == 3);
+    cluster.kill(&[2]);
+    drop(open);
+    eventually("the ordinary stick has expired", || {
+        sticks(&cluster) == ["*", "db@*"]
+    });
+    eventually("it no longer counts", || cluster.node(1).entries() == 2);
+
+    order(&cluster, 1, "sticks remove db@*");
+    assert_eq!(
+        (sticks(&cluster), cluster.node(1).entries()),
+        (vec!["*".to_owned()], 1)
+    );
+    cluster.start(&[2]);
+    eventually("the log has the removal", || {
+        [1, 2].map(|it| cluster.node(it).entries()) == [1, 1]
+    });
+    assert_eq!(
+        [5280, 5281].map(|port| ask(&cluster, 0, 2, port)),
+        ["1", "0"]
+    );
+}

@@ -184,8 +184,7 @@ impl Listeners {
         sessions.refresh_generation(cx);
         // The answers to this proxy's own listener would go round for ever.
         let service = Self::service_of(cx, port, ends.local).filter(|_| ends.client != ends.local);
-        let Some(service) =
-            service.filter(|it| make_room(sessions, cx, ends.flow(), &it.service.config))
+        let Some(service) = service.filter(|it| make_room(sessions, cx, ends.flow(), &it.service))
         else {
             return cx.count_dropped(datagrams.count());
         };

@@ -19,6 +19,7 @@ use super::ranks::{Rank, Ranks};
 use crate::config::{Protocol, ServiceSettings};
 use crate::groups::GroupCounters;
 use crate::logging::RateLimit;
+use crate::proxy::service::Service;
 use crate::proxy::session::{AnySession, Session};
 use crate::proxy::worker::arena::SessionId;
 use crate::proxy::worker::inbox::Message;
@@ -159,11 +160,11 @@ pub(super) fn make_room(
     sessions: &mut Sessions,
     cx: &mut Context,
     (client, local, _): Flow,
-    service: &ServiceSettings,
+    service: &Service,
 ) -> bool {
-    make_room_for_client(sessions, cx, client, (service, local.port()));
+    make_room_for_client(sessions, cx, client, (&service.config, local.port()));
     let why = if limit_unanswered(sessions, cx) {
-        limit_ports(sessions, cx);
+        limit_ports(sessions, cx, service);
         if enter(sessions, cx) {
             return true;
         }
@@ -206,16 +207,8 @@ fn limit_unanswered(sessions: &mut Sessions, cx: &mut Context) -> bool {
 }
 
 /// Keeps a part of the local ports free, as far as that is possible without harm.
-fn limit_ports(sessions: &mut Sessions, cx: &mut Context) {
-    let services = cx
-        .generation
-        .services
-        .iter()
-        .filter(|it| !it.config.udp_ports.is_empty());
-    let sources = services
-        .map(|it| it.sources.fewest_of_a_family())
-        .min()
-        .unwrap_or(1);
+fn limit_ports(sessions: &mut Sessions, cx: &mut Context, service: &Service) {
+    let sources = service.sources.fewest_of_a_family();
     let ports = match cx.udp_table.shortage {
         Some((sessions, until)) if cx.now < until => sessions,
         _ => cx.udp_sockets.ports(cx.now) * sources,

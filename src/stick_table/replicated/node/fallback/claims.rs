@@ -307,7 +307,7 @@ impl Node {
             // An operator has removed it here, or a full table has.
             let op = if self.lock_shard(key.as_ref()).1.replaced.contains(&key) {
                 Op::Remove { key }
-            } else if absence.has_lapsed && expires.0 <= lapsed_at {
+            } else if absence.has_ended(key.ip) && expires.0 <= lapsed_at {
                 Op::Expire {
                     key,
                     serial,

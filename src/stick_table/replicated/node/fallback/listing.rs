@@ -65,9 +65,10 @@ impl Node {
         is_wanted: impl Fn(KeyRef<'_>, StickId) -> bool,
     ) -> Page {
         let (replica, table) = (&self.replica, &self.fallback.table);
+        let is_valid = self.unless_lapsed(&is_wanted);
         self.both(
             (Some(from), limits, now),
-            |from| replica.search(from.unwrap_or_default(), limits, now, &is_wanted),
+            |from| replica.search(from.unwrap_or_default(), limits, now, is_valid),
             |from, limits| table.search(from.unwrap_or_default(), limits, now, &is_wanted),
         )
     }
@@ -81,9 +82,10 @@ impl Node {
         is_wanted: impl Fn(KeyRef<'_>, StickId) -> bool,
     ) -> Page {
         let (replica, table) = (&self.replica, &self.fallback.table);
+        let is_valid = self.unless_lapsed(&is_wanted);
         self.both(
             (from, limits, now),
-            |from| replica.search_address(ip, from, limits, now, &is_wanted),
+            |from| replica.search_address(ip, from, limits, now, is_valid),
             |from, limits| table.search_address(ip, from, limits, now, &is_wanted),
         )
     }
@@ -103,6 +105,15 @@ impl Node {
         last
     }
 
+    /// Leaves out the replica's entries that have expired while this node was alone, so that they fill no page.
+    fn unless_lapsed(
+        &self,
+        is_wanted: impl Fn(KeyRef<'_>, StickId) -> bool,
+    ) -> impl Fn(KeyRef<'_>, StickId) -> bool {
+        let absence = self.is_alone().then(|| self.fallback.state().absence);
+        move |key, group| !absence.is_some_and(|it| it.has_ended(key.ip)) && is_wanted(key, group)
+    }
+
     fn both(
         &self,
         (from, limits, now): (Option<Cursor>, PageLimits, Millis),
@@ -114,8 +125,7 @@ impl Node {
         }
         let in_own = from.filter(|from| from.shard >= OWN_SHARDS);
         let mut entries = Vec::new();
-        let has_lapsed = self.is_alone() && self.fallback.state().absence.has_lapsed;
-        if in_own.is_none() && !has_lapsed {
+        if in_own.is_none() {
             let (found, next) = of_replica(from);
             entries.extend(found.into_iter().filter_map(|it| self.if_current(it, now)));
             if next.is_some() || entries.len() >= limits.limit {
@@ -138,6 +148,7 @@ impl Node {
             return own.is_none().then_some(entry);
         }
         let left = self.replica_left(self.fallback.state());
+        let left = entry.key.ip.lifetime(left).duration();
         let (_, shard) = self.lock_shard(entry.key.as_ref());
         let is_current = !left.is_zero() && !shard.replaced.contains(&entry.key);
         is_current.then_some(EntryView {

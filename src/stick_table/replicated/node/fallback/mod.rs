@@ -30,8 +30,8 @@ use crate::stick_table::listing::{Shard as _, Sharded};
 use crate::stick_table::replicated::entry::Entry;
 use crate::stick_table::replicated::ops::{Batch, ClientKey, Op};
 use crate::stick_table::standalone::restore::RestoredEntry;
-use crate::stick_table::store::SLOTS_PER_LOCK;
-use crate::stick_table::{Cursor, Key, KeyRef, Settings, Table, Visits};
+use crate::stick_table::store::{SLOTS_PER_LOCK, StoredEntry};
+use crate::stick_table::{ClientIp, Cursor, Key, KeyRef, Settings, Table, Visits};
 use crate::util::clock::Millis;
 
 use super::{Node, Shard, StoredTable, for_each_slot, lock};
@@ -44,8 +44,15 @@ pub(crate) struct Absence {
     /// The serial of the log's next entry.
     serial: u64,
     log_time_ms: u64,
-    /// The node has been alone for an `expiration`, so no entry of its replica is valid.
+    /// The node has been alone for an `expiration`, so only endless entries of its replica are valid.
     has_lapsed: bool,
+}
+
+impl Absence {
+    /// Whether the replica's entry of this client has expired during the absence.
+    fn has_ended(self, client: ClientIp) -> bool {
+        self.has_lapsed && !client.has_endless_stick()
+    }
 }
 
 #[derive(Debug)]
@@ -257,8 +264,9 @@ impl Node {
         self.forget_replaced();
         if absence.has_lapsed {
             self.let_replica_lapse();
-        } else {
-            self.replace_known_keys(now);
+        }
+        self.replace_known_keys(now);
+        if !absence.has_lapsed {
             self.copy_unapplied(now);
         }
         self.link_records(true, now);
@@ -276,11 +284,27 @@ impl Node {
 
     fn let_replica_lapse(&self) {
         lock(&self.fallback.state).absence.has_lapsed = true;
-        self.forget_replaced();
         let mut sticks: BTreeMap<StickId, u64> = BTreeMap::new();
+        for shard in &self.shards {
+            let mut shard = lock(shard);
+            let before = std::mem::take(&mut shard.replaced);
+            shard
+                .replaced
+                .extend(before.into_iter().filter(|key| key.ip.has_endless_stick()));
+            for seen in shard
+                .replaced
+                .iter()
+                .filter_map(|key| self.replica.stick(key.as_ref()))
+            {
+                *sticks.entry(seen.group).or_default() += 1;
+            }
+        }
         let mut next = Some(Cursor::START);
         while let Some(from) = next {
-            next = self.visit_replica(from, |entry| *sticks.entry(entry.group).or_default() += 1);
+            next = self.visit_replica(from, |entry| {
+                *sticks.entry(entry.group).or_default() +=
+                    u64::from(!entry.key().ip.has_endless_stick());
+            });
         }
         for (group, sticks) in sticks {
             let outdated = &self.registry.counters_of(group).outdated_sticks;
@@ -314,11 +338,7 @@ impl Node {
     /// the replica has for it, if those were valid until now.
     fn replace(&self, shard: &mut Shard, key: KeyRef<'_>) -> Option<(StickId, Visits)> {
         let seen = self.replica.stick(key)?;
-        let has_lapsed = self.fallback.state().absence.has_lapsed;
-        if has_lapsed && key.ip.has_endless_stick() && !seen.removed {
-            return Some((seen.group, self.replica.visits(key)?)); // it never lapses
-        }
-        if has_lapsed || !shard.replaced.insert(key.to_key()) {
+        if self.fallback.state().absence.has_ended(key.ip) || !shard.replaced.insert(key.to_key()) {
             return None;
         }
         let outdated = &self.registry.counters_of(seen.group).outdated_sticks;
