@@ -1,4 +1,4 @@
-//! The new process of an upgrade. [`Supervisor::start`](crate::supervisor::Supervisor::start) calls
+//! The new process of an upgrade. `Supervisor::launch` calls
 //! these steps in the place of opening ports and reading saved state.
 
 use std::fs::{self, File};

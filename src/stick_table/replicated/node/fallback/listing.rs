@@ -105,7 +105,7 @@ impl Node {
         last
     }
 
-    /// Leaves out the replica's entries that have expired while this node was alone, so that they fill no page.
+    /// Leaves out the replica's entries that have expired during the absence, so that they fill no page.
     fn unless_lapsed(
         &self,
         is_wanted: impl Fn(KeyRef<'_>, StickId) -> bool,
