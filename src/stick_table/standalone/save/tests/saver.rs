@@ -200,11 +200,12 @@ fn a_large_table_is_written_anew_only_when_its_journal_is_as_large() {
     let counts = || second.saver.status().counts();
     for round in 1..=20 {
         second.visit(10_000 + round);
-        wait_until("two records", || counts().records == 2 * u64::from(round));
+        // A client has a second record if the journal is written between its connection and its answer.
+        wait_until("two records", || counts().records >= 2 * u64::from(round));
     }
     assert_eq!(counts().saves, 1);
     let expected = second.active();
-    drop(second);
+    second.saver.hand_over(); // leaves the files of a crash, with the journal complete
     assert_eq!(load(&path, &IPS, SystemTime::now()).entries.len(), 3_000);
     let third = start();
     assert_eq!(third.active(), expected);
