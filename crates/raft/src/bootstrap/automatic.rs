@@ -255,7 +255,8 @@ impl fmt::Display for Obstacle {
                 leader: None,
             } => write!(
                 f,
-                "peer {peer} already belongs to cluster {cluster}, and reports no leader"
+                "peer {peer} already belongs to cluster {cluster}, and reports no leader; if that cluster has \
+                 lost its majority for ever, run `tcpffee cluster form` there"
             ),
             Obstacle::Seeds(nodes) => write!(
                 f,

@@ -34,7 +34,7 @@ pub(super) struct LeaderState {
     last_append_at: NodeTime,
     /// Bytes of commands that are not committed yet.
     pub(super) uncommitted_bytes: usize,
-    transfer: Option<Transfer>,
+    pub transfer: Option<Transfer>,
     /// The end of the log at the last heartbeat. Members with this entry have caught up.
     pub(super) caught_up_index: Index,
     /// Incarnations to be recorded in the log.
@@ -47,7 +47,7 @@ pub(super) struct LeaderState {
 
 /// A leadership transfer in progress.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-struct Transfer {
+pub(super) struct Transfer {
     to: NodeId,
     /// When the leader gives up the transfer.
     until: NodeTime,

@@ -300,10 +300,11 @@ impl Core {
 
     /// Makes the next change, if one is due.
     pub(super) fn update_membership(&mut self) {
-        if self.check_can_change().is_err() || self.readmit_member() {
+        if self.check_can_change().is_err() || self.readmit_member() || self.give_way() {
             return;
         }
-        if let Some(change) = self.next_promotion().or_else(|| self.next_agreed_change()) {
+        let change = self.next_promotion().or_else(|| self.next_agreed_change());
+        if let Some(change) = change.or_else(|| self.next_replacement()) {
             // If it is not possible yet, the next heartbeat tries again.
             let _ = self.change_membership(change);
         }
@@ -376,6 +377,65 @@ impl Core {
             })
             .map(|statement| statement.peers.as_slice())
             .filter(|peers| !peers.is_empty())
+    }
+
+    /// The list of a voter of a pair that has another node in the place of its partner. The partner cannot
+    /// agree to that, as no node runs with a list that lacks it.
+    fn replacing_peers(&self) -> Option<&[NodeId]> {
+        let membership = self.membership();
+        let mut voters: Vec<NodeId> = membership.voters().collect();
+        // If each wants to replace the other, the leader's list counts.
+        voters.sort_by_key(|id| *id != self.id);
+        let [first, second] = voters[..] else {
+            return None;
+        };
+        [(first, second), (second, first)]
+            .into_iter()
+            .find_map(|(stays, leaves)| {
+                let peers = &membership.members.get(&stays)?.statement.as_ref()?.peers;
+                (peers.len() >= 2 && peers.contains(&stays) && !peers.contains(&leaves))
+                    .then_some(peers.as_slice())
+            })
+    }
+
+    /// Adds the replacement of a node of a pair, once it is there. When it votes, two of three agree. So a
+    /// mistake in one file removes nobody.
+    fn next_replacement(&self) -> Option<Change> {
+        let is_new = |id: &&NodeId| {
+            !self.membership().members.contains_key(id) && self.connected.contains(id)
+        };
+        let node = *self.replacing_peers()?.iter().find(is_new)?;
+        Some(Change::AddLearner {
+            node,
+            promote: true,
+        })
+    }
+
+    /// A leader that is being replaced does not know its replacement, and cannot reach it. So it transfers
+    /// leadership to a voter that does. Returns whether it is doing so.
+    fn give_way(&mut self) -> bool {
+        let Some(peers) = self.agreed_peers().or_else(|| self.replacing_peers()) else {
+            return false;
+        };
+        let membership = self.membership();
+        if peers.contains(&self.id) || peers.iter().all(|id| membership.is_voter(*id)) {
+            return false;
+        }
+        let knows_them = |id: &NodeId| {
+            let statement = membership.members[id].statement.as_ref();
+            statement.is_some_and(|it| it.peers == peers)
+                && peers.contains(id)
+                && self.has_caught_up(*id)
+        };
+        let successors: Vec<NodeId> = membership.voters().filter(knows_them).collect();
+        if successors.is_empty() {
+            return false;
+        }
+        let is_under_way =
+            matches!(&self.state, RoleState::Leader(leader) if leader.transfer.is_some());
+        // By chance, as one of them may pass leadership back.
+        let at = self.random.between(0, successors.len() as u64 - 1);
+        is_under_way || self.transfer_leadership(successors[at as usize]).is_ok()
     }
 
     /// The next step towards the agreed peers: first removes members that do not respond, then

@@ -25,6 +25,7 @@ mod progress; // what a leader knows about each follower
 mod status; // read access
 
 use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use crate::durable::Recovered;
@@ -58,6 +59,8 @@ pub struct Core {
     started_at: NodeTime,
     /// What this node's configuration states.
     statement: Option<Statement>,
+    /// The peers that this node has a connection with, members or not.
+    connected: BTreeSet<NodeId>,
 
     term: Term,
     vote: Option<NodeId>,
@@ -143,6 +146,7 @@ impl Core {
             incarnation: start.incarnation,
             settings: start.settings,
             random: SplitMix64::new(start.seed),
+            connected: BTreeSet::new(),
             now: start.now,
             last_tick: start.now,
             started_at: start.now,

@@ -142,6 +142,7 @@ impl Core {
 
     /// The connection to a member was lost. Messages on their way may be lost too.
     pub fn unreachable(&mut self, peer: NodeId) {
+        self.connected.remove(&peer);
         let now = self.now;
         if let Some(progress) = self.progress_mut(peer)
             && matches!(progress.flow, Flow::Replicate { .. })
@@ -152,6 +153,7 @@ impl Core {
 
     /// The connection to a member is back: repeats the last probe at once.
     pub fn reachable(&mut self, peer: NodeId) {
+        self.connected.insert(peer);
         if let Some(progress) = self.progress_mut(peer) {
             progress.repeat_probe();
         }

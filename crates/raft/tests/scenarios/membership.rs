@@ -317,3 +317,50 @@ fn a_membership_survives_a_restart_and_a_snapshot() {
     }
     assert!(cluster.core(1).first_index() > Index(1));
 }
+
+/// Nodes 1 to `count`, of which `leader` leads. The last one is to be replaced by node 9, which it does not know.
+fn with_last_node_replaced(count: u64, leader: u64) -> (Cluster, Vec<u64>) {
+    let mut cluster = Cluster::new(count);
+    let (old, new) = (
+        Vec::from_iter(1..=count),
+        Vec::from_iter((1..count).chain([9])),
+    );
+    for &n in &old {
+        cluster.set_peers(n, &old);
+    }
+    cluster.elect(leader);
+    cluster.run(500);
+    cluster.add(9, Disk::default());
+    cluster.cut(count, 9);
+    cluster.cut(9, count);
+    for &n in &new {
+        cluster.set_peers(n, &new);
+    }
+    (cluster, new)
+}
+
+#[test]
+fn a_running_node_is_replaced_whichever_node_leads() {
+    for (count, leader) in [(2, 1), (2, 2), (3, 1), (3, 3)] {
+        let (mut cluster, new) = with_last_node_replaced(count, leader);
+        cluster.with(1, |core| core.reachable(id(9)));
+        cluster.run_until("it is replaced", |cluster| {
+            cluster
+                .core(1)
+                .membership()
+                .voters()
+                .eq(new.iter().map(|&n| id(n)))
+                && members(cluster, 1) == new
+        });
+    }
+}
+
+#[test]
+fn one_node_of_a_pair_changes_nothing_without_a_replacement_that_is_there() {
+    let (mut cluster, _) = with_last_node_replaced(2, 1);
+    cluster.run(3000);
+    assert_eq!(members(&cluster, 1), [1, 2]);
+    cluster.set_peers(1, &[1]);
+    cluster.run(3000);
+    assert_eq!(members(&cluster, 1), [1, 2]);
+}
