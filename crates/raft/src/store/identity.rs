@@ -62,10 +62,35 @@ impl<F: Files> IdentityFile<F> {
     /// # Errors
     /// If this cannot be written to disk: the node must not run then.
     pub fn count_start(&mut self) -> Result<Identity, StoreError> {
-        self.replace(Identity {
+        let identity = Identity {
             start: self.identity.start + 1,
             ..self.identity
-        })
+        };
+        match self.replace(identity) {
+            Err(StoreError::Io { source, .. })
+                if matches!(
+                    source.kind(),
+                    io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded
+                ) =>
+            {
+                self.overwrite(identity)
+            }
+            result => result,
+        }
+    }
+
+    /// Changes the file in its place, which needs no space. The log has its space already, so a node can run on a
+    /// full disk. The length stays the same, and is within one sector, which a disk writes as a whole.
+    fn overwrite(&mut self, identity: Identity) -> Result<Identity, StoreError> {
+        let path = path(&self.folder.path);
+        let write = || {
+            let file = self.folder.files.open(&path)?;
+            file.write_at(0, &encode(&identity))?;
+            file.sync()
+        };
+        write().map_err(StoreError::io("write", &path))?;
+        self.identity = identity;
+        Ok(identity)
     }
 
     /// Sets the cluster that the store belongs to from now on. `bootstrap` decides whether that is
