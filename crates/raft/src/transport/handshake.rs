@@ -84,6 +84,7 @@ impl Transport {
                 (LogSubject::OutgoingOpen(id, purpose), line)
             }
             Origin::Incoming(from) => {
+                peer.has_connected(hello.incarnation, self.now);
                 let link = &mut peer.incoming[purpose as usize];
                 link.last_error = None;
                 if let Some(old) = link.slot.replace(slot) {

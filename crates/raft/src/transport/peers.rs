@@ -7,7 +7,7 @@ use super::close::CloseReason;
 use super::config::{Limits, PeerAddress};
 use super::connection::Connection;
 use super::status::Counters;
-use crate::ids::{NodeId, NodeTime};
+use crate::ids::{Incarnation, NodeId, NodeTime};
 use crate::wire::Purpose;
 
 /// A connection that was open for this time was a success: the next failure counts as the first.
@@ -21,6 +21,8 @@ pub(super) struct Peer {
     pub outgoing: [Link; 2],
     /// By purpose.
     pub incoming: [Link; 2],
+    /// The last process of this peer that has connected.
+    caller: Option<Incarnation>,
 }
 
 /// The connections of one direction and purpose, one after the other.
@@ -49,6 +51,16 @@ impl Peer {
             address,
             outgoing: [link(), link()],
             incoming: [link(), link()],
+            caller: None,
+        }
+    }
+
+    /// A process that has just started is called back at once. Until then it gets no answers and no votes.
+    pub fn has_connected(&mut self, incarnation: Incarnation, now: NodeTime) {
+        if self.caller.replace(incarnation) != Some(incarnation) {
+            for link in &mut self.outgoing {
+                link.connect_at = link.connect_at.min(now);
+            }
         }
     }
 }

@@ -9,8 +9,11 @@ use crate::wire::hello::SharedSettings;
 use crate::wire::rejection::Rejection;
 
 #[test]
-fn a_restarted_peer_is_connected_again() {
-    let mut network = Network::connected(2, |_| {});
+fn a_restarted_peer_is_connected_again_at_once() {
+    let mut network = Network::connected(2, |config| {
+        config.limits.reconnect_min_ms = 600_000;
+        config.limits.reconnect_max_ms = 600_000;
+    });
     let address = network.node(2).address();
     network.nodes.retain(|node| node.id() == NodeId(1));
     let down = |purpose| TransportEvent::PeerDown {
