@@ -11,14 +11,11 @@ use tcpffee_raft::ids::Index;
 
 use super::stick_ids::uses_labels;
 use crate::groups::{GroupRegistry, NameAddresses, StickId};
-use crate::stick_table::replicated::MAX_NAMES;
-use crate::stick_table::replicated::node::{Node, Submission};
+use crate::stick_table::replicated::node::{Node, Sending};
 use crate::stick_table::replicated::ops::{GroupName, LABELS, Logged, Op};
+use crate::stick_table::replicated::{LogView, MAX_NAMES};
 use crate::util::clock::Millis;
 use crate::util::stable_hash;
-
-/// The most addresses in one proposal.
-const MAX_SENT: usize = 256;
 
 /// A node that has left an address twice within this time does not return to it for as long. Nodes
 /// that reach different addresses would send each other to the wrong one all the time.
@@ -29,7 +26,7 @@ const AVOID_FOR: Duration = Duration::from_secs(60);
 pub(super) struct AddressSync {
     names: BTreeMap<(StickId, String), (GroupName, Choice)>,
     was_current: bool,
-    sending: Option<Submission>,
+    sending: Sending,
 }
 
 /// How a node stands with its cluster.
@@ -73,14 +70,21 @@ enum Action {
 
 impl AddressSync {
     /// `is_current`: the node has a lease, and the stick ids of the log.
-    pub fn sync(&mut self, node: &Node, registry: &GroupRegistry, is_current: bool, now: Millis) {
-        if !uses_labels(node) {
+    pub fn sync(
+        &mut self,
+        node: &Node,
+        log: &LogView,
+        registry: &GroupRegistry,
+        is_current: bool,
+        now: Millis,
+    ) {
+        if !uses_labels(log) {
             return;
         }
-        let roles = node.replica().roles();
+        let roles = &log.roles;
         // One more look as a node that is alone, in case it has only just read its log.
         let was_current = std::mem::replace(&mut self.was_current, is_current);
-        let is_alone = node.decides_alone() && !(is_current && was_current);
+        let is_alone = node.phase().decides_alone() && !(is_current && was_current);
         let contact = match (is_alone, is_current) {
             (true, _) if roles.members <= 2 => Contact::Survivor,
             (true, _) => Contact::Minority,
@@ -103,10 +107,8 @@ impl AddressSync {
                 ops.extend(action.and_then(|action| action.apply(*name, &addresses)));
             }
         }
-        let may_send = !ops.is_empty() && node.replica().version() >= LABELS;
-        if may_send && self.sending.as_ref().is_none_or(Submission::is_done) {
-            ops.truncate(MAX_SENT);
-            self.sending = Some(node.submit_ops(ops));
+        if log.version >= LABELS {
+            self.sending.send(node, ops);
         }
     }
 }

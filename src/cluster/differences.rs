@@ -136,6 +136,7 @@ mod tests {
 
     fn group(id: u32, weight: u32) -> MemberGroup {
         MemberGroup {
+            identity: None,
             id: StickId(id),
             status: Status::Up,
             weight,

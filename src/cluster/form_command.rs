@@ -1,7 +1,11 @@
 //! `tcpffee cluster form`: forms a new cluster by hand.
 
-use tcpffee_raft::bootstrap::{FormCluster, FormRequest, FormResult};
+use tcpffee_raft::bootstrap::{
+    FormCluster, FormPlan, FormRequest, FormResult, GENESIS, NodeSummary, StoreContent,
+};
+use tcpffee_raft::driver::Status;
 use tcpffee_raft::ids::{ClusterId, NodeId};
+use tcpffee_raft::transport::LinkState;
 
 use crate::control::Reply;
 
@@ -93,10 +97,35 @@ impl FormTarget<'_> {
     }
 }
 
+/// The voters that will never vote again, if the others are no majority: then only this command helps. Each
+/// comes with the reason.
+pub(super) fn lost_majority(status: &Status, plan: &FormPlan) -> Vec<(NodeId, &'static str)> {
+    let is_connected = |id: NodeId| {
+        let peer = status.peers.iter().find(|it| it.id == id);
+        peer.is_some_and(|it| matches!(it.incoming[0].state, LinkState::Connected { .. }))
+    };
+    let why_lost = |&id: &NodeId| match plan.nodes.iter().find(|it| it.node == id) {
+        None => (!is_connected(id)).then_some((id, "is not in [[peers]] and does not answer")),
+        Some(NodeSummary {
+            content: Some(StoreContent::Empty | StoreContent::Seed { .. }),
+            ..
+        }) => Some((id, "has lost its log")),
+        Some(_) => None,
+    };
+    let lost: Vec<_> = status.voters.iter().filter_map(why_lost).collect();
+    // While a cluster forms, some voters have no log yet.
+    let has_worked = status.last.index > GENESIS;
+    if has_worked && 2 * lost.len() >= status.voters.len() {
+        lost
+    } else {
+        Vec::new()
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use tcpffee_raft::bootstrap::{
-        Bootstrap, Effect, InitialCluster, LocalState, Message, NodeInfo, Start, StoreContent,
+        Bootstrap, Effect, InitialCluster, LocalState, Message, NodeInfo, Start,
     };
     use tcpffee_raft::ids::{Incarnation, NodeTime, StoreId};
     use tcpffee_raft::membership::Statement;

@@ -93,7 +93,7 @@ impl Cluster {
                 return Err(format!("{}: {trouble}", member.group.name()));
             }
         }
-        if self.node.is_alone() {
+        if self.node.phase().is_alone() {
             return Ok(());
         }
         let led = members.into_iter().filter(|it| it.handle.step_down());
@@ -127,7 +127,7 @@ impl Cluster {
     /// Waits a moment until this node answers clients by the cluster's table. Returns whether it does.
     pub(crate) fn await_agreed_table(&self, timeout: Duration) -> bool {
         wait_until(timeout, || {
-            !self.node.decides_alone() && self.node.is_settled()
+            !self.node.phase().decides_alone() && self.node.is_settled()
         })
     }
 
@@ -135,7 +135,7 @@ impl Cluster {
     pub fn await_leases(&self, timeout: Duration) -> bool {
         let checks = self.checks_lease();
         wait_until(timeout, || {
-            let has_verdicts = self.node.is_alone() || checks.until(boot_time()).is_some();
+            let has_verdicts = self.node.phase().is_alone() || checks.until(boot_time()).is_some();
             self.node.is_settled() && has_verdicts
         })
     }

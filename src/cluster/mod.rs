@@ -13,40 +13,41 @@
 //! ```
 
 mod addresses; // all nodes use the same address of a host name
+mod dialling; // which address of a peer's name is tried
 mod differences; // where this node's configuration differs from the cluster's
 mod events; // what happens in the cluster, for people
 mod form_command; // `tcpffee cluster form`
 mod handover; // the node during an upgrade
 pub mod identity; // which of the configured peers this node is
+mod link; // what the supervisor and the sync thread share
 mod orders; // operators' orders, which all nodes follow
 mod own_host; // the same for peers without a MAC address
-mod own_table; // saves what this node serves alone
+pub(crate) mod own_table; // saves what this node serves alone
 mod peers; // names and addresses of the peers
 pub(crate) mod raft_group; // how each Raft group is started
 mod runtime; // connects the stick table's node to Raft and the proxy
 mod start; // starts the node
 mod stick_ids; // all nodes know a group by the same id, whatever its number
-mod sync; // keeps the configuration, the log and the groups' statuses in line
+pub(crate) mod sync; // keeps the configuration, the log and the groups' statuses in line
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use crossbeam_channel::Receiver;
 use tcpffee_raft::ids::NodeId;
 use tcpffee_raft::lease::LeaseReader;
 use tcpffee_raft::wire::hello::SharedSettings;
 
 use crate::config::{KeyType, NoQuorum, ProcessSettings};
-use crate::groups::saved_groups::KnownGroups;
-use crate::groups::{GroupRegistry, Groups};
+
+use crate::groups::GroupRegistry;
 use crate::health::votes::{HealthVotes, SharedVotes};
 use crate::proxy::generation::Generation;
 use crate::proxy::{Completer, Statuses, View};
 use crate::stick_table::Key;
-use crate::stick_table::replicated::node::{Answers, Node, Policy, Submission, TICK_MS, TickState};
-use crate::stick_table::replicated::ops::{Discovered, ORDERS, Op, SERVICES};
+use crate::stick_table::replicated::node::{Answers, Node, Policy, TICK_MS, TickState};
+
 use crate::util::clock::{Clock, in_ms};
 use crate::util::event_log::EventLog;
 use crate::util::threads;
@@ -56,12 +57,13 @@ use identity::{LocalMacs, find_own, node_id};
 use own_table::OwnTable;
 use peers::{NodeNames, PeerAddresses};
 use runtime::NodeRuntime;
-use stick_ids::StickIds;
-use sync::{ClusterSync, HealthStatuses, SyncHandle};
+use sync::Synchronizer;
+use sync::thread::{HealthStatuses, SyncHandle, SyncThread};
 
 pub use form_command::{FormTarget, form};
 pub use handover::{ClusterCounts, Requirements};
-pub(crate) use orders::Orders;
+pub(crate) use link::GroupLink;
+pub(crate) use orders::{Orders, OwnOrder};
 pub(crate) use own_host::own_id_by_host;
 pub(crate) use peers::{peer_hosts, peer_names};
 pub use raft_group::{RaftMember, SecretFileError};
@@ -85,9 +87,7 @@ pub struct Cluster {
     shared_settings: SharedSettings,
     node: Arc<Node>,
     own_table: OwnTable,
-    orders: Arc<Orders>,
-    stick_ids: Arc<StickIds>,
-    discovered: Option<Submission>,
+    link: Arc<GroupLink>,
     registry: Arc<GroupRegistry>,
     stick_table: RaftMember,
     healthchecks: RaftMember,
@@ -109,69 +109,13 @@ impl Cluster {
         Arc::clone(&self.node)
     }
 
-    pub(crate) fn orders(&self) -> &Arc<Orders> {
-        &self.orders
+    pub(crate) fn link(&self) -> &Arc<GroupLink> {
+        &self.link
     }
 
-    /// The groups in the log, if all nodes can state them.
-    pub(crate) fn known_groups(&self) -> Option<KnownGroups> {
-        stick_ids::known_groups(&self.node)
-    }
-
-    /// Gets a message when the groups need other stick ids, or their first ones from the log.
-    pub(crate) fn stick_ids_due(&self) -> Receiver<()> {
-        self.stick_ids.due()
-    }
-
-    /// The groups of `before` have the stick ids of `after` from now on.
-    pub(crate) fn change_stick_ids(&self, before: &Groups, after: &Groups) {
-        let ids = before.iter().zip(after.iter());
-        let ids = ids.map(|(before, after)| (before.stick_id, after.stick_id));
-        let changed = ids.filter(|(before, after)| before != after);
-        self.node.change_own_ids(&changed.collect());
-    }
-
-    /// The groups in force have stick ids from the log.
-    pub(crate) fn confirm_stick_ids(&self) {
-        self.stick_ids.confirm();
+    /// Makes the sync thread check for work now.
+    pub(crate) fn wake(&self) {
         self.sync.wake();
-    }
-
-    /// What the other running nodes have discovered. A node that is alone has only its own answers.
-    pub(crate) fn discovered_by_others(&self) -> Vec<Discovered> {
-        let (roles, is_alone) = (self.node.replica().roles(), self.node.decides_alone());
-        let others = roles
-            .discovered
-            .iter()
-            .filter(|(node, _)| **node != self.own && !is_alone);
-        others
-            .flat_map(|(_, found)| found.iter().copied())
-            .collect()
-    }
-
-    /// Whether the log has discovered addresses of this node, or cannot tell yet.
-    pub(crate) fn has_discovered(&self) -> bool {
-        let roles = self.node.replica().roles();
-        roles
-            .discovered
-            .get(&self.own)
-            .is_none_or(|it| !it.is_empty())
-    }
-
-    /// Makes sure that the log has what this node has discovered.
-    pub(crate) fn state_discovered(&mut self, own: Vec<Discovered>) {
-        let replica = self.node.replica();
-        let is_outdated = replica
-            .roles()
-            .discovered
-            .get(&self.own)
-            .is_some_and(|it| **it != own);
-        if is_outdated
-            && replica.version() >= SERVICES
-            && self.discovered.as_ref().is_none_or(Submission::is_done)
-        {
-            self.discovered = Some(self.node.submit_ops(vec![Op::Discovered(own)]));
-        }
     }
 
     /// This node's id.
@@ -214,10 +158,8 @@ impl Cluster {
         health_statuses: HealthStatuses,
         is_upgrade: bool,
     ) -> Result<(), StartError> {
-        if !is_upgrade {
-            self.node.await_claims();
-        }
-        self.runtime.attach_proxy(completer, view.clone());
+        self.runtime
+            .attach_proxy(completer, view.clone(), is_upgrade);
         let (node, is_stopping) = (Arc::clone(&self.node), Arc::clone(&self.is_stopping));
         // Both threads turn several times a second: the watchdog need not wake them.
         let watched = self.watched_loops.register("sticks", |_| ());
@@ -229,27 +171,23 @@ impl Cluster {
                 std::thread::sleep(Duration::from_millis(TICK_MS));
             }
         })?;
-        let sync = ClusterSync {
+        let sync = SyncThread {
+            sync: Synchronizer::new(
+                Arc::clone(&self.link),
+                Arc::clone(&self.registry),
+                is_upgrade,
+            ),
             handle: Arc::clone(&self.sync),
             event_log: Arc::clone(&self.event_log),
             names: Arc::clone(&self.names),
-            node: Arc::clone(&self.node),
             raft: self.stick_table.handle.clone(),
+            checks_raft: self.healthchecks.handle.clone(),
             view,
             statuses,
             health_statuses,
             addresses: Arc::clone(&self.addresses),
             is_stopping: Arc::clone(&self.is_stopping),
-            clock: Clock::start(),
             watched: self.watched_loops.register("cluster-sync", |_| ()),
-            votes: self.health_votes.clone(),
-            absences: self.own_table.absences(),
-            is_upgrade,
-            orders: Arc::clone(&self.orders),
-            stick_ids: Arc::clone(&self.stick_ids),
-            registry: Arc::clone(&self.registry),
-            checks_raft: self.healthchecks.handle.clone(),
-            state: sync::SyncState::default(),
         };
         self.spawn("cluster-sync", move || sync.run())
     }
@@ -318,20 +256,17 @@ impl Cluster {
         self.sync.wake();
         let clock = Clock::start();
         let deadline = clock.now() + APPLY_TIMEOUT;
-        let is_applied = || {
-            let agreed = self.node.replica().load_agreed();
-            let is_sent =
-                self.node.replica().version() < ORDERS || !self.orders.lock().has_unsent();
-            is_sent && sync::is_applied(&agreed, self.own, generation)
-        };
-        while !is_applied() && !self.node.is_alone() && clock.now() < deadline {
+        while !sync::is_applied(&self.link, generation)
+            && !self.node.phase().is_alone()
+            && clock.now() < deadline
+        {
             std::thread::sleep(Duration::from_millis(5));
         }
     }
 
     /// Whether the table has an entry for the key that is not being removed.
     pub fn has_entry(&self, key: &Key) -> bool {
-        self.node.has_entry(key.as_ref())
+        self.node.fallback().has_entry(key.as_ref())
     }
 
     /// Removes an entry for an operator, and waits for the result.
@@ -408,6 +343,11 @@ impl ClusterView {
             .collect()
     }
 
+    /// Why only `tcpffee cluster form` helps, if that is so.
+    pub(crate) fn lost_majority(&self) -> Option<String> {
+        self.sync.lost_majority().map(|it| it.to_string())
+    }
+
     /// The peers whose names have never had an address.
     pub(crate) fn unresolved_peers(&self) -> Vec<String> {
         let status = self.stick_table.status();
@@ -433,7 +373,7 @@ impl ClusterView {
     }
 }
 
-fn policy(config: &ProcessSettings) -> Policy {
+pub(crate) fn policy(config: &ProcessSettings) -> Policy {
     Policy {
         balance: config.top_level().balance,
         // A witness has no clients to serve alone.

@@ -1,231 +1,307 @@
-//! `drain`, `disable` and `enable` in a cluster: any node gives them, and every node follows.
+//! `drain`, `disable` and `enable` in a cluster: any node gives them, and the log holds them.
 //!
-//! An order applies at once on the node that gets it, and is *unsent* until the log has it. All other
-//! groups follow the log. So every node has each order itself, and keeps it when the others are gone.
+//! An order applies at once on the node that gets it, and is *unsent* until the log has it. Otherwise a
+//! node only copies the log's orders, to have them when it is alone. An order belongs to the identity of a
+//! group, and stays in the log when a file loses the group.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::collections::BTreeMap;
 
-use crossbeam_channel::{Receiver, Sender, bounded};
-use log::Level;
 use tcpffee_raft::ids::{Index, NodeId};
 
-use crate::config::GroupId;
-use crate::groups::saved_groups::identities;
-use crate::groups::{Group, Status, StickId, override_reason};
-use crate::proxy::generation::Generation;
-use crate::proxy::{Statuses, View};
-use crate::stick_table::replicated::Roles;
-use crate::stick_table::replicated::node::{Node, Submission};
-use crate::stick_table::replicated::ops::{GroupOrder, LoggedOrder, ORDERS, Op};
+use crate::groups::saved_groups::IdentityChanges;
+use crate::groups::{Group, Status, StickId};
+use crate::stick_table::replicated::LogView;
+use crate::stick_table::replicated::ops::{
+    APPLIED_ORDERS, GroupOrder, LoggedOrder, NO_GROUP, ORDERS, Op,
+};
 
-/// The most orders in one proposal.
-const MAX_SENT: usize = 256;
-
-/// The orders of this node, shared by the supervisor and the sync thread.
-pub(crate) struct Orders {
-    own: NodeId,
-    state: Mutex<OrderState>,
-    change: Sender<()>,
-    changed: Receiver<()>,
+/// One group of this node, with its order here.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct OwnOrder {
+    pub stick_id: StickId,
+    pub order: GroupOrder,
+    /// The status by the file.
+    pub configured: Status,
+    /// `enable` overrides this node's file. That is this node's matter.
+    pub is_enabled: bool,
 }
 
-/// While this is locked, the log changes no order of this node.
-#[derive(Default)]
-pub(crate) struct OrderState {
-    /// By the group's identity: the order, and the last one for that group in the log.
-    unsent: BTreeMap<u64, (GroupOrder, Option<Index>)>,
-    /// Identities that a reload has removed with their orders. If the group comes back or has another
-    /// name now, this node gives its order again.
-    ended: BTreeSet<u64>,
-    sending: Option<Submission>,
+impl OwnOrder {
+    pub fn of(group: &Group, identity: u64) -> OwnOrder {
+        let status = group.status_override.get();
+        OwnOrder {
+            stick_id: group.stick_id,
+            order: GroupOrder {
+                group: identity,
+                status: status.filter(|it| *it != Status::Up),
+                lasting: group.counters.lasting_order.get(),
+            },
+            configured: group.configured(),
+            is_enabled: status == Some(Status::Up),
+        }
+    }
+
+    /// The group with an order of the log. Only one that `is_news` overrides the file, as a reload ends that.
+    fn following(self, logged: GroupOrder, is_news: bool) -> OwnOrder {
+        let overrides =
+            is_news && logged.status == Some(Status::Up) && self.configured != Status::Up;
+        let status = logged.status.filter(|it| *it != Status::Up);
+        OwnOrder {
+            order: GroupOrder { status, ..logged },
+            is_enabled: overrides || (self.is_enabled && status.is_none()),
+            ..self
+        }
+    }
+}
+
+/// What a node has to do about orders.
+#[derive(Debug, Default)]
+pub(super) struct OrderSteps {
+    pub ops: Vec<Op>,
+    /// Groups that get another order, each with the log's status for it.
+    pub changes: Vec<(OwnOrder, Option<Status>)>,
+    /// The saved groups may be outdated.
+    pub needs_saving: bool,
+}
+
+/// What this node still has to tell the log about orders. All maps go by the identities of groups.
+#[derive(Debug, Default)]
+pub(crate) struct Orders {
+    unsent: BTreeMap<u64, Unsent>,
+    /// [`IdentityChanges::brought_along`]. Only a log of an earlier version has to be told.
+    brought_along: Vec<(u64, Option<Status>)>,
     /// The log's orders as last followed; `None` until this process has had a lease.
-    followed: Option<Arc<Roles>>,
-    /// A generation's number, and the identities of its groups.
-    identities: Option<(u64, BTreeMap<GroupId, u64>)>,
+    followed: Option<BTreeMap<u64, LoggedOrder>>,
+    /// No member ends a lasting order when its file loses the group, as earlier versions do.
+    log_keeps_removed: bool,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Unsent {
+    order: GroupOrder,
+    /// The stick id, if an operator has given the order. Otherwise this node has derived it from the log, and
+    /// any newer order there counts more.
+    number: Option<StickId>,
+    /// The index of the last order for the group that this node knew.
+    seen: Index,
+}
+
+impl Unsent {
+    fn new(order: GroupOrder, number: Option<StickId>, last: Option<&LoggedOrder>) -> Unsent {
+        let seen = last.map_or(Index(0), |it| it.at);
+        Unsent {
+            order,
+            number,
+            seen,
+        }
+    }
 }
 
 impl Orders {
-    pub(super) fn new(own: NodeId) -> Orders {
-        let (change, changed) = bounded(1);
-        Orders {
-            own,
-            state: Mutex::default(),
-            change,
-            changed,
+    /// An operator has given an order.
+    pub fn give(&mut self, own: OwnOrder, is_enable: bool) {
+        let mut order = own.order;
+        order.status = is_enable.then_some(Status::Up).or(order.status);
+        self.send(order, own.stick_id);
+    }
+
+    /// Sends an order that an earlier process could not send.
+    pub fn give_saved(&mut self, group: u64, lasting: Option<Status>) {
+        self.send(GroupOrder::lasting(group, lasting), NO_GROUP);
+    }
+
+    /// `enable` for a group that this node's file lacks. Returns whether the log has an order to end.
+    pub fn end_removed(&mut self, group: u64, log: &LogView) -> bool {
+        let order = self.latest(group, &log.roles.orders);
+        let keeps_out = order.is_some_and(GroupOrder::keeps_out);
+        if keeps_out {
+            self.give_saved(group, None);
+        }
+        keeps_out
+    }
+
+    /// Ends the plain orders that this node knows, of the groups that `ends` picks.
+    pub fn end_plain(&mut self, log: &LogView, ends: impl Fn(u64) -> bool) {
+        let is_ending = |order: GroupOrder| order.is_plain() && ends(order.group);
+        for unsent in self.unsent.values_mut().filter(|it| is_ending(it.order)) {
+            unsent.order = unsent.order.without_plain();
+        }
+        let logged = &log.roles.orders;
+        for order in logged.values().map(|it| it.order) {
+            if is_ending(order) && !self.unsent.contains_key(&order.group) {
+                self.derive(order.without_plain(), logged);
+            }
         }
     }
 
-    pub fn lock(&self) -> MutexGuard<'_, OrderState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    /// This node's groups have changed.
+    pub fn follow_groups(&mut self, changes: &IdentityChanges) {
+        let mut moved = Vec::new();
+        for &(old, group) in &changes.renamed {
+            if let Some(&Unsent {
+                order,
+                number: Some(number),
+                ..
+            }) = self.unsent.get(&old)
+            {
+                self.unsent.remove(&old);
+                moved.push((GroupOrder { group, ..order }, number));
+            }
+        }
+        for (order, number) in moved {
+            self.send(order, number);
+        }
+        self.brought_along.extend(&changes.brought_along);
+        if mutated!(EndsOrdersOfRemoved) {
+            for &group in &changes.removed {
+                self.give_saved(group, None);
+            }
+        }
     }
 
-    /// Gets a message when there is something new to save.
-    pub fn changed(&self) -> Receiver<()> {
-        self.changed.clone()
-    }
-
-    /// Sends what the log lacks, and follows it otherwise. The node must have a lease. Returns false
-    /// if an order or a reload is under way. `is_restart`: no process has handed its orders over.
-    pub(super) fn sync(
-        &self,
-        node: &Node,
-        view: &View,
-        statuses: &Statuses,
-        is_restart: bool,
-    ) -> bool {
-        let Ok(mut state) = self.state.try_lock() else {
-            return false;
+    /// The lasting order to save for a group that has left the file, where `saved` is that so far.
+    pub fn of_removed(&mut self, group: u64, saved: Option<Status>) -> Option<Status> {
+        if let Some(unsent) = self.unsent.get(&group) {
+            return unsent.order.lasting;
+        }
+        let Some(followed) = self.followed.as_ref().filter(|_| self.log_keeps_removed) else {
+            return saved;
         };
-        let (generation, roles) = (view.in_force(), node.replica().roles());
-        let unsent_before = state.unsent.len();
-        let mut has_changed = false;
-        if node.replica().version() < ORDERS {
+        if let Some(logged) = followed.get(&group) {
+            return logged.order.lasting;
+        }
+        if saved.is_some() {
+            self.derive(GroupOrder::lasting(group, saved), &BTreeMap::new());
+        }
+        saved
+    }
+
+    /// Whether the log lacks an order that an operator has given this node.
+    pub fn is_unsent(&self, group: u64) -> bool {
+        self.unsent
+            .get(&group)
+            .is_some_and(|it| it.number.is_some())
+    }
+
+    /// Whether the log has all that this node has been told.
+    pub fn are_sent(&self) -> bool {
+        self.unsent.is_empty()
+    }
+
+    /// Sends what the log lacks, and follows it otherwise. The node must have a lease. `is_cold`: no
+    /// process has handed its orders over.
+    pub(super) fn decide(
+        &mut self,
+        groups: &[OwnOrder],
+        log: &LogView,
+        own: NodeId,
+        is_cold: bool,
+    ) -> OrderSteps {
+        let (logged, unsent_before) = (&log.roles.orders, self.unsent.len());
+        if log.version < ORDERS {
             // Until all nodes know orders, each one has only its own. But an older order in the log
             // must not win then.
-            let is_logged = |group: &u64| roles.orders.contains_key(group);
-            state.unsent.retain(|group, _| is_logged(group));
-        } else {
-            let followed = state.followed.take();
-            let mut ops = Vec::new();
-            for group in generation.groups.iter() {
-                let own = state.order_of(&generation, group);
-                let logged = roles.orders.get(&own.group);
-                let before = followed.as_ref().map(|it| it.orders.get(&own.group));
-                let ends_here = is_restart && before.is_none();
-                let is_own_plain = |it: &LoggedOrder| it.by == self.own && it.order.is_plain();
-                if logged.map_or(own.keeps_out(), |it| ends_here && is_own_plain(it)) {
-                    state.unsent.entry(own.group).or_insert((own, None));
-                }
-                if let Some(order) = state.still_unsent(own.group, logged) {
-                    let number = group.stick_id;
-                    ops.push(Op::Order { order, number });
-                } else if let Some(logged) = logged {
-                    let is_news = before.is_some_and(|before| before != Some(logged));
-                    has_changed |= follow(group, logged.order, is_news, statuses);
-                }
-            }
-            state.ended.retain(|group| {
-                roles
-                    .orders
-                    .get(group)
-                    .is_some_and(|it| it.order.keeps_out())
-            });
-            ops.extend(state.ended.iter().map(|&group| Op::Order {
-                order: GroupOrder {
-                    group,
-                    status: None,
-                    lasting: None,
-                },
-                number: StickId(0),
-            }));
-            state.followed = Some(roles);
-            if !ops.is_empty() && state.sending.as_ref().is_none_or(Submission::is_done) {
-                ops.truncate(MAX_SENT);
-                state.sending = Some(node.submit_ops(ops));
+            self.unsent.retain(|group, _| logged.contains_key(group));
+            self.brought_along
+                .retain(|(group, _)| logged.contains_key(group));
+            return OrderSteps {
+                needs_saving: self.unsent.len() != unsent_before,
+                ..OrderSteps::default()
+            };
+        }
+        self.forget_done(logged);
+        if is_cold && self.followed.is_none() {
+            for it in logged
+                .values()
+                .filter(|it| it.by == own && it.order.is_plain())
+            {
+                self.derive(it.order.without_plain(), logged);
             }
         }
-        if has_changed || state.unsent.len() != unsent_before {
-            // If the channel is full, the supervisor is about to save them anyway.
-            let _ = self.change.try_send(());
-        }
-        true
-    }
-}
-
-impl OrderState {
-    /// Sends the present order of a group. `is_enable`: it overrides the file of every node.
-    pub fn give(&mut self, generation: &Generation, group: &Group, is_enable: bool) {
-        let mut order = self.order_of(generation, group);
-        if is_enable {
-            order.status = Some(Status::Up);
-        }
-        let logged = self
-            .followed
-            .as_ref()
-            .and_then(|it| it.orders.get(&order.group));
-        let last = logged.map(|logged| logged.at);
-        self.unsent.insert(order.group, (order, last));
-    }
-
-    /// The orders that keep groups out now, for [`OrderState::give_changed`].
-    pub fn present(&mut self, generation: &Generation) -> BTreeMap<u64, GroupOrder> {
-        let groups = generation.groups.iter();
-        let orders = groups.map(|group| self.order_of(generation, group));
-        let orders = orders.filter(|order| order.keeps_out());
-        orders.map(|order| (order.group, order)).collect()
-    }
-
-    /// Sends what a reload has changed: it ends plain orders, and gives groups other identities.
-    pub fn give_changed(&mut self, generation: &Generation, before: &BTreeMap<u64, GroupOrder>) {
-        let mut configured = BTreeSet::new();
-        for group in generation.groups.iter() {
-            let order = self.order_of(generation, group);
-            configured.insert(order.group);
-            if before.get(&order.group) != Some(&order).filter(|order| order.keeps_out()) {
-                self.give(generation, group, false);
+        for (group, lasting) in std::mem::take(&mut self.brought_along) {
+            if log.version < APPLIED_ORDERS {
+                self.derive(GroupOrder::lasting(group, lasting), logged);
             }
         }
-        self.unsent.retain(|group, _| configured.contains(group));
-        self.ended.extend(before.keys());
-        self.ended.retain(|group| !configured.contains(group));
+        let member = log.agreed.members.get(&own);
+        // The log moves the order of a renamed group when it learns of that.
+        let is_stated = |group: &&OwnOrder| {
+            let stated = member.and_then(|it| it.config.group(group.stick_id)?.identity);
+            log.version < APPLIED_ORDERS || stated == Some(group.order.group)
+        };
+        let stated = groups.iter().filter(is_stated);
+        let changes = Vec::from_iter(stated.filter_map(|group| self.follow(*group, logged)));
+        let keeps_removed = member.is_some_and(|it| it.config.has_identities());
+        let has_news =
+            self.followed.as_ref() != Some(logged) || self.log_keeps_removed != keeps_removed;
+        if has_news {
+            (self.followed, self.log_keeps_removed) = (Some(logged.clone()), keeps_removed);
+        }
+        OrderSteps {
+            needs_saving: has_news || !changes.is_empty() || self.unsent.len() != unsent_before,
+            changes,
+            ops: self.ops(),
+        }
     }
 
-    /// The groups whose orders the log lacks.
-    pub fn unsent(&mut self, generation: &Generation) -> BTreeSet<GroupId> {
-        let groups = generation.groups.iter().filter(|group| {
-            let identity = self.order_of(generation, group).group;
-            self.unsent.contains_key(&identity)
-        });
-        groups.map(|group| group.id).collect()
-    }
-
-    pub(super) fn has_unsent(&self) -> bool {
-        !self.unsent.is_empty()
-    }
-
-    fn still_unsent(&mut self, group: u64, logged: Option<&LoggedOrder>) -> Option<GroupOrder> {
-        let &(order, last) = self.unsent.get(&group)?;
-        if logged.is_some_and(|it| it.order == order && Some(it.at) > last) {
-            self.unsent.remove(&group);
+    /// The change that the log has for one group, if any.
+    fn follow(
+        &mut self,
+        group: OwnOrder,
+        logged: &BTreeMap<u64, LoggedOrder>,
+    ) -> Option<(OwnOrder, Option<Status>)> {
+        let identity = group.order.group;
+        let Some(order) = self.latest(identity, logged) else {
+            // From a standalone node, or from beside nodes that knew no orders.
+            if group.order.keeps_out() {
+                self.derive(group.order, logged);
+            }
             return None;
-        }
-        Some(order)
+        };
+        let before = self.followed.as_ref().map(|it| it.get(&identity));
+        let is_news = before.is_some_and(|before| before != logged.get(&identity));
+        let new = group.following(order, is_news);
+        (new != group && !self.is_unsent(identity)).then_some((new, order.status))
     }
 
-    fn order_of(&mut self, generation: &Generation, group: &Group) -> GroupOrder {
-        let number = generation.number;
-        self.identities.take_if(|(known, _)| *known != number);
-        let find = || (number, identities(&generation.config));
-        let (_, identities) = self.identities.get_or_insert_with(find);
-        GroupOrder {
-            group: identities.get(&group.id).copied().unwrap_or_default(),
-            // That `enable` overrides this node's file is this node's matter.
-            status: group.status_override.get().filter(|it| *it != Status::Up),
-            lasting: group.counters.lasting_order.get(),
+    /// Sends an order of an operator.
+    fn send(&mut self, order: GroupOrder, number: StickId) {
+        let logged = self.followed.as_ref().and_then(|it| it.get(&order.group));
+        self.unsent
+            .insert(order.group, Unsent::new(order, Some(number), logged));
+    }
+
+    /// Sends an order that follows from these orders of the log, unless one of an operator is on its way.
+    fn derive(&mut self, order: GroupOrder, logged: &BTreeMap<u64, LoggedOrder>) {
+        if !self.is_unsent(order.group) {
+            let unsent = Unsent::new(order, None, logged.get(&order.group));
+            self.unsent.insert(order.group, unsent);
         }
     }
-}
 
-/// Applies an order of the log. Only one that `is_news` overrides the file, as a reload ends that.
-/// Returns whether something has changed.
-fn follow(group: &Group, order: GroupOrder, is_news: bool, statuses: &Statuses) -> bool {
-    let lasting = &group.counters.lasting_order;
-    let before = (group.status_override.get(), lasting.get());
-    let status = match order.status {
-        Some(Status::Up) if is_news && group.configured() != Status::Up => Some(Status::Up),
-        Some(Status::Up) | None => before.0.filter(|status| *status == Status::Up),
-        status => status,
-    };
-    if before == (status, order.lasting) {
-        return false;
+    /// The order that the log has for a group, or is about to get.
+    fn latest(&self, group: u64, logged: &BTreeMap<u64, LoggedOrder>) -> Option<GroupOrder> {
+        let unsent = self.unsent.get(&group).map(|it| it.order);
+        unsent.or(logged.get(&group).map(|it| it.order))
     }
-    lasting.set(order.lasting);
-    group.status_override.set(status);
-    let reason = match order.status {
-        Some(status) => override_reason(status, order.lasting == Some(status)),
-        None => "the order has ended on another node",
-    };
-    statuses.report_change(group.id, reason, Level::Info);
-    true
+
+    fn forget_done(&mut self, logged: &BTreeMap<u64, LoggedOrder>) {
+        self.unsent.retain(|group, unsent| {
+            let newer = logged.get(group).filter(|it| it.at > unsent.seen);
+            !newer.is_some_and(|it| unsent.number.is_none() || it.order == unsent.order)
+        });
+    }
+
+    fn ops(&self) -> Vec<Op> {
+        let op = |unsent: &Unsent| {
+            let (order, seen) = (unsent.order, unsent.seen);
+            unsent
+                .number
+                .map_or(Op::DerivedOrder { order, seen }, |number| Op::Order {
+                    order,
+                    number,
+                })
+        };
+        self.unsent.values().map(op).collect()
+    }
 }

@@ -1,13 +1,13 @@
 //! The files of the table that a node serves from while it is alone. They are in the folder `alone`
 //! of `TCPFFEE_RAFT_PATH`: a standalone node's save and journals, and where the log stood.
 
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::thread::JoinHandle;
-use std::time::SystemTime;
-use std::{fs, io};
+use std::time::{Duration, SystemTime};
 
-use crossbeam_channel::{Receiver, Sender, unbounded};
+use crossbeam_channel::{Receiver, Sender, after, bounded, never, select};
 use serde::{Deserialize, Serialize};
 
 use super::{NodeParts, StartError};
@@ -15,64 +15,69 @@ use crate::config::{Environment, ProcessSettings};
 use crate::stick_table::Settings;
 use crate::stick_table::replicated::node::{Absence, Node};
 use crate::stick_table::save::{self, KeyShape, TableSaver};
+use crate::stick_table::standalone::restore::RestoredEntry;
 use crate::util::clock::Clock;
-use crate::util::{state_file, threads};
+use crate::util::state_file::{Disk, KeptFile, RealDisk};
+use crate::util::{counted, threads};
 
 /// Two save the table, and one the absence.
 pub(super) const THREADS: usize = 3;
 
 const ABSENCE_VERSION: u32 = 1;
-
-#[derive(Serialize, Deserialize)]
-struct AbsenceFile {
-    version: u32,
-    #[serde(flatten)]
-    absence: Absence,
-}
+const MAX_ABSENCE_BYTES: u64 = 4096;
+/// Between attempts to write the absence.
+const RETRY: Duration = Duration::from_millis(250);
 
 /// Saves the own table of a node.
 pub(super) struct OwnTable {
     node: Arc<Node>,
     saver: TableSaver,
-    absences: Sender<Option<Absence>>,
+    /// The thread stops when this is dropped.
+    stop: Sender<()>,
     thread: JoinHandle<()>,
 }
 
 impl OwnTable {
     /// Reads the files into the node, and keeps them up to date.
-    pub fn start(node: &Arc<Node>, parts: &NodeParts<'_>) -> Result<OwnTable, StartError> {
+    pub fn start(
+        node: &Arc<Node>,
+        parts: &NodeParts<'_>,
+        changes: Receiver<()>,
+    ) -> Result<OwnTable, StartError> {
         let (path, shape) = files(parts.config, parts.environment);
-        let absence_path = path.with_file_name("absence");
+        let mut absence = AbsenceFile::new(&path, Arc::new(RealDisk));
         let restored = save::load_sticks(&path, &shape, SystemTime::now())?;
-        // Without an absence the log has them all, and may have decided otherwise.
-        let saved = if absence_path.exists() {
-            restored.entries
-        } else {
-            Vec::new()
-        };
-        node.restore_own_table(saved, restored.clean, read_absence(&absence_path));
+        absence.restore(node, restored.entries, restored.clean);
         let saver = TableSaver::start(
-            Arc::clone(node.own_table()),
+            Arc::clone(node.fallback().table()),
             &path,
             shape,
             parts.config.stick_table_save_interval,
             Clock::start(),
             &parts.watched_loops,
         )?;
-        // An absence changes a few times for each loss of the leader.
-        let (absences, changes) = unbounded();
-        let save = move || save_absences(&absence_path, &changes);
+        let ((stop, stopped), followed) = (bounded::<()>(0), Arc::clone(node));
+        let save = move || {
+            loop {
+                let retry = if absence.follow(&followed) {
+                    never()
+                } else {
+                    after(RETRY)
+                };
+                select! {
+                    recv(changes) -> _ => {}
+                    recv(retry) -> _ => {}
+                    recv(stopped) -> _ => break,
+                }
+            }
+            absence.follow(&followed);
+        };
         Ok(OwnTable {
             node: Arc::clone(node),
             saver,
-            absences,
+            stop,
             thread: threads::spawn("absence-saver", save).map_err(StartError::Thread)?,
         })
-    }
-
-    /// Takes each new value of [`Node::absence`].
-    pub fn absences(&self) -> Sender<Option<Absence>> {
-        self.absences.clone()
     }
 
     pub fn save_now(&self) -> Result<(), String> {
@@ -80,14 +85,14 @@ impl OwnTable {
     }
 
     pub fn apply_config(&self, config: &ProcessSettings) {
-        self.node.configure_own_table(Settings::from(config));
+        self.node.fallback().configure(Settings::from(config));
         self.saver
             .set_save_interval(config.stick_table_save_interval);
     }
 
-    /// Writes the last save. Every other sender of absences must have been dropped.
+    /// Writes the last save.
     pub fn stop(self) {
-        drop(self.absences);
+        drop(self.stop);
         // A thread that panicked has ended the process.
         let _ = self.thread.join();
         if let Err(error) = self.saver.stop() {
@@ -108,32 +113,73 @@ fn files(config: &ProcessSettings, environment: &Environment) -> (PathBuf, KeySh
     (environment.raft_path.join("alone/stick_table"), shape)
 }
 
-/// If this file is damaged, the clients are still claimed, but lose against every entry of the log.
-fn read_absence(path: &Path) -> Option<Absence> {
-    let read = fs::read(path).and_then(|bytes| Ok(serde_json::from_slice(&bytes)?));
-    let why = match read {
-        Ok(AbsenceFile { version, absence }) if version == ABSENCE_VERSION => return Some(absence),
-        Ok(AbsenceFile { version, .. }) => format!("it has version {version}"),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return None,
-        Err(error) => error.to_string(),
-    };
-    log::error!("{} is not used: {why}", path.display());
-    None
+/// Keeps [`Fallback::absence`](crate::stick_table::replicated::node::Fallback::absence) on the disk.
+pub(crate) struct AbsenceFile {
+    file: KeptFile,
+    written: Option<Absence>,
 }
 
-fn save_absences(path: &Path, changes: &Receiver<Option<Absence>>) {
-    let version = ABSENCE_VERSION;
-    for change in changes {
-        let saved = match change {
-            Some(absence) => serde_json::to_vec(&AbsenceFile { version, absence })
-                .map_err(io::Error::from)
-                .and_then(|bytes| state_file::replace(path, &bytes)),
-            None => fs::remove_file(path),
-        };
-        if let Err(error) = saved
-            && error.kind() != io::ErrorKind::NotFound
-        {
-            log::error!("cannot update {}: {error}", path.display());
+#[derive(Serialize, Deserialize)]
+struct AbsenceContent {
+    version: u32,
+    #[serde(flatten)]
+    absence: Absence,
+}
+
+impl AbsenceFile {
+    /// The file beside the save of the own table.
+    pub fn new(table_path: &Path, disk: Arc<dyn Disk>) -> AbsenceFile {
+        AbsenceFile {
+            file: KeptFile::new(table_path.with_file_name("absence"), disk),
+            written: None,
         }
+    }
+
+    /// Gives a node what the last process has served alone. Without this file the clients are still served
+    /// and claimed, but lose against newer entries of the log.
+    pub fn restore(&mut self, node: &Node, mut entries: Vec<RestoredEntry>, was_clean: bool) {
+        let path = self.file.path().display();
+        match self.read() {
+            Ok(absence) => self.written = Some(absence),
+            Err(error) if error.kind() != io::ErrorKind::NotFound => {
+                log::error!("{path} is not used: {error}")
+            }
+            Err(_) if mutated!(ForgetsFailedWrites) => entries.clear(),
+            Err(_) if entries.is_empty() => {}
+            Err(_) => log::warn!(
+                "{path} is missing; the {} that this node has served alone are kept",
+                counted(entries.len() as u64, "client")
+            ),
+        }
+        node.fallback().restore(entries, was_clean, self.written);
+    }
+
+    fn read(&self) -> io::Result<Absence> {
+        match serde_json::from_slice(&self.file.read(MAX_ABSENCE_BYTES)?)? {
+            AbsenceContent {
+                version: ABSENCE_VERSION,
+                absence,
+            } => Ok(absence),
+            AbsenceContent { version, .. } => {
+                Err(io::Error::other(format!("it has version {version}")))
+            }
+        }
+    }
+
+    /// Writes the node's absence if it has changed, or could not be written before. Returns whether the file
+    /// is up to date.
+    pub fn follow(&mut self, node: &Node) -> bool {
+        let (version, absence) = (ABSENCE_VERSION, node.fallback().absence());
+        if std::mem::replace(&mut self.written, absence) == absence {
+            self.file.retry();
+        } else {
+            let bytes = absence
+                .and_then(|absence| serde_json::to_vec(&AbsenceContent { version, absence }).ok());
+            if let Err(error) = self.file.write(bytes) {
+                let path = self.file.path().display();
+                log::error!("cannot update {path}: {error}; trying again until it works");
+            }
+        }
+        !self.file.is_unsaved()
     }
 }

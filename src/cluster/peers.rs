@@ -6,13 +6,15 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use arc_swap::ArcSwap;
 use tcpffee_raft::ids::NodeId;
-use tcpffee_raft::transport::PeerAddress;
+use tcpffee_raft::transport::{LinkState, PeerAddress};
 
 use super::StartError;
+use super::dialling::Dialled;
 use super::identity::node_id;
 use super::raft_group::{RaftGroup, RaftMember};
 use crate::config::{PeerSettings, ProcessSettings};
 use crate::net::resolve::Resolver;
+use crate::util::clock::Clock;
 
 /// Used for a peer whose name does not resolve. Connecting to it fails at once.
 pub(super) const UNKNOWN_ADDRESS: IpAddr = IpAddr::V4(Ipv4Addr::BROADCAST);
@@ -78,18 +80,20 @@ pub(crate) fn peer_names(config: &ProcessSettings) -> BTreeSet<String> {
     names.map(|peer| peer.host.clone()).collect()
 }
 
-/// The addresses of all peers for one Raft group.
+/// The addresses of all peers for one Raft group. `choose` picks one of the addresses of a peer's name.
 pub(super) fn addresses(
     group: RaftGroup,
     config: &ProcessSettings,
     names: &Resolver,
+    mut choose: impl FnMut(NodeId, &[IpAddr]) -> Option<IpAddr>,
 ) -> Vec<PeerAddress> {
     let sockets = group.sockets(config);
     let address = |peer: &PeerSettings| {
-        let ip = ip_of(peer, names).unwrap_or(UNKNOWN_ADDRESS);
+        let id = node_id(peer.mac_address);
+        let ip = choose(id, &ips_of(peer, sockets.0, names)).unwrap_or(UNKNOWN_ADDRESS);
         let (logs, proposals) = group.ports(peer);
         PeerAddress {
-            id: node_id(peer.mac_address),
+            id,
             logs: SocketAddr::new(ip, logs.unwrap_or(sockets.0.port())),
             proposals: SocketAddr::new(ip, proposals.unwrap_or(sockets.1.port())),
         }
@@ -107,7 +111,9 @@ pub(super) fn check_reachable(
 ) -> Result<(), StartError> {
     let is_elsewhere = |peer: &&PeerSettings| {
         let is_here = |ip: IpAddr| ip.to_canonical().is_loopback();
-        ip_of(peer, names).map_or(peer.host != "localhost", |ip| !is_here(ip))
+        let ips = ips_of(peer, config.raft_sockets.stick_table_logs, names);
+        ips.first()
+            .map_or(peer.host != "localhost", |&ip| !is_here(ip))
     };
     let Some(elsewhere) = config.peers.iter().find(is_elsewhere) else {
         return Ok(());
@@ -122,11 +128,18 @@ pub(super) fn check_reachable(
     }
 }
 
-fn ip_of(peer: &PeerSettings, names: &Resolver) -> Option<IpAddr> {
-    literal_address(&peer.host).or_else(|| {
-        let name = names.get(&peer.host).ok()?;
-        name.first()
-    })
+/// The addresses of a peer. Those of the family that this node listens on come first, as the peers most
+/// likely listen on the same.
+fn ips_of(peer: &PeerSettings, own: SocketAddr, names: &Resolver) -> Vec<IpAddr> {
+    let of_name = || {
+        names
+            .get(&peer.host)
+            .map(|name| name.addresses())
+            .unwrap_or_default()
+    };
+    let mut ips = literal_address(&peer.host).map_or_else(of_name, |ip| vec![ip]);
+    ips.sort_by_key(|ip| ip.to_canonical().is_ipv4() != own.is_ipv4());
+    ips
 }
 
 /// The address if the host is one, in brackets or not.
@@ -143,6 +156,7 @@ pub(super) fn literal_address(host: &str) -> Option<IpAddr> {
 /// cluster: the shorter list of one node must not cut anybody off.
 pub(super) struct PeerAddresses {
     names: Arc<Resolver>,
+    clock: Clock,
     groups: [(RaftMember, Mutex<KnownAddresses>); 2],
 }
 
@@ -152,12 +166,14 @@ struct KnownAddresses {
     all: BTreeMap<NodeId, PeerAddress>,
     /// What the Raft group has.
     current: Vec<PeerAddress>,
+    dialled: BTreeMap<NodeId, Dialled>,
 }
 
 impl PeerAddresses {
     pub fn new(names: Arc<Resolver>, groups: [RaftMember; 2]) -> PeerAddresses {
         PeerAddresses {
             names,
+            clock: Clock::start(),
             groups: groups.map(|group| (group, Mutex::default())),
         }
     }
@@ -166,9 +182,15 @@ impl PeerAddresses {
     pub fn refresh(&self, config: &ProcessSettings) {
         for (member, known) in &self.groups {
             let mut known = known.lock().unwrap_or_else(PoisonError::into_inner);
-            let mut peers = addresses(member.group, config, &self.names);
+            let (status, now) = (member.status(), self.clock.now());
+            let mut peers = addresses(member.group, config, &self.names, |id, ips| {
+                let peer = status.peers.iter().find(|it| it.id == id);
+                let peer =
+                    peer.filter(|it| matches!(it.outgoing[0].state, LinkState::Connected { .. }));
+                let dialled = known.dialled.entry(id).or_default();
+                dialled.choose(ips, peer.map(|it| it.addresses[0].ip()), now)
+            });
             known.all.extend(peers.iter().map(|peer| (peer.id, *peer)));
-            let status = member.status();
             let members = status.voters.iter().chain(&status.learners);
             let removed = members.filter(|&&id| peers.iter().all(|peer| peer.id != id));
             let removed: Vec<PeerAddress> = removed

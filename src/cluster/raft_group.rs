@@ -174,7 +174,7 @@ pub(super) fn driver_config(
         network: Network {
             listen_logs,
             listen_proposals,
-            peers: peers::addresses(group, config, names),
+            peers: peers::addresses(group, config, names, |_, ips| ips.first().copied()),
             shared_settings: shared_settings(config, environment.key_type),
             secrets,
             limits: tcpffee_raft::transport::Limits::default(),

@@ -1,16 +1,22 @@
 //! Connects the stick table's node to Raft, the proxy and the event log.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use bytes::Bytes;
-use tcpffee_raft::driver::{Handle, boot_time};
+use crossbeam_channel::{Receiver, Sender, bounded};
+use tcpffee_raft::driver::{Handle, Status, boot_time};
 use tcpffee_raft::ids::NodeTime;
 use tcpffee_raft::proposals::ReplyCallback;
+use tcpffee_raft::transport::LinkState;
 
+use super::sync::thread::SyncHandle;
 use crate::groups::Groups;
+use crate::health::votes::SharedVotes;
 use crate::proxy::{Completer, View};
 use crate::stick_table::Ticket;
 use crate::stick_table::question::Question;
+use crate::stick_table::replicated::Replica;
 use crate::stick_table::replicated::node::runtime::Runtime;
 use crate::stick_table::route::Route;
 use crate::util::clock::{Clock, Millis};
@@ -18,7 +24,11 @@ use crate::util::event_log::{EventKind, EventLog};
 
 pub(super) struct NodeRuntime {
     clock: Clock,
-    raft: OnceLock<Handle>,
+    replica: Arc<Replica>,
+    raft: OnceLock<(Handle, SharedVotes)>,
+    sync: Arc<SyncHandle>,
+    absence_changes: (Sender<()>, Receiver<()>),
+    has_started_cold: AtomicBool,
     event_log: Arc<EventLog>,
     proxy: OnceLock<(Completer, View)>,
     /// Answers from before the proxy was attached.
@@ -26,10 +36,18 @@ pub(super) struct NodeRuntime {
 }
 
 impl NodeRuntime {
-    pub fn new(event_log: Arc<EventLog>) -> NodeRuntime {
+    pub fn new(
+        event_log: Arc<EventLog>,
+        replica: Arc<Replica>,
+        sync: Arc<SyncHandle>,
+    ) -> NodeRuntime {
         NodeRuntime {
             clock: Clock::start(),
+            replica,
             raft: OnceLock::new(),
+            sync,
+            absence_changes: bounded(1),
+            has_started_cold: AtomicBool::new(false),
             event_log,
             proxy: OnceLock::new(),
             early: Mutex::default(),
@@ -37,12 +55,18 @@ impl NodeRuntime {
     }
 
     /// Raft has started.
-    pub fn attach_raft(&self, raft: Handle) {
-        self.raft.get_or_init(|| raft);
+    pub fn attach_raft(&self, raft: Handle, votes: SharedVotes) {
+        self.raft.get_or_init(|| (raft, votes));
+    }
+
+    /// Gets a message when the absence of the node may have changed.
+    pub fn absence_changes(&self) -> Receiver<()> {
+        self.absence_changes.1.clone()
     }
 
     /// From now on the proxy gets the answers.
-    pub fn attach_proxy(&self, completer: Completer, view: View) {
+    pub fn attach_proxy(&self, completer: Completer, view: View, is_upgrade: bool) {
+        self.has_started_cold.store(!is_upgrade, Ordering::Release);
         let mut early = self.early.lock().unwrap_or_else(PoisonError::into_inner);
         for (ticket, route) in early.drain(..) {
             completer.deliver(ticket, route);
@@ -63,7 +87,7 @@ impl Runtime for Arc<NodeRuntime> {
 
     fn propose(&self, body: Bytes, version: u16, deadline: NodeTime, done: ReplyCallback) {
         let raft = self.raft.get();
-        let raft = raft.expect("a node proposes nothing before its threads run");
+        let (raft, _) = raft.expect("a node proposes nothing before its threads run");
         raft.propose(body, version, deadline, done);
     }
 
@@ -87,7 +111,36 @@ impl Runtime for Arc<NodeRuntime> {
 
     fn unapplied_commands(&self) -> Vec<Bytes> {
         let raft = self.raft.get();
-        raft.map(Handle::unapplied_commands).unwrap_or_default()
+        raft.map(|(raft, _)| raft.unapplied_commands())
+            .unwrap_or_default()
+    }
+
+    fn has_started_cold(&self) -> bool {
+        self.has_started_cold.load(Ordering::Acquire)
+    }
+
+    fn has_stored_table(&self) -> bool {
+        self.raft.get().is_some_and(|(raft, _)| {
+            let status = raft.status();
+            let has_read_its_log =
+                status.applied >= status.commit && !self.replica.peek_agreed().groups.is_empty();
+            has_read_its_log && !reaches_leader(&status)
+        })
+    }
+
+    fn are_verdicts_outdated(&self) -> bool {
+        self.raft
+            .get()
+            .is_some_and(|(_, votes)| votes.are_outdated())
+    }
+
+    fn phase_changed(&self) {
+        self.sync.wake();
+        if let Some((_, votes)) = self.raft.get() {
+            votes.wake();
+        }
+        // If the channel is full, the saver is about to look anyway.
+        let _ = self.absence_changes.0.try_send(());
     }
 
     fn answer(&self, question: &Question) -> Option<u64> {
@@ -103,4 +156,12 @@ impl Runtime for Arc<NodeRuntime> {
         }
         self.event_log.note(EventKind::Cluster, is_warning, text);
     }
+}
+
+/// Whether a leader is known that can hear this node. Any other cannot bring it up to date.
+fn reaches_leader(status: &Status) -> bool {
+    status.leader.is_some_and(|leader| {
+        let peer = status.peers.iter().find(|it| it.id == leader);
+        peer.is_none_or(|it| matches!(it.outgoing[0].state, LinkState::Connected { .. }))
+    })
 }

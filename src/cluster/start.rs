@@ -18,8 +18,8 @@ use super::own_table::{self, OwnTable};
 use super::peers::{NodeNames, PeerAddresses};
 use super::raft_group::RaftGroup;
 use super::runtime::NodeRuntime;
-use super::sync::SyncHandle;
-use super::{Cluster, Orders, RaftMember, SecretFileError, own_host, peers, raft_group};
+use super::sync::thread::SyncHandle;
+use super::{Cluster, GroupLink, RaftMember, SecretFileError, own_host, peers, raft_group};
 use crate::config::{Environment, ProcessSettings};
 use crate::groups::GroupRegistry;
 use crate::health::votes::{SharedVotes, machine as health_machine};
@@ -145,6 +145,7 @@ pub struct PreparedCluster {
     macs: LocalMacs,
     secrets: Secrets,
     lease: LeaseWriter,
+    link: Arc<GroupLink>,
     node: Arc<Node>,
     runtime: Arc<NodeRuntime>,
     sync: Arc<SyncHandle>,
@@ -163,24 +164,31 @@ impl PreparedCluster {
         peers::check_reachable(config, &parts.names)?;
         let boot = raft_group::random_number().map_err(StartError::Random)?;
         let lease = raft_group::lease(RaftGroup::StickTable, config);
-        let runtime = Arc::new(NodeRuntime::new(Arc::clone(&parts.event_log)));
+        let (sync, replica) = (Arc::default(), Replica::new(Arc::clone(&parts.registry)));
+        let runtime = NodeRuntime::new(
+            Arc::clone(&parts.event_log),
+            Arc::clone(&replica),
+            Arc::clone(&sync),
+        );
+        let runtime = Arc::new(runtime);
         let node = Node::with_runtime(
             Identity { node: own, boot },
-            Replica::new(Arc::clone(&parts.registry)),
+            replica,
             Arc::clone(&parts.registry),
             lease.reader(),
             super::policy(config),
             Box::new(Arc::clone(&runtime)),
         );
-        node.configure_own_table(config.into());
+        node.fallback().configure(config.into());
         Ok(PreparedCluster {
             own,
             macs,
             secrets,
             lease,
+            link: GroupLink::new(Arc::clone(&node)),
             node,
             runtime,
-            sync: Arc::default(),
+            sync,
             loading: None,
         })
     }
@@ -214,6 +222,10 @@ impl PreparedCluster {
         Arc::clone(&self.node)
     }
 
+    pub(crate) fn link(&self) -> Arc<GroupLink> {
+        Arc::clone(&self.link)
+    }
+
     /// This node's id.
     pub fn id(&self) -> NodeId {
         self.own
@@ -230,6 +242,7 @@ impl PreparedCluster {
             macs,
             secrets,
             lease,
+            link,
             node,
             runtime,
             sync,
@@ -237,7 +250,7 @@ impl PreparedCluster {
         } = self;
         let preloaded = loading.and_then(|thread| thread.join().ok()?);
         let (config, environment) = (parts.config, parts.environment);
-        let own_table = OwnTable::start(&node, &parts)?;
+        let own_table = OwnTable::start(&node, &parts, runtime.absence_changes())?;
         driver::set_spawner(threads::spawn);
         let names = Arc::new(NodeNames::new(own, config));
         let start = |group, lease, machine, seed| {
@@ -270,13 +283,12 @@ impl PreparedCluster {
             // The cluster's table is newer than one from before.
             raft_group::set_standalone_table_aside(&parts.standalone_path);
         }
-        let health_votes = SharedVotes::new(own);
-        health_votes.set_alone(node.decides_alone());
+        let health_votes = SharedVotes::in_phase(own, node.shared_phase());
         let shared_votes = health_votes.clone();
         let make_machine: MakeMachine = Box::new(move || health_machine(&shared_votes));
         let lease = raft_group::lease(RaftGroup::HealthChecks, config);
         let healthchecks = start(RaftGroup::HealthChecks, lease, (make_machine, None), None)?;
-        runtime.attach_raft(stick_table.handle.clone());
+        runtime.attach_raft(stick_table.handle.clone(), health_votes.clone());
         let members = [&stick_table, &healthchecks];
         let watched_drivers = members.map(|member| member.watch(&parts.watched_loops));
         let addresses = PeerAddresses::new(parts.names, members.map(Clone::clone));
@@ -286,11 +298,9 @@ impl PreparedCluster {
             macs,
             key_type: environment.key_type,
             shared_settings: raft_group::shared_settings(config, environment.key_type),
+            link,
             node,
             own_table,
-            orders: Arc::new(Orders::new(own)),
-            stick_ids: Arc::default(),
-            discovered: None,
             registry: parts.registry,
             stick_table,
             healthchecks,
@@ -310,6 +320,10 @@ impl PreparedCluster {
 
 /// Each machine empties the node's copy of the table, and writes to it.
 fn table_machines(node: &Node, sync: &Arc<SyncHandle>) -> MakeMachine {
-    let (replica, own, sync) = (Arc::clone(node.replica()), node.id(), Arc::clone(sync));
+    let (replica, own, sync) = (
+        Arc::clone(node.replica()),
+        node.identity().node,
+        Arc::clone(sync),
+    );
     Box::new(move || machine(Arc::clone(&replica), own, Box::new(Arc::clone(&sync))))
 }

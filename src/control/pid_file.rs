@@ -4,7 +4,7 @@
 //! way, so a file without a lock is a leftover.
 
 use std::fs::{self, File, OpenOptions, Permissions};
-use std::io::{self, Read, Seek, Write};
+use std::io::{self, Read, Seek};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
@@ -23,6 +23,9 @@ const MODE: u32 = 0o640;
 /// The longest content that is taken for a PID.
 const MAX_PID_BYTES: u64 = 32;
 
+/// The longest file of zeros that is taken for a lost PID: one block.
+const MAX_ZEROS_BYTES: u64 = 4096;
+
 /// Between attempts at the lock.
 const RETRY: Duration = Duration::from_millis(10);
 
@@ -33,6 +36,7 @@ pub struct PidFile {
     file: File,
     /// False while the other process of an upgrade is in charge of it.
     is_own: bool,
+    is_unwritten: bool,
 }
 
 /// The PID file could not be taken.
@@ -84,7 +88,7 @@ impl PidFile {
     /// overwritten.
     ///
     /// # Errors
-    /// When another process has locked it, or it cannot be opened, locked or written.
+    /// When another process has locked it, or it cannot be opened or locked.
     pub fn acquire(path: &Path) -> Result<PidFile, PidFileError> {
         let unusable = |action| {
             move |error: io::Error| PidFileError::Unusable {
@@ -102,13 +106,12 @@ impl PidFile {
                         let path = path.to_owned();
                         return Err(PidFileError::Foreign { path });
                     }
-                    write_pid(&mut file).map_err(unusable("write"))?;
-                    let path = path.to_owned();
-                    return Ok(PidFile {
-                        path,
-                        file,
-                        is_own: true,
-                    });
+                    // Despite the umask, everybody who may use the control socket can read it, and nobody else
+                    // can lock it. This fails for another user's file, which keeps its mode.
+                    let _ = file.set_permissions(Permissions::from_mode(MODE));
+                    let mut pid_file = PidFile::shared(path, file.into());
+                    pid_file.take_over();
+                    return Ok(pid_file);
                 }
                 // Its process removed it after this one opened it.
                 Ok(()) | Err(Errno::INTR) => {}
@@ -141,18 +144,24 @@ impl PidFile {
             path: path.to_owned(),
             file: file.into(),
             is_own: false,
+            is_unwritten: false,
         }
     }
 
-    /// Writes this process's id into a shared file. A reader never finds it empty.
+    /// Writes this process's id into a shared file.
     pub fn take_over(&mut self) {
         self.is_own = true;
-        let pid = format!("{}\n", process::id());
-        // Blanks cover the rest of a longer id until the file is cut.
-        let written = self.file.write_all_at(format!("{pid:<12}").as_bytes(), 0);
-        if let Err(error) = written.and_then(|()| self.file.set_len(pid.len() as u64)) {
+        // The lock counts, so the process runs without its id in the file, as on a full disk.
+        if let Err(error) = write_pid(&self.file) {
             log::error!("cannot write the PID file {}: {error}", self.path.display());
+            self.is_unwritten = true;
         }
+    }
+
+    /// Repeats a failed write. Returns whether the file has this process's id.
+    pub(crate) fn retry(&mut self) -> bool {
+        self.is_unwritten = self.is_unwritten && write_pid(&self.file).is_err();
+        !self.is_unwritten
     }
 
     /// Leaves the file to the process that shares it.
@@ -191,12 +200,16 @@ impl Drop for PidFile {
     }
 }
 
-/// Whether the file is empty or contains only a number, so that it may be overwritten.
+/// Whether the file is empty or contains only a number or zeros, so that it may be overwritten.
 fn has_only_a_pid(file: &File) -> io::Result<bool> {
     let mut bytes = Vec::new();
-    file.take(MAX_PID_BYTES + 1).read_to_end(&mut bytes)?;
-    let digits = bytes.trim_ascii();
-    Ok(bytes.len() as u64 <= MAX_PID_BYTES && digits.iter().all(u8::is_ascii_digit))
+    let length = file.take(MAX_ZEROS_BYTES).read_to_end(&mut bytes)?;
+    // After a crash or on a full disk, some file systems have zeros in the place of the last write.
+    let is_zeros = bytes.iter().all(|byte| *byte == 0);
+    bytes.retain(|byte| *byte != 0);
+    let is_number =
+        length as u64 <= MAX_PID_BYTES && bytes.trim_ascii().iter().all(u8::is_ascii_digit);
+    Ok(is_number || (is_zeros && file.metadata()?.len() <= MAX_ZEROS_BYTES))
 }
 
 /// What a PID file says about its process.
@@ -246,14 +259,12 @@ fn open(path: &Path) -> io::Result<File> {
         .open(path)
 }
 
-fn write_pid(file: &mut File) -> io::Result<()> {
-    // Despite the umask, everybody who may use the control socket can read it, and nobody else can
-    // lock it. This fails for another user's file, which keeps its mode.
-    let _ = file.set_permissions(Permissions::from_mode(MODE));
+/// Writes this process's id. A reader never finds the file empty, and one that had an id needs no space.
+fn write_pid(file: &File) -> io::Result<()> {
     let pid = format!("{}\n", process::id());
-    file.set_len(0)?;
-    file.rewind()?;
-    file.write_all(pid.as_bytes())
+    // Blanks cover the rest of a longer id until the file is cut.
+    file.write_all_at(format!("{pid:<12}").as_bytes(), 0)?;
+    file.set_len(pid.len() as u64)
 }
 
 fn read_pid(file: &mut File) -> Option<u32> {
@@ -319,7 +330,14 @@ mod tests {
 
     #[test]
     fn a_stale_file_is_replaced_whatever_number_it_holds() {
-        for content in ["1\n", "", "99999999999999999999\n", "4194304123456789\n"] {
+        for content in [
+            "1\n",
+            "",
+            "99999999999999999999\n",
+            "4194304123456789\n",
+            "\0\0\0\0\0",
+            &"\0".repeat(4096),
+        ] {
             let (_dir, path) = fresh();
             fs::write(&path, content).unwrap();
             assert!(matches!(look(&path).unwrap(), Holder::Gone { .. }));

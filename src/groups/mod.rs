@@ -23,7 +23,9 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::config::{GroupId, GroupSettings, OnDisabled, ProxyHeader, ServiceId, ServiceSettings};
+use crate::config::{
+    GroupId, GroupSettings, OnDisabled, ProcessSettings, ProxyHeader, ServiceId, ServiceSettings,
+};
 use crate::net::address::Port;
 use crate::util::clock::Millis;
 
@@ -54,6 +56,7 @@ pub struct Groups {
     has_preferences: bool,
     /// The services that have these groups, in ascending order of their ids.
     services: Vec<Arc<ServiceSettings>>,
+    are_of_cluster: bool,
 }
 
 impl Groups {
@@ -76,15 +79,21 @@ impl Groups {
             list,
             by_stick_id,
             services: Vec::new(),
+            are_of_cluster: false,
         }
     }
 
-    /// The groups of a configuration with these services.
-    pub(crate) fn in_services(list: Vec<Group>, services: &[Arc<ServiceSettings>]) -> Groups {
+    /// The groups of this configuration.
+    pub(crate) fn of(list: Vec<Group>, config: &ProcessSettings) -> Groups {
         Groups {
-            services: services.to_vec(),
+            services: config.services.clone(),
+            are_of_cluster: !config.peers.is_empty(),
             ..Groups::new(list)
         }
+    }
+
+    pub(crate) fn are_of_cluster(&self) -> bool {
+        self.are_of_cluster
     }
 
     /// The settings of a service. Without them, a stick table uses its own.

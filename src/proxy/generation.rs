@@ -3,13 +3,14 @@
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::rc::Rc;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use crate::config::{
     GroupId, GroupSettings, ProcessSettings, Protocol, ServiceId, ServiceSettings, TargetAddr,
 };
 use crate::groups::own_listeners::OwnListeners;
-use crate::groups::{Group, GroupRegistry, Groups, SharedStatus, Target, TargetState};
+use crate::groups::saved_groups::{self, Label};
+use crate::groups::{Group, GroupRegistry, Groups, SharedStatus, StickId, Target, TargetState};
 use crate::net::address::Port;
 
 use super::service::Service;
@@ -27,6 +28,8 @@ pub(crate) struct Generation {
     pub services: Vec<Arc<Service>>,
     /// [`ProcessSettings::service_keys`], which a cluster compares several times a second.
     pub service_keys: Vec<(ServiceId, u64)>,
+    /// The label and the identity of each group. Only a cluster needs them.
+    labels: OnceLock<Vec<(Label, u64)>>,
 }
 
 /// Returns the addresses of a host name, the preferred one first; none while it is not resolved.
@@ -62,12 +65,10 @@ impl Generation {
         let service = |it| Arc::new(Service::new(&config, Arc::clone(it)));
         Generation {
             number,
-            groups: Groups::in_services(
-                config.groups.iter().map(build).collect(),
-                &config.services,
-            ),
+            groups: Groups::of(config.groups.iter().map(build).collect(), &config),
             services: config.services.iter().map(service).collect(),
             service_keys: config.service_keys(),
+            labels: OnceLock::new(),
             config,
         }
     }
@@ -87,6 +88,26 @@ impl Generation {
         let mut generation = Generation::new(number, config, registry, &health, lookup);
         generation.groups.keep_overrides_of(&self.groups);
         generation
+    }
+
+    fn described_groups(&self) -> impl Iterator<Item = (&Group, &(Label, u64))> {
+        let labels = self.labels.get_or_init(|| {
+            let labels = saved_groups::labels(&self.config);
+            let identities = saved_groups::identities(&labels);
+            labels.into_iter().zip(identities).collect()
+        });
+        self.groups.iter().zip(labels)
+    }
+
+    /// What the nodes of a cluster know each group by.
+    pub fn labels(&self) -> impl Iterator<Item = (StickId, Label)> {
+        self.described_groups()
+            .map(|(group, it)| (group.stick_id, it.0))
+    }
+
+    /// Each group with the identity that its orders belong to in a cluster.
+    pub fn identified_groups(&self) -> impl Iterator<Item = (&Group, u64)> {
+        self.described_groups().map(|(group, it)| (group, it.1))
     }
 
     pub fn service(&self, id: ServiceId) -> Option<&Service> {

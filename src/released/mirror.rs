@@ -122,11 +122,9 @@ unchanged!(
 );
 
 /// `pub struct Released = Private { … }`, or the same with `enum`. The one field of a tuple variant needs
-/// a name here: `Passed(index: Index)`.
+/// a name here: `Passed(index: Index)`. `+ field,` at the end of a struct is one that only the private type has.
 macro_rules! mirror {
-    ($(#[$attribute:meta])* pub struct $name:ident = $private:ty { $($field:ident: $type:ty,)+ }) => {
-        $(#[$attribute])*
-        pub struct $name {
+    ($(#[$attribute:meta])* pub struct $name:ident = $private:ty { $($field:ident: $type:ty,)+ $(+ $new:ident,)* }) => { $(#[$attribute])* pub struct $name {
             $(pub $field: $type,)+
         }
 
@@ -135,7 +133,7 @@ macro_rules! mirror {
 
             fn private(self) -> $private {
                 type Private = $private;
-                Private { $($field: Mirror::private(self.$field),)+ }
+                Private { $($field: Mirror::private(self.$field),)+ $($new: Default::default(),)* }
             }
 
             fn released(private: $private) -> Option<$name> {

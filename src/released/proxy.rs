@@ -44,7 +44,7 @@ impl Generation {
         Generation {
             number: private.number,
             config: Config::of(config),
-            groups: Groups::in_services(groups, &config.services),
+            groups: Groups::of(groups, config),
             access: top_level.access,
             balancers: top_level.balancers,
             optional_balancers: top_level.optional_balancers,

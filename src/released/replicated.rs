@@ -17,7 +17,7 @@ use super::stick_table::{Question, Route};
 use crate::config::{GroupId, StickTableFull};
 use crate::groups::{GroupRegistry, Groups};
 use crate::stick_table::replicated::node::{
-    Identity, LeaderDuties, Node, Policy, RegistrationSync, Submission, due_ops, runtime,
+    Identity, Node, Policy, Sending, Submission, due_ops, runtime,
 };
 use crate::stick_table::replicated::{
     AgreedGroup, Replica, agreed, codec, machine as state_machine, replica, snapshot,
@@ -33,7 +33,7 @@ mirror! {
     pub struct Agreed = agreed::Agreed {
         index: Index, expiration_ms: u64, max_entries: u64, full: StickTableFull,
         groups: BTreeMap<GroupId, AgreedGroup>, members: BTreeMap<NodeId, AgreedMember>,
-        health_statuses: Vec<HealthStatus>, fences: Vec<Index>,
+        health_statuses: Vec<HealthStatus>, fences: Vec<Index>, + ordered,
     }
 }
 
@@ -226,22 +226,41 @@ impl Node {
 
     /// What the log says about this process, if it is registered and counts.
     pub fn own_registration<'a>(&self, agreed: &'a Agreed) -> Option<&'a AgreedMember> {
-        self.registration_in(&agreed.clone().private())?;
-        agreed.members.get(&self.id())
+        agreed.clone().private().registration_of(self.identity())?;
+        agreed.members.get(&self.identity().node)
     }
+}
+
+/// Submits this node's configuration, one at a time.
+#[derive(Debug, Default)]
+pub struct RegistrationSync {
+    pending: Sending,
 }
 
 impl RegistrationSync {
     /// Makes sure that the log has this node's configuration.
     pub fn set_config(&mut self, node: &Node, agreed: &Agreed, wanted: MemberConfig) {
-        self.state_config(node, &agreed.clone().private(), wanted.private(), None);
+        let own = node.own_registration(agreed);
+        node.set_stated(own.is_some());
+        if own.is_none_or(|own| *own.config != wanted) {
+            self.pending
+                .send(node, vec![Op::SetConfig(wanted).private()]);
+        }
     }
+}
+
+/// Submits the leader's duties, one batch at a time. Drop it when this node no longer leads.
+#[derive(Debug, Default)]
+pub struct LeaderDuties {
+    pending: Sending,
 }
 
 impl LeaderDuties {
     /// Submits what is due, unless an earlier batch is still pending.
     pub fn submit(&mut self, node: &Node, due: impl FnOnce() -> Vec<Op>) {
-        self.submit_due(node, || due().private());
+        if self.pending.is_free() {
+            self.pending.send(node, due().private());
+        }
     }
 }
 

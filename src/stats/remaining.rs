@@ -99,16 +99,16 @@ impl Statistics {
 impl Remaining {
     fn ask(&mut self, cluster: &ClusterView, group: StickId) {
         let node = &cluster.node;
-        if node.is_alone() {
+        if node.phase().is_alone() {
             let warning =
                 "this node serves alone; if other nodes still run, their clients are not counted";
             return self.warnings.push(warning.to_owned());
         }
-        if !node.can_ask() && node.replica().load_agreed().members.len() > 1 {
+        if !node.operators().can_ask() && node.replica().load_agreed().members.len() > 1 {
             let warning = "some node runs an older version; other nodes' connections without a stick are not counted";
             return self.warnings.push(warning.to_owned());
         }
-        let answers = match node.ask(Question::InGroup(group)) {
+        let answers = match node.operators().ask(Question::InGroup(group)) {
             Ok(answers) => answers,
             Err(_) => {
                 return self

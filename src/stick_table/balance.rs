@@ -26,6 +26,8 @@ pub(super) struct Balancer {
     asked_ms: AtomicU64,
     /// The policy that is asked for applies whatever `balance` a service has.
     pub has_one_policy: AtomicBool,
+    /// In a cluster too, as earlier versions do.
+    pub hashes_numbers: AtomicBool,
 }
 
 impl Balancer {
@@ -76,8 +78,20 @@ impl Balancer {
                 [counters.connections(), counters.sticks()]
             }),
             Balance::RoundRobin => self.next_in_turn(groups, candidates, now),
-            Balance::Hash => highest_score(candidates, key, now),
+            Balance::Hash => self.highest_score(groups, candidates, key, now),
         }
+    }
+
+    /// The group that a node without a leader would choose.
+    pub fn choose_as_alone<'g>(
+        &self,
+        groups: &'g Groups,
+        port: Port,
+        key: KeyRef<'_>,
+        now: Millis,
+    ) -> Option<&'g Group> {
+        let candidates = with_room(candidates_for(groups, port, key, &[]));
+        self.highest_score(groups, candidates.into_iter(), key, now)
     }
 
     /// The group for a connection that gets no entry. Groups with the same load take turns.
@@ -93,7 +107,7 @@ impl Balancer {
         }
         let mut candidates = with_room(candidates);
         match candidates.first()?.settings.service.balance {
-            Balance::Hash => return highest_score(candidates.into_iter(), key, now),
+            Balance::Hash => return self.highest_score(groups, candidates.into_iter(), key, now),
             Balance::LeastConnections => {
                 let load = |it: &Group| it.counters.connections() as f64 / it.parts(now) as f64;
                 let loads: Vec<f64> = candidates.iter().map(|it| load(it)).collect();
@@ -161,6 +175,31 @@ impl Balancer {
         }
         allowances.retain(|&id, _| groups.get(id).is_some_and(|group| starts_slowly(&group)));
         Some(chosen)
+    }
+
+    /// The files of a cluster may number the groups differently, so its nodes hash stick ids.
+    fn highest_score<'g>(
+        &self,
+        groups: &Groups,
+        candidates: impl Iterator<Item = &'g Group>,
+        key: KeyRef<'_>,
+        now: Millis,
+    ) -> Option<&'g Group> {
+        let by_stick_id = groups.are_of_cluster() && !self.hashes_numbers.load(Ordering::Relaxed);
+        let key_hash = rendezvous::key_hash(key);
+        let mut highest: Option<(f64, &Group)> = None;
+        for group in candidates {
+            let id = if by_stick_id {
+                group.stick_id.as_number()
+            } else {
+                group.id
+            };
+            let score = rendezvous::score(key_hash, id, group.parts(now) as f64);
+            if highest.is_none_or(|(most, _)| score > most) {
+                highest = Some((score, group));
+            }
+        }
+        highest.map(|(_, group)| group)
     }
 
     /// Smooth weighted round-robin, as in nginx: each candidate's credit grows by its weight. The
@@ -329,20 +368,4 @@ fn least<'g>(
         }
     }
     least.map(|(_, group)| group)
-}
-
-fn highest_score<'g>(
-    candidates: impl Iterator<Item = &'g Group>,
-    key: KeyRef<'_>,
-    now: Millis,
-) -> Option<&'g Group> {
-    let key_hash = rendezvous::key_hash(key);
-    let mut highest: Option<(f64, &Group)> = None;
-    for group in candidates {
-        let score = rendezvous::score(key_hash, group.id, group.parts(now) as f64);
-        if highest.is_none_or(|(most, _)| score > most) {
-            highest = Some((score, group));
-        }
-    }
-    highest.map(|(_, group)| group)
 }

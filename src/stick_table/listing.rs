@@ -417,7 +417,7 @@ impl TableReader {
     pub fn entries(&self) -> u64 {
         match self {
             TableReader::Standalone(table) => table.entries(),
-            TableReader::Replicated(node) => node.entries(),
+            TableReader::Replicated(node) => node.fallback().entries(),
         }
     }
 
@@ -428,7 +428,7 @@ impl TableReader {
             TableReader::Replicated(node) => Counts {
                 hits: node.counters().hits.load(Ordering::Relaxed),
                 refusals: node.counters().refusals.load(Ordering::Relaxed),
-                ..node.table_counts()
+                ..node.fallback().table_counts()
             },
         }
     }
@@ -437,7 +437,9 @@ impl TableReader {
     pub fn settings(&self) -> Settings {
         match self {
             TableReader::Standalone(table) => table.settings(),
-            TableReader::Replicated(node) if node.is_alone() => node.own_table().settings(),
+            TableReader::Replicated(node) if node.phase().is_alone() => {
+                node.fallback().table().settings()
+            }
             TableReader::Replicated(node) => {
                 let agreed = node.replica().load_agreed();
                 Settings {
@@ -454,7 +456,7 @@ impl TableReader {
     pub(crate) fn stick(&self, key: KeyRef<'_>, now: Millis) -> Option<EntryView> {
         match self {
             TableReader::Standalone(table) => table.get(key, now),
-            TableReader::Replicated(node) => node.get(key, now),
+            TableReader::Replicated(node) => node.fallback().get(key, now),
         }
     }
 
@@ -469,7 +471,7 @@ impl TableReader {
     ) -> (Vec<EntryView>, Option<Cursor>) {
         match self {
             TableReader::Standalone(table) => table.search(from, limits, now, is_wanted),
-            TableReader::Replicated(node) => node.search(from, limits, now, is_wanted),
+            TableReader::Replicated(node) => node.fallback().search(from, limits, now, is_wanted),
         }
     }
 
@@ -487,7 +489,9 @@ impl TableReader {
             TableReader::Standalone(table) => {
                 table.search_address(ip, from, limits, now, is_wanted)
             }
-            TableReader::Replicated(node) => node.search_address(ip, from, limits, now, is_wanted),
+            TableReader::Replicated(node) => node
+                .fallback()
+                .search_address(ip, from, limits, now, is_wanted),
         }
     }
 
@@ -501,7 +505,9 @@ impl TableReader {
     ) -> BTreeMap<StickId, Duration> {
         match self {
             TableReader::Standalone(table) => table.last_remaining(groups, most_slots, now),
-            TableReader::Replicated(node) => node.last_remaining(groups, most_slots, now),
+            TableReader::Replicated(node) => {
+                node.fallback().last_remaining(groups, most_slots, now)
+            }
         }
     }
 }

@@ -33,7 +33,7 @@ pub mod replicated; // the table of a cluster
 pub(crate) mod standalone; // the table of a standalone node, and its save files
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 
 pub(crate) use balance::{awaits_first_checks, candidates_for, is_outranked};
 pub use counts::Counts;

@@ -173,10 +173,10 @@ impl Supervisor {
             Mode::Standalone { table, .. } => {
                 &|| table.place(key.as_ref(), group, self.clock.now())
             }
-            Mode::Clustered(cluster) if cluster.node().is_alone() => {
-                &|| cluster.node().place_alone(key.as_ref(), group)
+            Mode::Clustered(cluster) if cluster.node().phase().is_alone() => {
+                &|| cluster.node().fallback().place_alone(key.as_ref(), group)
             }
-            Mode::Clustered(cluster) => return cluster.node().place(key, group, close),
+            Mode::Clustered(cluster) => return cluster.node().operators().place(key, group, close),
         };
         let selection = Selection {
             elsewhere: Some((key.clone(), group)),
@@ -215,7 +215,7 @@ impl Supervisor {
         let Some(cluster) = self.mode.cluster().map(|it| it.view()) else {
             return Vec::new();
         };
-        if cluster.node.is_alone() {
+        if cluster.node.phase().is_alone() {
             return vec![
                 "warning: this node serves alone; if another node still serves the client, the move may be undone"
                     .to_owned(),
@@ -234,7 +234,9 @@ impl Supervisor {
     fn save_sticks(&self) -> Option<String> {
         let saved = match &self.mode {
             Mode::Standalone { saver, .. } => saver.save_now(),
-            Mode::Clustered(cluster) if cluster.node().is_alone() => cluster.save_own_table(),
+            Mode::Clustered(cluster) if cluster.node().phase().is_alone() => {
+                cluster.save_own_table()
+            }
             Mode::Clustered(_) => Ok(()),
         };
         let error = saved.err()?;

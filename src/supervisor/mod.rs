@@ -5,12 +5,14 @@
 //! until it stops the process.
 
 mod clients; // sticks remove, sticks move, connections close
-mod discover; // groups that come and go with the addresses of a name
+
 mod evacuate; // connections move to another node, or come from one
 pub mod files; // the files that the process writes
+pub(crate) mod groups; // changes the groups in force
 mod mode; // standalone node or member of a cluster
 mod orders; // drain, disable, enable
 pub(crate) mod preflight; // what a start on this host would find
+mod process; // the proxy and the checks, for those changes
 mod reload; // applies a changed configuration
 pub mod signals; // signals become orders
 mod start; // a cold start, and the start of an upgrade's new process
@@ -28,15 +30,15 @@ use std::time::Duration;
 
 use crossbeam_channel::{Receiver, after, never, select};
 
-use crate::cluster::{self, Cluster};
+use crate::cluster;
 use crate::config::{Environment, ProcessSettings, TargetAddr};
 use crate::control::order::{Order, PendingOrder};
 use crate::control::pid_file::PidFile;
 use crate::control::{ControlSocket, Reply};
 use crate::evacuation::Evacuation;
-use crate::groups::discovery::Discovery;
-use crate::groups::saved_groups::{GroupUpdate, SavedGroups};
-use crate::groups::{GroupRegistry, Status};
+
+use crate::groups::Status;
+use crate::groups::saved_groups::GroupUpdate;
 use crate::health::{Health, Plan};
 use crate::net::address::Port;
 use crate::net::resolve::Resolver;
@@ -46,8 +48,10 @@ use crate::util::clock::Clock;
 use crate::util::event_log::{EventKind, EventLog};
 use crate::util::state_file::PathLock;
 use crate::util::watched_loops::WatchedLoop;
+use groups::GroupManager;
 use mode::Mode;
 use orders::Report;
+use process::RunningProcess;
 use systemd::ServiceManager;
 use systemd::watchdog::Watchdog;
 use upgrade::{Committed, Program};
@@ -65,7 +69,7 @@ const FIRST_LOOKUP_TIMEOUT: Duration = Duration::from_secs(3);
 /// s, and forming a cluster 5 s for each Raft group.
 const ORDER_TIMEOUT: Duration = Duration::from_secs(60);
 /// How often to look whether the workers have changed to another address of a host name, and what
-/// has been discovered.
+/// has been discovered. A failed write of a small file is repeated as often.
 const ADDRESS_POLL: Duration = Duration::from_millis(250);
 
 /// A running tcpffee.
@@ -80,9 +84,7 @@ pub struct Supervisor {
     names: Arc<Resolver>,
     /// Receives a message when the address of a host name has changed.
     names_changed: Receiver<()>,
-    saved_groups: SavedGroups,
-    discovery: Discovery,
-    registry: Arc<GroupRegistry>,
+    groups: GroupManager,
     event_log: Arc<EventLog>,
     statistics: Arc<Statistics>,
     /// Serves until the end of the stop.
@@ -111,27 +113,13 @@ enum Ending {
 impl Supervisor {
     /// Carries out orders until one ends the process. Returns the exit code.
     pub(crate) fn serve(mut self, orders: Receiver<PendingOrder>) -> u8 {
-        let cluster_orders = self.mode.cluster().map(|it| it.orders().changed());
-        let cluster_orders = cluster_orders.unwrap_or_else(never);
-        let stick_ids_due = self
-            .mode
-            .cluster()
-            .map_or_else(never, Cluster::stick_ids_due);
+        let cluster_due = self.mode.cluster().map_or_else(never, |it| it.link().due());
         let offered_moves = self.evacuation.offers();
         let ending = loop {
             self.watched.alive();
-            self.discover();
-            self.save_addresses();
-            // The log may have what this node discovered under an earlier file.
-            let generation = self.proxy.in_force();
-            let cluster = self
-                .mode
-                .cluster()
-                .filter(|_| !generation.config.is_witness);
-            let discovers = discover::is_configured(&generation.config)
-                || cluster.is_some_and(Cluster::has_discovered);
-            drop(generation);
-            let address_poll = if discovers || self.saved_groups.has_several_addresses() {
+            self.poll_groups();
+            let needs_polling = self.groups.needs_polling(&self.proxy.in_force().config);
+            let address_poll = if !self.pid_file.retry() || needs_polling {
                 after(ADDRESS_POLL)
             } else {
                 never()
@@ -151,8 +139,7 @@ impl Supervisor {
                     self.refresh_targets();
                 }
                 recv(offered_moves) -> offer => offer.into_iter().for_each(|it| self.take_connections(it)),
-                recv(cluster_orders) -> _ => self.save_cluster_orders(),
-                recv(stick_ids_due) -> _ => self.take_stick_ids(),
+                recv(cluster_due) -> _ => self.follow_cluster(),
                 recv(self.wakeups) -> _ => {}
                 recv(address_poll) -> _ => {}
             }
@@ -211,77 +198,16 @@ impl Supervisor {
     }
 
     fn set_status(&mut self, group: &str, status: Status, keep: bool) -> Result<Report, String> {
-        let (proxy, mode) = (&self.proxy, &self.mode);
-        let generation = proxy.in_force();
-        let locked = mode.cluster().map(|cluster| cluster.orders().lock());
-        let wait_for_cluster = || {
-            if let (Some(mut orders), Ok(group)) = (locked, generation.groups.find(group)) {
-                orders.give(&generation, group, status == Status::Up);
-            }
-            mode.wait_until_applied(&generation);
+        let process = RunningProcess {
+            proxy: &mut self.proxy,
+            health: &self.health,
+            names: &self.names,
+            clock: self.clock,
         };
-        let saved_groups = &mut self.saved_groups;
-        let report = orders::set_status(proxy, saved_groups, group, status, keep, wait_for_cluster);
-        self.save_cluster_orders();
-        report
-    }
-
-    /// Saves the orders that came from other nodes, and which of this node's the log lacks.
-    fn save_cluster_orders(&mut self) {
-        if let Some(cluster) = self.mode.cluster() {
-            let _busy = self.watched.busy(Duration::MAX);
-            let generation = self.proxy.in_force();
-            let unsent = cluster.orders().lock().unsent(&generation);
-            self.saved_groups.save_orders(&generation.groups, &unsent);
-        }
-    }
-
-    /// Finds the present groups, and those of the cluster, in another configuration.
-    fn match_groups(&self, config: &ProcessSettings) -> GroupUpdate {
-        let mut groups = self.saved_groups.update_for(config);
-        if self.saved_groups.has_cluster_ids()
-            && let Some(known) = self.mode.cluster().and_then(Cluster::known_groups)
-        {
-            groups.follow(&known);
-        }
-        groups
-    }
-
-    /// Gives the groups the stick ids that the cluster has for them.
-    fn take_stick_ids(&mut self) {
-        let cluster = self.mode.cluster();
-        let Some((cluster, known)) = cluster.zip(cluster.and_then(Cluster::known_groups)) else {
-            return;
-        };
-        let _busy = self.watched.busy(Duration::MAX);
-        let mut orders = cluster.orders().lock();
-        let generation = self.proxy.in_force();
-        // The groups begin with the saved orders.
-        let unsent = orders.unsent(&generation);
-        self.saved_groups.save_orders(&generation.groups, &unsent);
-        let mut groups = self.saved_groups.update_for(&generation.config);
-        let before = groups.cluster_ids();
-        groups.follow(&known);
-        if groups.cluster_ids() != before {
-            log::info!(
-                "other nodes have numbered the groups differently; clients keep their servers"
-            );
-            groups.apply_to(&generation.config, &self.registry);
-            self.health.set_cluster_ids(groups.cluster_ids());
-            let names = &self.names;
-            self.proxy
-                .refresh_targets(&|host| addresses_of(names, host));
-            cluster.change_stick_ids(&generation.groups, &self.proxy.in_force().groups);
-        }
-        drop(orders);
-        cluster.confirm_stick_ids();
-        self.saved_groups.save(groups);
-    }
-
-    fn save_addresses(&mut self) {
-        // A disk that hangs is no reason for the watchdog to end the connections.
-        let _busy = self.watched.busy(Duration::MAX);
-        self.saved_groups.save_addresses(&self.registry);
+        let generation = process.proxy.in_force();
+        let wait_for_cluster = || self.mode.wait_until_applied(&generation);
+        self.groups
+            .set_status(&process, (group, status, keep), wait_for_cluster)
     }
 
     /// Connects to the new addresses of host names.

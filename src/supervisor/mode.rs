@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::cluster::{self, Cluster, PreparedCluster};
+use crate::cluster::{self, Cluster, GroupLink, PreparedCluster};
 use crate::config::ProcessSettings;
 use crate::control::Reply;
 use crate::health;
@@ -55,6 +55,13 @@ impl PreparedMode {
         match self {
             PreparedMode::Standalone(table) => Some(table),
             PreparedMode::Clustered(_) => None,
+        }
+    }
+
+    pub fn link(&self) -> Option<Arc<GroupLink>> {
+        match self {
+            PreparedMode::Standalone(_) => None,
+            PreparedMode::Clustered(cluster) => Some(cluster.link()),
         }
     }
 
@@ -131,13 +138,6 @@ impl Mode {
         }
     }
 
-    pub fn cluster_mut(&mut self) -> Option<&mut Cluster> {
-        match self {
-            Mode::Standalone { .. } => None,
-            Mode::Clustered(cluster) => Some(cluster),
-        }
-    }
-
     pub fn table_reader(&self) -> TableReader {
         match self {
             Mode::Standalone { table, .. } => TableReader::Standalone(Arc::clone(table)),
@@ -183,6 +183,12 @@ impl Mode {
     pub fn wait_until_applied(&self, generation: &Generation) {
         if let Mode::Clustered(cluster) = self {
             cluster.await_applied(generation);
+        }
+    }
+
+    pub fn wake_cluster(&self) {
+        if let Mode::Clustered(cluster) = self {
+            cluster.wake();
         }
     }
 

@@ -6,9 +6,11 @@
 //! unless it was ordered with `--keep`; then it is in the [`SavedGroups`].
 
 use std::collections::BTreeMap;
+use std::io;
 
 use log::Level;
 
+use super::groups::Process;
 use crate::config::GroupId;
 use crate::groups::saved_groups::SavedGroups;
 use crate::groups::{Group, Groups, Status, override_reason};
@@ -33,27 +35,40 @@ pub struct Report {
     pub lines: Vec<String>,
 }
 
+/// An order that applies on this node.
+pub struct Given {
+    status: Status,
+    lasting: Option<Status>,
+    status_before: Status,
+    is_new: bool,
+    lines: Vec<String>,
+}
+
+impl Given {
+    /// Call it once the cluster has applied the order.
+    pub fn report(mut self, generation: &Generation, group: &Group) -> Report {
+        let has_changed = self.is_new || group.status() != self.status_before;
+        let text = describe_change(group, self.status_before, has_changed);
+        self.lines.extend(warnings(generation, group, self.status));
+        self.lines.extend(duration(group, self.lasting));
+        Report {
+            text,
+            lines: self.lines,
+        }
+    }
+}
+
 /// Sets a group's status until the next reload; with `keep` until `tcpffee enable`.
-/// `wait_for_cluster` waits a moment until the cluster has applied it.
 ///
 /// # Errors
-/// When `wanted` does not name one group, or a lasting order cannot be saved.
-pub fn set_status(
-    proxy: &Proxy,
+/// When a lasting order cannot be saved.
+pub fn give(
+    process: &dyn Process,
     saved_groups: &mut SavedGroups,
-    wanted: &str,
+    group: &Group,
     status: Status,
     keep: bool,
-    wait_for_cluster: impl FnOnce(),
-) -> Result<Report, String> {
-    let generation = proxy.in_force();
-    let group = match generation.groups.find(wanted) {
-        Ok(group) => group,
-        Err(error) if status == Status::Up => {
-            return end_order_of_removed(saved_groups, wanted, error);
-        }
-        Err(error) => return Err(error),
-    };
+) -> Result<Given, String> {
     let mut lines = Vec::new();
     let lasting_before = saved_groups.order(group.id);
     let lasting = match status {
@@ -85,36 +100,24 @@ pub fn set_status(
     if is_new {
         group.status_override.set(ordered);
         let reason = override_reason(status, lasting == Some(status));
-        proxy
-            .statuses()
-            .report_change(group.id, reason, Level::Info);
+        process.report_change(group.id, reason, Level::Info);
     }
-    wait_for_cluster();
-    let has_changed = is_new || lasting != lasting_before || group.status() != status_before;
-    let text = describe_change(group, status_before, has_changed);
-    lines.extend(warnings(&generation, group, status));
-    lines.extend(duration(group, lasting));
-    Ok(Report { text, lines })
+    Ok(Given {
+        status,
+        lasting,
+        status_before,
+        is_new: is_new || lasting != lasting_before,
+        lines,
+    })
 }
 
-/// `enable` for a group that is not configured any more: its lasting order ends.
-fn end_order_of_removed(
-    saved_groups: &mut SavedGroups,
-    wanted: &str,
-    not_found: String,
-) -> Result<Report, String> {
-    match saved_groups.end_order_of_removed(wanted) {
-        None => Err(not_found),
-        Some(Ok(())) => Ok(Report {
-            text: format!(
-                "group {wanted} is not configured; the order that was kept for it has ended"
-            ),
-            lines: Vec::new(),
-        }),
-        Some(Err(error)) => Err(format!(
-            "the order for group {wanted} cannot be ended: {error}"
-        )),
-    }
+/// The response to `enable` for a group that is not configured any more.
+pub fn report_removed(wanted: &str, saved: io::Result<()>) -> Result<Report, String> {
+    saved.map_err(|error| format!("the order for group {wanted} cannot be ended: {error}"))?;
+    Ok(Report {
+        text: format!("group {wanted} is not configured; the order that was kept for it has ended"),
+        lines: Vec::new(),
+    })
 }
 
 fn describe_change(group: &Group, before: Status, has_changed: bool) -> String {
@@ -227,8 +230,8 @@ pub fn present_orders(groups: &Groups, saved_groups: &SavedGroups) -> Vec<Previo
 }
 
 /// Replaces every order by the lasting one, or ends it, after a reload that changed nothing else.
-pub fn keep_lasting(proxy: &Proxy, saved_groups: &SavedGroups) {
-    for group in proxy.in_force().groups.iter() {
+pub fn keep_lasting(process: &dyn Process, saved_groups: &SavedGroups) {
+    for group in process.in_force().groups.iter() {
         let lasting = saved_groups.order(group.id);
         let ordered = group.status_override.get();
         if ordered == lasting {
@@ -242,9 +245,7 @@ pub fn keep_lasting(proxy: &Proxy, saved_groups: &SavedGroups) {
             }
             (None, None) => continue,
         };
-        proxy
-            .statuses()
-            .report_change(group.id, &reason, Level::Info);
+        process.report_change(group.id, &reason, Level::Info);
     }
 }
 
@@ -263,9 +264,12 @@ pub fn describe_after_reload(
             .get(&previous.id)
             .and_then(|&id| generation.groups.get(id));
         let Some(group) = group else {
-            let order = match previous.is_lasting {
-                true => "the order will apply again if it comes back",
-                false => "the order has ended",
+            let order = if previous.is_lasting {
+                "the order will apply again if it comes back"
+            } else if generation.config.peers.is_empty() || previous.status == Status::Up {
+                "the order has ended"
+            } else {
+                "on nodes that still have it, the order applies until the next reload"
             };
             return format!(
                 "{}, {reason}, is not configured any more; {order}",

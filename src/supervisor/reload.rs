@@ -1,13 +1,11 @@
 //! A reload applies the changed configuration as a whole, or changes nothing and reports why.
 
-use std::sync::Arc;
-
-use super::orders::{describe_after_reload, keep_lasting, present_orders};
-use super::{Supervisor, addresses_of, changing_names, check_plan, host_names, look_up_names};
+use super::orders::{describe_after_reload, present_orders};
+use super::{Supervisor, changing_names, host_names, look_up_names};
 use crate::config::{self, Change, ProcessSettings};
 use crate::control::Reply;
 use crate::groups::saved_groups::Renumbering;
-use crate::proxy;
+
 use crate::util::counted;
 use crate::util::event_log::EventKind;
 
@@ -23,8 +21,8 @@ impl Supervisor {
     /// the statistics and the client.
     pub(super) fn reload(&mut self, reply: Reply) {
         self.service_manager.reloading();
-        let orders = present_orders(&self.proxy.in_force().groups, &self.saved_groups);
-        match self.reload_with_orders() {
+        let orders = present_orders(&self.proxy.in_force().groups, self.groups.saved());
+        match self.try_reload() {
             Ok(Reloaded {
                 changes,
                 renumbering,
@@ -41,7 +39,7 @@ impl Supervisor {
                 for change in &changes {
                     log::info!("  {change}");
                 }
-                let (proxy, saved_groups) = (&self.proxy, &self.saved_groups);
+                let (proxy, saved_groups) = (&self.proxy, self.groups.saved());
                 let orders =
                     describe_after_reload(&orders, &renumbering.numbers, proxy, saved_groups);
                 for line in renumbering.warnings.iter().chain(&orders) {
@@ -84,23 +82,6 @@ impl Supervisor {
         self.event_log.note(EventKind::Reload, is_refused, text);
     }
 
-    /// [`Supervisor::try_reload`]. In a cluster, the orders that it ends here end on all nodes.
-    fn reload_with_orders(&mut self) -> Result<Reloaded, Vec<String>> {
-        let Some(shared) = self.mode.cluster().map(|it| Arc::clone(it.orders())) else {
-            return self.try_reload();
-        };
-        let mut orders = shared.lock();
-        let generation = self.proxy.in_force();
-        let (before, unsent) = (orders.present(&generation), orders.unsent(&generation));
-        // The reload begins with the saved orders.
-        self.saved_groups.save_orders(&generation.groups, &unsent);
-        let reloaded = self.try_reload()?;
-        orders.give_changed(&self.proxy.in_force(), &before);
-        drop(orders);
-        self.save_cluster_orders();
-        Ok(reloaded)
-    }
-
     /// Reads and applies the file, or returns every reason against it.
     fn try_reload(&mut self) -> Result<Reloaded, Vec<String>> {
         let Some(path) = &self.config_path else {
@@ -131,44 +112,21 @@ impl Supervisor {
         self.mode
             .check_config(&old.config, &new)
             .map_err(|reason| vec![reason])?;
-        if changes.is_empty() {
-            let groups = self.saved_groups.update_for(&old.config);
-            let renumbering = self.saved_groups.save(groups);
-            keep_lasting(&self.proxy, &self.saved_groups);
-            // The file with the peers' secret may have changed.
-            self.mode.apply_config(&new);
-            return Ok(Reloaded {
-                changes,
-                renumbering,
-            });
+        let changed = (!changes.is_empty()).then_some(&new);
+        if changed.is_some() {
+            look_up_names(&self.names, &new);
         }
-        look_up_names(&self.names, &new);
-        let mut discovery = self.discovery.clone();
-        self.update_discovery(&mut discovery, &new);
-        let new = discovery.expand(&new);
-        let groups = self.match_groups(&new);
-        let plan = check_plan(&new, &groups);
-        let change = self.health.prepare_reload(plan);
-        let checks = proxy::Health {
-            of: &|id| change.plan().status(id),
-            descriptors: change.descriptors(),
-        };
-        groups.apply_to(&new, &self.registry);
-        let names = Arc::clone(&self.names);
-        self.proxy
-            .apply(new.clone(), checks, &|host| addresses_of(&names, host))
-            .map_err(|error| {
-                self.saved_groups.apply_to(&old.config, &self.registry);
-                vec![error.to_string()]
-            })?;
-        let mut renumbering = self.saved_groups.save(groups);
+        let (groups, mut process) = self.groups_and_process();
+        let mut renumbering = groups
+            .reload(&mut process, changed)
+            .map_err(|error| vec![error])?;
         renumbering
             .warnings
             .extend(old.config.renamed_services(&new));
-        change.apply();
-        self.discovery = discovery;
-        self.mode.apply_config(&new);
-        self.names.retain(&host_names(&new));
+        // Also if nothing else has changed: the file with the peers' secret may have.
+        let new = &self.proxy.in_force().config;
+        self.mode.apply_config(new);
+        self.names.retain(&host_names(new));
         Ok(Reloaded {
             changes,
             renumbering,

@@ -14,7 +14,7 @@ use super::mode::{Mode, PreparedMode};
 use super::starting::{Names, Starting};
 use super::systemd::{STEP_TIMEOUT, ServiceManager};
 use super::upgrade::{OldProcess, Program, TakeOverError};
-use super::{Supervisor, discover, look_up_names};
+use super::{Supervisor, look_up_names};
 use crate::config::{Environment, ProcessSettings, ServiceSettings};
 use crate::control::order::PendingOrder;
 use crate::control::pid_file::{PidFile, PidFileError};
@@ -120,7 +120,7 @@ impl Supervisor {
         progress.step("starting: restoring the stick table");
         let path_lock = lock_path(&environment.stick_table_save_path)?;
         let saved_groups = SavedGroups::load(&environment.stick_table_save_path)?;
-        let discovery = discover::at_start(config, &saved_groups, &names.resolver);
+        let discovery = names.discover(config, &saved_groups);
         let config = &start.config;
         let mut starting =
             Starting::new(&start, workers(config), names, (saved_groups, discovery))?;
@@ -147,7 +147,7 @@ impl Supervisor {
         let names = Names::new();
         old.look_up_names(&names.resolver, config)?;
         let saved_groups = SavedGroups::read(&environment.stick_table_save_path);
-        let discovery = discover::at_start(config, &saved_groups, &names.resolver);
+        let discovery = names.discover(config, &saved_groups);
         let config = &start.config;
         let workers = config.workers.unwrap_or(old.workers());
         let mut starting = Starting::new(&start, workers, names, (saved_groups, discovery))?;
@@ -192,9 +192,9 @@ impl Supervisor {
     /// its stick ids for that.
     fn has_rejoined(&mut self) -> bool {
         self.watched.alive();
-        let due = self.mode.cluster().map(cluster::Cluster::stick_ids_due);
+        let due = self.mode.cluster().map(|it| it.link().due());
         if due.is_some_and(|due| due.try_recv().is_ok()) {
-            self.take_stick_ids();
+            self.follow_cluster();
         }
         let cluster = self.mode.cluster();
         cluster.is_none_or(|cluster| cluster.await_leases(REJOIN_POLL))

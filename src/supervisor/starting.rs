@@ -7,11 +7,12 @@ use std::time::SystemTime;
 
 use crossbeam_channel::{Receiver, bounded};
 
+use super::groups::{GroupManager, discover_at_start};
 use super::mode::PreparedMode;
 use super::systemd::watchdog::Watchdog;
 use super::{Launch, StartError, Supervisor, addresses_of, check_plan};
 use crate::cluster::{self, Cluster};
-use crate::config::Environment;
+use crate::config::{Environment, ProcessSettings};
 use crate::control::ControlSocket;
 use crate::control::pid_file::PidFile;
 use crate::evacuation::Evacuation;
@@ -41,6 +42,12 @@ impl Names {
             let _ = change.try_send(());
         })));
         Names { resolver, changed }
+    }
+
+    /// Gives the configuration the groups of `discover`.
+    pub fn discover(&self, config: &mut ProcessSettings, saved: &SavedGroups) -> Discovery {
+        let lookup = |host: &str| addresses_of(&self.resolver, host);
+        discover_at_start(config, saved, &lookup, Clock::start().now())
     }
 }
 
@@ -188,7 +195,7 @@ impl<'a> Starting<'a> {
     ///
     /// In an upgrade this must not fail: `upgrade/reserve.rs` gets all that it needs in advance.
     pub fn run(
-        mut self,
+        self,
         listening: Listening,
         path_lock: PathLock,
         pid_file: PidFile,
@@ -199,10 +206,14 @@ impl<'a> Starting<'a> {
         let registry = Arc::clone(&self.parts.registry);
         let event_log = Arc::clone(&self.parts.event_log);
         let watched_loops = self.parts.watched_loops.clone();
-        for warning in self.saved_groups.save(self.groups).warnings {
-            log::warn!("{warning}");
-        }
-        self.saved_groups.save_addresses(&registry);
+        let saved = (self.saved_groups, self.groups);
+        let groups = GroupManager::start(
+            saved,
+            self.discovery,
+            registry,
+            self.mode.link(),
+            &proxy.in_force(),
+        );
         let mut mode = self.mode.start(self.parts, clock)?;
         proxy.resume();
 
@@ -218,16 +229,7 @@ impl<'a> Starting<'a> {
             votes: mode.cluster().map(Cluster::health_votes),
             watched_loops: watched_loops.clone(),
         })?;
-        if let Some(cluster) = mode.cluster() {
-            if self.saved_groups.has_cluster_ids() {
-                cluster.confirm_stick_ids();
-            }
-            let generation = proxy.in_force();
-            let unsent = self.saved_groups.unsent();
-            for group in unsent.filter_map(|id| generation.groups.get(id)) {
-                cluster.orders().lock().give(&generation, group, false);
-            }
-        }
+
         let is_upgrade = self.watchdog.is_some();
         mode.attach(&proxy, &health, is_upgrade)?;
 
@@ -258,9 +260,7 @@ impl<'a> Starting<'a> {
             path_lock,
             names,
             names_changed: self.names_changed,
-            saved_groups: self.saved_groups,
-            discovery: self.discovery,
-            registry,
+            groups,
             event_log,
             statistics,
             statistics_server: listening.statistics_server,

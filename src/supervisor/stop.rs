@@ -64,7 +64,7 @@ impl Supervisor {
             Mode::Standalone { .. } => "stopping: saving the stick table",
             Mode::Clustered(_) => "stopping: handing over the cluster's leadership",
         });
-        self.saved_groups.save_addresses(&self.registry);
+        self.groups.save_addresses();
         let table_saved = self.mode.stop();
         drop(self.path_lock);
         drop(self.statistics_listener);

@@ -8,10 +8,13 @@
 //! | `<path>.set-aside-<unix seconds>` | a state that could not be read, kept for people to look at |
 
 use std::ffi::OsString;
+use std::fmt::Debug;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Write};
 use std::os::unix::fs::OpenOptionsExt;
+use std::panic::RefUnwindSafe;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use rustix::fs::{FlockOperation, flock};
@@ -99,6 +102,87 @@ pub fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let mut new = create_new(path)?;
     new.write_all(bytes)?;
     replace_by_new(path, &new)
+}
+
+/// Where small state files are. Simulations have one in memory.
+pub(crate) trait Disk: Debug + Send + Sync + RefUnwindSafe {
+    /// The first `most` bytes of a file.
+    fn read(&self, path: &Path, most: u64) -> io::Result<Vec<u8>>;
+    /// Replaces a file, or with `None` removes it.
+    fn write(&self, path: &Path, bytes: Option<&[u8]>) -> io::Result<()>;
+}
+
+#[derive(Debug)]
+pub(crate) struct RealDisk;
+
+impl Disk for RealDisk {
+    fn read(&self, path: &Path, most: u64) -> io::Result<Vec<u8>> {
+        let mut bytes = Vec::new();
+        File::open(path)?.take(most).read_to_end(&mut bytes)?;
+        Ok(bytes)
+    }
+
+    fn write(&self, path: &Path, bytes: Option<&[u8]>) -> io::Result<()> {
+        match bytes {
+            Some(bytes) => replace(path, bytes),
+            None if path.try_exists()? => fs::remove_file(path),
+            None => Ok(()),
+        }
+    }
+}
+
+/// A small state file that remembers a failed write, as on a full disk, so that its owner can repeat it.
+#[derive(Debug)]
+pub(crate) struct KeptFile {
+    path: PathBuf,
+    disk: Arc<dyn Disk>,
+    is_unsaved: bool,
+    /// What the last write was about.
+    wanted: Option<Vec<u8>>,
+}
+
+impl KeptFile {
+    pub fn new(path: PathBuf, disk: Arc<dyn Disk>) -> KeptFile {
+        KeptFile {
+            path,
+            disk,
+            is_unsaved: false,
+            wanted: None,
+        }
+    }
+
+    pub fn path(&self) -> &Path {
+        &self.path
+    }
+
+    pub fn read(&self, most: u64) -> io::Result<Vec<u8>> {
+        self.disk.read(&self.path, most)
+    }
+
+    /// Replaces the file, or with `None` removes it.
+    pub fn write(&mut self, bytes: Option<Vec<u8>>) -> io::Result<()> {
+        let result = self.disk.write(&self.path, bytes.as_deref());
+        if self.is_unsaved && result.is_ok() {
+            log::info!("{} is up to date again", self.path.display());
+        }
+        self.is_unsaved = result.is_err();
+        self.wanted = bytes.filter(|_| self.is_unsaved);
+        result
+    }
+
+    /// Whether the last write has failed.
+    pub fn is_unsaved(&self) -> bool {
+        self.is_unsaved
+    }
+
+    /// Repeats the last write, if it has failed.
+    pub fn retry(&mut self) {
+        if self.is_unsaved && !mutated!(ForgetsFailedWrites) {
+            let wanted = self.wanted.take();
+            // The first failure was logged.
+            let _ = self.write(wanted);
+        }
+    }
 }
 
 /// The lock of a state path, released at drop or when the process ends.

@@ -1,8 +1,10 @@
 //! Clusters that grow, shrink, or replace a machine.
 
+use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
-use crate::support::cluster::{ClientLoad, ClusterConfig, TestCluster};
+use crate::support::cluster::{ClientLoad, ClusterConfig, TestCluster, api, network};
+use crate::support::{HostNames, eventually};
 
 /// Sets these peers on all nodes: running ones are reloaded one after the other, the others are
 /// started.
@@ -130,4 +132,91 @@ fn a_node_finds_its_peer_entry_by_an_environment_variable() {
     cluster.start(&all);
     cluster.ask_all_keys(ClientLoad::new(200, &all));
     cluster.assert_one_group_per_key();
+}
+
+/// A pair with clients, and a third machine.
+fn pair_with_clients() -> (TestCluster, Vec<u32>) {
+    let config = ClusterConfig::new(&[1, 2], 4).set("expiration", 300);
+    let mut cluster = TestCluster::new(3, 4, config.set("no_quorum", "assign"));
+    cluster.start(&[1, 2]);
+    let known = (0..20).map(|key| cluster.group_of(key, 1)).collect();
+    (cluster, known)
+}
+
+fn assert_known(cluster: &mut TestCluster, known: &[u32], nodes: &[usize]) {
+    for (&node, (key, &group)) in nodes.iter().cycle().zip((0..).zip(known)) {
+        assert_eq!(
+            cluster.group_of(key, node),
+            group,
+            "key {key} at node {node}"
+        );
+    }
+}
+
+#[test]
+#[ignore = "takes long, needs root"]
+fn a_running_machine_of_a_pair_is_replaced() {
+    let (mut cluster, known) = pair_with_clients();
+    // The leader is the harder one: it does not know its replacement.
+    let old = cluster.leader();
+    let new = [3 - old, 3];
+    change_peers(&mut cluster, &new);
+    cluster.node_mut(old).stop();
+    cluster.wait_healthy(&new);
+    assert_known(&mut cluster, &known, &new);
+}
+
+#[test]
+#[ignore = "takes long, needs root"]
+fn the_survivor_of_a_pair_names_the_command_that_lets_a_new_machine_in() {
+    for (new, why) in [(3, "is not in [[peers]]"), (2, "has lost its log")] {
+        let (mut cluster, known) = pair_with_clients();
+        cluster.kill(&[2]);
+        cluster.node_mut(2).wipe();
+        let config = cluster.config.clone().peers(&[1, new]);
+        cluster.reload(&config, &[1]);
+        cluster.node_mut(new).launch(&config);
+        cluster.node_mut(new).wait_ready();
+        for (node, why) in [(1, why), (new, "reports no leader")] {
+            eventually("the health page names the command", || {
+                let (_, reasons) = api::health(cluster.node(node).host(), node).unwrap_or_default();
+                reasons
+                    .iter()
+                    .any(|it| it.contains(why) && it.contains("`tcpffee cluster form`"))
+            });
+        }
+        let formed = cluster.node(1).subcommand(&["cluster", "form", "--yes"]);
+        assert_eq!(formed.code, 0, "{}", formed.text);
+        cluster.wait_voters(&[1, new]);
+        cluster.wait_healthy(&[1, new]);
+        assert_known(&mut cluster, &known, &[1, new]);
+    }
+}
+
+#[test]
+#[ignore = "takes long, needs root"]
+fn peers_are_reached_by_any_address_of_their_names() {
+    let config = ClusterConfig::new(&[1, 2], 4)
+        .host(1, "one.test")
+        .host(2, "two.test");
+    let mut cluster = TestCluster::new(2, 4, config);
+    // Nothing listens on IPv6, and nothing answers at the first IPv4 address.
+    let addresses = |name, node: usize| {
+        let wrong = ["2001:db8::1", "10.77.0.99"].map(|it| it.parse::<IpAddr>().unwrap());
+        wrong
+            .into_iter()
+            .chain([network::address(node).into()])
+            .map(move |ip| (name, ip))
+    };
+    let all = Vec::from_iter(addresses("one.test", 1).chain(addresses("two.test", 2)));
+    let _names = [1, 2].map(|node| {
+        let all = all.clone();
+        cluster.node(node).host().run(move || {
+            let names = HostNames::new();
+            names.set(&all);
+            names
+        })
+    });
+    cluster.start(&[1, 2]);
+    assert_eq!(cluster.group_of(0, 1), cluster.group_of(0, 2));
 }

@@ -221,3 +221,74 @@ fn any_node_gives_an_order_and_any_node_ends_it() {
     cluster.wait_status(&all, 3, "Up");
     cluster.wait_status(&all, 0, "Draining");
 }
+
+#[test]
+#[ignore = "takes long, needs root"]
+fn a_node_that_returns_second_waits_for_the_clients_of_the_first() {
+    let mut cluster = TestCluster::started_with(config(), 2);
+    cluster.cut_off(&[2]);
+    BOTH.into_iter().for_each(|node| wait_alone(&cluster, node));
+    for node in BOTH {
+        cluster.group_of(100, node);
+        eventually("it has saved", || saved_alone(&cluster, node) == 1);
+    }
+    cluster.kill(&BOTH);
+    cluster.network.heal_all();
+    // The default leaves time for an election on a busy machine.
+    let config = cluster.config.clone().set("no_quorum_after", 3);
+    cluster.node_mut(1).launch(&config);
+    cluster.node_mut(1).wait_ready();
+    // The other node's hash would give some of them another group.
+    order(&cluster, 1, &["drain", "0"]);
+    let known = groups(&mut cluster, 20, 1);
+    cluster.node_mut(2).launch(&config);
+    cluster.node_mut(2).wait_ready();
+    let streams = Vec::from_iter((0..20).map(|key| cluster.connect(key, 2)));
+    let group = |stream| client::read_line(stream).unwrap().parse::<u32>().unwrap();
+    assert_eq!(Vec::from_iter(streams.iter().map(group)), known);
+}
+
+#[test]
+#[ignore = "takes long, needs root"]
+fn a_survivor_starts_on_a_full_disk_and_saves_its_absence_once_there_is_room() {
+    let mut cluster = TestCluster::new(2, 4, config());
+    cluster.node(1).use_small_disk(256 * 1024 * 1024);
+    cluster.start(&BOTH);
+    let known = groups(&mut cluster, 20, 1);
+    cluster.kill(&BOTH);
+    cluster.node(1).fill_disk();
+    let config = cluster.config.clone();
+    cluster.node_mut(1).launch(&config);
+    cluster.node_mut(1).wait_ready();
+    assert_eq!(groups(&mut cluster, 20, 1), known);
+    let has_logged =
+        |cluster: &TestCluster, text: &str| cluster.node(1).process().log.text().contains(text);
+    eventually("the write fails", || {
+        has_logged(&cluster, "absence: No space left")
+    });
+    cluster.node(1).free_disk();
+    eventually("it is repeated", || {
+        has_logged(&cluster, "absence is up to date again")
+    });
+    cluster.start(&[2]);
+    cluster.wait_healthy(&BOTH);
+    assert_eq!(groups(&mut cluster, 20, 2), known);
+}
+
+#[test]
+#[ignore = "takes long, needs root"]
+fn clients_served_alone_are_kept_although_the_absence_was_never_saved() {
+    let mut cluster = TestCluster::started_with(config(), 2);
+    let known = groups(&mut cluster, 20, 1);
+    cluster.kill(&[2]);
+    wait_alone(&cluster, 1);
+    order(&cluster, 1, &["disable", "0"]);
+    let alone = groups(&mut cluster, 20, 1);
+    assert_ne!(alone, known);
+    cluster.node_mut(1).stop();
+    std::fs::remove_file(cluster.node(1).raft_path().join("alone/absence")).unwrap();
+    let config = cluster.config.clone();
+    cluster.node_mut(1).launch(&config);
+    cluster.node_mut(1).wait_ready();
+    assert_eq!(groups(&mut cluster, 20, 1), alone);
+}

@@ -166,6 +166,8 @@ fn with_assign_the_last_node_stays_ready_even_after_a_restart() {
     cluster.node_mut(1).wait_ready();
     wait_ready(&cluster, &[1]);
     assert_stay_ready(&cluster, &[1], Duration::from_secs(5));
+    cluster.node_mut(1).upgrade();
+    assert_stay_ready(&cluster, &[1], Duration::from_secs(2));
     cluster.start(&[2]);
     wait_ready(&cluster, &[1, 2]);
 }
@@ -209,4 +211,20 @@ fn nodes_stay_ready_while_all_disks_hang_but_not_one_whose_disk_hangs_alone() {
     assert!(ALL.iter().all(|&node| !cluster.node(node).is_healthy()));
     drop((first, second));
     wait_ready(&cluster, &[1, 2]);
+}
+
+#[test]
+#[ignore = "takes long, needs root"]
+fn with_refuse_a_node_that_is_silently_cut_off_is_not_ready_once_it_resets_clients() {
+    let mut cluster = start(&ALL, "refuse");
+    cluster.cut_off(&[1]);
+    // Whatever routes by the page asks it all the time.
+    eventually("it has lost the quorum", || {
+        is_ready(&cluster, 1);
+        let (_, reasons) = api::health(cluster.node(1).host(), 1).unwrap_or_default();
+        reasons.iter().any(|it| it.contains("clients are reset"))
+    });
+    assert!(!is_ready(&cluster, 1));
+    cluster.heal();
+    wait_ready(&cluster, &ALL);
 }

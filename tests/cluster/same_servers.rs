@@ -4,7 +4,7 @@
 use toml::{Table, Value};
 
 use crate::support::cluster::network;
-use crate::support::cluster::{ClusterConfig, TestCluster};
+use crate::support::cluster::{ClusterConfig, TestCluster, api};
 use crate::support::{HostNames, client, eventually};
 
 const ALL: [usize; 3] = [1, 2, 3];
@@ -265,4 +265,36 @@ fn the_address_of_a_survivor_stays_when_the_other_node_returns() {
     cluster.wait_healthy(&[1]);
     eventually("it follows", || cluster.group_of(0, 2) == 1);
     assert_eq!(cluster.group_of(0, 1), 1);
+}
+
+#[test]
+#[ignore = "takes long, needs root"]
+fn a_disabled_server_stays_out_while_it_leaves_the_files_and_any_node_ends_its_order() {
+    let with = numbered(&[1, 2], &[0, 1, 2]).group_set(2, "name", "alder");
+    let without = numbered(&[1, 2], &[0, 1]);
+    let mut cluster = TestCluster::started_with(with.clone(), 2);
+    let former = cluster.clients_of(2, 4);
+    order(&cluster, 2, &["disable", "alder", "--keep"]);
+    cluster.reload(&without, &[1]);
+    eventually("the other node knows", || {
+        let health = api::get(cluster.node(2).host(), 2, "/api/v1/health");
+        health.is_some_and(|(_, page)| page.to_string().contains("is missing from the file"))
+    });
+    for (key, node) in former.into_iter().zip([1, 2, 1, 2]) {
+        assert_ne!(cluster.group_of(key, node), 2);
+    }
+    cluster.wait_status(&[2], 2, "Disabled");
+    cluster.reload(&without, &[2]);
+    order(&cluster, 1, &["enable", "alder"]);
+    cluster.reload(&with, &[2, 1]);
+    cluster.wait_status(&[1, 2], 2, "Up");
+}
+
+#[test]
+#[ignore = "takes long, needs root"]
+fn nodes_that_are_alone_choose_alike_although_their_files_number_the_groups_differently() {
+    let mut cluster = TestCluster::started_with(assigning(&[0, 1, 2, 3]), 2);
+    cluster.reload(&assigning(&[3, 0, 1, 2]), &[2]);
+    cluster.cut_off(&[2]);
+    assert_eq!(servers(&mut cluster, 1), servers(&mut cluster, 2));
 }

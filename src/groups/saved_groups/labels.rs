@@ -3,12 +3,12 @@
 //! The log has a [`Label`] for each stick id in use. Each node finds its own groups among these
 //! labels, as a standalone node finds them among those of its last file, and takes their ids.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeSet, HashMap};
 
 use super::matching::Matches;
 use super::{SavedGroup, groups_of};
 use crate::config::{GroupId, ProcessSettings, derived_ids};
-use crate::groups::StickId;
+use crate::groups::{Status, StickId};
 use crate::util::stable_hash;
 
 /// A group as a file describes it. The hashes are part of the protocol between nodes.
@@ -31,8 +31,7 @@ pub(crate) struct KnownGroups {
 impl SavedGroup {
     pub(super) fn label(&self) -> Label {
         let targets = Vec::from_iter(self.targets.iter().map(String::as_str)).join(" ");
-        let service = self.service.as_ref().map(|name| format!("service {name} "));
-        let hash = |text: String| stable_hash(&(service.clone().unwrap_or_default() + &text));
+        let hash = |text: String| hash_in(self.service.as_deref(), &text);
         Label {
             number: GroupId(self.number),
             name: self.name.as_ref().map(|name| hash(format!("name {name}"))),
@@ -60,20 +59,96 @@ pub(crate) fn labels(config: &ProcessSettings) -> Vec<Label> {
 
 /// What an operator's order belongs to: the group's name, or else its targets, and its number only
 /// if another group has the same. A server that replaces another gets its stick id, but not this.
-pub(crate) fn identities(config: &ProcessSettings) -> BTreeMap<GroupId, u64> {
-    let labels = labels(config);
+pub(crate) fn identities(labels: &[Label]) -> Vec<u64> {
     let mut counts: HashMap<u64, usize> = HashMap::new();
-    for label in &labels {
+    for label in labels {
         *counts.entry(label.identity()).or_default() += 1;
     }
     let identity = |label: &Label| match counts[&label.identity()] {
-        1 => (label.number, label.identity()),
-        _ => (
-            label.number,
-            stable_hash(&format!("number {}", label.number)),
-        ),
+        1 => label.identity(),
+        _ => stable_hash(&format!("number {}", label.number)),
     };
     labels.iter().map(identity).collect()
+}
+
+/// The identities that a group could have which an operator calls `NAME` or `SERVICE/NAME`.
+pub(crate) fn identities_of_name(config: &ProcessSettings, wanted: &str) -> Vec<u64> {
+    let services = config
+        .services
+        .iter()
+        .map(|it| (it.name.as_deref(), wanted));
+    let named = wanted
+        .split_once('/')
+        .map(|(service, name)| (Some(service), name));
+    let hashes = services
+        .chain(named)
+        .map(|(service, name)| hash_in(service, &format!("name {name}")));
+    hashes.collect()
+}
+
+fn hash_in(service: Option<&str>, text: &str) -> u64 {
+    let service = service.map(|name| format!("service {name} "));
+    stable_hash(&(service.unwrap_or_default() + text))
+}
+
+/// How a new configuration changes the identities of a node's groups.
+#[derive(Debug, Default)]
+pub(crate) struct IdentityChanges {
+    /// The old identity and the new one.
+    pub renamed: Vec<(u64, u64)>,
+    pub removed: BTreeSet<u64>,
+    /// The lasting orders of groups that come back or are renamed, and their end under the old identities.
+    pub brought_along: Vec<(u64, Option<Status>)>,
+}
+
+impl IdentityChanges {
+    /// `before` has the place in `old` of each new group.
+    pub(super) fn find(old: &[SavedGroup], new: &[SavedGroup], before: &[Option<usize>]) -> Self {
+        let (mut changes, old_identities) = (IdentityChanges::default(), saved_identities(old));
+        let in_force = old
+            .iter()
+            .zip(&old_identities)
+            .filter(|(it, _)| !it.is_gone);
+        changes
+            .removed
+            .extend(in_force.filter_map(|(_, identity)| *identity));
+        for (identity, at) in saved_identities(new).into_iter().zip(before) {
+            let Some((identity, at)) = identity.zip(*at) else {
+                continue;
+            };
+            if let Some(was) = old_identities[at] {
+                changes.removed.remove(&was);
+                changes
+                    .renamed
+                    .extend((was != identity).then_some((was, identity)));
+            }
+            let was = old_identities[at].filter(|was| *was != identity);
+            if let Some(order) = old[at].order.filter(|_| old[at].is_gone || was.is_some()) {
+                // Ends come first: another group may get that identity.
+                changes
+                    .brought_along
+                    .splice(..0, was.map(|was| (was, None)));
+                changes.brought_along.push((identity, Some(order.status())));
+            }
+        }
+        changes
+    }
+}
+
+/// The identity of each saved group. One that is gone has none if a configured group has the same.
+pub(super) fn saved_identities(groups: &[SavedGroup]) -> Vec<Option<u64>> {
+    let in_force = groups.iter().filter(|it| !it.is_gone);
+    let labels: Vec<Label> = in_force.map(SavedGroup::label).collect();
+    let taken: BTreeSet<u64> = labels.iter().map(|it| it.identity()).collect();
+    let mut of_configured = identities(&labels).into_iter();
+    let identity = |group: &SavedGroup| {
+        if group.is_gone {
+            Some(group.label().identity()).filter(|it| !taken.contains(it))
+        } else {
+            of_configured.next()
+        }
+    };
+    groups.iter().map(identity).collect()
 }
 
 impl KnownGroups {

@@ -13,8 +13,8 @@ mod labels; // the stick ids of a cluster
 mod matching; // which group of the new configuration is which old one
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
-use std::fs::File;
-use std::io::{self, ErrorKind, Read};
+
+use std::io::{self, ErrorKind};
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -22,12 +22,13 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use crate::config::{GroupId, GroupSettings, ProcessSettings, ServiceId};
-use crate::groups::{GroupRegistry, Groups, Status, StickId};
+use crate::groups::{GroupRegistry, Status, StickId};
 use crate::net::address::Port;
-use crate::util::state_file::{self, set_aside_now, with_suffix};
+use crate::util::state_file::{Disk, KeptFile, RealDisk, set_aside_now, with_suffix};
 
 pub use labels::Label;
-pub(crate) use labels::{KnownGroups, identities, labels};
+use labels::saved_identities;
+pub(crate) use labels::{IdentityChanges, KnownGroups, identities, identities_of_name, labels};
 pub use matching::Renumbering;
 
 /// The version of the format.
@@ -40,7 +41,7 @@ const MAX_GONE: usize = 1_000;
 /// The groups as they were last in force.
 #[derive(Debug)]
 pub struct SavedGroups {
-    path: PathBuf,
+    file: KeptFile,
     groups: Vec<SavedGroup>,
 }
 
@@ -126,8 +127,16 @@ impl SavedGroups {
     /// # Errors
     /// When the file cannot be read. It may be sound, so it is left unchanged.
     pub fn load(stick_table_path: &Path) -> Result<SavedGroups, LoadError> {
+        SavedGroups::load_from(stick_table_path, Arc::new(RealDisk))
+    }
+
+    pub(crate) fn load_from(
+        stick_table_path: &Path,
+        disk: Arc<dyn Disk>,
+    ) -> Result<SavedGroups, LoadError> {
         let path = path_beside(stick_table_path);
-        let groups = match read_file(&path) {
+        let file = KeptFile::new(path.clone(), disk);
+        let groups = match read_file(&file) {
             Ok(groups) => groups,
             Err(error) if error.kind() == ErrorKind::InvalidData => {
                 let aside = set_aside_now(&path);
@@ -143,21 +152,21 @@ impl SavedGroups {
             }
             Err(source) => return Err(LoadError { path, source }),
         };
-        Ok(SavedGroups { path, groups })
+        Ok(SavedGroups { file, groups })
     }
 
     /// Reads the file for `tcpffee check`, which changes nothing. A file that cannot be read counts
     /// as empty.
     pub fn read(stick_table_path: &Path) -> SavedGroups {
-        let path = path_beside(stick_table_path);
-        let groups = read_file(&path).unwrap_or_default();
-        SavedGroups { path, groups }
+        let file = KeptFile::new(path_beside(stick_table_path), Arc::new(RealDisk));
+        let groups = read_file(&file).unwrap_or_default();
+        SavedGroups { file, groups }
     }
 
     /// Checks that [`SavedGroups::load`] would succeed. Nothing is changed.
     pub(crate) fn check_readable(stick_table_path: &Path) -> Result<(), LoadError> {
         let path = path_beside(stick_table_path);
-        match read_file(&path) {
+        match read_file(&KeptFile::new(path.clone(), Arc::new(RealDisk))) {
             Err(source) if source.kind() != ErrorKind::InvalidData => {
                 Err(LoadError { path, source })
             }
@@ -187,7 +196,7 @@ impl SavedGroups {
             assign_cluster_ids(&mut groups, &known);
         }
         let is_waiting = |&(at, group): &(usize, &SavedGroup)| {
-            group.order.is_some() && !renumbering.before.contains(&Some(at))
+            group.has_order() && !renumbering.before.contains(&Some(at))
         };
         let waiting = self.groups.iter().enumerate().filter(is_waiting);
         let mut gone: Vec<SavedGroup> = waiting
@@ -198,10 +207,16 @@ impl SavedGroups {
             })
             .collect();
         gone.drain(..gone.len().saturating_sub(MAX_GONE));
+        let identities = if config.peers.is_empty() {
+            IdentityChanges::default()
+        } else {
+            IdentityChanges::find(&self.groups, &groups, &renumbering.before)
+        };
         groups.extend(gone);
         GroupUpdate {
             groups,
             renumbering,
+            identities,
         }
     }
 
@@ -250,7 +265,7 @@ impl SavedGroups {
                 log::error!(
                     "cannot write {}: {error}; after a restart, renumbered groups may lose their clients, \
                      and orders of `tcpffee drain --keep` may be lost",
-                    self.path.display()
+                    self.file.path().display()
                 );
             }
         }
@@ -276,7 +291,7 @@ impl SavedGroups {
         if has_changed && let Err(error) = self.write() {
             log::error!(
                 "cannot write {}: {error}; after a restart, clients may get another address of a host name",
-                self.path.display()
+                self.file.path().display()
             );
         }
     }
@@ -325,51 +340,76 @@ impl SavedGroups {
         self.write()
     }
 
-    /// The groups whose last orders the cluster's log lacks.
-    pub(crate) fn unsent(&self) -> impl Iterator<Item = GroupId> + '_ {
-        let unsent = self.groups.iter().filter(|it| it.is_unsent && !it.is_gone);
-        unsent.map(|group| GroupId(group.number))
+    /// The identities and lasting orders of the groups whose last orders the cluster's log lacks.
+    pub(crate) fn unsent(&self) -> Vec<(u64, Option<Status>)> {
+        let groups = saved_identities(&self.groups).into_iter().zip(&self.groups);
+        let unsent = groups.filter(|(_, it)| it.is_unsent);
+        unsent
+            .filter_map(|(identity, it)| Some((identity?, it.order.map(LastingOrder::status))))
+            .collect()
     }
 
-    /// Records the lasting orders in force, which other nodes may have given.
-    pub(crate) fn save_orders(&mut self, groups: &Groups, unsent: &BTreeSet<GroupId>) {
+    /// Records the lasting orders of a cluster. `order_of` gets a group's identity, its number unless it is
+    /// gone, and its saved order. It returns the order in force, and whether the log lacks it.
+    pub(crate) fn save_orders(
+        &mut self,
+        mut order_of: impl FnMut(u64, Option<GroupId>, Option<Status>) -> (Option<Status>, bool),
+    ) {
         let mut has_changed = false;
-        for saved in self.groups.iter_mut().filter(|group| !group.is_gone) {
-            let Some(group) = groups.get(GroupId(saved.number)) else {
-                continue;
-            };
-            let order = group.counters.lasting_order.get();
-            let now = (order.and_then(LastingOrder::of), unsent.contains(&group.id));
+        for (identity, saved) in saved_identities(&self.groups)
+            .into_iter()
+            .zip(&mut self.groups)
+        {
+            let Some(identity) = identity else { continue };
+            let number = (!saved.is_gone).then_some(GroupId(saved.number));
+            let (order, is_unsent) =
+                order_of(identity, number, saved.order.map(LastingOrder::status));
+            let now = (order.and_then(LastingOrder::of), is_unsent);
             has_changed |= now != (saved.order, saved.is_unsent);
             (saved.order, saved.is_unsent) = now;
         }
+        self.groups.retain(|it| !it.is_gone || it.has_order());
         if has_changed && let Err(error) = self.write() {
             log::error!(
                 "cannot write {}: {error}; after a restart without a leader, orders may be outdated",
-                self.path.display()
+                self.file.path().display()
             );
         }
+    }
+
+    /// The identities of the groups with a lasting order that are not configured any more, and have this name
+    /// or former number.
+    pub(crate) fn removed_identities(&self, wanted: &str) -> Vec<u64> {
+        let groups = saved_identities(&self.groups).into_iter().zip(&self.groups);
+        let found = groups.filter(|(_, it)| it.is_removed_as(wanted) && it.order.is_some());
+        found.filter_map(|(identity, _)| identity).collect()
+    }
+
+    /// Whether the last write has failed.
+    pub(crate) fn is_unsaved(&self) -> bool {
+        self.file.is_unsaved()
+    }
+
+    /// Repeats the last write, if it has failed.
+    pub(crate) fn retry(&mut self) {
+        self.file.retry();
     }
 
     /// Ends the order for a group that is not configured any more, by its name or its former
     /// number. `None`: there is no such group.
     pub fn end_order_of_removed(&mut self, wanted: &str) -> Option<io::Result<()>> {
-        let is_wanted = |group: &SavedGroup| {
-            let number = group.number.to_string();
-            let names = [group.name.clone(), group.full_name(), Some(number)];
-            group.is_gone && names.contains(&Some(wanted.to_owned()))
-        };
         let before = self.groups.len();
-        self.groups.retain(|group| !is_wanted(group));
+        self.groups.retain(|group| !group.is_removed_as(wanted));
         (self.groups.len() < before).then(|| self.write())
     }
 
-    fn write(&self) -> io::Result<()> {
+    fn write(&mut self) -> io::Result<()> {
         let file = FileRef {
             version: VERSION,
             groups: &self.groups,
         };
-        state_file::replace(&self.path, &serde_json::to_vec(&file)?)
+        let bytes = serde_json::to_vec(&file)?;
+        self.file.write(Some(bytes))
     }
 }
 
@@ -378,12 +418,18 @@ impl SavedGroups {
 pub struct GroupUpdate {
     groups: Vec<SavedGroup>,
     renumbering: Renumbering,
+    identities: IdentityChanges,
 }
 
 impl GroupUpdate {
     /// Warnings for the operator about renumbered groups.
     pub fn warnings(&self) -> &[String] {
         &self.renumbering.warnings
+    }
+
+    /// Empty on a standalone node.
+    pub(crate) fn identities(&self) -> &IdentityChanges {
+        &self.identities
     }
 
     /// Sets the stick ids and lasting orders for the next generation; `config` is the compared
@@ -466,6 +512,21 @@ impl SavedGroup {
         self.stick_id.unwrap_or(self.number)
     }
 
+    /// Whether it has a lasting order, or the log of a cluster has to learn that it has none.
+    fn has_order(&self) -> bool {
+        self.order.is_some() || self.is_unsent
+    }
+
+    /// Whether it is gone, and had this name or number.
+    fn is_removed_as(&self, wanted: &str) -> bool {
+        let names = [
+            self.name.clone(),
+            self.full_name(),
+            Some(self.number.to_string()),
+        ];
+        self.is_gone && names.contains(&Some(wanted.to_owned()))
+    }
+
     fn full_name(&self) -> Option<String> {
         Some(format!(
             "{}/{}",
@@ -497,10 +558,9 @@ impl LastingOrder {
 }
 
 /// Reads the groups; a missing file has none. `InvalidData`: it is damaged.
-fn read_file(path: &Path) -> io::Result<Vec<SavedGroup>> {
-    let mut bytes = Vec::new();
-    match File::open(path) {
-        Ok(file) => file.take(MAX_FILE_BYTES).read_to_end(&mut bytes)?,
+fn read_file(file: &KeptFile) -> io::Result<Vec<SavedGroup>> {
+    let bytes = match file.read(MAX_FILE_BYTES) {
+        Ok(bytes) => bytes,
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
         Err(error) => return Err(error),
     };

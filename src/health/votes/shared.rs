@@ -11,6 +11,7 @@ use tcpffee_raft::ids::{NodeId, Term};
 use crate::config::HealthCheck;
 use crate::health::check_id::CheckKey;
 use crate::health::streak::CheckState;
+use crate::stick_table::replicated::node::SharedPhase;
 use crate::util::clock::Millis;
 
 use super::node::Disagreements;
@@ -30,8 +31,7 @@ struct Shared {
     applied: ArcSwapOption<VoteState>,
     /// The term in which this node leads; 0 if it does not.
     leader_term: AtomicU64,
-    /// The node serves alone, so its own checks decide.
-    is_alone: AtomicBool,
+    phase: SharedPhase,
     /// See [`SharedVotes::are_outdated`].
     are_outdated: AtomicBool,
     disagreements: Mutex<Disagreements>,
@@ -44,13 +44,18 @@ struct Shared {
 impl SharedVotes {
     /// The votes of a cluster that this node is part of.
     pub fn new(node: NodeId) -> SharedVotes {
+        SharedVotes::in_phase(node, SharedPhase::default())
+    }
+
+    /// The same for a node that may serve alone.
+    pub(crate) fn in_phase(node: NodeId, phase: SharedPhase) -> SharedVotes {
         let (wake, woken) = bounded(1);
         SharedVotes(Arc::new(Shared {
             node,
             state: ArcSwap::default(),
             applied: ArcSwapOption::empty(),
             leader_term: AtomicU64::new(0),
-            is_alone: AtomicBool::new(false),
+            phase,
             are_outdated: AtomicBool::new(false),
             disagreements: Mutex::default(),
             offer: ArcSwap::default(),
@@ -89,14 +94,9 @@ impl SharedVotes {
         self.0.applied.store(None);
     }
 
-    pub(crate) fn set_alone(&self, is_alone: bool) {
-        if self.0.is_alone.swap(is_alone, Ordering::AcqRel) != is_alone {
-            self.wake();
-        }
-    }
-
+    /// Whether this node's own checks decide.
     pub(super) fn is_alone(&self) -> bool {
-        self.0.is_alone.load(Ordering::Acquire)
+        self.0.phase.get().decides_alone()
     }
 
     /// Whether the log would disable a group that this node, being alone, finds well.
@@ -133,8 +133,8 @@ impl SharedVotes {
         }
     }
 
-    /// Wakes the vote thread, because a check has changed on this node or in the log.
-    pub(in crate::health) fn wake(&self) {
+    /// Wakes the vote thread, because the phase has changed, or a check on this node or in the log.
+    pub(crate) fn wake(&self) {
         // If the channel is full, the thread will wake in any case.
         let _ = self.0.wake.try_send(());
     }

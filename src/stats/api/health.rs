@@ -101,13 +101,19 @@ impl Statistics {
         }
         if !is_rejoining {
             reasons.extend(cluster_health::reasons(&raft));
+            reasons.extend(
+                self.sources
+                    .cluster
+                    .as_ref()
+                    .and_then(|it| it.lost_majority()),
+            );
         }
         let node = self.sources.cluster.as_ref().map(|cluster| &cluster.node);
-        if node.is_some_and(|node| node.has_claims() && !node.is_alone()) {
+        if node.is_some_and(|node| node.fallback().has_claims() && !node.phase().is_alone()) {
             reasons.push("the cluster lacks clients that this node has served alone".to_owned());
         }
-        if node.is_some_and(|node| node.is_behind_other()) {
-            reasons.push("the other node has not passed on what it has served alone".to_owned());
+        if node.is_some_and(|node| node.is_behind_others()) {
+            reasons.push("another node has not passed on what it has served alone".to_owned());
         }
         let disagreements = self.sources.health.disagreements();
         reasons.extend(limited(disagreements, |line| line, "health checks"));

@@ -31,6 +31,8 @@ pub(crate) struct Agreed {
     pub groups: BTreeMap<StickId, AgreedGroup>,
     /// The members that have sent their configuration.
     pub members: BTreeMap<NodeId, AgreedMember>,
+    /// The groups that the log keeps out by an order of an operator.
+    pub ordered: BTreeMap<StickId, Status>,
     /// The status of groups by their health checks.
     pub health_statuses: Vec<HealthStatus>,
     /// The indexes of changes that wait for [`Op::Passed`](super::ops::Op::Passed), ascending,
@@ -68,7 +70,8 @@ impl Agreed {
     /// The group's status on each present member; `None` if the member lacks it.
     fn intended(&self, group: StickId) -> impl Iterator<Item = Option<Status>> {
         let present = self.members.values().filter(|member| member.present);
-        present.map(move |member| Some(member.config.group(group)?.status))
+        let ordered = *self.ordered.get(&group).unwrap_or(&Status::Up);
+        present.map(move |member| Some(member.config.group(group)?.status.max(ordered)))
     }
 
     /// Whether the group gets new clients. A backup does so only while no other group is Up, which
@@ -84,8 +87,11 @@ pub(crate) struct Roles {
     /// The number of all members, with or without a configuration.
     pub members: usize,
     pub witnesses: BTreeSet<NodeId>,
+    pub registered: BTreeSet<NodeId>,
     /// The nodes that have served clients alone which the log lacks.
     pub claiming: BTreeSet<NodeId>,
+    /// The nodes that have started cold, and have answered no client yet.
+    pub starting: BTreeSet<NodeId>,
     /// By the identity of each group.
     pub orders: BTreeMap<u64, LoggedOrder>,
     pub labels: Labels,
@@ -94,6 +100,16 @@ pub(crate) struct Roles {
     pub discovered: BTreeMap<NodeId, Arc<[Discovered]>>,
     /// How each running node makes the keys of its services.
     pub service_keys: BTreeMap<NodeId, Arc<[(ServiceId, u64)]>>,
+}
+
+/// All that the log says, except the entries.
+#[derive(Clone, Debug)]
+pub(crate) struct LogView {
+    pub agreed: Arc<Agreed>,
+    /// Never older than `agreed`.
+    pub roles: Arc<Roles>,
+    /// The newest version that every member understands.
+    pub version: u16,
 }
 
 /// The label that was last stated for each stick id.

@@ -110,6 +110,11 @@ fn put_op(out: &mut Vec<u8>, op: &Op) {
             out.put_u8(7);
             put_key(out, key.as_ref());
         }
+        Op::SetConfig(config) if config.has_identities() => {
+            out.put_u8(34);
+            put_member_config(out, config);
+            put_identities(out, config);
+        }
         Op::SetConfig(config) => {
             out.put_u8(8);
             put_member_config(out, config);
@@ -172,7 +177,13 @@ fn put_op(out: &mut Vec<u8>, op: &Op) {
             put_order(out, *order);
             put_varint(out, number.0.into());
         }
+        Op::DerivedOrder { order, seen } => {
+            out.put_u8(36);
+            put_order(out, *order);
+            put_varint(out, seen.0);
+        }
         Op::Witness => out.put_u8(22),
+        Op::Starting(is_starting) => out.put_slice(&[35, u8::from(*is_starting)]),
         Op::Claiming(has_claims) => out.put_slice(&[23, u8::from(*has_claims)]),
         Op::Labels(labels) => {
             out.put_u8(24);
@@ -379,6 +390,20 @@ fn get_op(reader: &mut Reader<'_>) -> Result<Op> {
             key: get_key(reader)?,
             version: get_index(reader)?,
             activity: get_time(reader)?,
+        },
+        34 => {
+            let mut config = get_member_config(reader)?;
+            get_identities(reader, &mut config)?;
+            // Otherwise it has kind 8.
+            if !config.has_identities() {
+                return Err(Malformed::OutOfRange);
+            }
+            Op::SetConfig(config)
+        }
+        35 => Op::Starting(reader.flag()?),
+        36 => Op::DerivedOrder {
+            order: get_order(reader)?,
+            seen: get_index(reader)?,
         },
         other => return Err(Malformed::UnknownKind(other)),
     })

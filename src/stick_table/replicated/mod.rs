@@ -33,7 +33,7 @@ pub mod node; // what a node answers its connections, and reports to the log
 pub mod exercise; // checks for arbitrary bytes, for tests and fuzz targets
 
 pub use agreed::AgreedGroup;
-pub(crate) use agreed::{Labels, MAX_NAMES, Roles};
+pub(crate) use agreed::{Labels, LogView, MAX_NAMES, Roles};
 pub use idle_checks::IdleCheck;
 pub use replica::Replica;
 

@@ -18,7 +18,7 @@ pub(crate) use crate::config::StickTableFull;
 
 /// The newest version of commands that this build understands. Each node tells it to the others.
 /// Commands are proposed in the version that [`Replica::version`](super::Replica::version) gives.
-pub const VERSION: u16 = 3;
+pub const VERSION: u16 = 4;
 
 /// Since this version the log can ask nodes which entries are idle. Older commands can't have
 /// `Op::Returned`, `Op::Unreached` and `Op::Checked`.
@@ -51,6 +51,20 @@ pub(crate) const SERVICES: u16 = 3;
 
 /// Since this version the log takes [`Op::Place`], [`Op::Ask`] and [`Op::Answer`].
 pub(crate) const QUESTIONS: u16 = 3;
+
+/// Since this version the log takes [`Op::Starting`], and forgets the announcements of a silent node. A claim
+/// from before a crash never makes an entry look used.
+pub(super) const STARTS: u16 = 4;
+
+/// Since this version a node states its groups with their identities, and without operators' orders. The
+/// log applies those itself, and takes [`Op::DerivedOrder`].
+pub(crate) const APPLIED_ORDERS: u16 = 4;
+
+/// Nodes before this version hash the number of a group when they are alone.
+pub(super) const HASHED_STICK_IDS: u16 = 4;
+
+/// The stick id for an order that overrides no file.
+pub(crate) const NO_GROUP: StickId = StickId(u32::MAX);
 
 /// Operations of one node, applied one after the other at one index of the log.
 #[derive(Clone, Debug, PartialEq)]
@@ -211,10 +225,20 @@ pub(crate) enum Op {
         /// The group's stick id.
         number: StickId,
     },
+    /// An order that a node has derived from the log, such as the end of a plain one. It must not replace a
+    /// newer one, however long it is on its way.
+    DerivedOrder {
+        /// The order.
+        order: GroupOrder,
+        /// It applies only if the log has no order for the group after this index.
+        seen: Index,
+    },
     /// The node is a witness: it has no configuration, and does not count for settings.
     Witness,
     /// Whether the node has clients that it has not claimed yet.
     Claiming(bool),
+    /// Whether the node's process has started cold, and has answered no client yet.
+    Starting(bool),
     /// What the node's file says about each stick id of its configuration.
     Labels(Vec<(StickId, Label)>),
     /// All nodes are to use this address of a host name.
@@ -303,6 +327,19 @@ pub struct GroupOrder {
 }
 
 impl GroupOrder {
+    /// The state of a group that has no plain order.
+    pub(crate) fn lasting(group: u64, lasting: Option<Status>) -> GroupOrder {
+        GroupOrder {
+            group,
+            status: lasting,
+            lasting,
+        }
+    }
+
+    pub(crate) fn without_plain(self) -> GroupOrder {
+        GroupOrder::lasting(self.group, self.lasting)
+    }
+
     pub(crate) fn keeps_out(self) -> bool {
         self.status > Some(Status::Up)
     }
@@ -342,6 +379,9 @@ impl Op {
             Op::Returned { .. } | Op::Unreached { .. } | Op::Checked(_) => IDLE_CHECKS,
             Op::AssignUnanswered { .. } | Op::RenewUnanswered { .. } => UNANSWERED_CLIENTS,
             Op::Exchanged { .. } => EXCHANGES,
+            Op::Starting(_) => STARTS,
+            Op::DerivedOrder { .. } => APPLIED_ORDERS,
+            Op::SetConfig(config) if config.has_identities() => APPLIED_ORDERS,
             Op::Claim(_) | Op::Claiming(_) | Op::Expire { .. } => CLAIMS,
             Op::Order { .. } | Op::Witness => ORDERS,
             Op::Labels(_) | Op::Address { .. } => LABELS,
@@ -367,6 +407,10 @@ impl Op {
         match self {
             op if op.version() <= known => Some(op),
             Op::AssignUnanswered { client, group } => Some(Op::Assign { client, group }),
+            Op::DerivedOrder { order, .. } if known >= ORDERS => Some(Op::Order {
+                order,
+                number: NO_GROUP,
+            }),
             Op::Claim(claim) => Some(Op::Assign {
                 client: ClientKey::Key(claim.key),
                 group: Some(claim.group),
@@ -441,7 +485,7 @@ impl ClientKey {
     }
 }
 
-/// The stick table's part of a node's configuration, including its operators' orders.
+/// The stick table's part of a node's configuration.
 #[derive(Clone, Debug, PartialEq, Default)]
 pub(crate) struct MemberConfig {
     /// `expiration`, in milliseconds.
@@ -455,6 +499,10 @@ pub(crate) struct MemberConfig {
 }
 
 impl MemberConfig {
+    pub fn has_identities(&self) -> bool {
+        self.groups.iter().any(|group| group.identity.is_some())
+    }
+
     /// One group.
     pub fn group(&self, id: StickId) -> Option<&MemberGroup> {
         let at = self.groups.binary_search_by_key(&id, |group| group.id);
@@ -467,7 +515,9 @@ impl MemberConfig {
 pub(crate) struct MemberGroup {
     /// The group.
     pub id: StickId,
-    /// Its status by the file and by operators.
+    /// What operators' orders know it by: [`GroupOrder::group`].
+    pub identity: Option<u64>,
+    /// Its status by the file. Without an identity, also by operators.
     pub status: Status,
     /// Its share of new clients.
     pub weight: u32,
@@ -487,6 +537,16 @@ pub(crate) struct HealthStatus {
 }
 
 impl HealthStatus {
+    /// The statuses for one command, ascending by group. If they are many, their reasons are cut further.
+    pub fn for_log(mut statuses: Vec<(StickId, Status, String)>) -> Vec<HealthStatus> {
+        statuses.sort_by_key(|(group, ..)| *group);
+        let each = MAX_ALL_REASONS_BYTES / statuses.len().max(1);
+        let cut = |(group, status, reason): &(_, _, String)| {
+            HealthStatus::new(*group, *status, truncated(reason, each))
+        };
+        statuses.iter().map(cut).collect()
+    }
+
     /// A status; a longer reason is cut.
     pub fn new(group: StickId, status: Status, reason: &str) -> HealthStatus {
         HealthStatus {
@@ -499,6 +559,9 @@ impl HealthStatus {
 
 /// Most bytes of the reason in a `HealthStatus`.
 pub const MAX_REASON_BYTES: usize = 256;
+
+/// Most bytes of all reasons in one command: a quarter of what the log takes.
+const MAX_ALL_REASONS_BYTES: usize = 256 * 1024;
 
 /// The result of a [`Batch`].
 #[derive(Clone, Debug, PartialEq)]

@@ -12,7 +12,7 @@ use crossbeam_utils::CachePadded;
 use tcpffee_raft::ids::{Index, LogTime, NodeId};
 use tcpffee_raft::membership::MAX_MEMBERS;
 
-use super::agreed::{Agreed, Roles};
+use super::agreed::{Agreed, LogView, Roles};
 use super::entry::{Entry, EntryState};
 use super::history::StatusHistory;
 use super::idle_checks::IdleChecks;
@@ -131,7 +131,7 @@ impl Replica {
     }
 
     /// Whether the key has an entry, and no server has answered its client.
-    pub(super) fn is_unanswered(&self, key: KeyRef<'_>) -> bool {
+    pub(crate) fn is_unanswered(&self, key: KeyRef<'_>) -> bool {
         self.visits(key) == Some(Visits::Unanswered)
     }
 
@@ -191,6 +191,14 @@ impl Replica {
     /// What the nodes have agreed on.
     pub(crate) fn load_agreed(&self) -> Arc<Agreed> {
         self.agreed.load_full()
+    }
+
+    pub(crate) fn view(&self) -> LogView {
+        LogView {
+            agreed: self.load_agreed(),
+            roles: self.roles(),
+            version: self.version(),
+        }
     }
 
     pub(crate) fn roles(&self) -> Arc<Roles> {

@@ -13,7 +13,7 @@ use crate::util::clock::Millis;
 
 /// How a client has used its group.
 #[derive(Clone, Debug)]
-pub(in crate::stick_table) struct Use {
+pub(crate) struct Use {
     pub key: Key,
     pub group: StickId,
     pub visits: Visits,
@@ -46,6 +46,12 @@ impl Table {
             .has_one_policy
             .store(true, std::sync::atomic::Ordering::Relaxed);
         self
+    }
+
+    /// Whether the hash takes the numbers of groups, and not their stick ids.
+    pub(in crate::stick_table) fn hash_numbers(&self, hashes_numbers: bool) {
+        let setting = &self.balancer.hashes_numbers;
+        setting.store(hashes_numbers, std::sync::atomic::Ordering::Relaxed);
     }
 
     /// Replaces the stick ids of groups.
@@ -99,7 +105,7 @@ impl Table {
     }
 
     /// Up to `limit` entries from a position on, and where to continue.
-    pub(in crate::stick_table) fn uses(
+    pub(crate) fn uses(
         &self,
         from: Cursor,
         limit: usize,

@@ -62,7 +62,9 @@ pub(super) enum Table {
     Assigning,
     /// They are reset: by `no_quorum = "refuse"`, or because the cluster rejects this node.
     Refusing,
-    /// They wait or are reset, but on all nodes: this one is connected to all others, and none leads.
+    /// They are reset by `no_quorum = "refuse"`, and this node hears no other one.
+    CutOff,
+    /// They wait or are reset, but on all nodes: this one hears all others, and none leads.
     NoLeaderAnywhere,
 }
 
@@ -94,7 +96,7 @@ pub(super) struct History {
     /// The last state of the stick table, and since when.
     table: Option<(Table, Millis)>,
     /// The table has answered clients, and has had no lasting trouble since.
-    has_table: bool,
+    pub has_table: bool,
     trouble_since: Option<Millis>,
     offers_current_at: Option<Millis>,
     /// Since when a node with a better offer has reached a group that this node cannot reach.
@@ -141,6 +143,7 @@ impl History {
             Table::NoLeaderAnywhere if is_settled => self.trouble_since = None,
             Table::Waiting if trouble > longest_wait => self.has_table = false,
             Table::Refusing if trouble > SETTLED => self.has_table = false,
+            Table::CutOff => self.has_table = false,
             _ => {}
         }
         self.has_table

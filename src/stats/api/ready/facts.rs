@@ -1,15 +1,18 @@
 //! Reads the facts for the decision from the running process.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
+use crate::util::clock::Millis;
 use tcpffee_raft::driver::{Status as RaftStatus, Trouble, boot_time};
+use tcpffee_raft::ids::NodeId;
 use tcpffee_raft::transport::{LinkState, PeerStatus};
 
 use super::decision::{ClusterFacts, Facts, GroupFacts, Source, Table};
 use crate::cluster::ClusterView;
 use crate::config::NoQuorum;
 use crate::groups::{Group, Groups, Target};
-use crate::health::HealthView;
+
 use crate::proxy::generation::Generation;
 use crate::proxy::service::Service;
 use crate::stats::Sources;
@@ -17,8 +20,52 @@ use crate::stick_table::replicated::node::NodeStats;
 
 /// How much later than another node this one may get the first address of a name: two lookups.
 const LOOKUP_LAG: Duration = Duration::from_secs(10);
+/// A node without a leader hears another one within this time, unless elections are set to be slow.
+const ANSWERED_WITHIN: Duration = Duration::from_millis(700);
 
-pub(super) fn read(sources: &Sources) -> Facts {
+/// Which other voters a node has heard since it has had no leader. A silent cut leaves its connections open
+/// for seconds, but its requests for votes get no answer.
+#[derive(Debug, Default)]
+pub(super) struct Hearing {
+    /// The messages from each peer at the first look without a leader.
+    before: Option<BTreeMap<NodeId, u64>>,
+    since: Millis,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Heard {
+    All,
+    Some,
+    Nobody,
+}
+
+impl Hearing {
+    pub fn update(&mut self, raft: &RaftStatus, now: Millis) -> Heard {
+        // A node whose disk hangs asks for no votes.
+        if raft.leader.is_some() || raft.trouble == Some(Trouble::DiskHangs) {
+            self.before = None;
+            return Heard::All;
+        }
+        let voters = raft.peers.iter().filter(|it| raft.voters.contains(&it.id));
+        let received: BTreeMap<_, _> = voters
+            .map(|it| (it.id, it.incoming[0].counters.received_messages))
+            .collect();
+        if self.before.is_none() {
+            self.since = now;
+        }
+        let before = self.before.get_or_insert_with(|| received.clone());
+        let heard = received
+            .iter()
+            .filter(|&(id, count)| before.get(id) != Some(count));
+        match heard.count() {
+            count if count == received.len() => Heard::All,
+            0 if now.since(self.since) >= ANSWERED_WITHIN => Heard::Nobody,
+            _ => Heard::Some,
+        }
+    }
+}
+
+pub(super) fn read(sources: &Sources, hearing: &mut Hearing) -> Facts {
     let generation = sources.proxy.in_force();
     let cluster = sources.cluster.as_ref();
     let of_services = generation
@@ -28,7 +75,7 @@ pub(super) fn read(sources: &Sources) -> Facts {
     Facts {
         is_stopping: !sources.proxy.is_accepting(),
         source: of_services.fold(Source::Held, Source::max),
-        cluster: cluster.map(|cluster| of_cluster(cluster, &generation, &sources.health)),
+        cluster: cluster.map(|cluster| of_cluster(cluster, &generation, sources, hearing)),
     }
 }
 
@@ -49,7 +96,13 @@ pub(super) fn source(service: &Service, groups: &Groups) -> Source {
     }
 }
 
-fn of_cluster(cluster: &ClusterView, generation: &Generation, health: &HealthView) -> ClusterFacts {
+fn of_cluster(
+    cluster: &ClusterView,
+    generation: &Generation,
+    sources: &Sources,
+    hearing: &mut Hearing,
+) -> ClusterFacts {
+    let health = &sources.health;
     let (node, raft) = (cluster.node.stats(), cluster.stick_table.status());
     let groups = generation.groups.iter().map(|group| {
         let has_addresses = group.targets().values().all(Target::has_endpoint);
@@ -65,8 +118,8 @@ fn of_cluster(cluster: &ClusterView, generation: &Generation, health: &HealthVie
     });
     ClusterFacts {
         node: raft.node,
-        table: match table(&node, &raft) {
-            _ if cluster.node.is_behind_other() => Table::Refusing,
+        table: match table(&node, &raft, hearing.update(&raft, sources.clock.now())) {
+            _ if cluster.node.is_behind_others() => Table::Refusing,
             Table::Waiting if starts_alone(cluster, &node, &raft) => Table::Starting,
             table => table,
         },
@@ -77,13 +130,14 @@ fn of_cluster(cluster: &ClusterView, generation: &Generation, health: &HealthVie
     }
 }
 
-pub(super) fn table(node: &NodeStats, raft: &RaftStatus) -> Table {
+pub(super) fn table(node: &NodeStats, raft: &RaftStatus, heard: Heard) -> Table {
     let no_quorum = node.has_lost_quorum.then_some(node.policy.no_quorum);
     match no_quorum {
         _ if node.rejected.is_some() => Table::Refusing,
         None if node.has_lease && node.is_stated => Table::Leased,
         Some(NoQuorum::Assign) => Table::Assigning,
-        _ if has_no_leader_anywhere(raft) => Table::NoLeaderAnywhere,
+        Some(NoQuorum::Refuse) if heard == Heard::Nobody => Table::CutOff,
+        _ if heard == Heard::All && has_no_leader_anywhere(raft) => Table::NoLeaderAnywhere,
         Some(NoQuorum::Refuse) => Table::Refusing,
         None => Table::Waiting,
     }

@@ -67,6 +67,7 @@ pub(crate) struct Ready {
 #[derive(Default)]
 pub(super) struct Readiness {
     history: History,
+    hearing: facts::Hearing,
     /// The reasons of the last answer; `None` until the node is ready for the first time.
     reasons: Option<Vec<String>>,
 }
@@ -90,6 +91,7 @@ impl Readiness {
 
     pub fn take_over(&mut self, handed: &HandedReadiness) {
         self.reasons.clone_from(&handed.reasons);
+        self.history.has_table = handed.reasons.as_ref().is_some_and(Vec::is_empty);
         let behind_since = &mut self.history.behind_since;
         for &(node, group, since) in &handed.behind_since {
             behind_since.insert((NodeId(node), group), since);
@@ -128,7 +130,7 @@ impl Statistics {
             let ready = reasons.is_empty();
             return Ready { ready, reasons };
         }
-        let facts = facts::read(&self.sources);
+        let facts = facts::read(&self.sources, &mut readiness.hearing);
         let (not_ready, offer) = readiness.history.decide(&facts, self.sources.clock.now());
         self.sources.health.set_offer(offer);
         let ready = Ready {

@@ -5,8 +5,9 @@ use std::time::Duration;
 use tcpffee_raft::driver::{Status as RaftStatus, Trouble};
 use tcpffee_raft::ids::NodeId;
 
-use super::decision::Table::{Assigning, Leased, NoLeaderAnywhere, Refusing, Waiting};
+use super::decision::Table::{Assigning, CutOff, Leased, NoLeaderAnywhere, Refusing, Waiting};
 use super::decision::{ClusterFacts, Facts, GroupFacts, History, Source};
+use super::facts::{Heard, Hearing};
 use crate::config::NoQuorum;
 use crate::groups::Status::{Disabled, Draining, Up};
 use crate::groups::StickId;
@@ -283,6 +284,7 @@ fn only_lasting_trouble_of_its_own_table_makes_a_node_not_ready() {
         ("election", "LWWL", "++++"),
         ("shared settings change", "LRRL", "++++"),
         ("rejected", "LRRRL", "+++-+"),
+        ("cut off", "LCWL", "+--+"),
         ("refuse", "LWWWRRWL", "++++---+"),
         ("assign", "LWWWWWWAAAWL", "++++++++++++"),
         ("one disk hangs", "LWWWAWWWWWAWL", "+++++++++---+"),
@@ -296,6 +298,7 @@ fn only_lasting_trouble_of_its_own_table_makes_a_node_not_ready() {
                 'W' => Waiting,
                 'A' => Assigning,
                 'R' => Refusing,
+                'C' => CutOff,
                 _ => NoLeaderAnywhere,
             };
             let (not_ready, _) = history.decide(&facts(cluster), Millis(second * 1_000));
@@ -322,6 +325,45 @@ fn after_its_disk_has_failed_a_node_follows_no_quorum_unless_it_is_rejected() {
         let mut node = serving_node();
         (node.has_lease, node.has_lost_quorum) = (false, true);
         (node.policy.no_quorum, node.rejected) = (no_quorum, rejected);
-        assert_eq!(super::facts::table(&node, &raft), expected);
+        assert_eq!(super::facts::table(&node, &raft, Heard::All), expected);
     }
+}
+
+#[test]
+fn a_node_without_a_leader_is_cut_off_if_it_hears_nobody_although_its_connections_look_open() {
+    let mut raft = RaftStatus {
+        leader: None,
+        ..leader()
+    };
+    raft.voters = raft
+        .peers
+        .iter()
+        .map(|it| it.id)
+        .chain([raft.node])
+        .collect();
+    let mut node = serving_node();
+    (node.has_lease, node.has_lost_quorum, node.policy.no_quorum) = (false, true, NoQuorum::Refuse);
+    let mut hearing = Hearing::default();
+    assert_eq!(
+        hearing.update(&raft, Millis(0)),
+        Heard::Some,
+        "it is too early to say"
+    );
+    assert_eq!(hearing.update(&raft, Millis(1_000)), Heard::Nobody);
+    assert_eq!(super::facts::table(&node, &raft, Heard::Nobody), CutOff);
+    for peer in &mut raft.peers {
+        peer.incoming[0].counters.received_messages += 1;
+    }
+    assert_eq!(hearing.update(&raft, Millis(2_000)), Heard::All);
+}
+
+#[test]
+fn a_node_that_is_alone_stays_ready_through_an_upgrade() {
+    let mut old = super::Readiness::default();
+    old.record(&[]);
+    let mut new = super::Readiness::default();
+    new.take_over(&old.hand_over());
+    let mut cluster = cluster_facts(0, 0);
+    cluster.table = Assigning;
+    assert_eq!(new.history.decide(&facts(cluster), Millis(0)).0, None);
 }

@@ -48,12 +48,21 @@ fn statuses() -> impl Strategy<Value = Status> {
 
 fn member_configs() -> impl Strategy<Value = MemberConfig> {
     let full = prop::sample::select(vec![StickTableFull::Refuse, StickTableFull::Evict]);
-    let groups =
-        prop::collection::btree_map(group_ids(), (statuses(), any::<u32>(), any::<bool>()), 0..5);
+    let groups = prop::collection::btree_map(
+        group_ids(),
+        (
+            any::<Option<u64>>(),
+            statuses(),
+            any::<u32>(),
+            any::<bool>(),
+        ),
+        0..5,
+    );
     (numbers(), numbers(), full, groups).prop_map(|(expiration_ms, max_entries, full, groups)| {
         let groups = groups
             .into_iter()
-            .map(|(id, (status, weight, backup))| MemberGroup {
+            .map(|(id, (identity, status, weight, backup))| MemberGroup {
+                identity,
                 id,
                 status,
                 weight,
@@ -133,6 +142,7 @@ fn ops() -> impl Strategy<Value = Op> {
         (orders(), group_ids()).prop_map(|(order, number)| Op::Order { order, number }),
         Just(Op::Witness),
         any::<bool>().prop_map(Op::Claiming),
+        any::<bool>().prop_map(Op::Starting),
         prop::collection::vec((group_ids(), labels()), 0..4).prop_map(Op::Labels),
         (group_ids(), numbers(), any::<IpAddr>(), indexes()).prop_map(|(group, host, ip, seen)| {
             let name = GroupName { group, host };
@@ -322,6 +332,7 @@ fn a_slice_longer_than_a_key_has_is_refused() {
 #[test]
 fn duplicate_and_unordered_groups_are_refused() {
     let group = |id| MemberGroup {
+        identity: None,
         id: StickId(id),
         status: Status::Up,
         weight: 1,
@@ -337,4 +348,61 @@ fn duplicate_and_unordered_groups_are_refused() {
         let read = get_member_config(&mut Reader::new(&out));
         assert_eq!(read, Err(Malformed::Disorder));
     }
+}
+
+#[test]
+fn the_commands_of_the_largest_file_fit_into_the_log() {
+    let ids =
+        || (0..MAX_GROUPS as u32).map(|number| StickId(u32::MAX - MAX_GROUPS as u32 + number));
+    let failing = ids().map(|id| (id, Status::Disabled, "é".repeat(MAX_REASON_BYTES)));
+    let statuses = HealthStatus::for_log(failing.collect());
+    assert!(statuses.iter().all(|it| it.reason.len() >= 60));
+    let group = |id| MemberGroup {
+        id,
+        identity: Some(u64::MAX),
+        status: Status::Up,
+        weight: u32::MAX,
+        backup: false,
+    };
+    let config = MemberConfig {
+        groups: ids().map(group).collect(),
+        ..MemberConfig::default()
+    };
+    let label = |id: StickId| {
+        (
+            id,
+            Label {
+                number: id.as_number(),
+                name: Some(1),
+                targets: 1,
+            },
+        )
+    };
+    let (service, ip) = (ServiceId(u32::MAX), std::net::Ipv6Addr::LOCALHOST.into());
+    let discovered = |group| Discovered {
+        service,
+        ip,
+        group,
+        is_listed: true,
+    };
+    // More than any one command has.
+    let ops = vec![
+        Op::HealthStatuses(statuses),
+        Op::SetConfig(config),
+        Op::Labels(ids().map(label).collect()),
+        Op::Discovered(ids().map(discovered).collect()),
+        Op::ServiceKeys(ids().map(|_| (service, 1)).collect()),
+    ];
+    let batch = Batch {
+        from: NodeId(1),
+        boot: 1,
+        ops,
+    };
+    let bytes = encode(&batch);
+    assert!(
+        bytes.len() <= tcpffee_raft::settings::Settings::default().max_command_bytes,
+        "{}",
+        bytes.len()
+    );
+    assert_eq!(Batch::decode(&bytes), Ok(batch));
 }

@@ -130,6 +130,7 @@ pub(in super::super) fn get_member_config(reader: &mut Reader<'_>) -> Result<Mem
     let groups = get_list(reader, MAX_GROUPS, |reader| {
         Ok(MemberGroup {
             id: get_group_id(reader)?,
+            identity: None,
             status: get_status(reader)?,
             weight: reader.varint32()?,
             backup: reader.flag()?,
@@ -144,6 +145,22 @@ pub(in super::super) fn get_member_config(reader: &mut Reader<'_>) -> Result<Mem
         full,
         groups,
     })
+}
+
+pub(in super::super) fn put_identities(out: &mut Vec<u8>, config: &MemberConfig) {
+    for group in &config.groups {
+        put_option(out, group.identity, BufMut::put_u64_le);
+    }
+}
+
+pub(in super::super) fn get_identities(
+    reader: &mut Reader<'_>,
+    config: &mut MemberConfig,
+) -> Result<()> {
+    for group in &mut config.groups {
+        group.identity = reader.option(Reader::u64)?;
+    }
+    Ok(())
 }
 
 pub(in super::super) fn put_health_statuses(out: &mut Vec<u8>, health_statuses: &[HealthStatus]) {

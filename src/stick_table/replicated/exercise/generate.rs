@@ -110,6 +110,7 @@ impl<'a> Generator<'a> {
     pub fn usual_config(&mut self, node: u64) -> Batch {
         let group = |id| MemberGroup {
             id: StickId(id),
+            identity: Some(id.into()).filter(|_| node.is_multiple_of(2)),
             status: Status::Up,
             weight: 1,
             backup: false,
@@ -217,16 +218,28 @@ impl<'a> Generator<'a> {
                 serial: self.source.byte().into(),
                 expires: self.activity(),
             },
-            38 => Op::Order {
-                order: GroupOrder {
+            38 => {
+                let order = GroupOrder {
                     group: self.group().0.into(),
                     status: self.maybe(Self::status),
                     lasting: self.maybe(Self::status),
-                },
-                number: self.group(),
-            },
+                };
+                match self.source.byte() {
+                    back @ ..64 => Op::DerivedOrder {
+                        order,
+                        seen: Index(self.index.saturating_sub(back.into())),
+                    },
+                    _ => Op::Order {
+                        order,
+                        number: self.group(),
+                    },
+                }
+            }
             39 => Op::Witness,
-            40 => Op::Claiming(self.source.byte().is_multiple_of(2)),
+            40 => match self.source.byte() % 4 {
+                flag @ 0..2 => Op::Claiming(flag == 0),
+                flag => Op::Starting(flag == 2),
+            },
             41 => Op::Labels(vec![(self.group(), self.label())]),
             42 => Op::Address {
                 name: GroupName {
@@ -336,6 +349,7 @@ impl<'a> Generator<'a> {
     fn member_group(&mut self, id: StickId) -> MemberGroup {
         MemberGroup {
             id,
+            identity: self.maybe(|it| it.group().0.into()),
             status: self.status(),
             weight: u32::from(self.source.byte()),
             backup: self.source.byte() >= 250,

@@ -8,28 +8,10 @@ use crate::groups::{Status, StickId};
 use crate::stick_table::replicated::agreed::Agreed;
 use crate::stick_table::replicated::ops::{HealthStatus, Op};
 
-use super::{Node, Submission};
-
 /// A node that has been silent for this long is unregistered, and holds no entries.
 pub(super) const REGISTRATION_TIMEOUT: Duration = Duration::from_secs(3);
 /// The configuration of a node that has been silent for this long does not count any more.
 const ABSENCE_TIMEOUT: Duration = Duration::from_secs(60);
-
-/// Submits the leader's duties, one batch at a time. Drop it when this node no longer leads.
-#[derive(Debug, Default)]
-pub struct LeaderDuties {
-    pending: Option<Submission>,
-}
-
-impl LeaderDuties {
-    /// Submits what is due, unless an earlier batch is still pending.
-    pub(crate) fn submit_due(&mut self, node: &Node, due: impl FnOnce() -> Vec<Op>) {
-        if self.pending.as_ref().is_none_or(Submission::is_done) {
-            let ops = due();
-            self.pending = (!ops.is_empty()).then(|| node.submit_ops(ops));
-        }
-    }
-}
 
 /// What the leader has to put into the log:
 ///

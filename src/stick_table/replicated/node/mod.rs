@@ -2,98 +2,74 @@
 //! reports about them to the log.
 //!
 //! ```text
-//! a connection asks ─▶ valid entry in the replica, under a lease ─▶ its group      lookup
-//!                    └ else it waits ─▶ proposal ─▶ log                            pending
-//!                              group ◀──── answer ◀──┘
-//! the group cannot be used ─▶ another group, if the key may have one               reassign
-//! connected, closed ─▶ holds, renewals and releases, in batches                    activity
-//! no leader answers ─▶ refused, or served alone, as `no_quorum` says               fallback
+//! a connection asks ─▶ valid entry in the replica, under a lease ─▶ its group      Connections
+//!                    └ else it waits ─▶ proposal ─▶ log                            Lookups
+//!                              group ◀──── answer ◀──┘                             Proposer
+//! connected, closed ─▶ holds, renewals and releases, in batches                    Reports
+//! no leader answers ─▶ refused, or served alone, as `no_quorum` says               Fallback
+//! a leader answers again ─▶ the log gets what was served alone                     Claims
 //! ```
 //!
-//! The [`Replica`] is what the log says about all entries. The `records` are what this node knows
+//! Each part keeps its state to itself, and holds only the parts that come before it in [`Node`]. The node
+//! passes calls and the log's results on to them, as its phase says.
+//!
+//! The [`Replica`] is what the log says about all entries. The `Records` are what this node knows
 //! in addition about the keys of its own connections. A thread that has locked records may read the
 //! replica, never the other way round. No call of a worker waits for Raft.
 
-/// Whether a test has switched on a mutation: a fault that shows that the simulation would find it.
-#[cfg(test)]
-macro_rules! mutated {
-    ($mutation:ident) => {
-        $crate::stick_table::replicated::node::tests::mutation::is_on(
-            $crate::stick_table::replicated::node::tests::mutation::Mutation::$mutation,
-        )
-    };
-}
-
-/// There are no mutations outside of tests.
-#[cfg(not(test))]
-macro_rules! mutated {
-    ($mutation:ident) => {
-        $crate::stick_table::replicated::node::NEVER_MUTATED
-    };
-}
-
-#[cfg(not(test))]
-const NEVER_MUTATED: bool = false;
-
-mod activity; // reports the use of entries to the log
-mod fallback; // serves alone while no leader answers
-mod handover; // connections that move to the new process of an upgrade
+mod connections; // connections that use the log's entries
+mod context; // what every part reads
+mod fallback; // serves alone while no leader answers, and claims those clients afterwards
 mod leader_duties; // what the leader writes into the log
-mod lookup; // answers connections
-mod open; // whether the entry of an open connection still holds
+mod lookups; // connections that wait for the log
 mod operators; // operators' commands, and the questions that they ask all nodes
-mod pending; // lookups that wait for the log
+mod phase; // where the answers come from
 mod proposals; // sends operations to the log
 mod quorum; // whether a leader answers
-mod reassign; // another group for a connection that cannot use its own
 mod records; // what this node knows about its own connections' keys
 mod registration; // this process's registration in the log
+mod reports; // reports the use of entries to the log
 pub(crate) mod runtime; // what a node needs from the process around it
 mod stats; // what statistics show
-mod submit; // operations of other parts of the process
 mod table; // the node as the proxy's stick table
 mod tick; // what is due regularly
+mod transitions; // from one phase to the next
 
 #[cfg(test)]
 mod tests;
 
-use std::sync::atomic::{AtomicBool, AtomicU64};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use arc_swap::{ArcSwap, ArcSwapOption};
-use crossbeam_utils::CachePadded;
 use tcpffee_raft::ids::NodeId;
 use tcpffee_raft::lease::LeaseReader;
 
 use crate::config::{Balance, NoQuorum};
-use crate::groups::{FirstCheck, GroupRegistry, Groups};
-use crate::net::address::Port;
-use crate::stick_table::balance::Balancer;
-use crate::stick_table::route::Route;
-use crate::stick_table::store::{KeyHasher, SHARDS, shard_of};
-use crate::stick_table::{EntryRef, KeyRef, Refusal};
-use crate::util::clock::Millis;
+use crate::groups::GroupRegistry;
+use crate::stick_table::Key;
+use crate::stick_table::route::StickTable;
 
+use super::ops::Op;
 use super::replica::Replica;
-pub(crate) use fallback::Absence;
-pub use leader_duties::LeaderDuties;
+pub(crate) use fallback::{Absence, Fallback};
 pub(crate) use leader_duties::due_ops;
-pub(crate) use operators::{Answers, NotPlaced};
-pub(crate) use quorum::StoredTable;
-pub use registration::RegistrationSync;
+pub(crate) use operators::{Answers, NotPlaced, Operators};
+pub(crate) use phase::{Phase, SharedPhase};
+pub(crate) use proposals::Sending;
+pub use proposals::Submission;
 pub use stats::{Counters, NodeCounts, NodeStats};
-pub use submit::Submission;
 pub use tick::{TICK_MS, TickState};
 
 #[cfg(not(test))]
-pub use crate::released::replicated::{Runtime, leader_duties};
+pub use crate::released::replicated::{LeaderDuties, RegistrationSync, Runtime, leader_duties};
 
-use fallback::Fallback;
-use proposals::ProposalQueue;
-use quorum::{Moment, Quorum};
-use records::{Shard, Waiter};
-use registration::Registration;
-use stats::{Latency, count};
+use connections::Connections;
+use context::Context;
+use fallback::Claims;
+use lookups::Lookups;
+use proposals::Proposer;
+use records::Records;
+use reports::Reports;
+use transitions::Transitions;
 
 /// The configuration of a node's decisions. Times are in milliseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -122,31 +98,16 @@ pub struct Identity {
 /// One node of a cluster. For the proxy it is the stick table, like
 /// [`Table`](crate::stick_table::Table) on a standalone node.
 pub struct Node {
-    /// For the results of proposals.
-    this: Weak<Node>,
-    identity: Identity,
-    replica: Arc<Replica>,
-    registry: Arc<GroupRegistry>,
-    lease: LeaseReader,
-    runtime: Box<dyn runtime::Runtime>,
-    policy: ArcSwap<Policy>,
-    shards: Box<[CachePadded<Mutex<Shard>>]>,
-    /// Some record has become due since the last tick. Otherwise the tick locks no shard for first uses.
-    has_news: Arc<AtomicBool>,
-    hasher: KeyHasher,
-    balancer: Balancer,
-    queue: ProposalQueue,
-    quorum: Quorum,
-    registration: Registration,
-    /// Why the cluster rejects this node.
-    rejection: ArcSwapOption<String>,
-    fallback: Fallback,
-    /// In [`Millis`]: when this process last had no lease, no quorum or no registration.
-    cut_off_at_ms: AtomicU64,
-    /// The id of this process's next question.
-    next_question: AtomicU64,
-    counters: Counters,
-    latency: Latency,
+    cx: Arc<Context>,
+    records: Arc<Records>,
+    proposer: Arc<Proposer>,
+    reports: Arc<Reports>,
+    fallback: Arc<Fallback>,
+    claims: Arc<Claims>,
+    lookups: Arc<Lookups>,
+    connections: Connections,
+    operators: Operators,
+    transitions: Transitions,
 }
 
 impl Node {
@@ -159,172 +120,134 @@ impl Node {
         policy: Policy,
         runtime: Box<dyn runtime::Runtime>,
     ) -> Arc<Node> {
-        let hasher = KeyHasher::default();
-        let has_news = Arc::new(AtomicBool::new(false));
-        let shard = |number| {
-            CachePadded::new(Mutex::new(Shard::new(
-                number,
-                hasher.clone(),
-                Arc::clone(&has_news),
-            )))
-        };
-        let now = moment(&*runtime);
-        Arc::new_cyclic(|this| Node {
-            this: Weak::clone(this),
-            identity,
-            replica,
-            fallback: Fallback::new(Arc::clone(&registry), policy.max_entries),
-            registry,
-            lease,
-            runtime,
-            policy: ArcSwap::from_pointee(policy),
-            shards: (0..SHARDS as u32).map(shard).collect(),
-            has_news: Arc::clone(&has_news),
-            hasher: hasher.clone(),
-            balancer: Balancer::default(),
-            queue: ProposalQueue::default(),
-            quorum: Quorum::new(now),
-            registration: Registration::new(),
-            rejection: ArcSwapOption::empty(),
-            cut_off_at_ms: AtomicU64::new(now.running.0),
-            next_question: AtomicU64::new(identity.boot),
-            counters: Counters::default(),
-            latency: Latency::default(),
+        let cx = Context::new(identity, replica, registry, lease, policy, runtime);
+        let (cx, records) = (Arc::new(cx), Arc::new(Records::new()));
+        Arc::new_cyclic(|node| {
+            let proposer = Arc::new(Proposer::new(&cx, node));
+            let reports = Arc::new(Reports::new(&cx, &records, &proposer));
+            let fallback = Arc::new(Fallback::new(&cx, &records));
+            let claims = Arc::new(Claims::new(&cx, &records, &proposer, &reports, &fallback));
+            let lookups = Arc::new(Lookups::new(&cx, &records, &proposer, &fallback, &claims));
+            Node {
+                connections: Connections::new(&cx, &records, &proposer, &reports, &lookups),
+                operators: Operators::new(&cx, &proposer, &fallback),
+                transitions: Transitions::new(&cx, &proposer, &fallback),
+                cx,
+                records,
+                proposer,
+                reports,
+                fallback,
+                claims,
+                lookups,
+            }
         })
     }
 
     /// Counts since the start.
     pub fn counters(&self) -> &Counters {
-        &self.counters
+        &self.cx.counters
     }
 
     /// This node's copy of the table.
     pub fn replica(&self) -> &Arc<Replica> {
-        &self.replica
+        &self.cx.replica
     }
 
-    pub(crate) fn id(&self) -> NodeId {
-        self.identity.node
+    pub(crate) fn identity(&self) -> Identity {
+        self.cx.identity
+    }
+
+    /// What this node serves alone, and the listing of both tables.
+    pub(crate) fn fallback(&self) -> &Fallback {
+        &self.fallback
+    }
+
+    pub(crate) fn operators(&self) -> &Operators {
+        &self.operators
+    }
+
+    pub(crate) fn phase(&self) -> Phase {
+        self.cx.phase_now()
+    }
+
+    /// For parts that must not keep the node alive.
+    pub(crate) fn shared_phase(&self) -> SharedPhase {
+        self.cx.phase.clone()
+    }
+
+    pub(crate) fn has_lease(&self) -> bool {
+        self.cx.has_lease()
+    }
+
+    /// Whether this process has had a lease, or can serve alone from a stored table.
+    pub(crate) fn has_table(&self) -> bool {
+        self.transitions.has_table()
+    }
+
+    /// Whether clients wait although a leader answers, because other nodes know better.
+    pub(crate) fn is_behind_others(&self) -> bool {
+        self.transitions.is_behind_others()
     }
 
     /// Whether no leader has answered for `no_quorum_after`.
     pub fn has_lost_quorum(&self) -> bool {
-        self.quorum.is_lost(|| moment(&*self.runtime))
+        self.phase().has_lost_quorum()
+    }
+
+    /// Whether this node answers clients: alone, or by a log that has all of them.
+    pub fn is_settled(&self) -> bool {
+        self.cx.uses_fallback() || (self.is_ready() && !self.fallback.has_claims())
     }
 
     /// How a new key gets its group.
     pub fn balance(&self) -> Balance {
-        self.policy.load().balance
+        self.cx.policy.load().balance
     }
 
     /// Applies another configuration.
     pub fn set_policy(&self, policy: Policy) {
-        self.policy.store(Arc::new(policy));
+        self.cx.policy.store(Arc::new(policy));
     }
 
     /// Notes why the cluster rejects this node, or that it does not. Without a lease a rejected
     /// node refuses all connections.
     pub fn set_rejection(&self, reason: Option<String>) {
-        self.rejection.store(reason.map(Arc::new));
+        self.cx.rejection.store(reason.map(Arc::new));
     }
 
-    /// The number of keys about which this node knows more than its replica.
-    fn records(&self) -> usize {
-        self.shards.iter().map(|shard| lock(shard).len()).sum()
-    }
-
-    fn shard_of(&self, stick: EntryRef) -> Option<MutexGuard<'_, Shard>> {
-        Some(lock(self.shards.get(stick.shard as usize)?))
-    }
-
-    /// Locks the shard of a key. Also returns the hash of the key's address.
-    fn lock_shard(&self, key: KeyRef<'_>) -> (u64, MutexGuard<'_, Shard>) {
-        let ip_hash = self.hasher.ip(key.ip);
-        (ip_hash, lock(&self.shards[shard_of(ip_hash)]))
-    }
-
-    /// The record of a key: its shard, locked, and its slot there.
-    fn find(&self, key: KeyRef<'_>) -> Option<(MutexGuard<'_, Shard>, u32)> {
-        let (ip_hash, shard) = self.lock_shard(key);
-        let slot = shard.find(ip_hash, key)?;
-        Some((shard, slot))
-    }
-
-    /// The same, with a new record if the key has none.
-    fn find_or_insert(&self, key: KeyRef<'_>) -> (MutexGuard<'_, Shard>, u32) {
-        let (ip_hash, mut shard) = self.lock_shard(key);
-        let slot = shard.find_or_insert(ip_hash, key);
-        (shard, slot)
-    }
-
-    fn complete(&self, waiter: Waiter, route: Route) {
-        if let Route::Refuse(refusal) = route {
-            self.count_refusal(refusal, waiter.port);
-        }
-        self.runtime.complete(waiter.ticket, route);
-    }
-
-    /// A connection that will wait for first checks does not count as refused.
-    fn count_refusal(&self, refusal: Refusal, port: Port) {
-        let is_checked = |groups: &Groups| {
-            let mut serving = groups.iter().filter(|group| group.serves(port));
-            serving.all(|it| {
-                matches!(
-                    it.health.first_check(),
-                    FirstCheck::Passed | FirstCheck::Failed
-                )
-            })
-        };
-        let waits = refusal == Refusal::NoGroup && self.with_groups(is_checked) == Some(false);
-        if !waits {
-            count(&self.counters.refusals);
+    /// Notes whether the log has what this process states. Its lookups and reports wait for that.
+    pub(crate) fn set_stated(&self, is_stated: bool) {
+        if !self.cx.registration.set_stated(is_stated) && is_stated {
+            self.proposer.propose_queued();
         }
     }
 
-    fn with_groups<T>(&self, look: impl FnOnce(&Groups) -> T) -> Option<T> {
-        let (mut look, mut result) = (Some(look), None);
-        self.runtime.with_groups(&mut |groups| {
-            result = look.take().map(|look| look(groups));
-        });
-        result
+    /// Proposes operations at once, even before the log knows this process.
+    pub(crate) fn submit_ops(&self, ops: Vec<Op>) -> Submission {
+        self.proposer.submit_ops(ops)
+    }
+
+    /// Removes an entry for an operator, and waits until no node uses it any more.
+    ///
+    /// # Errors
+    /// What is known about the entry instead, for the operator.
+    pub fn remove(&self, key: Key) -> Result<(), String> {
+        self.operators.remove(key)
+    }
+
+    /// The process stops: reports everything about its connections, and waits a moment until the
+    /// log has it.
+    pub fn report_last(&self) {
+        self.reports.report_last();
     }
 }
 
 impl std::fmt::Debug for Node {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Node")
-            .field("identity", &self.identity)
+            .field("identity", &self.cx.identity)
             .finish_non_exhaustive()
     }
-}
-
-/// The most records that are visited under one lock of their shard.
-const RECORDS_PER_LOCK: u32 = 4096;
-
-/// Visits every slot of a shard, free ones included. The shard is unlocked now and then.
-fn for_each_slot(shard: &Mutex<Shard>, mut visit: impl FnMut(&mut Shard, u32)) {
-    let mut from = 0;
-    loop {
-        let mut shard = lock(shard);
-        let upto = shard.slots().min(from + RECORDS_PER_LOCK);
-        for slot in from..upto {
-            visit(&mut shard, slot);
-        }
-        from = upto;
-        if from >= shard.slots() {
-            return;
-        }
-    }
-}
-
-/// The time by both clocks.
-fn moment(runtime: &dyn runtime::Runtime) -> Moment {
-    let boot = runtime.boot_time();
-    let running = match mutated!(CountsPauses) {
-        true => Millis(boot.0),
-        false => runtime.running_time(),
-    };
-    Moment { boot, running }
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {

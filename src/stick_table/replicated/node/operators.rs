@@ -1,14 +1,15 @@
 //! Operators' commands about single clients, and the questions that they ask all nodes.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::Ordering;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use tcpffee_raft::ids::NodeId;
 
-use super::proposals::batch_length;
-use super::submit::POLL_INTERVAL;
-use super::{Node, Submission};
+use super::context::Context;
+use super::fallback::Fallback;
+use super::proposals::{POLL_INTERVAL, Proposer, Sending};
 use crate::groups::StickId;
 use crate::stick_table::question::Question;
 use crate::stick_table::replicated::ops::{Op, Outcome, QUESTIONS};
@@ -62,20 +63,40 @@ impl From<&str> for NotPlaced {
     }
 }
 
-impl Node {
-    /// Removes an entry for an operator, and waits until no node uses it any more.
-    ///
-    /// # Errors
-    /// What is known about the entry instead, for the operator.
+/// Carries out operators' commands.
+pub(crate) struct Operators {
+    cx: Arc<Context>,
+    proposer: Arc<Proposer>,
+    fallback: Arc<Fallback>,
+    /// The id of this process's next question.
+    next_question: AtomicU64,
+}
+
+impl Operators {
+    pub(super) fn new(
+        cx: &Arc<Context>,
+        proposer: &Arc<Proposer>,
+        fallback: &Arc<Fallback>,
+    ) -> Operators {
+        Operators {
+            cx: Arc::clone(cx),
+            proposer: Arc::clone(proposer),
+            fallback: Arc::clone(fallback),
+            next_question: AtomicU64::new(cx.identity.boot),
+        }
+    }
+
+    /// Removes an entry, and waits until no node uses it any more.
     pub fn remove(&self, key: Key) -> Result<(), String> {
-        if self.is_alone() {
-            self.remove_alone(&key);
+        if self.cx.phase.get().is_alone() {
+            self.fallback.remove_alone(&key);
             return Ok(());
         }
-        if self.unclaimed(Client::Key(key.as_ref())).is_some() {
+        if self.fallback.unclaimed(Client::Key(key.as_ref())).is_some() {
             return Err(REJOINING.to_owned());
         }
         let Some(seen) = self
+            .cx
             .replica
             .stick(key.as_ref())
             .filter(|seen| !seen.removed)
@@ -86,13 +107,13 @@ impl Node {
         if self.first_outcome(vec![Op::Remove { key: key.clone() }])? != Outcome::Done {
             return Err("this node is not a member of the cluster".to_owned());
         }
-        let deadline = self.runtime.running_time() + OPERATOR_TIMEOUT;
+        let deadline = self.cx.runtime.running_time() + OPERATOR_TIMEOUT;
         let is_there = || {
-            let seen = self.replica.stick(key.as_ref());
+            let seen = self.cx.replica.stick(key.as_ref());
             seen.is_some_and(|seen| seen.removed || seen.version == before)
         };
         while is_there() {
-            if self.runtime.running_time() >= deadline {
+            if self.cx.runtime.running_time() >= deadline {
                 return Err(
                     "the entry is being removed, but some node may still use it for a moment"
                         .to_owned(),
@@ -104,13 +125,8 @@ impl Node {
     }
 
     /// Gives a client a group on all nodes. Returns how many connections each has closed.
-    pub(crate) fn place(
-        &self,
-        key: &Key,
-        group: StickId,
-        close: bool,
-    ) -> Result<Answers, NotPlaced> {
-        if self.unclaimed(Client::Key(key.as_ref())).is_some() {
+    pub fn place(&self, key: &Key, group: StickId, close: bool) -> Result<Answers, NotPlaced> {
+        if self.fallback.unclaimed(Client::Key(key.as_ref())).is_some() {
             return Err(REJOINING.into());
         }
         let place = || Op::Place {
@@ -123,7 +139,7 @@ impl Node {
             group,
             close,
         };
-        let deadline = self.runtime.running_time() + OPERATOR_TIMEOUT;
+        let deadline = self.cx.runtime.running_time() + OPERATOR_TIMEOUT;
         let mut closed = BTreeMap::new();
         loop {
             let (outcome, answers) = self.ask_after(close.then(place), question())?;
@@ -146,7 +162,9 @@ impl Node {
                 }
                 Outcome::Full => return Err(NotPlaced::TableFull),
                 Outcome::NotUp => return Err("the cluster sends no clients to that group".into()),
-                _ if self.runtime.running_time() < deadline => std::thread::sleep(PLACE_INTERVAL),
+                _ if self.cx.runtime.running_time() < deadline => {
+                    std::thread::sleep(PLACE_INTERVAL)
+                }
                 _ if close => {
                     return Err(
                         "some node is slow to close the client's connections; repeat the command"
@@ -162,12 +180,12 @@ impl Node {
     }
 
     /// Whether all nodes understand questions.
-    pub(crate) fn can_ask(&self) -> bool {
-        self.replica.version() >= QUESTIONS
+    pub fn can_ask(&self) -> bool {
+        self.cx.replica.version() >= QUESTIONS
     }
 
     /// Asks all nodes, and waits for those that run.
-    pub(crate) fn ask(&self, question: Question) -> Result<Answers, &'static str> {
+    pub fn ask(&self, question: Question) -> Result<Answers, &'static str> {
         Ok(self.ask_after(None, question)?.1)
     }
 
@@ -183,18 +201,18 @@ impl Node {
         let id = self.next_question.fetch_add(1, Ordering::Relaxed);
         let outcome =
             self.first_outcome(op.into_iter().chain([Op::Ask { id, question }]).collect())?;
-        let deadline = self.runtime.running_time() + ANSWER_TIMEOUT;
+        let deadline = self.cx.runtime.running_time() + ANSWER_TIMEOUT;
         loop {
             let (connections, agreed) = (
-                self.replica.questions.answers(id),
-                self.replica.load_agreed(),
+                self.cx.replica.questions.answers(id),
+                self.cx.replica.load_agreed(),
             );
             let silent = agreed
                 .members
                 .iter()
                 .filter(|(node, _)| !connections.contains_key(node));
             let may_answer = silent.clone().any(|(_, member)| member.is_registered);
-            if !may_answer || self.runtime.running_time() >= deadline {
+            if !may_answer || self.cx.runtime.running_time() >= deadline {
                 let silent = silent
                     .map(|(&node, member)| (node, member.present))
                     .collect();
@@ -211,18 +229,21 @@ impl Node {
     }
 
     fn first_outcome(&self, ops: Vec<Op>) -> Result<Outcome, &'static str> {
-        if self.has_lost_quorum() {
+        if self.cx.phase_now().has_lost_quorum() {
             return Err("no leader of the cluster answers");
         }
-        let outcome = self.wait_for(&self.submit_ops(ops), OPERATOR_TIMEOUT);
+        let outcome = self
+            .proposer
+            .wait_for(&self.proposer.submit_ops(ops), OPERATOR_TIMEOUT);
         outcome.ok_or("no leader of the cluster has answered; the command may still take effect")
     }
 
     /// Answers the questions in the log. `sent`: the last answers. To be called at each tick.
-    pub(super) fn answer_questions(&self, sent: &mut Option<Submission>) {
-        let (questions, mut ops) = (&self.replica.questions, Vec::new());
-        for due in questions.due(self.identity) {
-            let Some(connections) = due.found.or_else(|| self.runtime.answer(&due.question)) else {
+    pub fn answer_questions(&self, sent: &mut Sending) {
+        let (questions, mut ops) = (&self.cx.replica.questions, Vec::new());
+        for due in questions.due(self.cx.identity) {
+            let Some(connections) = due.found.or_else(|| self.cx.runtime.answer(&due.question))
+            else {
                 break;
             };
             questions.note_found(due.id, connections);
@@ -231,16 +252,6 @@ impl Node {
                 connections,
             });
         }
-        if !ops.is_empty() && sent.as_ref().is_none_or(Submission::is_done) {
-            ops.truncate(batch_length(ops.iter()));
-            *sent = Some(self.submit_ops(ops));
-        }
-    }
-
-    /// Whether the log has told this node to close connections that may still be open.
-    pub(super) fn has_to_close(&self) -> bool {
-        let due = self.replica.questions.due(self.identity);
-        due.iter()
-            .any(|it| it.found.is_none() && it.question.closes())
+        sent.send_by(&self.proposer, ops);
     }
 }

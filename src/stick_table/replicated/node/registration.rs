@@ -10,21 +10,18 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use tcpffee_raft::ids::Index;
 
+use super::Identity;
 use crate::stick_table::replicated::agreed::{Agreed, AgreedMember};
-use crate::stick_table::replicated::ops::{MemberConfig, ORDERS, Op};
-
-use super::records::Hold;
-use super::{Node, Submission, for_each_slot};
 
 /// What the log is known to say about this process.
 #[derive(Debug)]
 pub(super) struct Registration {
     is_stated: AtomicBool,
     /// The index at which this process was last unregistered.
-    pub ended_at: AtomicU64,
+    ended_at: AtomicU64,
     /// The last change of what is agreed on, by index, in which this process was seen to be
     /// registered.
-    pub seen_at: AtomicU64,
+    seen_at: AtomicU64,
 }
 
 impl Registration {
@@ -40,83 +37,42 @@ impl Registration {
     pub fn is_stated(&self) -> bool {
         self.is_stated.load(Ordering::Acquire)
     }
-}
 
-/// Submits this node's configuration, one at a time.
-#[derive(Debug, Default)]
-pub struct RegistrationSync {
-    pending: Option<Submission>,
-}
-
-impl RegistrationSync {
-    /// Makes sure that the log has this node's configuration, together with `labels` that the log lacks.
-    pub(crate) fn state_config(
-        &mut self,
-        node: &Node,
-        agreed: &Agreed,
-        wanted: MemberConfig,
-        labels: Option<Op>,
-    ) {
-        let own = node.registration_in(agreed);
-        node.set_stated(own.is_some());
-        let is_stated = own.is_some_and(|own| *own.config == wanted);
-        let config = (!is_stated).then_some(Op::SetConfig(wanted));
-        let ops: Vec<Op> = config.into_iter().chain(labels).collect();
-        if ops.is_empty() {
-            self.pending = None;
-        } else if self.pending.as_ref().is_none_or(Submission::is_done) {
-            self.pending = Some(node.submit_ops(ops));
-        }
+    /// Returns the value before.
+    pub fn set_stated(&self, is_stated: bool) -> bool {
+        self.is_stated.swap(is_stated, Ordering::AcqRel)
     }
 
-    /// Makes sure that the log knows this node as a witness, if the log can.
-    pub(crate) fn set_witness(&mut self, node: &Node) {
-        let witnesses = &node.replica.roles().witnesses;
-        let is_known = witnesses.contains(&node.identity.node) || node.replica.version() < ORDERS;
-        node.set_stated(is_known);
-        if !is_known && self.pending.as_ref().is_none_or(Submission::is_done) {
-            self.pending = Some(node.submit_ops(vec![Op::Witness]));
+    /// This process was unregistered at this index. Returns whether that is news.
+    pub fn note_end(&self, index: Index) -> bool {
+        self.ended_at.fetch_max(index.0, Ordering::AcqRel) < index.0
+    }
+
+    /// Whether a hold from this index has ended with a registration.
+    pub fn has_ended_since(&self, index: Index) -> bool {
+        index.0 <= self.ended_at.load(Ordering::Acquire)
+    }
+
+    /// Whether the log counts on this process to report its connections. After a pause it may not,
+    /// until this node has stated its configuration again.
+    pub fn is_in(&self, agreed: &Agreed, own: Identity) -> bool {
+        let index = agreed.index.0;
+        if self.seen_at.load(Ordering::Relaxed) == index {
+            return true;
         }
+        let member = agreed.members.get(&own.node);
+        let is_registered = member.is_some_and(|it| it.boot == own.boot && it.is_registered);
+        if is_registered {
+            self.seen_at.store(index, Ordering::Relaxed);
+        }
+        is_registered
     }
 }
 
-impl Node {
-    /// What the log says about this process, if it is registered and counts.
-    pub(crate) fn registration_in<'a>(&self, agreed: &'a Agreed) -> Option<&'a AgreedMember> {
-        let own = agreed.members.get(&self.identity.node);
-        own.filter(|own| own.boot == self.identity.boot && own.present && own.is_registered)
-    }
-
-    fn set_stated(&self, is_stated: bool) {
-        let was_stated = self
-            .registration
-            .is_stated
-            .swap(is_stated, Ordering::AcqRel);
-        if is_stated && !was_stated {
-            self.propose_queued();
-        }
-    }
-
-    /// This process was unregistered at this index: the log holds no entries for it, until it has
-    /// reported them again.
-    pub(super) fn note_unregistered(&self, index: Index) {
-        if self
-            .registration
-            .ended_at
-            .fetch_max(index.0, Ordering::AcqRel)
-            >= index.0
-        {
-            return;
-        }
-        self.note_cut_off();
-        for shard in &self.shards {
-            for_each_slot(shard, |shard, slot| {
-                let entry = shard.entry_mut(slot);
-                if let Some(entry) = entry.filter(|entry| entry.hold == Hold::Yes) {
-                    entry.hold = Hold::Unknown; // it may be newer than that index
-                    shard.mark_due(slot);
-                }
-            });
-        }
+impl Agreed {
+    /// What the log says about a process, if it is registered and counts.
+    pub(crate) fn registration_of(&self, process: Identity) -> Option<&AgreedMember> {
+        let member = self.members.get(&process.node);
+        member.filter(|it| it.boot == process.boot && it.present && it.is_registered)
     }
 }

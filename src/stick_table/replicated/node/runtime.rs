@@ -28,6 +28,20 @@ pub(crate) trait Runtime: Send + Sync {
     fn unapplied_commands(&self) -> Vec<Bytes> {
         Vec::new()
     }
+    /// Whether the process has started by itself, and not by an upgrade.
+    fn has_started_cold(&self) -> bool {
+        false
+    }
+    /// Whether the replica has all that this node has stored, and no leader is bringing it up to date.
+    fn has_stored_table(&self) -> bool {
+        false
+    }
+    /// Whether the cluster's health checks would disable a group that this node finds well.
+    fn are_verdicts_outdated(&self) -> bool {
+        false
+    }
+    /// The node has another phase, or its absence has changed. Wakes the threads that follow them.
+    fn phase_changed(&self) {}
     /// The answer to a question about this node's connections; `None` if it cannot be given now.
     fn answer(&self, _question: &Question) -> Option<u64> {
         Some(0)

@@ -141,39 +141,40 @@ pub struct NodeStats {
 impl Node {
     /// How long batches took from the proposal to the answer.
     pub fn latency(&self) -> Histogram {
-        self.latency.read()
+        self.proposer.latency.read()
     }
 
     /// Continues the counts of another process.
     pub fn continue_counts(&self, counts: &NodeCounts, latency: &histogram::Buckets) {
-        self.counters.add(counts);
-        for (count, more) in self.latency.counts.iter().zip(&latency.counts) {
+        self.cx.counters.add(counts);
+        for (count, more) in self.proposer.latency.counts.iter().zip(&latency.counts) {
             count.fetch_add(*more, Ordering::Relaxed);
         }
-        self.latency
+        self.proposer
+            .latency
             .sum_us
             .fetch_add(latency.sum_us, Ordering::Relaxed);
     }
 
     /// Its statistics now.
     pub fn stats(&self) -> NodeStats {
-        let (operations, batches) = self.queue.lengths();
-        let is_rejected = self.is_rejected(self.runtime.boot_time());
-        let rejection = self.rejection.load();
+        let (operations, batches) = self.proposer.lengths();
+        let is_rejected = self.cx.is_rejected(self.cx.runtime.boot_time());
+        let rejection = self.cx.rejection.load();
         NodeStats {
-            has_lease: self.has_lease(),
-            is_stated: self.registration.is_stated(),
-            has_lost_quorum: self.has_lost_quorum(),
+            has_lease: self.cx.has_lease(),
+            is_stated: self.cx.registration.is_stated(),
+            has_lost_quorum: self.cx.phase_now().has_lost_quorum(),
             rejected: rejection
                 .as_ref()
                 .filter(|_| is_rejected)
                 .map(|reason| reason.to_string()),
-            policy: **self.policy.load(),
+            policy: **self.cx.policy.load(),
             operations_waiting: operations as u64,
             batches_out: batches as u64,
-            records: self.records() as u64,
-            snapshot_held_bytes: self.replica.snapshot_bytes(),
-            counts: self.counters.read(),
+            records: self.records.len() as u64,
+            snapshot_held_bytes: self.cx.replica.snapshot_bytes(),
+            counts: self.cx.counters.read(),
             latency: self.latency(),
         }
     }

@@ -11,15 +11,17 @@ use tcpffee_raft::membership::MAX_MEMBERS;
 use crate::stick_table::listing::ListedEntry;
 use crate::stick_table::replicated::agreed::AgreedGroup;
 use crate::stick_table::replicated::codec::{
-    get_address, get_discovered, get_full, get_group_id, get_health_statuses, get_index, get_key,
-    get_label, get_member_config, get_order, get_service_keys, get_status, get_time, put_address,
-    put_discovered, put_full, put_health_statuses, put_key, put_label, put_member_config,
-    put_order, put_service_keys,
+    get_address, get_discovered, get_full, get_group_id, get_health_statuses, get_identities,
+    get_index, get_key, get_label, get_member_config, get_order, get_service_keys, get_status,
+    get_time, put_address, put_discovered, put_full, put_health_statuses, put_identities, put_key,
+    put_label, put_member_config, put_order, put_service_keys,
 };
 use crate::stick_table::replicated::entry::{Entry, EntryState};
 use crate::stick_table::replicated::history::{Drain, MAX_DRAINS, StatusHistory};
 use crate::stick_table::replicated::idle_checks::LaggingNodes;
-use crate::stick_table::replicated::ops::{IDLE_CHECKS, Logged, LoggedOrder, STATUS_HISTORY};
+use crate::stick_table::replicated::ops::{
+    APPLIED_ORDERS, IDLE_CHECKS, Logged, LoggedOrder, STATUS_HISTORY,
+};
 use crate::stick_table::replicated::state::TableState;
 use crate::stick_table::replicated::state::agreement::{
     Agreement, Group, Member, Settings, Unusable,
@@ -38,8 +40,12 @@ pub(in super::super) const FORMAT: u8 = 1;
 const FORMAT_WITH_CHECKS: u8 = 2;
 
 /// The same for a state with the past statuses of groups, unanswered clients, witnesses and
-/// orders. This is the newest format.
-pub(super) const FORMAT_WITH_HISTORY: u8 = 3;
+/// orders.
+const FORMAT_WITH_HISTORY: u8 = 3;
+
+/// The same for a state with the identities of groups, and with the nodes that are starting. This is the
+/// newest format.
+pub(super) const FORMAT_WITH_IDENTITIES: u8 = 4;
 
 /// Most bytes of a header.
 pub(in super::super) const MAX_HEADER_BYTES: u32 = 64 * 1024 * 1024;
@@ -71,7 +77,8 @@ pub(super) struct Header {
 /// The format in which a state is written.
 pub(super) fn of(state: &TableState) -> u8 {
     match state.rules {
-        STATUS_HISTORY.. => FORMAT_WITH_HISTORY,
+        APPLIED_ORDERS.. => FORMAT_WITH_IDENTITIES,
+        STATUS_HISTORY => FORMAT_WITH_HISTORY,
         IDLE_CHECKS => FORMAT_WITH_CHECKS,
         _ => FORMAT,
     }
@@ -129,6 +136,14 @@ fn put_header_parts(
             put_varint(out, evictions_due);
             put_roles(out, agreement);
         }
+        if format >= FORMAT_WITH_IDENTITIES {
+            for member in agreement.members.values() {
+                out.push(member.is_starting.into());
+                if let Some(config) = &member.config {
+                    put_identities(out, config);
+                }
+            }
+        }
     });
 }
 
@@ -156,6 +171,15 @@ pub(super) fn get_header(bytes: &[u8], format: u8) -> Result<Header> {
         }
         header.evictions_due = reader.varint()?;
         get_roles(&mut reader, &mut header.agreement)?;
+    }
+    if format >= FORMAT_WITH_IDENTITIES {
+        header.rules = APPLIED_ORDERS;
+        for member in header.agreement.members.values_mut() {
+            member.is_starting = reader.flag()?;
+            if let Some(config) = &mut member.config {
+                get_identities(&mut reader, Arc::make_mut(config))?;
+            }
+        }
     }
     reader.finish()?;
     Ok(header)
@@ -381,6 +405,7 @@ fn get_member(reader: &mut Reader<'_>) -> Result<(NodeId, Member)> {
         checked: Index(0),
         is_witness: false,
         has_claims: false,
+        is_starting: false,
         discovered: Arc::default(),
         service_keys: Arc::default(),
     };

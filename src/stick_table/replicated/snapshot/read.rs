@@ -6,7 +6,7 @@ use std::sync::Arc;
 use tcpffee_raft::codec::MAX_NUMBER;
 
 use super::format::{
-    FORMAT, FORMAT_WITH_HISTORY, Header, MAX_HEADER_BYTES, MAX_PAGE_BYTES, get_header, get_page,
+    FORMAT, FORMAT_WITH_IDENTITIES, Header, MAX_HEADER_BYTES, MAX_PAGE_BYTES, get_header, get_page,
 };
 use super::write::next_number;
 use crate::stick_table::Counts;
@@ -25,10 +25,10 @@ impl TableState {
     /// If the bytes are not a snapshot. Then the state is undefined too.
     pub fn restore(&mut self, state: &mut dyn Read) -> io::Result<()> {
         let [format] = read_array(state)?;
-        if !(FORMAT..=FORMAT_WITH_HISTORY).contains(&format) {
+        if !(FORMAT..=FORMAT_WITH_IDENTITIES).contains(&format) {
             let text = format!(
                 "the stick table's snapshot has format {format}, this build reads {FORMAT} to \
-                 {FORMAT_WITH_HISTORY}"
+                 {FORMAT_WITH_IDENTITIES}"
             );
             return Err(io::Error::new(io::ErrorKind::InvalidData, text));
         }

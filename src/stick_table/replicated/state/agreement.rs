@@ -8,7 +8,7 @@ use tcpffee_raft::ids::{Index, NodeId};
 
 use super::entries::Entries;
 use crate::config::ServiceId;
-use crate::groups::{Status, StickId};
+use crate::groups::{Status, StickId, override_reason};
 use crate::stick_table::replicated::agreed::{
     Addresses, Agreed, AgreedGroup, AgreedMember, Labels, MAX_FENCES, Roles,
 };
@@ -27,6 +27,8 @@ pub(in super::super) struct Member {
     pub is_witness: bool,
     /// It has served clients alone that the log lacks.
     pub has_claims: bool,
+    /// Its process has started cold, and has answered no client yet.
+    pub is_starting: bool,
     pub discovered: Arc<[Discovered]>,
     pub service_keys: Arc<[(ServiceId, u64)]>,
     /// The process that sent its configuration last.
@@ -157,6 +159,7 @@ impl Agreement {
                 .map(|(&id, group)| (id, group.agreed.clone()))
                 .collect(),
             members: members.collect(),
+            ordered: self.ordered().map(|(id, order)| (id, order.0)).collect(),
             health_statuses: self.health_statuses.clone(),
             fences: self.fences(entries),
         }
@@ -171,7 +174,9 @@ impl Agreement {
         Roles {
             members: self.members.len(),
             witnesses: nodes_that(|member| member.is_witness),
+            registered: nodes_that(|member| member.is_registered),
             claiming: nodes_that(|member| member.has_claims),
+            starting: nodes_that(|member| member.is_starting),
             orders: self.orders.clone(),
             labels: Arc::clone(&self.labels),
             service_keys: registered
@@ -183,6 +188,23 @@ impl Agreement {
                 .collect(),
             addresses: Arc::clone(&self.addresses),
         }
+    }
+
+    /// The groups that operators keep out: the status, and whether the order is a lasting one.
+    fn ordered(&self) -> impl Iterator<Item = (StickId, (Status, bool))> {
+        let mut ordered = BTreeMap::new();
+        if self.orders.values().any(|it| it.order.keeps_out()) {
+            let configs = present_configs(&self.members);
+            for group in configs.iter().flat_map(|(_, config)| &config.groups) {
+                let logged = group.identity.and_then(|it| self.orders.get(&it));
+                if let Some(order) = logged.map(|it| it.order).filter(|it| it.keeps_out()) {
+                    let order = (order.status.unwrap_or(Status::Up), !order.is_plain());
+                    let worst = ordered.entry(group.id).or_insert(order);
+                    *worst = order.max(*worst);
+                }
+            }
+        }
+        ordered.into_iter()
     }
 
     fn fences(&self, entries: &Entries) -> Vec<Index> {
@@ -241,10 +263,24 @@ impl Agreement {
             let discovered: BTreeSet<StickId> = found.map(|it| it.group).collect();
             let mut running = configs.clone();
             running.retain(|(node, _)| self.members[node].is_registered);
+            let ordered: BTreeMap<_, _> = self.ordered().collect();
+            let mut checked: BTreeMap<StickId, &HealthStatus> = BTreeMap::new();
+            for health in &self.health_statuses {
+                let worst = checked.entry(health.group).or_insert(health);
+                if health.status >= worst.status {
+                    *worst = health;
+                }
+            }
             for id in all {
                 let is_running = |(_, config): &(_, Arc<MemberConfig>)| config.group(id).is_some();
                 let by_running = discovered.contains(&id) && running.iter().any(is_running);
-                let agreed = self.agreed_group(id, if by_running { &running } else { &configs });
+                let configs = if by_running { &running } else { &configs };
+                let agreed = self.agreed_group(
+                    id,
+                    configs,
+                    ordered.get(&id).copied(),
+                    checked.get(&id).copied(),
+                );
                 let group = self.groups.entry(id).or_insert_with(|| Group {
                     agreed: agreed.clone(),
                     unusable: None,
@@ -267,9 +303,15 @@ impl Agreement {
         });
     }
 
-    /// The most severe status of all present members and of the health checks. A group that only
-    /// some members have gets no new clients, and one that none has is gone.
-    fn agreed_group(&self, id: StickId, configs: &[(NodeId, Arc<MemberConfig>)]) -> AgreedGroup {
+    /// The most severe status of all present members, of operators and of the health checks. A group that
+    /// only some members have gets no new clients, and one that none has is gone.
+    fn agreed_group(
+        &self,
+        id: StickId,
+        configs: &[(NodeId, Arc<MemberConfig>)],
+        order: Option<(Status, bool)>,
+        by_checks: Option<&HealthStatus>,
+    ) -> AgreedGroup {
         let (mut by_members, mut by): (_, Vec<NodeId>) = (Status::Up, Vec::new());
         let mut lacking = Vec::new();
         for (node, config) in configs {
@@ -287,11 +329,7 @@ impl Agreement {
         let weight = Values::of(&self.members, |config| Some(config.group(id)?.weight));
         let backup = Values::of(&self.members, |config| Some(config.group(id)?.backup));
         let before = self.groups.get(&id).map(|group| &group.agreed);
-        let by_checks = self
-            .health_statuses
-            .iter()
-            .filter(|health| health.group == id);
-        let by_checks = by_checks.max_by_key(|health| health.status);
+        let (by_order, is_lasting) = order.unwrap_or((Status::Up, false));
         let (status, reason) = if lacking.len() == configs.len() {
             let reason = "gone: no node has it in its file".to_owned();
             (Status::Disabled, reason)
@@ -301,10 +339,11 @@ impl Agreement {
                 false => Status::Draining,
             };
             let checks = by_checks.map_or(Status::Up, |health| health.status);
-            let status = by_members.max(by_lack).max(checks);
+            let status = by_members.max(by_order).max(by_lack).max(checks);
             let reason = match status {
                 Status::Up => String::new(),
                 _ if checks == status => by_checks.map_or_else(String::new, |v| v.reason.clone()),
+                _ if by_order == status => override_reason(status, is_lasting).to_owned(),
                 _ if by_members == status => format!("{status} on {}", some_of(&by)),
                 _ => format!("missing from the file of {}", some_of(&lacking)),
             };

@@ -13,7 +13,7 @@ use super::{Now, Sender, TableState};
 use crate::stick_table::Key;
 use crate::stick_table::listing::{ListedEntry, Shard as _, Sharded};
 use crate::stick_table::replicated::entry::{Entry, EntryState, USE_UNKNOWN, after};
-use crate::stick_table::replicated::ops::{Claim, Outcome};
+use crate::stick_table::replicated::ops::{Claim, Outcome, STARTS};
 use crate::stick_table::store::shard_of;
 
 /// Claims may fill the table to so many times its limit: it still has the entries that expired
@@ -68,6 +68,8 @@ impl TableState {
             // Other nodes may use the entry, so it keeps its version.
             let is_newer = !is_contested || self.was_used_later(claim, entry, now);
             let keeps_expiry = claim.majority_since.is_some() || !is_newer;
+            // The time that a crashed node gives it is no use by the client.
+            let hides_use = claim.idle_ms.is_none() && self.rules >= STARTS;
             self.entries.change(&mut shard, at, slot, |entry| {
                 entry.visits = if entry.is_provisional() {
                     claimed.visits
@@ -78,6 +80,9 @@ impl TableState {
                 entry.keep();
                 entry.serial = claimed.serial;
                 if keeps_expiry {
+                    if hides_use && claimed.expires > entry.expires {
+                        entry.maker = USE_UNKNOWN;
+                    }
                     entry.expires = entry.expires.max(claimed.expires);
                 } else {
                     (entry.expires, entry.maker) = (claimed.expires, claimed.maker);

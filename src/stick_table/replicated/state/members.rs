@@ -7,9 +7,9 @@ use tcpffee_raft::membership::{MAX_MEMBERS, Membership};
 
 use super::agreement::Member;
 use super::{Now, TableState};
-use crate::config::ServiceId;
+
 use crate::stick_table::replicated::entry::after;
-use crate::stick_table::replicated::ops::{MemberConfig, Outcome, QUESTIONS};
+use crate::stick_table::replicated::ops::{MemberConfig, Outcome, QUESTIONS, STARTS};
 
 impl TableState {
     /// A process sends its configuration. This registers it.
@@ -35,6 +35,7 @@ impl TableState {
         if member.config.is_some() && member.boot != boot {
             self.end_registration(now, node);
         }
+        let identities = (!self.agreement.orders.is_empty()).then(|| self.agreement.identities());
         if let Some(member) = self.agreement.members.get_mut(&node) {
             if !takes_over && (member.config.is_none() || member.boot != boot) {
                 // This process has no connections of earlier entries.
@@ -49,27 +50,27 @@ impl TableState {
                 member.config = Some(Arc::new(config));
             }
         }
+        if let Some((before, stated)) = identities.zip(self.agreement.members[&node].config.clone())
+        {
+            self.agreement.move_orders(&before, &stated, now.index);
+        }
         self.update_agreement(now)
     }
 
-    pub(super) fn set_claiming(&mut self, node: NodeId, has_claims: bool) -> Outcome {
+    /// Keeps something that a node says about itself, and that only other nodes act on.
+    pub(super) fn announce(&mut self, node: NodeId, change: impl FnOnce(&mut Member)) -> Outcome {
         if let Some(member) = self.agreement.members.get_mut(&node) {
-            member.has_claims = has_claims;
+            change(member);
         }
         self.publish();
         Outcome::Done
     }
 
-    pub(super) fn set_service_keys(
-        &mut self,
-        node: NodeId,
-        keys: Vec<(ServiceId, u64)>,
-    ) -> Outcome {
-        if let Some(member) = self.agreement.members.get_mut(&node) {
-            member.service_keys = keys.into();
+    /// No node may wait for the claims of a dead one. If it runs after all, it announces them again.
+    fn forget_announcements(&mut self, node: NodeId) {
+        if self.rules >= STARTS {
+            self.announce(node, |it| (it.has_claims, it.is_starting) = (false, false));
         }
-        self.publish();
-        Outcome::Done
     }
 
     /// The node may have been a proxy before.
@@ -83,13 +84,16 @@ impl TableState {
         Outcome::Done
     }
 
-    /// The leader has not heard from the process for a while.
-    pub(super) fn unregister(&mut self, now: Now, node: NodeId, boot: u64) -> Outcome {
+    /// The leader has not heard from the process for a while, or the process itself ends its holds.
+    pub(super) fn unregister(&mut self, now: Now, by: NodeId, node: NodeId, boot: u64) -> Outcome {
         let member = self.agreement.members.get(&node);
         if !member.is_some_and(|member| member.config.is_some() && member.boot == boot) {
             return Outcome::Stale;
         }
         self.end_registration(now, node);
+        if by != node {
+            self.forget_announcements(node);
+        }
         self.update_agreement(now)
     }
 
@@ -99,6 +103,7 @@ impl TableState {
             return Outcome::Stale;
         };
         member.present = false;
+        self.forget_announcements(node);
         self.update_agreement(now)
     }
 
@@ -155,6 +160,7 @@ impl TableState {
             voter,
             is_witness: false,
             has_claims: false,
+            is_starting: false,
             discovered: Arc::default(),
             service_keys: Arc::default(),
             boot: 0,

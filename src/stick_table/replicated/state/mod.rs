@@ -27,7 +27,8 @@ use super::agreed::Agreed;
 use super::entry::Entry;
 use super::idle_checks::LaggingNodes;
 use super::ops::{
-    Batch, BatchResult, EXCHANGES, IDLE_CHECKS, Op, Outcome, STATUS_HISTORY, VERSION,
+    APPLIED_ORDERS, Batch, BatchResult, EXCHANGES, IDLE_CHECKS, Op, Outcome, STATUS_HISTORY,
+    VERSION,
 };
 use super::replica::Replica;
 use crate::stick_table::Visits;
@@ -124,15 +125,15 @@ impl TableState {
         op: Op,
         slice_bytes_left: &mut usize,
     ) -> Outcome {
+        if op.version() > self.rules {
+            return Outcome::Stale;
+        }
         if let Op::SetConfig(config) = op {
             return self.set_config(now, from, boot, config);
         }
         let Some(sender) = self.sender(from, boot) else {
             return Outcome::Stale;
         };
-        if op.version() > self.rules {
-            return Outcome::Stale;
-        }
         match op {
             Op::Assign { client, group } => {
                 let first = match self.rules {
@@ -171,7 +172,7 @@ impl TableState {
             } => self.release(now, sender, &key, version, activity),
             Op::Remove { key } => self.remove(now, &key),
             Op::SetConfig(_) => Outcome::Stale,
-            Op::Unregister { node, boot } => self.unregister(now, node, boot),
+            Op::Unregister { node, boot } => self.unregister(now, from, node, boot),
             Op::Absent { node } => self.set_absent(now, node),
             Op::HealthStatuses(health_statuses) => {
                 self.agreement.health_statuses = health_statuses;
@@ -188,6 +189,7 @@ impl TableState {
             Op::Unreached { key, version } => self.unreached(now, sender, &key, version),
             Op::Checked(upto) => self.checked(now, sender, upto),
             Op::Order { order, number } => self.order(now, sender, order, number),
+            Op::DerivedOrder { order, seen } => self.derived_order(now, sender, order, seen),
             Op::Labels(labels) => self.set_labels(now, sender, labels),
             Op::Address { name, ip, seen } => self.set_address(now, sender, (name, ip), seen),
             Op::Leave {
@@ -196,7 +198,7 @@ impl TableState {
                 at_once,
             } => self.leave(now, &key, version, at_once),
             Op::Discovered(found) => self.set_discovered(now, sender, found),
-            Op::ServiceKeys(keys) => self.set_service_keys(from, keys),
+            Op::ServiceKeys(keys) => self.announce(from, |it| it.service_keys = keys.into()),
             Op::Place { key, group, close } => self.place(now, sender, &key, group, close),
             Op::Ask { id, question } => {
                 self.entries
@@ -210,7 +212,8 @@ impl TableState {
                 Outcome::Done
             }
             Op::Witness => self.set_witness(now, from),
-            Op::Claiming(has_claims) => self.set_claiming(from, has_claims),
+            Op::Claiming(has_claims) => self.announce(from, |it| it.has_claims = has_claims),
+            Op::Starting(is_starting) => self.announce(from, |it| it.is_starting = is_starting),
             Op::Claim(claim) => self.claim(now, sender, &claim),
             Op::Expire {
                 key,
@@ -222,6 +225,14 @@ impl TableState {
 
     /// The next command has this version.
     pub fn use_version(&mut self, version: u16) {
+        if self.rules < APPLIED_ORDERS && version >= APPLIED_ORDERS {
+            // Earlier versions end a lasting order when a file loses its group. Nodes that have saved it
+            // give it again if the log has none.
+            self.agreement
+                .orders
+                .retain(|_, it| it.order.status.is_some());
+            self.publish();
+        }
         self.rules = self.rules.max(version);
     }
 

@@ -39,6 +39,9 @@ const MAX_SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 /// A table is written anew when it has at most so many entries more than the journal has records.
 const CHEAP_SAVE_ENTRIES: u64 = 2_000;
 
+/// The longest time between two attempts while new sticks do not reach the disk.
+const RETRY: Duration = Duration::from_secs(5);
+
 /// Between two log lines about the same problem with the disk.
 const ERROR_LINE_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -180,8 +183,11 @@ impl SaveThread {
 
     fn next_save(&self) -> Millis {
         let interval_ms = self.shared.save_interval_ms.load(Ordering::Relaxed);
-        self.last_save
-            .map_or(Millis(0), |last| last + Duration::from_millis(interval_ms))
+        let mut interval = Duration::from_millis(interval_ms);
+        if self.last_save_failed || self.journal.as_ref().is_none_or(Journal::is_broken) {
+            interval = interval.min(RETRY);
+        }
+        self.last_save.map_or(Millis(0), |last| last + interval)
     }
 
     /// Starts to make the changes durable, if there are any: by a sync of the journal, or by a full save.
@@ -314,8 +320,7 @@ impl SaveThread {
         self.shared.note_save(Some(error.to_string()));
         if let Some(left_out) = self.save_errors.admit(now) {
             error!(
-                "cannot save the stick table in {}: {error}; trying again after \
-                 stick_table_save_interval{left_out}",
+                "cannot save the stick table in {}: {error}; trying again in a few seconds{left_out}",
                 self.paths.save().display()
             );
         }

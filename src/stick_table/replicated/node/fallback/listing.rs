@@ -4,9 +4,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use super::Fallback;
 use crate::groups::StickId;
 use crate::stick_table::listing::{EntryView, Sharded};
-use crate::stick_table::replicated::node::Node;
+
 use crate::stick_table::store::SHARDS;
 use crate::stick_table::{ClientIp, Counts, Cursor, KeyRef, PageLimits};
 use crate::util::clock::Millis;
@@ -22,18 +23,18 @@ const OWN_START: Cursor = Cursor {
 type Page = (Vec<EntryView>, Option<Cursor>);
 
 /// The methods are those of [`TableReader`](crate::stick_table::TableReader).
-impl Node {
-    pub(in crate::stick_table) fn entries(&self) -> u64 {
-        if !self.fallback.is_absent() {
-            return self.replica.entries();
+impl Fallback {
+    pub fn entries(&self) -> u64 {
+        if self.absence().is_none() {
+            return self.cx.replica.entries();
         }
-        let outdated = self.registry.outdated_sticks();
-        self.replica.entries().saturating_sub(outdated) + self.fallback.table.entries()
+        let outdated = self.cx.registry.outdated_sticks();
+        self.cx.replica.entries().saturating_sub(outdated) + self.table.entries()
     }
 
     /// Hits and refusals are counted by the node.
-    pub(in crate::stick_table) fn table_counts(&self) -> Counts {
-        let (agreed, own) = (self.replica.counts(), self.fallback.table.counts());
+    pub fn table_counts(&self) -> Counts {
+        let (agreed, own) = (self.cx.replica.counts(), self.table.counts());
         Counts {
             entries: self.entries(),
             assignments: agreed.assignments + own.assignments,
@@ -45,26 +46,26 @@ impl Node {
         }
     }
 
-    pub(in crate::stick_table) fn get(&self, key: KeyRef<'_>, now: Millis) -> Option<EntryView> {
-        let own = self.fallback.table.get(key, now);
-        own.or_else(|| self.if_current(self.replica.get(key, now)?, now))
+    pub fn get(&self, key: KeyRef<'_>, now: Millis) -> Option<EntryView> {
+        let own = self.table.get(key, now);
+        own.or_else(|| self.if_current(self.cx.replica.get(key, now)?, now))
     }
 
     /// Whether there is an entry for the key that is not being removed.
-    pub(crate) fn has_entry(&self, key: KeyRef<'_>) -> bool {
-        let now = self.runtime.running_time();
-        let is_logged = self.replica.stick(key).is_some_and(|seen| !seen.removed);
-        self.fallback.table.get(key, now).is_some() || (is_logged && self.get(key, now).is_some())
+    pub fn has_entry(&self, key: KeyRef<'_>) -> bool {
+        let now = self.cx.runtime.running_time();
+        let is_logged = self.cx.replica.stick(key).is_some_and(|seen| !seen.removed);
+        self.table.get(key, now).is_some() || (is_logged && self.get(key, now).is_some())
     }
 
-    pub(in crate::stick_table) fn search(
+    pub fn search(
         &self,
         from: Cursor,
         limits: PageLimits,
         now: Millis,
         is_wanted: impl Fn(KeyRef<'_>, StickId) -> bool,
     ) -> Page {
-        let (replica, table) = (&self.replica, &self.fallback.table);
+        let (replica, table) = (&self.cx.replica, &self.table);
         let is_valid = self.unless_lapsed(&is_wanted);
         self.both(
             (Some(from), limits, now),
@@ -73,7 +74,7 @@ impl Node {
         )
     }
 
-    pub(in crate::stick_table) fn search_address(
+    pub fn search_address(
         &self,
         ip: ClientIp,
         from: Option<Cursor>,
@@ -81,7 +82,7 @@ impl Node {
         now: Millis,
         is_wanted: impl Fn(KeyRef<'_>, StickId) -> bool,
     ) -> Page {
-        let (replica, table) = (&self.replica, &self.fallback.table);
+        let (replica, table) = (&self.cx.replica, &self.table);
         let is_valid = self.unless_lapsed(&is_wanted);
         self.both(
             (from, limits, now),
@@ -90,17 +91,17 @@ impl Node {
         )
     }
 
-    pub(in crate::stick_table) fn last_remaining(
+    pub fn last_remaining(
         &self,
         groups: &BTreeSet<StickId>,
         most_slots: usize,
         now: Millis,
     ) -> BTreeMap<StickId, Duration> {
-        if !self.is_alone() {
-            return self.replica.last_remaining(groups, most_slots, now);
+        if !self.cx.phase.get().is_alone() {
+            return self.cx.replica.last_remaining(groups, most_slots, now);
         }
-        let of_replica = self.replica_left(self.fallback.state());
-        let mut last = self.fallback.table.last_remaining(groups, most_slots, now);
+        let of_replica = self.replica_left(self.state());
+        let mut last = self.table.last_remaining(groups, most_slots, now);
         last.values_mut().for_each(|it| *it = of_replica.max(*it));
         last
     }
@@ -110,7 +111,7 @@ impl Node {
         &self,
         is_wanted: impl Fn(KeyRef<'_>, StickId) -> bool,
     ) -> impl Fn(KeyRef<'_>, StickId) -> bool {
-        let absence = self.is_alone().then(|| self.fallback.state().absence);
+        let absence = self.absence().filter(|_| self.cx.phase.get().is_alone());
         move |key, group| !absence.is_some_and(|it| it.has_ended(key.ip)) && is_wanted(key, group)
     }
 
@@ -120,7 +121,7 @@ impl Node {
         of_replica: impl FnOnce(Option<Cursor>) -> Page,
         of_own: impl FnOnce(Option<Cursor>, PageLimits) -> Page,
     ) -> Page {
-        if !self.fallback.is_absent() {
+        if self.absence().is_none() {
             return of_replica(from);
         }
         let in_own = from.filter(|from| from.shard >= OWN_SHARDS);
@@ -143,13 +144,13 @@ impl Node {
 
     /// An entry of the replica as it counts on this node.
     fn if_current(&self, entry: EntryView, now: Millis) -> Option<EntryView> {
-        if !self.is_alone() {
-            let own = self.fallback.table.get(entry.key.as_ref(), now);
+        if !self.cx.phase.get().is_alone() {
+            let own = self.table.get(entry.key.as_ref(), now);
             return own.is_none().then_some(entry);
         }
-        let left = self.replica_left(self.fallback.state());
+        let left = self.replica_left(self.state());
         let left = entry.key.ip.lifetime(left).duration();
-        let (_, shard) = self.lock_shard(entry.key.as_ref());
+        let (_, shard) = self.records.lock_shard(entry.key.as_ref());
         let is_current = !left.is_zero() && !shard.replaced.contains(&entry.key);
         is_current.then_some(EntryView {
             expires_in: Some(left),

@@ -264,6 +264,7 @@ impl TestLog {
 /// A configuration with these groups, all Up.
 pub fn config_of(groups: &[u32]) -> MemberConfig {
     let group = |&id| MemberGroup {
+        identity: None,
         id: StickId(id),
         status: Status::Up,
         weight: 1,

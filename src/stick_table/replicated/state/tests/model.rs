@@ -276,6 +276,8 @@ impl Model {
             | Op::Labels(_)
             | Op::Address { .. }
             | Op::Claiming(_)
+            | Op::Starting(_)
+            | Op::DerivedOrder { .. }
             | Op::Expire { .. }
             | Op::AssignUnanswered { .. }
             | Op::Exchanged { .. }

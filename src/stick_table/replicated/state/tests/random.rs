@@ -67,6 +67,7 @@ fn statements() -> impl Strategy<Value = MemberConfig> {
     (groups, expiration, 2_u64..9, any::<bool>()).prop_map(
         |(groups, expiration_ms, most, evict)| {
             let group = |(id, number)| MemberGroup {
+                identity: None,
                 id: StickId(id),
                 status: status(number),
                 weight: 1,

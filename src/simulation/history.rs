@@ -1,10 +1,9 @@
-//! Which group each connection got, and whether the stick table kept its promise: one key, one
-//! group.
+//! Which server each connection got, and whether the stick table kept its promise: one key, one
+//! server.
 
 use std::collections::BTreeMap;
 
-use crate::groups::StickId;
-
+use super::files::Server;
 use super::world::{EXPIRATION_MS, STEP_MS};
 
 /// Within this time the log knows of an activity: reports are sent six times per expiration, and
@@ -19,7 +18,7 @@ const ENABLED_WITHIN_MS: u64 = 15_000;
 #[derive(Clone, Debug)]
 pub struct Visit {
     pub key: u32,
-    pub group: StickId,
+    pub server: Server,
     pub node: usize,
     pub began: u64,
     /// When it ended or its node was cut off, whichever is earlier.
@@ -38,12 +37,16 @@ pub struct Violation {
 #[derive(Debug, Default)]
 pub struct History {
     visits: Vec<Visit>,
-    /// When any node's configuration had a group disabled: from, to.
-    disabled: BTreeMap<StickId, Vec<(u64, u64)>>,
+    /// When any node had a server disabled, or lacked it: from, to.
+    disabled: BTreeMap<Server, Vec<(u64, u64)>>,
     /// When a node was cut off or down: node, from, to.
     losses: Vec<(usize, u64, u64)>,
-    /// The first time that bytes of one client flowed to two groups at once.
-    two_flows: Option<Violation>,
+    /// The first violation of another kind than two visits.
+    failure: Option<Violation>,
+    /// What has happened to nodes and files.
+    events: Vec<(u64, String)>,
+    /// Connections that a node has served alone.
+    pub visits_alone: usize,
     /// Steps of open connections with a permit, and without one.
     pub flowing_steps: u64,
     pub halted_steps: u64,
@@ -52,10 +55,33 @@ pub struct History {
     pub unsettled: u64,
     /// Entries without connections may be evicted or get another group: only the connections that a
     /// client has open at the same time must be in one group.
-    pub only_open_ones_count: bool,
+    only_open_ones_count: bool,
 }
 
 impl History {
+    pub fn new(only_open_ones_count: bool) -> History {
+        History {
+            only_open_ones_count,
+            ..History::default()
+        }
+    }
+
+    pub fn note(&mut self, at: u64, event: String) {
+        self.events.push((at, event));
+    }
+
+    /// What has happened until then, a line each.
+    pub fn events(&self, until: u64) -> String {
+        let events = self.events.iter().filter(|(at, _)| *at <= until);
+        events.map(|(at, text)| format!("{at} {text}\n")).collect()
+    }
+
+    /// Notes a violation that is about no single client.
+    pub fn fail(&mut self, at: u64, text: String) {
+        let (key, text) = (u32::MAX, format!("at {at}: {text}"));
+        self.failure.get_or_insert(Violation { key, at, text });
+    }
+
     pub fn began(&mut self, visit: Visit) -> usize {
         self.visits.push(visit);
         self.visits.len() - 1
@@ -66,9 +92,9 @@ impl History {
         visit.ended = Some(at.max(visit.began));
     }
 
-    /// Some node's configuration has the group disabled now.
-    pub fn disabled(&mut self, group: StickId, at: u64) {
-        let times = self.disabled.entry(group).or_default();
+    /// Some node has the server disabled now, or lacks it.
+    pub fn disabled(&mut self, server: Server, at: u64) {
+        let times = self.disabled.entry(server).or_default();
         match times.last_mut() {
             Some((_, to)) if at <= *to + STEP_MS => *to = at,
             _ => times.push((at, at)),
@@ -81,11 +107,11 @@ impl History {
     }
 
     /// Bytes of a client flow through these nodes to these groups. Nothing excuses two groups.
-    pub fn flowed(&mut self, key: u32, flows: [(usize, StickId); 2], at: u64) {
+    pub fn flowed(&mut self, key: u32, flows: [(usize, Server); 2], at: u64) {
         self.flowing_steps += 1;
         if flows[0].1 != flows[1].1 {
             let text = format!("bytes of key {key} flow to two groups at {at}: {flows:?}");
-            self.two_flows.get_or_insert(Violation { key, at, text });
+            self.failure.get_or_insert(Violation { key, at, text });
         }
     }
 
@@ -99,14 +125,14 @@ impl History {
         for visit in &self.visits {
             by_key.entry(visit.key).or_default().push(visit);
         }
-        let mut found = Vec::from_iter(self.two_flows.clone());
+        let mut found = Vec::from_iter(self.failure.clone());
         for (key, visits) in by_key {
             for (at, first) in visits.iter().enumerate() {
                 let valid_until = self.valid_until(first);
                 let later = visits[at + 1..].iter();
                 for second in later.take_while(|second| second.began < valid_until) {
-                    let excused = self.may_be_unusable(first.group, first.began, second.began);
-                    if second.group != first.group && !excused {
+                    let excused = self.may_be_unusable(first.server, first.began, second.began);
+                    if second.server != first.server && !excused {
                         found.push(Violation {
                             key,
                             at: second.began,
@@ -146,8 +172,8 @@ impl History {
     }
 
     /// Whether the group may have been unusable at some time between two moments.
-    fn may_be_unusable(&self, group: StickId, from: u64, to: u64) -> bool {
-        let mut times = self.disabled.get(&group).into_iter().flatten();
+    fn may_be_unusable(&self, server: Server, from: u64, to: u64) -> bool {
+        let mut times = self.disabled.get(&server).into_iter().flatten();
         times.any(|&(since, until)| since <= to && until + ENABLED_WITHIN_MS >= from)
     }
 }

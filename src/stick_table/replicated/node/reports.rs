@@ -3,7 +3,8 @@
 //! Short activity renews an entry; an entry whose connection stays open is held. Reports are sent
 //! in batches, a few times per `expiration`, and repeated until the log acknowledges them.
 
-use std::sync::atomic::Ordering;
+use std::sync::Arc;
+use std::time::Duration;
 
 use tcpffee_raft::ids::{Index, LogTime};
 
@@ -11,9 +12,14 @@ use crate::stick_table::replicated::entry::EntryState;
 use crate::stick_table::replicated::ops::{Op, Outcome};
 use crate::stick_table::{Key, KeyRef};
 
-use super::proposals::{Purpose, QueuedOp};
-use super::records::{Hold, LocalEntry};
-use super::{Node, RECORDS_PER_LOCK, Shard, count, lock};
+use super::context::Context;
+use super::lock;
+use super::proposals::{POLL_INTERVAL, Proposer, Purpose, QueuedOp, Sending};
+use super::records::{Hold, LocalEntry, RECORDS_PER_LOCK, Records, Shard};
+use super::stats::count;
+
+/// How long a stopping node waits until the log has its last reports.
+const LAST_REPORTS_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// What the log is told about an entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,10 +36,25 @@ pub(super) enum Report {
     Released(LogTime),
 }
 
-impl Node {
+/// Tells the log about this node's connections.
+pub(super) struct Reports {
+    cx: Arc<Context>,
+    records: Arc<Records>,
+    proposer: Arc<Proposer>,
+}
+
+impl Reports {
+    pub fn new(cx: &Arc<Context>, records: &Arc<Records>, proposer: &Arc<Proposer>) -> Reports {
+        Reports {
+            cx: Arc::clone(cx),
+            records: Arc::clone(records),
+            proposer: Arc::clone(proposer),
+        }
+    }
+
     /// Reports everything that the log does not know about this node's connections.
-    pub(super) fn report_all(&self) {
-        for shard in &self.shards {
+    pub fn report_all(&self) {
+        for shard in self.records.shards() {
             let mut due = std::mem::take(&mut lock(shard).due);
             while !due.is_empty() {
                 let some = due.split_off(due.len().saturating_sub(RECORDS_PER_LOCK as usize));
@@ -43,17 +64,17 @@ impl Node {
                 }
             }
         }
-        self.propose_queued();
+        self.proposer.propose_queued();
     }
 
     /// Reports the entries that were used for the first time. Returns how many records wait for
-    /// [`Node::report_all`], or 0 if none was added since the last call.
-    pub(super) fn report_first_uses(&self) -> usize {
-        if !self.has_news.swap(false, Ordering::Relaxed) {
+    /// [`Reports::report_all`], or 0 if none was added since the last call.
+    pub fn report_first_uses(&self) -> usize {
+        if !self.records.take_news() {
             return 0;
         }
         let mut waiting = 0;
-        for shard in &self.shards {
+        for shard in self.records.shards() {
             let mut shard = lock(shard);
             while let Some(slot) = shard.first_uses.pop() {
                 if let Some(record) = shard.record_mut(slot)
@@ -70,8 +91,8 @@ impl Node {
     }
 
     /// Reports what the log does not know about one record, if anything.
-    pub(super) fn report(&self, shard: &mut Shard, slot: u32) {
-        let latest = self.lease.latest_time(self.runtime.boot_time());
+    pub fn report(&self, shard: &mut Shard, slot: u32) {
+        let latest = self.cx.latest_time();
         let Some(record) = shard.record_mut(slot) else {
             return;
         };
@@ -95,7 +116,7 @@ impl Node {
     }
 
     /// Reports a connection that has had data in both directions, with the activity so far.
-    pub(super) fn report_exchange(&self, shard: &mut Shard, slot: u32) {
+    pub fn report_exchange(&self, shard: &mut Shard, slot: u32) {
         if let Some(record) = shard.record_mut(slot)
             && let Some(entry) = &mut record.entry
             && !mutated!(HoldsNothing)
@@ -107,7 +128,7 @@ impl Node {
         }
     }
 
-    pub(super) fn queue_report(&self, key: Key, serial: u64, version: Index, report: Report) {
+    fn queue_report(&self, key: Key, serial: u64, version: Index, report: Report) {
         let op_key = key.clone();
         let op = match report {
             Report::Held => Op::Hold {
@@ -140,11 +161,11 @@ impl Node {
             serial,
             report,
         };
-        self.queue.push(QueuedOp { op, purpose });
+        self.proposer.push(QueuedOp { op, purpose });
     }
 
     /// The log has applied a report at this index.
-    pub(super) fn report_done(
+    pub fn report_done(
         &self,
         index: Index,
         key: KeyRef<'_>,
@@ -155,7 +176,7 @@ impl Node {
         self.change_reported(key, serial, |entry| {
             if *outcome != Outcome::Done {
                 // The log has no such entry any more. Its connections continue and hold nothing.
-                count(&self.counters.lost);
+                count(&self.cx.counters.lost);
                 return false;
             }
             entry.may_be_unanswered &= matches!(report, Report::Unanswered(_));
@@ -163,17 +184,17 @@ impl Node {
                 Report::Activity(activity)
                 | Report::Unanswered(activity)
                 | Report::Exchanged(activity) => {
-                    count(&self.counters.renewals);
+                    count(&self.cx.counters.renewals);
                     entry.acknowledged = entry.acknowledged.max(activity);
                 }
                 Report::Held => {
-                    count(&self.counters.holds);
+                    count(&self.cx.counters.holds);
                     // When this process was unregistered, its earlier holds were removed.
-                    let is_held = index.0 > self.registration.ended_at.load(Ordering::Acquire);
+                    let is_held = !self.cx.registration.has_ended_since(index);
                     entry.hold = if is_held { Hold::Yes } else { Hold::No };
                 }
                 Report::Released(activity) => {
-                    count(&self.counters.releases);
+                    count(&self.cx.counters.releases);
                     entry.hold = Hold::No;
                     entry.acknowledged = entry.acknowledged.max(activity);
                 }
@@ -183,7 +204,7 @@ impl Node {
         // If its connections have closed in the meantime, the entry is released at once: a held
         // entry cannot be evicted from a full table.
         if report == Report::Held
-            && let Some((mut shard, slot)) = self.find(key)
+            && let Some((mut shard, slot)) = self.records.find(key)
             && shard
                 .entry(slot)
                 .is_some_and(|entry| entry.serial == serial && entry.is_held_needlessly())
@@ -193,7 +214,7 @@ impl Node {
     }
 
     /// Nobody knows whether the log got the report: it is sent again.
-    pub(super) fn report_failed(&self, key: KeyRef<'_>, serial: u64, report: Report) {
+    pub fn report_failed(&self, key: KeyRef<'_>, serial: u64, report: Report) {
         self.change_reported(key, serial, |entry| {
             match report {
                 Report::Activity(_) | Report::Unanswered(_) | Report::Exchanged(_) => {}
@@ -212,7 +233,7 @@ impl Node {
         serial: u64,
         change: impl FnOnce(&mut LocalEntry) -> bool,
     ) {
-        let Some((mut shard, slot)) = self.find(key) else {
+        let Some((mut shard, slot)) = self.records.find(key) else {
             return;
         };
         let Some(record) = shard.record_mut(slot) else {
@@ -231,8 +252,8 @@ impl Node {
     }
 
     /// Whether no connection is open here on this version of an entry. If one is, the log is told.
-    pub(super) fn is_idle_here(&self, key: KeyRef<'_>, version: Index) -> bool {
-        let Some((mut shard, slot)) = self.find(key) else {
+    fn is_idle_here(&self, key: KeyRef<'_>, version: Index) -> bool {
+        let Some((mut shard, slot)) = self.records.find(key) else {
             return true;
         };
         let entry = shard.entry(slot);
@@ -251,10 +272,10 @@ impl Node {
 
     /// What saves an entry without open connections from its eviction, if this node has a reason: a
     /// session still uses it, or the log has not heard of the client's first answer.
-    pub(super) fn objection(&self, key: &Key, version: Index) -> Option<Op> {
-        let (shard, slot) = self.find(key.as_ref())?;
+    fn objection(&self, key: &Key, version: Index) -> Option<Op> {
+        let (shard, slot) = self.records.find(key.as_ref())?;
         let entry = shard.entry(slot).filter(|entry| entry.version == version)?;
-        let is_unanswered = entry.may_be_unanswered && self.replica.is_unanswered(key.as_ref());
+        let is_unanswered = entry.may_be_unanswered && self.cx.replica.is_unanswered(key.as_ref());
         let op = if is_unanswered && entry.is_answered {
             Op::Renew {
                 key: key.clone(),
@@ -265,13 +286,62 @@ impl Node {
             Op::RenewUnanswered {
                 key: key.clone(),
                 version,
-                activity: self.lease.latest_time(self.runtime.boot_time()),
+                activity: self.cx.latest_time(),
             }
         } else {
             return None;
         };
-        let is_evicting = self.replica.state_of(key.as_ref()) == Some(EntryState::Evicting);
+        let is_evicting = self.cx.replica.state_of(key.as_ref()) == Some(EntryState::Evicting);
         (is_evicting && !mutated!(ForgetsSenders)).then_some(op)
+    }
+
+    /// The log asks which of some entries have connections here. This node reports those first.
+    /// Once the log knows them, it answers that there are no others.
+    pub fn answer_idle_check(&self, sending: &mut Sending) {
+        if !sending.is_free() {
+            return;
+        }
+        let Some(check) = self.cx.replica.idle_check(self.cx.identity.node) else {
+            return;
+        };
+        // All of them: looking at an entry reports its connections.
+        let entries = check.entries.iter();
+        let in_use = entries.filter(|(key, version)| !self.is_idle_here(key.as_ref(), *version));
+        if in_use.count() > 0 || self.cx.has_to_close() {
+            return;
+        }
+        // In front of the answer, in its batch. If they don't all fit, the next answer has the rest.
+        let entries = check.entries.iter();
+        let objections = entries.filter_map(|(key, version)| self.objection(key, *version));
+        let ops = objections.chain([Op::Checked(check.upto)]);
+        sending.send_by(&self.proposer, ops.collect());
+    }
+
+    /// This process was unregistered at this index: the log holds no entries for it, until it has
+    /// reported them again.
+    pub fn note_unregistered(&self, index: Index) {
+        if !self.cx.registration.note_end(index) {
+            return;
+        }
+        self.cx.note_cut_off();
+        self.records.for_each_slot(|shard, slot| {
+            let entry = shard.entry_mut(slot);
+            if let Some(entry) = entry.filter(|entry| entry.hold == Hold::Yes) {
+                entry.hold = Hold::Unknown; // it may be newer than that index
+                shard.mark_due(slot);
+            }
+        });
+    }
+
+    pub fn report_last(&self) {
+        if self.cx.phase_now().has_lost_quorum() {
+            return;
+        }
+        self.report_all();
+        let deadline = self.cx.runtime.running_time() + LAST_REPORTS_TIMEOUT;
+        while self.proposer.lengths() != (0, 0) && self.cx.runtime.running_time() < deadline {
+            std::thread::sleep(POLL_INTERVAL);
+        }
     }
 }
 

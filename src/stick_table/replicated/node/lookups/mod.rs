@@ -3,8 +3,10 @@
 //! Connections that need the same answer share one lookup. If the log cannot answer yet, the lookup
 //! is deferred, and a later tick sends it again.
 
-use std::sync::Mutex;
+mod reassign; // another group for a connection that cannot use its own
+
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tcpffee_raft::ids::Index;
@@ -12,25 +14,58 @@ use tcpffee_raft::ids::Index;
 use crate::config::GroupId;
 use crate::groups::{Groups, StickId};
 use crate::net::address::Port;
-use crate::stick_table::replicated::ops::{AssignedEntry, ClientKey, Op, Outcome};
+use crate::stick_table::balance::Balancer;
+use crate::stick_table::replicated::ops::{
+    AssignedEntry, ClientKey, HASHED_STICK_IDS, Op, Outcome,
+};
 use crate::stick_table::route::Route;
 use crate::stick_table::{Client, Key, KeyRef, Refusal, RouteRequest};
 use crate::util::clock::{Millis, in_ms};
 
-use super::proposals::{Purpose, QueuedOp};
-use super::records::{LookupKind, PendingLookup, Waiter};
-use super::{Node, Shard, count, for_each_slot, lock};
+use super::context::Context;
+use super::fallback::{Claims, Fallback};
+use super::lock;
+use super::proposals::{Proposer, Purpose, QueuedOp};
+use super::records::{LookupKind, PendingLookup, Records, Shard, Waiter};
+use super::stats::count;
 
-impl Node {
+/// Asks the log for the groups of connections.
+pub(super) struct Lookups {
+    cx: Arc<Context>,
+    records: Arc<Records>,
+    proposer: Arc<Proposer>,
+    fallback: Arc<Fallback>,
+    claims: Arc<Claims>,
+    balancer: Balancer,
+}
+
+impl Lookups {
+    pub fn new(
+        cx: &Arc<Context>,
+        records: &Arc<Records>,
+        proposer: &Arc<Proposer>,
+        fallback: &Arc<Fallback>,
+        claims: &Arc<Claims>,
+    ) -> Lookups {
+        Lookups {
+            cx: Arc::clone(cx),
+            records: Arc::clone(records),
+            proposer: Arc::clone(proposer),
+            fallback: Arc::clone(fallback),
+            claims: Arc::clone(claims),
+            balancer: Balancer::default(),
+        }
+    }
+
     /// Lets a connection wait for the log's answer.
-    pub(super) fn ask_log(&self, ask: &RouteRequest<'_>) -> Route {
-        count(&self.counters.waits);
+    pub fn ask_log(&self, ask: &RouteRequest<'_>) -> Route {
+        count(&self.cx.counters.waits);
         let (key, kind) = match ask.client {
             Client::Key(key) => (key, LookupKind::Key),
             Client::LatestOf(ip) => (KeyRef { ip, slice: None }, LookupKind::Latest),
         };
         let waiter = self.waiter(ask);
-        let (mut shard, slot) = self.find_or_insert(key);
+        let (mut shard, slot) = self.records.find_or_insert(key);
         let Some(record) = shard.record_mut(slot) else {
             return Route::Refuse(Refusal::NoQuorum);
         };
@@ -58,12 +93,12 @@ impl Node {
         }
         drop(shard);
         self.queue_lookup(key.to_key(), kind, ask.port, proposed);
-        self.propose_queued();
+        self.proposer.propose_queued();
         Route::Wait
     }
 
-    pub(super) fn waiter(&self, ask: &RouteRequest<'_>) -> Waiter {
-        let policy = self.policy.load();
+    pub fn waiter(&self, ask: &RouteRequest<'_>) -> Waiter {
+        let policy = self.cx.policy.load();
         let service = ask.groups.service(ask.client.new_key().ip.service());
         let connect_ms = service.map_or(policy.connect_timeout_ms, |it| in_ms(it.connect_timeout));
         let timeout_ms = policy.no_quorum_after_ms.saturating_add(connect_ms);
@@ -71,12 +106,12 @@ impl Node {
             ticket: ask.ticket,
             port: ask.port,
             slot_in: ask.slot_in,
-            until: self.runtime.running_time() + Duration::from_millis(timeout_ms),
+            until: self.cx.runtime.running_time() + Duration::from_millis(timeout_ms),
         }
     }
 
     /// Chooses a group for a new key, for a connection at this port that may have a slot already.
-    /// The group counts one more stick until [`Node::settle_proposed`]. `now` is None for a lookup
+    /// The group counts one more stick until [`Lookups::settle_proposed`]. `now` is None for a lookup
     /// that is sent again.
     fn choose_group(
         &self,
@@ -86,34 +121,41 @@ impl Node {
         now: Option<Millis>,
     ) -> Option<StickId> {
         let now = self.balancer.time(now);
-        let balance = self.policy.load().balance;
-        let group = self.balancer.choose_with(balance, groups, at, key, now)?;
+        let balance = self.cx.policy.load().balance;
+        // Another node may have served this client alone, and not have claimed it yet.
+        let replica = &self.cx.replica;
+        let group =
+            if replica.roles.load().claiming.is_empty() || replica.version() < HASHED_STICK_IDS {
+                self.balancer.choose_with(balance, groups, at, key, now)?
+            } else {
+                self.balancer.choose_as_alone(groups, at.0, key, now)?
+            };
         group.counters.sticks.fetch_add(1, Ordering::Relaxed);
         Some(group.stick_id)
     }
 
     /// The log has answered, or will not be asked: the proposed group no longer counts the extra stick.
-    pub(super) fn settle_proposed(&self, proposed: Option<StickId>) {
+    fn settle_proposed(&self, proposed: Option<StickId>) {
         if let Some(group) = proposed {
-            let counters = self.registry.counters_of(group);
+            let counters = self.cx.registry.counters_of(group);
             counters.sticks.fetch_sub(1, Ordering::Relaxed);
         }
     }
 
     fn queue_lookup(&self, key: Key, kind: LookupKind, port: Port, group: Option<StickId>) {
-        if self.awaits_claims() {
+        if self.cx.phase.get().is_starting() {
             return self.defer_lookup(&key, kind);
         }
-        if let Some(unclaimed) = self.unclaimed(kind.client(&key)) {
+        if let Some(unclaimed) = self.fallback.unclaimed(kind.client(&key)) {
             self.defer_lookup(&key, kind);
-            return self.claim_now(&unclaimed);
+            return self.claims.claim_now(&unclaimed);
         }
-        count(&self.counters.asks);
+        count(&self.cx.counters.asks);
         let client = match kind {
             LookupKind::Key => ClientKey::Key(key.clone()),
             LookupKind::Latest => ClientKey::LatestOf(key.ip),
         };
-        self.queue.push(QueuedOp {
+        self.proposer.push(QueuedOp {
             op: if port.is_udp() {
                 Op::AssignUnanswered { client, group }
             } else {
@@ -124,13 +166,7 @@ impl Node {
     }
 
     /// The log has answered a lookup at this index.
-    pub(super) fn lookup_done(
-        &self,
-        index: Index,
-        asked: &Key,
-        kind: LookupKind,
-        outcome: Outcome,
-    ) {
+    pub fn lookup_done(&self, index: Index, asked: &Key, kind: LookupKind, outcome: Outcome) {
         let refusal = match outcome {
             Outcome::Entry(given) => return self.answer_waiters(index, asked, kind, &given),
             Outcome::NotUp if !self.has_proposed(asked, kind) => Refusal::NoGroup,
@@ -141,7 +177,7 @@ impl Node {
         };
         if let Some(lookup) = self.take_lookup(asked, kind) {
             for waiter in lookup.waiters {
-                self.complete(waiter, Route::Refuse(refusal));
+                self.cx.complete(waiter, Route::Refuse(refusal));
             }
         }
     }
@@ -149,8 +185,9 @@ impl Node {
     /// Gives the log's entry to the connections that wait for it, once this node has a lease to use
     /// it.
     fn answer_waiters(&self, index: Index, asked: &Key, kind: LookupKind, given: &AssignedEntry) {
-        let is_own = self.uses_fallback() || self.unclaimed(kind.client(asked)).is_some();
-        if !self.has_lease() || is_own {
+        let is_own =
+            self.cx.uses_fallback() || self.fallback.unclaimed(kind.client(asked)).is_some();
+        if !self.cx.has_lease() || is_own {
             return self.defer_lookup(asked, kind);
         }
         let Some(lookup) = self.take_lookup(asked, kind) else {
@@ -163,12 +200,12 @@ impl Node {
                 slice: given.slice.as_deref(),
             },
         };
-        let (mut shard, slot) = self.find_or_insert(key);
+        let (mut shard, slot) = self.records.find_or_insert(key);
         let known = shard.entry(slot);
         if lookup.waiters.is_empty() {
             // Its connections were answered otherwise in the meantime.
             if given.provisional && known.is_none() {
-                self.use_entry(&mut shard, slot, given.into());
+                shard.use_entry(slot, given.into());
                 if let Some(answer) = shard.answer(slot, false) {
                     self.leave(&mut shard, answer.stick);
                 }
@@ -182,7 +219,7 @@ impl Node {
             drop(shard);
             return self.put_back(asked, kind, lookup);
         }
-        self.use_entry(&mut shard, slot, given.into());
+        shard.use_entry(slot, given.into());
         let is_only_waiter = lookup.waiters.len() == 1;
         let created = given.created && is_only_waiter;
         if let Some(entry) = shard.entry_mut(slot) {
@@ -195,31 +232,50 @@ impl Node {
             .collect();
         drop(shard);
         for (waiter, answer) in answers {
-            self.complete(waiter, Route::Group(answer));
+            self.cx.complete(waiter, Route::Group(answer));
         }
     }
 
-    /// Whether a connection still waits for the lookup.
-    pub(super) fn is_awaited(&self, key: &Key, kind: LookupKind) -> bool {
-        let now = self.runtime.running_time();
-        self.find(key.as_ref()).is_some_and(|(shard, slot)| {
-            let lookup = shard.lookup(slot, kind).into_iter();
-            let mut waiters = lookup.flat_map(|lookup| &lookup.waiters);
-            waiters.any(|waiter| now < waiter.until)
-        })
+    /// Ends a lookup for which no connection waits any more. Returns whether it has.
+    pub fn drop_if_abandoned(&self, key: &Key, kind: LookupKind) -> bool {
+        let is_abandoned = !self.is_awaited(key, kind);
+        if is_abandoned {
+            self.take_lookup(key, kind);
+        }
+        is_abandoned
+    }
+
+    /// The log has decided the claim of this key: lookups that have waited for that are sent.
+    pub fn retry_claimed(&self, key: &Key) {
+        let (ip, slice) = (key.ip, None);
+        self.retry_if_deferred(key, LookupKind::Key);
+        self.retry_if_deferred(&Key { ip, slice }, LookupKind::Latest);
+    }
+
+    fn is_awaited(&self, key: &Key, kind: LookupKind) -> bool {
+        let now = self.cx.runtime.running_time();
+        self.records
+            .find(key.as_ref())
+            .is_some_and(|(shard, slot)| {
+                let lookup = shard.lookup(slot, kind).into_iter();
+                let mut waiters = lookup.flat_map(|lookup| &lookup.waiters);
+                waiters.any(|waiter| now < waiter.until)
+            })
     }
 
     /// Whether a group was proposed with the lookup.
     fn has_proposed(&self, key: &Key, kind: LookupKind) -> bool {
-        self.find(key.as_ref()).is_some_and(|(shard, slot)| {
-            let lookup = shard.lookup(slot, kind);
-            lookup.is_some_and(|lookup| lookup.proposed.is_some())
-        })
+        self.records
+            .find(key.as_ref())
+            .is_some_and(|(shard, slot)| {
+                let lookup = shard.lookup(slot, kind);
+                lookup.is_some_and(|lookup| lookup.proposed.is_some())
+            })
     }
 
     /// Takes a lookup out of its record.
-    pub(super) fn take_lookup(&self, key: &Key, kind: LookupKind) -> Option<PendingLookup> {
-        let (mut shard, slot) = self.find(key.as_ref())?;
+    fn take_lookup(&self, key: &Key, kind: LookupKind) -> Option<PendingLookup> {
+        let (mut shard, slot) = self.records.find(key.as_ref())?;
         let lookup = shard.record_mut(slot)?.lookups[kind as usize].take();
         if let Some(lookup) = &lookup {
             self.settle_proposed(lookup.proposed);
@@ -229,8 +285,8 @@ impl Node {
     }
 
     /// Has a lookup sent again at a later tick, if a connection still waits for it then.
-    pub(super) fn defer_lookup(&self, key: &Key, kind: LookupKind) {
-        let Some((mut shard, slot)) = self.find(key.as_ref()) else {
+    pub fn defer_lookup(&self, key: &Key, kind: LookupKind) {
+        let Some((mut shard, slot)) = self.records.find(key.as_ref()) else {
             return;
         };
         let record = shard.record_mut(slot);
@@ -245,7 +301,7 @@ impl Node {
     fn put_back(&self, key: &Key, kind: LookupKind, mut lookup: PendingLookup) {
         lookup.is_deferred = true;
         lookup.proposed = None;
-        let (mut shard, slot) = self.find_or_insert(key.as_ref());
+        let (mut shard, slot) = self.records.find_or_insert(key.as_ref());
         let Some(record) = shard.record_mut(slot) else {
             return;
         };
@@ -258,22 +314,25 @@ impl Node {
         }
     }
 
-    pub(super) fn retry_if_deferred(&self, key: &Key, kind: LookupKind) {
-        let is_deferred = self.find(key.as_ref()).is_some_and(|(shard, slot)| {
-            let lookup = shard.lookup(slot, kind);
-            lookup.is_some_and(|lookup| lookup.is_deferred)
-        });
+    fn retry_if_deferred(&self, key: &Key, kind: LookupKind) {
+        let is_deferred = self
+            .records
+            .find(key.as_ref())
+            .is_some_and(|(shard, slot)| {
+                let lookup = shard.lookup(slot, kind);
+                lookup.is_some_and(|lookup| lookup.is_deferred)
+            });
         if is_deferred {
             self.retry_lookup(key, kind);
         }
     }
 
     /// Sends a deferred lookup again.
-    pub(super) fn retry_lookup(&self, key: &Key, kind: LookupKind) {
+    fn retry_lookup(&self, key: &Key, kind: LookupKind) {
         let Some(mut lookup) = self.take_lookup(key, kind) else {
             return;
         };
-        let now = self.runtime.running_time();
+        let now = self.cx.runtime.running_time();
         lookup.waiters.retain(|waiter| now < waiter.until);
         let Some(first) = lookup.waiters.first() else {
             return;
@@ -282,15 +341,17 @@ impl Node {
         // A connection must not wait with the sessions of a flood.
         let mut ports = lookup.waiters.iter().map(|waiter| waiter.port);
         let port = ports.find(|port| !port.is_udp()).unwrap_or(first.port);
-        let chosen = self.with_groups(|groups| self.choose_group(groups, at, key.as_ref(), None));
+        let chosen = self
+            .cx
+            .with_groups(|groups| self.choose_group(groups, at, key.as_ref(), None));
         let proposed = chosen.flatten();
         if proposed.is_none() && !self.may_have_entry(key) {
             for waiter in lookup.waiters {
-                self.complete(waiter, Route::Refuse(Refusal::NoGroup));
+                self.cx.complete(waiter, Route::Refuse(Refusal::NoGroup));
             }
             return;
         }
-        let (mut shard, slot) = self.find_or_insert(key.as_ref());
+        let (mut shard, slot) = self.records.find_or_insert(key.as_ref());
         if let Some(record) = shard.record_mut(slot) {
             if let Some(newer) = &mut record.lookups[kind as usize] {
                 // Another connection has asked in the meantime: all wait for that answer.
@@ -310,15 +371,57 @@ impl Node {
 
     /// Whether the log may have an entry for the key, so that a lookup without a group makes sense.
     fn may_have_entry(&self, key: &Key) -> bool {
-        let is_absent = self.absence().is_some(); // the replica may not have a claim yet
+        let is_absent = self.fallback.absence().is_some(); // the replica may not have a claim yet
         is_absent
-            || self.replica.stick(key.as_ref()).is_some()
-            || self.replica.latest_stick(key.ip).is_some()
+            || self.cx.replica.stick(key.as_ref()).is_some()
+            || self.cx.replica.latest_stick(key.ip).is_some()
+    }
+
+    /// Answers the connections that wait for a lookup as `no_quorum` says. The lookup stays at the
+    /// log: its answer shows that a leader is back.
+    fn answer_without_quorum(&self, key: &Key, kind: LookupKind) {
+        let waiters = self
+            .records
+            .find(key.as_ref())
+            .and_then(|(mut shard, slot)| {
+                let lookup = shard.record_mut(slot)?.lookups[kind as usize].as_mut()?;
+                self.settle_proposed(lookup.proposed.take());
+                Some(std::mem::take(&mut lookup.waiters))
+            });
+        for waiter in waiters.unwrap_or_default() {
+            let route = self.cx.with_groups(|groups| {
+                self.cx.uses_fallback().then(|| {
+                    self.fallback.route_alone(&RouteRequest {
+                        client: kind.client(key),
+                        port: waiter.port,
+                        groups,
+                        slot_in: None,
+                        ticket: waiter.ticket,
+                        now: self.cx.runtime.running_time(),
+                    })
+                })
+            });
+            let refused = Route::Refuse(Refusal::NoQuorum);
+            self.cx.complete(waiter, route.flatten().unwrap_or(refused));
+        }
+    }
+
+    /// Sends deferred lookups again. Without a quorum, answers all connections that wait.
+    pub fn retry_lookups(&self, is_lost: bool) {
+        if is_lost {
+            for (key, kind) in awaited_lookups(&self.records) {
+                self.answer_without_quorum(&key, kind);
+            }
+        } else {
+            for (key, kind) in self.records.shards().flat_map(deferred_lookups) {
+                self.retry_lookup(&key, kind);
+            }
+        }
     }
 }
 
 /// Takes the deferred lookups that may be sent again now.
-pub(super) fn deferred_lookups(shard: &Mutex<Shard>) -> Vec<(Key, LookupKind)> {
+fn deferred_lookups(shard: &Mutex<Shard>) -> Vec<(Key, LookupKind)> {
     let mut shard = lock(shard);
     let mut deferred = std::mem::take(&mut shard.deferred);
     deferred.sort_unstable_by_key(|(slot, kind)| (*slot, *kind as u8));
@@ -340,9 +443,9 @@ pub(super) fn deferred_lookups(shard: &Mutex<Shard>) -> Vec<(Key, LookupKind)> {
 }
 
 /// All lookups that connections wait for.
-pub(super) fn awaited_lookups(shard: &Mutex<Shard>) -> Vec<(Key, LookupKind)> {
+fn awaited_lookups(records: &Records) -> Vec<(Key, LookupKind)> {
     let mut found = Vec::new();
-    for_each_slot(shard, |shard, slot| {
+    records.for_each_slot(|shard, slot| {
         let Some(record) = shard.record(slot) else {
             return;
         };

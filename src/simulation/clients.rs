@@ -4,8 +4,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use super::files::Server;
 use super::history::Visit;
-use super::world::{EXPIRATION_MS, World};
+use super::world::{EXPIRATION_MS, STEP_MS, World};
 use crate::groups::{Groups, StickId};
 use crate::net::address::Port;
 use crate::stick_table::route::{Assignment, Route, StickTable};
@@ -20,10 +21,15 @@ const WAIT_MS: u64 = 8_000;
 /// How often a session without an answer tells the table so.
 const NOTE_EVERY_MS: u64 = 250;
 
+/// The keys of new clients begin here.
+pub const FIRST_NEW_KEY: u32 = 10_000;
+
 /// A connection without a server yet.
 #[derive(Clone)]
 pub struct Attempt {
     key: u32,
+    /// Where it connects to.
+    server: Server,
     /// Groups that it failed to reach.
     tried: Vec<StickId>,
     reroutes: u8,
@@ -56,6 +62,7 @@ pub enum Connection {
     },
     Open {
         answer: Assignment,
+        server: Server,
         until: u64,
         visit: usize,
         key: u32,
@@ -88,22 +95,74 @@ fn ask<'a>(attempt: &Attempt, token: u64, groups: &'a Groups, now: Millis) -> Ro
 impl World {
     /// Bursts of connections of one key to different nodes.
     pub(super) fn arrivals(&mut self) {
+        while let Some(&(at, key)) = self.returns.first()
+            && at <= self.now
+        {
+            self.returns.pop_first();
+            self.arrive_somewhere(key);
+        }
         if self.keys == 0 || !self.rng.percent(15) {
             return;
+        }
+        if self.rng.percent(self.odds.new_percent) {
+            return self.plan_new_client();
         }
         // Now and then the same key again.
         if !self.rng.percent(20) {
             self.last_key = self.rng.below(u64::from(self.keys)) as u32;
         }
-        let key = self.last_key;
         for _ in 0..self.rng.between(1, 3) {
-            let host = self.rng.below(self.hosts.len() as u64) as usize;
-            let host = self.traffic.unwrap_or(host);
-            if self.hosts[host].paused.is_some() {
-                self.hosts[host].accept_queue.push(key);
-            } else if self.is_up(host) {
-                self.arrive(host, key);
+            self.arrive_somewhere(self.last_key);
+        }
+    }
+
+    /// A client comes a few times. Races are at its first connection, and at the end of its entry.
+    fn plan_new_client(&mut self) {
+        self.new_key += 1;
+        let mut at = self.now;
+        for _ in 0..self.rng.between(2, 6) {
+            self.returns.insert((at, self.new_key));
+            at += match self.rng.below(5) {
+                0..=2 => STEP_MS + self.rng.gap(2 * self.odds.delay_ms),
+                3 => self
+                    .rng
+                    .between(EXPIRATION_MS * 3 / 4, EXPIRATION_MS * 3 / 2),
+                _ => self.rng.gap(700),
+            };
+        }
+    }
+
+    /// From now on clients come to this node only. Their connections to the others break.
+    pub fn move_address(&mut self, to: usize) {
+        self.traffic = Some(to);
+        for number in (0..self.hosts.len()).filter(|&it| it != to) {
+            let (now, host) = (self.clock(number), &mut self.hosts[number]);
+            host.queued.clear();
+            host.connections.retain(|_, connection| {
+                if let Connection::Connecting { answer, .. } = connection {
+                    host.node.abandoned(answer.stick, now);
+                }
+                matches!(connection, Connection::Open { .. })
+            });
+            for kept in std::mem::take(&mut host.kept).into_values() {
+                host.node.abandoned(kept.stick, now);
             }
+            self.close_all(number);
+        }
+    }
+
+    /// New clients that have come will not come again.
+    pub fn forget_clients(&mut self) {
+        self.returns.clear();
+    }
+
+    fn arrive_somewhere(&mut self, key: u32) {
+        let host = self.some_host();
+        let host = self.traffic.unwrap_or(host);
+        if self.hosts[host].paused.is_some() {
+            self.hosts[host].accept_queue.push(key);
+        } else if self.is_up(host) {
+            self.arrive(host, key);
         }
     }
 
@@ -122,15 +181,15 @@ impl World {
         Millis(self.now - self.hosts[host].paused_ms)
     }
 
-    /// Connects a client and closes again. Returns its group, if it was served.
-    pub fn visit(&mut self, host: usize, key: u32) -> Option<StickId> {
+    /// Connects a client and closes again. Returns its server, if it was served.
+    pub fn visit(&mut self, host: usize, key: u32) -> Option<Server> {
         self.connect_for(host, key, 0)
     }
 
     /// Connects a client until [`World::close_all`].
-    pub fn open(&mut self, host: usize, key: u32) -> StickId {
-        let group = self.connect_for(host, key, u64::MAX);
-        group.expect("the client is served")
+    pub fn open(&mut self, host: usize, key: u32) -> Server {
+        let server = self.connect_for(host, key, u64::MAX);
+        server.expect("the client is served")
     }
 
     pub fn close_all(&mut self, host: usize) {
@@ -141,17 +200,17 @@ impl World {
         }
     }
 
-    fn connect_for(&mut self, host: usize, key: u32, end: u64) -> Option<StickId> {
+    fn connect_for(&mut self, host: usize, key: u32, end: u64) -> Option<Server> {
         let token = self.next_token;
         self.begin(host, key, None);
         loop {
-            if let Connection::Open { answer, until, .. } =
+            if let Connection::Open { server, until, .. } =
                 self.hosts[host].connections.get_mut(&token)?
             {
-                let group = answer.group;
+                let server = *server;
                 *until = end;
                 self.step();
-                return Some(group);
+                return Some(server);
             }
             self.step();
         }
@@ -168,6 +227,7 @@ impl World {
         self.next_token += 1;
         let attempt = Attempt {
             key,
+            server: Server(0),
             tried: Vec::new(),
             reroutes: 0,
             sending,
@@ -209,6 +269,7 @@ impl World {
                     answer,
                     until,
                     key: client,
+                    server,
                     permit,
                     ..
                 } = connection
@@ -218,7 +279,7 @@ impl World {
                 let standing = || node.standing(answer.stick, key(*client), answer.group);
                 match permit.check(node, now, standing) {
                     Standing::Valid => {
-                        let flow = (number, answer.group);
+                        let flow = (number, *server);
                         let first = *flows.entry(*client).or_insert(flow);
                         self.history.flowed(*client, [first, flow], self.now);
                     }
@@ -252,10 +313,13 @@ impl World {
 
     fn route(&mut self, number: usize, token: u64, attempt: Attempt) {
         let host = &self.hosts[number];
-        let groups = Arc::clone(&host.groups);
+        let groups = &host.generation().groups;
         let ask = RouteRequest {
-            slot_in: host.kept.get(&token).map(|answer| answer.group.as_number()),
-            ..ask(&attempt, token, &groups, self.clock(number))
+            slot_in: host
+                .kept
+                .get(&token)
+                .map(|answer| groups.number_for(answer.group)),
+            ..ask(&attempt, token, groups, self.clock(number))
         };
         match host.node.route(&ask) {
             Route::Group(answer) => self.connect(number, token, attempt, answer),
@@ -289,12 +353,28 @@ impl World {
             // given.
             Some(before) => host.node.abandoned(before.stick, now),
             None if self.rng.percent(self.odds.queues_percent) => {
-                takes = self.rng.between(10, 2 * EXPIRATION_MS);
+                // Often until about the end of its entry, and the client comes again soon after.
+                let (least, most) = *self.rng.pick(&[
+                    (10, 2 * EXPIRATION_MS),
+                    (EXPIRATION_MS, EXPIRATION_MS * 4 / 3),
+                ]);
+                takes = self.rng.between(least, most);
+                if attempt.key >= FIRST_NEW_KEY {
+                    self.returns
+                        .insert((self.now + takes + self.rng.between(100, 1_000), attempt.key));
+                }
                 host.queued.insert(token);
             }
             None => {}
         }
-        let fails = self.rng.percent(self.odds.connect_fails_percent) || self.is_dead(answer.group);
+        let Some(server) = self.hosts[number].server_of(answer.group) else {
+            // This node's file lacks the group.
+            self.hosts[number].queued.remove(&token);
+            self.hosts[number].node.abandoned(answer.stick, now);
+            return self.refused(number, token);
+        };
+        let fails = self.rng.percent(self.odds.connect_fails_percent) || self.is_dead(server);
+        let attempt = Attempt { server, ..attempt };
         let connecting = Connection::Connecting {
             attempt,
             answer,
@@ -317,7 +397,7 @@ impl World {
                 host.node.closed(answer.stick, now);
                 // The cluster knows of no activity on a node after it was cut off.
                 self.history
-                    .ended(visit, host.cut_since.unwrap_or(self.now));
+                    .ended(visit, host.machine.cut_since.unwrap_or(self.now));
             }
             Connection::Connecting { answer, .. } if self.rng.percent(self.odds.leaves_percent) => {
                 self.hosts[number].node.abandoned(answer.stick, now);
@@ -353,11 +433,13 @@ impl World {
     fn deliver(&mut self, number: usize, token: u64, attempt: Attempt, answer: Assignment) {
         let now = self.clock(number);
         let host = &mut self.hosts[number];
-        let holds = host.node.note_unanswered(answer.stick, &host.groups, now);
+        let holds = host
+            .node
+            .note_unanswered(answer.stick, &host.generation().groups, now);
         if holds {
             self.history.began(Visit {
                 key: attempt.key,
-                group: answer.group,
+                server: attempt.server,
                 node: number,
                 began: self.now,
                 ended: Some(self.now),
@@ -388,7 +470,8 @@ impl World {
         answer: Assignment,
     ) -> Route {
         let host = &self.hosts[number];
-        let ask = ask(attempt, token, &host.groups, self.clock(number));
+        let generation = host.generation();
+        let ask = ask(attempt, token, &generation.groups, self.clock(number));
         host.node.connect_failed(&ask, answer, &attempt.tried)
     }
 
@@ -396,7 +479,7 @@ impl World {
     fn leave_queue(&mut self, number: usize, token: u64, mut attempt: Attempt, answer: Assignment) {
         let now = self.clock(number);
         let node = Arc::clone(&self.hosts[number].node);
-        let groups = Arc::clone(&self.hosts[number].groups);
+        let groups = &self.hosts[number].generation().groups;
         if self.rng.percent(30) && node.is_movable(answer) {
             let mut elsewhere = attempt.clone();
             elsewhere.tried.push(answer.group);
@@ -405,7 +488,7 @@ impl World {
                 Route::Refuse(_) => self.route(number, token, attempt),
                 Route::Wait => self.wait(number, token, attempt),
             }
-        } else if node.still_holds(answer.stick, &groups, now) {
+        } else if node.still_holds(answer.stick, groups, now) {
             attempt.tried.clear();
             let connecting = Connection::Connecting {
                 attempt,
@@ -425,7 +508,9 @@ impl World {
     fn establish(&mut self, number: usize, token: u64, mut attempt: Attempt, answer: Assignment) {
         let now = self.clock(number);
         let host = &self.hosts[number];
-        let established = host.node.established(answer.stick, &host.groups, now);
+        let established = host
+            .node
+            .established(answer.stick, &host.generation().groups, now);
         if established.is_err() {
             if attempt.reroutes == MAX_REROUTES {
                 self.history.unsettled += 1;
@@ -435,20 +520,25 @@ impl World {
             }
             return;
         }
+        self.history.visits_alone += usize::from(host.node.phase().is_alone());
+        self.check_use(number, attempt.server);
         let visit = self.history.began(Visit {
             key: attempt.key,
-            group: answer.group,
+            server: attempt.server,
             node: number,
             began: self.now,
             ended: None,
         });
-        // Mostly short; now and then longer than an entry lives.
-        let lasts = match self.rng.percent(10) {
-            true => self.rng.between(1_000, 9_000),
-            false => self.rng.gap(100),
+        // Mostly short; now and then long enough to be held, or longer than an entry lives.
+        let lasts = if self.rng.percent(self.odds.long_percent) {
+            let longest = *self.rng.pick(&[1_000, 9_000]);
+            self.rng.between(500, longest)
+        } else {
+            self.rng.gap(100)
         };
         let open = Connection::Open {
             answer,
+            server: attempt.server,
             until: self.now + lasts,
             visit,
             key: attempt.key,

@@ -4,7 +4,7 @@ use std::cell::Cell;
 
 /// A fault, named after what the node then does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in super::super) enum Mutation {
+pub enum Mutation {
     /// Answers from its replica with or without a lease.
     HitsWithoutLease,
     /// Answers by entries that another node may still move.
@@ -29,6 +29,36 @@ pub(in super::super) enum Mutation {
     RelaysWithoutLease,
     /// Goes on relaying open connections whose entries were replaced.
     RelaysByLostEntries,
+    /// Ends the order of a group that leaves its file.
+    EndsOrdersOfRemoved,
+    /// After a cold start with an own table, serves before it has what another node has served alone.
+    ServesBeforeClaims,
+    /// Hashes the number that its file gives a group.
+    HashesNumbers,
+    /// Never repeats a failed write, and drops its own table if the absence was not saved.
+    ForgetsFailedWrites,
+}
+
+impl Mutation {
+    /// All but [`Mutation::ForgetsSenders`], which breaks no promise that the history checks. A flood in
+    /// `unanswered` finds that one.
+    pub const IN_RANDOM_WORLDS: [Mutation; 15] = [
+        Mutation::HitsWithoutLease,
+        Mutation::HitsProvisional,
+        Mutation::HitsWhileMoving,
+        Mutation::BeginsUnchecked,
+        Mutation::TrustsOldHolds,
+        Mutation::SkipsTheLog,
+        Mutation::CountsPauses,
+        Mutation::ChecksNothing,
+        Mutation::HoldsNothing,
+        Mutation::RelaysWithoutLease,
+        Mutation::RelaysByLostEntries,
+        Mutation::EndsOrdersOfRemoved,
+        Mutation::ServesBeforeClaims,
+        Mutation::HashesNumbers,
+        Mutation::ForgetsFailedWrites,
+    ];
 }
 
 thread_local! {
@@ -36,11 +66,11 @@ thread_local! {
 }
 
 /// Whether a mutation is on in this thread.
-pub(in super::super) fn is_on(mutation: Mutation) -> bool {
+pub fn is_on(mutation: Mutation) -> bool {
     ON.get() == Some(mutation)
 }
 
 /// Switches a mutation on in this thread, or the one that was on off.
-pub(super) fn set(mutation: Option<Mutation>) {
+pub fn set(mutation: Option<Mutation>) {
     ON.set(mutation);
 }

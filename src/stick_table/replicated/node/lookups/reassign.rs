@@ -18,25 +18,25 @@ use crate::stick_table::{
     Client, EntryRef, Key, KeyRef, Refusal, RouteRequest, candidates_for, is_outranked,
 };
 
-use super::proposals::{Purpose, QueuedOp};
-use super::records::{Hold, LocalEntry, LookupKind, Waiter};
-use super::{Node, Shard};
+use super::Lookups;
+use crate::stick_table::replicated::node::proposals::{Purpose, QueuedOp};
+use crate::stick_table::replicated::node::records::{Hold, LocalEntry, LookupKind, Shard, Waiter};
 
-impl Node {
+impl Lookups {
     /// Finds another group for a connection. `refused`: the group's server did not take it.
-    pub(super) fn reassign(
+    pub fn reassign(
         &self,
         ask: &RouteRequest<'_>,
         answer: Assignment,
         tried: &[StickId],
         refused: bool,
     ) -> Route {
-        if let Some(route) = self.reassign_alone(ask, answer, tried, refused) {
+        if let Some(route) = self.fallback.reassign_alone(ask, answer, tried, refused) {
             return route;
         }
         let failed = answer.group;
         let keeps_group = Route::Refuse(Refusal::ConnectFailed);
-        let Some(mut shard) = self.shard_of(answer.stick) else {
+        let Some(mut shard) = self.records.shard_of(answer.stick) else {
             return keeps_group;
         };
         let Some((key, entry)) = shard.referenced(answer.stick) else {
@@ -48,9 +48,9 @@ impl Node {
             };
         };
         let key = key.clone();
-        let is_movable = entry.is_movable_by(answer) && !self.uses_fallback();
+        let is_movable = entry.is_movable_by(answer) && !self.cx.uses_fallback();
         let next = is_movable.then(|| {
-            let balance = self.policy.load().balance;
+            let balance = self.cx.policy.load().balance;
             let balancer = &self.balancer;
             balancer.choose(balance, ask.groups, ask.port, key.as_ref(), tried, ask.now)
         });
@@ -58,7 +58,7 @@ impl Node {
             let has_lost_server = refused && self.has_lost_server(entry, key.as_ref(), ask, tried);
             let version = entry.version;
             // Another node may have found the server dead first.
-            let seen = self.replica.stick(key.as_ref());
+            let seen = self.cx.replica.stick(key.as_ref());
             let has_left =
                 seen.is_some_and(|it| it.version > version && !tried.contains(&it.group));
             self.leave(&mut shard, answer.stick);
@@ -77,7 +77,7 @@ impl Node {
             entry.is_moving = true;
         }
         drop(shard);
-        self.queue.push(QueuedOp {
+        self.proposer.push(QueuedOp {
             op: Op::Move {
                 key: key.clone(),
                 version,
@@ -89,7 +89,7 @@ impl Node {
                 waiter: self.waiter(ask),
             },
         });
-        self.propose_queued();
+        self.proposer.propose_queued();
         Route::Wait
     }
 
@@ -104,12 +104,12 @@ impl Node {
         tried: &[StickId],
     ) -> bool {
         let is_idle = entry.open == 0 && entry.hold == Hold::No;
-        let seen = self.replica.stick(key);
+        let seen = self.cx.replica.stick(key);
         let is_settled = |seen: &ReplicaEntry| {
-            seen.made_by.is_none() || self.replica.version() >= STATUS_HISTORY
+            seen.made_by.is_none() || self.cx.replica.version() >= STATUS_HISTORY
         };
         is_idle
-            && !self.uses_fallback()
+            && !self.cx.uses_fallback()
             && seen.is_some_and(|seen| is_settled(&seen) && seen.expires != HELD)
             && self.is_dead(entry.group)
             && !candidates_for(ask.groups, ask.port, key, tried).is_empty()
@@ -117,13 +117,16 @@ impl Node {
 
     /// Whether clients of a group may leave it because failing checks took it out.
     fn is_dead(&self, group: StickId) -> bool {
-        let is_understood = self.replica.version() >= IDLE_CHECKS;
-        is_understood && self.replica.peek_agreed().is_out_by_checks(group)
+        let is_understood = self.cx.replica.version() >= IDLE_CHECKS;
+        is_understood && self.cx.replica.peek_agreed().is_out_by_checks(group)
     }
 
     /// Asks the log for another group, if one suits a known client better and the client may leave.
-    pub(super) fn leave_if_outranked(&self, ask: &RouteRequest<'_>) -> Option<Route> {
-        if !ask.groups.has_preferences() || self.replica.version() < SERVICES || !self.has_lease() {
+    pub fn leave_if_outranked(&self, ask: &RouteRequest<'_>) -> Option<Route> {
+        if !ask.groups.has_preferences()
+            || self.cx.replica.version() < SERVICES
+            || !self.cx.has_lease()
+        {
             return None;
         }
         // A further port of a session is no reason to move it.
@@ -131,13 +134,14 @@ impl Node {
             return None;
         };
         let seen = self
+            .cx
             .replica
             .stick(key)
             .filter(|it| !it.removed && it.made_by.is_none())?;
         let group = ask.groups.of_stick(seen.group)?;
         let (version, at_once) = (seen.version, group.settings.service.has_shared_keys());
         let is_open_here = || {
-            let record = self.find(key);
+            let record = self.records.find(key);
             record.is_some_and(|(shard, slot)| shard.entry(slot).is_some_and(|it| it.open > 0))
         };
         let leaves = is_outranked(ask.groups, group, ask.port, key)
@@ -153,7 +157,7 @@ impl Node {
     /// Has the log give a client another group, unless some node has a connection of it. The
     /// connection waits for the group that the log has for it then.
     fn ask_for_another(&self, ask: &RouteRequest<'_>, key: &Key, op: impl Fn(Key) -> Op) -> Route {
-        self.queue.push(QueuedOp {
+        self.proposer.push(QueuedOp {
             op: op(key.clone()),
             purpose: Purpose::Notice,
         });
@@ -162,7 +166,7 @@ impl Node {
     }
 
     /// The log has moved an entry at this index.
-    pub(super) fn move_done(
+    pub fn move_done(
         &self,
         index: Index,
         key: &Key,
@@ -170,11 +174,13 @@ impl Node {
         waiter: Waiter,
         given: &AssignedEntry,
     ) {
-        let (mut shard, slot) = self.find_or_insert(key.as_ref());
+        let (mut shard, slot) = self.records.find_or_insert(key.as_ref());
         shard.note_changed(index);
         if shard.entry(slot).is_some_and(LocalEntry::is_fallback) {
             drop(shard);
-            return self.complete(waiter, Route::Refuse(Refusal::ConnectFailed));
+            return self
+                .cx
+                .complete(waiter, Route::Refuse(Refusal::ConnectFailed));
         }
         if shard.entry(slot).is_none_or(|entry| entry.serial == serial)
             && let Some(entry) = shard.assign(slot, given.group, given.version, given.expires)
@@ -186,13 +192,13 @@ impl Node {
         let answer = shard.answer(slot, true);
         drop(shard);
         if let Some(answer) = answer {
-            self.complete(waiter, Route::Group(answer));
+            self.cx.complete(waiter, Route::Group(answer));
         }
     }
 
     /// The log has not moved the entry, because another connection or node uses it.
-    pub(super) fn move_refused(&self, key: &Key, serial: u64, waiter: Waiter) {
-        if let Some((mut shard, slot)) = self.find(key.as_ref())
+    pub fn move_refused(&self, key: &Key, serial: u64, waiter: Waiter) {
+        if let Some((mut shard, slot)) = self.records.find(key.as_ref())
             && let Some(entry) = shard.entry_mut(slot)
             && entry.serial == serial
         {
@@ -200,12 +206,13 @@ impl Node {
             let stick = shard.reference(slot, serial);
             self.leave(&mut shard, stick);
         }
-        self.complete(waiter, Route::Refuse(Refusal::ConnectFailed));
+        self.cx
+            .complete(waiter, Route::Refuse(Refusal::ConnectFailed));
     }
 
     /// A connection that was given an entry ends before it was connected. If it was the last one
     /// and nothing was ever connected on the entry, the entry is given up.
-    pub(super) fn leave(&self, shard: &mut Shard, stick: EntryRef) {
+    pub fn leave(&self, shard: &mut Shard, stick: EntryRef) {
         let Some(entry) = shard.referenced_mut(stick) else {
             return;
         };
@@ -221,7 +228,7 @@ impl Node {
         {
             entry.is_moving = true;
             let key = record.key.clone();
-            self.queue.push(QueuedOp {
+            self.proposer.push(QueuedOp {
                 op: Op::GiveUp {
                     key: key.clone(),
                     version: entry.version,
@@ -242,14 +249,14 @@ impl Node {
             return false;
         };
         let ip = record.key.ip;
-        let of_address = shard.find(self.hasher.ip(ip), KeyRef { ip, slice: None });
+        let of_address = shard.find(shard.hash_of(ip), KeyRef { ip, slice: None });
         let latest = of_address.and_then(|slot| shard.lookup(slot, LookupKind::Latest));
         latest.is_some() || record.lookups.iter().any(Option::is_some)
     }
 
     /// The log has noted, at this index, that this node gave up an entry.
-    pub(super) fn give_up_done(&self, index: Index, key: &Key, serial: u64) {
-        let (ip_hash, mut shard) = self.lock_shard(key.as_ref());
+    pub fn give_up_done(&self, index: Index, key: &Key, serial: u64) {
+        let (ip_hash, mut shard) = self.records.lock_shard(key.as_ref());
         shard.note_changed(index);
         let Some(slot) = shard.find(ip_hash, key.as_ref()) else {
             return;

@@ -1,10 +1,13 @@
 //! What this node knows about the keys of its own connections: the entry each key uses, how many
 //! connections are open on it, and what of that the log knows.
 
-use std::collections::HashSet;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+mod entry; // the entry that the connections of one key use
 
+use std::collections::HashSet;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard};
+
+use crossbeam_utils::CachePadded;
 use tcpffee_raft::ids::{Index, LogTime};
 
 use crate::config::GroupId;
@@ -12,146 +15,87 @@ use crate::groups::StickId;
 use crate::net::address::Port;
 use crate::stick_table::index::SlotIndex;
 use crate::stick_table::route::Assignment;
-use crate::stick_table::store::{KeyHasher, SHARDS};
-use crate::stick_table::{Client, EntryRef, Key, KeyRef, Silence, Ticket, UsedEntry, Visits};
+use crate::stick_table::store::{KeyHasher, SHARDS, shard_of};
+use crate::stick_table::{Client, ClientIp, EntryRef, Key, KeyRef, Ticket, Visits};
 use crate::util::clock::Millis;
 
-/// The version of entries that this node assigned without a leader: the log does not know them.
-pub(super) const FALLBACK: Index = Index(0);
+use super::lock;
+pub(super) use entry::{FALLBACK, Hold, LocalEntry, LogEntry};
 
-/// The limit of activity times reported before anything is known of the log's time. It leaves room
-/// for later activity.
-const LATEST_ACTIVITY: u64 = u64::MAX / 2;
+/// The most records that are visited under one lock of their shard.
+pub(super) const RECORDS_PER_LOCK: u32 = 4096;
 
-/// The entry that a record's connections use.
-#[derive(Clone, Debug)]
-pub(super) struct LocalEntry {
-    /// Identifies this assignment in a [`EntryRef`]: a later one of the same key has another.
-    pub serial: u64,
-    pub group: StickId,
-    /// The entry's version in the log, or [`FALLBACK`].
-    pub version: Index,
-    /// The entry in the own table that counts the same connections. Only for a fallback entry.
-    pub own: EntryRef,
-    /// When it expires, by the log's last answer to this node.
-    pub expires: LogTime,
-    /// The last index of the log that this node knew when a connection was last given the entry.
-    pub known_at: Index,
-    /// One connection of this node created it, and no other was given it: it may be moved.
-    pub is_movable: bool,
-    /// A move or a give-up is on its way to the log. Until then new connections ask the log.
-    pub is_moving: bool,
-    /// Established connections.
-    pub open: u32,
-    /// Connections that were given the entry and are still connecting.
-    pub connecting: u32,
-    /// The log's time at the last activity, or later. 0: nothing was ever connected or delivered.
-    pub activity: LogTime,
-    /// The activity that was last sent to the log.
-    pub sent: LogTime,
-    /// The activity that the log has acknowledged.
-    pub acknowledged: LogTime,
-    /// As far as the log knows, nothing was ever connected on the entry.
-    pub is_provisional: bool,
-    /// The log may count the client as unanswered.
-    pub may_be_unanswered: bool,
-    /// One of this node's connections was established.
-    pub is_answered: bool,
-    /// One of those that count as `connecting` may be a session that delivers without an answer.
-    pub has_sender: bool,
-    /// The log has at least these, or was told of them. That is not repeated if it gets lost: the
-    /// client's next record reports it again.
-    pub visits: Visits,
-    /// Its first connection is established, and no report has been queued since.
-    pub is_first_use_due: bool,
-    pub hold: Hold,
-    /// When a connection was last established or shared its activity, by this node's clock.
-    pub active_at: Millis,
+/// The records of all keys, in shards by address.
+pub(super) struct Records {
+    shards: Box<[CachePadded<Mutex<Shard>>]>,
+    /// Some record has become due since the last tick. Otherwise the tick locks no shard for first uses.
+    has_news: Arc<AtomicBool>,
+    hasher: KeyHasher,
 }
 
-/// Whether the log holds an entry for this node, so that it does not expire.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Hold {
-    No,
-    /// A hold or a release is on its way to the log.
-    Changing,
-    /// It may or may not: an answer was lost. The next report is a hold or a release.
-    Unknown,
-    Yes,
-}
-
-impl LocalEntry {
-    /// Whether no connection uses it and the log knows all there is to know.
-    fn is_unused(&self) -> bool {
-        let has_connections = self.open > 0 || self.connecting > 0 || self.hold != Hold::No;
-        let is_reported = self.is_fallback() || self.acknowledged >= self.activity;
-        !self.is_moving && !has_connections && is_reported
-    }
-
-    /// A connection is active. `latest` is the latest that the log's time may be.
-    ///
-    /// Without a leader the log's time stands still and `latest` runs ahead of it. A later, smaller
-    /// `latest` must still count as new activity, so the time is raised above what was sent before.
-    pub fn note_activity(&mut self, latest: LogTime) {
-        let latest = latest.0.min(LATEST_ACTIVITY);
-        let unsent = match self.is_fallback() {
-            true => 0,
-            false => self.sent.max(self.acknowledged).0.saturating_add(1),
-        };
-        self.activity = LogTime(self.activity.0.max(latest).max(unsent));
-    }
-
-    /// Whether only UDP sessions without an answer are known to have used it.
-    pub fn is_unanswered(&self) -> bool {
-        self.may_be_unanswered && !self.is_answered
-    }
-
-    /// A connection does not count as `connecting` any more.
-    pub fn end_connecting(&mut self) {
-        self.connecting = self.connecting.saturating_sub(1);
-        self.has_sender &= self.connecting > 0;
-    }
-
-    /// While its server is silent, an established connection counts as one that is being made.
-    pub fn count_silence(&mut self, silence: Silence) {
-        let (from, to) = match silence {
-            Silence::Begins => (&mut self.open, &mut self.connecting),
-            Silence::Lasts => return,
-            Silence::Ends => (&mut self.connecting, &mut self.open),
-        };
-        *from = from.saturating_sub(1);
-        *to += 1;
-    }
-
-    /// The entry for another table.
-    pub fn describe(&self, key: &Key) -> UsedEntry {
-        UsedEntry {
-            key: key.clone(),
-            group: self.group,
-            version: self.version.0,
-            is_provisional: self.is_provisional,
-            is_movable: self.is_movable,
-            visits: if self.is_unanswered() {
-                Visits::Unanswered
-            } else {
-                self.visits
-            },
+impl Records {
+    pub fn new() -> Records {
+        let (hasher, has_news) = (KeyHasher::default(), Arc::<AtomicBool>::default());
+        let shard = |number| Shard::new(number, hasher.clone(), Arc::clone(&has_news));
+        let shards = (0..SHARDS as u32).map(|it| CachePadded::new(Mutex::new(shard(it))));
+        Records {
+            shards: shards.collect(),
+            has_news,
+            hasher,
         }
     }
 
-    /// Whether the connection that was given this answer may move the entry.
-    pub fn is_movable_by(&self, answer: Assignment) -> bool {
-        answer.created && self.is_movable && self.connecting == 1
+    pub fn shards(&self) -> impl Iterator<Item = &Mutex<Shard>> {
+        self.shards.iter().map(|shard| &**shard)
     }
 
-    /// Whether the log holds the entry although no connection is open on it any more.
-    pub fn is_held_needlessly(&self) -> bool {
-        self.open == 0 && self.hold == Hold::Yes
+    /// The number of keys about which this node knows more than its replica.
+    pub fn len(&self) -> usize {
+        self.shards().map(|shard| lock(shard).len()).sum()
     }
 
-    /// Whether this node assigned the group without a leader.
-    pub fn is_fallback(&self) -> bool {
-        self.version == FALLBACK
+    /// Whether some record has become due since the last call.
+    pub fn take_news(&self) -> bool {
+        self.has_news.swap(false, Ordering::Relaxed)
+    }
+
+    pub fn shard_of(&self, stick: EntryRef) -> Option<MutexGuard<'_, Shard>> {
+        Some(lock(self.shards.get(stick.shard as usize)?))
+    }
+
+    /// Locks the shard of a key. Also returns the hash of the key's address.
+    pub fn lock_shard(&self, key: KeyRef<'_>) -> (u64, MutexGuard<'_, Shard>) {
+        let ip_hash = self.hasher.ip(key.ip);
+        (ip_hash, lock(&self.shards[shard_of(ip_hash)]))
+    }
+
+    /// The record of a key: its shard, locked, and its slot there.
+    pub fn find(&self, key: KeyRef<'_>) -> Option<(MutexGuard<'_, Shard>, u32)> {
+        let (ip_hash, shard) = self.lock_shard(key);
+        let slot = shard.find(ip_hash, key)?;
+        Some((shard, slot))
+    }
+
+    /// The same, with a new record if the key has none.
+    pub fn find_or_insert(&self, key: KeyRef<'_>) -> (MutexGuard<'_, Shard>, u32) {
+        let (ip_hash, mut shard) = self.lock_shard(key);
+        let slot = shard.find_or_insert(ip_hash, key);
+        (shard, slot)
+    }
+
+    /// Visits every slot, free ones included. Each shard is unlocked now and then.
+    pub fn for_each_slot(&self, mut visit: impl FnMut(&mut Shard, u32)) {
+        for shard in self.shards() {
+            for from in (0..).step_by(RECORDS_PER_LOCK as usize) {
+                let mut shard = lock(shard);
+                for slot in from..shard.slots().min(from + RECORDS_PER_LOCK) {
+                    visit(&mut shard, slot);
+                }
+                if from + RECORDS_PER_LOCK >= shard.slots() {
+                    break;
+                }
+            }
+        }
     }
 }
 
@@ -233,6 +177,8 @@ pub(super) struct Shard {
     pub deferred: Vec<(u32, LookupKind)>,
     /// Keys whose entries in the replica do not count, because the own table has decided about them.
     pub replaced: HashSet<Key>,
+    /// Those of them that an operator has removed.
+    pub removed: HashSet<Key>,
     next_serial: u64,
     /// The index in the log at which this node last moved an entry of the shard, or gave one up.
     changed_at: Index,
@@ -253,6 +199,7 @@ impl Shard {
             has_news,
             deferred: Vec::new(),
             replaced: HashSet::new(),
+            removed: HashSet::new(),
             next_serial: SHARDS as u64 + u64::from(number),
             changed_at: Index(0),
             claimed_at: Index(0),
@@ -268,6 +215,11 @@ impl Shard {
     /// give-ups. The log's answer may arrive earlier, and its record be removed again.
     pub fn has_own_changes(&self, applied: Index) -> bool {
         applied >= self.changed_at
+    }
+
+    /// The hash of an address, for [`Shard::find`].
+    pub fn hash_of(&self, ip: ClientIp) -> u64 {
+        self.hasher.ip(ip)
     }
 
     /// The slot of a key's record.
@@ -429,10 +381,40 @@ impl Shard {
     pub fn len(&self) -> usize {
         self.slots.len() - self.free.len()
     }
+
+    /// Makes a record use an entry of the log, unless it does already. A fallback entry with the
+    /// same group becomes that entry and keeps its connections; one with another group is replaced.
+    pub fn use_entry(&mut self, slot: u32, new: LogEntry) {
+        let Some(record) = self.record_mut(slot) else {
+            return;
+        };
+        if let Some(entry) = &mut record.entry {
+            if entry.version == new.version {
+                entry.expires = entry.expires.max(new.expires);
+                return;
+            }
+            if entry.is_fallback() && entry.group == new.group {
+                entry.version = new.version;
+                entry.own = EntryRef::STALE;
+                entry.expires = new.expires;
+                entry.acknowledged = LogTime(0);
+                entry.is_movable = false;
+                entry.is_provisional = new.is_provisional && entry.open == 0;
+                entry.may_be_unanswered |= new.is_provisional;
+                self.mark_due(slot);
+                return;
+            }
+        }
+        if let Some(entry) = self.assign(slot, new.group, new.version, new.expires) {
+            entry.is_provisional = new.is_provisional;
+            entry.may_be_unanswered = new.is_provisional;
+        }
+    }
 }
 
 #[cfg(test)]
 mod tests {
+    use super::entry::LATEST_ACTIVITY;
     use super::*;
 
     #[test]

@@ -6,10 +6,11 @@
 
 use tcpffee_raft::ids::LogTime;
 
+use super::Fallback;
 use crate::groups::{Groups, StickId};
 use crate::stick_table::listing::Sharded;
-use crate::stick_table::replicated::node::records::{FALLBACK, Hold, LocalEntry, LookupKind};
-use crate::stick_table::replicated::node::{Node, Shard, count};
+use crate::stick_table::replicated::node::records::{FALLBACK, Hold, LocalEntry, Shard};
+use crate::stick_table::replicated::node::stats::count;
 use crate::stick_table::route::{Assignment, Route, StickTable};
 use crate::stick_table::{
     Client, EntryRef, Key, KeyRef, Refusal, RouteRequest, Silence, Stale, Standing, Table,
@@ -17,13 +18,13 @@ use crate::stick_table::{
 };
 use crate::util::clock::Millis;
 
-impl Node {
+impl Fallback {
     /// Answers a connection by the own table.
     pub(in super::super) fn route_alone(&self, request: &RouteRequest<'_>) -> Route {
-        let (table, key) = (&self.fallback.table, request.client.new_key());
-        let (ip_hash, mut shard) = self.lock_shard(key);
+        let (table, key) = (&self.table, request.client.new_key());
+        let (ip_hash, mut shard) = self.records.lock_shard(key);
         let latest = match request.client {
-            Client::LatestOf(ip) if !table.has_slices(ip) => self.replica.latest_stick(ip),
+            Client::LatestOf(ip) if !table.has_slices(ip) => self.cx.replica.latest_stick(ip),
             _ => None,
         };
         for key in latest.iter().map(|(key, _)| key.as_ref()).chain([key]) {
@@ -40,8 +41,8 @@ impl Node {
             ..*request
         });
         match route {
-            Route::Group(own) if own.created => count(&self.counters.alone),
-            Route::Group(_) => count(&self.counters.hits),
+            Route::Group(own) if own.created => count(&self.cx.counters.alone),
+            Route::Group(_) => count(&self.cx.counters.hits),
             Route::Refuse(_) | Route::Wait => {}
         }
         self.record_route(&mut shard, route)
@@ -52,8 +53,8 @@ impl Node {
         let Route::Group(own) = route else {
             return route;
         };
-        let answer = self.fallback.table.describe(own.stick).and_then(|used| {
-            let slot = shard.find_or_insert(self.hasher.ip(used.key.ip), used.key.as_ref());
+        let answer = self.table.describe(own.stick).and_then(|used| {
+            let slot = shard.find_or_insert(shard.hash_of(used.key.ip), used.key.as_ref());
             if shard.entry(slot).is_none_or(|it| it.own != own.stick) {
                 shard.assign(slot, used.group, FALLBACK, LogTime(0))?.own = own.stick;
             }
@@ -70,18 +71,18 @@ impl Node {
             return;
         };
         let is_current = || {
-            let seen = self.newest_view(key.as_ref(), entry);
+            let seen = self.cx.newest_view(key.as_ref(), entry);
             seen.is_some_and(|seen| !seen.removed) && !entry.is_moving
         };
         if entry.own != EntryRef::STALE || !(entry.is_fallback() || is_current()) {
             return;
         }
-        let (table, mut used) = (&self.fallback.table, entry.describe(key));
+        let (table, mut used) = (&self.table, entry.describe(key));
         let key = used.key.as_ref();
         if table.get(key, now).is_some_and(|it| it.group != used.group) {
             return;
         }
-        if self.fallback.is_absent()
+        if self.absence().is_some()
             && let Some((_, visits)) = self.replace(shard, key)
         {
             used.visits = used.visits.max(visits);
@@ -102,15 +103,15 @@ impl Node {
         pass_on: impl FnOnce(&Table, &mut LocalEntry) -> T,
     ) -> Option<T> {
         // Without an absence no record uses the own table, and no shard need be locked.
-        if !self.fallback.is_absent() && !mutated!(SkipsTheLog) {
+        if !self.may_be_absent() && !mutated!(SkipsTheLog) {
             return None;
         }
-        let mut shard = self.shard_of(stick)?;
-        if self.uses_fallback() && shard.referenced(stick).is_some() {
+        let mut shard = self.records.shard_of(stick)?;
+        if self.cx.uses_fallback() && shard.referenced(stick).is_some() {
             self.link(&mut shard, stick.slot, now);
         }
         let entry = shard.referenced_mut(stick).filter(|it| it.is_fallback())?;
-        let result = pass_on(&self.fallback.table, entry);
+        let result = pass_on(&self.table, entry);
         shard.remove_if_unused(stick.slot);
         Some(result)
     }
@@ -123,9 +124,9 @@ impl Node {
         tried: &[StickId],
         refused: bool,
     ) -> Option<Route> {
-        let mut shard = self.shard_of(failed.stick)?;
+        let mut shard = self.records.shard_of(failed.stick)?;
         let slot = failed.stick.slot;
-        let is_alone = self.uses_fallback();
+        let is_alone = self.cx.uses_fallback();
         if is_alone && shard.referenced(failed.stick).is_some() {
             self.link(&mut shard, slot, ask.now);
         }
@@ -134,10 +135,10 @@ impl Node {
                 entry.end_connecting();
                 entry.own
             }
-            None if is_alone => self.fallback.table.stale_entry_of(ask.client),
+            None if is_alone => self.table.stale_entry_of(ask.client),
             _ => return None,
         };
-        let (table, own) = (&self.fallback.table, Assignment { stick, ..failed });
+        let (table, own) = (&self.table, Assignment { stick, ..failed });
         let route = if refused {
             table.connect_failed(ask, own, tried)
         } else {
@@ -150,7 +151,7 @@ impl Node {
 
     /// The cluster may have other plans, so nothing is valid for certain.
     pub(in super::super) fn standing_alone(&self, key: KeyRef<'_>, group: StickId) -> Standing {
-        match self.fallback.table.standing(EntryRef::STALE, key, group) {
+        match self.table.standing(EntryRef::STALE, key, group) {
             Standing::Moved => Standing::Moved,
             _ => Standing::Unknown,
         }
@@ -158,46 +159,23 @@ impl Node {
 
     /// Removes a client for an operator.
     pub(in super::super) fn remove_alone(&self, key: &Key) {
-        let (_, mut shard) = self.lock_shard(key.as_ref());
+        let (_, mut shard) = self.records.lock_shard(key.as_ref());
         self.replace(&mut shard, key.as_ref());
-        let now = self.runtime.running_time();
-        self.fallback.table.remove_stick(key.as_ref(), now);
+        if shard.replaced.contains(key) {
+            shard.removed.insert(key.clone());
+        }
+        let now = self.cx.runtime.running_time();
+        self.table.remove_stick(key.as_ref(), now);
     }
 
     /// [`Table::place`] for a node that serves alone.
-    pub(crate) fn place_alone(&self, key: KeyRef<'_>, group: StickId) -> bool {
-        let (table, now) = (&self.fallback.table, self.runtime.running_time());
-        let (_, mut shard) = self.lock_shard(key);
+    pub fn place_alone(&self, key: KeyRef<'_>, group: StickId) -> bool {
+        let (table, now) = (&self.table, self.cx.runtime.running_time());
+        let (_, mut shard) = self.records.lock_shard(key);
         if let Some((known, visits)) = self.replace(&mut shard, key) {
             table.add_known(key, known, visits, now);
         }
         table.place(key, group, now)
-    }
-
-    /// Answers the connections that wait for a lookup as `no_quorum` says. The lookup stays at the
-    /// log: its answer shows that a leader is back.
-    pub(in super::super) fn answer_without_quorum(&self, key: &Key, kind: LookupKind) {
-        let waiters = self.find(key.as_ref()).and_then(|(mut shard, slot)| {
-            let lookup = shard.record_mut(slot)?.lookups[kind as usize].as_mut()?;
-            self.settle_proposed(lookup.proposed.take());
-            Some(std::mem::take(&mut lookup.waiters))
-        });
-        for waiter in waiters.unwrap_or_default() {
-            let route = self.with_groups(|groups| {
-                self.uses_fallback().then(|| {
-                    self.route_alone(&RouteRequest {
-                        client: kind.client(key),
-                        port: waiter.port,
-                        groups,
-                        slot_in: None,
-                        ticket: waiter.ticket,
-                        now: self.runtime.running_time(),
-                    })
-                })
-            });
-            let refused = Route::Refuse(Refusal::NoQuorum);
-            self.complete(waiter, route.flatten().unwrap_or(refused));
-        }
     }
 }
 

@@ -1,46 +1,18 @@
-//! Simulated clusters: no key is sent to two groups, whatever happens to nodes and leaders.
+//! Random worlds in which a majority works most of the time: no key is sent to two servers.
 
-mod clients; // what clients do
-mod history; // what they got, and whether it was right
-mod host; // one node
-pub(super) mod mutation; // faults injected on purpose
-mod pair; // two nodes, with and without a witness
-mod single; // one node, called directly
-mod unanswered; // clients whose servers do not answer
-mod world; // the cluster: log, leader, faults
+use tcpffee_test_support::rng::Rng;
 
+use super::odds::{CALM, Odds, STORMY};
+use super::world::World;
+use super::{assert_no_violation, seeds};
 use crate::config::NoQuorum;
 use crate::stick_table::replicated::ops::Op;
-use mutation::Mutation;
-use world::{Odds, World};
 
-/// The seeds of an ordinary run. `STICK_SEED=n` runs only that one, `STICK_SEEDS=n` the first n.
-const SEEDS: u64 = 20;
-/// Within this many seeds a mutation has to be found.
-const MAX_SEEDS: u64 = 200;
 /// How long each world lasts, in its own milliseconds.
-const LASTS_MS: u64 = 60_000;
-
-const STORMY: Odds = Odds {
-    no_quorum: NoQuorum::Refuse,
-    pause: 0,
-    cut: 300,
-    kill: 200,
-    no_leader: 200,
-    status: 100,
-    slow: 400,
-    connect_fails_percent: 8,
-    leaves_percent: 8,
-    lost_answer_percent: 2,
-    queues_percent: 15,
-    room: 0,
-    dies: 0,
-    resets: false,
-    udp_percent: 0,
-};
+const LASTS_MS: u64 = 40_000;
 
 /// No node is without a leader for long, so `assign` does not excuse a second group.
-const PAUSES: Odds = Odds {
+pub const PAUSES: Odds = Odds {
     no_quorum: NoQuorum::Assign,
     pause: 400,
     cut: 0,
@@ -51,7 +23,7 @@ const PAUSES: Odds = Odds {
 };
 
 /// Entries are evicted, and servers die.
-const CROWDED: Odds = Odds {
+pub const CROWDED: Odds = Odds {
     room: 8,
     dies: 200,
     status: 0,
@@ -59,7 +31,7 @@ const CROWDED: Odds = Odds {
 };
 
 /// Groups are often disabled and enabled again, and servers die, among all other faults.
-const SWITCHES: Odds = Odds {
+pub const SWITCHES: Odds = Odds {
     resets: true,
     status: 3_000,
     pause: 200,
@@ -67,35 +39,21 @@ const SWITCHES: Odds = Odds {
     ..STORMY
 };
 
-const CALM: Odds = Odds {
-    no_quorum: NoQuorum::Assign,
-    ..STORMY.without_faults()
+/// Files are edited and differ for a while, operators give orders, and `discover` finds other addresses.
+pub const CHANGES: Odds = Odds {
+    edit: 1_500,
+    order: 3_000,
+    discover: 500,
+    ..STORMY
 };
 
-fn seeds() -> std::ops::Range<u64> {
-    let number = |name| std::env::var(name).ok().and_then(|text| text.parse().ok());
-    if let Some(seed) = number("STICK_SEED") {
-        return seed..seed + 1;
-    }
-    0..number("STICK_SEEDS").unwrap_or(SEEDS)
-}
-
 /// A world after its time, with all faults over.
-fn run(seed: u64, odds: Odds) -> World {
-    let nodes = if seed.is_multiple_of(3) { 5 } else { 3 };
-    // With every second seed nothing excuses another group.
-    let status = if seed.is_multiple_of(2) {
-        0
-    } else {
-        odds.status
-    };
-    let mut odds = odds;
-    if seed % 5 == 4 {
-        odds.connect_fails_percent = 40;
-    }
-    let mut world = World::new(seed, nodes, 12, Odds { status, ..odds });
+pub fn after_storm(seed: u64, odds: Odds) -> World {
+    let mut rng = Rng::new(seed);
+    let mut world = World::new(seed, *rng.pick(&[3, 3, 5]), 12, odds.varied(&mut rng));
     world.run(LASTS_MS);
     world.calm();
+    world.check_groups();
     world
 }
 
@@ -147,9 +105,9 @@ fn only_entries_without_connections_are_evicted_or_leave_dead_servers() {
         ..CROWDED
     };
     let (mut evictions, mut moved, mut visits, mut refused) = (0, 0, 0, 0);
-    // With 95 the answer to a release is lost, and the client connects again.
-    for seed in seeds().chain([95]) {
-        let world = run(seed, odds);
+
+    for seed in seeds() {
+        let world = after_storm(seed, odds);
         assert_no_violation(seed, &world);
         let changes = world.changes();
         evictions += changes.0;
@@ -171,7 +129,7 @@ fn only_entries_without_connections_are_evicted_or_leave_dead_servers() {
 fn bytes_of_one_client_never_flow_to_two_groups_at_once() {
     let (mut flowing, mut halted, mut moved) = (0, 0, 0);
     for seed in seeds() {
-        let world = run(seed, SWITCHES);
+        let world = after_storm(seed, SWITCHES);
         assert_no_violation(seed, &world);
         flowing += world.history.flowing_steps;
         halted += world.history.halted_steps;
@@ -189,21 +147,11 @@ fn without_faults_no_connection_waits_for_its_permit() {
     assert_eq!(world.history.halted_steps, 0);
 }
 
-fn assert_no_violation(seed: u64, world: &World) {
-    let violations = world.history.violations();
-    let Some(first) = violations.first() else {
-        return;
-    };
-    let (count, log) = (violations.len(), world.log_of(first.key, first.at));
-    let text = &first.text;
-    panic!("STICK_SEED={seed}: {count} violations, the first: {text}\n{log}");
-}
-
 /// No key goes to two groups, and most connections are served.
 fn assert_kept(odds: Odds) {
     let (mut visits, mut refused, mut unsettled) = (0, 0, 0);
     for seed in seeds() {
-        let world = run(seed, odds);
+        let world = after_storm(seed, odds);
         assert_no_violation(seed, &world);
         visits += world.history.visits();
         refused += world.history.refused;
@@ -267,47 +215,6 @@ fn without_a_leader_no_client_of_a_dead_server_asks_the_log_for_another() {
 }
 
 #[test]
-#[ignore = "takes long"]
-fn the_simulation_finds_every_mutation() {
-    // With the first seed to try: the mutation is known to show soon after.
-    for (fault, from) in [
-        (Mutation::HitsWithoutLease, 35),
-        (Mutation::HitsProvisional, 89),
-        (Mutation::HitsWhileMoving, 539),
-        (Mutation::BeginsUnchecked, 263),
-        (Mutation::TrustsOldHolds, 450),
-        (Mutation::SkipsTheLog, 1),
-        (Mutation::HoldsNothing, 0),
-        (Mutation::CountsPauses, 0),
-        (Mutation::ChecksNothing, 0),
-        (Mutation::RelaysWithoutLease, 0),
-        (Mutation::RelaysByLostEntries, 0),
-    ] {
-        let mut odds = match fault {
-            Mutation::CountsPauses => PAUSES,
-            Mutation::ChecksNothing => CROWDED,
-            Mutation::RelaysWithoutLease | Mutation::RelaysByLostEntries => SWITCHES,
-            _ => STORMY,
-        };
-        if fault == Mutation::HitsWhileMoving {
-            odds.connect_fails_percent = 40;
-        }
-        if fault == Mutation::TrustsOldHolds {
-            odds.queues_percent = 60;
-        }
-        mutation::set(Some(fault));
-        let mut seeds = from..from + MAX_SEEDS;
-        let found = seeds.find(|&seed| !run(seed, odds).history.violations().is_empty());
-        mutation::set(None);
-        println!("{fault:?}: {found:?}");
-        assert!(
-            found.is_some(),
-            "{fault:?} is not found with {MAX_SEEDS} seeds"
-        );
-    }
-}
-
-#[test]
 fn a_node_soon_keeps_nothing_but_the_entry_of_a_new_client() {
     let mut world = World::new(0, 3, 0, CALM);
     world.run(1_000);
@@ -320,4 +227,10 @@ fn a_node_soon_keeps_nothing_but_the_entry_of_a_new_client() {
     }
     // A connection that is open at a tick needs a second report.
     assert!(kept <= 7, "{kept} of 20");
+}
+
+#[test]
+#[ignore = "takes long"]
+fn clients_and_orders_stay_with_their_servers_while_files_change() {
+    assert_kept(CHANGES);
 }

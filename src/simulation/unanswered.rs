@@ -1,8 +1,8 @@
 //! Sessions whose servers do not answer, on three nodes.
 
-use super::CALM;
 use super::mutation::{self, Mutation};
-use super::world::{EXPIRATION_MS, Odds, World};
+use super::odds::{CALM, Odds};
+use super::world::{EXPIRATION_MS, World};
 use crate::stick_table::replicated::ops::IDLE_CHECKS;
 use crate::stick_table::replicated::replica::ReplicaEntry;
 use crate::stick_table::tests::fixtures::key;
@@ -49,10 +49,7 @@ fn a_sender_s_entry_outlasts_its_session_by_an_expiration_on_all_nodes() {
     assert!(is_unanswered(&world, SENDER));
     world.run(1_000);
     assert_eq!(entry(&world, SENDER), None);
-    assert_eq!(
-        world.hosts[0].node.find(key(SENDER)).map(|(_, slot)| slot),
-        None
-    );
+    assert!(!world.hosts[0].node.has_record(key(SENDER)));
 }
 
 #[test]

@@ -1,21 +1,19 @@
-//! Two nodes behind one virtual address, with and without a witness.
+//! Two nodes behind one virtual address, step by step.
 
-use super::world::{EXPIRATION_MS, Odds, World};
-use super::{CALM, assert_no_violation, seeds};
-use crate::config::NoQuorum;
-use crate::groups::{Status, StickId};
+use std::sync::atomic::Ordering;
+
+use super::files::{File, Server};
+use super::odds::CALM;
+use super::outages::{ALONE_MS, FOREVER};
+use super::world::{EXPIRATION_MS, World};
+use crate::groups::Status;
 use crate::stick_table::tests::fixtures::key;
 use crate::stick_table::{Cursor, PageLimits};
 use crate::util::clock::Millis;
 
-/// Until a node without a leader serves alone.
-const ALONE_MS: u64 = 3_500;
 /// Until a node that has returned has joined, and all claims are decided.
 const REJOIN_MS: u64 = 1_000;
-const FOREVER: u64 = 1 << 40;
 const CLIENT: u32 = 100;
-/// These worlds last longer than the others, so fewer of them run.
-const SEED_STEP: usize = 5;
 
 /// No client comes by itself.
 fn pair() -> World {
@@ -32,31 +30,36 @@ fn split() -> World {
 }
 
 /// The group that one connection of the client gets.
-fn visit(world: &mut World, host: usize, client: u32) -> StickId {
+fn visit(world: &mut World, host: usize, client: u32) -> Server {
     world.visit(host, client).expect("the client is served")
 }
 
 /// The client's group on a node, as statistics show it.
-fn shown(world: &World, host: usize, client: u32) -> Option<StickId> {
-    let entry = world.hosts[host].node.get(key(client), Millis(world.now));
-    entry.map(|entry| entry.group)
+fn shown(world: &World, host: usize, client: u32) -> Option<Server> {
+    let entry = world.hosts[host]
+        .node
+        .fallback()
+        .get(key(client), Millis(world.now));
+    world.hosts[host].server_of(entry?.group)
 }
 
 /// Makes a node that is alone give the client another group than `from`.
-fn move_away(world: &mut World, host: usize, from: StickId) -> StickId {
-    let mut statuses = [Status::Up; 3];
-    statuses[from.0 as usize] = Status::Disabled;
-    world.hosts[host].reload(statuses);
+fn move_away(world: &mut World, host: usize, from: Server) -> Server {
+    world.follows_files = false;
+    world.reload(
+        host,
+        File::default().with(from, |it| it.status = Status::Disabled),
+    );
     let to = visit(world, host, CLIENT);
-    world.hosts[host].reload([Status::Up; 3]);
+    world.reload(host, File::default());
     assert_ne!(to, from);
     to
 }
 
-fn assert_joined_with(world: &mut World, group: StickId) {
+fn assert_joined_with(world: &mut World, group: Server) {
     world.run(REJOIN_MS);
     for host in 0..2 {
-        assert!(!world.hosts[host].node.is_alone(), "node {host}");
+        assert!(!world.hosts[host].node.phase().is_alone(), "node {host}");
         assert_eq!(shown(world, host, CLIENT), Some(group), "node {host}");
     }
 }
@@ -66,81 +69,12 @@ fn conflicts(world: &World) -> u64 {
     hosts.map(|host| host.node.stats().counts.yielded).sum()
 }
 
-/// One machine fails after the other, for more than a minute. Returns whether any node was alone.
-fn fail_in_turn(world: &mut World) -> bool {
-    let mut was_alone = false;
-    for _ in 0..4 {
-        let active = world.traffic.expect("one node has the address");
-        let (lost, lasts) = (world.rng.below(2) as usize, world.rng.between(500, 15_000));
-        let survivor = 1 - lost;
-        if lost != active && world.rng.percent(30) {
-            world.cut(lost, lasts + 10_000);
-        } else {
-            world.switch_off(lost, lasts + 10_000);
-        }
-        world.traffic = Some(survivor);
-        world.run(lasts);
-        if world.hosts.len() == 2 && world.rng.percent(50) {
-            let off_ms = world.rng.between(10, 1_000);
-            world.switch_off(survivor, off_ms);
-        }
-        world.run(9_000);
-        was_alone |= world.hosts[survivor].node.is_alone();
-        world.run(1_000 + REJOIN_MS + 1_000);
-    }
-    was_alone
-}
-
-#[test]
-#[ignore = "takes long"]
-fn clients_of_a_pair_keep_their_groups_through_failures_restarts_and_returns() {
-    // With 75 a node takes a hold for ended that the log still has.
-    for seed in seeds().step_by(SEED_STEP).chain([75]) {
-        let odds = Odds {
-            connect_fails_percent: 8,
-            leaves_percent: 8,
-            udp_percent: seed % 2 * 40,
-            ..CALM
-        };
-        let mut world = World::new(seed, 2, 12, odds);
-        world.traffic = Some(0);
-        world.run(2_000);
-        assert!(fail_in_turn(&mut world));
-        assert_no_violation(seed, &world);
-        assert!(world.history.refused * 5 < world.history.visits() as u64);
-        assert_eq!(conflicts(&world), 0, "STICK_SEED={seed}");
-        world.traffic = None;
-        world.keys = 0;
-        world.run(30_000);
-        for host in &world.hosts {
-            let left = (host.node.absence(), host.node.entries());
-            assert_eq!(left, (None, 0), "STICK_SEED={seed}");
-            assert!(host.groups.iter().all(|it| it.counters.sticks() == 0));
-        }
-    }
-}
-
-#[test]
-#[ignore = "takes long"]
-fn with_a_witness_a_strict_pair_serves_through_the_loss_of_either_proxy() {
-    for seed in seeds().step_by(SEED_STEP) {
-        let no_quorum = NoQuorum::Refuse;
-        let mut world = World::new(seed, 3, 12, Odds { no_quorum, ..CALM });
-        (world.traffic, world.witness) = (Some(0), Some(2));
-        world.run(2_000);
-        assert!(!fail_in_turn(&mut world));
-        assert_no_violation(seed, &world);
-        assert_eq!(world.history.refused, 0, "STICK_SEED={seed}");
-        assert_eq!(world.hosts[0].replica.load_agreed().members.len(), 2);
-    }
-}
-
 #[test]
 fn a_survivor_serves_after_no_quorum_after_even_if_no_client_has_waited() {
     let mut world = pair();
     world.switch_off(0, FOREVER);
     world.run(3_400);
-    assert!(world.hosts[1].node.is_alone());
+    assert!(world.hosts[1].node.phase().is_alone());
 }
 
 #[test]
@@ -232,10 +166,16 @@ fn a_node_that_returns_answers_nobody_before_the_other_has_claimed_its_clients()
     world.switch_off(1, ALONE_MS + 1_000);
     world.run(ALONE_MS);
     let moved = move_away(&mut world, 0, before);
-    world.hosts[0].node.hold_back(true);
+    world.hosts[0]
+        .runtime
+        .are_verdicts_outdated
+        .store(true, Ordering::Relaxed);
     world.run(2_000);
-    assert!(world.hosts[0].node.is_alone() && world.hosts[1].node.is_behind_other());
-    world.hosts[0].node.hold_back(false);
+    assert!(world.hosts[0].node.phase().is_alone() && world.hosts[1].node.is_behind_others());
+    world.hosts[0]
+        .runtime
+        .are_verdicts_outdated
+        .store(false, Ordering::Relaxed);
     assert_eq!(visit(&mut world, 1, CLIENT), moved);
 }
 
@@ -254,7 +194,7 @@ fn entries_expire_on_a_node_that_is_alone_and_stay_expired() {
     world.switch_off(0, 100);
     world.run(100 + ALONE_MS);
     assert_eq!(shown(&world, 0, CLIENT), None, "after a restart");
-    while world.hosts[0].node.absence().is_some() {
+    while world.hosts[0].node.fallback().absence().is_some() {
         assert!(world.now < 2_000_000, "it never rejoins");
         world.step();
     }
@@ -275,11 +215,20 @@ fn listed(world: &World) -> u64 {
         let page;
         (page, next) = host
             .node
+            .fallback()
             .search(from, limits, Millis(world.now), |_, _| true);
         listed += page.len() as u64;
     }
-    let of_groups: u64 = host.groups.iter().map(|it| it.counters.sticks()).sum();
-    assert_eq!((host.node.entries(), of_groups), (listed, listed));
+    let of_groups: u64 = host
+        .generation()
+        .groups
+        .iter()
+        .map(|it| it.counters.sticks())
+        .sum();
+    assert_eq!(
+        (host.node.fallback().entries(), of_groups),
+        (listed, listed)
+    );
     listed
 }
 

@@ -1,0 +1,90 @@
+//! Which address of a peer's name this node connects to. A peer may listen on only one of them, or a
+//! firewall may let only one through.
+
+use std::net::IpAddr;
+use std::time::Duration;
+
+use crate::util::clock::Millis;
+
+/// How long an address is tried. That is enough for a handshake with one lost packet.
+const TRIED_FOR: Duration = Duration::from_secs(2);
+/// The same for the address that has worked last: its peer is most likely just restarting.
+const TRUSTED_FOR: Duration = Duration::from_secs(10);
+
+#[derive(Debug, Default)]
+pub(super) struct Dialled {
+    /// The address, and when it was chosen or last had a connection.
+    current: Option<(IpAddr, Millis)>,
+    has_worked: Option<IpAddr>,
+}
+
+impl Dialled {
+    /// The address to use now. `connected` is the one that has a connection.
+    pub fn choose(
+        &mut self,
+        ips: &[IpAddr],
+        connected: Option<IpAddr>,
+        now: Millis,
+    ) -> Option<IpAddr> {
+        if let Some(ip) = connected {
+            (self.current, self.has_worked) = (Some((ip, now)), Some(ip));
+        }
+        let listed = self
+            .current
+            .and_then(|(ip, since)| Some((ips.iter().position(|it| *it == ip)?, since)));
+        let next = match listed {
+            Some((at, since)) => {
+                let is_trusted = self.has_worked == Some(ips[at]);
+                if now.since(since) < if is_trusted { TRUSTED_FOR } else { TRIED_FOR } {
+                    return Some(ips[at]);
+                }
+                ips[(at + 1) % ips.len()]
+            }
+            None => *ips.first()?,
+        };
+        self.current = Some((next, now));
+        Some(next)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn ip(letter: char) -> IpAddr {
+        IpAddr::from([192, 0, 2, letter as u8])
+    }
+
+    /// The address chosen in each second. `works` has the one that takes connections then, or a dash.
+    fn chosen(dialled: &mut Dialled, from: u64, listed: &str, works: &str) -> String {
+        let ips: Vec<IpAddr> = listed.chars().map(ip).collect();
+        let choose = |(works, second): (char, u64)| {
+            let connected = dialled.current.map(|it| it.0).filter(|it| *it == ip(works));
+            let chosen = dialled.choose(&ips, connected, Millis(second * 1_000));
+            listed
+                .chars()
+                .find(|it| Some(ip(*it)) == chosen)
+                .unwrap_or('?')
+        };
+        works.chars().zip(from..).map(choose).collect()
+    }
+
+    #[test]
+    fn each_address_is_tried_until_one_works() {
+        assert_eq!(
+            chosen(&mut Dialled::default(), 0, "abc", "cccccccc"),
+            "aabbcccc"
+        );
+        assert_eq!(chosen(&mut Dialled::default(), 0, "ab", "------"), "aabbaa");
+        assert_eq!(chosen(&mut Dialled::default(), 0, "", "--"), "??");
+    }
+
+    #[test]
+    fn the_address_that_has_worked_is_kept_through_a_restart_and_a_new_order_of_the_name() {
+        let dialled = &mut Dialled::default();
+        assert_eq!(chosen(dialled, 0, "ab", "bbbb-----bb"), "aabbbbbbbbb");
+        assert_eq!(chosen(dialled, 11, "cab", "bb"), "bb");
+        assert_eq!(chosen(dialled, 13, "ab", "-------------"), "bbbbbbbbbaabb");
+        assert_eq!(chosen(dialled, 26, "c", "-"), "c");
+    }
+}

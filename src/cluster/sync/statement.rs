@@ -1,0 +1,56 @@
+//! What a node states in the log about itself. Each function compares the log with what is true here.
+
+use crate::cluster::raft_group::stated_expiration;
+use crate::config::ServiceId;
+use crate::groups::{Group, Status};
+use crate::proxy::generation::Generation;
+use crate::stick_table::replicated::LogView;
+use crate::stick_table::replicated::node::Identity;
+use crate::stick_table::replicated::ops::{
+    APPLIED_ORDERS, MemberConfig, MemberGroup, ORDERS, Op, SERVICES,
+};
+use crate::util::clock::in_ms;
+
+/// The configuration. Stating it registers the process.
+pub(super) fn config(log: &LogView, own: Identity, generation: &Generation) -> Option<Op> {
+    let wanted = member_config(generation, log.version);
+    let member = log.agreed.registration_of(own);
+    member
+        .is_none_or(|it| *it.config != wanted)
+        .then_some(Op::SetConfig(wanted))
+}
+
+/// That the node is a witness, if the log can know that.
+pub(super) fn witness(log: &LogView, own: Identity) -> Vec<Op> {
+    let is_due = log.version >= ORDERS && !log.roles.witnesses.contains(&own.node);
+    Vec::from_iter(is_due.then_some(Op::Witness))
+}
+
+pub(super) fn service_keys(log: &LogView, own: Identity, keys: &[(ServiceId, u64)]) -> Option<Op> {
+    let logged = log.roles.service_keys.get(&own.node)?;
+    (**logged != *keys && log.version >= SERVICES).then(|| Op::ServiceKeys(keys.to_vec()))
+}
+
+fn member_config(generation: &Generation, version: u16) -> MemberConfig {
+    let log_applies_orders = version >= APPLIED_ORDERS;
+    let member_group = |(group, identity): (&Group, u64)| MemberGroup {
+        id: group.stick_id,
+        identity: log_applies_orders.then_some(identity),
+        status: if log_applies_orders && group.status_override.get() != Some(Status::Up) {
+            group.configured()
+        } else {
+            group.intended_status()
+        },
+        weight: group.weight,
+        backup: group.backup,
+    };
+    let mut groups: Vec<MemberGroup> = generation.identified_groups().map(member_group).collect();
+    groups.sort_by_key(|group| group.id);
+    let config = &generation.config;
+    MemberConfig {
+        expiration_ms: in_ms(stated_expiration(config)),
+        max_entries: config.stick_table_max_entries as u64,
+        full: config.stick_table_full,
+        groups,
+    }
+}

@@ -1,0 +1,224 @@
+//! The sync thread: runs the [`Synchronizer`] with Raft and the proxy, and logs what operators should know.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::thread::Thread;
+use std::time::Duration;
+
+use arc_swap::{ArcSwap, ArcSwapOption};
+use tcpffee_raft::bootstrap::{FormCluster, FormRequest, FormResult};
+use tcpffee_raft::core::Role;
+use tcpffee_raft::driver::{Conflict, Handle, Status, Trouble};
+use tcpffee_raft::ids::{Index, LogTime};
+
+use super::{FailingGroups, Leadership, Synchronizer};
+use crate::cluster::differences::{differences, different_keys};
+use crate::cluster::events::MemberChanges;
+use crate::cluster::form_command::lost_majority;
+use crate::cluster::peers::{NodeNames, PeerAddresses};
+use crate::proxy::{Statuses, View};
+use crate::stick_table::replicated::LogView;
+use crate::stick_table::replicated::agreed::Agreed;
+use crate::stick_table::replicated::machine::Listener;
+use crate::util::clock::{Clock, Millis};
+use crate::util::event_log::{EventKind, EventLog};
+use crate::util::watched_loops::WatchedLoop;
+
+/// The groups that fail their health checks. None while this is not known.
+pub(crate) type HealthStatuses = Box<dyn Fn() -> Option<FailingGroups> + Send>;
+
+/// How long the thread sleeps if nothing wakes it.
+const INTERVAL: Duration = Duration::from_millis(100);
+/// How often the peers' addresses are refreshed, and a lost majority is looked for.
+const ADDRESSES_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Wakes the thread, and has its results.
+#[derive(Debug, Default)]
+pub(in crate::cluster) struct SyncHandle {
+    /// This node leads, and has applied everything from earlier terms.
+    leads: AtomicBool,
+    thread: Mutex<Option<Thread>>,
+    differences: ArcSwap<Vec<String>>,
+    lost_majority: ArcSwapOption<String>,
+}
+
+impl SyncHandle {
+    /// Where this node's configuration differs from what the cluster has agreed on, a line for each
+    /// difference.
+    pub fn differences(&self) -> Arc<Vec<String>> {
+        self.differences.load_full()
+    }
+
+    /// Why the cluster cannot get a leader again by itself, if that is so.
+    pub fn lost_majority(&self) -> Option<Arc<String>> {
+        self.lost_majority.load_full()
+    }
+
+    /// Makes the thread check for work now.
+    pub fn wake(&self) {
+        if let Some(thread) = &*self.thread() {
+            thread.unpark();
+        }
+    }
+
+    fn thread(&self) -> std::sync::MutexGuard<'_, Option<Thread>> {
+        self.thread.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Listener for Arc<SyncHandle> {
+    fn agreed_changed(&mut self, _: &Arc<Agreed>) {
+        self.wake();
+    }
+
+    fn became_leader(&mut self) {
+        self.leads.store(true, Ordering::Release);
+        self.wake();
+    }
+
+    fn ceased_to_lead(&mut self) {
+        self.leads.store(false, Ordering::Release);
+    }
+
+    fn applied(&mut self, _: Index, _: LogTime) {}
+}
+
+pub(in crate::cluster) struct SyncThread {
+    pub sync: Synchronizer,
+    pub handle: Arc<SyncHandle>,
+    pub event_log: Arc<EventLog>,
+    pub names: Arc<NodeNames>,
+    /// The stick table's Raft group.
+    pub raft: Handle,
+    /// The health checks' Raft group.
+    pub checks_raft: Handle,
+    pub view: View,
+    pub statuses: Arc<Statuses>,
+    pub health_statuses: HealthStatuses,
+    pub addresses: Arc<PeerAddresses>,
+    pub is_stopping: Arc<AtomicBool>,
+    pub watched: WatchedLoop,
+}
+
+impl SyncThread {
+    pub fn run(mut self) {
+        *self.handle.thread() = Some(std::thread::current());
+        let (clock, mut members) = (Clock::start(), MemberChanges::default());
+        let (mut compared, mut addresses_at) = (None, None::<Millis>);
+        while !self.is_stopping.load(Ordering::Acquire) {
+            self.watched.alive();
+            let status = self.raft.status();
+            self.sync.node().set_rejection(rejection(&status));
+            self.step(clock.now());
+            self.lead(&status, clock.now());
+            self.record_differences(&mut compared);
+            for line in members.since_last(&status.voters, &status.learners, &self.names) {
+                let text = format!("stick table: {line}");
+                self.event_log.note(EventKind::Cluster, false, text);
+            }
+            if addresses_at.is_none_or(|at| clock.now().since(at) >= ADDRESSES_INTERVAL) {
+                addresses_at = Some(clock.now());
+                self.addresses.refresh(&self.view.in_force().config);
+                let lost_majority = self.lost_majority().map(Arc::new);
+                self.handle.lost_majority.store(lost_majority);
+            }
+            std::thread::park_timeout(INTERVAL);
+        }
+    }
+
+    fn step(&mut self, now: Millis) {
+        let changes = self.sync.step(&|| self.view.in_force(), now);
+        for (group, cause, level) in changes.groups {
+            self.statuses.report_change(group, &cause, level);
+        }
+        if changes.needs_review {
+            self.statuses.enforce();
+        }
+    }
+
+    fn lead(&mut self, status: &Status, now: Millis) {
+        if self.view.in_force().config.is_witness {
+            for raft in [&self.raft, &self.checks_raft] {
+                if raft.status().role == Role::Leader {
+                    raft.step_down();
+                }
+            }
+        }
+        let leads = status.role == Role::Leader && self.handle.leads.load(Ordering::Acquire);
+        let leadership = Leadership {
+            silent_ms: &|node| status.members.iter().find(|it| it.id == node)?.silent_ms,
+            has_passed: &|index| self.raft.fence(index),
+            failing: &self.health_statuses,
+        };
+        self.sync.lead(leads.then_some(leadership), now);
+    }
+
+    fn lost_majority(&mut self) -> Option<String> {
+        let lost = [&mut self.raft, &mut self.checks_raft]
+            .into_iter()
+            .find_map(|raft| {
+                let status = Some(raft.status())
+                    .filter(|it| it.leader.is_none() && it.trouble != Some(Trouble::Removed))?;
+                let (FormResult::Possible(plan) | FormResult::Refused(plan)) =
+                    raft.form_cluster(FormRequest::Plan)
+                else {
+                    return None;
+                };
+                Some(lost_majority(&status, &plan)).filter(|it| !it.is_empty())
+            })?;
+        let lost = lost
+            .into_iter()
+            .map(|(node, why)| format!("{} {why}", self.names.name(node)));
+        Some(format!(
+            "the cluster cannot elect a leader, because {}; run `tcpffee cluster form` here",
+            Vec::from_iter(lost).join(", and ")
+        ))
+    }
+
+    /// Logs new differences between this node's configuration and the cluster's. `compared` is the log as
+    /// it was at the last look.
+    fn record_differences(&self, compared: &mut Option<LogView>) {
+        let (node, log) = (self.sync.node(), self.sync.link.log());
+        let is_known = compared.as_ref().is_some_and(|it| {
+            Arc::ptr_eq(&it.agreed, &log.agreed) && Arc::ptr_eq(&it.roles, &log.roles)
+        });
+        if is_known || !self.sync.has_caught_up() || node.phase().decides_alone() {
+            return;
+        }
+        let (LogView { agreed, roles, .. }, generation) =
+            (compared.insert(log), self.view.in_force());
+        let number = |id| {
+            let own = generation.groups.of_stick(id);
+            own.map_or_else(
+                || roles.number_of(id).to_string(),
+                |it| it.settings.handle(),
+            )
+        };
+        let keys = different_keys(roles, &generation.config, &self.names);
+        let now = Arc::new([keys, differences(agreed, &self.names, number)].concat());
+        let before = self.handle.differences.swap(Arc::clone(&now));
+        for line in now.iter().filter(|line| !before.contains(line)) {
+            log::warn!("{line}");
+            self.event_log.note(EventKind::Cluster, true, line.clone());
+        }
+        if now.is_empty() && !before.is_empty() {
+            let text = "this node's file matches the cluster's settings again";
+            self.event_log.note(EventKind::Cluster, false, text);
+        }
+    }
+}
+
+/// Why the cluster rejects this node, if it does.
+fn rejection(status: &Status) -> Option<String> {
+    if let Some(trouble @ (Trouble::Removed | Trouble::Halted { .. })) = &status.trouble {
+        return Some(trouble.to_string());
+    }
+    let rejects = |conflict: &&Conflict| {
+        matches!(
+            conflict,
+            Conflict::SharedSettings { .. } | Conflict::DuplicateId | Conflict::Cluster { .. }
+        )
+    };
+    let conflict = status.conflicts.values().find(rejects);
+    conflict.map(ToString::to_string)
+}

@@ -1,0 +1,200 @@
+//! What happens to the nodes, leaders, servers and disks of a simulated cluster, by chance or because a test
+//! says so.
+
+use super::clients::Connection;
+use super::files::Server;
+use super::host::Host;
+use super::world::{LEASE_LIMIT_MS, World};
+use crate::stick_table::tests::fixtures::key;
+use crate::util::clock::LONGEST_STEP;
+
+/// How much of a pause the clock of running time counts.
+const COUNTED_OF_PAUSE_MS: u64 = LONGEST_STEP.as_millis() as u64;
+/// No leader is paused earlier, so that nodes are never without one for `no_quorum_after`.
+const LEADS_AT_LEAST_MS: u64 = 4_000;
+
+impl World {
+    /// Cuts a node off for so long.
+    pub fn cut(&mut self, host: usize, lasts_ms: u64) {
+        self.history.note(
+            self.now,
+            format!("node {host} is cut off for {lasts_ms} ms"),
+        );
+        self.hosts[host].machine.cut_until = self.now + lasts_ms;
+    }
+
+    /// A machine loses power for so long. It keeps its log and its other files.
+    pub fn switch_off(&mut self, number: usize, lasts_ms: u64) {
+        let (until, old) = (self.now + lasts_ms, &mut self.hosts[number]);
+        self.history
+            .note(self.now, format!("node {number} is off for {lasts_ms} ms"));
+        self.history.lost(number, self.now, until);
+        for connection in old.connections.values() {
+            if let Connection::Open { visit, .. } = connection {
+                self.history.ended(*visit, self.now);
+            }
+        }
+        old.save_own_table();
+        let (mut machine, applied) = (old.machine.clone(), old.applied);
+        if self.follows_files && !machine.disk.is_full() && self.rng.percent(50) {
+            machine.file = self.operator.file;
+        }
+        // What is on its way to the old process is lost. What it has proposed may still be applied.
+        self.next_boot += 1;
+        self.hosts[number] =
+            Host::start(machine, self.next_boot, until, self.operator.listed.clone());
+        self.apply_log(number, applied);
+        if self.leader == Some(number) {
+            self.leader = None;
+            self.no_leader_until = self.now + self.rng.between(300, 1_200);
+        }
+    }
+
+    /// While its disk is full, a node saves nothing and takes no part in the cluster.
+    pub fn fill_disk(&mut self, host: usize, is_full: bool) {
+        self.history.note(
+            self.now,
+            format!("the disk of node {host} is full: {is_full}"),
+        );
+        self.hosts[host].save_own_table();
+        self.hosts[host].machine.disk.set_full(is_full);
+    }
+
+    /// Each node gets its groups under other numbers, and keeps that file.
+    pub fn shuffle_files(&mut self) {
+        self.follows_files = self.odds.edit > 0;
+        for host in 0..self.hosts.len() {
+            let mut file = self.hosts[host].machine.file;
+            file.0.swap(0, self.rng.below(3) as usize);
+            self.reload(host, file);
+        }
+    }
+
+    /// The server of a known key refuses new connections from now on.
+    pub fn lose_server_of(&mut self, number: u32) {
+        let seen = self.hosts[0]
+            .replica
+            .stick(key(number))
+            .expect("it is known");
+        let server = self.hosts[0]
+            .server_of(seen.group)
+            .expect("it is configured");
+        self.dead_until[usize::from(server.0)] = u64::MAX;
+    }
+
+    /// Whether a server refuses new connections.
+    pub(super) fn is_dead(&self, server: Server) -> bool {
+        self.now < self.dead_until[usize::from(server.0)]
+    }
+
+    pub(super) fn faults(&mut self) {
+        for host in 0..self.hosts.len() {
+            self.wake(host);
+            self.node_faults(host);
+        }
+        if self.rng.chance_ppm(self.odds.dies) {
+            let server = self.rng.pick(&Server::IN_FILES);
+            self.dead_until[usize::from(server.0)] = self.now + self.rng.between(500, 10_000);
+        }
+        self.elect();
+    }
+
+    /// From now on there is no leader.
+    pub fn lose_leader(&mut self) {
+        self.leader = None;
+        self.no_leader_until = u64::MAX;
+    }
+
+    /// A leader is elected again.
+    pub fn regain_leader(&mut self) {
+        self.no_leader_until = 0;
+    }
+
+    pub fn leader_at(&mut self, host: usize) {
+        self.leader = Some(host);
+    }
+
+    fn node_faults(&mut self, host: usize) {
+        let others = (0..self.hosts.len()).filter(|&other| other != host);
+        let connected = others.filter(|&other| self.is_connected(other)).count();
+        let majority_stays = connected > self.hosts.len() / 2;
+        if self.is_connected(host) && majority_stays {
+            if self.rng.chance_ppm(self.odds.cut) {
+                let lasts = self.rng.between(200, 12_000);
+                self.cut(host, lasts);
+                self.hosts[host].machine.cut_since = Some(self.now);
+                self.history.lost(host, self.now, self.now + lasts);
+            } else if self.rng.chance_ppm(self.odds.kill) {
+                let lasts = self.rng.between(100, 6_000);
+                self.switch_off(host, lasts);
+            } else if self.odds.pause > 0 && self.rng.chance_ppm(self.odds.pause) {
+                self.pause(host);
+            }
+        }
+        if self.rng.chance_ppm(self.odds.slow) {
+            self.hosts[host].slow_until = self.now + self.rng.between(50, 2_500);
+        }
+        if self.is_connected(host) {
+            self.hosts[host].machine.cut_since = None;
+        }
+    }
+
+    fn elect(&mut self) {
+        let connected = (0..self.hosts.len()).filter(|&host| self.is_connected(host));
+        let has_majority = connected.count() > self.hosts.len() / 2;
+        let is_lost = |&leader: &usize| !self.is_connected(leader) || !has_majority;
+        if self.leader.as_ref().is_some_and(is_lost) {
+            // The others notice, and elect another one.
+            self.leader = None;
+            self.no_leader_until = self.now + self.rng.between(300, 1_200);
+        }
+        if self.leader.is_some() && self.rng.chance_ppm(self.odds.no_leader) {
+            self.leader = None;
+            self.no_leader_until = self.now + self.rng.between(300, 6_000);
+        }
+        if self.leader.is_some() || self.now < self.no_leader_until {
+            return;
+        }
+        let connected = (0..self.hosts.len()).filter(|&host| self.is_connected(host));
+        let connected: Vec<usize> = connected.collect();
+        if has_majority {
+            self.leader = Some(*self.rng.pick(&connected));
+            self.leads_since = self.now;
+            for host in &mut self.hosts {
+                host.machine.heard_at = self.now;
+                // A new leader counts every lease from its own election.
+                host.machine.lease_until = self.now + LEASE_LIMIT_MS;
+            }
+        }
+    }
+
+    /// The process stands still for a while, unless the leader has only just been elected.
+    fn pause(&mut self, number: usize) {
+        if self.leader.is_none() || self.now < self.leads_since + LEADS_AT_LEAST_MS {
+            return;
+        }
+        let until = self.now + self.rng.between(200, 12_000);
+        self.hosts[number].paused = Some((self.now, until));
+        self.history.lost(number, self.now, until);
+    }
+
+    /// Ends a pause that is over. What arrived in the meantime is still unread.
+    fn wake(&mut self, number: usize) {
+        let host = &mut self.hosts[number];
+        let Some((since, _)) = host.paused.filter(|&(_, until)| self.now >= until) else {
+            return;
+        };
+        host.paused = None;
+        let left_out = (self.now - since).saturating_sub(COUNTED_OF_PAUSE_MS);
+        host.paused_ms += left_out;
+        for connection in host.connections.values_mut() {
+            if let Connection::Waiting { until, .. } = connection {
+                *until += left_out;
+            }
+        }
+        host.runtime.set_time(self.now, host.paused_ms);
+        for key in std::mem::take(&mut host.accept_queue) {
+            self.arrive(number, key);
+        }
+    }
+}

@@ -1,0 +1,157 @@
+//! The files of a simulated node: its configuration, and its state on a disk in memory.
+
+use std::cell::RefCell;
+use std::collections::HashMap;
+use std::io;
+use std::net::{IpAddr, Ipv4Addr};
+use std::path::{Path, PathBuf};
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use super::odds::Odds;
+use super::world::EXPIRATION_MS;
+use crate::config::{NoQuorum, ProcessSettings, valid};
+use crate::groups::{Group, Status};
+use crate::util::state_file::Disk;
+
+/// A machine behind the cluster. Clients must stay with it, whatever its group is called.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Server(pub u8);
+
+impl Server {
+    pub const IN_FILES: [Server; 3] = [Server(0), Server(1), Server(2)];
+    pub const DISCOVERED: [Server; 2] = [Server(3), Server(4)];
+
+    pub fn all() -> impl Iterator<Item = Server> {
+        Server::IN_FILES.into_iter().chain(Server::DISCOVERED)
+    }
+
+    pub fn ip(self) -> IpAddr {
+        Ipv4Addr::new(192, 0, 2, self.0 + 1).into()
+    }
+
+    pub fn of(group: &Group) -> Server {
+        let target = group.targets().values().next().expect("it has a target");
+        let ip = target.addresses()[0].ip();
+        Server::all().find(|it| it.ip() == ip).expect("it is known")
+    }
+}
+
+/// A group in a file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Listed {
+    pub server: Server,
+    pub status: Status,
+    pub is_renamed: bool,
+    /// The file lacks it now.
+    pub is_removed: bool,
+}
+
+impl Listed {
+    pub fn name(self) -> String {
+        format!(
+            "{}{}",
+            if self.is_renamed { "new" } else { "old" },
+            self.server.0
+        )
+    }
+}
+
+/// The groups of a file, in the order of their numbers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct File(pub [Listed; 3]);
+
+impl Default for File {
+    fn default() -> File {
+        File(Server::IN_FILES.map(|server| Listed {
+            server,
+            status: Status::Up,
+            is_renamed: false,
+            is_removed: false,
+        }))
+    }
+}
+
+impl File {
+    pub fn group(&mut self, server: Server) -> &mut Listed {
+        let found = self.0.iter_mut().find(|it| it.server == server);
+        found.expect("files have this server")
+    }
+
+    /// The same with a change to one group.
+    pub fn with(mut self, server: Server, change: impl FnOnce(&mut Listed)) -> File {
+        change(self.group(server));
+        self
+    }
+
+    pub fn settings(self, odds: &Odds) -> ProcessSettings {
+        thread_local! {
+            static PARSED: RefCell<HashMap<String, ProcessSettings>> = RefCell::default();
+        }
+        let parse = |text: &String| valid(text);
+        PARSED.with_borrow_mut(|all| all.entry(self.text(odds)).or_insert_with_key(parse).clone())
+    }
+
+    fn text(self, odds: &Odds) -> String {
+        let no_quorum = match odds.no_quorum {
+            NoQuorum::Assign => "assign",
+            NoQuorum::Refuse => "refuse",
+        };
+        let mut text = format!(
+            "bind_addr = '198.51.100.1'\nports = 5280\nudp_ports = 5280\nexpiration = {}\n\
+             no_quorum = '{no_quorum}'\nno_quorum_after = {}\npeers = [{{ host = '127.0.0.1' }}]\n",
+            EXPIRATION_MS / 1_000,
+            odds.no_quorum_after
+        );
+        text += &match odds.room {
+            0 => "stick_table_full = 'refuse'\n".to_owned(),
+            room => format!("stick_table_full = 'evict'\nstick_table_max_entries = {room}\n"),
+        };
+        if odds.discover > 0 {
+            text += "discover = 'pool.test'\n";
+        }
+        for (number, group) in self.0.iter().filter(|it| !it.is_removed).enumerate() {
+            let (name, ip) = (group.name(), group.server.ip());
+            let [drain, disabled] =
+                [Status::Draining, Status::Disabled].map(|it| group.status == it);
+            text += &format!(
+                "[groups.{number}]\nname = '{name}'\nportmap = '{ip}'\ndrain = {drain}\ndisabled = {disabled}\n"
+            );
+        }
+        text
+    }
+}
+
+/// While it is full, files can only be read and removed.
+#[derive(Debug, Default)]
+pub struct MemoryDisk {
+    files: Mutex<HashMap<PathBuf, Vec<u8>>>,
+    is_full: AtomicBool,
+}
+
+impl MemoryDisk {
+    pub fn is_full(&self) -> bool {
+        self.is_full.load(Ordering::Relaxed)
+    }
+
+    pub fn set_full(&self, is_full: bool) {
+        self.is_full.store(is_full, Ordering::Relaxed);
+    }
+}
+
+impl Disk for MemoryDisk {
+    fn read(&self, path: &Path, _: u64) -> io::Result<Vec<u8>> {
+        let bytes = self.files.lock().unwrap().get(path).cloned();
+        bytes.ok_or(io::ErrorKind::NotFound.into())
+    }
+
+    fn write(&self, path: &Path, bytes: Option<&[u8]>) -> io::Result<()> {
+        let mut files = self.files.lock().unwrap();
+        match bytes {
+            Some(_) if self.is_full() => return Err(io::ErrorKind::StorageFull.into()),
+            Some(bytes) => files.insert(path.to_owned(), bytes.to_vec()),
+            None => files.remove(path),
+        };
+        Ok(())
+    }
+}

@@ -1,0 +1,299 @@
+//! The operator of a simulated cluster: changes the files, reloads one node after the other, and gives orders.
+//! The orders are also kept here, to check that they hold.
+
+use std::collections::BTreeMap;
+
+use super::files::{File, Server};
+use super::world::{HIT_LEASE_MS, World};
+use crate::groups::{Group, Status};
+use crate::stick_table::replicated::node::Phase;
+use crate::stick_table::replicated::ops::APPLIED_ORDERS;
+
+/// Within this time every node with a lease has what the log has.
+const FOLLOWED_WITHIN_MS: u64 = HIT_LEASE_MS + 500;
+
+pub struct Operator {
+    /// What all files are to say.
+    pub file: File,
+    /// The addresses of the name of `discover`.
+    pub listed: Vec<Server>,
+    orders: BTreeMap<Server, Order>,
+}
+
+/// The last order for a server.
+#[derive(Clone, Copy, Debug, Default)]
+struct Order {
+    lasting: Option<Status>,
+    /// A plain order may apply in its place.
+    is_covered: bool,
+    /// The node that has got it, until the log has it.
+    unsent_on: Option<usize>,
+    logged_at: u64,
+}
+
+impl Operator {
+    pub fn new() -> Operator {
+        Operator {
+            file: File::default(),
+            listed: Server::DISCOVERED[..1].to_vec(),
+            orders: BTreeMap::new(),
+        }
+    }
+
+    fn name_of(&mut self, server: Server) -> String {
+        if Server::IN_FILES.contains(&server) {
+            self.file.group(server).name()
+        } else {
+            server.ip().to_string()
+        }
+    }
+
+    /// Whether some other server than this one takes new clients for certain.
+    fn can_spare(&self, server: Server) -> bool {
+        let others = self.file.0.iter().filter(|it| it.server != server);
+        let mut up = others.filter(|it| it.status == Status::Up && !it.is_removed);
+        up.any(|it| {
+            self.orders
+                .get(&it.server)
+                .is_none_or(|it| it.lasting.is_none() && !it.is_covered)
+        })
+    }
+}
+
+impl World {
+    /// What the operator does in one step.
+    pub(super) fn operate(&mut self) {
+        self.edit_files();
+        if self.rng.chance_ppm(self.odds.discover) {
+            let all = Server::DISCOVERED;
+            self.operator.listed = self.rng.pick(&[&all[..1], &all[1..], &all[..]]).to_vec();
+        }
+        for number in 0..self.hosts.len() {
+            let (host, operator) = (&self.hosts[number], &self.operator);
+            let is_outdated = self.follows_files && host.machine.file != operator.file;
+            if is_outdated && self.is_up(number) && self.rng.chance_ppm(self.reload_odds) {
+                self.reload(number, self.operator.file);
+            }
+            if self.hosts[number].proxy.answer != self.operator.listed && self.rng.chance_ppm(2_000)
+            {
+                self.hosts[number]
+                    .proxy
+                    .answer
+                    .clone_from(&self.operator.listed);
+            }
+        }
+        if self.rng.chance_ppm(self.odds.order) {
+            self.give_some_order();
+        }
+        self.note_sent_orders();
+    }
+
+    fn edit_files(&mut self) {
+        let (is_status, is_edit) = (
+            self.rng.chance_ppm(self.odds.status),
+            self.rng.chance_ppm(self.odds.edit),
+        );
+        if !is_status && !is_edit {
+            return;
+        }
+        let server = *self.rng.pick(&Server::IN_FILES);
+        let can_spare = self.operator.can_spare(server);
+        // One change of a group reaches all nodes before the next. Its order may miss a name otherwise.
+        let wanted = *self.operator.file.group(server);
+        let has_it = |host: usize| {
+            let mut file = self.hosts[host].machine.file;
+            self.is_current(host) && file.group(server).name() == wanted.name()
+        };
+        let is_settled = (0..self.hosts.len()).all(has_it);
+        let is_everywhere = self
+            .hosts
+            .iter()
+            .all(|it| it.with_group(server, |_| ()).is_some());
+        let group = self.operator.file.group(server);
+        match self.rng.below(4) {
+            _ if is_status && can_spare => {
+                group.status = *self
+                    .rng
+                    .pick(&[Status::Up, Status::Draining, Status::Disabled]);
+            }
+            _ if is_status => group.status = Status::Up,
+            0 if is_everywhere && !group.is_removed => group.is_renamed ^= true,
+            0 | 1 => self.operator.file.0.rotate_left(1),
+            _ => group.is_removed = !group.is_removed && can_spare && is_settled,
+        }
+    }
+
+    pub fn reload(&mut self, host: usize, file: File) {
+        self.history
+            .note(self.now, format!("node {host} reloads {file:?}"));
+        self.hosts[host].reload(file);
+    }
+
+    fn give_some_order(&mut self) {
+        let host = self.rng.below(self.hosts.len() as u64) as usize;
+        let servers = if self.hosts[host].machine.odds.discover > 0 {
+            5
+        } else {
+            3
+        };
+        let server = Server(self.rng.below(servers) as u8);
+        let last = self
+            .operator
+            .orders
+            .get(&server)
+            .copied()
+            .unwrap_or_default();
+        // The orders for one server must have a known sequence.
+        let is_settled = last.unsent_on.is_none() && self.now > last.logged_at + FOLLOWED_WITHIN_MS;
+        let machine = &self.hosts[host].machine;
+        if !self.is_up(host) || machine.is_witness || machine.disk.is_full() || !is_settled {
+            return;
+        }
+        let status = match self.rng.below(4) {
+            0 if self.operator.can_spare(server) => Status::Draining,
+            1 | 2 if self.operator.can_spare(server) => Status::Disabled,
+            _ => Status::Up,
+        };
+        // A plain order carries the lasting one that its node knows.
+        let keep = !self.is_current(host) || self.rng.percent(70);
+        let result = self.order(host, server, status, keep);
+        if let Err(error) = result
+            && status == Status::Up
+            && last.lasting.is_some()
+            && self.is_current(host)
+        {
+            self.history.fail(
+                self.now,
+                format!("node {host} cannot enable {server:?}: {error}"),
+            );
+        }
+    }
+
+    /// Gives an order on a node, by the name that the group has there, or had last.
+    pub fn order(
+        &mut self,
+        host: usize,
+        server: Server,
+        status: Status,
+        keep: bool,
+    ) -> Result<(), String> {
+        let name = self.hosts[host]
+            .with_group(server, |it| it.name.clone())
+            .flatten();
+        let name = name.unwrap_or_else(|| self.operator.name_of(server));
+        let result = self.hosts[host].order(&name, status, keep && status != Status::Up);
+        let event = format!("node {host} sets {name} to {status}, keep {keep}: {result:?}");
+        self.history.note(self.now, event);
+        result?;
+        let order = self.operator.orders.entry(server).or_default();
+        (order.is_covered, order.unsent_on) = (!keep && status != Status::Up, Some(host));
+        if !order.is_covered {
+            order.lasting = Some(status).filter(|it| *it != Status::Up);
+        }
+        Ok(())
+    }
+
+    /// Whether a node has what the log has had for a while.
+    fn is_current(&self, host: usize) -> bool {
+        let host = &self.hosts[host];
+        host.node.phase() == Phase::Joined && host.node.is_settled()
+    }
+
+    fn note_sent_orders(&mut self) {
+        for order in self.operator.orders.values_mut() {
+            if order
+                .unsent_on
+                .is_some_and(|host| self.hosts[host].link.orders().are_sent())
+            {
+                (order.unsent_on, order.logged_at) = (None, self.now);
+            }
+        }
+    }
+
+    /// A connection is established: no node of the cluster may use a server that is disabled for good.
+    pub(super) fn check_use(&mut self, host: usize, server: Server) {
+        let order = self
+            .operator
+            .orders
+            .get(&server)
+            .copied()
+            .unwrap_or_default();
+        let is_known = order.unsent_on.is_none() && self.now > order.logged_at + FOLLOWED_WITHIN_MS;
+        let is_disabled = order.lasting == Some(Status::Disabled) && !order.is_covered;
+        if is_known && is_disabled && self.version >= APPLIED_ORDERS && self.is_current(host) {
+            self.history.fail(
+                self.now,
+                format!("node {host} uses {server:?}, which is disabled"),
+            );
+        }
+    }
+
+    /// Notes the servers that some node may not give to their clients now.
+    pub(super) fn note_unusable(&mut self) {
+        let proxies = self.hosts.iter().filter(|it| !it.machine.is_witness);
+        let mut usable_on = [0; 5];
+        for host in proxies.clone() {
+            for group in host
+                .generation()
+                .groups
+                .iter()
+                .filter(|it| it.intended_status().is_usable())
+            {
+                usable_on[usize::from(Server::of(group).0)] += 1;
+            }
+        }
+        for (server, usable_on) in Server::all().zip(usable_on) {
+            if usable_on < proxies.clone().count() {
+                self.history.disabled(server, self.now);
+            }
+        }
+    }
+
+    /// After a calm: puts all groups back into the files, and reloads. Then all nodes must have them under
+    /// the same stick ids, with the lasting orders and no others.
+    pub fn check_groups(&mut self) {
+        self.operator
+            .file
+            .0
+            .iter_mut()
+            .for_each(|it| it.is_removed = false);
+        self.operator.listed = Server::DISCOVERED.to_vec();
+        for host in 0..self.hosts.len() {
+            self.hosts[host].proxy.answer = Server::DISCOVERED.to_vec();
+            self.reload(host, self.operator.file);
+            self.run(300);
+        }
+        self.run(FOLLOWED_WITHIN_MS);
+        let discovers = self.hosts[0].machine.odds.discover > 0;
+        for server in Server::all().filter(|it| discovers || Server::IN_FILES.contains(it)) {
+            let lasting = self.operator.orders.get(&server).and_then(|it| it.lasting);
+            let first = self.hosts[0].with_group(server, |it| it.stick_id);
+            let state = |group: &Group| {
+                let expected = group.configured().max(lasting.unwrap_or(Status::Up));
+                let found = (
+                    Some(group.stick_id),
+                    group.counters.lasting_order.get(),
+                    group.status(),
+                );
+                (found != (first, lasting, expected))
+                    .then(|| format!("{found:?}: {}", group.reason()))
+            };
+            for (number, host) in self
+                .hosts
+                .iter()
+                .enumerate()
+                .filter(|(_, it)| !it.machine.is_witness)
+            {
+                if let Some(found) = host
+                    .with_group(server, state)
+                    .unwrap_or(Some("nothing".to_owned()))
+                {
+                    let text = format!(
+                        "{server:?} is {first:?} with order {lasting:?}; node {number} has {found}"
+                    );
+                    self.history.fail(self.now, text);
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,56 @@
+//! Each planted fault is found by the worlds of the other tests, from any block of seeds.
+
+use super::mutation::{self, Mutation};
+use super::outages::after_outages;
+use super::storms::{CHANGES, CROWDED, PAUSES, SWITCHES, after_storm};
+use super::world::World;
+use super::{odds::STORMY, seeds};
+
+/// Each fault shows within so many seeds.
+const BLOCK: u64 = 100;
+/// Blocks of seeds far apart, from the first one of this run.
+const BLOCKS: u64 = 3;
+
+fn world_for(fault: Mutation, seed: u64) -> World {
+    use Mutation::*;
+    match fault {
+        CountsPauses => after_storm(seed, PAUSES),
+        ChecksNothing => after_storm(seed, CROWDED),
+        RelaysWithoutLease | RelaysByLostEntries => after_storm(seed, SWITCHES),
+        EndsOrdersOfRemoved => after_storm(seed, CHANGES),
+        ServesBeforeClaims | HashesNumbers | ForgetsFailedWrites => after_outages(seed),
+        _ => after_storm(seed, STORMY),
+    }
+}
+
+#[test]
+#[ignore = "takes long"]
+fn the_simulation_finds_every_mutation() {
+    for fault in Mutation::IN_RANDOM_WORLDS {
+        mutation::set(Some(fault));
+        let is_found = |seed| !world_for(fault, seed).history.violations().is_empty();
+        let firsts = (0..BLOCKS).map(|block| seeds().start + block * 1_000_000);
+        let tries: Vec<_> = firsts
+            .map(|first| (first..first + BLOCK).position(is_found))
+            .collect();
+        mutation::set(None);
+        println!("{fault:?} is found after {tries:?} seeds");
+        assert!(tries.iter().all(Option::is_some), "{fault:?}: {tries:?}");
+    }
+}
+
+/// Prints in how many worlds each fault shows. With a tenth, a block misses it once in 37,000 times.
+#[test]
+#[ignore = "takes long"]
+fn every_mutation_shows_in_a_tenth_of_its_worlds() {
+    let share = |fault| {
+        mutation::set(Some(fault));
+        let found = seeds().filter(|&seed| !world_for(fault, seed).history.violations().is_empty());
+        let (found, all) = (found.count(), seeds().count());
+        mutation::set(None);
+        println!("{fault:?}: {found} of {all}");
+        (fault, 100 * found / all)
+    };
+    let percents = Mutation::IN_RANDOM_WORLDS.map(share);
+    assert!(percents.iter().all(|(_, it)| *it >= 10), "{percents:?}");
+}

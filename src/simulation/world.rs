@@ -1,0 +1,513 @@
+//! The log of a simulated cluster, which commits what reaches its leader, and the passing of time. Leases
+//! and fences are as in the product.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use bytes::Bytes;
+use tcpffee_raft::ids::{Index, LogTime, NodeId, NodeTime};
+use tcpffee_raft::machine::{Applied, Event};
+use tcpffee_raft::membership::{self, Member, Membership, Role};
+use tcpffee_raft::message::LeaseGrant;
+use tcpffee_raft::proposals::{ProposalError, ReplyCallback};
+use tcpffee_test_support::rng::Rng;
+
+use super::clients::FIRST_NEW_KEY;
+use super::files::Server;
+use super::history::History;
+use super::host::{Host, Machine};
+use super::odds::Odds;
+use super::operator::Operator;
+use crate::cluster::sync::Leadership;
+use crate::groups::Status;
+use crate::stick_table::replicated::ops::{Batch, Op, VERSION};
+use crate::stick_table::tests::fixtures::ip;
+
+/// How long an entry outlives its last activity, in milliseconds.
+pub const EXPIRATION_MS: u64 = 3_000;
+pub const HIT_LEASE_MS: u64 = 1_500;
+/// The longest that a lease may last by another node's clock.
+pub const LEASE_LIMIT_MS: u64 = HIT_LEASE_MS + HIT_LEASE_MS / 32 + 1;
+const HEARTBEAT_MS: u64 = 50;
+const TIME_ENTRY_MS: u64 = 150;
+/// One step of the world.
+pub const STEP_MS: u64 = 5;
+
+struct LogEntry {
+    /// When the leader appended it.
+    at: u64,
+    /// The log's time.
+    time: u64,
+    content: Content,
+}
+
+enum Content {
+    Time,
+    Members(Membership),
+    Command(Bytes, u16),
+}
+
+/// Who gets the answer to a command.
+struct Proposer {
+    host: usize,
+    boot: u64,
+    done: ReplyCallback,
+}
+
+/// A command on its way to the leader.
+struct Command {
+    at: u64,
+    body: Bytes,
+    version: u16,
+    deadline: u64,
+    from: Proposer,
+}
+
+/// An answer on its way back.
+struct Answered {
+    at: u64,
+    result: Result<Bytes, ProposalError>,
+    to: Proposer,
+}
+
+pub struct World {
+    pub now: u64,
+    pub rng: Rng,
+    pub history: History,
+    pub odds: Odds,
+    pub hosts: Vec<Host>,
+    pub operator: Operator,
+    /// Each node is reloaded with the operator's file, sooner or later.
+    pub follows_files: bool,
+    /// How likely that is in one step, in millionths.
+    pub reload_odds: u32,
+    /// The newest version that all members understand. After the first step: [`World::change_version`].
+    pub version: u16,
+    /// The only node that clients come to by themselves; `None`: all.
+    pub traffic: Option<usize>,
+    /// The number of clients that come all the time. 0: no client comes by itself.
+    pub keys: u32,
+    /// The key of the last arrival.
+    pub(super) last_key: u32,
+    /// The key of the last new client.
+    pub(super) new_key: u32,
+    /// When new clients come again: the time, and the key.
+    pub(super) returns: BTreeSet<(u64, u32)>,
+    pub(super) next_token: u64,
+    pub(super) next_boot: u64,
+    /// Until when each server refuses new connections.
+    pub(super) dead_until: [u64; 5],
+    pub(super) leader: Option<usize>,
+    pub(super) leads_since: u64,
+    pub(super) no_leader_until: u64,
+    log: Vec<LogEntry>,
+    log_time: u64,
+    last_entry_at: u64,
+    commands: Vec<Command>,
+    answers: Vec<Answered>,
+    /// By the index of each command in the log.
+    proposers: BTreeMap<u64, Proposer>,
+}
+
+impl World {
+    pub fn new(seed: u64, nodes: usize, keys: u32, odds: Odds) -> World {
+        let (now, operator) = (1_000_000, Operator::new());
+        let host = |number: usize| {
+            let machine = Machine {
+                id: NodeId(number as u64 + 1),
+                is_witness: odds.has_witness && number + 1 == nodes,
+                odds,
+                file: operator.file,
+                disk: Arc::default(),
+                served_alone: Vec::new(),
+                heard_at: now,
+                lease_until: 0,
+                cut_until: 0,
+                cut_since: None,
+            };
+            Host::start(machine, number as u64 + 1, now, operator.listed.clone())
+        };
+        World {
+            now,
+            rng: Rng::new(seed),
+            history: History::new(odds.room > 0 || odds.dies > 0),
+            odds,
+            hosts: (0..nodes).map(host).collect(),
+            operator,
+            follows_files: true,
+            // Files that are edited differ for seconds.
+            reload_odds: if odds.edit > 0 { 2_000 } else { 20_000 },
+            version: VERSION,
+            traffic: None,
+            keys,
+            last_key: 0,
+            new_key: FIRST_NEW_KEY,
+            returns: BTreeSet::new(),
+            next_token: 1,
+            next_boot: nodes as u64,
+            dead_until: [0; 5],
+            leader: Some(0),
+            leads_since: 0,
+            no_leader_until: 0,
+            log: Vec::new(),
+            log_time: 0,
+            last_entry_at: 0,
+            commands: Vec::new(),
+            answers: Vec::new(),
+            proposers: BTreeMap::new(),
+        }
+    }
+
+    pub fn some_host(&mut self) -> usize {
+        self.rng.below(self.hosts.len() as u64) as usize
+    }
+
+    /// All members understand this version from now on.
+    pub fn change_version(&mut self, version: u16) {
+        self.version = version;
+        self.append(Content::Members(self.membership()));
+    }
+
+    /// Lets time pass by one step.
+    pub fn step(&mut self) {
+        self.now += STEP_MS;
+        self.faults();
+        self.operate();
+        self.note_unusable();
+        self.advance_log_time();
+        self.deliver_commands();
+        self.send_heartbeats();
+        self.apply();
+        self.deliver_answers();
+        self.tick_nodes();
+        self.connections();
+        if self.odds.resets {
+            self.relay();
+        }
+        self.arrivals();
+    }
+
+    /// Lets so much time pass.
+    pub fn run(&mut self, ms: u64) {
+        for _ in 0..ms / STEP_MS {
+            self.step();
+        }
+    }
+
+    /// Ends all faults, and runs until every node is back.
+    pub fn calm(&mut self) {
+        self.odds = self.odds.without_faults();
+        self.run(10_000);
+    }
+
+    /// Operations that were proposed and have not reached a leader.
+    pub fn undelivered(&self) -> Vec<Op> {
+        let batches = self.commands.iter().map(|command| decoded(&command.body));
+        batches.flat_map(|batch| batch.ops).collect()
+    }
+
+    /// How many entries were evicted, and how many were assigned another group.
+    pub fn changes(&self) -> (u64, u64) {
+        let counts = self.hosts[0].replica.counts();
+        (counts.evictions, counts.reassignments)
+    }
+
+    /// What the log says about a key, and about nodes, up to a moment: shows how a violation came
+    /// about.
+    pub fn log_of(&self, key: u32, until: u64) -> String {
+        let client = format!("{:?},", ip(key));
+        let mut lines = String::new();
+        for (index, entry) in (1..).zip(&self.log) {
+            let Content::Command(body, _) = &entry.content else {
+                continue;
+            };
+            if entry.at > until {
+                break;
+            }
+            let batch = decoded(body);
+            for op in batch.ops {
+                let text = format!("{op:?}");
+                let is_general = matches!(
+                    op,
+                    Op::SetConfig(_)
+                        | Op::Unregister { .. }
+                        | Op::Order { .. }
+                        | Op::DerivedOrder { .. }
+                        | Op::Claiming(_)
+                        | Op::Starting(_)
+                );
+                if text.contains(&client) || is_general {
+                    let LogEntry { at, time, .. } = entry;
+                    let from = batch.from.0 - 1;
+                    lines += &format!("{at} ({index}, log time {time}) node {from}: {text:.400}\n");
+                }
+            }
+        }
+        lines
+    }
+
+    /// Whether its process runs.
+    pub(super) fn is_up(&self, host: usize) -> bool {
+        self.now >= self.hosts[host].down_until && self.hosts[host].paused.is_none()
+    }
+
+    pub(super) fn is_connected(&self, host: usize) -> bool {
+        let machine = &self.hosts[host].machine;
+        self.is_up(host) && self.now >= machine.cut_until && !machine.disk.is_full()
+    }
+
+    /// The leader, once it has applied the entries of earlier terms.
+    fn ready_leader(&self) -> Option<usize> {
+        self.leader.filter(|_| self.now > self.leads_since + 100)
+    }
+
+    fn advance_log_time(&mut self) {
+        if self.log.is_empty() {
+            self.change_version(self.version);
+        }
+        if self.ready_leader().is_some() {
+            self.log_time += STEP_MS;
+            if self.now >= self.last_entry_at + TIME_ENTRY_MS {
+                self.append(Content::Time);
+            }
+        }
+    }
+
+    /// Appends an entry, and returns its index.
+    fn append(&mut self, content: Content) -> u64 {
+        self.last_entry_at = self.now;
+        self.log.push(LogEntry {
+            at: self.now,
+            time: self.log_time,
+            content,
+        });
+        self.log.len() as u64
+    }
+
+    /// Commands reach the leader, or do not.
+    fn deliver_commands(&mut self) {
+        for (number, host) in self.hosts.iter().enumerate() {
+            let mut proposals = host.runtime.proposals.lock().unwrap();
+            for (body, version, deadline, done) in proposals.drain(..) {
+                assert!(version <= self.version);
+                assert!(decoded(&body).ops.iter().all(|op| op.version() <= version));
+                self.commands.push(Command {
+                    at: self.now + self.rng.below(self.odds.delay_ms),
+                    body,
+                    version,
+                    deadline,
+                    from: Proposer {
+                        host: number,
+                        boot: host.boot,
+                        done,
+                    },
+                });
+            }
+        }
+        for command in std::mem::take(&mut self.commands) {
+            let from = &self.hosts[command.from.host];
+            let has_ended = command.from.boot != from.boot;
+            let is_paused = from.paused.is_some();
+            if is_paused && command.at.is_multiple_of(2) {
+                // Of the last commands before a pause, some have left the process and some have
+                // not.
+                self.commands.push(command);
+            } else if self.now >= command.deadline && !is_paused {
+                if !has_ended {
+                    (command.from.done)(Err(ProposalError::TimedOut));
+                }
+            } else if self.now >= command.at
+                && self.leader.is_some()
+                && (has_ended || is_paused || self.is_connected(command.from.host))
+            {
+                let index = self.append(Content::Command(command.body, command.version));
+                self.proposers.insert(index, command.from);
+            } else {
+                self.commands.push(command);
+            }
+        }
+    }
+
+    fn send_heartbeats(&mut self) {
+        if !self.now.is_multiple_of(HEARTBEAT_MS) || self.ready_leader().is_none() {
+            return;
+        }
+        let commit = self.log.len() as u64;
+        for number in 0..self.hosts.len() {
+            if !self.is_connected(number) {
+                continue;
+            }
+            let host = &mut self.hosts[number];
+            host.machine.heard_at = self.now;
+            // The stamp has been to the node and back.
+            let stamp = self.now - self.rng.below(40);
+            host.machine.lease_until = host.machine.lease_until.max(self.now + LEASE_LIMIT_MS);
+            if host.applied >= commit {
+                host.lease.granted(LeaseGrant {
+                    stamp: NodeTime(stamp),
+                    time: LogTime(self.log_time),
+                    commit: Index(commit),
+                });
+            }
+        }
+    }
+
+    fn apply(&mut self) {
+        for number in 0..self.hosts.len() {
+            let is_slow = self.now < self.hosts[number].slow_until;
+            // Followers often learn after the answer that a command is committed.
+            let is_late = self.leader != Some(number) && self.rng.percent(70);
+            // Without a majority, no node learns what is committed.
+            let is_stuck = self.leader.is_none()
+                && (0..self.hosts.len())
+                    .filter(|&it| self.is_connected(it))
+                    .count()
+                    <= self.hosts.len() / 2;
+            if self.is_connected(number) && !is_slow && !is_late && !is_stuck {
+                self.apply_log(number, u64::MAX);
+            }
+            if is_stuck {
+                let host = &self.hosts[number];
+                let unapplied = self.log[host.applied as usize..].iter();
+                let commands = unapplied.filter_map(|entry| match &entry.content {
+                    Content::Command(body, _) => Some(body.clone()),
+                    _ => None,
+                });
+                *host.runtime.unapplied.lock().unwrap() = commands.collect();
+            }
+        }
+    }
+
+    pub(super) fn apply_log(&mut self, number: usize, upto: u64) {
+        let host = &mut self.hosts[number];
+        while let Some(entry) = self.log.get(host.applied as usize)
+            && host.applied < upto
+        {
+            let index = host.applied + 1;
+            let event = match &entry.content {
+                Content::Command(body, version) => Event::Command {
+                    version: *version,
+                    body,
+                },
+                Content::Members(membership) => Event::Membership(membership),
+                Content::Time => Event::Time,
+            };
+            let applied = Applied {
+                index: Index(index),
+                time: LogTime(entry.time),
+                event,
+            };
+            let mut answers = Vec::new();
+            host.state.apply(&[applied], &mut answers);
+            host.applied = index;
+            if let (Some(answer), true) = (answers.pop(), self.leader == Some(number))
+                && let Some(to) = self.proposers.remove(&index)
+            {
+                let is_lost = self.rng.percent(self.odds.lost_answer_percent);
+                self.answers.push(Answered {
+                    at: self.now
+                        + self.rng.below(self.odds.delay_ms)
+                        + if is_lost { 500 } else { 0 },
+                    result: Ok(answer),
+                    to,
+                });
+            }
+        }
+    }
+
+    fn membership(&self) -> Membership {
+        let member = |host: &Host| {
+            let member = Member {
+                role: Role::Voter,
+                incarnation: None,
+                statement: Some(membership::Statement {
+                    peers: Vec::new(),
+                    version: self.version,
+                }),
+            };
+            (host.machine.id, member)
+        };
+        Membership {
+            members: self.hosts.iter().map(member).collect(),
+            retired: Vec::new(),
+        }
+    }
+
+    fn deliver_answers(&mut self) {
+        // A new leader does not have the answers of entries from before its time.
+        if let Some(leader) = self.ready_leader() {
+            let applied = self.proposers.range(..=self.hosts[leader].applied);
+            let late = applied.filter(|(_, to)| self.hosts[to.host].paused.is_none());
+            let late: Vec<u64> = late.map(|(&index, _)| index).collect();
+            for index in late {
+                if let Some(to) = self.proposers.remove(&index)
+                    && to.boot == self.hosts[to.host].boot
+                {
+                    (to.done)(Err(ProposalError::TimedOut));
+                }
+            }
+        }
+        for answer in std::mem::take(&mut self.answers) {
+            if answer.to.boot != self.hosts[answer.to.host].boot {
+                continue;
+            }
+            if self.now < answer.at || !self.is_connected(answer.to.host) {
+                self.answers.push(answer);
+            } else {
+                (answer.to.done)(answer.result);
+            }
+        }
+    }
+
+    /// What the threads of the nodes do besides serving connections.
+    fn tick_nodes(&mut self) {
+        let (now, passed, dead_until) = (self.now, self.applied_everywhere(), self.dead_until);
+        let is_dead = |server: Server| now < dead_until[usize::from(server.0)];
+        let heard_at: Vec<u64> = self.hosts.iter().map(|it| it.machine.heard_at).collect();
+        for number in 0..self.hosts.len() {
+            if !self.is_up(number) {
+                continue;
+            }
+            let reaches_leader = self.leader.is_some() && self.is_connected(number);
+            let (leads, host) = (self.leader == Some(number), &mut self.hosts[number]);
+            let has_stored_table = !reaches_leader && !host.replica.peek_agreed().groups.is_empty();
+            host.runtime
+                .has_stored_table
+                .store(has_stored_table, Ordering::Relaxed);
+            let generation = host.generation();
+            let failing = || {
+                let dead = generation
+                    .groups
+                    .iter()
+                    .filter(|it| is_dead(Server::of(it)));
+                Some(
+                    dead.map(|it| (it.stick_id, Status::Draining, "it refuses".to_owned()))
+                        .collect(),
+                )
+            };
+            let leadership = Leadership {
+                silent_ms: &|node| Some(now - heard_at[node.0 as usize - 1]),
+                has_passed: &|index| index.0 <= passed,
+                failing: &failing,
+            };
+            host.run_threads(now, leads.then_some(leadership), &is_dead);
+        }
+    }
+
+    /// How far every node has applied the log, apart from those whose lease has run out.
+    fn applied_everywhere(&self) -> u64 {
+        if self.leader.is_none() || self.now <= self.leads_since + LEASE_LIMIT_MS {
+            return 0;
+        }
+        let applied = |host: &Host| match self.now > host.machine.lease_until {
+            true => u64::MAX,
+            false => host.applied,
+        };
+        self.hosts.iter().map(applied).min().unwrap_or(0)
+    }
+}
+
+fn decoded(body: &Bytes) -> Batch {
+    Batch::decode(body).expect("nodes write valid commands")
+}

@@ -1,0 +1,284 @@
+//! Connections that use the log's entries: from the answer by the replica to their end.
+
+use std::sync::Arc;
+
+use tcpffee_raft::ids::{Index, LogTime, NodeTime};
+
+use super::context::Context;
+use super::lookups::Lookups;
+use super::proposals::{Proposer, Purpose, QueuedOp};
+use super::records::{FALLBACK, Records};
+use super::reports::Reports;
+use crate::groups::StickId;
+use crate::stick_table::open::VALID_FOR;
+use crate::stick_table::replicated::entry::{EntryState, pause_before};
+use crate::stick_table::replicated::ops::Op;
+use crate::stick_table::replicated::replica::ReplicaEntry;
+use crate::stick_table::route::Assignment;
+use crate::stick_table::{Client, EntryRef, KeyRef, Silence, Stale, Standing, UsedEntry, Visits};
+use crate::util::clock::{Millis, in_ms};
+
+/// Answers known clients, and follows their connections in the records.
+pub(super) struct Connections {
+    cx: Arc<Context>,
+    records: Arc<Records>,
+    proposer: Arc<Proposer>,
+    reports: Arc<Reports>,
+    lookups: Arc<Lookups>,
+}
+
+impl Connections {
+    pub fn new(
+        cx: &Arc<Context>,
+        records: &Arc<Records>,
+        proposer: &Arc<Proposer>,
+        reports: &Arc<Reports>,
+        lookups: &Arc<Lookups>,
+    ) -> Connections {
+        Connections {
+            cx: Arc::clone(cx),
+            records: Arc::clone(records),
+            proposer: Arc::clone(proposer),
+            reports: Arc::clone(reports),
+            lookups: Arc::clone(lookups),
+        }
+    }
+
+    /// A session delivers datagrams without an answer. `None` if its entry does not hold.
+    pub fn note_delivery(&self, entry: EntryRef) -> Option<()> {
+        let now = self.cx.runtime.boot_time();
+        let mut shard = self.records.shard_of(entry)?;
+        let (key, local) = shard.referenced(entry)?;
+        if !self.cx.may_relay(key.as_ref(), local, now) {
+            return None;
+        }
+        let local = shard.referenced_mut(entry)?;
+        local.note_activity(self.cx.lease.latest_time(now));
+        local.has_sender = true;
+        local.is_movable = false;
+        let was_provisional = std::mem::take(&mut local.is_provisional);
+        if was_provisional {
+            self.reports.report(&mut shard, entry.slot);
+        } else {
+            shard.mark_due(entry.slot);
+        }
+        Some(())
+    }
+
+    /// Answers by an entry of the replica, if this node may.
+    pub fn hit(&self, client: Client<'_>, now: NodeTime) -> Option<Assignment> {
+        // Read before the entry: what is applied in between may be missing from the entry.
+        let applied = self.cx.replica.applied();
+        match client {
+            Client::Key(key) => self.hit_by(key, &self.cx.replica.stick(key)?, applied, now),
+            Client::LatestOf(ip) => match self.cx.replica.latest_stick(ip) {
+                Some((key, seen)) => self.hit_by(key.as_ref(), &seen, applied, now),
+                None => {
+                    let key = KeyRef { ip, slice: None };
+                    self.hit_by(key, &self.cx.replica.stick(key)?, applied, now)
+                }
+            },
+        }
+    }
+
+    /// Answers by this entry, which was read when the log was applied up to `applied`.
+    fn hit_by(
+        &self,
+        key: KeyRef<'_>,
+        seen: &ReplicaEntry,
+        applied: Index,
+        now: NodeTime,
+    ) -> Option<Assignment> {
+        if !self.cx.may_hit(seen, now) {
+            return None;
+        }
+        let (ip_hash, mut shard) = self.records.lock_shard(key);
+        let is_provisional = seen.made_by.is_some();
+        if (is_provisional && !shard.has_own_changes(applied)) || applied < shard.claimed_at {
+            return None;
+        }
+        let slot = shard.find_or_insert(ip_hash, key);
+        // The log may have answered this node about a newer entry than the replica has.
+        if let Some(known) = shard.entry(slot)
+            && (known.version > seen.version || (known.is_moving && !mutated!(HitsWhileMoving)))
+        {
+            return None;
+        }
+        shard.use_entry(slot, seen.into());
+        let entry = shard.entry_mut(slot)?;
+        entry.is_movable = false;
+        entry.known_at = entry.known_at.max(applied);
+        let visits = if seen.returned {
+            Visits::Regular
+        } else {
+            self.cx.replica.visits(key).unwrap_or(Visits::Connected)
+        };
+        entry.may_be_unanswered |= !visits.is_answered();
+        let before = entry.visits.max(visits);
+        entry.visits = self.with_connection(before, seen, now);
+        if entry.visits != before && visits.is_answered() {
+            self.proposer.push(QueuedOp {
+                op: Op::Returned {
+                    key: key.to_key(),
+                    version: seen.version,
+                },
+                purpose: Purpose::Notice,
+            });
+        }
+        shard.answer(slot, false)
+    }
+
+    /// The visits of a client, with a connection that begins now.
+    fn with_connection(&self, visits: Visits, seen: &ReplicaEntry, now: NodeTime) -> Visits {
+        if visits == Visits::Regular {
+            return visits;
+        }
+        let (time, version) = (self.cx.lease.latest_time(now), self.cx.replica.version());
+        let expiration_ms = self.cx.replica.peek_agreed().expiration_ms;
+        visits.connected_again(pause_before(time, seen.expires, expiration_ms, version))
+    }
+
+    /// An established connection has ended. `is_exchange`: it had data in both directions.
+    pub fn close(&self, entry: EntryRef, is_exchange: bool) {
+        let activity = self.cx.latest_time();
+        let Some(mut shard) = self.records.shard_of(entry) else {
+            return;
+        };
+        let Some(local) = shard.referenced_mut(entry) else {
+            return;
+        };
+        debug_assert!(local.open > 0, "closed more often than established");
+        local.open = local.open.saturating_sub(1);
+        local.note_activity(activity);
+        if local.is_fallback() {
+            return shard.remove_if_unused(entry.slot);
+        }
+        let rises = is_exchange && local.visits < Visits::Twice;
+        // One report does for a short first connection, and the record can go. A held entry cannot be
+        // evicted from a full table.
+        let is_urgent =
+            local.open == 0 && (rises || local.is_first_use_due || local.is_held_needlessly());
+        if rises {
+            self.reports.report_exchange(&mut shard, entry.slot);
+        }
+        if is_urgent {
+            self.reports.report(&mut shard, entry.slot);
+        } else {
+            shard.mark_due(entry.slot);
+        }
+    }
+
+    pub fn standing_of(&self, entry: EntryRef, key: KeyRef<'_>, group: StickId) -> Standing {
+        let has_lease = self.cx.has_lease();
+        if !has_lease && mutated!(RelaysWithoutLease) {
+            return Standing::Valid;
+        }
+        let agreed = self.cx.replica.peek_agreed();
+        if !has_lease || !self.cx.is_registered(&agreed) {
+            return Standing::Unknown;
+        }
+        let shard = self.records.shard_of(entry);
+        let seen = match shard.as_ref().and_then(|shard| shard.referenced(entry)) {
+            Some((_, local)) if local.is_fallback() => return Standing::Unknown,
+            Some((key, local)) => self.cx.newest_view(key.as_ref(), local),
+            None => None,
+        };
+        let Some(seen) = seen.filter(|seen| !seen.removed && agreed.is_usable(seen.group)) else {
+            return match self.cx.replica.stick(key) {
+                _ if mutated!(RelaysByLostEntries) => Standing::Valid,
+                Some(other) if other.group != group => match self.cx.replica.state_of(key) {
+                    Some(EntryState::Arriving) => Standing::MovedByOperator,
+                    _ => Standing::Moved,
+                },
+                _ => Standing::Lost,
+            };
+        };
+        // In the last quarter of its life an entry may be evicted without a question to the nodes.
+        // It had half when the connection began, and is held within a sixth.
+        let expires = LogTime(seen.expires.0.saturating_sub(in_ms(VALID_FOR)));
+        let now = self.cx.runtime.boot_time();
+        if seen.asked_at == Index(0)
+            && self
+                .cx
+                .lease
+                .may_hit(now, expires, agreed.expiration_ms / 2)
+        {
+            Standing::Valid
+        } else {
+            Standing::Unknown
+        }
+    }
+
+    pub fn count_silence(&self, entry: EntryRef, silence: Silence) {
+        let activity = self.cx.latest_time();
+        let Some(mut shard) = self.records.shard_of(entry) else {
+            return;
+        };
+        let Some(local) = shard.referenced_mut(entry) else {
+            return;
+        };
+        local.note_activity(activity);
+        local.count_silence(silence);
+        if silence == Silence::Lasts {
+            shard.mark_due(entry.slot);
+        } else {
+            self.reports.report(&mut shard, entry.slot);
+        }
+    }
+
+    pub fn adopt_entry(&self, used: &UsedEntry, is_open: bool, now: Millis) -> Option<EntryRef> {
+        let version = Index(used.version);
+        let (mut shard, slot) = self.records.find_or_insert(used.key.as_ref());
+        // A connection from another node may be older than the entry that is in use here.
+        if shard
+            .entry(slot)
+            .is_some_and(|it| version != FALLBACK && it.version > version)
+        {
+            return None;
+        }
+        if shard.entry(slot).is_none_or(|it| it.version != version) {
+            let entry = shard.assign(slot, used.group, version, LogTime(0))?;
+            entry.is_provisional = used.is_provisional;
+            entry.may_be_unanswered = used.is_provisional || !used.visits.is_answered();
+            entry.is_movable = used.is_movable;
+        }
+        let entry = shard.entry_mut(slot)?;
+        match is_open {
+            true => entry.open += 1,
+            false => entry.connecting += 1,
+        }
+        entry.is_answered |= is_open;
+        entry.active_at = now;
+        let serial = entry.serial;
+        shard.mark_due(slot);
+        Some(shard.reference(slot, serial))
+    }
+
+    /// The target is connected. Fails if the entry does not hold any more.
+    pub fn establish(&self, entry: EntryRef, at: Millis) -> Result<(), Stale> {
+        let now = self.cx.runtime.boot_time();
+        let mut shard = self.records.shard_of(entry).ok_or(Stale)?;
+        let (key, local) = shard.referenced(entry).ok_or(Stale)?;
+        if !self.cx.may_relay(key.as_ref(), local, now) {
+            self.lookups.leave(&mut shard, entry);
+            return Err(Stale);
+        }
+        // Until the log knows that it is in use, no other node may answer by a provisional entry.
+        // And until it knows of the first answer, the entry is among the first to be evicted.
+        let is_first_use = local.is_provisional || local.is_unanswered();
+        let activity = self.cx.lease.latest_time(now);
+        let local = shard.referenced_mut(entry).ok_or(Stale)?;
+        local.end_connecting();
+        local.is_answered = true;
+        local.open += 1;
+        local.active_at = local.active_at.max(at);
+        local.note_activity(activity);
+        local.is_provisional = false;
+        local.is_first_use_due |= is_first_use;
+        shard.mark_due(entry.slot);
+        if is_first_use {
+            shard.first_uses.push(entry.slot);
+        }
+        Ok(())
+    }
+}

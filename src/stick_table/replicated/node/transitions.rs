@@ -1,0 +1,208 @@
+//! Takes a node from one [`Phase`] to the next: collects the facts, prepares the own table, and tells the
+//! other nodes and the operator.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tcpffee_raft::ids::NodeId;
+
+use super::context::Context;
+use super::fallback::Fallback;
+use super::phase::{Facts, Leader, Others, Phase};
+use super::proposals::{Proposer, Sending};
+use super::quorum::Moment;
+use super::stats::count;
+use crate::config::NoQuorum;
+use crate::groups::{Group, Groups};
+use crate::stick_table::replicated::Roles;
+use crate::stick_table::replicated::ops::{CLAIMS, Op, STARTS};
+use crate::util::clock::Millis;
+
+/// A node that a leader answers has a lease within this time, unless it cannot follow the log, as with a failed
+/// disk. It cannot claim then, so no other node may wait for it.
+const LEASED_WITHIN: Duration = Duration::from_secs(2);
+
+pub(super) struct Transitions {
+    cx: Arc<Context>,
+    proposer: Arc<Proposer>,
+    fallback: Arc<Fallback>,
+}
+
+/// What [`Transitions`] remembers between two ticks.
+#[derive(Debug, Default)]
+pub(super) struct TransitionState {
+    /// When the phase began.
+    since: Millis,
+    /// The operator was told that no leader answers, and not yet that one does.
+    has_warned: bool,
+    announcement: Sending,
+    /// The last announcement of claims.
+    has_announced: Option<bool>,
+    /// Since when a leader has answered without giving a lease.
+    left_out_since: Option<Millis>,
+}
+
+impl Transitions {
+    pub fn new(cx: &Arc<Context>, proposer: &Arc<Proposer>, fallback: &Arc<Fallback>) -> Self {
+        Transitions {
+            cx: Arc::clone(cx),
+            proposer: Arc::clone(proposer),
+            fallback: Arc::clone(fallback),
+        }
+    }
+
+    /// To be called at each tick. Returns whether the phase has changed.
+    pub fn advance(&self, state: &mut TransitionState) -> bool {
+        let (from, now) = (self.cx.phase.get(), Moment::of(&*self.cx.runtime));
+        let facts = self.facts(from, now, state.since);
+        let to = from.next(&facts);
+        if to != from || facts.leader == Leader::Forgotten {
+            state.since = now.running;
+        }
+        if to != from {
+            self.enter(from, to);
+        }
+        self.cx.quorum.accept_pauses(now);
+        self.report(to, &facts, &mut state.has_warned);
+        self.announce(to, &facts, state);
+        if to.is_alone() {
+            self.fallback.lapse_if_due();
+        }
+        to != from
+    }
+
+    /// Whether the replica has all that this node can get without a leader.
+    pub fn has_table(&self) -> bool {
+        let assigns = self.cx.policy.load().no_quorum == NoQuorum::Assign;
+        !self.cx.phase.get().is_starting()
+            || self.fallback.has_had_contact()
+            || (assigns && self.cx.runtime.has_stored_table())
+    }
+
+    /// Whether clients wait for something that other nodes have to do first.
+    pub fn is_behind_others(&self) -> bool {
+        match self.cx.phase.get() {
+            Phase::Resuming => self.cx.has_lease(),
+            Phase::CatchingUp => self.others().is_some_and(|it| it.have_claims),
+            _ => false,
+        }
+    }
+
+    fn facts(&self, phase: Phase, now: Moment, since: Millis) -> Facts {
+        let (cx, contact) = (&self.cx, self.fallback.contact());
+        let policy = **cx.policy.load();
+        let timeout = Duration::from_millis(policy.no_quorum_after_ms);
+        Facts {
+            assigns: policy.no_quorum == NoQuorum::Assign,
+            is_cold: cx.runtime.has_started_cold(),
+            has_table: self.has_table(),
+            has_absence: self.fallback.absence().is_some(),
+            leader: cx.quorum.observe(now, contact.is_some(), since, timeout),
+            leased_for: contact.map(|it| now.running.since(it.at)),
+            log_agrees: phase.decides_alone()
+                && contact.is_some_and(|it| it.had_majority || self.has_same_statuses()),
+            others: phase.is_starting().then(|| self.others()).flatten(),
+        }
+    }
+
+    /// If no majority has run, the log still has the statuses from before the absence.
+    fn has_same_statuses(&self) -> bool {
+        let agreed = self.cx.replica.load_agreed();
+        let is_same = |it: &Group| it.status().is_usable() == agreed.is_usable(it.stick_id);
+        let are_same = |groups: &Groups| groups.iter().all(is_same);
+        self.cx.with_groups(are_same) == Some(true) && !self.cx.runtime.are_verdicts_outdated()
+    }
+
+    fn others(&self) -> Option<Others> {
+        let replica = &self.cx.replica;
+        others(&replica.roles(), replica.version(), self.cx.identity.node)
+    }
+
+    fn enter(&self, from: Phase, to: Phase) {
+        let phase = &self.cx.phase;
+        if to.is_alone() && !from.is_alone() {
+            // Events of open connections must reach the own table while it takes them over.
+            self.fallback.begin(|| phase.set(Phase::AloneWaiting));
+        }
+        let has_returned = from.is_alone() && !to.is_alone();
+        if has_returned {
+            self.fallback.note_return();
+        }
+        phase.set(to);
+        if has_returned {
+            self.cx.registry.clear_outdated_sticks();
+        }
+        self.cx.runtime.phase_changed();
+    }
+
+    fn report(&self, phase: Phase, facts: &Facts, has_warned: &mut bool) {
+        let is_answered = facts.leader == Leader::Answers || facts.leased_for.is_some();
+        let is_silent = facts.leader == Leader::Silent || facts.leased_for.is_none();
+        if phase.has_lost_quorum() && is_silent && !*has_warned {
+            *has_warned = true;
+            count(&self.cx.counters.quorum_losses);
+            let consequence = if phase == Phase::Alone {
+                "this node serves alone; known clients keep their groups, new ones get a group by hash \
+                 (no_quorum = \"assign\")"
+            } else {
+                "clients are reset until one does (no_quorum = \"refuse\")"
+            };
+            let text = format!("no leader of the stick table answers: {consequence}");
+            self.cx.runtime.note(true, text);
+        } else if !phase.has_lost_quorum() && is_answered && *has_warned {
+            *has_warned = false;
+            let text = "a leader of the stick table answers again";
+            self.cx.runtime.note(false, text.to_owned());
+        }
+    }
+
+    /// Without a leader this proposal waits, so it is among the first that the next one gets.
+    fn announce(&self, phase: Phase, facts: &Facts, state: &mut TransitionState) {
+        let (has_lease, now) = (facts.leased_for.is_some(), self.cx.runtime.running_time());
+        let is_left_out = facts.leader == Leader::Answers && !has_lease;
+        state.left_out_since = is_left_out.then(|| state.left_out_since.unwrap_or(now));
+        if !state.announcement.is_free() || !(has_lease || facts.has_table) {
+            return;
+        }
+        let (replica, own) = (&self.cx.replica, self.cx.identity.node);
+        let (roles, version) = (replica.roles(), replica.version());
+        let can_claim = state
+            .left_out_since
+            .is_none_or(|since| now.since(since) < LEASED_WITHIN);
+        let has_claims = can_claim && (phase.decides_alone() || self.fallback.has_claims());
+        // The replica of a node that is left out does not show what it has announced.
+        let known = state.has_announced.filter(|_| is_left_out);
+        let mut ops = Vec::new();
+        if version >= CLAIMS && known.unwrap_or(roles.claiming.contains(&own)) != has_claims {
+            state.has_announced = Some(has_claims);
+            ops.push(Op::Claiming(has_claims));
+        }
+        let is_starting = phase.is_starting() && facts.is_cold;
+        if version >= STARTS && has_lease && roles.starting.contains(&own) != is_starting {
+            ops.push(Op::Starting(is_starting));
+        }
+        state.announcement.send_by(&self.proposer, ops);
+    }
+}
+
+/// What the other nodes have announced.
+///
+/// Nodes before [`STARTS`] serve whenever they have claims, and their announcements stay when they die. So
+/// those count only in a pair, where the other node runs whenever there is a leader.
+fn others(roles: &Roles, version: u16, own: NodeId) -> Option<Others> {
+    let knows_starts = version >= STARTS;
+    if roles.members < 2 || (roles.members > 2 && !knows_starts) {
+        return None;
+    }
+    let mut claiming = roles.claiming.iter().filter(|&&node| node != own);
+    let mut serving = claiming.clone().collect::<Vec<_>>();
+    if knows_starts {
+        serving.extend(roles.registered.iter().filter(|&&node| node != own));
+        serving.retain(|node| !roles.starting.contains(node));
+    }
+    Some(Others {
+        have_claims: claiming.clone().next().is_some(),
+        serve: !serving.is_empty(),
+        go_first: claiming.any(|&node| node < own),
+    })
+}

@@ -1,0 +1,391 @@
+//! Changes the groups in force: by a reload, by `discover`, by an order, or because the cluster knows them
+//! under other ids. It keeps the saved groups and the cluster in line with each change.
+//!
+//! The proxy and the health checks are behind [`Process`], so simulated clusters run the same code.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use log::Level;
+
+use super::orders::{self, Report};
+use crate::cluster::{GroupLink, Orders, OwnOrder};
+use crate::config::{GroupId, ProcessSettings};
+use crate::groups::discovery::{Discovery, Server, Sight};
+use crate::groups::saved_groups::{GroupUpdate, Renumbering, SavedGroups, identities_of_name};
+use crate::groups::{Group, GroupRegistry, Groups, Status};
+use crate::proxy::generation::Generation;
+use crate::stick_table::replicated::node::Sending;
+use crate::stick_table::replicated::ops::Discovered;
+use crate::stick_table::route::StickTable;
+use crate::util::clock::Millis;
+
+/// Why a process gets a new generation.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Cause {
+    /// Another file. Plain orders end.
+    Reload,
+    /// The same file with other discovered groups.
+    Discovery,
+    /// The same groups with other stick ids.
+    StickIds,
+}
+
+/// The parts of a process that use the groups.
+pub(crate) trait Process {
+    fn in_force(&self) -> Arc<Generation>;
+    /// Puts a new generation into force. Only a reload can fail, and changes nothing then.
+    fn publish(
+        &mut self,
+        cause: Cause,
+        config: ProcessSettings,
+        groups: &GroupUpdate,
+    ) -> Result<(), String>;
+    /// As [`Statuses::report_change`](crate::proxy::Statuses::report_change).
+    fn report_change(&self, group: GroupId, cause: &str, level: Level);
+    /// The addresses of a host name; none if it has never been resolved.
+    fn lookup(&self, host: &str) -> Vec<IpAddr>;
+    fn now(&self) -> Millis;
+}
+
+pub(crate) struct GroupManager {
+    saved: SavedGroups,
+    discovery: Discovery,
+    registry: Arc<GroupRegistry>,
+    /// `None` on a standalone node.
+    cluster: Option<Arc<GroupLink>>,
+    stating_discovery: Sending,
+}
+
+impl GroupManager {
+    /// Continues with the groups of the last process. `generation` has `groups`.
+    pub fn start(
+        (saved, groups): (SavedGroups, GroupUpdate),
+        discovery: Discovery,
+        registry: Arc<GroupRegistry>,
+        cluster: Option<Arc<GroupLink>>,
+        generation: &Generation,
+    ) -> GroupManager {
+        let mut manager = GroupManager {
+            saved,
+            discovery,
+            registry,
+            cluster,
+            stating_discovery: Sending::default(),
+        };
+        let link = manager.cluster.clone();
+        let mut orders = link.as_ref().map(|it| it.orders());
+        for warning in manager.save(groups, orders.as_deref_mut()).warnings {
+            log::warn!("{warning}");
+        }
+        manager.save_addresses();
+        if let Some((link, mut orders)) = link.as_ref().zip(orders) {
+            if manager.saved.has_cluster_ids() {
+                link.confirm_ids();
+            }
+            let mut unsent = BTreeMap::from_iter(manager.saved.unsent());
+            // After an upgrade the groups have their plain orders too.
+            for (group, identity) in generation.identified_groups() {
+                if unsent.remove(&identity).is_some() {
+                    orders.give(OwnOrder::of(group, identity), false);
+                }
+            }
+            for (group, lasting) in unsent {
+                orders.give_saved(group, lasting);
+            }
+        }
+        manager
+    }
+
+    pub fn saved(&self) -> &SavedGroups {
+        &self.saved
+    }
+
+    /// Whether [`GroupManager::discover`] and [`GroupManager::save_addresses`] may have work at any time.
+    pub fn needs_polling(&self, config: &ProcessSettings) -> bool {
+        // The log may have what this node discovered under an earlier file.
+        let cluster = self.cluster.as_ref().filter(|_| !config.is_witness);
+        is_discovering(config)
+            || cluster.is_some_and(|it| it.has_discovered())
+            || self.saved.has_several_addresses()
+            || self.saved.is_unsaved()
+    }
+
+    /// Saves the addresses in use, and whatever could not be saved before.
+    pub fn save_addresses(&mut self) {
+        self.saved.save_addresses(&self.registry);
+        self.saved.retry();
+    }
+
+    /// Applies another file; `None` if it says the same as before. In a cluster, the plain orders end on all
+    /// nodes. Those of groups that this file removes stay, as other nodes may still have those groups.
+    pub fn reload(
+        &mut self,
+        process: &mut dyn Process,
+        new: Option<&ProcessSettings>,
+    ) -> Result<Renumbering, String> {
+        let link = self.cluster.clone();
+        let mut orders = link.as_ref().map(|it| it.orders());
+        let old = process.in_force();
+        // The new generation begins with the saved orders.
+        self.save_orders_of(&old, orders.as_deref_mut());
+        let groups = if let Some(new) = new {
+            let mut discovery = self.discovery.clone();
+
+            self.update_discovery(&mut discovery, process, new);
+            let groups = self.publish(process, Cause::Reload, discovery.expand(new))?;
+            self.discovery = discovery;
+            groups
+        } else {
+            self.saved.update_for(&old.config)
+        };
+        if let Some((link, orders)) = link.as_ref().zip(orders.as_mut()) {
+            let removed = &groups.identities().removed;
+            orders.end_plain(&link.log(), |group| !removed.contains(&group));
+        }
+        let renumbering = self.save(groups, orders.as_deref_mut());
+        if new.is_none() {
+            orders::keep_lasting(process, &self.saved);
+        }
+        self.save_orders_of(&process.in_force(), orders.as_deref_mut());
+        Ok(renumbering)
+    }
+
+    /// Applies what lookups and other nodes have found since the last call. Returns whether the groups have
+    /// changed.
+    pub fn discover(&mut self, process: &mut dyn Process) -> bool {
+        let before = process.in_force();
+        let mut discovery = self.discovery.clone();
+        let has_changed = is_discovering(&before.config)
+            && self.update_discovery(&mut discovery, process, &before.config);
+        let link = self.cluster.clone();
+        if has_changed {
+            let mut orders = link.as_ref().map(|it| it.orders());
+            self.save_orders_of(&before, orders.as_deref_mut());
+            if let Ok(groups) =
+                self.publish(process, Cause::Discovery, discovery.expand(&before.config))
+            {
+                // A later server at the address of a forgotten one is another server.
+                if let Some((link, orders)) = link.as_ref().zip(orders.as_mut()) {
+                    let removed = &groups.identities().removed;
+                    orders.end_plain(&link.log(), |group| removed.contains(&group));
+                }
+                self.save(groups, orders.as_deref_mut());
+            }
+        }
+        self.discovery = discovery;
+        if let Some(link) = link {
+            let generation = process.in_force();
+            let own = discovered(&generation.groups).into_iter();
+            let own = own.map(|((service, ip), group)| Discovered {
+                service,
+                ip,
+                group: group.stick_id,
+                is_listed: self.discovery.is_listed((service, ip)),
+            });
+            let op = link.unstated_discovery(own.collect());
+            self.stating_discovery.send(&link.node, Vec::from_iter(op));
+        }
+        has_changed
+    }
+
+    /// Does what the cluster has asked for by [`GroupLink::due`].
+    pub fn follow_cluster(&mut self, process: &mut dyn Process) {
+        let Some(link) = self.cluster.clone() else {
+            return;
+        };
+        let (mut orders, before) = (link.orders(), process.in_force());
+        self.save_orders_of(&before, Some(&mut orders));
+        let Some(known) = link
+            .take_need_for_ids()
+            .then(|| link.known_groups())
+            .flatten()
+        else {
+            return;
+        };
+        let mut groups = self.saved.update_for(&before.config);
+        let ids = groups.cluster_ids();
+        groups.follow(&known);
+        if groups.cluster_ids() != ids {
+            log::info!(
+                "other nodes have numbered the groups differently; clients keep their servers"
+            );
+            groups.apply_to(&before.config, &self.registry);
+            if process
+                .publish(Cause::StickIds, before.config.clone(), &groups)
+                .is_ok()
+            {
+                link.change_ids(&before.groups, &process.in_force().groups);
+            }
+        }
+        link.confirm_ids();
+        self.save(groups, Some(&mut orders));
+    }
+
+    /// Sets a group's status until the next reload; with `keep` until `tcpffee enable`.
+    /// `wait_for_cluster` waits a moment until the cluster has applied it.
+    ///
+    /// # Errors
+    /// When `wanted` does not name one group, or a lasting order cannot be saved.
+    pub fn set_status(
+        &mut self,
+        process: &dyn Process,
+        (wanted, status, keep): (&str, Status, bool),
+        wait_for_cluster: impl FnOnce(),
+    ) -> Result<Report, String> {
+        let (link, generation) = (self.cluster.clone(), process.in_force());
+        let mut orders = link.as_ref().map(|it| it.orders());
+        self.save_orders_of(&generation, orders.as_deref_mut());
+        let group = match generation.groups.find(wanted) {
+            Ok(group) => group,
+            Err(error) if status == Status::Up => {
+                let ended = self.end_order_of_removed(&generation, wanted, orders.as_deref_mut());
+                drop(orders);
+                wait_for_cluster();
+                return ended.unwrap_or(Err(error));
+            }
+            Err(error) => return Err(error),
+        };
+        let given = orders::give(process, &mut self.saved, group, status, keep)?;
+        if let Some(orders) = orders.as_mut() {
+            let mut groups = generation.identified_groups();
+            if let Some((_, identity)) = groups.find(|(it, _)| it.id == group.id) {
+                orders.give(OwnOrder::of(group, identity), status == Status::Up);
+            }
+        }
+        self.save_orders_of(&generation, orders.as_deref_mut());
+        drop(orders);
+        wait_for_cluster();
+        Ok(given.report(&generation, group))
+    }
+
+    /// `enable` for a group that is not configured here. `None`: there is no order for such a group.
+    fn end_order_of_removed(
+        &mut self,
+        generation: &Generation,
+        wanted: &str,
+        orders: Option<&mut Orders>,
+    ) -> Option<Result<Report, String>> {
+        let saved = if let Some((link, orders)) = self.cluster.clone().zip(orders) {
+            let saved = self.saved.removed_identities(wanted);
+            let mut has_ended = !saved.is_empty();
+            for &group in &saved {
+                orders.give_saved(group, None);
+            }
+            let mut named = identities_of_name(&generation.config, wanted);
+            named.retain(|it| generation.identified_groups().all(|(_, own)| own != *it));
+            for group in named {
+                has_ended |= orders.end_removed(group, &link.log());
+            }
+            self.save_orders_of(generation, Some(orders));
+            has_ended.then_some(Ok(()))
+        } else {
+            self.saved.end_order_of_removed(wanted)
+        };
+        Some(orders::report_removed(wanted, saved?))
+    }
+
+    /// Finds the present groups, and those of the cluster, in another configuration, and puts it into force.
+    fn publish(
+        &self,
+        process: &mut dyn Process,
+        cause: Cause,
+        config: ProcessSettings,
+    ) -> Result<GroupUpdate, String> {
+        let mut groups = self.saved.update_for(&config);
+        if self.saved.has_cluster_ids()
+            && let Some(known) = self.cluster.as_ref().and_then(|it| it.known_groups())
+        {
+            groups.follow(&known);
+        }
+        groups.apply_to(&config, &self.registry);
+        if let Err(error) = process.publish(cause, config, &groups) {
+            self.saved
+                .apply_to(&process.in_force().config, &self.registry);
+            return Err(error);
+        }
+        Ok(groups)
+    }
+
+    /// Records groups that are in force now.
+    fn save(&mut self, groups: GroupUpdate, orders: Option<&mut Orders>) -> Renumbering {
+        if let Some(orders) = orders {
+            orders.follow_groups(groups.identities());
+        }
+        self.saved.save(groups)
+    }
+
+    /// In a cluster: saves the orders that came from other nodes, and which of this node's the log lacks.
+    fn save_orders_of(&mut self, generation: &Generation, orders: Option<&mut Orders>) {
+        let Some(orders) = orders else { return };
+        self.saved.save_orders(|group, number, saved| {
+            let lasting = match number.and_then(|it| generation.groups.get(it)) {
+                Some(configured) => configured.counters.lasting_order.get(),
+                None => orders.of_removed(group, saved),
+            };
+            (lasting, orders.is_unsent(group))
+        });
+    }
+
+    /// Returns whether the groups have changed.
+    fn update_discovery(
+        &self,
+        discovery: &mut Discovery,
+        process: &dyn Process,
+        config: &ProcessSettings,
+    ) -> bool {
+        let (generation, cluster) = (process.in_force(), self.cluster.as_ref());
+        let mut of_others = BTreeMap::new();
+        for other in cluster.iter().flat_map(|it| it.discovered_by_others()) {
+            if other.is_listed || self.registry.counters_of(other.group).sticks() > 0 {
+                *of_others.entry((other.service, other.ip)).or_default() |= other.is_listed;
+            }
+        }
+        let groups = discovered(&generation.groups);
+        let knows_sticks = cluster.is_none_or(|it| it.node.is_ready());
+        let is_in_use = |server| {
+            let counters = groups.get(&server).map(|group| &group.counters);
+            counters.is_some_and(|it| !knows_sticks || it.sticks() + it.connections() > 0)
+        };
+        let sight = Sight {
+            lookup: &|host| process.lookup(host),
+            of_others,
+            is_in_use: &is_in_use,
+            now: process.now(),
+        };
+        discovery.update(config, &sight)
+    }
+}
+
+/// Gives a starting process its groups: those of the last one, and those of the first answers.
+pub(crate) fn discover_at_start(
+    config: &mut ProcessSettings,
+    saved: &SavedGroups,
+    lookup: &dyn Fn(&str) -> Vec<IpAddr>,
+    now: Millis,
+) -> Discovery {
+    let mut discovery = Discovery::restored(saved.discovered());
+    let sight = Sight {
+        lookup,
+        of_others: BTreeMap::new(),
+        is_in_use: &|_| true,
+        now,
+    };
+    // Twice, as nothing leaves at the look that finds something new.
+    discovery.update(config, &sight);
+    discovery.update(config, &sight);
+    *config = discovery.expand(config);
+    discovery
+}
+
+fn is_discovering(config: &ProcessSettings) -> bool {
+    config.services.iter().any(|it| it.discover.is_some())
+}
+
+/// The discovered groups, by their addresses.
+fn discovered<'g>(groups: &'g Groups) -> BTreeMap<Server, &'g Group> {
+    let with_server =
+        |group: &'g Group| Some(((group.service, group.settings.discovered_ip()?), group));
+    groups.iter().filter_map(with_server).collect()
+}

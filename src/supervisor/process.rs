@@ -1,0 +1,124 @@
+//! The proxy and the health checks of this process, for the [`GroupManager`].
+
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use log::Level;
+
+use super::groups::{Cause, GroupManager, Process};
+use super::{ORDER_TIMEOUT, Supervisor, addresses_of, check_plan};
+use crate::config::{GroupId, ProcessSettings};
+use crate::groups::Groups;
+use crate::groups::saved_groups::GroupUpdate;
+use crate::health::Health;
+use crate::net::resolve::Resolver;
+use crate::proxy::generation::Generation;
+use crate::proxy::{self, Proxy};
+use crate::util::clock::{Clock, Millis};
+use crate::util::event_log::EventKind;
+
+pub(super) struct RunningProcess<'a> {
+    pub proxy: &'a mut Proxy,
+    pub health: &'a Health,
+    pub names: &'a Resolver,
+    pub clock: Clock,
+}
+
+impl Process for RunningProcess<'_> {
+    fn in_force(&self) -> Arc<Generation> {
+        self.proxy.in_force()
+    }
+
+    fn publish(
+        &mut self,
+        cause: Cause,
+        config: ProcessSettings,
+        groups: &GroupUpdate,
+    ) -> Result<(), String> {
+        let lookup = |host: &str| addresses_of(self.names, host);
+        if cause == Cause::StickIds {
+            self.health.set_cluster_ids(groups.cluster_ids());
+            self.proxy.refresh_targets(&lookup);
+            return Ok(());
+        }
+        let checks = self.health.prepare_reload(check_plan(&config, groups));
+        let of = |id| checks.plan().status(id);
+        if cause == Cause::Reload {
+            let descriptors = checks.descriptors();
+            let health = proxy::Health {
+                of: &of,
+                descriptors,
+            };
+            let applied = self.proxy.apply(config, health, &lookup);
+            applied.map_err(|error| error.to_string())?;
+        } else {
+            self.proxy.change_groups(config, &of, &lookup);
+        }
+        checks.apply();
+        Ok(())
+    }
+
+    fn report_change(&self, group: GroupId, cause: &str, level: Level) {
+        self.proxy.statuses().report_change(group, cause, level);
+    }
+
+    fn lookup(&self, host: &str) -> Vec<IpAddr> {
+        addresses_of(self.names, host)
+    }
+
+    fn now(&self) -> Millis {
+        self.clock.now()
+    }
+}
+
+impl Supervisor {
+    pub(super) fn groups_and_process(&mut self) -> (&mut GroupManager, RunningProcess<'_>) {
+        let process = RunningProcess {
+            proxy: &mut self.proxy,
+            health: &self.health,
+            names: &self.names,
+            clock: self.clock,
+        };
+        (&mut self.groups, process)
+    }
+
+    /// Saves what the cluster has changed, and takes its stick ids if the groups need them.
+    pub(super) fn follow_cluster(&mut self) {
+        // A disk that hangs is no reason for the watchdog to end the connections.
+        let _busy = self.watched.busy(Duration::MAX);
+        let (groups, mut process) = self.groups_and_process();
+        groups.follow_cluster(&mut process);
+        self.mode.wake_cluster();
+    }
+
+    /// Keeps the groups of `discover` and the saved groups up to date.
+    pub(super) fn poll_groups(&mut self) {
+        let (before, busy) = (self.proxy.in_force(), self.watched.busy(ORDER_TIMEOUT));
+        let (groups, mut process) = self.groups_and_process();
+        if groups.discover(&mut process) {
+            self.report_discovered(&before.groups);
+        }
+        drop(busy);
+        let _busy = self.watched.busy(Duration::MAX);
+        self.groups.save_addresses();
+    }
+
+    fn report_discovered(&self, before: &Groups) {
+        let now = self.proxy.in_force();
+        for (list, other, what) in [
+            (&now.groups, before, "is discovered"),
+            (
+                before,
+                &now.groups,
+                "has left and has no clients; it is forgotten",
+            ),
+        ] {
+            for group in list.iter().filter(|it| other.get(it.id).is_none()) {
+                let text = format!("{} {what}", group.title());
+                log::info!("{text}");
+                self.event_log.note(EventKind::Status, false, text);
+            }
+        }
+    }
+}
