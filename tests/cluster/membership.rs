@@ -156,14 +156,21 @@ fn assert_known(cluster: &mut TestCluster, known: &[u32], nodes: &[usize]) {
 #[test]
 #[ignore = "takes long, needs root"]
 fn a_running_machine_of_a_pair_is_replaced() {
-    let (mut cluster, known) = pair_with_clients();
-    // The leader is the harder one: it does not know its replacement.
-    let old = cluster.leader();
-    let new = [3 - old, 3];
-    change_peers(&mut cluster, &new);
-    cluster.node_mut(old).stop();
-    cluster.wait_healthy(&new);
-    assert_known(&mut cluster, &known, &new);
+    for is_leader in [true, false] {
+        let (mut cluster, known) = pair_with_clients();
+        let leader = cluster.leader();
+        let old = if is_leader { leader } else { 3 - leader };
+        let new = [3 - old, 3];
+        change_peers(&mut cluster, &new);
+        eventually("the old one knows that it was removed", || {
+            let (_, reasons) = api::health(cluster.node(old).host(), old).unwrap_or_default();
+            let is_removal = |it: &String| it.contains("stick table") && it.contains("removed");
+            reasons.iter().any(is_removal)
+        });
+        cluster.node_mut(old).stop();
+        cluster.wait_healthy(&new);
+        assert_known(&mut cluster, &known, &new);
+    }
 }
 
 #[test]
@@ -173,6 +180,11 @@ fn the_survivor_of_a_pair_names_the_command_that_lets_a_new_machine_in() {
         let (mut cluster, known) = pair_with_clients();
         cluster.kill(&[2]);
         cluster.node_mut(2).wipe();
+        // A leader that has not resigned yet takes an empty member back by itself.
+        eventually("no log has a leader", || {
+            let (_, reasons) = api::health(cluster.node(1).host(), 1).unwrap_or_default();
+            new == 3 || reasons.iter().filter(|it| it.contains("no leader")).count() == 2
+        });
         let config = cluster.config.clone().peers(&[1, new]);
         cluster.reload(&config, &[1]);
         cluster.node_mut(new).launch(&config);

@@ -405,6 +405,11 @@ impl Core {
             !self.membership().members.contains_key(id) && self.connected.contains(id)
         };
         let node = *self.replacing_peers()?.iter().find(is_new)?;
+        // If the partner is gone, the cluster must be formed anew. Only an empty node can join that one.
+        let mut others = self.membership().voters().filter(|id| *id != self.id);
+        if self.commit < self.in_force().0 || !others.all(|id| self.connected.contains(&id)) {
+            return None;
+        }
         Some(Change::AddLearner {
             node,
             promote: true,

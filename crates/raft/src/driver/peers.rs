@@ -269,11 +269,14 @@ impl<F: Files> Node<F> {
     }
 
     /// A node that is removed while it is off cannot connect afterwards, so no leader can tell it.
-    /// It counts as removed if most other voters do not have it among their peers.
+    /// It counts as removed if most other voters do not have it among their peers. Voters that
+    /// it does not list itself, such as its replacement, cannot be asked.
     fn check_removal(&mut self) {
         let own = self.config.node;
         let membership = self.instance.core.membership();
-        let others: Vec<NodeId> = membership.voters().filter(|id| *id != own).collect();
+        let peers = &self.config.network.peers;
+        let is_asked = |id: &NodeId| *id != own && peers.iter().any(|it| it.id == *id);
+        let others: Vec<NodeId> = membership.voters().filter(is_asked).collect();
         let is_unlisted = |id: &&NodeId| self.conflicts.get(**id) == Some(&Conflict::NotAPeer);
         if 2 * others.iter().filter(is_unlisted).count() > others.len() {
             self.instance.core.removed_by_peers();

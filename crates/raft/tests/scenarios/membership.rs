@@ -343,7 +343,9 @@ fn with_last_node_replaced(count: u64, leader: u64) -> (Cluster, Vec<u64>) {
 fn a_running_node_is_replaced_whichever_node_leads() {
     for (count, leader) in [(2, 1), (2, 2), (3, 1), (3, 3)] {
         let (mut cluster, new) = with_last_node_replaced(count, leader);
-        cluster.with(1, |core| core.reachable(id(9)));
+        for peer in [2, 9] {
+            cluster.with(1, |core| core.reachable(id(peer)));
+        }
         cluster.run_until("it is replaced", |cluster| {
             cluster
                 .core(1)
@@ -361,6 +363,18 @@ fn one_node_of_a_pair_changes_nothing_without_a_replacement_that_is_there() {
     cluster.run(3000);
     assert_eq!(members(&cluster, 1), [1, 2]);
     cluster.set_peers(1, &[1]);
+    cluster.run(3000);
+    assert_eq!(members(&cluster, 1), [1, 2]);
+}
+
+#[test]
+fn a_replacement_stays_empty_if_the_partner_has_just_gone() {
+    let (mut cluster, _) = with_last_node_replaced(2, 1);
+    cluster.run(500);
+    cluster.with(1, |core| core.reachable(id(2)));
+    cluster.cut(1, 2);
+    cluster.with(1, |core| core.unreachable(id(2)));
+    cluster.with(1, |core| core.reachable(id(9)));
     cluster.run(3000);
     assert_eq!(members(&cluster, 1), [1, 2]);
 }
