@@ -228,3 +228,21 @@ fn with_refuse_a_node_that_is_silently_cut_off_is_not_ready_once_it_resets_clien
     cluster.heal();
     wait_ready(&cluster, &ALL);
 }
+
+#[test]
+#[ignore = "takes long, needs root"]
+fn a_node_that_finds_no_leader_after_an_upgrade_does_not_stay_ready() {
+    let mut cluster = start(&ALL, "refuse");
+    drop_packets(&cluster, 1, "tcp dport 2341-2344 tcp flags == syn");
+    let files = cluster.node(1).process().state();
+    std::thread::scope(|scope| {
+        let upgrade = scope.spawn(|| proxy::subcommand(files, &["upgrade"]));
+        let ready = || api::get(cluster.node(1).host(), 1, "/api/v1/ready");
+        eventually("it is not ready", || matches!(ready(), Some((503, _))));
+        assert!(!upgrade.is_finished());
+        nft(&cluster, 1, "delete table ip cut".to_owned());
+        assert_eq!(upgrade.join().unwrap().code, 0);
+    });
+    wait_ready(&cluster, &ALL);
+    assert!(cluster.node_mut(1).process_mut().follow_upgrade().success());
+}

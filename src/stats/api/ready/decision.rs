@@ -129,7 +129,7 @@ impl History {
         }
     }
 
-    fn has_table(&mut self, cluster: &ClusterFacts, now: Millis) -> bool {
+    pub fn has_table(&mut self, cluster: &ClusterFacts, now: Millis) -> bool {
         self.table.take_if(|(table, _)| *table != cluster.table);
         let (table, since) = *self.table.get_or_insert((cluster.table, now));
         let trouble = now.since(*self.trouble_since.get_or_insert(now));

@@ -125,13 +125,19 @@ impl Statistics {
             let (ready, reasons) = (false, vec!["this node is a witness".to_owned()]);
             return Ready { ready, reasons };
         }
+        let facts = facts::read(&self.sources, &mut readiness.hearing);
+        let now = self.sources.clock.now();
         if self.is_rejoining() {
+            // The answer from before the upgrade stands, unless clients have waited for too long.
             let reasons = readiness.reasons.clone().unwrap_or_default();
             let ready = reasons.is_empty();
-            return Ready { ready, reasons };
+            readiness.history.has_table |= ready;
+            let has_table = |cluster| readiness.history.has_table(cluster, now);
+            if facts.cluster.as_ref().is_none_or(has_table) || !ready {
+                return Ready { ready, reasons };
+            }
         }
-        let facts = facts::read(&self.sources, &mut readiness.hearing);
-        let (not_ready, offer) = readiness.history.decide(&facts, self.sources.clock.now());
+        let (not_ready, offer) = readiness.history.decide(&facts, now);
         self.sources.health.set_offer(offer);
         let ready = Ready {
             ready: not_ready.is_none(),
