@@ -12,7 +12,7 @@ use crate::groups::Groups;
 use crate::groups::saved_groups::KnownGroups;
 use crate::stick_table::replicated::LogView;
 use crate::stick_table::replicated::node::Node;
-use crate::stick_table::replicated::ops::{Discovered, Op, SERVICES};
+use crate::stick_table::replicated::ops::{Discovered, ORDERS, Op, SERVICES};
 
 pub(crate) struct GroupLink {
     pub node: Arc<Node>,
@@ -36,6 +36,11 @@ impl GroupLink {
 
     pub fn log(&self) -> LogView {
         self.node.replica().view()
+    }
+
+    /// Whether an order given now gets into the log.
+    pub fn can_log_orders(&self) -> bool {
+        self.node.has_lease() && self.log().version >= ORDERS
     }
 
     /// While this is locked, the log changes no order of this node.

@@ -247,7 +247,8 @@ impl GroupManager {
             }
             Err(error) => return Err(error),
         };
-        let given = orders::give(process, &mut self.saved, group, status, keep)?;
+        let is_logged = link.as_ref().is_some_and(|it| it.can_log_orders());
+        let given = orders::give(process, &mut self.saved, group, (status, keep), is_logged)?;
         if let Some(orders) = orders.as_mut() {
             let mut groups = generation.identified_groups();
             if let Some((_, identity)) = groups.find(|(it, _)| it.id == group.id) {

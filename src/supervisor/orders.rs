@@ -60,14 +60,16 @@ impl Given {
 
 /// Sets a group's status until the next reload; with `keep` until `tcpffee enable`.
 ///
+/// `is_logged`: the log of a cluster is about to get the order, so the saved one is only a copy.
+///
 /// # Errors
 /// When a lasting order cannot be saved.
 pub fn give(
     process: &dyn Process,
     saved_groups: &mut SavedGroups,
     group: &Group,
-    status: Status,
-    keep: bool,
+    (status, keep): (Status, bool),
+    is_logged: bool,
 ) -> Result<Given, String> {
     let mut lines = Vec::new();
     let lasting_before = saved_groups.order(group.id);
@@ -78,6 +80,7 @@ pub fn give(
     };
     if lasting != lasting_before
         && let Err(error) = saved_groups.set_order(group.id, lasting)
+        && !is_logged
     {
         if keep {
             let _ = saved_groups.set_order(group.id, lasting_before);

@@ -292,3 +292,25 @@ fn clients_served_alone_are_kept_although_the_absence_was_never_saved() {
     cluster.node_mut(1).wait_ready();
     assert_eq!(groups(&mut cluster, 20, 1), alone);
 }
+
+#[test]
+#[ignore = "takes long, needs root"]
+fn a_member_that_cannot_save_its_groups_takes_a_lasting_order_and_saves_it_later() {
+    let cluster = TestCluster::started_with(config(), 2);
+    let table = cluster.node(1).process().state().stick_table_path();
+    let saved = tcpffee::groups::saved_groups::path_beside(&table);
+    let mut in_the_way = saved.clone().into_os_string();
+    in_the_way.push(".new");
+    eventually("no write is under way", || {
+        std::fs::create_dir(&in_the_way).is_ok()
+    });
+    order(&cluster, 1, &["drain", "0", "--keep"]);
+    cluster.wait_status(&BOTH, 0, "Draining");
+    let is_saved = || {
+        let text = std::fs::read_to_string(&saved).unwrap_or_default();
+        text.to_lowercase().contains("drain")
+    };
+    assert!(!is_saved());
+    std::fs::remove_dir(&in_the_way).unwrap();
+    eventually("it is saved", is_saved);
+}
