@@ -132,9 +132,10 @@ impl LocalEntry {
         }
     }
 
-    /// Whether the connection that was given this answer may move the entry.
+    /// Whether the connection that was given this answer may move the entry. If the log's answer was late,
+    /// another connection may have come and gone by the replica's entry.
     pub fn is_movable_by(&self, answer: Assignment) -> bool {
-        answer.created && self.is_movable && self.connecting == 1
+        answer.created && self.is_movable && self.connecting == 1 && self.activity == LogTime(0)
     }
 
     /// Whether the log holds the entry although no connection is open on it any more.
