@@ -113,15 +113,22 @@ mod tests {
             let client = connect_from_own_port(server);
             let port = client.local_addr().expect("address").port();
             assert_eq!(outgoing_connection(SocketAddr::new(ip, port)), Some(server));
-            let any = match ip {
-                IpAddr::V4(_) => IpAddr::from(Ipv4Addr::UNSPECIFIED),
-                IpAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
-            };
-            assert_eq!(
-                outgoing_connection(SocketAddr::new(any, port)),
-                Some(server)
-            );
             assert_eq!(outgoing_connection(server), None, "a listener");
         }
+    }
+
+    /// Not with the kernel's tables: any program may use the same port at another address.
+    #[test]
+    fn a_connection_from_one_address_occupies_the_port_of_all_addresses() {
+        let host = format!("{:08X}", u32::from_ne_bytes([192, 0, 2, 1]));
+        let peer_of = |address: &str| {
+            let line = format!("0: {host}:14A0 {host}:0050 01");
+            find(address.parse().expect("an address"), [line].into_iter())
+        };
+        let peer = "192.0.2.1:80".parse().ok();
+        assert_eq!(peer_of("0.0.0.0:5280"), peer);
+        assert_eq!(peer_of("[::]:5280"), peer);
+        assert_eq!(peer_of("192.0.2.2:5280"), None);
+        assert_eq!(peer_of("0.0.0.0:5281"), None);
     }
 }
