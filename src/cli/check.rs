@@ -148,7 +148,7 @@ fn service_lines(
     let groups = file.groups.iter().filter(|it| it.service.id == config.id);
     let mut groups = Vec::from_iter(groups);
     let number = |group: &GroupSettings| group.is_numbered().then_some(group.id);
-    groups.sort_by_key(|group| (number(group).is_none(), number(group), &group.name));
+    groups.sort_by_key(|group| (group.place_in_file(), &group.name));
     rows.push(("groups", groups.len().to_string()));
     let mut lines: Vec<String> = rows.iter().map(|(name, value)| row(name, value)).collect();
     for group in groups {
@@ -213,8 +213,21 @@ fn optional_rows(file: &ProcessSettings, config: &ServiceSettings) -> Vec<(&'sta
             "clients leave backup groups when another is Up".to_owned(),
         ));
     }
+    if config.strict_clients {
+        rows.push((
+            "strict",
+            "clients of a reserved group are refused while it is out".to_owned(),
+        ));
+    }
     if let Some(name) = &config.discover {
-        rows.push(("discover", format!("a group for each address of {name}")));
+        let checks = file
+            .group_model(config.id)
+            .map_or(0, |it| it.healthchecks.len());
+        let checks = counted_or_none(checks, "health check");
+        rows.push((
+            "discover",
+            format!("a group for each address of {name}, {checks}"),
+        ));
     }
     rows
 }
@@ -271,8 +284,10 @@ fn group_line(group: &GroupSettings, number: Option<GroupId>) -> String {
         (false, false) => Status::Up,
     };
     let _ = write!(line, ": {status}, weight {}", group.weight);
-    if group.backup {
-        line.push_str(", backup");
+    match group.backup.0 {
+        0 => {}
+        1 => line.push_str(", backup"),
+        rank => _ = write!(line, ", backup {rank}"),
     }
     if let Some(over) = group.slow_start {
         let _ = write!(line, ", slow start over {} s", over.as_secs_f64());
@@ -295,12 +310,11 @@ fn group_line(group: &GroupSettings, number: Option<GroupId>) -> String {
     if group.transparent {
         line.push_str(", transparent");
     }
-    match group.healthchecks.len() {
-        0 => {}
-        count => {
-            let _ = write!(line, ", {}", counted_or_none(count, "health check"));
-        }
-    }
+    let _ = write!(
+        line,
+        ", {}",
+        counted_or_none(group.healthchecks.len(), "health check")
+    );
     line
 }
 
@@ -328,6 +342,9 @@ fn check_line(check: &HealthCheck) -> String {
         let _ = write!(line, " at port {port}");
     }
     let _ = write!(line, " every {} s", check.interval.as_secs_f64());
+    if check.rises_manually() {
+        line.push_str(", out until enabled after a failure");
+    }
     if !check.steps.is_empty() {
         let _ = write!(line, ": {}", joined(&check.steps));
     }

@@ -141,6 +141,7 @@ mod tests {
             status: Status::Up,
             weight,
             backup: id == 3,
+            backup_rank: Default::default(),
         }
     }
 

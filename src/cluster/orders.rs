@@ -12,7 +12,7 @@ use crate::groups::saved_groups::IdentityChanges;
 use crate::groups::{Group, Status, StickId};
 use crate::stick_table::replicated::LogView;
 use crate::stick_table::replicated::ops::{
-    APPLIED_ORDERS, GroupOrder, LoggedOrder, NO_GROUP, ORDERS, Op,
+    APPLIED_ORDERS, FAILOVERS, GroupOrder, LoggedOrder, NO_GROUP, ORDERS, Op,
 };
 
 /// One group of this node, with its order here.
@@ -35,6 +35,7 @@ impl OwnOrder {
                 group: identity,
                 status: status.filter(|it| *it != Status::Up),
                 lasting: group.counters.lasting_order.get(),
+                is_hold: group.counters.has_hold(),
             },
             configured: group.configured(),
             is_enabled: status == Some(Status::Up),
@@ -208,6 +209,12 @@ impl Orders {
                 needs_saving: self.unsent.len() != unsent_before,
                 ..OrderSteps::default()
             };
+        }
+        if log.version < FAILOVERS {
+            // Older nodes take a hold for an order of `--keep`.
+            self.unsent
+                .values_mut()
+                .for_each(|it| it.order.is_hold = false);
         }
         self.forget_done(logged);
         if is_cold && self.followed.is_none() {

@@ -80,13 +80,19 @@ pub(super) fn check_service(
     if let Some(entry) = table.get("failback").filter(|_| config.failback) {
         if !config.sticky {
             entry.warn("without effect: with sticky = false, new connections return by themselves");
-        } else if !groups.iter().any(|group| group.backup) {
+        } else if !groups.iter().any(|group| group.backup.is_backup()) {
             entry.warn("without effect: no group has backup = true");
         }
     }
-    let uses_key = config.sticky
-        || config.balance == Balance::Hash
-        || groups.iter().any(|it| it.is_reserved());
+    let has_reserved = groups.iter().any(|it| it.is_reserved());
+    if let Some(entry) = table.get("strict_clients")
+        && config.strict_clients
+        && !has_reserved
+        && key.message.is_none()
+    {
+        entry.warn("without effect: no group has clients");
+    }
+    let uses_key = config.sticky || config.balance == Balance::Hash || has_reserved;
     if let Some(entry) = table.get("key").filter(|_| !uses_key) {
         entry.warn(
             "without effect: with sticky = false, only balance = \"hash\" and clients use the key",

@@ -1,6 +1,7 @@
 //! `key`: what identifies the clients of a service. `clients`: which of them a group is reserved for.
 
 use std::fmt;
+use std::net::IpAddr;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -286,16 +287,38 @@ pub enum ClientPattern {
     Key(String),
 }
 
+/// How closely an element of `clients` names a client, the closest last.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Closeness {
+    /// With the length of its prefix.
+    Network(u8),
+    /// With the length of the pattern.
+    Wildcard(usize),
+    Key,
+}
+
 impl ClientPattern {
-    /// Whether it is a pattern for this part of a first message.
-    pub(crate) fn matches(&self, key: &[u8]) -> bool {
-        let ClientPattern::Key(pattern) = self else {
-            return false;
-        };
-        match pattern.as_bytes() {
-            [b'*', end @ ..] => key.ends_with(end),
-            [start @ .., b'*'] => key.starts_with(start),
-            whole => key == whole,
+    /// `None` if it lists neither this address nor this part of a first message.
+    pub(crate) fn closeness(
+        &self,
+        address: Option<IpAddr>,
+        key: Option<&[u8]>,
+    ) -> Option<Closeness> {
+        match self {
+            ClientPattern::Network(network) => {
+                let address = address?;
+                let prefix = if address.is_ipv4() { 32 } else { 128 };
+                let covers = network.covers(&IpNetwork { address, prefix });
+                covers.then_some(Closeness::Network(network.prefix))
+            }
+            ClientPattern::Key(pattern) => {
+                let (key, wildcard) = (key?, Closeness::Wildcard(pattern.len()));
+                match pattern.as_bytes() {
+                    [b'*', end @ ..] => key.ends_with(end).then_some(wildcard),
+                    [start @ .., b'*'] => key.starts_with(start).then_some(wildcard),
+                    whole => (key == whole).then_some(Closeness::Key),
+                }
+            }
         }
     }
 
@@ -304,7 +327,7 @@ impl ClientPattern {
         let address = text.split('/').next().unwrap_or(text);
         let is_dotted =
             |it: &str| it.contains('.') && it.bytes().all(|it| b"0123456789.".contains(&it));
-        if address.parse::<std::net::IpAddr>().is_ok() || is_dotted(address) {
+        if address.parse::<IpAddr>().is_ok() || is_dotted(address) {
             let network = addresses::network(text).map_err(|expected| element.reject_for(expected));
             return network.ok().map(ClientPattern::Network);
         }

@@ -83,6 +83,10 @@ fn check_settings(path: &str, check: &HealthCheck) -> Vec<Setting> {
                 tls.authorities.as_ref().map(ToString::to_string)
             }
             ("tls_cert_file", _) => tls.certificate.as_ref().map(ToString::to_string),
+            ("rise", _) if check.rises_manually() => {
+                "manual".clone_into(&mut setting.shown);
+                None
+            }
             _ => None,
         };
         if let Some(contents) = contents {
@@ -155,6 +159,7 @@ pub(crate) fn changes(old: &ProcessSettings, new: &ProcessSettings) -> Changes {
     changes.group_model(from, to);
     changes.named_services(old, new);
     changes.groups(old, new);
+    changes.order_of_groups(old, new);
     changes.compare_elements("peers", &old.peers, &new.peers, peer_settings);
     changes
 }
@@ -300,6 +305,31 @@ impl Changes {
         self.compare(settings(old), settings(new));
         let (old, new) = (&old.healthchecks, &new.healthchecks);
         self.compare_elements(&format!("{path}.healthchecks"), old, new, check_settings);
+    }
+
+    /// The order matters only with `key = "everybody"`. Other groups have no position.
+    fn order_of_groups(&mut self, old: &ProcessSettings, new: &ProcessSettings) {
+        let in_order = |file: &ProcessSettings, other: &ProcessSettings| {
+            let paths: BTreeSet<String> = other.groups.iter().map(|it| it.path()).collect();
+            let mut groups = Vec::from_iter(file.groups.iter().filter(|it| it.position > 0));
+            groups.sort_by_key(|it| it.place_in_file());
+            let mut names = BTreeMap::<String, Vec<String>>::new();
+            for group in groups.iter().filter(|it| paths.contains(&it.path())) {
+                names
+                    .entry(group.service.prefix())
+                    .or_default()
+                    .push(group.handle());
+            }
+            names
+        };
+        let before = in_order(old, new);
+        for (prefix, to) in in_order(new, old) {
+            if let Some(from) = before.get(&prefix).filter(|from| **from != to) {
+                let [from, to] =
+                    [from, &to].map(|it| Some(format!("in the order {}", it.join(", "))));
+                self.add(prefix + "groups", TakesEffect::Live, from, to);
+            }
+        }
     }
 
     fn groups(&mut self, old: &ProcessSettings, new: &ProcessSettings) {

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::addresses::TargetAddr;
+use super::choices::FallAction;
 use super::choices::{HttpMethod, Protocol, ProxyHeader};
 use super::client_key::{ClientKey, ClientPattern};
 use super::group_settings::{GroupSettings, Origin};
@@ -136,6 +137,12 @@ fn healthchecks(entry: &Entry<'_>, checks: &[Table<'_>], group: &GroupSettings) 
         {
             let seconds = check.interval.as_secs_f64();
             entry.reject_for(format!("at most the interval, {seconds} seconds"));
+        }
+        if let Some(entry) = table.get("rise")
+            && check.rises_manually()
+            && check.fall_action == FallAction::Up
+        {
+            entry.warn("without effect: with fall_action = \"Up\" the check takes no server out");
         }
         check_protocol(table, group, check);
         check_kind(table, check);

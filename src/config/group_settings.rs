@@ -5,9 +5,9 @@ use std::net::IpAddr;
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
-use super::addresses::{IpNetwork, TargetAddr};
-use super::choices::{OnDisabled, Protocol, ProxyHeader, SEND_PROXY, UdpHeader};
-use super::client_key::ClientPattern;
+use super::addresses::TargetAddr;
+use super::choices::{FallAction, OnDisabled, Protocol, ProxyHeader, SEND_PROXY, UdpHeader};
+use super::client_key::{ClientPattern, Closeness};
 use super::healthchecks::HealthCheck;
 use super::key::Absent::{Empty, Required, Toml, Unset};
 use super::key::ValueType::{Bool, Choice};
@@ -16,8 +16,8 @@ use super::key::{
 };
 use super::portmap::Portmap;
 use super::service_settings::{ServiceSettings, UDP_RESPONSES};
-use super::table::Table;
-use super::value::{self, Setting, Show};
+use super::table::{Entry, Table};
+use super::value::{self, Setting, Show, Value};
 
 /// The id of a group in this node's file, as in `[groups.N]`. The stick table has ids of its own.
 #[derive(
@@ -46,6 +46,42 @@ pub(crate) enum Origin {
     },
 }
 
+/// The value of `backup`: 0 for a main group. Groups are used in this order.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct BackupRank(pub u8);
+
+impl BackupRank {
+    pub fn is_backup(self) -> bool {
+        self.0 > 0
+    }
+
+    /// The nearest rank of a main group, or of a backup.
+    pub fn with_backup(self, is_backup: bool) -> BackupRank {
+        BackupRank(if is_backup { self.0.max(1) } else { 0 })
+    }
+}
+
+impl Value for BackupRank {
+    fn read(entry: &Entry<'_>) -> Option<BackupRank> {
+        let rank = match entry.value.get_ref().as_bool() {
+            Some(is_backup) => is_backup.into(),
+            None => entry.integer_within(1, u8::MAX.into(), &entry.takes().expected())?,
+        };
+        rank.try_into().ok().map(BackupRank)
+    }
+}
+
+impl std::fmt::Display for BackupRank {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self.0 {
+            0 | 1 => self.is_backup().fmt(f),
+            rank => rank.fmt(f),
+        }
+    }
+}
+
+value::show_as_displayed!(BackupRank);
+
 settings! {
     /// One `[groups.N]`, entry of `servers`, or address of `discover`.
     pub(crate) struct GroupSettings in "groups.N.", read(
@@ -71,10 +107,11 @@ settings! {
         drain: bool = Bool, Toml("false"), "true", Live, scope Own;
         /// Serve no clients; they get another group when they connect next.
         disabled: bool = Bool, Toml("false"), "true", Live, scope Own;
-        /// Take new clients only while no other group is Up.
+        /// Take new clients only if no main group is left, and no backup with a lower number; `true` is 1.
         ///
         /// Without `failback` they stay until their sticks expire, even if the others are back.
-        backup: bool = Bool, Toml("false"), "true", Live;
+        backup: BackupRank =
+            other("boolean or integer", "true, false, or an integer from 1 to 255"), Toml("false"), "2", Live;
         /// Time over which the share of new clients rises to `weight`, after the group came back or
         /// a reload added it.
         ///
@@ -113,7 +150,8 @@ settings! {
             Choice(UdpHeader::WORDS), Unset("`\"first\"`, with a warning"), r#""every""#, NewConnections, scope Inherited;
         /// Reserve the group for these networks and keys. They go there while such a group is Up.
         ///
-        /// A key may begin or end with `*`. With `key = "tls-server-name"` this routes by name.
+        /// A key may begin or end with `*`. With `key = "tls-server-name"` this routes by name. The
+        /// closest entry wins.
         clients: Vec<ClientPattern> =
             list(4096, r#"a network such as "10.9.0.0/16" or a key such as "*.lab.example.net", or a list of them"#),
             Empty("[]", "anybody"), r#"["10.9.0.0/16"]"#, Live;
@@ -123,6 +161,8 @@ settings! {
         id: GroupId = place.0;
         /// How the file gives it.
         origin: Origin = place.1;
+        /// With `key = "everybody"`: where the file has it. Otherwise 0, as the order does not matter.
+        position: usize = 0;
         /// The service that it belongs to.
         service: Arc<ServiceSettings> = Arc::clone(service);
         /// The target for each listened UDP port, never a Unix socket; `targets` has those for TCP.
@@ -162,15 +202,29 @@ impl GroupSettings {
         !self.clients.is_empty()
     }
 
-    /// Whether `clients` lists a client with this address, or with this part of a first message.
-    pub fn lists(&self, address: Option<IpAddr>, message: Option<&[u8]>) -> bool {
-        self.clients.iter().any(|pattern| match pattern {
-            ClientPattern::Network(network) => address.is_some_and(|address| {
-                let prefix = if address.is_ipv4() { 32 } else { 128 };
-                network.covers(&IpNetwork { address, prefix })
-            }),
-            ClientPattern::Key(_) => message.is_some_and(|key| pattern.matches(key)),
-        })
+    /// The closest entry of `clients` for a client with this address, or with this part of a first message.
+    pub fn lists(&self, address: Option<IpAddr>, message: Option<&[u8]>) -> Option<Closeness> {
+        let entries = self.clients.iter();
+        entries
+            .filter_map(|it| it.closeness(address, message))
+            .max()
+    }
+
+    /// Whether a health check can take it out.
+    pub fn has_deciding_check(&self) -> bool {
+        let mut checks = self.healthchecks.iter();
+        checks.any(|it| it.fall_action != FallAction::Up)
+    }
+
+    /// Sorts the groups in the order in which everybody uses them. Numbered ones go by their numbers.
+    pub fn place_in_file(&self) -> impl Ord + use<> {
+        let number = self.is_numbered().then_some(self.id);
+        (
+            number.is_none(),
+            number,
+            self.position,
+            self.discovered_ip(),
+        )
     }
 
     /// Its place in the file: `groups.0`, `services.mail.groups.alder`, `servers."192.0.2.1"`.

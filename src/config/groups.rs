@@ -121,6 +121,9 @@ impl GroupReader {
             }
             group.name.clone_from(&source.name);
         }
+        if let Some(entry) = source.portmap.as_ref().filter(|_| key.is_everybody()) {
+            group.position = entry.span().start;
+        }
         if key.message.as_ref().is_some_and(|it| it.ignores_case()) {
             for pattern in &mut group.clients {
                 if let ClientPattern::Key(pattern) = pattern {

@@ -17,19 +17,26 @@ use super::key::{DAY_MS, Key, TakesEffect, integer, list, other, seconds, settin
 use super::portmap::Portmap;
 use super::settings::{PORT, is_host, is_path};
 use super::steps::{MAX_STEP_BYTES, Pattern, Step};
-use super::table::Table;
+use super::table::{Entry, Table};
 use super::value::{self, Setting, Show, Value};
 use crate::util::counted;
+
+/// [`HealthCheck::rise`] for `"manual"`.
+const MANUAL_RISE: u32 = 0;
+const DEFAULT_RISE: u32 = 5;
 
 settings! {
     /// One `[[groups.N.healthchecks]]`.
     pub struct HealthCheck in "groups.N.healthchecks[].", read(table, portmap: &Portmap) {
         /// Failures in a row until the check is failing.
         fall: u32 = integer(1, 1000), Toml("3"), "2", Live;
-        /// Successes in a row until it is passing again.
+        /// Successes in a row until it is passing again. With `"manual"`, a server that has passed and
+        /// then fails stays out until `tcpffee enable`.
         ///
         /// A server that comes back too early does more harm than one that is late.
-        rise: u32 = integer(1, 1000), Toml("5"), "2", Live;
+        rise: u32 =
+            other("integer or string", r#"an integer from 1 to 1000, or "manual""#), Toml("5"), "2", Live,
+            by table.get("rise").and_then(|it| rise(&it)).unwrap_or(DEFAULT_RISE);
         /// Status of the group while the check is failing; `"Up"` only watches.
         ///
         /// `"Draining"` suits servers that recover and hold their clients' state, `"Disabled"`
@@ -81,6 +88,16 @@ settings! {
 }
 
 impl HealthCheck {
+    /// Whether a server that fails stays out until an operator enables it.
+    pub(crate) fn rises_manually(&self) -> bool {
+        self.rise == MANUAL_RISE
+    }
+
+    /// Successes in a row until the check itself is passing again.
+    pub(crate) fn successes_needed(&self) -> u32 {
+        self.rise.max(1)
+    }
+
     /// Its name in the log: `TCP`, `UDP with 2 steps`, `HTTP GET /health`.
     pub fn title(&self) -> String {
         if let Some(command) = &self.command {
@@ -160,6 +177,16 @@ fn protocol(check: &Table<'_>, port: Option<u16>, portmap: &Portmap) -> Protocol
         .get("protocol")
         .and_then(|entry| Protocol::read(&entry));
     given.unwrap_or(if is_udp { Protocol::Udp } else { Protocol::Tcp })
+}
+
+fn rise(entry: &Entry<'_>) -> Option<u32> {
+    match entry.value.get_ref().as_str() {
+        Some(word) if word.eq_ignore_ascii_case("manual") => Some(MANUAL_RISE),
+        _ => entry
+            .integer_within(1, 1000, &entry.takes().expected())?
+            .try_into()
+            .ok(),
+    }
 }
 
 fn timeout(check: &Table<'_>, interval: Option<Duration>) -> Duration {

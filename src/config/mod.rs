@@ -57,10 +57,12 @@ pub use choices::{
     Balance, CheckHeader, FallAction, HttpMethod, IdleScope, NoQuorum, OnDisabled, Protocol,
     ProxyHeader, StickTableFull, UdpHeader,
 };
+pub(crate) use client_key::Closeness;
 pub use client_key::{ClientKey, ClientPattern, KeyRegex, MessagePart};
 pub(crate) use diff::changes;
 pub use diff::{Change, Changes};
 pub use environment::{Environment, MAX_SLICE_END};
+pub(crate) use group_settings::BackupRank;
 pub use group_settings::GroupId;
 pub(crate) use group_settings::GroupSettings;
 pub(crate) use groups::derived_ids;

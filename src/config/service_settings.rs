@@ -69,11 +69,16 @@ settings! {
         ///
         /// `balance = "least-sticks"` then takes the groups in turn.
         sticky: bool = Bool, Toml("true"), "false", NewConnections, scope Own;
-        /// Clients leave backup groups when another group is Up again, see docs/SERVICES.md.
+        /// Clients leave backup groups when a main group or an earlier backup is Up again, see docs/SERVICES.md.
         ///
         /// A client returns with its first connection after all its others have ended. With
         /// `key = "everybody"`, open connections are reset first.
         failback: bool = Bool, Toml("false"), "true", Live, scope Own;
+        /// Refuse a client that `clients` lists while its own groups are out, and one whose key has not
+        /// come within `first_message_timeout`.
+        ///
+        /// Otherwise they go to other groups. Set it if those cannot serve them, as with different sites.
+        strict_clients: bool = Bool, Toml("false"), "true", NewConnections, scope Own;
         /// How a new client gets its group; every policy respects `weight`.
         ///
         /// The group with the fewest sticks, the one with the fewest open connections, each in

@@ -1,17 +1,18 @@
 //! The state of groups and targets that outlives a reload.
 
 use std::collections::HashMap;
-use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU8, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use crossbeam_utils::CachePadded;
 
 use super::addresses::NameAddresses;
+use super::failures::LastFailure;
 use super::slots::Slots;
 use super::target::TargetState;
 use super::udp::LastTime;
-use super::{SharedStatus, Status, StatusOverride, StickId};
-use crate::config::{GroupId, TargetAddr};
+use super::{Group, SharedStatus, Status, StatusOverride, StickId};
+use crate::config::{BackupRank, Balance, GroupId, TargetAddr};
 use crate::util::clock::Millis;
 
 /// The counts and other state of one group that outlive a reload.
@@ -25,6 +26,8 @@ pub struct GroupCounters {
     pub slots: Slots,
     /// The order of `tcpffee drain --keep` or `disable --keep`, with which each generation begins.
     pub lasting_order: StatusOverride,
+    /// A check with `rise = "manual"` has given the lasting order.
+    is_hold: AtomicBool,
     /// Its id in the stick table; `None`: that of the configuration.
     pub(crate) stick_id: Option<StickId>,
     /// The status that the cluster has agreed on; Up on a standalone node.
@@ -33,6 +36,7 @@ pub struct GroupCounters {
     cluster_weight: AtomicU32,
     /// Whether it is a backup for the cluster; applies together with the weight.
     cluster_backup: AtomicBool,
+    cluster_backup_rank: AtomicU8,
     /// In [`Millis`]; zero: it is not Draining.
     draining_since_ms: AtomicU64,
     /// In [`Millis`]; zero: it was Up from the start, or is not Up.
@@ -43,6 +47,30 @@ pub struct GroupCounters {
     /// The last datagram from any of its targets.
     pub(crate) udp_answer: CachePadded<LastTime>,
     connections: Box<[CachePadded<AtomicI64>]>,
+    /// Connections that are on their way to the group. Only `least-connections` counts them.
+    connecting: CachePadded<AtomicU64>,
+    /// The last silence of a target at a port of a range.
+    pub(super) range_failure: LastFailure,
+}
+
+/// Counts a connection that is on its way to a group, until it is dropped.
+#[derive(Debug)]
+pub(crate) struct Connecting(Arc<GroupCounters>);
+
+impl Connecting {
+    /// `None` if the group's `balance` does not ask for the count.
+    pub fn to(group: &Group) -> Option<Connecting> {
+        (group.settings.service.balance == Balance::LeastConnections).then(|| {
+            group.counters.connecting.fetch_add(1, Ordering::Relaxed);
+            Connecting(Arc::clone(&group.counters))
+        })
+    }
+}
+
+impl Drop for Connecting {
+    fn drop(&mut self) {
+        self.0.connecting.fetch_sub(1, Ordering::Relaxed);
+    }
 }
 
 impl GroupCounters {
@@ -53,10 +81,14 @@ impl GroupCounters {
             outdated_sticks: AtomicU64::new(0),
             slots: Slots::default(),
             lasting_order: StatusOverride::default(),
+            is_hold: AtomicBool::new(false),
             stick_id: None,
             cluster_status: SharedStatus::up(),
             cluster_weight: AtomicU32::new(0),
             cluster_backup: AtomicBool::new(false),
+            cluster_backup_rank: AtomicU8::new(0),
+            connecting: CachePadded::default(),
+            range_failure: LastFailure::default(),
             draining_since_ms: AtomicU64::new(0),
             up_since_ms: AtomicU64::new(0),
             disables: AtomicU32::new(0),
@@ -79,6 +111,29 @@ impl GroupCounters {
     pub fn set_cluster_weight(&self, weight: u32, backup: bool) {
         self.cluster_backup.store(backup, Ordering::Relaxed);
         self.cluster_weight.store(weight, Ordering::Relaxed);
+    }
+
+    pub(super) fn cluster_backup_rank(&self) -> BackupRank {
+        BackupRank(self.cluster_backup_rank.load(Ordering::Relaxed))
+    }
+
+    pub(crate) fn set_cluster_backup_rank(&self, rank: BackupRank) {
+        self.cluster_backup_rank.store(rank.0, Ordering::Relaxed);
+    }
+
+    /// Whether a check with `rise = "manual"` has given the lasting order.
+    pub(crate) fn has_hold(&self) -> bool {
+        self.is_hold.load(Ordering::Relaxed) && self.lasting_order.get().is_some()
+    }
+
+    pub(crate) fn set_lasting_order(&self, status: Option<Status>, is_hold: bool) {
+        self.is_hold.store(is_hold, Ordering::Relaxed);
+        self.lasting_order.set(status);
+    }
+
+    /// Its load for `least-connections`: open connections, and those on their way.
+    pub(crate) fn load(&self) -> u64 {
+        self.connections() + self.connecting.load(Ordering::Relaxed)
     }
 
     /// Stick entries that name the group.

@@ -9,6 +9,7 @@
 mod addresses; // which address of a host name is used
 mod counters; // counts and state that outlive a reload
 pub(crate) mod discovery; // the addresses that `discover` has groups for
+mod failures; // what clients' connects have shown about the targets
 mod handover; // their state at an upgrade
 pub mod own_listeners; // the proxy's own listeners as targets
 pub mod saved_groups; // recognises renumbered groups after a reload or a restart; lasting orders
@@ -24,17 +25,20 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::config::{
-    GroupId, GroupSettings, OnDisabled, ProcessSettings, ProxyHeader, ServiceId, ServiceSettings,
+    BackupRank, GroupId, GroupSettings, OnDisabled, ProcessSettings, ProxyHeader, ServiceId,
+    ServiceSettings,
 };
 use crate::net::address::Port;
 use crate::util::clock::Millis;
 
 pub use addresses::AddressClaim;
 pub(crate) use addresses::NameAddresses;
+pub(crate) use counters::Connecting;
 pub use counters::{GroupCounters, GroupRegistry};
+
 pub use handover::HandedGroup;
 pub use slots::{MAX_QUEUED, SlotResult, Waiter};
-pub(crate) use status::FirstCheck;
+pub(crate) use status::{FirstCheck, HOLD_REASON};
 pub use status::{SharedStatus, Status, StatusOverride, override_reason};
 pub(crate) use stick_id::StickId;
 pub use target::{Target, TargetState};
@@ -113,7 +117,7 @@ impl Groups {
 
     /// Whether a group of the service is reserved for a network with this address.
     pub(crate) fn reserve_for(&self, service: ServiceId, ip: IpAddr) -> bool {
-        let lists = |group: &Group| group.settings.lists(Some(ip), None);
+        let lists = |group: &Group| group.settings.lists(Some(ip), None).is_some();
         self.has_preferences && self.of_service(service).any(lists)
     }
 
@@ -311,7 +315,7 @@ impl Group {
             stick_id: counters.stick_id.unwrap_or(StickId::same_as(config.id)),
             name: config.name.clone(),
             weight: config.weight,
-            backup: config.backup,
+            backup: config.backup.is_backup(),
             slow_start: config.slow_start,
             on_disabled: config.on_disabled,
             drain_timeout: config.drain_timeout,
@@ -344,7 +348,21 @@ impl Group {
 
     /// [`Status::is_out_by_checks`], as this node sees it.
     pub(crate) fn is_out_by_checks(&self) -> bool {
-        Status::is_out_by_checks(self.health.status(), [self.intended_status()])
+        Status::is_out_by_checks(self.health.status(), [self.status_without_hold()])
+    }
+
+    /// Whether the order in force is a hold: a check with `rise = "manual"` has given it, not an operator.
+    pub(crate) fn is_held(&self) -> bool {
+        self.counters.has_hold() && self.status_override.get() == self.counters.lasting_order.get()
+    }
+
+    /// The status by configuration and operators alone. A hold keeps no client at a dead server.
+    pub(crate) fn status_without_hold(&self) -> Status {
+        if self.is_held() {
+            self.configured
+        } else {
+            self.intended_status()
+        }
     }
 
     /// If it fails its checks: since when neither they nor a client's connect have reached its host.
@@ -396,6 +414,14 @@ impl Group {
         agreed.map_or(self.backup, |(_, backup)| backup)
     }
 
+    /// The value of `backup` that applies, as [`Group::is_backup`].
+    pub(crate) fn backup_rank(&self) -> BackupRank {
+        match self.counters.cluster_weight() {
+            Some((_, is_backup)) => self.counters.cluster_backup_rank().with_backup(is_backup),
+            None => self.settings.backup.with_backup(self.backup),
+        }
+    }
+
     /// The status by the configuration alone.
     pub fn configured(&self) -> Status {
         self.configured
@@ -417,7 +443,9 @@ impl Group {
                 Status::Draining | Status::Up => "drain = true",
             });
         }
-        if ordered == Some(status) {
+        if ordered == Some(status) && self.is_held() {
+            reasons.push(HOLD_REASON);
+        } else if ordered == Some(status) {
             let is_lasting = self.counters.lasting_order.get() == ordered;
             reasons.push(override_reason(status, is_lasting));
         }

@@ -228,6 +228,10 @@ impl Default for StatusOverride {
     }
 }
 
+/// The reason for a status that a check with `rise = "manual"` has ordered.
+pub(crate) const HOLD_REASON: &str =
+    "stays out until tcpffee enable, as a health check with rise = \"manual\" has failed";
+
 /// The reason for a status that an operator has ordered; `is_lasting`: with `--keep`.
 pub fn override_reason(status: Status, is_lasting: bool) -> &'static str {
     match (status, is_lasting) {

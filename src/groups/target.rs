@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use super::addresses::{AddressClaim, NameAddresses, in_common_order};
+use super::failures::LastFailure;
 use super::udp::UdpHistory;
 use crate::config::{GroupId, TargetAddr, UnixPath};
 use crate::net::address::Endpoint;
@@ -178,6 +179,7 @@ pub struct TargetState {
     /// In [`Millis`]; zero: never.
     failed_at_ms: AtomicU64,
     is_reported: AtomicBool,
+    pub(super) failure: LastFailure,
     pub(crate) udp: UdpHistory,
     /// The addresses of its host name, shared by all ports.
     name: Option<Arc<NameAddresses>>,
@@ -196,6 +198,7 @@ impl TargetState {
             failed_connects: AtomicU64::new(0),
             failed_at_ms: AtomicU64::new(0),
             is_reported: AtomicBool::new(false),
+            failure: LastFailure::default(),
             udp: UdpHistory::default(),
             name,
         }

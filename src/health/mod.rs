@@ -39,7 +39,7 @@ use std::thread::JoinHandle;
 use crossbeam_channel::{Receiver, Sender};
 
 use crate::config::GroupId;
-use crate::groups::{StickId, TargetState};
+use crate::groups::{Status, StickId, TargetState};
 use crate::net::resolve::Resolver;
 use crate::util::clock::Clock;
 use crate::util::state_file::{LockError, PathLock, lock_path};
@@ -258,6 +258,25 @@ impl Health {
         self.checks.write().checks().follow_names(lookup);
         // Cannot fail: the scheduler runs until `Health` is dropped.
         let _ = self.reloads.send(Change::Names);
+    }
+
+    /// Calls `hold` for each group that a check with `rise = "manual"` has taken out since the last time.
+    pub(crate) fn hold_fallen(&self, mut hold: impl FnMut(GroupId, Status)) {
+        let falls = self.checks.read().falls();
+        for (group, status) in falls {
+            hold(group, status);
+            self.checks.write().checks().forget_falls(group);
+        }
+    }
+
+    /// Whether the group's failure is not that of this node's network.
+    pub(crate) fn is_certain(&self, group: GroupId) -> bool {
+        self.checks.read().is_certain(group)
+    }
+
+    /// Whether a failing check has found that the group's server takes no connections.
+    pub(crate) fn finds_dead(&self, group: GroupId) -> bool {
+        self.checks.read().finds_dead(group)
     }
 
     /// Stops the checks without waiting for those that are running, and saves their states.

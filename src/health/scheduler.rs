@@ -24,6 +24,7 @@ use super::plan::ConnectOptions;
 use super::pool::{Job, JobResult, Pool};
 use super::probe::{Failure, NotRun, Outcome};
 use super::save::Saver;
+use super::streak::{CheckState, Streak};
 use super::timetable::{Due, Timetable, random_delay};
 use super::timing::Stopwatch;
 use super::votes::SharedVotes;
@@ -221,7 +222,9 @@ impl Scheduler {
     fn start_due(&mut self, was_paused: bool) {
         let now = Instant::now();
         while let Some(due) = self.timetable.take_due(now) {
-            let (Due::Start(key) | Due::Skipped(key)) = due;
+            let (Due::Start(key) | Due::Skipped(key)) = due else {
+                continue;
+            };
             self.reported.retain(|(reported, target)| {
                 let is_due = *reported == Some(key);
                 if is_due {
@@ -231,6 +234,7 @@ impl Scheduler {
             });
             match due {
                 Due::Start(key) => self.start(key, now),
+                Due::Postponed => {}
                 Due::Skipped(_) if was_paused => {}
                 Due::Skipped(key) => self.warn_late(key, None),
             }
@@ -305,6 +309,9 @@ impl Scheduler {
             took,
         } = result;
         self.pool.note_result(!self.timetable.has(key));
+        if matches!(outcome, Outcome::Failed(_)) {
+            self.timetable.keep_pace(key);
+        }
         self.timetable.finished(key, Instant::now());
         if log::log_enabled!(Level::Debug) {
             let (title, took_ms) = (self.title(key), took.as_millis());
@@ -334,10 +341,9 @@ impl Scheduler {
             }
             change.report(&self.on_change);
         }
-        let is_urgent = writer.checks().awaits_verdict_without_clients(key);
+
         drop(writer);
         match outcome {
-            Outcome::Failed(_) if is_urgent => self.timetable.hurry(key, Instant::now()),
             Outcome::NotRun(NotRun::Paused(_)) => self.timetable.hurry(key, Instant::now()),
             Outcome::NotRun(NotRun::IcmpLimit) => {}
             Outcome::NotRun(NotRun::OwnListener) => {
@@ -372,20 +378,25 @@ impl Scheduler {
         }
     }
 
-    /// A client's connection has failed to reach a target: checks it now, and looks up its name
-    /// again.
+    /// A client's connection has failed to reach a target: looks up its name again, and checks it now.
+    /// That may only begin a streak, so that a verdict takes as long as `fall` and `interval` promise.
     fn hurry(&mut self, failed: Arc<TargetState>) {
         if let TargetAddr::Name { host, .. } = &failed.configured {
             self.names.refresh(host);
         }
         let checks = self.checks.read();
         let keys = checks.keys_serving(failed.group, &failed.configured);
-        drop(checks);
-        let now = Instant::now();
+        let (now, at_rest) = (Instant::now(), Streak::new(CheckState::Passing));
         for &key in &keys {
-            self.timetable.hurry(key, now);
+            if checks
+                .target(key)
+                .is_some_and(|(.., it)| it.streak == at_rest)
+            {
+                self.timetable.hurry(key, now);
+            }
             self.reported.push((Some(key), Arc::clone(&failed)));
         }
+        drop(checks);
         match &failed.configured {
             _ if !keys.is_empty() => {}
             TargetAddr::Name { .. } => self.unchecked_names.push_back((now + REPORT_GAP, failed)),

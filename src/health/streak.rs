@@ -44,7 +44,7 @@ impl Streak {
     pub fn restored(state: CheckState, against: u32, check: &HealthCheck) -> Streak {
         let needed = match state {
             CheckState::Passing => check.fall,
-            CheckState::Failing => check.rise,
+            CheckState::Failing => check.successes_needed(),
         };
         Streak {
             state,
@@ -56,7 +56,7 @@ impl Streak {
     pub fn note(&mut self, passed: bool, check: &HealthCheck) -> Option<CheckState> {
         let (contradicts, needed, other) = match self.state {
             CheckState::Passing => (!passed, check.fall, CheckState::Failing),
-            CheckState::Failing => (passed, check.rise, CheckState::Passing),
+            CheckState::Failing => (passed, check.successes_needed(), CheckState::Passing),
         };
         self.against = if contradicts { self.against + 1 } else { 0 };
         if self.against < needed {

@@ -27,6 +27,9 @@ struct Timing {
     is_running: bool,
     /// Check again as soon as the running check ends.
     is_hurried: bool,
+    /// The next check is due, and starts when the running one ends. With `timeout` as long as `interval`,
+    /// that happens at every timeout.
+    is_overdue: bool,
 }
 
 /// A target that is due.
@@ -34,7 +37,9 @@ struct Timing {
 pub(super) enum Due {
     /// Check it now. It counts as running until [`Timetable::finished`].
     Start(TargetKey),
-    /// The previous check is still running, so this one is skipped.
+    /// The previous check is still running, and this one follows it.
+    Postponed,
+    /// One is postponed already, so this one is skipped.
     Skipped(TargetKey),
 }
 
@@ -52,6 +57,7 @@ impl Timetable {
             started: None,
             is_running: false,
             is_hurried: false,
+            is_overdue: false,
         };
         self.targets.insert(key, timing);
         self.queue.insert((first, key));
@@ -80,7 +86,12 @@ impl Timetable {
         timing.due = next_after(due, timing.interval, now);
         self.queue.insert((timing.due, key));
         if timing.is_running {
-            return Some(Due::Skipped(key));
+            let was_overdue = std::mem::replace(&mut timing.is_overdue, true);
+            return Some(if was_overdue {
+                Due::Skipped(key)
+            } else {
+                Due::Postponed
+            });
         }
         timing.is_running = true;
         timing.started = Some(now);
@@ -93,7 +104,7 @@ impl Timetable {
             return;
         };
         timing.is_running = false;
-        if std::mem::take(&mut timing.is_hurried) {
+        if std::mem::take(&mut timing.is_hurried) | std::mem::take(&mut timing.is_overdue) {
             self.hurry(key, now);
         }
     }
@@ -114,6 +125,13 @@ impl Timetable {
             self.queue.remove(&(timing.due, key));
             self.queue.insert((earliest, key));
             timing.due = earliest;
+        }
+    }
+
+    /// The running check of a target is followed by the next one at the usual time, even if it was hurried.
+    pub fn keep_pace(&mut self, key: TargetKey) {
+        if let Some(timing) = self.targets.get_mut(&key) {
+            timing.is_hurried = false;
         }
     }
 
@@ -181,22 +199,21 @@ mod tests {
     }
 
     #[test]
-    fn a_target_is_skipped_while_a_check_of_it_is_running() {
+    fn a_check_that_is_due_while_the_last_one_runs_follows_it() {
         let (mut table, start, [key, other]) = (Timetable::default(), Instant::now(), keys());
         table.add(key, SECOND, start);
         table.add(other, SECOND, start + SECOND / 2);
         assert_eq!(table.take_due(start), Some(Due::Start(key)));
         let later = start + SECOND;
         assert_eq!(table.take_due(later), Some(Due::Start(other)));
-        assert_eq!(table.take_due(later), Some(Due::Skipped(key)));
+        assert_eq!(table.take_due(later), Some(Due::Postponed));
         assert_eq!(table.take_due(later), None);
-        table.finished(key, later);
-        table.finished(other, later);
-        assert_eq!(
-            table.take_due(start + SECOND * 3 / 2),
-            Some(Due::Start(other))
-        );
-        assert_eq!(table.take_due(start + SECOND * 2), Some(Due::Start(key)));
+        table.retain(|it| it == key);
+        let ended = later + SECOND / 100;
+        table.finished(key, ended);
+        assert_eq!(table.take_due(ended), Some(Due::Start(key)));
+        assert_eq!(table.take_due(ended + SECOND), Some(Due::Postponed));
+        assert_eq!(table.take_due(ended + SECOND * 2), Some(Due::Skipped(key)));
     }
 
     #[test]

@@ -130,6 +130,19 @@ impl HealthView {
         found
     }
 
+    /// The checks that this host could not start the last time, each with the reason.
+    pub(crate) fn not_running(&self) -> Vec<String> {
+        let checks = self.checks.read();
+        let line = |(group, definition, target): (GroupId, &Arc<HealthCheck>, &CheckedTarget)| {
+            let why = target.not_started()?;
+            let (group, title) = (checks.handle_of(group), target.title(definition));
+            Some(format!(
+                "group {group}, {title} cannot start, so it notices no failure: {why}"
+            ))
+        };
+        checks.targets().filter_map(line).collect()
+    }
+
     /// If a check of the group is failing here and passing on a live node: how long that may last
     /// although both nodes see the same server. Checks that only watch are left out.
     pub(crate) fn failing_here(&self, group: GroupId) -> Option<Duration> {
@@ -267,7 +280,7 @@ fn acting(checks: &[Check]) -> impl Iterator<Item = &Check> {
 fn longest_lag(check: &HealthCheck) -> Duration {
     // A run that takes the whole interval makes the scheduler skip the next one.
     let intervals_per_failure = if check.timeout < check.interval { 1 } else { 2 };
-    check.interval * (check.fall * intervals_per_failure + check.rise) + REPORT_LAG
+    check.interval * (check.fall * intervals_per_failure + check.successes_needed()) + REPORT_LAG
 }
 
 #[cfg(test)]

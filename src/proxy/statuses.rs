@@ -93,6 +93,7 @@ impl Statuses {
         let was_down = before.map_or(!is_start, |before| before != Status::Up);
         if status == Status::Up && was_down {
             group.counters.note_up(now);
+            group.forget_failures(now);
         }
         let title = group.title();
         let before = match logged.entry(group.stick_id) {

@@ -86,7 +86,7 @@ mirror! {
 mirror! {
     /// One group in a node's configuration.
     #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-    pub struct MemberGroup = ops::MemberGroup { id: GroupId, status: Status, weight: u32, backup: bool, + identity, }
+    pub struct MemberGroup = ops::MemberGroup { id: GroupId, status: Status, weight: u32, backup: bool, + identity, + backup_rank, }
 }
 
 mirror! {

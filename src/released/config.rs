@@ -134,7 +134,6 @@ flattened! {
         weight: u32,
         drain: bool,
         disabled: bool,
-        backup: bool,
         slow_start: Option<Duration>,
         on_disabled: OnDisabled,
         drain_timeout: Option<Duration>,
@@ -146,7 +145,9 @@ flattened! {
         udp_targets: BTreeMap<u16, TargetAddr>,
         healthchecks: Vec<HealthCheck>,
     }
-    and {}
+    and {
+        backup: bool,
+    }
 }
 
 flattened! {
@@ -243,7 +244,9 @@ impl Config {
             .collect();
         for group in &file.groups {
             let (responses, header) = (group.udp_responses, group.udp_header);
-            config.groups.push(GroupConfig::copy_of(group, ()));
+            config
+                .groups
+                .push(GroupConfig::copy_of(group, (group.backup.is_backup(),)));
             config
                 .group_udp
                 .insert(group.id, GroupUdp { responses, header });
@@ -291,6 +294,7 @@ impl Config {
                 clients: place.clients,
                 udp_responses: udp.responses,
                 udp_header: udp.header,
+                backup: as_read.backup.with_backup(group.backup),
                 ..group.group_settings((**as_read).clone())
             })
         };
@@ -363,7 +367,10 @@ impl Config {
 
 impl GroupConfig {
     pub(super) fn private(&self) -> GroupSettings {
-        self.group_settings((*DEFAULTS.groups[0]).clone())
+        GroupSettings {
+            backup: BackupRank(self.backup.into()),
+            ..self.group_settings((*DEFAULTS.groups[0]).clone())
+        }
     }
 
     /// The target for each listened port of a protocol.

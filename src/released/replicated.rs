@@ -33,7 +33,7 @@ mirror! {
     pub struct Agreed = agreed::Agreed {
         index: Index, expiration_ms: u64, max_entries: u64, full: StickTableFull,
         groups: BTreeMap<GroupId, AgreedGroup>, members: BTreeMap<NodeId, AgreedMember>,
-        health_statuses: Vec<HealthStatus>, fences: Vec<Index>, + ordered,
+        health_statuses: Vec<HealthStatus>, fences: Vec<Index>, + ordered, + backup_ranks,
     }
 }
 

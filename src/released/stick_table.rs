@@ -300,7 +300,14 @@ pub fn candidates<'g>(groups: &'g Groups, port: Port, tried: &[GroupId]) -> Vec<
     let tried = tried
         .iter()
         .filter_map(|&id| Some(groups.get(id)?.stick_id));
-    candidates_for(groups, port, KeyRef { ip, slice }, &Vec::from_iter(tried))
+    let now = crate::util::clock::Clock::start().now();
+    candidates_for(
+        groups,
+        port,
+        KeyRef { ip, slice },
+        &Vec::from_iter(tried),
+        now,
+    )
 }
 
 impl TableReader {

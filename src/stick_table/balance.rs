@@ -5,11 +5,12 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 
 use crate::config::{Balance, GroupId};
-use crate::groups::{FirstCheck, Group, Groups, Status, StickId};
+use crate::groups::{FirstCheck, Group, Groups, StickId};
 use crate::net::address::Port;
 use crate::util::clock::Millis;
 
-use super::key::{ClientIp, KeyRef};
+use super::candidates::candidates_for;
+use super::key::KeyRef;
 use super::{RouteRequest, rendezvous};
 
 /// One new key, in the units of [`Balancer::allowances`].
@@ -42,7 +43,7 @@ impl Balancer {
         now: Millis,
     ) -> Option<&'g Group> {
         let with_slot = slot_in.and_then(|id| {
-            let candidates = candidates_for(groups, port, key, &[]);
+            let candidates = candidates_for(groups, port, key, &[], now);
             candidates.into_iter().find(|group| group.id == id)
         });
         with_slot.or_else(|| self.choose(policy, groups, port, key, &[], now))
@@ -51,8 +52,7 @@ impl Balancer {
     /// The group for a new key of a connection on a listening port, except those in `tried`.
     ///
     /// Groups with room for a connection (`max_connections`) are preferred. If none has room, one
-    /// is chosen as if all had. Backup groups are candidates only while no ordinary group is Up,
-    /// tried or not: a connection that failed on every ordinary group does not go to the backups.
+    /// is chosen as if all had.
     pub fn choose<'g>(
         &self,
         policy: Balance,
@@ -62,7 +62,10 @@ impl Balancer {
         tried: &[StickId],
         now: Millis,
     ) -> Option<&'g Group> {
-        let candidates = with_room(candidates_for(groups, port, key, tried));
+        let candidates = with_room(candidates_for(groups, port, key, tried, now));
+        if let Some(first) = self.first_for_everybody(&candidates, key) {
+            return Some(first);
+        }
         let of_service = groups.service(key.ip.service()).map(|it| it.balance);
         let of_service = of_service.filter(|_| !self.has_one_policy.load(Ordering::Relaxed));
         let candidates = candidates.iter().copied();
@@ -71,11 +74,11 @@ impl Balancer {
                 let sticks = group.counters.sticks();
                 [0, sticks]
             }),
-            // Only established connections count. If clients come one after the other, all groups
-            // have none: then the number of entries decides, or one group would get all clients.
+            // If clients come one after the other, all groups have no connection. Then
+            // the number of entries decides, or one group would get all clients.
             Balance::LeastConnections => self.least_loaded(groups, candidates, now, |group| {
                 let counters = &group.counters;
-                [counters.connections(), counters.sticks()]
+                [counters.load(), counters.sticks()]
             }),
             Balance::RoundRobin => self.next_in_turn(groups, candidates, now),
             Balance::Hash => self.highest_score(groups, candidates, key, now),
@@ -90,8 +93,25 @@ impl Balancer {
         key: KeyRef<'_>,
         now: Millis,
     ) -> Option<&'g Group> {
-        let candidates = with_room(candidates_for(groups, port, key, &[]));
-        self.highest_score(groups, candidates.into_iter(), key, now)
+        let candidates = with_room(candidates_for(groups, port, key, &[], now));
+        self.first_for_everybody(&candidates, key)
+            .or_else(|| self.highest_score(groups, candidates.into_iter(), key, now))
+    }
+
+    /// Everybody gets the first candidate in the file, unless the file asks for the hash.
+    fn first_for_everybody<'g>(
+        &self,
+        candidates: &[&'g Group],
+        key: KeyRef<'_>,
+    ) -> Option<&'g Group> {
+        if !key.ip.is_everybody() || self.hashes_numbers.load(Ordering::Relaxed) {
+            return None;
+        }
+        let first = candidates
+            .iter()
+            .copied()
+            .min_by_key(|it| it.settings.place_in_file());
+        first.filter(|it| it.settings.service.balance != Balance::Hash)
     }
 
     /// The group for a connection that gets no entry. Groups with the same load take turns.
@@ -101,7 +121,7 @@ impl Balancer {
         tried: &[StickId],
     ) -> Option<&'g Group> {
         let (groups, key, now) = (request.groups, request.client.new_key(), request.now);
-        let candidates = candidates_for(groups, request.port, key, tried);
+        let candidates = candidates_for(groups, request.port, key, tried, now);
         if let Some(group) = candidates.iter().find(|it| Some(it.id) == request.slot_in) {
             return Some(group);
         }
@@ -109,7 +129,7 @@ impl Balancer {
         match candidates.first()?.settings.service.balance {
             Balance::Hash => return self.highest_score(groups, candidates.into_iter(), key, now),
             Balance::LeastConnections => {
-                let load = |it: &Group| it.counters.connections() as f64 / it.parts(now) as f64;
+                let load = |it: &Group| it.counters.load() as f64 / it.parts(now) as f64;
                 let loads: Vec<f64> = candidates.iter().map(|it| load(it)).collect();
                 let least = loads.iter().copied().fold(f64::INFINITY, f64::min);
                 let mut loads = loads.into_iter();
@@ -232,6 +252,24 @@ impl Balancer {
     }
 }
 
+/// The group that everybody goes to when checks have taken `from` out, even if nobody connects. It has to
+/// pass its own checks at present.
+pub(crate) fn successor<'g>(
+    groups: &'g Groups,
+    from: &Group,
+    key: KeyRef<'_>,
+    now: Millis,
+) -> Option<&'g Group> {
+    let is_doubtful = |it: &&Group| {
+        it.health.first_check() != FirstCheck::Passed || it.health.failed_checks().is_some()
+    };
+    let doubtful = groups.of_service(from.service).filter(is_doubtful);
+    let passed_over = Vec::from_iter(doubtful.chain([from]).map(|it| it.stick_id));
+    let (balancer, balance) = (Balancer::default(), from.settings.service.balance);
+    let mut ports = from.targets().keys();
+    ports.find_map(|&port| balancer.choose(balance, groups, port, key, &passed_over, now))
+}
+
 /// Those with room for a connection, or else all.
 fn with_room(mut candidates: Vec<&Group>) -> Vec<&Group> {
     // Each group is checked once, because other workers take and free slots meanwhile.
@@ -246,110 +284,6 @@ fn with_room(mut candidates: Vec<&Group>) -> Vec<&Group> {
         candidates.truncate(with_room);
     }
     candidates
-}
-
-/// The groups of a client's service that take it as a new client on a listening port, except those in
-/// `tried`, ascending. They may be full.
-pub(crate) fn candidates_for<'g>(
-    groups: &'g Groups,
-    port: Port,
-    key: KeyRef<'_>,
-    tried: &[StickId],
-) -> Vec<&'g Group> {
-    let mut candidates = up_for(groups, port, key);
-    keep_trusted(&mut candidates);
-    let ordinary = candidates.iter().any(|group| !group.is_backup());
-    let mut tried = tried.to_vec();
-    tried.sort_unstable();
-    candidates.retain(|group| {
-        group.is_backup() != ordinary && tried.binary_search(&group.stick_id).is_err()
-    });
-    candidates
-}
-
-/// The groups that are Up and reserved for the client, or else those for anybody.
-fn up_for<'g>(groups: &'g Groups, port: Port, key: KeyRef<'_>) -> Vec<&'g Group> {
-    let of_service = groups.of_service(key.ip.service());
-    let up = of_service.filter(|group| group.status() == Status::Up && group.serves(port));
-    let mut up: Vec<&Group> = up.collect();
-    if groups.has_preferences() {
-        let best = up.iter().map(|group| fit(group, key)).min();
-        up.retain(|group| Some(fit(group, key)) == best && best != Some(Fit::ForOthers));
-    }
-    up
-}
-
-/// How well a group suits a client, the best first.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Fit {
-    Reserved,
-    ForAnybody,
-    ForOthers,
-}
-
-fn fit(group: &Group, key: KeyRef<'_>) -> Fit {
-    if !group.settings.is_reserved() {
-        return Fit::ForAnybody;
-    }
-    let parts = key.parts();
-    if group
-        .settings
-        .lists(parts.address.map(ClientIp::ip), parts.message)
-    {
-        Fit::Reserved
-    } else {
-        Fit::ForOthers
-    }
-}
-
-/// Whether a known client is to leave its group for one that suits it better: a reserved one, or with
-/// `failback` one that is no backup. Everybody leaves an address that has left, as that stick never expires.
-pub(crate) fn is_outranked(groups: &Groups, group: &Group, port: Port, key: KeyRef<'_>) -> bool {
-    let rank = |it: &Group| {
-        let has_left = it.settings.has_left() && key.ip.has_endless_stick();
-        (
-            has_left,
-            fit(it, key),
-            it.settings.service.failback && it.is_backup(),
-        )
-    };
-    // A group that has never passed its checks takes no client from one that works.
-    let is_better = |other: &&Group| {
-        rank(other) < rank(group) && other.health.first_check() == FirstCheck::Passed
-    };
-    groups.has_preferences() && candidates_for(groups, port, key, &[]).iter().any(is_better)
-}
-
-/// Whether a new client has to wait for the first results of health checks.
-pub(crate) fn awaits_first_checks(groups: &Groups, port: Port, key: KeyRef<'_>) -> bool {
-    trusted(up_for(groups, port, key).into_iter()).is_none()
-}
-
-/// Keeps the groups that have passed their checks once; all, if every one has failed; none while new
-/// clients have to wait.
-pub(super) fn keep_trusted(groups: &mut Vec<&Group>) {
-    let wanted = trusted(groups.iter().copied());
-    groups.retain(|group| Some(group.health.first_check()) == wanted);
-}
-
-/// Which of these groups get new clients; `None`: it is too early to say. Backups count only when
-/// all ordinary groups have failed, so none wins because its check answers first.
-fn trusted<'g>(groups: impl Iterator<Item = &'g Group>) -> Option<FirstCheck> {
-    // For ordinary groups and for backups: one bit for each result that some group has.
-    let mut found = [0_u8; 2];
-    for group in groups {
-        found[usize::from(group.is_backup())] |= 1 << group.health.first_check() as u8;
-    }
-    for found in found {
-        let has = |first: FirstCheck| found & 1 << first as u8 != 0;
-        if has(FirstCheck::Passed) && !has(FirstCheck::Running) {
-            return Some(FirstCheck::Passed);
-        }
-        if has(FirstCheck::Running) || has(FirstCheck::Slow) {
-            return None;
-        }
-    }
-    Some(FirstCheck::Failed)
 }
 
 fn least<'g>(

@@ -22,6 +22,7 @@ mod service_key; // the keys of named services
 mod store; // keeps entries, in shards and slots
 
 mod balance; // which group a new client gets
+mod candidates; // which groups may take a new client
 mod counts; // entries and decisions, in total and per group
 mod open; // what open connections ask and report
 pub(crate) mod question; // what operators ask about all nodes' connections
@@ -35,7 +36,10 @@ pub(crate) mod standalone; // the table of a standalone node, and its save files
 #[cfg(test)]
 pub(crate) mod tests;
 
-pub(crate) use balance::{awaits_first_checks, candidates_for, is_outranked};
+pub(crate) use balance::successor;
+pub(crate) use candidates::{
+    awaits_first_checks, candidates_for, is_outranked, is_refused_strictly,
+};
 pub use counts::Counts;
 pub use key::{ClientIp, Key, KeyError, KeyRef};
 pub(crate) use lifetime::Lifetime;

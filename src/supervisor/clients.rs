@@ -12,6 +12,7 @@ use crate::proxy::generation::Generation;
 use crate::stick_table::listing::EntryView;
 use crate::stick_table::replicated::node::{Answers, NotPlaced};
 use crate::stick_table::{Key, KeyParts, PageLimits, is_outranked};
+use crate::util::clock::Millis;
 use crate::util::counted;
 
 impl Supervisor {
@@ -44,7 +45,7 @@ impl Supervisor {
         let group = generation.groups.find(group)?;
         let key = self.key_in(&generation, group, key)?;
         let (shown, title) = (key.as_ref().to_string(), group.title());
-        check_destination(&generation, group, &key)?;
+        check_destination(&generation, group, &key, self.clock.now())?;
         let before = self
             .mode
             .table_reader()
@@ -247,13 +248,18 @@ impl Supervisor {
 }
 
 /// Refuses a group that the client would leave at its next connection.
-fn check_destination(generation: &Generation, group: &Group, key: &Key) -> Result<(), String> {
+fn check_destination(
+    generation: &Generation,
+    group: &Group,
+    key: &Key,
+    now: Millis,
+) -> Result<(), String> {
     let title = group.title();
     if !group.status().is_usable() {
         return Err(format!("{title} is {}: {}", group.status(), group.reason()));
     }
     let mut ports = group.targets().keys();
-    if ports.any(|&port| is_outranked(&generation.groups, group, port, key.as_ref())) {
+    if ports.any(|&port| is_outranked(&generation.groups, group, port, key.as_ref(), now)) {
         return Err(format!(
             "the client would not stay with {title}: another group suits it better (failback, clients)"
         ));

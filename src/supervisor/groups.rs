@@ -14,7 +14,7 @@ use crate::cluster::{GroupLink, Orders, OwnOrder};
 use crate::config::{GroupId, ProcessSettings};
 use crate::groups::discovery::{Discovery, Server, Sight};
 use crate::groups::saved_groups::{GroupUpdate, Renumbering, SavedGroups, identities_of_name};
-use crate::groups::{Group, GroupRegistry, Groups, Status};
+use crate::groups::{Group, GroupRegistry, Groups, HOLD_REASON, Status};
 use crate::proxy::generation::Generation;
 use crate::stick_table::replicated::node::Sending;
 use crate::stick_table::replicated::ops::Discovered;
@@ -249,16 +249,56 @@ impl GroupManager {
         };
         let is_logged = link.as_ref().is_some_and(|it| it.can_log_orders());
         let given = orders::give(process, &mut self.saved, group, (status, keep), is_logged)?;
-        if let Some(orders) = orders.as_mut() {
-            let mut groups = generation.identified_groups();
-            if let Some((_, identity)) = groups.find(|(it, _)| it.id == group.id) {
-                orders.give(OwnOrder::of(group, identity), status == Status::Up);
-            }
-        }
-        self.save_orders_of(&generation, orders.as_deref_mut());
+        self.send_order(
+            &generation,
+            group,
+            orders.as_deref_mut(),
+            status == Status::Up,
+        );
         drop(orders);
         wait_for_cluster();
         Ok(given.report(&generation, group))
+    }
+
+    /// Keeps a group out until `tcpffee enable`, as a check with `rise = "manual"` has failed. Such a hold is
+    /// a lasting order, so it is saved and reaches the other nodes in the same way.
+    pub fn hold(&mut self, process: &dyn Process, id: GroupId, status: Status) {
+        let (link, generation) = (self.cluster.clone(), process.in_force());
+        let mut orders = link.as_ref().map(|it| it.orders());
+        let Some(group) = generation.groups.get(id) else {
+            return;
+        };
+        if status == Status::Up || group.counters.lasting_order.get() >= Some(status) {
+            return;
+        }
+        if let Err(error) = self.saved.set_lasting_order(id, Some(status), true) {
+            log::error!(
+                "cannot save that {} stays out: {error}; it is tried again",
+                group.title()
+            );
+        }
+        group.counters.set_lasting_order(Some(status), true);
+        group
+            .status_override
+            .set(group.status_override.get().max(Some(status)));
+        process.report_change(id, HOLD_REASON, Level::Warn);
+        self.send_order(&generation, group, orders.as_deref_mut(), false);
+    }
+
+    /// In a cluster: passes the group's order on to the log.
+    fn send_order(
+        &mut self,
+        generation: &Generation,
+        group: &Group,
+        orders: Option<&mut Orders>,
+        is_enable: bool,
+    ) {
+        let Some(orders) = orders else { return };
+        let mut groups = generation.identified_groups();
+        if let Some((_, identity)) = groups.find(|(it, _)| it.id == group.id) {
+            orders.give(OwnOrder::of(group, identity), is_enable);
+        }
+        self.save_orders_of(generation, Some(orders));
     }
 
     /// `enable` for a group that is not configured here. `None`: there is no order for such a group.
@@ -320,13 +360,21 @@ impl GroupManager {
     /// In a cluster: saves the orders that came from other nodes, and which of this node's the log lacks.
     fn save_orders_of(&mut self, generation: &Generation, orders: Option<&mut Orders>) {
         let Some(orders) = orders else { return };
-        self.saved.save_orders(|group, number, saved| {
-            let lasting = match number.and_then(|it| generation.groups.get(it)) {
-                Some(configured) => configured.counters.lasting_order.get(),
-                None => orders.of_removed(group, saved),
-            };
-            (lasting, orders.is_unsent(group))
-        });
+        self.saved.save_orders(
+            |group, number, saved| {
+                let lasting = match number.and_then(|it| generation.groups.get(it)) {
+                    Some(configured) => configured.counters.lasting_order.get(),
+                    None => orders.of_removed(group, saved),
+                };
+                (lasting, orders.is_unsent(group))
+            },
+            |id| {
+                generation
+                    .groups
+                    .get(id)
+                    .is_some_and(|it| it.counters.has_hold())
+            },
+        );
     }
 
     /// Returns whether the groups have changed.

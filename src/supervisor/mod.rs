@@ -20,6 +20,7 @@ mod starting; // the steps that both share
 mod stop; // lets connections end, then saves the state
 pub mod systemd; // reports to the service manager, and feeds its watchdog
 pub mod upgrade; // hands everything over to the installed program
+mod verdicts; // what follows a verdict of the health checks without a client
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, TcpListener};
@@ -44,6 +45,7 @@ use crate::net::address::Port;
 use crate::net::resolve::Resolver;
 use crate::proxy::Proxy;
 use crate::stats::{self, Statistics};
+
 use crate::util::clock::Clock;
 use crate::util::event_log::{EventKind, EventLog};
 use crate::util::state_file::PathLock;
@@ -69,7 +71,7 @@ const FIRST_LOOKUP_TIMEOUT: Duration = Duration::from_secs(3);
 /// s, and forming a cluster 5 s for each Raft group.
 const ORDER_TIMEOUT: Duration = Duration::from_secs(60);
 /// How often to look whether the workers have changed to another address of a host name, and what
-/// has been discovered. A failed write of a small file is repeated as often.
+/// has been discovered or found by checks. A failed write of a small file is repeated as often.
 const ADDRESS_POLL: Duration = Duration::from_millis(250);
 
 /// A running tcpffee.
@@ -85,6 +87,7 @@ pub struct Supervisor {
     /// Receives a message when the address of a host name has changed.
     names_changed: Receiver<()>,
     groups: GroupManager,
+    everybody: verdicts::Everybody,
     event_log: Arc<EventLog>,
     statistics: Arc<Statistics>,
     /// Serves until the end of the stop.
@@ -118,7 +121,9 @@ impl Supervisor {
         let ending = loop {
             self.watched.alive();
             self.poll_groups();
-            let needs_polling = self.groups.needs_polling(&self.proxy.in_force().config);
+            self.follow_verdicts();
+            let needs_polling = self.groups.needs_polling(&self.proxy.in_force().config)
+                || self.has_verdicts_to_follow();
             let address_poll = if !self.pid_file.retry() || needs_polling {
                 after(ADDRESS_POLL)
             } else {
@@ -198,6 +203,7 @@ impl Supervisor {
     }
 
     fn set_status(&mut self, group: &str, status: Status, keep: bool) -> Result<Report, String> {
+        self.follow_verdicts(); // a hold that is due must not come after `enable`
         let process = RunningProcess {
             proxy: &mut self.proxy,
             health: &self.health,

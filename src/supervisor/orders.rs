@@ -13,7 +13,7 @@ use log::Level;
 use super::groups::Process;
 use crate::config::GroupId;
 use crate::groups::saved_groups::SavedGroups;
-use crate::groups::{Group, Groups, Status, override_reason};
+use crate::groups::{Group, Groups, HOLD_REASON, Status, override_reason};
 use crate::proxy::Proxy;
 use crate::proxy::generation::Generation;
 
@@ -78,12 +78,14 @@ pub fn give(
         status if keep => Some(status),
         _ => lasting_before,
     };
-    if lasting != lasting_before
-        && let Err(error) = saved_groups.set_order(group.id, lasting)
+    let was_hold = group.counters.has_hold();
+    let is_hold = was_hold && !keep && lasting.is_some();
+    if (lasting, is_hold) != (lasting_before, was_hold)
+        && let Err(error) = saved_groups.set_lasting_order(group.id, lasting, is_hold)
         && !is_logged
     {
         if keep {
-            let _ = saved_groups.set_order(group.id, lasting_before);
+            let _ = saved_groups.set_lasting_order(group.id, lasting_before, was_hold);
             return Err(format!(
                 "the order cannot be saved, and nothing has changed: {error}"
             ));
@@ -92,7 +94,7 @@ pub fn give(
             "warning: the order of `--keep` has ended, but a restart will bring it back: {error}"
         ));
     }
-    group.counters.lasting_order.set(lasting);
+    group.counters.set_lasting_order(lasting, is_hold);
     // `enable` only overrides the configuration if that keeps the group out.
     let ordered = match status {
         Status::Up if group.configured() == Status::Up => None,
@@ -242,6 +244,7 @@ pub fn keep_lasting(process: &dyn Process, saved_groups: &SavedGroups) {
         }
         group.status_override.set(lasting);
         let reason = match (lasting, ordered) {
+            (Some(_), _) if group.is_held() => HOLD_REASON.to_owned(),
             (Some(lasting), _) => override_reason(lasting, true).to_owned(),
             (None, Some(ordered)) => {
                 format!("no longer {}: a reload", override_reason(ordered, false))
@@ -285,6 +288,7 @@ pub fn describe_after_reload(
             command(previous.status),
         );
         match saved_groups.order(group.id) {
+            Some(lasting) if group.is_held() => format!("{title} is {lasting}: {HOLD_REASON}"),
             Some(lasting) if lasting == previous.status => {
                 format!("{title} stays {lasting}, as ordered by `tcpffee {command} --keep`")
             }

@@ -252,6 +252,7 @@ impl<'a> Starting<'a> {
         };
         let evacuation = Evacuation::start(&start.config, pid_file.path(), mode.cluster());
         Ok(Supervisor {
+            everybody: super::verdicts::Everybody::default(),
             evacuation,
             proxy,
             health,

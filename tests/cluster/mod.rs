@@ -15,6 +15,7 @@ mod crashes;
 mod dead_servers;
 mod disks;
 mod expiry;
+mod failing_servers;
 mod full_table;
 pub mod guides;
 mod harness;

@@ -3,11 +3,13 @@
 pub(crate) mod cluster;
 mod discover;
 mod examples;
+mod failures;
 mod files;
 mod keys;
 mod lifecycle;
 mod routing;
 mod statistics;
+mod verdicts;
 
 use std::io::Write;
 use std::net::{IpAddr, SocketAddr, TcpStream};
@@ -15,7 +17,7 @@ use std::net::{IpAddr, SocketAddr, TcpStream};
 use serde_json::Value;
 
 use crate::support::settings::PORTS;
-use crate::support::{AddressBlock, Backend, Proxy, Settings, client, http};
+use crate::support::{AddressBlock, Backend, Proxy, Settings, client, eventually, http};
 
 /// The servers "a", "b" and "c" behind a proxy. In files their addresses are `$a`, `$b` and `$c`.
 pub(crate) struct Scene {
@@ -96,9 +98,45 @@ impl Scene {
         list.as_array().unwrap().clone()
     }
 
+    pub fn warnings(&self) -> String {
+        http::get(self.proxy.statistics(), "/api/v1/health").json()["warnings"].to_string()
+    }
+
+    /// The program of a server ends.
+    pub fn stop_server(&mut self, name: &str) {
+        let server = &mut self.servers[number_of(name)];
+        server.stop_listening();
+        server.cut();
+    }
+
+    pub fn start_server(&mut self, name: &str) {
+        let address = self.block.backend(number_of(name) as u8);
+        self.servers[number_of(name)] = Backend::echo(name, address, &PORTS);
+    }
+
+    /// A field of the group with this name in `/api/v1/groups`.
+    pub fn of_group(&self, name: &str, field: &str) -> Value {
+        let groups = self.list("groups");
+        groups.iter().find(|it| it["name"] == name).unwrap()[field].clone()
+    }
+
+    pub fn wait_status(&self, group: &str, status: &str) {
+        eventually(&format!("{group} is {status}"), || {
+            self.of_group(group, "status") == status
+        });
+    }
+
+    pub fn expect_reset(&self, client: u32, port: u16) {
+        client::expect_reset(self.block.client(client), self.block.listener(port));
+    }
+
     pub fn metrics(&self) -> String {
         http::get(self.proxy.statistics(), "/metrics").text()
     }
+}
+
+fn number_of(server: &str) -> usize {
+    SERVERS.iter().position(|it| *it == server).unwrap()
 }
 
 /// Connects with a first message, which the server must get unchanged. Returns the server's name.

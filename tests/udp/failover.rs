@@ -154,3 +154,38 @@ fn the_datagram_that_finds_a_collector_gone_after_a_pause_reaches_the_next_one()
     eventually("it arrives", || scene.servers[0].count(b"one-way 2") == 1);
     assert_eq!(scene.servers[0].count(ONE_WAY), 0);
 }
+
+#[test]
+fn new_clients_avoid_a_server_that_owes_its_answers() {
+    let scene = Scene::new(2);
+    scene.servers[0].freeze();
+    let settings = scene.settings().set("udp_responses", 1);
+    let proxy = Proxy::start(&settings.set("connect_timeout", 0.5));
+    let waiting = scene.client(0, PORT);
+    waiting.send(WHO);
+    eventually("it is reported", || {
+        let health = http::get(proxy.statistics(), "/api/v1/health");
+        health.text().contains("does not answer")
+    });
+    (1..6).for_each(|number| assert_eq!(scene.client(number, PORT).ask(), "g1"));
+}
+
+#[test]
+fn a_server_that_only_receives_gets_new_clients_again_after_refusals() {
+    let mut scene = Scene::new(2);
+    scene.stop_first();
+    let proxy = Proxy::start(&scene.settings());
+    scene.send_one_way(&scene.client(0, PORT));
+    let has_warning = || {
+        http::get(proxy.statistics(), "/api/v1/health")
+            .text()
+            .contains("refuses")
+    };
+    assert!(has_warning());
+    scene.servers.push(scene.server(0));
+    let mut clients = 1..;
+    eventually("it counts as working", || {
+        scene.send_one_way(&scene.client(clients.next().unwrap(), PORT));
+        !has_warning()
+    });
+}

@@ -21,7 +21,7 @@ use super::link::GroupLink;
 use super::orders::OwnOrder;
 use super::stick_ids::OwnLabels;
 use crate::config::GroupId;
-use crate::groups::{Group, GroupRegistry, Status, StickId, override_reason};
+use crate::groups::{Group, GroupRegistry, HOLD_REASON, Status, StickId, override_reason};
 use crate::proxy::generation::Generation;
 use crate::stick_table::replicated::LogView;
 use crate::stick_table::replicated::node::{Node, Sending, due_ops};
@@ -145,6 +145,10 @@ impl Synchronizer {
                 (Status::Up, "")
             } else {
                 if let Some(known) = log.agreed.groups.get(&group.stick_id) {
+                    let rank = log.agreed.backup_ranks.get(&group.stick_id);
+                    group
+                        .counters
+                        .set_cluster_backup_rank(rank.copied().unwrap_or_default());
                     group
                         .counters
                         .set_cluster_weight(known.weight, known.backup);
@@ -296,12 +300,16 @@ fn set_order(
     ordered: Option<Status>,
 ) -> Option<(GroupId, String, Level)> {
     let group = generation.groups.of_stick(new.stick_id)?;
-    group.counters.lasting_order.set(new.order.lasting);
+    group
+        .counters
+        .set_lasting_order(new.order.lasting, new.order.is_hold);
     let enabled = new.is_enabled.then_some(Status::Up);
     group.status_override.set(new.order.status.or(enabled));
-    let reason = ordered.map_or("the order has ended on another node", |status| {
-        override_reason(status, new.order.lasting == Some(status))
-    });
+    let reason = match ordered {
+        None => "the order has ended on another node",
+        Some(_) if group.is_held() => HOLD_REASON,
+        Some(status) => override_reason(status, new.order.lasting == Some(status)),
+    };
     Some((group.id, reason.to_owned(), Level::Info))
 }
 

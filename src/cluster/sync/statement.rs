@@ -43,6 +43,10 @@ fn member_config(generation: &Generation, version: u16) -> MemberConfig {
         },
         weight: group.weight,
         backup: group.backup,
+        backup_rank: group
+            .settings
+            .backup
+            .with_backup(log_applies_orders && group.backup),
     };
     let mut groups: Vec<MemberGroup> = generation.identified_groups().map(member_group).collect();
     groups.sort_by_key(|group| group.id);

@@ -71,6 +71,9 @@ struct SavedGroup {
     /// A lasting order of an operator.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     order: Option<LastingOrder>,
+    /// A check with `rise = "manual"` has given that order.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_hold: bool,
     /// The cluster's log lacks the last order that this node was given.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     is_unsent: bool,
@@ -183,6 +186,7 @@ impl SavedGroups {
         for (group, before) in groups.iter_mut().zip(&renumbering.before) {
             if let Some(before) = before.map(|at| &self.groups[at]) {
                 (group.order, group.is_unsent) = (before.order, before.is_unsent);
+                group.is_hold = before.is_hold;
                 group.addresses.clone_from(&before.addresses);
             }
         }
@@ -333,10 +337,20 @@ impl SavedGroups {
     /// When it cannot be written. It applies anyway, but a restart would bring back the previous
     /// one.
     pub fn set_order(&mut self, id: GroupId, order: Option<Status>) -> io::Result<()> {
+        self.set_lasting_order(id, order, false)
+    }
+
+    /// [`SavedGroups::set_order`] for an operator's order or a hold.
+    pub(crate) fn set_lasting_order(
+        &mut self,
+        id: GroupId,
+        order: Option<Status>,
+        is_hold: bool,
+    ) -> io::Result<()> {
         let mut groups = self.groups.iter_mut();
         let group = groups.find(|group| group.number == id.0 && !group.is_gone);
         let Some(group) = group else { return Ok(()) };
-        group.order = order.and_then(LastingOrder::of);
+        (group.order, group.is_hold) = (order.and_then(LastingOrder::of), is_hold);
         self.write()
     }
 
@@ -354,6 +368,7 @@ impl SavedGroups {
     pub(crate) fn save_orders(
         &mut self,
         mut order_of: impl FnMut(u64, Option<GroupId>, Option<Status>) -> (Option<Status>, bool),
+        has_hold: impl Fn(GroupId) -> bool,
     ) {
         let mut has_changed = false;
         for (identity, saved) in saved_identities(&self.groups)
@@ -364,9 +379,10 @@ impl SavedGroups {
             let number = (!saved.is_gone).then_some(GroupId(saved.number));
             let (order, is_unsent) =
                 order_of(identity, number, saved.order.map(LastingOrder::status));
-            let now = (order.and_then(LastingOrder::of), is_unsent);
-            has_changed |= now != (saved.order, saved.is_unsent);
-            (saved.order, saved.is_unsent) = now;
+            let is_hold = number.map_or(saved.is_hold, &has_hold);
+            let now = (order.and_then(LastingOrder::of), is_hold, is_unsent);
+            has_changed |= now != (saved.order, saved.is_hold, saved.is_unsent);
+            (saved.order, saved.is_hold, saved.is_unsent) = now;
         }
         self.groups.retain(|it| !it.is_gone || it.has_order());
         if has_changed && let Err(error) = self.write() {
@@ -503,7 +519,7 @@ fn register(groups: &[SavedGroup], config: &ProcessSettings, registry: &GroupReg
     for group in groups.iter().filter(|group| !group.is_gone) {
         let order = group.order.map(LastingOrder::status);
         let counters = registry.of_configured(GroupId(group.number));
-        counters.lasting_order.set(order);
+        counters.set_lasting_order(order, group.is_hold);
     }
 }
 
@@ -585,6 +601,7 @@ fn groups_of(config: &ProcessSettings) -> Vec<SavedGroup> {
         targets: targets(group),
         addresses: BTreeMap::new(),
         order: None,
+        is_hold: false,
         is_unsent: false,
         is_gone: false,
     };

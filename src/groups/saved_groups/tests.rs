@@ -14,6 +14,7 @@ fn groups(lines: &[&str]) -> Vec<SavedGroup> {
             name: (words[1] != "-").then(|| words[1].to_owned()),
             targets: words[2..].iter().map(|&word| word.to_owned()).collect(),
             order: None,
+            is_hold: false,
             is_unsent: false,
             is_gone: false,
         }

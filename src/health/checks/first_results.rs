@@ -3,11 +3,11 @@
 
 use std::net::IpAddr;
 
-use crate::config::{Protocol, TargetAddr};
-use crate::groups::{FirstCheck, Status};
+use crate::config::TargetAddr;
+use crate::groups::FirstCheck;
 use crate::health::probe::{NotRun, Outcome};
 
-use super::{CheckState, CheckedGroup, Checks, TargetKey};
+use super::{Checks, TargetKey};
 
 /// What a target has shown after one more result.
 pub(super) fn after(before: FirstCheck, outcome: &Outcome) -> FirstCheck {
@@ -31,19 +31,6 @@ impl Checks {
             }
             group.update_observations();
         }
-    }
-
-    /// Whether this UDP check has never passed, has no verdict yet, and other groups take the clients.
-    /// No client's refusal will hurry it then.
-    pub fn awaits_verdict_without_clients(&self, key: TargetKey) -> bool {
-        let takes_clients = |group: &CheckedGroup| {
-            group.status.first_check() == FirstCheck::Passed && group.status.status() == Status::Up
-        };
-        self.target(key).is_some_and(|(_, check, target)| {
-            check.protocol == Protocol::Udp
-                && (target.first, target.streak.state) == (FirstCheck::Failed, CheckState::Passing)
-                && self.groups.values().any(takes_clients)
-        })
     }
 
     /// Takes note of the addresses that host names have now. If a name has lost one, or had none,

@@ -9,6 +9,7 @@
 //! group: the same on a standalone node, the cluster's vote otherwise. No threads and no clock are
 //! involved; [`SharedChecks`] adds the locks.
 
+mod falls; // what the supervisor needs to act on a verdict
 mod first_results; // a server is not trusted before it has passed once
 mod handover; // their state at an upgrade
 mod reload; // the checks of a new configuration, with the state of those before
@@ -35,6 +36,7 @@ use super::save::SavedState;
 use super::streak::{CheckState, Streak};
 use super::votes::VoteState;
 
+use falls::{Fall, LastRuns};
 pub use handover::HandedChecks;
 pub(super) use shared::{SharedChecks, Writer};
 
@@ -62,6 +64,8 @@ pub(super) struct Checks {
     last_key: u64,
     /// Whether verdicts come from the cluster's votes.
     follows_votes: bool,
+    /// It is a node of a cluster, and decides without the others.
+    is_alone: bool,
     pub cluster_ids: ClusterIds,
     /// Of all checks since the start, removed ones included.
     pub durations: Durations,
@@ -114,6 +118,7 @@ pub(super) struct Check {
     pub verdict: CheckState,
     /// The votes, if the cluster found the check failing; otherwise empty.
     votes: String,
+    fall: Option<Fall>,
     pub targets: Vec<CheckedTarget>,
 }
 
@@ -136,6 +141,7 @@ pub(super) struct CheckedTarget {
     passed_at: Millis,
     /// If the last run has failed.
     failed: Option<FailedChecks>,
+    last_runs: LastRuns,
     /// Why it has its state; empty if it was never failing.
     reason: String,
 }
@@ -175,6 +181,9 @@ impl Checks {
     /// stay.
     pub fn follow_votes(&mut self) {
         self.follows_votes = true;
+        if std::mem::take(&mut self.is_alone) {
+            self.forget_doubtful_falls();
+        }
     }
 
     /// From now on this node's own results give the verdicts. Returns those that changed.
@@ -183,11 +192,12 @@ impl Checks {
         if !std::mem::take(&mut self.follows_votes) {
             return changes;
         }
+        self.is_alone = true;
         for (&id, group) in &mut self.groups {
             for check in &mut group.checks {
                 let state = check.state();
                 check.votes.clear();
-                if std::mem::replace(&mut check.verdict, state) != state {
+                if check.set_verdict(state, true) {
                     let (title, word) = (check.definition.title(), state.as_str());
                     changes.push(StateChange {
                         group: id,
@@ -229,6 +239,7 @@ impl Checks {
         let check = &mut group.checks[position.check];
         let target = &mut check.targets[position.target];
         target.history.note(outcome, took, now);
+        target.note_run(outcome, now - took, now);
         if matches!(outcome, Outcome::NotRun(_)) {
             return None;
         }
@@ -246,7 +257,7 @@ impl Checks {
             }
             _ => format!(
                 "{title} has passed {}",
-                times_in_a_row(check.definition.rise)
+                times_in_a_row(check.definition.successes_needed())
             ),
         };
         let change = StateChange {
@@ -255,7 +266,7 @@ impl Checks {
             reason: target.reason.clone(),
         };
         if !self.follows_votes {
-            check.verdict = check.state();
+            check.set_verdict(check.state(), self.is_alone);
         }
         // Even with the same verdict the reason may name another target now.
         group.update_status();
@@ -272,11 +283,11 @@ impl Checks {
                 let Some(verdict) = votes.verdict(key) else {
                     continue;
                 };
-                let has_changed = check.verdict != verdict;
+                let has_changed = check.set_verdict(verdict, false);
                 if !has_changed && verdict == CheckState::Passing {
                     continue;
                 }
-                check.verdict = verdict;
+
                 let summary = votes.summary(key);
                 if has_changed {
                     let (title, state) = (check.definition.title(), verdict.as_str());
@@ -403,15 +414,13 @@ impl CheckedGroup {
     /// The status is the most severe `fall_action` of the failing checks.
     fn update_status(&self) {
         let checks = self.checks.iter();
-        let failing = checks.filter(|check| check.verdict == CheckState::Failing);
+        let failing = checks.filter(|check| {
+            check.verdict == CheckState::Failing || check.fall == Some(Fall::Certain)
+        });
         let mut worst: (Status, Option<&Check>) = (Status::Up, None);
         // Of equally severe checks the first gives the reason.
         for check in failing {
-            let status = match check.definition.fall_action {
-                FallAction::Up => Status::Up,
-                FallAction::Draining => Status::Draining,
-                FallAction::Disabled => Status::Disabled,
-            };
+            let status = check.status_if_failing();
             if status > worst.0 {
                 worst = (status, Some(check));
             }
@@ -447,6 +456,14 @@ impl Check {
         match self.failing_target() {
             Some(_) => CheckState::Failing,
             None => CheckState::Passing,
+        }
+    }
+
+    fn status_if_failing(&self) -> Status {
+        match self.definition.fall_action {
+            FallAction::Up => Status::Up,
+            FallAction::Draining => Status::Draining,
+            FallAction::Disabled => Status::Disabled,
         }
     }
 

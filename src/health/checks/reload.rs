@@ -30,6 +30,7 @@ impl Checks {
         let mut next = Checks {
             last_key: self.last_key,
             follows_votes: self.follows_votes,
+            is_alone: self.is_alone,
             cluster_ids: plan.cluster_ids.clone(),
             durations: self.durations.clone(),
             ..Checks::default()
@@ -72,6 +73,10 @@ impl Checks {
             definition: Arc::clone(&planned.definition),
             verdict,
             votes,
+            fall: previous
+                .check()
+                .and_then(|it| it.fall)
+                .filter(|_| planned.definition.rises_manually()),
             targets,
         }
     }
@@ -118,6 +123,9 @@ impl Checks {
             unreachable_since: known.and_then(|known| known.unreachable_since),
             passed_at: known.map_or_else(Default::default, |known| known.passed_at),
             failed: known.and_then(|known| known.failed),
+            last_runs: known
+                .map(|known| known.last_runs.clone())
+                .unwrap_or_default(),
             reason: known.map(|known| known.reason.clone()).unwrap_or_default(),
         }
     }
@@ -168,7 +176,7 @@ impl Checks {
                 target.reason = format!(
                     "{} was failing when its state was saved; it is out until it has passed {}",
                     target.title(definition),
-                    times_in_a_row(definition.rise)
+                    times_in_a_row(definition.successes_needed())
                 );
             }
         }
@@ -204,10 +212,17 @@ impl<'a> Previous<'a> {
         }
     }
 
+    fn check(&self) -> Option<&'a Check> {
+        match self {
+            Previous::Same(check) | Previous::OtherThresholds(check) => Some(check),
+            Previous::None => None,
+        }
+    }
+
     fn target(&self, target: &TargetAddr) -> Option<&'a CheckedTarget> {
-        let (Previous::Same(check) | Previous::OtherThresholds(check)) = self else {
-            return None;
-        };
-        check.targets.iter().find(|known| known.target == *target)
+        self.check()?
+            .targets
+            .iter()
+            .find(|known| known.target == *target)
     }
 }

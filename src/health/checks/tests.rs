@@ -509,3 +509,66 @@ fn a_server_is_trusted_from_its_first_pass_until_its_check_or_address_changes() 
     running.reload(&config("port = 8\nfall_action = \"Up\""));
     assert_eq!(first(&running), FirstCheck::Passed, "it only watches");
 }
+
+/// Groups 1 and 2 with a check that has `rise = "manual"`. Each result comes a second after the last one.
+struct Manual(Running, Millis);
+
+impl Manual {
+    fn start() -> Manual {
+        let keys = "port = 1000\nfall = 1\nrise = 'manual'";
+        let config = groups(&[(1, &check(1, keys)), (2, &check(2, keys))]);
+        Manual(Running::start(&config), Millis(1_000))
+    }
+
+    /// `1+` is a pass of group 1, `2-` a failure of group 2. Returns the groups that are due for a hold.
+    fn play(&mut self, results: &str) -> Vec<u32> {
+        for result in results.split(' ').map(str::as_bytes) {
+            let key = self.0.keys((result[0] - b'0').into())[0];
+            let outcome = match result[1] {
+                b'+' => Outcome::Passed,
+                _ => Outcome::Failed(Failure::Refused),
+            };
+            self.1 = self.1 + Duration::from_secs(1);
+            self.0
+                .checks
+                .note(key, &outcome, Duration::from_millis(1), self.1);
+        }
+        Vec::from_iter(self.0.checks.falls().iter().map(|(group, _)| group.0))
+    }
+}
+
+#[test]
+fn only_a_server_that_has_passed_falls_and_it_stays_out_until_it_has_its_hold() {
+    let mut manual = Manual::start();
+    assert_eq!(manual.play("1+ 2- 1- 2+ 1+"), [1]);
+    assert_eq!(
+        [1, 2].map(|it| manual.0.status(it)),
+        [Status::Draining, Status::Up]
+    );
+    manual.0.checks.forget_falls(GroupId(1));
+    assert_eq!(
+        manual.0.status(1),
+        Status::Up,
+        "from now on the order keeps it out"
+    );
+}
+
+#[test]
+fn a_node_that_is_alone_holds_a_group_only_if_it_reaches_another_server_meanwhile() {
+    for (results, held) in [
+        ("1- 2- 1- 2-", &[][..]),
+        ("1-", &[]),
+        ("1- 2- 2+", &[]),
+        ("1- 2- 2+ 1+ 2+", &[]),
+        ("1- 2+", &[1]),
+        ("1- 2- 2+ 1-", &[1]),
+    ] {
+        let mut manual = Manual::start();
+        manual.play("1+ 2+");
+        manual.0.checks.follow_votes();
+        manual.0.checks.decide_alone();
+        assert_eq!(manual.play(results), held, "{results}");
+        manual.0.checks.follow_votes();
+        assert_eq!(manual.0.checks.falls(), [], "the cluster decides again");
+    }
+}

@@ -107,7 +107,7 @@ impl Disagreements {
         let since = *self.since.get(&key)?;
         let verdict = state.verdict(key).filter(|verdict| *verdict != seen)?;
         let lasted = now.since(since);
-        let results = check.fall.saturating_add(check.rise);
+        let results = check.fall.saturating_add(check.successes_needed());
         if lasted <= check.interval.saturating_mul(results) {
             return None;
         }

@@ -20,6 +20,8 @@ const SILENT_POLL: Duration = Duration::from_millis(250);
 pub struct Probed {
     pub since: Millis,
     pub server: PeerState,
+    /// The server has closed the connection. Its host may still answer probes.
+    pub has_closed: bool,
     /// Neither checks nor connects reach the server's host.
     pub is_unreachable: bool,
 }
@@ -30,6 +32,9 @@ impl Probed {
     /// Data that waits for room at the server keeps the kernel from sending probes, for up to two
     /// minutes. Then the checks tell whether the host is there.
     pub fn judge(&self, now: Millis) -> (bool, Millis) {
+        if self.has_closed {
+            return (true, now + PROBE_INTERVAL);
+        }
         let due = (self.since + MIN_PROBING).max(now - self.server.silent + MIN_SILENCE);
         if now < due {
             return (false, due);

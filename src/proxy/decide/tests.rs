@@ -245,9 +245,15 @@ fn a_server_is_silent_when_it_has_missed_two_probes() {
         let probed = Probed {
             since: Millis(60_000),
             server,
+            has_closed: false,
             is_unreachable,
         };
         let (is_silent, next) = probed.judge(Millis(now));
         assert_eq!((is_silent, next.0), expected, "{probed:?} at {now}");
+        let closed = Probed {
+            has_closed: true,
+            ..probed
+        };
+        assert!(closed.judge(Millis(now)).0, "{closed:?} at {now}");
     }
 }

@@ -21,11 +21,16 @@ impl<T: Transport> Session<T> {
 
     /// The same, with details.
     pub(super) fn refuse_with(&self, cx: &Context, end: End, details: &dyn Display) -> End {
+        self.refuse_because(cx, end, &format_args!("{}{details}", end.explanation()))
+    }
+
+    /// The same, with a cause in place of the reason's explanation.
+    pub(super) fn refuse_because(&self, cx: &Context, end: End, why: &dyn Display) -> End {
         if let Some(left_out) = REFUSED[end as usize].admit(cx.now) {
             let (client, port) = (self.client_address, self.listened());
-            let why = end.explanation();
+
             let what = if port.is_udp() { "dropped" } else { "reset" };
-            log::warn!("{client} on port {port} is {what}: {why}{details}{left_out}");
+            log::warn!("{client} on port {port} is {what}: {why}{left_out}");
         }
         end
     }

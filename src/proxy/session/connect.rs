@@ -13,7 +13,7 @@ use rustix::io::Errno;
 use rustix::net::getpeername;
 
 use crate::config::UnixPath;
-use crate::groups::{Group, Status};
+use crate::groups::{Connecting, Group, Status};
 use crate::logging::RateLimit;
 use crate::net::address::Endpoint;
 use crate::net::fault::Fault;
@@ -45,6 +45,7 @@ impl<T: Transport> Session<T> {
         T::assigned(self, cx, assignment.group);
         let before = self.assignment.replace(assignment);
         self.attempt = None;
+        self.connecting = self.assigned_group().and_then(Connecting::to);
         let number = self.generation.groups.number_for(assignment.group);
         let cell = cx.cells.group(&cx.shared.cells, number);
         // One that asks again and gets the same group is no further connection.
@@ -107,6 +108,7 @@ impl<T: Transport> Session<T> {
         let upstream = self.upstream(&generation);
         let upstream = upstream.filter(|upstream| upstream.target.has_endpoint());
         let upstream = upstream.ok_or(End::NoTarget)?;
+        upstream.group.note_try(upstream.target, cx.now);
         let deadline = match &self.retry {
             Some(retry) if retry.group == upstream.group.stick_id => retry.until,
             _ => cx.now + self.config().connect_timeout,
@@ -279,8 +281,11 @@ impl<T: Transport> Session<T> {
             return self.connect_to(cx, upstream, elsewhere);
         }
         let assignment = self.assignment.ok_or(End::NoGroup)?;
-        if let Some(cell) = self.group_cell.as_ref().filter(|_| !upstream.is_udp) {
-            cell.connect_time.note(CONNECT_BOUNDS_US, started.elapsed());
+        if !upstream.is_udp {
+            upstream.group.note_success(upstream.target, cx.now);
+            if let Some(cell) = &self.group_cell {
+                cell.connect_time.note(CONNECT_BOUNDS_US, started.elapsed());
+            }
         }
         self.note_history(cx);
         // A generation that was published during the connect applies to it too.
@@ -297,6 +302,7 @@ impl<T: Transport> Session<T> {
         }
         // Counted by the generation that will count the end: the one in force may lack the group.
         upstream.group.counters.add_connections(cx.index, 1);
+        self.connecting = None;
         T::start(self, cx, upstream)
     }
 

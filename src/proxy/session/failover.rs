@@ -17,7 +17,7 @@ use crate::proxy::upstream::Upstream;
 use crate::proxy::worker::Context;
 use crate::stick_table::route::{Assignment, Route, StickTable};
 
-use super::{AfterPause, Session, Step, Transport};
+use super::{AfterPause, Session, State, Step, Transport};
 
 static TARGET_FAILED: RateLimit = RateLimit::new();
 static ADDRESS_FAILED: RateLimit = RateLimit::new();
@@ -132,7 +132,7 @@ impl<T: Transport> Session<T> {
         let endpoint = &attempt.endpoint;
         match attempt.blame(fault, upstream.client.is_some()) {
             Blame::Target(error, end) => {
-                Self::target_failed(cx, upstream, endpoint, error);
+                self.target_failed(cx, upstream, error);
                 if self.change_group(cx, end)? {
                     Ok(())
                 } else {
@@ -159,13 +159,18 @@ impl<T: Transport> Session<T> {
         }
     }
 
-    /// Counts and logs a failure of the target, and has it checked.
-    pub(super) fn target_failed(
-        cx: &Context,
-        upstream: &Upstream<'_>,
-        endpoint: &Endpoint,
-        error: Errno,
-    ) {
+    /// Counts and logs a failure of the target, has it checked, and keeps new clients from it.
+    pub(super) fn target_failed(&self, cx: &Context, upstream: &Upstream<'_>, error: Errno) {
+        let Some(Attempt { endpoint, .. }) = self.attempt.as_deref() else {
+            return;
+        };
+        let began = match self.state {
+            State::Connecting { started, .. } => cx.now - started.elapsed(),
+            _ => cx.now,
+        };
+        upstream
+            .group
+            .note_failure(self.listened(), error, began, cx.now);
         cx.counters().connect_failures.add(1);
         let target = &upstream.target.state;
         // A firewall may refuse one client's address, and accept all others.

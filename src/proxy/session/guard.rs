@@ -6,7 +6,8 @@
 //!   it stands still.
 //! - **Probe.** While a group fails its checks, its sessions ask the server for signs of life. One that
 //!   gets none stays open, as the server may come back. But it no longer holds its client, its slot or
-//!   its part of the client's limit, and it ends when the client has got another group.
+//!   its part of the client's limit, and it ends when the client has got another group. One that the server
+//!   has closed holds nothing either.
 //!
 //! Most sessions have neither permit nor probe, and pay one comparison.
 
@@ -79,7 +80,7 @@ impl<T: Transport> Session<T> {
             std::mem::replace(&mut self.position, newest)
         });
         if let Some(group) = self.group_in_force(cx) {
-            if self.fails_back(&cx.generation.groups, group) {
+            if self.fails_back(&cx.generation.groups, group, cx.now) {
                 return Err(End::Failback);
             }
             let resets = group.on_disabled == OnDisabled::Reset;
@@ -167,7 +168,9 @@ impl<T: Transport> Session<T> {
     }
 
     fn check_guard(&mut self, cx: &mut Context) -> Step<bool> {
-        if self.is_silent() && self.standing(cx) == Standing::Moved {
+        // A reset would drop the last bytes of a server that has closed the connection.
+        if self.is_silent() && !T::is_closed_by_server(self) && self.standing(cx) == Standing::Moved
+        {
             return Err(End::TargetLost);
         }
         let mut permit = self.guard.as_ref().and_then(|guard| guard.permit);
@@ -228,7 +231,7 @@ impl<T: Transport> Session<T> {
         self.probe().is_some()
     }
 
-    /// Whether its server has stopped answering.
+    /// Whether its server has stopped answering, or has closed it, while the group fails its checks.
     pub(super) fn is_silent(&self) -> bool {
         self.probe().is_some_and(|probe| probe.is_silent)
     }
@@ -244,6 +247,7 @@ impl<T: Transport> Session<T> {
         let probed = Probed {
             since: before.since.unwrap_or(cx.now),
             server: T::server_state(self, cx.now),
+            has_closed: T::is_closed_by_server(self),
             is_unreachable: group.and_then(Group::unreachable_since).is_some(),
         };
         let judge = if T::IS_UDP {

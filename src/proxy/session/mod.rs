@@ -32,7 +32,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use crate::config::{IdleScope, ServiceSettings};
-use crate::groups::{AddressClaim, Group, GroupCounters, Groups, StickId};
+use crate::groups::{AddressClaim, Connecting, Group, GroupCounters, Groups, StickId};
 use crate::logging::RateLimit;
 use crate::net::address::{Endpoint, Port};
 use crate::net::fault::Fault;
@@ -127,6 +127,10 @@ pub trait Transport: Sized {
     }
     /// Starts or stops asking the server for signs of life.
     fn set_probing(session: &mut Session<Self>, is_on: bool);
+    /// Whether the server has ended its direction, or reset the connection.
+    fn is_closed_by_server(_session: &Session<Self>) -> bool {
+        false
+    }
     /// What has been heard of the server.
     fn server_state(session: &Session<Self>, now: Millis) -> PeerState;
     /// The session ends: gives back what only this protocol has.
@@ -225,6 +229,8 @@ pub struct Session<T: Transport> {
     assignment: Option<Assignment>,
     /// This worker's counters for the group that the session was last given to.
     group_cell: Option<Arc<GroupCell>>,
+    /// Counts it for `least-connections` from the table's answer until its target is connected.
+    connecting: Option<Connecting>,
     /// The group of which it has a slot, if the group's connections are limited.
     slot: Option<Box<(StickId, Arc<GroupCounters>)>>,
     /// How long it has waited for slots so far. The present wait is added when it ends.
@@ -300,6 +306,7 @@ impl<T: Transport> Session<T> {
             message_key: MessageKey::None,
             assignment: None,
             group_cell: None,
+            connecting: None,
             slot: None,
             queued_ms: 0,
             attempt: None,
@@ -411,8 +418,8 @@ impl<T: Transport> Session<T> {
     }
 
     /// The groups that would take it as a new client, except these.
-    fn candidates<'g>(&self, groups: &'g Groups, tried: &[StickId]) -> Vec<&'g Group> {
-        candidates_for(groups, self.listened(), self.key(), tried)
+    fn candidates<'g>(&self, groups: &'g Groups, tried: &[StickId], now: Millis) -> Vec<&'g Group> {
+        candidates_for(groups, self.listened(), self.key(), tried, now)
     }
 
     /// Its group in the generation in force, where the group may have another number.

@@ -10,7 +10,10 @@ use crate::groups::{Group, Groups};
 use crate::proxy::End;
 use crate::proxy::worker::Context;
 use crate::stick_table::route::{Assignment, Route, StickTable};
-use crate::stick_table::{Refusal, RouteRequest, Ticket, awaits_first_checks, is_outranked};
+use crate::stick_table::{
+    Refusal, RouteRequest, Ticket, awaits_first_checks, is_outranked, is_refused_strictly,
+};
+use crate::util::clock::Millis;
 
 /// How often a connection asks again because its entry changed while it was being connected.
 const MAX_REROUTES: u8 = 4;
@@ -37,6 +40,10 @@ impl<T: Transport> Session<T> {
                 cx.shared.sticks.abandoned(assignment.stick, cx.now);
                 return self.pause(cx, cx.now + FIRST_CHECKS_POLL, AfterPause::RouteChecked);
             }
+            Route::Group(assignment) if self.is_refused_strictly(assignment) => {
+                cx.shared.sticks.abandoned(assignment.stick, cx.now);
+                Refusal::NoGroup
+            }
             Route::Group(assignment) => return self.connect(cx, assignment),
             Route::Wait => return self.await_answer(cx, false),
             Route::Refuse(refusal) => refusal,
@@ -52,6 +59,12 @@ impl<T: Transport> Session<T> {
         Err(self.refuse(cx, end))
     }
 
+    fn is_refused_strictly(&self, assignment: Assignment) -> bool {
+        let groups = &self.generation.groups;
+        let refuses = |group| is_refused_strictly(groups, group, self.listened(), self.key());
+        self.config().strict_clients && groups.of_stick(assignment.group).is_some_and(refuses)
+    }
+
     /// Whether everybody leaves this group as soon as its last connection is reset. New connections
     /// wait for that, but not for ever.
     fn awaits_failback(&self, cx: &Context, assignment: Assignment) -> bool {
@@ -59,13 +72,13 @@ impl<T: Transport> Session<T> {
         groups.has_preferences()
             && groups
                 .of_stick(assignment.group)
-                .is_some_and(|it| self.fails_back(groups, it))
+                .is_some_and(|it| self.fails_back(groups, it, cx.now))
             && cx.now < self.accepted + self.config().connect_timeout
     }
 
     /// Whether everybody is to leave this backup group, or this former address, now.
-    pub(super) fn fails_back(&self, groups: &Groups, group: &Group) -> bool {
-        self.may_fail_back(group) && is_outranked(groups, group, self.listened(), self.key())
+    pub(super) fn fails_back(&self, groups: &Groups, group: &Group, now: Millis) -> bool {
+        self.may_fail_back(group) && is_outranked(groups, group, self.listened(), self.key(), now)
     }
 
     pub(super) fn may_fail_back(&self, group: &Group) -> bool {
@@ -82,7 +95,7 @@ impl<T: Transport> Session<T> {
             let mut groups = generation.config.groups.iter();
             let may_be_outdated =
                 self.reroutes == 0 && groups.any(|it| !it.healthchecks.is_empty());
-            if !may_be_outdated || self.candidates(&generation.groups, &[]).is_empty() {
+            if !may_be_outdated || self.candidates(&generation.groups, &[], cx.now).is_empty() {
                 return Err(self.refuse(cx, End::NoGroup));
             }
             self.reroutes += 1; // the results have come since the table looked

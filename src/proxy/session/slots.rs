@@ -172,7 +172,7 @@ impl<T: Transport> Session<T> {
         // A generation that was published while it waited applies to it too.
         let generation = self.generation_in_force(cx);
         let passed_over = [&self.tried[..], &[assignment.group]].concat();
-        let others = self.candidates(&generation.groups, &passed_over);
+        let others = self.candidates(&generation.groups, &passed_over, cx.now);
         if !others.iter().any(|group| group.counters.slots.has_room()) {
             return Ok(false);
         }

@@ -20,6 +20,8 @@ use crate::stats::response::Problem;
 use crate::stats::response::Response;
 #[cfg(test)]
 use crate::stats::spec::document::Refused;
+use crate::util::clock::Millis;
+use crate::util::counted;
 
 /// Most lines about one kind of problem. A further line says how many more there are.
 const MAX_LINES: usize = 20;
@@ -130,6 +132,13 @@ impl Statistics {
 
     fn warnings(&self, generation: &Generation, raft: &Raft) -> Vec<String> {
         let mut warnings = groups_not_up(generation);
+        warnings.extend(failed_targets(generation, self.sources.clock.now()));
+        let not_running = self.sources.health.not_running();
+        warnings.extend(limited(
+            not_running,
+            |line| line,
+            "health checks cannot start",
+        ));
         warnings.extend(unresolved_names(generation));
         warnings.extend(generation.warnings());
         let last_problems = self.reloads().last_problems.clone();
@@ -229,6 +238,35 @@ fn groups_not_up(generation: &Generation) -> Vec<String> {
     let line =
         |(group, status): (&Group, _)| format!("{} is {status}: {}", group.title(), group.reason());
     limited(not_up, line, "groups are not Up")
+}
+
+/// Groups with a target that has lately refused a client's connect or not answered it, and has taken none since.
+fn failed_targets(generation: &Generation, now: Millis) -> Vec<String> {
+    let line = |group: &Group| {
+        let mut recent = group
+            .failed_targets()
+            .filter(|(.., it)| now.since(it.at) < RECENT);
+        let (port, target, failure) = recent.next()?;
+        let (title, target) = (group.title(), &target.configured);
+        let what = if failure.is_silence() {
+            "does not answer"
+        } else {
+            "refuses"
+        };
+        let more = match recent.count() as u64 {
+            0 => String::new(),
+            count => format!("; {} too", counted(count, "other port")),
+        };
+        Some(format!(
+            "{title}: {target} {what} the clients of port {port}: {}{more}",
+            failure.error
+        ))
+    };
+    limited(
+        generation.groups.iter().filter_map(line),
+        |line| line,
+        "groups fail their clients",
+    )
 }
 
 /// Host names of targets that have never had an address.

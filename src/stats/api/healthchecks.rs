@@ -68,7 +68,7 @@ pub struct Check {
     pub timeout_seconds: f64,
     /// How many failures in a row make a target failing.
     pub fall: u32,
-    /// How many successes in a row make a target passing.
+    /// How many successes in a row make a target passing; 0 for `"manual"`.
     pub rise: u32,
     /// The group's status while the check is failing.
     #[cfg_attr(test, schema(example = "Disabled"))]

@@ -9,7 +9,7 @@ use tcpffee_raft::ids::{Index, NodeId};
 use super::ops::{
     Discovered, GroupName, HealthStatus, Logged, LoggedOrder, MemberConfig, StickTableFull,
 };
-use crate::config::{GroupId, ServiceId};
+use crate::config::{BackupRank, GroupId, ServiceId};
 use crate::groups::saved_groups::Label;
 use crate::groups::{Status, StickId};
 
@@ -31,7 +31,9 @@ pub(crate) struct Agreed {
     pub groups: BTreeMap<StickId, AgreedGroup>,
     /// The members that have sent their configuration.
     pub members: BTreeMap<NodeId, AgreedMember>,
-    /// The groups that the log keeps out by an order of an operator.
+    /// The backups that come after others.
+    pub backup_ranks: BTreeMap<StickId, BackupRank>,
+    /// The groups that the log keeps out by an order of an operator. Holds are not among them.
     pub ordered: BTreeMap<StickId, Status>,
     /// The status of groups by their health checks.
     pub health_statuses: Vec<HealthStatus>,

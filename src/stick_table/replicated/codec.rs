@@ -8,6 +8,7 @@ mod values;
 use bytes::{BufMut, Bytes};
 use tcpffee_raft::ids::{Index, NodeId};
 
+use super::ops::GroupOrder;
 use super::ops::{AssignedEntry, Batch, BatchResult, Claim, ClientKey, Op, Outcome};
 use crate::groups::StickId;
 use crate::stick_table::question::Question;
@@ -86,6 +87,10 @@ fn put_op(out: &mut Vec<u8>, op: &Op) {
         Op::AssignUnanswered { client, group } => put_assign(out, 16, client, *group),
         Op::Move { key, version, to } => {
             entry(out, 2, key, *version);
+            put_varint(out, to.0.into());
+        }
+        Op::FailOver { key, version, to } => {
+            entry(out, 38, key, *version);
             put_varint(out, to.0.into());
         }
         Op::GiveUp { key, version } => entry(out, 3, key, *version),
@@ -173,13 +178,14 @@ fn put_op(out: &mut Vec<u8>, op: &Op) {
             put_varint(out, expires.0);
         }
         Op::Order { order, number } => {
-            out.put_u8(21);
+            out.put_u8(if order.is_hold { 37 } else { 21 });
             put_order(out, *order);
             put_varint(out, number.0.into());
         }
         Op::DerivedOrder { order, seen } => {
             out.put_u8(36);
             put_order(out, *order);
+            out.put_u8(order.is_hold.into());
             put_varint(out, seen.0);
         }
         Op::Witness => out.put_u8(22),
@@ -347,8 +353,11 @@ fn get_op(reader: &mut Reader<'_>) -> Result<Op> {
             serial: reader.varint()?,
             expires: get_time(reader)?,
         },
-        21 => Op::Order {
-            order: get_order(reader)?,
+        kind @ (21 | 37) => Op::Order {
+            order: GroupOrder {
+                is_hold: kind == 37,
+                ..get_order(reader)?
+            },
             number: get_group_id(reader)?,
         },
         22 => Op::Witness,
@@ -401,9 +410,17 @@ fn get_op(reader: &mut Reader<'_>) -> Result<Op> {
             Op::SetConfig(config)
         }
         35 => Op::Starting(reader.flag()?),
-        36 => Op::DerivedOrder {
-            order: get_order(reader)?,
-            seen: get_index(reader)?,
+        36 => {
+            let (order, is_hold) = (get_order(reader)?, reader.flag()?);
+            Op::DerivedOrder {
+                order: GroupOrder { is_hold, ..order },
+                seen: get_index(reader)?,
+            }
+        }
+        38 => Op::FailOver {
+            key: get_key(reader)?,
+            version: get_index(reader)?,
+            to: get_group_id(reader)?,
         },
         other => return Err(Malformed::UnknownKind(other)),
     })

@@ -7,6 +7,7 @@ use std::net::IpAddr;
 
 use tcpffee_raft::ids::{Index, LogTime, NodeId};
 
+use crate::config::BackupRank;
 use crate::config::{MAX_SLICE_END, ServiceId};
 use crate::groups::saved_groups::Label;
 use crate::groups::{Status, StickId};
@@ -59,6 +60,10 @@ pub(super) const STARTS: u16 = 4;
 /// Since this version a node states its groups with their identities, and without operators' orders. The
 /// log applies those itself, and takes [`Op::DerivedOrder`].
 pub(crate) const APPLIED_ORDERS: u16 = 4;
+
+/// Since this version the log takes [`Op::FailOver`], knows the ranks of backups, and tells holds from
+/// operators' orders.
+pub(crate) const FAILOVERS: u16 = 4;
 
 /// Nodes before this version hash the number of a group when they are alone.
 pub(super) const HASHED_STICK_IDS: u16 = 4;
@@ -260,6 +265,15 @@ pub(crate) enum Op {
         /// Even with open connections, which stay where they are.
         at_once: bool,
     },
+    /// Gives a client another group, as its next connection would, if it has to leave its own.
+    FailOver {
+        /// The entry's key.
+        key: Key,
+        /// The entry's version.
+        version: Index,
+        /// Its group from now on.
+        to: StickId,
+    },
     /// The addresses that this node has groups for by `discover`.
     Discovered(Vec<Discovered>),
     /// For each service of this node, a hash of the settings that make its keys.
@@ -324,6 +338,8 @@ pub struct GroupOrder {
     pub(crate) status: Option<Status>,
     /// The order of `--keep`, which applies when a plain one ends.
     pub(crate) lasting: Option<Status>,
+    /// A check with `rise = "manual"` has given the lasting order.
+    pub(crate) is_hold: bool,
 }
 
 impl GroupOrder {
@@ -333,11 +349,15 @@ impl GroupOrder {
             group,
             status: lasting,
             lasting,
+            is_hold: false,
         }
     }
 
     pub(crate) fn without_plain(self) -> GroupOrder {
-        GroupOrder::lasting(self.group, self.lasting)
+        GroupOrder {
+            status: self.lasting,
+            ..self
+        }
     }
 
     pub(crate) fn keeps_out(self) -> bool {
@@ -380,6 +400,8 @@ impl Op {
             Op::AssignUnanswered { .. } | Op::RenewUnanswered { .. } => UNANSWERED_CLIENTS,
             Op::Exchanged { .. } => EXCHANGES,
             Op::Starting(_) => STARTS,
+            Op::FailOver { .. } => FAILOVERS,
+            Op::Order { order, .. } if order.is_hold => FAILOVERS,
             Op::DerivedOrder { .. } => APPLIED_ORDERS,
             Op::SetConfig(config) if config.has_identities() => APPLIED_ORDERS,
             Op::Claim(_) | Op::Claiming(_) | Op::Expire { .. } => CLAIMS,
@@ -407,10 +429,15 @@ impl Op {
         match self {
             op if op.version() <= known => Some(op),
             Op::AssignUnanswered { client, group } => Some(Op::Assign { client, group }),
-            Op::DerivedOrder { order, .. } if known >= ORDERS => Some(Op::Order {
-                order,
-                number: NO_GROUP,
-            }),
+            Op::DerivedOrder { order, .. } | Op::Order { order, .. } if known >= ORDERS => {
+                Some(Op::Order {
+                    order: GroupOrder {
+                        is_hold: false,
+                        ..order
+                    },
+                    number: NO_GROUP,
+                })
+            }
             Op::Claim(claim) => Some(Op::Assign {
                 client: ClientKey::Key(claim.key),
                 group: Some(claim.group),
@@ -452,6 +479,7 @@ impl Op {
             | Op::Unreached { key, .. }
             | Op::Expire { key, .. }
             | Op::Leave { key, .. }
+            | Op::FailOver { key, .. }
             | Op::Place { key, .. }
             | Op::Ask {
                 question: Question::Elsewhere { key, .. },
@@ -523,6 +551,8 @@ pub(crate) struct MemberGroup {
     pub weight: u32,
     /// Gets new clients only while no other group is Up.
     pub backup: bool,
+    /// Its place among the backups. Only a group with an identity has one.
+    pub backup_rank: BackupRank,
 }
 
 /// The status of a group by its health checks.

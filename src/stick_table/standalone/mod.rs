@@ -36,7 +36,8 @@ use crate::groups::{Group, GroupRegistry, Groups, StickId};
 use crate::net::address::Port;
 use crate::util::clock::Millis;
 
-use super::balance::{Balancer, awaits_first_checks, is_outranked};
+use super::balance::Balancer;
+use super::candidates::{awaits_first_checks, is_outranked};
 use super::counts::{Counts, GroupCounts};
 use super::listing::{ListedEntry, Moment, Shard as _, Sharded};
 use super::store::{KeyHasher, SHARDS, StoredEntry, shard_of};
@@ -307,7 +308,7 @@ impl Table {
             matches!(request.client, Client::Key(_))
                 && entry.state == EntryState::Active
                 && (entry.open == 0 || group.settings.service.has_shared_keys())
-                && is_outranked(request.groups, group, request.port, entry.key())
+                && is_outranked(request.groups, group, request.port, entry.key(), now)
         };
         if let Some(group) =
             usable(request.groups, entry.group).filter(|it| is_valid && !leaves(it))

@@ -1,4 +1,4 @@
-//! An operator removes an entry, or gives a client a group.
+//! Changes without a connection: an entry is removed, or a client gets another group.
 
 use std::sync::atomic::Ordering;
 
@@ -28,6 +28,34 @@ impl Table {
         }
         self.discard(&mut shard, slot);
         Some(removed)
+    }
+
+    /// Gives a client the group `to`, if it still has `from`. Open connections keep it there, unless that
+    /// group `is_disabled`.
+    pub(crate) fn fail_over(
+        &self,
+        key: KeyRef<'_>,
+        (from, to): (StickId, StickId),
+        is_disabled: bool,
+        now: Millis,
+    ) {
+        let ip_hash = self.hasher.ip(key.ip);
+        let mut shard = self.shards[shard_of(ip_hash)].lock();
+        let now = shard.advance(now);
+        let has_to_leave = |&slot: &u32| {
+            let entry = &shard.store[slot];
+            entry.group == from
+                && entry.state == EntryState::Active
+                && (is_disabled || entry.open == 0)
+        };
+        let Some(slot) = shard.store.find(ip_hash, key).filter(has_to_leave) else {
+            return;
+        };
+        self.discard(&mut shard, slot);
+        self.count_entry(to, Visits::Regular);
+        shard.restore(ip_hash, key, to, Visits::Regular, now);
+        shard.counts.reassignments += 1;
+        self.journal(shard);
     }
 
     /// Gives a client the group with this stick id. Connections that are being made to another group ask

@@ -304,7 +304,7 @@ fn new_clients_go_to_groups_that_have_passed_or_wait_for_first_results() {
         for (group, result) in groups.iter().zip(results) {
             group.health.set_first_check(result);
         }
-        let found: Vec<u32> = candidates_for(&groups, PORT, key(1), &[])
+        let found: Vec<u32> = candidates_for(&groups, PORT, key(1), &[], Millis(0))
             .iter()
             .map(|it| it.id.0)
             .collect();

@@ -5,7 +5,9 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
-use crate::config::{Balance, GroupId, GroupSettings, ProcessSettings, StickTableFull, valid};
+use crate::config::{
+    BackupRank, Balance, GroupId, GroupSettings, ProcessSettings, StickTableFull, valid,
+};
 use crate::groups::{Group, GroupRegistry, Groups, SharedStatus, Status, StickId, Target};
 use crate::net::address::Port;
 use crate::util::clock::Millis;
@@ -95,7 +97,7 @@ impl Cluster {
             weight: wanted.weight,
             drain: wanted.status == Status::Draining,
             disabled: wanted.status == Status::Disabled,
-            backup: wanted.backup,
+            backup: BackupRank(wanted.backup.into()),
             ..(*PLAIN.groups[0]).clone()
         });
         let address = |port: Port| {

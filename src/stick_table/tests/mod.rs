@@ -4,6 +4,7 @@ pub mod fixtures;
 
 mod balance;
 mod bounds;
+mod candidates;
 mod life;
 mod model;
 mod threads;

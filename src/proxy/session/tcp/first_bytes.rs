@@ -201,6 +201,10 @@ impl Session<Tcp> {
             return self.route(cx);
         }
         cx.counters().slice_timeouts.add(1);
+        if self.config().strict_clients {
+            let why = "its key has not come within first_message_timeout (strict_clients)";
+            return Err(self.refuse_because(cx, End::NoGroup, &why));
+        }
         if let Some(left_out) = SLICE_LATE.admit(cx.now) {
             let client = self.client_address;
             log::info!(

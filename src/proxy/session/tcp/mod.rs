@@ -26,6 +26,7 @@ use crate::proxy::decide::silence::PROBE_INTERVAL;
 use crate::proxy::generation::ServiceView;
 use crate::proxy::sockets::connector::{self, Source, Started};
 use crate::proxy::sockets::direction::Direction;
+use crate::proxy::sockets::direction::Flow;
 use crate::proxy::sockets::listener::set_keepalive;
 use crate::proxy::sockets::stream::{Stream, Watch};
 use crate::proxy::upstream::Upstream;
@@ -345,6 +346,12 @@ impl Transport for Tcp {
         if let State::Own(Stage::Relaying(relay)) = &mut session.state {
             relay.has_keepalive = true;
         }
+    }
+
+    fn is_closed_by_server(session: &Session<Tcp>) -> bool {
+        let target = session.target.as_ref();
+        session.transport.to_client.flow != Flow::Open
+            || target.is_some_and(|it| it.end_in_sight || it.is_reset)
     }
 
     fn server_state(session: &Session<Tcp>, _: Millis) -> PeerState {

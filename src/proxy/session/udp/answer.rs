@@ -66,6 +66,13 @@ impl Session<Udp> {
 
     /// The server has not refused the first datagrams.
     pub(super) fn end_trial(&mut self, cx: &Context, next: Phase) {
+        // A server that never answers can show in no other way that it is back.
+        if self.transport.server.phase == Phase::Trial
+            && self.transport.server.responses.is_none()
+            && let Some(upstream) = self.upstream(&self.generation)
+        {
+            upstream.group.note_success(upstream.target, cx.now);
+        }
         self.transport.server.phase = next;
         self.transport.server.may_lack_header = false;
         if !self.keeps_copies(cx) {
@@ -100,6 +107,7 @@ impl Session<Udp> {
         let Some(upstream) = self.upstream(&generation) else {
             return;
         };
+        upstream.group.note_success(upstream.target, cx.now);
         upstream.target.state.udp.note_answer(cx.now);
         upstream.group.counters.udp_answer.note(cx.now);
         if let Some(address) = self.address().filter(|_| self.claim.is_none() && !is_last) {
@@ -108,6 +116,28 @@ impl Session<Udp> {
             if self.claim.is_some() {
                 self.hasten_timer(cx);
             }
+        }
+    }
+
+    /// A session has had no answer. With `udp_responses` that counts as a failed connect after `patience`,
+    /// unless the target has answered others.
+    pub(super) fn note_no_answer(&self, cx: &Context, patience: Duration) {
+        let (server, port) = (&self.transport.server, self.listened());
+        let Some(upstream) = self.upstream(&self.generation) else {
+            return;
+        };
+        let (group, began) = (upstream.group, server.exchange.connected());
+        if server.responses.is_none() || !server.exchange.has_sent() {
+            return;
+        }
+        let is_known = group
+            .failure_at(port)
+            .is_some_and(|it| it.at >= began + patience);
+        if began + patience <= cx.now
+            && upstream.target.state.udp.answered_at() < Some(began)
+            && !is_known
+        {
+            group.note_failure(port, Errno::TIMEDOUT, began, cx.now);
         }
     }
 
@@ -168,7 +198,7 @@ impl Session<Udp> {
             self.stop_forwarding(cx);
             return self.address_failed(cx, &upstream, Fault::Target(error));
         }
-        Self::target_failed(cx, &upstream, &attempt.endpoint, error);
+        self.target_failed(cx, &upstream, error);
         // The network may recover, and the server knows the session by its port.
         let is_unreachable = matches!(error, Errno::HOSTUNREACH | Errno::NETUNREACH);
         if !(is_from_network && is_unreachable && upstream.target.addresses().len() == 1) {

@@ -37,6 +37,9 @@ impl Session<Udp> {
         if !self.is_forwarding() {
             return Ok(());
         }
+        if !flow.is_established {
+            self.note_no_answer(cx, flow.connect_timeout.min(flow.udp_timeout));
+        }
         if self.carry_out(cx, &flow)?
             && let FlowStep::Confirm { keeps } = flow.judge(cx.now)
         {
@@ -275,9 +278,9 @@ impl Session<Udp> {
     fn can_leave(&self, cx: &Context, group: &Group, is_movable: bool) -> bool {
         let passed_over = [&self.tried[..], &[group.stick_id]].concat();
         self.may_ask(cx)
-            && (is_movable || group.intended_status() == Status::Up)
+            && (is_movable || group.status_without_hold() == Status::Up)
             && !self
-                .candidates(&cx.generation.groups, &passed_over)
+                .candidates(&cx.generation.groups, &passed_over, cx.now)
                 .is_empty()
     }
 

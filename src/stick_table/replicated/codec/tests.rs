@@ -3,6 +3,7 @@ use proptest::prelude::*;
 use tcpffee_raft::ids::{Index, LogTime, NodeId};
 
 use super::*;
+use crate::config::BackupRank;
 use crate::config::ServiceId;
 use crate::groups::saved_groups::Label;
 use crate::groups::{Status, StickId};
@@ -67,6 +68,7 @@ fn member_configs() -> impl Strategy<Value = MemberConfig> {
                 status,
                 weight,
                 backup,
+                backup_rank: BackupRank(identity.map_or(0, |it| it as u8)),
             })
             .collect();
         MemberConfig {
@@ -153,6 +155,7 @@ fn ops() -> impl Strategy<Value = Op> {
             version,
             at_once
         }),
+        (named(), group_ids()).prop_map(|((key, version), to)| Op::FailOver { key, version, to }),
         prop::collection::vec(discovered(), 0..4).prop_map(Op::Discovered),
         (any::<u32>(), numbers())
             .prop_map(|(id, hash)| Op::ServiceKeys(vec![(ServiceId(id), hash)])),
@@ -210,10 +213,13 @@ fn claims() -> impl Strategy<Value = Claim> {
 
 fn orders() -> impl Strategy<Value = GroupOrder> {
     let maybe = || prop::option::of(statuses());
-    (numbers(), maybe(), maybe()).prop_map(|(group, status, lasting)| GroupOrder {
-        group,
-        status,
-        lasting,
+    (numbers(), maybe(), maybe(), any::<bool>()).prop_map(|(group, status, lasting, is_hold)| {
+        GroupOrder {
+            is_hold,
+            group,
+            status,
+            lasting,
+        }
     })
 }
 
@@ -337,6 +343,7 @@ fn duplicate_and_unordered_groups_are_refused() {
         status: Status::Up,
         weight: 1,
         backup: false,
+        backup_rank: Default::default(),
     };
     for ids in [[1, 1], [2, 1]] {
         let mut out = Vec::new();
@@ -363,6 +370,7 @@ fn the_commands_of_the_largest_file_fit_into_the_log() {
         status: Status::Up,
         weight: u32::MAX,
         backup: false,
+        backup_rank: Default::default(),
     };
     let config = MemberConfig {
         groups: ids().map(group).collect(),

@@ -6,6 +6,7 @@ use bytes::BufMut;
 use tcpffee_raft::ids::{Index, LogTime};
 
 use super::{MAX_GROUPS, Result};
+use crate::config::BackupRank;
 use crate::config::{MAX_SLICE_END, ServiceId};
 use crate::groups::saved_groups::Label;
 use crate::groups::{Status, StickId};
@@ -93,6 +94,7 @@ pub(in super::super) fn get_order(reader: &mut Reader<'_>) -> Result<GroupOrder>
         group: reader.u64()?,
         status: reader.option(get_status)?,
         lasting: reader.option(get_status)?,
+        is_hold: false,
     })
 }
 
@@ -134,6 +136,7 @@ pub(in super::super) fn get_member_config(reader: &mut Reader<'_>) -> Result<Mem
             status: get_status(reader)?,
             weight: reader.varint32()?,
             backup: reader.flag()?,
+            backup_rank: BackupRank::default(),
         })
     })?;
     if !groups.is_sorted_by(|one, next| one.id < next.id) {
@@ -149,7 +152,10 @@ pub(in super::super) fn get_member_config(reader: &mut Reader<'_>) -> Result<Mem
 
 pub(in super::super) fn put_identities(out: &mut Vec<u8>, config: &MemberConfig) {
     for group in &config.groups {
-        put_option(out, group.identity, BufMut::put_u64_le);
+        put_option(out, group.identity, |out, identity| {
+            out.put_u64_le(identity);
+            out.put_u8(group.backup_rank.0);
+        });
     }
 }
 
@@ -159,6 +165,9 @@ pub(in super::super) fn get_identities(
 ) -> Result<()> {
     for group in &mut config.groups {
         group.identity = reader.option(Reader::u64)?;
+        if group.identity.is_some() {
+            group.backup_rank = BackupRank(reader.u8()?);
+        }
     }
     Ok(())
 }

@@ -8,6 +8,7 @@ use tcpffee_raft::ids::{Index, LogTime, NodeId};
 use tcpffee_raft::membership::{Member, Membership, Role};
 use tcpffee_raft::wire::source::Source;
 
+use crate::config::BackupRank;
 use crate::config::ServiceId;
 use crate::groups::saved_groups::Label;
 use crate::groups::{Status, StickId};
@@ -114,6 +115,7 @@ impl<'a> Generator<'a> {
             status: Status::Up,
             weight: 1,
             backup: false,
+            backup_rank: Default::default(),
         };
         let config = MemberConfig {
             expiration_ms: 400,
@@ -223,6 +225,7 @@ impl<'a> Generator<'a> {
                     group: self.group().0.into(),
                     status: self.maybe(Self::status),
                     lasting: self.maybe(Self::status),
+                    is_hold: self.source.byte() >= 192,
                 };
                 match self.source.byte() {
                     back @ ..64 => Op::DerivedOrder {
@@ -249,7 +252,11 @@ impl<'a> Generator<'a> {
                 ip: self.ip().ip(),
                 seen: self.version(),
             },
-            43 | 44 => {
+            43 => {
+                let ((key, version), to) = (self.known_entry(), self.group());
+                Op::FailOver { key, version, to }
+            }
+            44 => {
                 let (key, version) = self.known_entry();
                 let at_once = self.source.byte().is_multiple_of(2);
                 Op::Leave {
@@ -347,12 +354,14 @@ impl<'a> Generator<'a> {
     }
 
     fn member_group(&mut self, id: StickId) -> MemberGroup {
+        let identity = self.maybe(|it| it.group().0.into());
         MemberGroup {
             id,
-            identity: self.maybe(|it| it.group().0.into()),
+            identity,
             status: self.status(),
             weight: u32::from(self.source.byte()),
             backup: self.source.byte() >= 250,
+            backup_rank: BackupRank(identity.map_or(0, |_| self.source.byte() % 3)),
         }
     }
 

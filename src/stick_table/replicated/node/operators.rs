@@ -7,12 +7,14 @@ use std::time::Duration;
 
 use tcpffee_raft::ids::NodeId;
 
+use super::Phase;
 use super::context::Context;
 use super::fallback::Fallback;
 use super::proposals::{POLL_INTERVAL, Proposer, Sending};
 use crate::groups::StickId;
 use crate::stick_table::question::Question;
-use crate::stick_table::replicated::ops::{Op, Outcome, QUESTIONS};
+use crate::stick_table::replicated::ops::{FAILOVERS, Op, Outcome, QUESTIONS};
+use crate::stick_table::replicated::replica::HELD;
 use crate::stick_table::{Client, Key};
 
 /// How long an operator waits for the log's answer.
@@ -177,6 +179,41 @@ impl Operators {
                 ),
             }
         }
+    }
+
+    /// The operations that give a client the group `to` in place of `from`, if it has to leave that group.
+    /// A node that is alone does it at once. `is_disabled`: open connections do not keep the client there.
+    pub fn fail_over(
+        &self,
+        key: &Key,
+        (from, to): (StickId, StickId),
+        is_disabled: bool,
+    ) -> Vec<Op> {
+        if self.cx.phase.get() == Phase::Alone {
+            self.fallback
+                .fail_over_alone(key.as_ref(), (from, to), is_disabled);
+            return Vec::new();
+        }
+        let may_ask = self.cx.has_lease()
+            && self.cx.replica.version() >= FAILOVERS
+            && self.fallback.unclaimed(Client::Key(key.as_ref())).is_none();
+        let seen = self.cx.replica.stick(key.as_ref());
+        let seen =
+            seen.filter(|it| may_ask && it.group == from && (is_disabled || it.expires != HELD));
+        let Some(version) = seen.map(|it| it.version) else {
+            return Vec::new();
+        };
+        let key = || key.clone();
+        let unreached = (!is_disabled).then(|| Op::Unreached {
+            key: key(),
+            version,
+        });
+        let fail_over = Op::FailOver {
+            key: key(),
+            version,
+            to,
+        };
+        unreached.into_iter().chain([fail_over]).collect()
     }
 
     /// Whether all nodes understand questions.

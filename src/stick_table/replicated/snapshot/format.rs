@@ -143,6 +143,12 @@ fn put_header_parts(
                     put_identities(out, config);
                 }
             }
+            out.extend(
+                agreement
+                    .orders
+                    .values()
+                    .map(|it| u8::from(it.order.is_hold)),
+            );
         }
     });
 }
@@ -179,6 +185,9 @@ pub(super) fn get_header(bytes: &[u8], format: u8) -> Result<Header> {
             if let Some(config) = &mut member.config {
                 get_identities(&mut reader, Arc::make_mut(config))?;
             }
+        }
+        for logged in header.agreement.orders.values_mut() {
+            logged.order.is_hold = reader.flag()?;
         }
     }
     reader.finish()?;

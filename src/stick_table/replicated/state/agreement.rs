@@ -7,14 +7,14 @@ use std::sync::Arc;
 use tcpffee_raft::ids::{Index, NodeId};
 
 use super::entries::Entries;
-use crate::config::ServiceId;
-use crate::groups::{Status, StickId, override_reason};
+use crate::config::{BackupRank, ServiceId};
+use crate::groups::{HOLD_REASON, Status, StickId, override_reason};
 use crate::stick_table::replicated::agreed::{
     Addresses, Agreed, AgreedGroup, AgreedMember, Labels, MAX_FENCES, Roles,
 };
 use crate::stick_table::replicated::history::StatusHistory;
 use crate::stick_table::replicated::ops::{
-    Discovered, HealthStatus, LoggedOrder, MemberConfig, StickTableFull,
+    Discovered, GroupOrder, HealthStatus, LoggedOrder, MemberConfig, StickTableFull,
 };
 
 /// One member of the cluster.
@@ -58,6 +58,26 @@ pub(in super::super) struct Unusable {
     pub since: Index,
     /// Every node knows, so its clients may get another group.
     pub passed: bool,
+}
+
+/// Who has given an order, and for how long.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum OrderKind {
+    Hold,
+    Plain,
+    Lasting,
+}
+
+impl OrderKind {
+    fn of(order: GroupOrder) -> OrderKind {
+        if order.is_plain() {
+            OrderKind::Plain
+        } else if order.is_hold {
+            OrderKind::Hold
+        } else {
+            OrderKind::Lasting
+        }
+    }
 }
 
 /// The settings in force; `None` before any member has sent its configuration.
@@ -159,7 +179,12 @@ impl Agreement {
                 .map(|(&id, group)| (id, group.agreed.clone()))
                 .collect(),
             members: members.collect(),
-            ordered: self.ordered().map(|(id, order)| (id, order.0)).collect(),
+            backup_ranks: self.backup_ranks(),
+            ordered: self
+                .ordered()
+                .filter(|(_, order)| order.1 != OrderKind::Hold)
+                .map(|(id, order)| (id, order.0))
+                .collect(),
             health_statuses: self.health_statuses.clone(),
             fences: self.fences(entries),
         }
@@ -190,15 +215,25 @@ impl Agreement {
         }
     }
 
-    /// The groups that operators keep out: the status, and whether the order is a lasting one.
-    fn ordered(&self) -> impl Iterator<Item = (StickId, (Status, bool))> {
+    /// The ranks above 1. While files differ, that of a majority applies, or else the lowest.
+    fn backup_ranks(&self) -> BTreeMap<StickId, BackupRank> {
+        let backups = self.groups.iter().filter(|(_, it)| it.agreed.backup);
+        let ranks = backups.filter_map(|(&id, _)| {
+            let ranks = Values::of(&self.members, |config| Some(config.group(id)?.backup_rank));
+            Some((id, ranks.majority().or(ranks.smallest)?))
+        });
+        ranks.filter(|(_, rank)| rank.0 > 1).collect()
+    }
+
+    /// The groups that orders keep out.
+    fn ordered(&self) -> impl Iterator<Item = (StickId, (Status, OrderKind))> {
         let mut ordered = BTreeMap::new();
         if self.orders.values().any(|it| it.order.keeps_out()) {
             let configs = present_configs(&self.members);
             for group in configs.iter().flat_map(|(_, config)| &config.groups) {
                 let logged = group.identity.and_then(|it| self.orders.get(&it));
                 if let Some(order) = logged.map(|it| it.order).filter(|it| it.keeps_out()) {
-                    let order = (order.status.unwrap_or(Status::Up), !order.is_plain());
+                    let order = (order.status.unwrap_or(Status::Up), OrderKind::of(order));
                     let worst = ordered.entry(group.id).or_insert(order);
                     *worst = order.max(*worst);
                 }
@@ -309,7 +344,7 @@ impl Agreement {
         &self,
         id: StickId,
         configs: &[(NodeId, Arc<MemberConfig>)],
-        order: Option<(Status, bool)>,
+        order: Option<(Status, OrderKind)>,
         by_checks: Option<&HealthStatus>,
     ) -> AgreedGroup {
         let (mut by_members, mut by): (_, Vec<NodeId>) = (Status::Up, Vec::new());
@@ -329,7 +364,7 @@ impl Agreement {
         let weight = Values::of(&self.members, |config| Some(config.group(id)?.weight));
         let backup = Values::of(&self.members, |config| Some(config.group(id)?.backup));
         let before = self.groups.get(&id).map(|group| &group.agreed);
-        let (by_order, is_lasting) = order.unwrap_or((Status::Up, false));
+        let (by_order, kind) = order.unwrap_or((Status::Up, OrderKind::Plain));
         let (status, reason) = if lacking.len() == configs.len() {
             let reason = "gone: no node has it in its file".to_owned();
             (Status::Disabled, reason)
@@ -343,7 +378,10 @@ impl Agreement {
             let reason = match status {
                 Status::Up => String::new(),
                 _ if checks == status => by_checks.map_or_else(String::new, |v| v.reason.clone()),
-                _ if by_order == status => override_reason(status, is_lasting).to_owned(),
+                _ if by_order == status && kind == OrderKind::Hold => HOLD_REASON.to_owned(),
+                _ if by_order == status => {
+                    override_reason(status, kind == OrderKind::Lasting).to_owned()
+                }
                 _ if by_members == status => format!("{status} on {}", some_of(&by)),
                 _ => format!("missing from the file of {}", some_of(&lacking)),
             };

@@ -197,6 +197,7 @@ impl TableState {
                 version,
                 at_once,
             } => self.leave(now, &key, version, at_once),
+            Op::FailOver { key, version, to } => self.fail_over(now, sender, &key, version, to),
             Op::Discovered(found) => self.set_discovered(now, sender, found),
             Op::ServiceKeys(keys) => self.announce(from, |it| it.service_keys = keys.into()),
             Op::Place { key, group, close } => self.place(now, sender, &key, group, close),

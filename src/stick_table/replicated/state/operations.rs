@@ -296,6 +296,34 @@ impl TableState {
         })
     }
 
+    /// Gives a client that has to leave its group another one, without a connection.
+    pub(super) fn fail_over(
+        &mut self,
+        now: Now,
+        sender: Sender,
+        key: &Key,
+        version: Index,
+        to: StickId,
+    ) -> Outcome {
+        if !sender.is_current || !self.agreement.takes_new(to) {
+            return Outcome::Stale;
+        }
+        self.with_entry(key, |state, shard, at, slot| {
+            let entry = shard.entry(slot);
+            if entry.version != version {
+                return Outcome::Stale;
+            }
+            let Standing::Free { has_expired: false } = state.standing(entry, Some(to), now.time)
+            else {
+                return Outcome::Fenced;
+            };
+            state.reassign(shard, at, slot, (now, sender), (to, Visits::Regular));
+            state.entries.change(shard, at, slot, Entry::activate);
+            state.entries.counts.reassignments += 1;
+            Outcome::Done
+        })
+    }
+
     /// None of the node's connections with the entry was established.
     pub(super) fn give_up(&mut self, sender: Sender, key: &Key, version: Index) -> Outcome {
         if !sender.is_current {

@@ -168,6 +168,24 @@ impl Fallback {
         self.table.remove_stick(key.as_ref(), now);
     }
 
+    /// [`Table::fail_over`] for a node that serves alone.
+    pub(in super::super) fn fail_over_alone(
+        &self,
+        key: KeyRef<'_>,
+        groups: (StickId, StickId),
+        is_disabled: bool,
+    ) {
+        let now = self.cx.runtime.running_time();
+        let (ip_hash, mut shard) = self.records.lock_shard(key);
+        if let Some(slot) = shard.find(ip_hash, key) {
+            self.link(&mut shard, slot, now);
+        }
+        if let Some((known, visits)) = self.replace(&mut shard, key) {
+            self.table.add_known(key, known, visits, now);
+        }
+        self.table.fail_over(key, groups, is_disabled, now);
+    }
+
     /// [`Table::place`] for a node that serves alone.
     pub fn place_alone(&self, key: KeyRef<'_>, group: StickId) -> bool {
         let (table, now) = (&self.table, self.cx.runtime.running_time());

@@ -12,7 +12,7 @@ use std::time::Duration;
 use tcpffee_raft::ids::Index;
 
 use crate::config::GroupId;
-use crate::groups::{Groups, StickId};
+use crate::groups::{Connecting, Groups, StickId};
 use crate::net::address::Port;
 use crate::stick_table::balance::Balancer;
 use crate::stick_table::replicated::ops::{
@@ -26,7 +26,7 @@ use super::context::Context;
 use super::fallback::{Claims, Fallback};
 use super::lock;
 use super::proposals::{Proposer, Purpose, QueuedOp};
-use super::records::{LookupKind, PendingLookup, Records, Shard, Waiter};
+use super::records::{LookupKind, PendingLookup, Proposed, Records, Shard, Waiter};
 use super::stats::count;
 
 /// Asks the log for the groups of connections.
@@ -82,6 +82,7 @@ impl Lookups {
             let at = (ask.port, ask.slot_in);
             self.choose_group(ask.groups, at, key, Some(ask.now))
         };
+        let group = proposed.as_ref().map(|it| it.group);
         record.lookups[kind as usize] = Some(PendingLookup {
             waiters: vec![waiter],
             proposed,
@@ -92,7 +93,7 @@ impl Lookups {
             return Route::Wait;
         }
         drop(shard);
-        self.queue_lookup(key.to_key(), kind, ask.port, proposed);
+        self.queue_lookup(key.to_key(), kind, ask.port, group);
         self.proposer.propose_queued();
         Route::Wait
     }
@@ -119,7 +120,7 @@ impl Lookups {
         at: (Port, Option<GroupId>),
         key: KeyRef<'_>,
         now: Option<Millis>,
-    ) -> Option<StickId> {
+    ) -> Option<Proposed> {
         let now = self.balancer.time(now);
         let balance = self.cx.policy.load().balance;
         // Another node may have served this client alone, and not have claimed it yet.
@@ -131,12 +132,15 @@ impl Lookups {
                 self.balancer.choose_as_alone(groups, at.0, key, now)?
             };
         group.counters.sticks.fetch_add(1, Ordering::Relaxed);
-        Some(group.stick_id)
+        Some(Proposed {
+            group: group.stick_id,
+            _connecting: Connecting::to(group),
+        })
     }
 
     /// The log has answered, or will not be asked: the proposed group no longer counts the extra stick.
-    fn settle_proposed(&self, proposed: Option<StickId>) {
-        if let Some(group) = proposed {
+    fn settle_proposed(&self, proposed: Option<Proposed>) {
+        if let Some(Proposed { group, .. }) = proposed {
             let counters = self.cx.registry.counters_of(group);
             counters.sticks.fetch_sub(1, Ordering::Relaxed);
         }
@@ -276,9 +280,9 @@ impl Lookups {
     /// Takes a lookup out of its record.
     fn take_lookup(&self, key: &Key, kind: LookupKind) -> Option<PendingLookup> {
         let (mut shard, slot) = self.records.find(key.as_ref())?;
-        let lookup = shard.record_mut(slot)?.lookups[kind as usize].take();
-        if let Some(lookup) = &lookup {
-            self.settle_proposed(lookup.proposed);
+        let mut lookup = shard.record_mut(slot)?.lookups[kind as usize].take();
+        if let Some(lookup) = &mut lookup {
+            self.settle_proposed(lookup.proposed.take());
         }
         shard.remove_if_unused(slot);
         lookup
@@ -300,7 +304,7 @@ impl Lookups {
     /// Defers a lookup that was taken out of its record.
     fn put_back(&self, key: &Key, kind: LookupKind, mut lookup: PendingLookup) {
         lookup.is_deferred = true;
-        lookup.proposed = None;
+
         let (mut shard, slot) = self.records.find_or_insert(key.as_ref());
         let Some(record) = shard.record_mut(slot) else {
             return;
@@ -345,6 +349,7 @@ impl Lookups {
             .cx
             .with_groups(|groups| self.choose_group(groups, at, key.as_ref(), None));
         let proposed = chosen.flatten();
+        let group = proposed.as_ref().map(|it| it.group);
         if proposed.is_none() && !self.may_have_entry(key) {
             for waiter in lookup.waiters {
                 self.cx.complete(waiter, Route::Refuse(Refusal::NoGroup));
@@ -366,7 +371,7 @@ impl Lookups {
             });
         }
         drop(shard);
-        self.queue_lookup(key.clone(), kind, port, proposed);
+        self.queue_lookup(key.clone(), kind, port, group);
     }
 
     /// Whether the log may have an entry for the key, so that a lookup without a group makes sense.

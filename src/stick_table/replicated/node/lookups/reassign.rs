@@ -112,7 +112,7 @@ impl Lookups {
             && !self.cx.uses_fallback()
             && seen.is_some_and(|seen| is_settled(&seen) && seen.expires != HELD)
             && self.is_dead(entry.group)
-            && !candidates_for(ask.groups, ask.port, key, tried).is_empty()
+            && !candidates_for(ask.groups, ask.port, key, tried, ask.now).is_empty()
     }
 
     /// Whether clients of a group may leave it because failing checks took it out.
@@ -144,7 +144,7 @@ impl Lookups {
             let record = self.records.find(key);
             record.is_some_and(|(shard, slot)| shard.entry(slot).is_some_and(|it| it.open > 0))
         };
-        let leaves = is_outranked(ask.groups, group, ask.port, key)
+        let leaves = is_outranked(ask.groups, group, ask.port, key, ask.now)
             && (at_once || (seen.expires != HELD && !is_open_here()));
         let leave = |key| Op::Leave {
             key,

@@ -11,6 +11,7 @@ use crossbeam_utils::CachePadded;
 use tcpffee_raft::ids::{Index, LogTime};
 
 use crate::config::GroupId;
+use crate::groups::Connecting;
 use crate::groups::StickId;
 use crate::net::address::Port;
 use crate::stick_table::index::SlotIndex;
@@ -104,7 +105,7 @@ impl Records {
 pub(super) struct PendingLookup {
     pub waiters: Vec<Waiter>,
     /// The group proposed for a new key. Until the answer, it counts one more stick.
-    pub proposed: Option<StickId>,
+    pub proposed: Option<Proposed>,
     /// The log could not answer yet: the lookup is to be sent again.
     pub is_deferred: bool,
 }
@@ -410,6 +411,13 @@ impl Shard {
             entry.may_be_unanswered = new.is_provisional;
         }
     }
+}
+
+/// The group that is proposed for a new key. Its load includes that client meanwhile.
+#[derive(Debug)]
+pub(super) struct Proposed {
+    pub group: StickId,
+    pub _connecting: Option<Connecting>,
 }
 
 #[cfg(test)]

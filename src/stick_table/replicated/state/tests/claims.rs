@@ -121,6 +121,7 @@ fn enable_overrides_what_a_dead_node_has_stated() {
     log.set_config(C, &config);
     assert!(!log.state.agreed().takes_new(StickId(1)));
     let order = GroupOrder {
+        is_hold: false,
         group: 77,
         status: Some(Status::Up),
         lasting: None,

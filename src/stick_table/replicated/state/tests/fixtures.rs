@@ -269,6 +269,7 @@ pub fn config_of(groups: &[u32]) -> MemberConfig {
         status: Status::Up,
         weight: 1,
         backup: false,
+        backup_rank: Default::default(),
     };
     MemberConfig {
         expiration_ms: EXPIRATION,

@@ -274,3 +274,28 @@ fn a_new_client_with_several_connects_leaves_a_dead_server() {
     log.all_checked();
     assert_eq!(log.given(B, &key(1), 2).group, StickId(2));
 }
+
+#[test]
+fn a_failover_without_a_connection_waits_as_long_as_a_connection_would() {
+    let mut log = TestLog::with_idle_checks(&config_of(&[1, 2, 3]));
+    visit(&mut log, &key(1));
+    let fail_over = |log: &mut TestLog, version, to| {
+        let (key, to) = (key(1), StickId(to));
+        log.op(B, Op::FailOver { key, version, to })
+    };
+    let first = log.look(&key(1)).unwrap().version;
+    assert_eq!(fail_over(&mut log, first, 2), Outcome::Fenced, "it is Up");
+    log.found(&[1], Status::Draining);
+    unreached(&mut log, &key(1));
+    assert_eq!(fail_over(&mut log, first, 2), Outcome::Fenced);
+    log.all_checked();
+    assert_eq!(fail_over(&mut log, first, 2), Outcome::Done);
+    let moved = log.look(&key(1)).unwrap();
+    assert_eq!((moved.group, moved.made_by), (StickId(2), None));
+    log.found(&[2], Status::Disabled);
+    assert_eq!(fail_over(&mut log, moved.version, 3), Outcome::Fenced);
+    log.passed();
+    assert_eq!(fail_over(&mut log, first, 3), Outcome::Stale, "it is late");
+    assert_eq!(fail_over(&mut log, moved.version, 3), Outcome::Done);
+    assert_eq!([1, 2, 3].map(|it| log.sticks(it)), [0, 0, 1]);
+}

@@ -268,6 +268,7 @@ impl Model {
             | Op::Order { .. }
             | Op::Witness
             | Op::Leave { .. }
+            | Op::FailOver { .. }
             | Op::Discovered(_)
             | Op::ServiceKeys(_)
             | Op::Place { .. }

@@ -72,6 +72,7 @@ fn statements() -> impl Strategy<Value = MemberConfig> {
                 status: status(number),
                 weight: 1,
                 backup: false,
+                backup_rank: Default::default(),
             };
             MemberConfig {
                 expiration_ms,

@@ -1,0 +1,165 @@
+//! Which groups take a new client after failed connects, and by `backup` and `clients`.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use rustix::io::Errno;
+
+use crate::config::{GroupId, valid};
+use crate::groups::{Group, GroupRegistry, SharedStatus, Status, StickId};
+use crate::net::address::Port;
+use crate::proxy::generation::Generation;
+use crate::stick_table::{ClientIp, KeyRef, candidates_for, is_outranked};
+use crate::util::clock::Millis;
+
+const PORT: Port = Port::Tcp(21);
+const CHECKED: &str = "healthchecks = [{}]";
+
+/// Groups 0, 1, … with these keys. Times are in seconds.
+struct File(Generation);
+
+impl File {
+    fn new(service: &str, groups: &[&str]) -> File {
+        let mut text = format!("ports = [21, '100-199']\nexpiration = 9\n{service}\n");
+        for (id, keys) in groups.iter().enumerate() {
+            text += &format!("[groups.{id}]\nportmap = '192.0.2.1{id}'\n{keys}\n");
+        }
+        let (registry, up) = (GroupRegistry::new(1), |_| Arc::new(SharedStatus::up()));
+        File(Generation::new(1, valid(&text), &registry, &up, &|_| {
+            Vec::new()
+        }))
+    }
+
+    fn group(&self, id: u32) -> &Group {
+        self.0.groups.get(GroupId(id)).unwrap()
+    }
+
+    fn fail(&self, id: u32, port: Port, error: Errno, second: u64) {
+        self.group(id)
+            .note_failure(port, error, at(second), at(second));
+    }
+
+    fn take_out(&self, id: u32) {
+        self.group(id).health.set(Status::Draining, "a test");
+    }
+
+    fn for_key(&self, key: KeyRef<'_>, port: Port, tried: &[u32], second: u64) -> Vec<u32> {
+        let tried = Vec::from_iter(tried.iter().copied().map(StickId));
+        let found = candidates_for(&self.0.groups, port, key, &tried, at(second));
+        found.iter().map(|it| it.id.0).collect()
+    }
+
+    fn candidates(&self, tried: &[u32], second: u64) -> Vec<u32> {
+        self.for_key(client("10.9.5.1", None), PORT, tried, second)
+    }
+}
+
+fn at(second: u64) -> Millis {
+    Millis(1_000 * second)
+}
+
+fn client<'k>(address: &str, name: Option<&'k str>) -> KeyRef<'k> {
+    KeyRef {
+        ip: ClientIp::new(address.parse::<IpAddr>().unwrap(), 128),
+        slice: name.map(str::as_bytes),
+    }
+}
+
+#[test]
+fn a_failed_target_is_avoided_until_one_client_has_tried_it_with_success() {
+    for (error, pause) in [(Errno::CONNREFUSED, 1), (Errno::TIMEDOUT, 10)] {
+        let file = File::new("", &["", CHECKED]);
+        let (group, due) = (file.group(1), 100 + pause);
+        file.fail(1, PORT, error, 100);
+        assert_eq!(file.candidates(&[], due - 1), [0]);
+        assert_eq!(file.candidates(&[], due), [0, 1]);
+        group.note_try(&group.targets()[&PORT], at(due));
+        assert_eq!(file.candidates(&[], due), [0], "one is trying");
+        group.note_success(&group.targets()[&PORT], at(due));
+        assert_eq!(file.candidates(&[], due), [0, 1]);
+        group.note_failure(PORT, Errno::TIMEDOUT, at(99), at(due));
+        assert_eq!(
+            file.candidates(&[], due),
+            [0, 1],
+            "an old connect has ended"
+        );
+    }
+}
+
+#[test]
+fn if_all_have_failed_all_are_tried_with_the_backups_last() {
+    let file = File::new("", &["", "", "backup = 2", "backup = true"]);
+    for (failed, left) in [(0, &[1][..]), (1, &[3]), (3, &[2]), (2, &[0, 1])] {
+        file.fail(failed, PORT, Errno::TIMEDOUT, 100);
+        assert_eq!(file.candidates(&[], 101), left);
+    }
+    assert_eq!(file.candidates(&[0, 1], 101), [3]);
+    assert_eq!(file.candidates(&[0, 1, 3], 101), [2]);
+}
+
+#[test]
+fn backups_wait_for_the_verdict_of_a_check_and_take_no_overflow() {
+    let file = File::new("", &["", CHECKED, "backup = true"]);
+    assert_eq!(file.candidates(&[0, 1], 100), [0; 0], "they are only full");
+    file.fail(0, PORT, Errno::CONNREFUSED, 100);
+    file.fail(1, PORT, Errno::CONNREFUSED, 100);
+    assert_eq!(file.candidates(&[], 100), [0, 1]);
+    assert_eq!(file.candidates(&[0, 1], 100), [0; 0]);
+    file.take_out(1);
+    assert_eq!(file.candidates(&[], 100), [2]);
+    let watched = "healthchecks = [{ fall_action = 'Up' }]";
+    let file = File::new("", &[watched, "backup = true"]);
+    file.fail(0, PORT, Errno::CONNREFUSED, 100);
+    assert_eq!(file.candidates(&[], 100), [1], "no verdict will come");
+}
+
+#[test]
+fn silence_at_a_port_of_a_range_concerns_the_range_and_no_single_port() {
+    let (file, key) = (File::new("", &["", ""]), client("10.9.5.1", None));
+    let of_ports = || [21, 100, 101].map(|it| file.for_key(key, Port::Tcp(it), &[], 100).len());
+    file.fail(0, Port::Tcp(100), Errno::CONNREFUSED, 100);
+    assert_eq!(of_ports(), [2, 1, 2]);
+    file.fail(0, Port::Tcp(100), Errno::TIMEDOUT, 100);
+    assert_eq!(of_ports(), [2, 1, 1]);
+    assert_eq!(file.group(0).failed_targets().count(), 0, "no warning");
+}
+
+#[test]
+fn failback_tries_a_failed_server_only_with_a_client_that_would_keep_its_backup() {
+    let leaves = |file: &File, from, second| {
+        let key = client("10.9.5.1", None);
+        is_outranked(&file.0.groups, file.group(from), PORT, key, at(second))
+    };
+    for (other, tries) in [("backup = 2", true), ("backup = 1", false)] {
+        let file = File::new("failback = true", &["", "backup = 1", other]);
+        assert!(leaves(&file, 1, 100));
+        file.fail(0, PORT, Errno::TIMEDOUT, 100);
+        assert_eq!([101, 110].map(|it| leaves(&file, 1, it)), [false, tries]);
+        assert_eq!(leaves(&file, 2, 101), tries, "to the earlier backup");
+    }
+}
+
+#[test]
+fn the_closest_entry_of_clients_wins_and_a_strict_one_has_no_stand_in() {
+    let lists = [
+        "git.lab.net",
+        "*.lab.net",
+        "*.net",
+        "10.9.5.0/24",
+        "10.9.0.0/16",
+    ];
+    let lists = lists.map(|it| format!("clients = '{it}'"));
+    let groups = Vec::from_iter(lists.iter().map(String::as_str).chain([""]));
+    let key = client("10.9.5.1", Some("git.lab.net"));
+    let service = "key = ['address', 'tls-server-name']";
+    let file = File::new(service, &groups);
+    for closest in 0..6 {
+        assert_eq!(file.for_key(key, PORT, &[], 100), [closest]);
+        file.take_out(closest);
+    }
+    let strict = File::new(&format!("{service}\nstrict_clients = true"), &groups);
+    strict.take_out(0);
+    assert_eq!(strict.for_key(key, PORT, &[], 100), [0; 0]);
+    let unlisted = client("10.1.1.1", Some("example.org"));
+    assert_eq!(strict.for_key(unlisted, PORT, &[], 100), [5]);
+}

@@ -1,0 +1,141 @@
+//! What follows a verdict of the health checks even if no client connects: a group with `rise = "manual"` gets
+//! its hold, and everybody gets another group.
+
+use std::collections::HashMap;
+use std::time::Duration;
+
+use super::Supervisor;
+use super::mode::Mode;
+use super::process::RunningProcess;
+use crate::config::{GroupSettings, ServiceId, ServiceSettings};
+use crate::groups::{Group, Groups, StickId};
+use crate::stick_table::replicated::node::Sending;
+use crate::stick_table::{Key, KeyParts, successor};
+use crate::util::event_log::EventKind;
+
+/// What the supervisor remembers about the services with `key = "everybody"`.
+#[derive(Debug, Default)]
+pub(super) struct Everybody {
+    /// Their groups at the last look.
+    groups: HashMap<ServiceId, StickId>,
+    /// In a cluster: their moves on the way to the log.
+    moves: Sending,
+}
+
+impl Supervisor {
+    /// Whether [`Supervisor::follow_verdicts`] may have work at any time.
+    pub(super) fn has_verdicts_to_follow(&self) -> bool {
+        let has_some = |group: &GroupSettings| {
+            group.healthchecks.iter().any(|it| it.rises_manually())
+                || (group.has_deciding_check() && self.is_for_everybody(&group.service))
+        };
+        self.proxy
+            .in_force()
+            .config
+            .groups
+            .iter()
+            .any(|it| has_some(it))
+    }
+
+    pub(super) fn follow_verdicts(&mut self) {
+        if !self.has_verdicts_to_follow() {
+            return;
+        }
+        // A disk that hangs is no reason for the watchdog to end the connections.
+        let _busy = self.watched.busy(Duration::MAX);
+        let process = RunningProcess {
+            proxy: &mut self.proxy,
+            health: &self.health,
+            names: &self.names,
+            clock: self.clock,
+        };
+        self.health
+            .hold_fallen(|group, status| self.groups.hold(&process, group, status));
+        self.move_everybody();
+    }
+
+    /// Otherwise a former primary that returns on a quiet night would get everybody again.
+    fn move_everybody(&mut self) {
+        let (generation, now) = (self.proxy.in_force(), self.clock.now());
+        let mut ops = Vec::new();
+        for service in &generation.config.services {
+            let Some((key, from)) = self.stick_of_everybody(&generation.groups, service) else {
+                continue;
+            };
+            self.log_move(&generation.groups, from);
+            let to = self
+                .is_stranded_at(from)
+                .then(|| successor(&generation.groups, from, key.as_ref(), now));
+            let Some(to) = to.flatten() else { continue };
+            let (groups, is_disabled) = ((from.stick_id, to.stick_id), !from.status().is_usable());
+            match &self.mode {
+                Mode::Standalone { table, .. } => {
+                    table.fail_over(key.as_ref(), groups, is_disabled, now)
+                }
+                Mode::Clustered(cluster) => {
+                    ops.extend(
+                        cluster
+                            .node()
+                            .operators()
+                            .fail_over(&key, groups, is_disabled),
+                    );
+                }
+            }
+        }
+        if let Some(cluster) = self.mode.cluster() {
+            self.everybody.moves.send(&cluster.node(), ops);
+        }
+    }
+
+    fn stick_of_everybody<'g>(
+        &self,
+        groups: &'g Groups,
+        service: &ServiceSettings,
+    ) -> Option<(Key, &'g Group)> {
+        if !self.is_for_everybody(service) {
+            return None;
+        }
+        let key = KeyParts {
+            service: service.name.as_deref(),
+            address: None,
+            message: None,
+        }
+        .to_key();
+        let stick = self
+            .mode
+            .table_reader()
+            .stick(key.as_ref(), self.clock.now())?;
+        Some((key, groups.of_stick(stick.group)?))
+    }
+
+    /// Logs that everybody has this group, if that is new.
+    fn log_move(&mut self, groups: &Groups, group: &Group) {
+        let before = self.everybody.groups.insert(group.service, group.stick_id);
+        if let Some(before) = before
+            .filter(|it| *it != group.stick_id)
+            .and_then(|it| groups.of_stick(it))
+        {
+            let text = format!(
+                "everybody has moved from {} to {}",
+                before.title(),
+                group.title()
+            );
+            log::info!("{text}");
+            self.event_log.note(EventKind::Status, false, text);
+        }
+    }
+
+    /// Whether checks have disabled the group, or have found its server dead.
+    fn is_stranded_at(&self, group: &Group) -> bool {
+        let is_out = if group.status().is_usable() {
+            group.is_out_by_checks() && self.health.finds_dead(group.id)
+        } else {
+            group.fails_checks() || group.is_held()
+        };
+        is_out && (group.is_held() || self.health.is_certain(group.id))
+    }
+
+    fn is_for_everybody(&self, service: &ServiceSettings) -> bool {
+        service.sticky && service.client_key(self.environment.key_type).is_everybody()
+    }
+}
