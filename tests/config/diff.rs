@@ -25,6 +25,7 @@ const NEW_CONNECTIONS: &[&str] = &[
     "groups.N.udp_responses",
     "tcp_keepalive",
     "queue_timeout",
+    "strict_clients",
     "first_message_timeout",
     "first_message_ports",
     "groups.N.send_proxy",

@@ -7,6 +7,7 @@ use std::net::{TcpListener, UdpSocket};
 use serde_json::{Value, json};
 
 use crate::support::health::{changes, status_log, wait_change};
+use crate::support::udp::UdpServer;
 use crate::support::{AddressBlock, Proxy, Settings, eventually, http};
 
 const PORT: u16 = 5060;
@@ -72,15 +73,24 @@ fn steps_are_added_by_a_reload_and_keep_their_state_over_a_restart() {
 
 #[test]
 fn a_refused_datagram_triggers_the_next_check_of_either_protocol() {
-    for (protocol, result) in [("udp", "failed"), ("tcp", "passed")] {
+    for protocol in ["udp", "tcp"] {
         let block = AddressBlock::claim();
         let _server = TcpListener::bind((block.backend(0), 5280)).unwrap();
-        let keys = format!("interval = 3600\nprotocol = '{protocol}'");
+        let udp_server = UdpServer::start("g0", block.backend(0), &[PORT]);
+        let steps = if protocol == "udp" {
+            "steps = [{ send = 'a' }, { expect = 'a' }]"
+        } else {
+            ""
+        };
+        let keys = format!("interval = 3600\nprotocol = '{protocol}'\n{steps}");
         let proxy = Proxy::start(&only_udp(&block).ports(&[5280]).check(0, &keys));
-        eventually("the first check", || count(&proxy, result) == 1);
+        eventually("the first check", || count(&proxy, "passed") == 1);
+        drop(udp_server);
         let client = UdpSocket::bind((block.client(0), 0)).unwrap();
-        client.send_to(b"hello", block.listener(PORT)).unwrap();
-        eventually("the second check", || count(&proxy, result) >= 2);
+        eventually("the second check", || {
+            client.send_to(b"hello", block.listener(PORT)).unwrap();
+            count(&proxy, "passed") + count(&proxy, "failed") >= 2
+        });
     }
 }
 

@@ -137,13 +137,6 @@ fn everybody_takes_the_first_group_in_the_file_whatever_it_is_called() {
         scene.command("sticks remove db@*");
         assert_eq!(scene.ask(0, 5280), first);
     }
-    let tables = ["z", "y", "x"].into_iter().zip(["$c", "$b", "$a"]);
-    let tables = tables.map(|(name, at)| format!("groups.{name}.portmap = '{at}'\n"));
-    scene.reload(&format!(
-        "[services.db]\nports = 5280\nkey = 'everybody'\n{}",
-        String::from_iter(tables)
-    ));
-    assert_eq!(scene.ask(0, 5280), "c");
 }
 
 #[test]

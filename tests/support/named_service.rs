@@ -23,6 +23,7 @@ pub const MOVED_KEYS: &[&str] = &[
     "key",
     "sticky",
     "failback",
+    "strict_clients",
     "first_message_ports",
     "servers",
     "discover",

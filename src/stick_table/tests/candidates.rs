@@ -163,3 +163,18 @@ fn the_closest_entry_of_clients_wins_and_a_strict_one_has_no_stand_in() {
     let unlisted = client("10.1.1.1", Some("example.org"));
     assert_eq!(strict.for_key(unlisted, PORT, &[], 100), [5]);
 }
+
+#[test]
+fn everybody_takes_named_groups_in_the_order_of_their_tables() {
+    let tables = ["z", "b", "y", "a"].map(|it| format!("groups.{it}.portmap = '{it}.test'\n"));
+    let file = valid(&format!(
+        "ports = 1\nkey = 'everybody'\n{}",
+        tables.concat()
+    ));
+    let mut groups = file.groups.clone();
+    groups.sort_by_key(|it| it.place_in_file());
+    assert_eq!(
+        String::from_iter(groups.iter().map(|it| it.handle())),
+        "zbya"
+    );
+}

@@ -278,6 +278,7 @@ fn a_new_client_with_several_connects_leaves_a_dead_server() {
 #[test]
 fn a_failover_without_a_connection_waits_as_long_as_a_connection_would() {
     let mut log = TestLog::with_idle_checks(&config_of(&[1, 2, 3]));
+    log.state.use_version(FAILOVERS);
     visit(&mut log, &key(1));
     let fail_over = |log: &mut TestLog, version, to| {
         let (key, to) = (key(1), StickId(to));
