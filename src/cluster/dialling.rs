@@ -1,5 +1,8 @@
 //! Which address of a peer's name this node connects to. A peer may listen on only one of them, or a
 //! firewall may let only one through.
+//!
+//! A name may be out of date: a pod gets a new address at each start, and name servers cache the old one.
+//! So a peer that cannot be reached is also tried at the address from which it has connected.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -16,9 +19,21 @@ pub(super) struct Dialled {
     /// The address, and when it was chosen or last had a connection.
     current: Option<(IpAddr, Millis)>,
     has_worked: Option<IpAddr>,
+    /// The peer has connected from this address, which its name does not have.
+    unlisted: Option<IpAddr>,
 }
 
 impl Dialled {
+    /// There is no connection to the peer. `source` is the address of its own connection to this node.
+    pub fn note_source(&mut self, source: Option<IpAddr>, ips: &[IpAddr], now: Millis) {
+        // All nodes of one machine connect from the same loopback address.
+        let unlisted = source.filter(|it| !ips.contains(it) && !it.is_loopback());
+        if let Some(ip) = unlisted.filter(|&it| Some(it) != self.unlisted) {
+            self.current = Some((ip, now));
+        }
+        self.unlisted = unlisted;
+    }
+
     /// The address to use now. `connected` is the one that has a connection.
     pub fn choose(
         &mut self,
@@ -26,6 +41,8 @@ impl Dialled {
         connected: Option<IpAddr>,
         now: Millis,
     ) -> Option<IpAddr> {
+        self.unlisted.take_if(|it| ips.contains(it));
+        let ips = [ips, self.unlisted.as_slice()].concat();
         if let Some(ip) = connected {
             (self.current, self.has_worked) = (Some((ip, now)), Some(ip));
         }
@@ -77,6 +94,16 @@ mod tests {
         );
         assert_eq!(chosen(&mut Dialled::default(), 0, "ab", "------"), "aabbaa");
         assert_eq!(chosen(&mut Dialled::default(), 0, "", "--"), "??");
+    }
+
+    #[test]
+    fn a_peer_is_tried_where_it_has_connected_from_and_then_by_its_name_again() {
+        let dialled = &mut Dialled::default();
+        assert_eq!(chosen(dialled, 0, "a", "aa-"), "aaa");
+        dialled.note_source(Some(ip('x')), &[ip('a')], Millis(3_000));
+        assert_eq!(chosen(dialled, 3, "a", "----xxxx"), "??aa????");
+        assert_eq!(chosen(dialled, 11, "x", "xx"), "xx");
+        assert_eq!(chosen(dialled, 13, "b", "x"), "b");
     }
 
     #[test]

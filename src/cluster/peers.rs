@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use arc_swap::ArcSwap;
 use tcpffee_raft::ids::NodeId;
-use tcpffee_raft::transport::{LinkState, PeerAddress};
+use tcpffee_raft::transport::{LinkState, LinkStatus, PeerAddress};
 
 use super::StartError;
 use super::dialling::Dialled;
@@ -85,12 +85,12 @@ pub(super) fn addresses(
     group: RaftGroup,
     config: &ProcessSettings,
     names: &Resolver,
-    mut choose: impl FnMut(NodeId, &[IpAddr]) -> Option<IpAddr>,
+    mut choose: impl FnMut(&PeerSettings, &[IpAddr]) -> Option<IpAddr>,
 ) -> Vec<PeerAddress> {
     let sockets = group.sockets(config);
     let address = |peer: &PeerSettings| {
         let id = node_id(peer.mac_address);
-        let ip = choose(id, &ips_of(peer, sockets.0, names)).unwrap_or(UNKNOWN_ADDRESS);
+        let ip = choose(peer, &ips_of(peer, sockets.0, names)).unwrap_or(UNKNOWN_ADDRESS);
         let (logs, proposals) = group.ports(peer);
         PeerAddress {
             id,
@@ -183,12 +183,19 @@ impl PeerAddresses {
         for (member, known) in &self.groups {
             let mut known = known.lock().unwrap_or_else(PoisonError::into_inner);
             let (status, now) = (member.status(), self.clock.now());
-            let mut peers = addresses(member.group, config, &self.names, |id, ips| {
+            let is_open = |link: &LinkStatus| matches!(link.state, LinkState::Connected { .. });
+            let mut peers = addresses(member.group, config, &self.names, |settings, ips| {
+                let id = node_id(settings.mac_address);
                 let peer = status.peers.iter().find(|it| it.id == id);
-                let peer =
-                    peer.filter(|it| matches!(it.outgoing[0].state, LinkState::Connected { .. }));
+                let connected = peer.filter(|it| is_open(&it.outgoing[0]));
                 let dialled = known.dialled.entry(id).or_default();
-                dialled.choose(ips, peer.map(|it| it.addresses[0].ip()), now)
+                if connected.is_none() {
+                    let may_have_moved = literal_address(&settings.host).is_none()
+                        && peer.is_some_and(|it| is_open(&it.incoming[0]));
+                    let source = may_have_moved.then(|| member.handle.source_of(id));
+                    dialled.note_source(source.flatten(), ips, now);
+                }
+                dialled.choose(ips, connected.map(|it| it.addresses[0].ip()), now)
             });
             known.all.extend(peers.iter().map(|peer| (peer.id, *peer)));
             let members = status.voters.iter().chain(&status.learners);

@@ -1,5 +1,6 @@
 //! The handle of a running node, and the requests that it sends to the node's thread.
 
+use std::net::IpAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
 use std::time::Duration;
@@ -80,6 +81,7 @@ pub(super) enum Request {
     FormCluster(FormRequest, Sender<FormResult>),
     StepDown(Sender<bool>),
     UnappliedCommands(Sender<Vec<Bytes>>),
+    SourceOf(NodeId, Sender<Option<IpAddr>>),
     TakeSnapshot,
     Call(Box<dyn FnOnce() + Send>),
     AcceptSideStreams(SideStreamHandler),
@@ -220,6 +222,13 @@ impl Handle {
             .unwrap_or_default()
     }
 
+    /// The address from which a peer has a connection open to this node. Not a stable interface.
+    #[doc(hidden)]
+    pub fn source_of(&self, peer: NodeId) -> Option<IpAddr> {
+        self.answer_to(|reply| Request::SourceOf(peer, reply))
+            .ok()?
+    }
+
     /// Stops the node and waits until its threads have ended. A leader first transfers leadership,
     /// for at most the longest election timeout. Everything accepted is on disk then, and pending
     /// proposals were told that the node stops. Further calls do nothing.
@@ -327,6 +336,9 @@ impl<F: Files> Node<F> {
             }
             Request::StepDown(reply) => {
                 let _ = reply.send(self.step_down());
+            }
+            Request::SourceOf(peer, reply) => {
+                let _ = reply.send(self.transport.source_of(peer));
             }
             Request::UnappliedCommands(reply) => {
                 let indexes = core.applied_index().0 + 1..=core.last().index.0;

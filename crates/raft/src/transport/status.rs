@@ -1,9 +1,9 @@
 //! The state of all connections, for statistics.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use super::Transport;
-use super::connection::Phase;
+use super::connection::{Origin, Phase};
 use super::peers::{Link, Peer};
 use crate::ids::{Incarnation, NodeId, NodeTime};
 use crate::wire::Purpose;
@@ -103,6 +103,15 @@ impl Transport {
         Totals {
             handshakes: self.handshakes().count(),
             ..self.totals
+        }
+    }
+
+    /// The address from which a peer has a connection open to this node.
+    pub(crate) fn source_of(&self, id: NodeId) -> Option<IpAddr> {
+        let slot = self.peers.get(&id)?.incoming[Purpose::Logs as usize].slot?;
+        match self.connections.get(slot)?.origin {
+            Origin::Incoming(source) => Some(source),
+            Origin::Outgoing(_) => None,
         }
     }
 
