@@ -54,6 +54,7 @@ use votes::{HealthVotes, VoteThread};
 pub use checks::{HandedChecks, OnChange};
 pub use history::{CheckResult, Durations};
 pub use plan::Plan;
+pub(crate) use probe::reap_orphans;
 pub use save::SaveError;
 pub use streak::CheckState;
 pub use view::{CheckView, HealthView, PastCheckView, TargetLimits, TargetView};

@@ -9,7 +9,7 @@ use std::time::Duration;
 use std::{io, process, thread};
 
 use crossbeam_channel::Sender;
-use signal_hook::consts::{SIGHUP, SIGTERM, SIGUSR1};
+use signal_hook::consts::{SIGCHLD, SIGHUP, SIGTERM, SIGUSR1};
 use signal_hook::iterator::Signals;
 
 use crate::control::EXIT_FAILED;
@@ -43,11 +43,15 @@ pub(crate) fn send_as_orders(orders: Sender<PendingOrder>) -> Result<(), SignalE
     let interrupts = orders.clone();
     ctrlc::set_handler(move || send_stop(&interrupts, "SIGINT"))?;
     let mut signals = Signals::new([SIGTERM, SIGUSR1, SIGHUP])?;
+    if process::id() == 1 {
+        signals.add_signal(SIGCHLD)?;
+    }
     thread::Builder::new()
         .name("signals".to_owned())
         .spawn(move || {
             for signal in signals.forever() {
                 match signal {
+                    SIGCHLD => crate::health::reap_orphans(),
                     SIGTERM => send_stop(&orders, "SIGTERM"),
                     SIGUSR1 => send(&orders, "SIGUSR1", Order::Reload),
                     _ => send(&orders, "SIGHUP", Order::Reload),

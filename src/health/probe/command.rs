@@ -2,17 +2,16 @@
 
 use std::io::{self, ErrorKind, PipeReader, PipeWriter, Read};
 use std::os::unix::process::{CommandExt, ExitStatusExt};
-use std::process::{Child, Command, ExitStatus, Stdio};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::process::{Child, Command, Stdio};
 use std::thread;
 use std::time::Duration;
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;
-use rustix::process::{self, Pid, Signal, WaitId, WaitIdOptions, WaitOptions};
+use rustix::process::{self, Pid, WaitId, WaitIdOptions};
 use rustix::thread::{CapabilitySet, CapabilitySets};
 
-use super::{Deadline, Failure, NotRun, Outcome, to_the_millisecond};
+use super::{Deadline, Failure, NotRun, Outcome, children, to_the_millisecond};
 use crate::config::{CheckCommand, Protocol, TargetAddr, quoted_bytes};
 use crate::net::address::Endpoint;
 use crate::net::sys;
@@ -24,23 +23,6 @@ const MAX_OUTPUT_BYTES: usize = 1024 * 1024;
 
 /// Limits of the time between two looks at whether the program has ended. The pause doubles.
 const PAUSE: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(50));
-
-/// The process groups of the programs that run.
-static RUNNING: Mutex<Vec<Pid>> = Mutex::new(Vec::new());
-
-fn running() -> MutexGuard<'static, Vec<Pid>> {
-    RUNNING.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
-/// For the end of this process, after which nothing would enforce their `timeout`.
-pub(in crate::health) fn kill_running_commands() {
-    running().iter().copied().for_each(kill_group);
-}
-
-fn kill_group(group: Pid) {
-    // It fails if all have ended.
-    let _ = process::kill_process_group(group, Signal::KILL);
-}
 
 /// The program that checks one target.
 #[derive(Debug)]
@@ -67,10 +49,8 @@ impl CommandProbe {
     pub fn run(&self, endpoint: &Endpoint, deadline: Deadline, timeout: Duration) -> Outcome {
         let started = io::pipe().and_then(|(output, writer)| {
             rustix::io::ioctl_fionbio(&output, true)?;
-            Ok((
-                spawn_without_rights(self.command_for(endpoint, writer)?)?,
-                output,
-            ))
+            let command = self.command_for(endpoint, writer)?;
+            Ok((children::start(|| spawn_without_rights(command))?, output))
         });
         let (child, output) = match started {
             Ok(started) => started,
@@ -78,7 +58,7 @@ impl CommandProbe {
         };
         let mut program = Program::new(child, output);
         let has_ended = program.await_end(deadline);
-        let (status, output) = program.finish();
+        let (status, output) = (children::finish(program.child), program.output);
         let what = match status.map(|it| (it.code(), it.signal())) {
             _ if output.len() > MAX_OUTPUT_BYTES => {
                 format!("wrote more than {} KiB", MAX_OUTPUT_BYTES / 1024)
@@ -159,7 +139,6 @@ fn spawn_without_rights(mut command: Command) -> io::Result<Child> {
 /// A program that has started.
 struct Program {
     child: Child,
-    group: Pid,
     /// `None` at its end.
     pipe: Option<PipeReader>,
     output: Vec<u8>,
@@ -167,11 +146,8 @@ struct Program {
 
 impl Program {
     fn new(child: Child, pipe: PipeReader) -> Program {
-        let group = Pid::from_child(&child);
-        running().push(group);
         Program {
             child,
-            group,
             pipe: Some(pipe),
             output: Vec::new(),
         }
@@ -184,7 +160,7 @@ impl Program {
         loop {
             let left = deadline.left();
             let has_ended = !matches!(
-                process::waitid(WaitId::Pid(self.group), only_look),
+                process::waitid(WaitId::Pid(Pid::from_child(&self.child)), only_look),
                 Ok(None)
             );
             let was_open = self.pipe.is_some();
@@ -208,16 +184,5 @@ impl Program {
             let read = pipe.take(room).read_to_end(&mut self.output);
             !read.is_err_and(|error| error.kind() == ErrorKind::WouldBlock)
         });
-    }
-
-    /// Kills all that is left of its process group.
-    fn finish(mut self) -> (io::Result<ExitStatus>, Vec<u8>) {
-        kill_group(self.group);
-        running().retain(|&it| it != self.group);
-        let _ = self.child.kill(); // it may have left the group
-        let status = self.child.wait();
-        // Process 1 of a container inherits the program's children.
-        while process::waitpgid(self.group, WaitOptions::empty()).is_ok() {}
-        (status, self.output)
     }
 }

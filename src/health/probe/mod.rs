@@ -1,5 +1,6 @@
 //! One check of one target, in the calling thread.
 
+mod children; // the processes of programs
 mod command; // run a program
 mod connection; // connect, send, receive, each until a deadline
 mod http; // send a request and judge the answer
@@ -25,8 +26,9 @@ use crate::net::proxy_protocol::{self, LOCAL_V2};
 use crate::util::clock::Clock;
 
 use super::timing::{Deadline, Stopwatch};
+pub(super) use children::kill_running_commands;
+pub(crate) use children::reap_orphans;
 use command::CommandProbe;
-pub(super) use command::kill_running_commands;
 use connection::Connection;
 use http::HttpProbe;
 use steps::Exchange;
