@@ -11,6 +11,7 @@ mod config;
 mod evacuation;
 mod examples;
 mod operators;
+mod outages;
 mod package;
 mod proxy;
 mod real;

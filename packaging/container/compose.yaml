@@ -3,6 +3,7 @@
 #   docker compose up -d
 #   docker compose up -d --scale web=5
 #   docker compose exec tcpffee tcpffee status
+#   docker compose exec tcpffee tcpffee reload    # after a change of config/tcpffee.toml
 services:
   tcpffee:
     image: tcpffee:0.2.0
@@ -13,7 +14,8 @@ services:
       - "8080:8080"
       - "127.0.0.1:2340:2340"
     volumes:
-      - ./compose.toml:/etc/tcpffee/tcpffee.toml:ro
+      # The folder: a mounted file keeps its old contents when an editor or `sed -i` replaces it.
+      - ./config:/etc/tcpffee:ro
       - state:/var/lib/tcpffee
     read_only: true
     cap_drop: [ALL]

@@ -3,6 +3,12 @@
 #
 #   kubectl create secret generic tcpffee --from-literal=peer_secret="$(head -c 32 /dev/urandom | base64)"
 #   kubectl apply -f kubernetes.yaml
+#
+# A changed ConfigMap takes a minute or two to reach the pods. Then apply it; no connection is cut:
+#
+#   for n in 0 1 2; do kubectl exec tcpffee-$n -- tcpffee reload; done
+#
+# If the reload asks for a restart, use `kubectl rollout restart statefulset tcpffee`.
 apiVersion: v1
 kind: ConfigMap
 metadata:
@@ -65,7 +71,8 @@ spec:
   serviceName: tcpffee-peers
   replicas: 3
   podManagementPolicy: Parallel # the first start needs all nodes
-  minReadySeconds: 10
+  # Longer than the cluster's DNS caches a name (30 s) plus 5 s. Otherwise two new pods cannot find each other.
+  minReadySeconds: 40
   selector:
     matchLabels:
       app: tcpffee
@@ -76,7 +83,7 @@ spec:
     spec:
       enableServiceLinks: false # their variables would begin with TCPFFEE_
       automountServiceAccountToken: false
-      terminationGracePeriodSeconds: 40 # longer than shutdown_grace
+      terminationGracePeriodSeconds: 45 # longer than preStop plus shutdown_grace
       securityContext:
         runAsNonRoot: true
         fsGroup: 65532
@@ -100,6 +107,9 @@ spec:
           ports:
             - { name: clients, containerPort: 5280 }
             - { name: statistics, containerPort: 2340 }
+          lifecycle:
+            preStop: # the Service sends clients here for a moment after the pod is deleted
+              exec: { command: [sleep, "5"] }
           startupProbe:
             tcpSocket: { port: statistics }
             periodSeconds: 2

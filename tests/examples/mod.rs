@@ -10,5 +10,5 @@ mod console;
 mod guides;
 mod links;
 mod manuals;
-mod page;
+pub mod page;
 mod stage;

@@ -117,7 +117,7 @@ pub fn examples(page: &str) -> Vec<Example> {
     examples
 }
 
-fn all_examples(page: &str) -> Vec<Example> {
+pub fn all_examples(page: &str) -> Vec<Example> {
     match page.ends_with(".md") {
         true => of_markdown(&read(page)),
         false => of_manual(&read(page)),

@@ -12,7 +12,9 @@ use serde_json::Value;
 use crate::support::cluster::{Network, api, network};
 use crate::support::host::Host;
 use crate::support::wait::eventually_some;
-use crate::support::{Backend, Log, client, eventually, proxy};
+use crate::support::{
+    AddressBlock, Backend, Log, Proxy, Settings, client, eventually, proxy, real,
+};
 
 fn read(name: &str) -> String {
     fs::read_to_string(Path::new("packaging/container").join(name)).unwrap()
@@ -86,7 +88,7 @@ impl Image {
         image.write("/etc/nsswitch.conf", "hosts: files\n");
         image.write("/etc/host.conf", "multi on\n");
         fs::create_dir(root.join("proc")).unwrap();
-        crate::support::real::open_to_all(root);
+        real::open_to_all(root);
         image
     }
 
@@ -215,8 +217,8 @@ fn the_image_runs_as_process_1_with_the_file_for_compose() {
     assert!(fs::write(format!("/proc/{}/root/file", container.pid), "").is_err());
     container.stop();
 
-    assert!(read("compose.yaml").contains("./compose.toml:/etc/tcpffee/tcpffee.toml"));
-    image.write("/etc/tcpffee/tcpffee.toml", &read("compose.toml"));
+    assert!(read("compose.yaml").contains("- ./config:/etc/tcpffee:ro"));
+    image.write("/etc/tcpffee/tcpffee.toml", &read("config/tcpffee.toml"));
     let container = image.run(network.node(1), "anything");
     container.log.wait("the start", |it| it.contains(" ready"));
     assert!(!container.is_healthy());
@@ -262,8 +264,32 @@ fn the_image_runs_as_process_1_with_the_file_for_compose() {
     assert_eq!([ask(1), ask(0)], [&*known[1], &known[0]]);
 }
 
+#[test]
+#[ignore = "needs root"]
+fn process_1_leaves_no_zombies_and_loses_no_result_of_a_check() {
+    let block = AddressBlock::claim();
+    // `timeout` leaves the script's process group, and outlives the script.
+    let check = r#"command = ["/bin/sh", "-c", "timeout 5 sleep 0.1 & sleep 0.05"]"#;
+    let unchecked = Settings::new(&block).group(0, block.backend(0));
+    let settings = unchecked
+        .clone()
+        .check(0, &format!("{check}\ninterval = 0.3\ntimeout = 0.3"));
+    let as_process_1 = ["unshare", "--pid", "--mount-proc", "--kill-child"];
+    let mut proxy = Proxy::builder(&settings).wrapped(&as_process_1).start();
+    let children =
+        |pid: &str| fs::read_to_string(format!("/proc/{pid}/task/{pid}/children")).unwrap();
+    let pid = children(&proxy.pid().to_string()).trim().to_owned();
+    eventually("it has a child", || !children(&pid).is_empty());
+    real::wait_check(&proxy, |target| target["passed"].as_u64() >= Some(5));
+    proxy.write_config(&unchecked.text());
+    kill_process(Pid::from_raw(pid.parse().unwrap()).unwrap(), Signal::HUP).unwrap();
+    eventually("all children are reaped", || children(&pid).is_empty());
+    assert!(!proxy.log.text().contains("No child"));
+    proxy.kill9();
+}
+
 /// The configuration file in the ConfigMap.
-fn file_for_kubernetes() -> String {
+pub fn file_for_kubernetes() -> String {
     let text = read("kubernetes.yaml");
     let (_, rest) = text.split_once("tcpffee.toml: |\n").unwrap();
     rest.split("\n---").next().unwrap().to_owned()
@@ -330,6 +356,10 @@ fn the_nodes_of_the_stateful_set_find_themselves_and_survive_new_addresses() {
         let (before, node) = (id(pod + 1), places[pod]);
         container.stop();
         let moved = pods[pod].run(network.node(node), hostname);
+        // A name server's cache may have the old address for a long time.
+        if hostname != "unknown" {
+            await_ready(node);
+        }
         place(places);
         await_ready(node);
         assert_eq!(id(node), before);

@@ -4,7 +4,7 @@
 //! `TESTS_PACKAGE` is the path of the package (built by `packaging/deb`), `TESTS_DEBIAN` that of
 //! the minimal Debian (made by `.ci/debian-root`).
 
-mod container;
+pub mod container;
 mod copyright;
 mod deb;
 mod evacuation;
