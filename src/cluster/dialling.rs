@@ -29,7 +29,7 @@ impl Dialled {
         // All nodes of one machine connect from the same loopback address.
         let unlisted = source.filter(|it| !ips.contains(it) && !it.is_loopback());
         if let Some(ip) = unlisted.filter(|&it| Some(it) != self.unlisted) {
-            self.current = Some((ip, now));
+            (self.current, self.has_worked) = (Some((ip, now)), None);
         }
         self.unlisted = unlisted;
     }
