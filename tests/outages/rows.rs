@@ -223,7 +223,7 @@ pub static ROWS: &[Row] = &[
         start: servers::freeradius,
         ask: clients::radius,
         rival: Rival::Nginx("hash $remote_addr consistent;"),
-        longest_outage: [5, 9, 9, 5],
+        longest_outage: [4, 7, 7, 4],
         hardest: Some(Failure::Hangs),
         ..BRISK
     },

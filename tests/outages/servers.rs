@@ -233,7 +233,7 @@ pub fn patroni(place: &Place) -> Vec<Server> {
             "listen": "$IP:5432",
             "connect_address": "$IP:5432",
             "data_dir": "$DIR/data",
-            "bin_dir": real::find("initdb", "postgresql").parent(),
+            "bin_dir": real::find("pg_controldata", "postgresql").parent(),
             "pgpass": "$DIR/pgpass",
             "basebackup": { "checkpoint": "fast" },
             "parameters": { "unix_socket_directories": "", "fsync": "off" },
@@ -253,7 +253,10 @@ pub fn patroni(place: &Place) -> Vec<Server> {
     };
     eventually("Patroni has its role", || {
         std::thread::sleep(std::time::Duration::from_millis(200)); // it needs the processor to start
-        !is_new || http::get((place.ip, 8008).into(), role).status == 200
+        let request = format!("HEAD {role} HTTP/1.0\r\n\r\n");
+        !is_new
+            || http::ask((place.ip, 8008).into(), request.as_bytes())
+                .is_ok_and(|it| it.status == 200)
     });
     vec![server]
 }

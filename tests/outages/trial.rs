@@ -56,6 +56,8 @@ pub struct Outcome {
 struct Watched<'a> {
     row: &'a Row,
     balancer: &'a Balancer,
+    /// A broker drops a client whose id connects through another balancer.
+    first_id: usize,
     clients: Vec<History>,
 }
 
@@ -66,7 +68,7 @@ impl Watched<'_> {
         let network = File::open(nodes[turn % nodes.len()].host.namespace()).unwrap();
         move_into_link_name_space(network.as_fd(), None).unwrap();
         (self.row.ask)(&Client {
-            id: id as u32,
+            id: (self.first_id + id) as u32,
             to: self.balancer.address,
             servers: self.row.servers,
         })
@@ -158,11 +160,14 @@ pub fn run(row: &'static Row, failure: Failure) -> Vec<Outcome> {
             .map(|_| History::default())
             .collect()
     };
-    let all = Vec::from_iter(site.balancers.iter().map(|balancer| Watched {
-        row,
-        balancer,
-        clients: clients(),
-    }));
+    let all = Vec::from_iter((0..).step_by(1_000).zip(&site.balancers).map(
+        |(first_id, balancer)| Watched {
+            first_id,
+            row,
+            balancer,
+            clients: clients(),
+        },
+    ));
     let calms_within = |limit| {
         let since = Instant::now();
         holds_within(limit, || all.iter().all(|it| it.is_calm(since)))
