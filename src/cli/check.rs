@@ -134,7 +134,7 @@ fn service_lines(
     } else {
         format!(
             "kept for {} s after the last activity, at most {}",
-            file.expiration.as_secs_f64(),
+            config.expiration.as_secs_f64(),
             file.stick_table_max_entries
         )
     };
@@ -143,6 +143,7 @@ fn service_lines(
         ("sticks", sticks),
         ("balance", config.balance.to_string()),
     ]);
+    rows.extend(connection_limits(file, config).map(|it| ("limits", it)));
     rows.extend(optional_rows(file, config));
     rows.extend(peers(file).filter(|_| config.name.is_none()));
     let groups = file.groups.iter().filter(|it| it.service.id == config.id);
@@ -165,6 +166,26 @@ fn service_lines(
         lines.extend(targets.chain(checks).map(|line| format!("      {line}")));
     }
     lines
+}
+
+/// People take `max_connections` on a service for its total.
+fn connection_limits(file: &ProcessSettings, config: &ServiceSettings) -> Option<String> {
+    let mut groups = file
+        .groups
+        .iter()
+        .map(Arc::as_ref)
+        .chain(&file.group_models);
+    let has_each = config.name.is_some()
+        && groups.any(|it| it.service.id == config.id && it.max_connections.is_some());
+    let each = "max_connections counts for each server";
+    match (config.max_service_connections, has_each) {
+        (Some(max), true) => Some(format!("at most {max} connections in all; {each}")),
+        (Some(max), false) => Some(format!("at most {max} connections in all")),
+        (None, true) => Some(format!(
+            "{each}; max_service_connections would limit their total"
+        )),
+        (None, false) => None,
+    }
 }
 
 /// Rows for settings that most configurations do not have.

@@ -1,11 +1,13 @@
 //! Where this node's configuration differs from what the cluster has agreed on.
 
 use std::fmt;
+use std::sync::Arc;
 use std::time::Duration;
 
 use super::peers::NodeNames;
-use crate::config::ProcessSettings;
+use crate::config::{ProcessSettings, ServiceSettings};
 use crate::groups::StickId;
+use crate::stick_table::Expirations;
 use crate::stick_table::replicated::agreed::Agreed;
 use crate::stick_table::replicated::ops::{MemberConfig, MemberGroup};
 use crate::stick_table::replicated::{AgreedGroup, Roles};
@@ -53,6 +55,28 @@ pub(super) fn differences(
         lines.push(format!("{more} more differences"));
     }
     lines
+}
+
+/// The named services whose own `expiration` is not the one in force.
+pub(super) fn different_expirations(agreed: &Agreed, config: &ProcessSettings) -> Vec<String> {
+    let (own, agreed) = (Expirations::from(config), agreed.expirations());
+    let differs = |service: &&Arc<ServiceSettings>| {
+        let has_own = [&own, &agreed]
+            .iter()
+            .any(|it| it.of_services.contains_key(&service.id));
+        has_own && agreed.default_ms > 0 && own.of(service.id) != agreed.of(service.id)
+    };
+    let line = |service: &Arc<ServiceSettings>| {
+        let [own, agreed] =
+            [&own, &agreed].map(|it| format!("{} s", it.of(service.id).as_secs_f64()));
+        difference(&(service.prefix() + "expiration"), &own, &agreed)
+    };
+    config
+        .named_services()
+        .iter()
+        .filter(differs)
+        .map(line)
+        .collect()
 }
 
 /// The named services whose clients would have other keys on another node.
@@ -153,6 +177,7 @@ mod tests {
             is_registered: true,
             config: Arc::new(MemberConfig {
                 expiration_ms,
+                service_expirations: Default::default(),
                 max_entries: 100,
                 full: StickTableFull::Refuse,
                 groups,

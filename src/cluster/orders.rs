@@ -238,7 +238,7 @@ impl Orders {
         };
         let stated = groups.iter().filter(is_stated);
         let changes = Vec::from_iter(stated.filter_map(|group| self.follow(*group, logged)));
-        let keeps_removed = member.is_some_and(|it| it.config.has_identities());
+        let keeps_removed = member.is_some_and(|it| it.config.has_details());
         let has_news =
             self.followed.as_ref() != Some(logged) || self.log_keeps_removed != keeps_removed;
         if has_news {

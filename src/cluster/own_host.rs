@@ -12,7 +12,7 @@ use super::identity::{LocalMacs, NodeIdError, find_own, node_id};
 use super::peers::{literal_address, peer_names};
 use super::raft_group::RaftGroup;
 use crate::config::{Environment, MacAddress, PeerSettings, ProcessSettings};
-use crate::net::resolve::Resolver;
+use crate::net::resolve::{Resolver, Use};
 
 /// How long the first look-ups may take.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(3);
@@ -52,7 +52,7 @@ pub(crate) fn own_id_by_host(
         return Ok(Some(id));
     }
     let (names, hosts) = (Resolver::new(Box::new(|_| ())), peer_names(config));
-    names.set_discovered(hosts.clone());
+    names.set_uses(hosts.iter().map(|it| (it.clone(), Use::Changing)).collect());
     let lookup = |host: &str| names.get(host).map(|it| it.addresses()).unwrap_or_default();
     hosts.iter().for_each(|host| drop(lookup(host)));
     names.resolve_first(LOOKUP_TIMEOUT);

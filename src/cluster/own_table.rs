@@ -12,7 +12,6 @@ use serde::{Deserialize, Serialize};
 
 use super::{NodeParts, StartError};
 use crate::config::{Environment, ProcessSettings};
-use crate::stick_table::Settings;
 use crate::stick_table::replicated::node::{Absence, Node};
 use crate::stick_table::save::{self, KeyShape, TableSaver};
 use crate::stick_table::standalone::restore::RestoredEntry;
@@ -85,7 +84,7 @@ impl OwnTable {
     }
 
     pub fn apply_config(&self, config: &ProcessSettings) {
-        self.node.fallback().configure(Settings::from(config));
+        self.node.fallback().configure(config);
         self.saver
             .set_save_interval(config.stick_table_save_interval);
     }

@@ -29,7 +29,7 @@ use crate::net::resolve::Resolver;
 use crate::stick_table::replicated::ops;
 use crate::stick_table::save::KeyShape;
 use crate::stick_table::standalone::restore::RestoredEntry;
-use crate::stick_table::{KeyRef, replicated};
+use crate::stick_table::{Expirations, KeyRef, replicated};
 use crate::util::clock::in_ms;
 use crate::util::state_file;
 use crate::util::watched_loops::{WatchedLoop, WatchedLoops};
@@ -189,9 +189,9 @@ pub(super) fn lease(group: RaftGroup, config: &ProcessSettings) -> LeaseWriter {
 
 fn settings(group: RaftGroup, config: &ProcessSettings) -> Settings {
     let time_entry = match group {
-        RaftGroup::StickTable => {
-            (stated_expiration(config) / TIME_ENTRIES_PER_EXPIRATION).min(MAX_TIME_ENTRY_INTERVAL)
-        }
+        RaftGroup::StickTable => (stated_expirations(config).shortest()
+            / TIME_ENTRIES_PER_EXPIRATION)
+            .min(MAX_TIME_ENTRY_INTERVAL),
         RaftGroup::HealthChecks => MAX_TIME_ENTRY_INTERVAL,
     };
     let (shortest, longest) = config.raft_election_timeout;
@@ -211,10 +211,18 @@ pub(crate) fn stated_expiration(config: &ProcessSettings) -> Duration {
     if config.is_for_everybody {
         KeyRef::without_address(None)
             .ip
-            .lifetime(config.expiration)
+            .lifetime(config.top_level().expiration)
             .duration()
     } else {
-        config.expiration
+        config.top_level().expiration
+    }
+}
+
+/// The same with those of the named services.
+pub(super) fn stated_expirations(config: &ProcessSettings) -> Expirations {
+    Expirations {
+        default_ms: in_ms(stated_expiration(config)),
+        ..config.into()
     }
 }
 
@@ -315,7 +323,7 @@ pub(super) fn seed(entries: Vec<RestoredEntry>, config: &ProcessSettings) -> Opt
     let keys = entries.into_iter().map(|entry| (entry.key, entry.group));
     Some(Seed {
         entries: count,
-        state: replicated::snapshot::seed(keys, in_ms(stated_expiration(config))),
+        state: replicated::snapshot::seed(keys, stated_expirations(config)),
     })
 }
 
@@ -391,7 +399,7 @@ mod tests {
     #[test]
     fn a_file_for_everybody_keeps_its_expiration_and_states_that_of_earlier_versions() {
         let everybody = load("key = 'everybody'");
-        assert_eq!(everybody.expiration, Duration::from_secs(10));
+        assert_eq!(everybody.top_level().expiration, Duration::from_secs(10));
         assert_eq!(stated_expiration(&everybody), config::LONGEST_EXPIRATION);
         let beside_another =
             load("key = 'everybody'\nservices.a = { ports = 1, servers = '192.0.2.2' }");

@@ -179,7 +179,7 @@ impl PreparedCluster {
             super::policy(config),
             Box::new(Arc::clone(&runtime)),
         );
-        node.fallback().configure(config.into());
+        node.fallback().configure(config);
         Ok(PreparedCluster {
             own,
             macs,

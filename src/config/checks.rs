@@ -7,13 +7,10 @@ use std::time::Duration;
 
 use tcpffee_raft::settings::MAX_HEARTBEAT_MS;
 
-use super::addresses::{Host, IpNetwork, show_ports};
-use super::choices::{Balance, NoQuorum};
-use super::client_key::ClientKey;
-use super::group_settings::GroupSettings;
+use super::addresses::{Host, show_ports};
+use super::choices::NoQuorum;
 use super::peer_settings::PeerSettings;
-use super::scopes::INHERITED_KEYS;
-use super::service_settings::ServiceSettings;
+use super::service_checks::{expiration, networks};
 use super::settings::ProcessSettings;
 use super::table::{Entry, Table};
 
@@ -21,6 +18,7 @@ use super::table::{Entry, Table};
 pub(super) fn check(top: &Table<'_>, config: &ProcessSettings) {
     if !config.top_level().has_ports() {
         networks(top, config.top_level()); // otherwise `check_service` has done it
+        expiration(top, config, config.top_level());
     }
     elections(top, config);
     peers(top, config);
@@ -62,185 +60,6 @@ fn movable_addresses(entry: &Entry<'_>, config: &ProcessSettings) {
     let is_listened = |&ip: &IpAddr| config.services.iter().any(|service| service.covers(ip));
     if !config.is_witness && !config.movable_addresses.iter().any(is_listened) {
         entry.warn("without effect: bind_addr has none of these addresses");
-    }
-}
-
-/// Checks the settings of one service, which may be the top level.
-pub(super) fn check_service(
-    table: &Table<'_>,
-    process: &ProcessSettings,
-    config: &ServiceSettings,
-    key: &ClientKey,
-    groups: &[&GroupSettings],
-) {
-    networks(table, config);
-    limits(table, process, config, groups);
-    first_message(table, config, key);
-    unused_settings(table, config);
-    if let Some(entry) = table.get("failback").filter(|_| config.failback) {
-        if !config.sticky {
-            entry.warn("without effect: with sticky = false, new connections return by themselves");
-        } else if !groups.iter().any(|group| group.backup.is_backup()) {
-            entry.warn("without effect: no group has backup = true");
-        }
-    }
-    let has_reserved = groups.iter().any(|it| it.is_reserved());
-    if let Some(entry) = table.get("strict_clients")
-        && config.strict_clients
-        && !has_reserved
-        && key.message.is_none()
-    {
-        entry.warn("without effect: no group has clients");
-    }
-    let uses_key = config.sticky || config.balance == Balance::Hash || has_reserved;
-    if let Some(entry) = table.get("key").filter(|_| !uses_key) {
-        entry.warn(
-            "without effect: with sticky = false, only balance = \"hash\" and clients use the key",
-        );
-    }
-}
-
-/// The table's own value for a key. If named services inherit it, it may have an effect there.
-fn uninherited<'a>(table: &Table<'a>, key: &str) -> Option<Entry<'a>> {
-    let is_passed_on = table.own("services").is_some() && INHERITED_KEYS.contains(&key);
-    table.own(key).filter(|_| !is_passed_on)
-}
-
-/// `accept_proxy_from`, `allow` and `deny`.
-fn networks(top: &Table<'_>, config: &ServiceSettings) {
-    let is_denied = |network: &IpNetwork| config.deny.iter().any(|deny| deny.covers(network));
-    for (key, networks) in [
-        ("accept_proxy_from", &config.accept_proxy_from),
-        (
-            "accept_proxy_optional_from",
-            &config.accept_proxy_optional_from,
-        ),
-    ] {
-        let Some(entry) = top.get(key) else { continue };
-        if networks.iter().any(is_whole_family) {
-            let others = match key {
-                "accept_proxy_from" => ", and clients without a header are reset",
-                _ => "",
-            };
-            entry.warn(format!(
-                "every client can claim any address in its header{others}; list only the load \
-                 balancers in front"
-            ));
-        }
-        if let Some(network) = networks.iter().find(|from| is_denied(from)) {
-            entry.warn(format!(
-                "connections from {network} are reset, even with a valid header: deny covers it"
-            ));
-        }
-    }
-    let Some(entry) = top.get("deny") else { return };
-    let denies_all = |is_ipv4| {
-        let mut all = config
-            .deny
-            .iter()
-            .filter(|network| is_whole_family(network));
-        all.any(|network| network.address.is_ipv4() == is_ipv4)
-    };
-    match [denies_all(false), denies_all(true)] {
-        [true, true] => entry.warn("no client is served"),
-        [true, false] => entry.warn("no IPv6 client is served"),
-        [false, true] => entry.warn("no IPv4 client is served"),
-        [false, false] => {
-            if !config.allow.is_empty() && config.allow.iter().all(is_denied) {
-                entry.warn("no client is served: it covers everything that allow lists");
-            }
-        }
-    }
-}
-
-fn is_whole_family(network: &IpNetwork) -> bool {
-    network.prefix == 0
-}
-
-/// Limits that are never reached, and a `queue_timeout` that has no effect or is too long.
-fn limits(
-    top: &Table<'_>,
-    process: &ProcessSettings,
-    config: &ServiceSettings,
-    groups: &[&GroupSettings],
-) {
-    if let (Some(all), Some(each), Some(entry)) = (
-        process.max_connections,
-        config.max_connections_per_client,
-        top.get("max_connections_per_client"),
-    ) && each as usize > all
-    {
-        entry.warn(format!(
-            "never reached: all clients together have at most {all} connections (max_connections)"
-        ));
-    }
-    let has_queue = groups.iter().any(|it| it.max_connections.is_some());
-    let queue_timeout = top.get("queue_timeout");
-    if let (Some(entry), false) = (uninherited(top, "queue_timeout"), has_queue) {
-        entry.warn("without effect: no group has max_connections, so no connection waits");
-    }
-    if let Some(entry) = queue_timeout.or(top.get("expiration"))
-        && has_queue
-        && !process.is_for_everybody
-        && config.queue_timeout > process.expiration
-    {
-        entry.warn(format!(
-            "a client may wait longer ({} s, queue_timeout) than its stick table entry lasts ({} s, \
-             expiration), and then get another group",
-            config.queue_timeout.as_secs_f64(),
-            process.expiration.as_secs_f64()
-        ));
-    }
-}
-
-/// Settings that only change another one, which is not set.
-fn unused_settings(top: &Table<'_>, config: &ServiceSettings) {
-    let has_optional = !config.accept_proxy_optional_from.is_empty();
-    for (key, needed, is_set) in [
-        (
-            "idle_timeout_scope",
-            "idle_timeout",
-            config.idle_timeout.is_some(),
-        ),
-        (
-            "accept_proxy_optional_timeout",
-            "accept_proxy_optional_from",
-            has_optional,
-        ),
-    ] {
-        if let Some(entry) = uninherited(top, key).filter(|_| !is_set) {
-            entry.warn(format!("without effect: {needed} is not set"));
-        }
-    }
-}
-
-/// Settings of the message that has the key.
-fn first_message(top: &Table<'_>, config: &ServiceSettings, key: &ClientKey) {
-    if key.message.is_none() {
-        let why = match config.key {
-            Some(_) => format!("the key is \"{key}\""),
-            None => format!("TCPFFEE_KEY_TYPE is {}", key.key_type().name()),
-        };
-        for name in ["first_message_timeout", "first_message_ports"] {
-            if let Some(entry) = uninherited(top, name) {
-                entry.warn(format!(
-                    "without effect: {why}, so no slice of the first message is read"
-                ));
-            }
-        }
-    }
-    let is_listened = |port: &u16| {
-        config.ports.binary_search(port).is_ok() || config.udp_ports.binary_search(port).is_ok()
-    };
-    let ports = config.first_message_ports.iter().flatten().copied();
-    let not_listened = show_ports(ports.filter(|port| !is_listened(port)));
-    if let Some(entry) = top.get("first_message_ports")
-        && !not_listened.is_empty()
-        && !top.report.has_errors()
-    {
-        entry.warn(format!(
-            "without effect for {not_listened}: not listed in ports"
-        ));
     }
 }
 
@@ -293,14 +112,6 @@ fn elections(top: &Table<'_>, config: &ProcessSettings) {
 }
 
 fn peers(top: &Table<'_>, config: &ProcessSettings) {
-    const SHORTEST_EXPIRATION: Duration = Duration::from_secs(3);
-    if let Some(entry) = top.get("expiration")
-        && !config.peers.is_empty()
-        && !config.is_for_everybody
-        && config.expiration < SHORTEST_EXPIRATION
-    {
-        entry.reject_for("at least 3 seconds in a cluster");
-    }
     let Some(entry) = top.get("peers") else {
         return;
     };

@@ -42,8 +42,33 @@ pub(crate) enum Origin {
     /// An address of `discover`.
     Discovered {
         ip: IpAddr,
-        has_left: bool,
+        presence: Presence,
     },
+}
+
+/// Whether the name of `discover` still has an address.
+#[derive(
+    Clone,
+    Copy,
+    Debug,
+    Default,
+    PartialEq,
+    Eq,
+    PartialOrd,
+    Ord,
+    serde::Serialize,
+    serde::Deserialize,
+)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum Presence {
+    #[default]
+    Listed,
+    /// The name has no addresses at all. This was one of its last, and has worked since.
+    Last,
+    /// It has left a moment ago. Its clients stay.
+    Left,
+    /// Another application may have the address by now. Only clients with an open connection stay.
+    Gone,
 }
 
 /// The value of `backup`: 0 for a main group. Groups are used in this order.
@@ -195,7 +220,38 @@ impl GroupSettings {
 
     /// Whether its address has left the name of `discover`.
     pub fn has_left(&self) -> bool {
-        matches!(self.origin, Origin::Discovered { has_left: true, .. })
+        self.presence() >= Presence::Left
+    }
+
+    pub fn is_gone(&self) -> bool {
+        self.presence() == Presence::Gone
+    }
+
+    /// A group of the file counts as listed.
+    pub fn presence(&self) -> Presence {
+        match self.origin {
+            Origin::Discovered { presence, .. } => presence,
+            Origin::Numbered | Origin::Named | Origin::Listed => Presence::Listed,
+        }
+    }
+
+    /// A check that notices a break of a server that is no longer listed, whatever checks the file has. It asks
+    /// one port, as others may be closed at times.
+    pub fn watch_check(&self) -> Option<HealthCheck> {
+        if !matches!(self.presence(), Presence::Last | Presence::Left) {
+            return None;
+        }
+        let singles = Protocol::ALL.map(|it| (it, self.service.single_ports_of(it).first()));
+        let of_ranges = Protocol::ALL.map(|it| (it, self.service.ports_of(it).first()));
+        singles
+            .into_iter()
+            .chain(of_ranges)
+            .find_map(|(protocol, listened)| {
+                Some(HealthCheck::watching(
+                    protocol,
+                    self.targets_of(protocol).get(listened?)?.port()?,
+                ))
+            })
     }
 
     pub fn is_reserved(&self) -> bool {

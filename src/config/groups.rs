@@ -9,7 +9,7 @@ use super::addresses::{Host, TargetAddr};
 use super::certificates::CertificateFiles;
 use super::client_key::{ClientKey, ClientPattern};
 use super::group_checks::{check_group, same_name};
-use super::group_settings::{GroupId, GroupSettings, Origin};
+use super::group_settings::{GroupId, GroupSettings, Origin, Presence};
 use super::healthchecks::HealthCheck;
 use super::portmap::{Listened, Portmap};
 use super::scopes::{is_for_all_groups, is_for_all_groups_at_top};
@@ -20,7 +20,7 @@ use super::table::{Entry, Table};
 use crate::util::stable_hash;
 
 /// Groups in one configuration.
-const MAX_GROUPS: usize = 4096;
+pub(crate) const MAX_GROUPS: usize = 4096;
 
 /// Targets of all groups together.
 const MAX_TARGETS: usize = 1_000_000;
@@ -275,7 +275,7 @@ pub(super) fn is_discoverable(text: &str) -> bool {
 
 impl GroupSettings {
     /// The group for one address of the name that this model has as its target.
-    fn at(&self, ip: IpAddr, has_left: bool) -> GroupSettings {
+    fn at(&self, ip: IpAddr, presence: Presence) -> GroupSettings {
         let mut group = self.clone();
         for target in group
             .targets
@@ -291,7 +291,7 @@ impl GroupSettings {
             .and_then(|it| it.port());
         group.name =
             Some(port.map_or(ip.to_string(), |port| SocketAddr::new(ip, port).to_string()));
-        group.origin = Origin::Discovered { ip, has_left };
+        group.origin = Origin::Discovered { ip, presence };
         group
     }
 }
@@ -316,21 +316,20 @@ impl GroupId {
 /// The groups of a file.
 impl ProcessSettings {
     /// The same file with a group for each of these addresses of a service, in place of those that it
-    /// has discovered before. The flag says that the address has left the name.
+    /// has discovered before.
     pub fn with_discovered(
         &self,
-        addresses: impl Iterator<Item = (ServiceId, IpAddr, bool)>,
+        addresses: impl Iterator<Item = (ServiceId, IpAddr, Presence)>,
     ) -> ProcessSettings {
         let mut config = self.clone();
         config.groups.retain(|it| it.discovered_ip().is_none());
         let named = |group: &GroupSettings| (group.service.id, group.name.clone());
         let in_file: HashSet<_> = config.groups.iter().map(|it| named(it)).collect();
-        let groups = addresses.filter_map(|(service, ip, has_left)| {
-            let group = self.group_model(service)?.at(ip, has_left);
+        let groups = addresses.filter_map(|(service, ip, presence)| {
+            let group = self.group_model(service)?.at(ip, presence);
             (!in_file.contains(&named(&group))).then_some(group)
         });
-        let room = MAX_GROUPS.saturating_sub(config.groups.len());
-        config.add_groups(groups.take(room).collect());
+        config.add_groups(groups.collect());
         config
     }
 

@@ -88,6 +88,34 @@ settings! {
 }
 
 impl HealthCheck {
+    /// A plain check that runs every second, and changes no status.
+    pub(super) fn watching(protocol: Protocol, port: u16) -> HealthCheck {
+        HealthCheck {
+            fall: 1,
+            rise: 1,
+            fall_action: FallAction::Up,
+            interval: Duration::from_secs(1),
+            timeout: Duration::from_secs(2), // one lost packet is no break
+            port: Some(port),
+            send_proxy: CheckHeader::AsConnections,
+            protocol,
+            steps: Vec::new(),
+            command: None,
+            http: None,
+            tls: TlsCheck {
+                is_on: false,
+                name: None,
+                ca_file: None,
+                verify: true,
+                cert_file: None,
+                key_file: None,
+                authorities: None,
+                certificate: None,
+                key_prefix: "",
+            },
+        }
+    }
+
     /// Whether a server that fails stays out until an operator enables it.
     pub(crate) fn rises_manually(&self) -> bool {
         self.rise == MANUAL_RISE

@@ -37,6 +37,7 @@ mod portmap; // the targets of a group
 mod problems; // error messages with their place
 pub mod reference; // every key, for messages, documentation and tests
 mod scopes; // which keys a service can have
+mod service_checks; // settings of a service that depend on each other
 mod service_settings; // the settings of a service
 mod services; // the top level and [services.NAME], read by the same code
 mod settings; // the settings of the process
@@ -62,10 +63,9 @@ pub use client_key::{ClientKey, ClientPattern, KeyRegex, MessagePart};
 pub(crate) use diff::changes;
 pub use diff::{Change, Changes};
 pub use environment::{Environment, MAX_SLICE_END};
-pub(crate) use group_settings::BackupRank;
 pub use group_settings::GroupId;
-pub(crate) use group_settings::GroupSettings;
-pub(crate) use groups::derived_ids;
+pub(crate) use group_settings::{BackupRank, GroupSettings, Presence};
+pub(crate) use groups::{MAX_GROUPS, derived_ids};
 pub use healthchecks::{HealthCheck, HttpCheck, TlsCheck};
 pub use http_answer::HttpStatuses;
 pub use key_type::KeyType;

@@ -17,7 +17,7 @@ pub use super::scopes::{INHERITED_KEYS, OWN_KEYS};
 const ORDER: &[&str] = &[
     "bind_addr",
     "listen_backlog",
-    "key",
+    "expiration",
     "key_ipv6_prefix",
     "first_message_timeout",
     "stick_table_max_entries",

@@ -12,13 +12,14 @@ use std::time::Duration;
 use super::addresses::{IpNetwork, IpRange, in_scope};
 use super::choices::{Balance, IdleScope, Protocol};
 use super::client_key::{ClientKey, EXPECTED_KEY};
-use super::key::Absent::{Empty, Toml, Unset};
+use super::key::Absent::{Empty, Required, Toml, Unset};
 use super::key::ValueType::{Bool, Choice};
 use super::key::{
     HOUR_MS, Key, TakesEffect, ValueType, YEAR_MS, integer, list, other, seconds, settings, text,
 };
 use super::key_type::KeyType;
 use super::services::ServiceId;
+use super::settings::LONGEST_EXPIRATION;
 use super::table::Table;
 use super::value::{self, PerSecond, Setting, Show, Value};
 use super::{groups, lists};
@@ -59,6 +60,13 @@ settings! {
         /// A port may be in both lists.
         udp_ports: Vec<u16> = PORTS, Empty("[]", "none"), r#"[5060, "10000-10099"]"#, Live, scope Own,
             by table.get("udp_ports").filter(|_| has_ports).and_then(|it| Value::read(&it)).unwrap_or_default();
+        /// How long a stick outlasts its client's last byte and last connection. In a cluster at
+        /// least 3.
+        ///
+        /// Choose more than the longest pause within a session. A service with `sticky = false` needs
+        /// none, and the stick of `key = "everybody"` does not expire.
+        expiration: Duration = seconds(1, YEAR_MS), Required, "10", Live,
+            by table.setting("expiration", &Some(LONGEST_EXPIRATION)).unwrap_or(LONGEST_EXPIRATION);
         /// What identifies a client, see docs/SERVICES.md.
         ///
         /// A named service's key may change at a reload. Its clients then count as new ones.
@@ -148,6 +156,11 @@ settings! {
         max_new_connections_per_second_per_client: Option<PerSecond> =
             ValueType::PerSecond { min_thousandths: 1, max_thousandths: 1_000_000_000 },
             Unset("none"), "20", Live;
+        /// Connections and UDP sessions of this service at once, on this node; further connections wait in
+        /// the backlog.
+        ///
+        /// `max_connections` on a service limits each of its servers instead.
+        max_service_connections: Option<usize> = integer(1, 10_000_000), Unset("none"), "5000", Live, scope Own;
         /// How long a connection may wait, in total, for a slot in full groups.
         ///
         /// In a cluster keep it below `expiration`: a client whose stick expires while it waits may
@@ -182,8 +195,8 @@ settings! {
             Unset("none"), r#"["192.0.2.20", "192.0.2.21"]"#, Live, scope Own, by lists::texts(table, "servers");
         /// One group for each address of this name, which is looked up every 5 s.
         ///
-        /// An address that leaves is drained, then forgotten. A failed or empty answer removes
-        /// nobody.
+        /// An address that leaves keeps its idle clients for at most 30 s. A failed lookup removes
+        /// nobody, see docs/SERVICES.md.
         discover: Option<String> =
             text("a host name, with a port or without", groups::is_discoverable), Unset("none"),
             r#""brokers.example.net""#, Live, scope Own;
@@ -268,6 +281,15 @@ impl ServiceSettings {
     pub fn prefix(&self) -> String {
         let name = self.name.as_ref();
         name.map_or_else(String::new, |name| format!("services.{name}."))
+    }
+
+    /// `service mail`, or `the top level`.
+    pub fn title(&self) -> String {
+        let name = self.name.as_ref();
+        name.map_or_else(
+            || "the top level".to_owned(),
+            |name| format!("service {name}"),
+        )
     }
 
     /// What a message adds to name it: ` of service mail`, or nothing.

@@ -19,7 +19,7 @@ use super::scopes::OWN_KEYS;
 use super::service_settings::ServiceSettings;
 use super::settings::ProcessSettings;
 use super::table::{Entry, Table};
-use super::{checks, peers, sockets};
+use super::{checks, peers, service_checks, sockets};
 use crate::util::stable_hash;
 
 const MAX_SERVICES: usize = 256;
@@ -48,14 +48,6 @@ pub(crate) fn is_service_name(name: &str) -> bool {
     (1..=MAX_SERVICE_NAME).contains(&name.len()) && name.bytes().all(is_plain)
 }
 
-/// What decides how the settings of the process are read.
-#[derive(Clone, Copy)]
-pub(super) struct Role {
-    pub is_witness: bool,
-    /// Otherwise `expiration` may be left out.
-    pub has_expiring_sticks: bool,
-}
-
 /// Reads and checks the file with all its services.
 pub(super) fn read(top: &Table<'_>, env: &Environment) -> Option<ProcessSettings> {
     let is_witness = peers::is_witness(top, env);
@@ -77,24 +69,31 @@ pub(super) fn read(top: &Table<'_>, env: &Environment) -> Option<ProcessSettings
         }
         services.push((Arc::new(service), table));
     }
-    let has_expiring_sticks = services.iter().any(|(it, _)| {
+    let expiring = Vec::from_iter(services.iter().filter(|(it, _)| {
         let is_for_everybody = it.key.as_ref().is_some_and(ClientKey::is_everybody);
         has_ports(&it.name.as_deref()) && it.sticky && !is_for_everybody
-    });
-    let mut config = ProcessSettings::read(
-        top,
-        Role {
-            is_witness,
-            has_expiring_sticks,
-        },
-    )?;
+    }));
+    if expiring
+        .iter()
+        .any(|(_, table)| table.get("expiration").is_none())
+    {
+        top.with_keys(ServiceSettings::KEYS)
+            .missing_setting("expiration");
+    }
+    // The top level's also applies to the sticks of removed services.
+    let longest = expiring.iter().map(|(it, _)| it.expiration).max();
+    if let Some(longest) = longest.filter(|_| top.get("expiration").is_none()) {
+        Arc::make_mut(&mut services[0].0).expiration = longest;
+    }
+    let mut config = ProcessSettings::read(top, is_witness)?;
     let mut groups = GroupReader::default();
     for (service, table) in &services {
         let key = service.client_key(env.key_type);
         config.is_for_everybody = services.len() == 1 && key.is_everybody();
         if has_ports(&service.name.as_deref()) {
             groups.read(table, &config, service, &key);
-            checks::check_service(table, &config, service, &key, &groups.of(service.id));
+            service_checks::check_service(table, &config, service, &key, &groups.of(service.id));
+            service_checks::replaced_lists(table, service, &services[0].0);
         } else if !is_witness {
             warn_of_unused(table);
         }
@@ -172,6 +171,11 @@ impl ProcessSettings {
         services.find(|it| it.has_port(protocol, address.port()) && it.covers(address.ip()))
     }
 
+    /// Whether more than one service has ports.
+    pub fn has_several_services(&self) -> bool {
+        self.named_services().len() + usize::from(self.top_level().has_ports()) > 1
+    }
+
     /// Whether any service has ports of this protocol.
     pub fn has_ports(&self, protocol: Protocol) -> bool {
         self.services
@@ -228,10 +232,6 @@ impl ProcessSettings {
 }
 
 fn moved_port(old: &ServiceSettings, new: &ProcessSettings) -> Option<String> {
-    let title = |service: &ServiceSettings| match &service.name {
-        Some(name) => format!("service {name}"),
-        None => "the top level".to_owned(),
-    };
     let (port, now) = Protocol::ALL.into_iter().find_map(|protocol| {
         old.listeners(protocol).find_map(|(address, _)| {
             let now = new.service_at(protocol, address)?;
@@ -241,7 +241,7 @@ fn moved_port(old: &ServiceSettings, new: &ProcessSettings) -> Option<String> {
     Some(format!(
         "port {port} has moved from {} to {}: its clients get new groups, while their open \
          connections stay with the old ones; `tcpffee connections` lists those",
-        title(old),
-        title(now)
+        old.title(),
+        now.title()
     ))
 }

@@ -13,7 +13,7 @@ use std::time::Duration;
 use super::addresses::{Host, HostPattern};
 use super::choices::{NoQuorum, StickTableFull};
 use super::group_settings::GroupSettings;
-use super::key::Absent::{Empty, Required, Toml, Unset};
+use super::key::Absent::{Empty, Toml, Unset};
 use super::key::ValueType::{Bool, Choice};
 use super::key::{
     DAY_MS, HOUR_MS, Key, TakesEffect, ValueType, YEAR_MS, integer, list, other, seconds, settings,
@@ -21,7 +21,6 @@ use super::key::{
 };
 use super::peer_settings::{PeerSettings, RaftSockets};
 use super::service_settings::ServiceSettings;
-use super::services::Role;
 use super::table::Table;
 use super::value::{self, Setting, Show};
 
@@ -33,7 +32,7 @@ pub(super) const SOCKET: ValueType = other(
 
 settings! {
     /// A checked configuration file: the settings of the process, with its services, groups and peers.
-    pub(crate) struct ProcessSettings in "", read(table, role: Role) {
+    pub(crate) struct ProcessSettings in "", read(table, is_witness: bool) {
         /// Connections that may wait at each listener, up to `net.core.somaxconn`.
         ///
         /// Raise both for bursts of thousands.
@@ -45,20 +44,14 @@ settings! {
         /// Connections at once, of all workers; further ones wait in the backlog.
         ///
         /// Each takes two file descriptors, and four more during large transfers. The first lines
-        /// of the log show how many are possible.
+        /// of the log show how many are possible. If one service has taken them all, the others may exceed
+        /// the limit by an eighth, see docs/SERVICES.md.
         max_connections: Option<usize> =
             integer(1, 10_000_000), Unset("from the descriptor limit"), "20000", Live;
         /// Bytes buffered for all slow receivers together; at the limit, reading pauses.
         ///
         /// First messages and PROXY protocol headers count too, but never pause.
         max_buffered_bytes: u64 = integer(65_536, 1 << 50), Toml("268435456"), "1073741824", Live;
-        /// How long a stick outlasts its client's last byte and last connection. In a cluster at
-        /// least 3.
-        ///
-        /// Choose more than the longest pause within a session. It is one value for all services.
-        /// The stick of `key = "everybody"` does not expire.
-        expiration: Duration = seconds(1, YEAR_MS), Required, "10", Live,
-            by table.setting("expiration", &(!role.has_expiring_sticks).then_some(LONGEST_EXPIRATION)).unwrap_or(LONGEST_EXPIRATION);
         /// Bits of an IPv6 address that identify a client. The same on all nodes.
         ///
         /// With 64 a subnet is one client, which suits hosts with privacy extensions.
@@ -72,7 +65,8 @@ settings! {
         /// A scan does not evict regular clients. Clients that never had data in both directions go
         /// first. Of the others, those that came back after a pause of 1 s or more go last. Within
         /// each kind, those with one connection go first, then those that expire next. They may get
-        /// another group when they come back.
+        /// another group when they come back. With either value, the service with the most sticks makes room
+        /// for the others.
         stick_table_full: StickTableFull =
             Choice(StickTableFull::WORDS), Toml(r#""evict""#), r#""refuse""#, Live;
         /// Most time until a changed stick is safe from a power loss.
@@ -146,7 +140,7 @@ settings! {
         /// The sockets between peers.
         raft_sockets: RaftSockets = RaftSockets::read(table)?.at(raft_bind_addr?, table);
         /// This node's entry of `[[peers]]` has `witness = true`. Then it has no ports and no groups.
-        is_witness: bool = role.is_witness;
+        is_witness: bool = is_witness;
         /// The top level is the only service, and its key is `"everybody"`.
         is_for_everybody: bool = false;
         /// In ascending order of their ids. The first is the top level, even if it has no ports.

@@ -6,14 +6,16 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use crossbeam_utils::CachePadded;
 
+use super::ServiceLoad;
 use super::addresses::NameAddresses;
 use super::failures::LastFailure;
 use super::slots::Slots;
 use super::target::TargetState;
 use super::udp::LastTime;
 use super::{Group, SharedStatus, Status, StatusOverride, StickId};
-use crate::config::{BackupRank, Balance, GroupId, TargetAddr};
+use crate::config::{BackupRank, Balance, GroupId, ServiceId, TargetAddr};
 use crate::util::clock::Millis;
+use arc_swap::ArcSwap;
 
 /// The counts and other state of one group that outlive a reload.
 #[derive(Debug)]
@@ -227,6 +229,9 @@ pub struct GroupRegistry {
     /// By stick id and host name: all ports of a group use the same address of a name. A client's
     /// session stays at its address even if the group is renumbered.
     names: Mutex<HashMap<(StickId, String), Arc<NameAddresses>>>,
+    services: Mutex<HashMap<ServiceId, Arc<ServiceLoad>>>,
+    /// For the health page: which addresses of names are not used, or are no longer listed.
+    pub(crate) address_warnings: ArcSwap<Vec<String>>,
 }
 
 impl GroupRegistry {
@@ -238,7 +243,16 @@ impl GroupRegistry {
             renumbered: Mutex::default(),
             targets: Mutex::default(),
             names: Mutex::default(),
+            services: Mutex::default(),
+            address_warnings: ArcSwap::default(),
         }
+    }
+
+    /// The same for as long as a generation or a session has the service.
+    pub(crate) fn load_of(&self, service: ServiceId) -> Arc<ServiceLoad> {
+        let mut services = self.services.lock().unwrap_or_else(PoisonError::into_inner);
+        services.retain(|_, it| Arc::strong_count(it) > 1);
+        Arc::clone(services.entry(service).or_default())
     }
 
     /// Ends the draining of groups that are `gone`. If they are configured again, their

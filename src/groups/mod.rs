@@ -13,6 +13,7 @@ mod failures; // what clients' connects have shown about the targets
 mod handover; // their state at an upgrade
 pub mod own_listeners; // the proxy's own listeners as targets
 pub mod saved_groups; // recognises renumbered groups after a reload or a restart; lasting orders
+mod service_load; // the connections of a whole service
 mod slots; // max_connections, and the queue for it
 mod status; // Up, Draining, Disabled, and who decides
 mod stick_id; // the id by which the stick table knows a group
@@ -37,6 +38,7 @@ pub(crate) use counters::Connecting;
 pub use counters::{GroupCounters, GroupRegistry};
 
 pub use handover::HandedGroup;
+pub(crate) use service_load::ServiceLoad;
 pub use slots::{MAX_QUEUED, SlotResult, Waiter};
 pub(crate) use status::{FirstCheck, HOLD_REASON};
 pub use status::{SharedStatus, Status, StatusOverride, override_reason};

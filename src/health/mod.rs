@@ -38,7 +38,7 @@ use std::thread::JoinHandle;
 
 use crossbeam_channel::{Receiver, Sender};
 
-use crate::config::GroupId;
+use crate::config::{GroupId, HealthCheck};
 use crate::groups::{Status, StickId, TargetState};
 use crate::net::resolve::Resolver;
 use crate::util::clock::Clock;
@@ -273,6 +273,11 @@ impl Health {
     /// Whether the group's failure is not that of this node's network.
     pub(crate) fn is_certain(&self, group: GroupId) -> bool {
         self.checks.read().is_certain(group)
+    }
+
+    /// Whether the last run of this check has failed, or another check takes the group out.
+    pub(crate) fn has_failed(&self, group: GroupId, check: &HealthCheck) -> bool {
+        self.checks.read().has_failed(group, check)
     }
 
     /// Whether a failing check has found that the group's server takes no connections.

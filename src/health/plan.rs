@@ -134,7 +134,7 @@ impl From<&ProcessSettings> for Plan {
 
 fn planned(group: &GroupSettings) -> PlannedGroup {
     let mut checks: Vec<PlannedCheck> = Vec::new();
-    for definition in &group.healthchecks {
+    for definition in group.healthchecks.iter().chain(&group.watch_check()) {
         let id = CheckId::of(definition);
         if checks.iter().any(|check| check.id == id) {
             log::debug!("{}: ignoring a duplicate health check", group.path());

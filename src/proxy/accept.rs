@@ -25,9 +25,11 @@ use crate::util::clock::Millis;
 
 use super::generation::{LocalGeneration, ServiceView};
 use super::handover::Listening;
+use super::limits::connections::Full;
+use super::service::Service;
 use super::session::{AnySession, Session};
+use super::shares;
 use super::sockets::listener::{self, ListenOptions};
-use super::udp;
 use super::worker::arena::Subject;
 use super::worker::{Context, Ready, Sessions};
 use crate::config::Protocol;
@@ -42,7 +44,7 @@ const PAUSE: Duration = Duration::from_millis(100);
 const CLOSE_DELAY: Duration = Duration::from_secs(1);
 
 static PAUSED: RateLimit = RateLimit::new();
-static AT_MAX: RateLimit = RateLimit::new();
+static AT_MAX: [RateLimit; 2] = [const { RateLimit::new() }; 2];
 static ACCEPT_FAILED: RateLimit = RateLimit::new();
 
 /// The listeners of one worker.
@@ -59,6 +61,8 @@ pub struct Listeners {
     has_left_queued: bool,
     /// Nothing is accepted before this time.
     paused_until: Option<Millis>,
+    /// When the clients that are left in the backlog are tried again, even if no connection ends.
+    retry_at: Option<Millis>,
 }
 
 /// The part of a `WorkerTask` for a single listener. There may be thousands, so only a few are handled
@@ -90,6 +94,10 @@ struct Listener {
 }
 
 impl Listener {
+    fn view(&self, cx: &Context) -> Rc<ServiceView> {
+        cx.generation_for(Port::Tcp(self.address.port()), &self.generation)
+    }
+
     fn may_be_movable(&self, cx: &Context) -> bool {
         let ip = self.address.ip();
         ip.is_unspecified() || cx.generation.config.movable_addresses.contains(&ip)
@@ -114,7 +122,11 @@ impl Listeners {
         let first = self.closing.front();
         let first = first.and_then(|&index| self.list[index as usize].as_ref());
         let closes_at = first.and_then(|listener| listener.closes_at);
-        closes_at.into_iter().chain(self.paused_until).min()
+        closes_at
+            .into_iter()
+            .chain(self.paused_until)
+            .chain(self.retry_at)
+            .min()
     }
 
     /// Copies of `count` listeners, from the one at `from` on.
@@ -173,6 +185,9 @@ impl Listeners {
         // Clients that come after this count bring a new event, which a closing listener cannot await.
         let listener = self.get_mut(index).filter(|it| it.closes_at.is_none());
         let queued = listener.map_or(0, |it| sys::queued_connections(&it.socket));
+        let Some(view) = self.get_mut(index).map(|it| it.view(cx)) else {
+            return false;
+        };
         for accepted in 0..TURN_ACCEPTS {
             if accepted == queued && queued > 0 {
                 return self.accept_failed(cx, index, Errno::AGAIN);
@@ -181,13 +196,11 @@ impl Listeners {
                 self.has_left_queued = true;
                 return false;
             }
-            let enter = |cx: &Context| cx.shared.connections.enter(cx.index);
-            if !(enter(cx) || (udp::free_connection(sessions, cx) && enter(cx))) {
-                Self::log_at_max(cx);
-                self.has_left_queued = true;
+            if let Err(full) = shares::enter_tcp(sessions, cx, &view.service) {
+                self.leave_queued(cx, &view.service, full);
                 return false;
             }
-            if let Err(error) = self.accept_one(sessions, cx, index)
+            if let Err(error) = self.accept_one(sessions, cx, index, &view)
                 && !self.accept_failed(cx, index, error)
             {
                 return false;
@@ -202,6 +215,7 @@ impl Listeners {
         sessions: &mut Sessions,
         cx: &mut Context,
         index: u32,
+        view: &Rc<ServiceView>,
     ) -> Result<(), Errno> {
         let flags = SocketFlags::NONBLOCK | SocketFlags::CLOEXEC;
         let listener = self.get_mut(index).ok_or(Errno::AGAIN);
@@ -209,7 +223,8 @@ impl Listeners {
             let (socket, peer) = acceptfrom_with(&listener.socket, flags)?;
             Ok((listener, socket, peer.ok_or(Errno::CONNABORTED)?))
         });
-        let (listener, socket, peer) = accepted.inspect_err(|_| cx.shared.connections.leave())?;
+        let (listener, socket, peer) =
+            accepted.inspect_err(|_| cx.shared.connections.leave(&view.service))?;
         let port = Port::Tcp(listener.address.port());
         let reads_early = listener.early.is_expected();
         let peer = SocketAddr::try_from(peer).expect("TCP peers have IP addresses");
@@ -220,7 +235,7 @@ impl Listeners {
             log::warn!("accepting a last client on {address}, which closes: {error}");
         }
         let (id, peer) = (sessions.next_id(cx), canonical(peer));
-        let connection = Session::accepted(cx, id, socket, peer, port, &listener.generation);
+        let connection = Session::accepted(cx, id, socket, peer, port, view);
         sessions.insert(AnySession::Tcp(connection));
         let early = reads_early.then_some(|has_sent| listener.early.learn(has_sent));
         sessions.step_tcp(cx, id, |connection, cx| connection.begin(cx, early));
@@ -231,11 +246,13 @@ impl Listeners {
     /// queue cannot move.
     pub fn accept_movable(&mut self, sessions: &mut Sessions, cx: &mut Context) -> io::Result<()> {
         for index in 0..self.list.len() as u32 {
-            let listener = self.get_mut(index).filter(|it| it.may_be_movable(cx));
-            let queued = listener.map_or(0, |it| sys::queued_connections(&it.socket));
+            let Some(listener) = self.get_mut(index).filter(|it| it.may_be_movable(cx)) else {
+                continue;
+            };
+            let (queued, view) = (sys::queued_connections(&listener.socket), listener.view(cx));
             for _ in 0..queued {
-                cx.shared.connections.count_existing();
-                match self.accept_one(sessions, cx, index) {
+                cx.shared.connections.count_existing(&view.service);
+                match self.accept_one(sessions, cx, index, &view) {
                     Ok(()) | Err(Errno::AGAIN | Errno::CONNABORTED) => {}
                     Err(error) => return Err(error.into()),
                 }
@@ -299,12 +316,19 @@ impl Listeners {
         }
     }
 
-    fn log_at_max(cx: &Context) {
-        if let Some(left_out) = AT_MAX.admit(cx.now) {
-            log::warn!(
-                "max_connections ({}) reached; new clients wait in the backlog{left_out}",
-                cx.shared.connections.max()
-            );
+    fn leave_queued(&mut self, cx: &Context, service: &Service, full: Full) {
+        self.has_left_queued = true;
+        if full == Full::Process && cx.generation.config.has_several_services() {
+            // A larger service may have connections to give up by then.
+            self.retry_at
+                .get_or_insert(cx.now + shares::SEARCH_INTERVAL);
+        }
+        if let Some(left_out) = AT_MAX[full as usize].admit(cx.now) {
+            let limit = match full {
+                Full::Process => format!("max_connections ({})", cx.shared.connections.max()),
+                Full::Service => service.config.prefix() + "max_service_connections",
+            };
+            log::warn!("{limit} reached; new clients wait in the backlog{left_out}");
         }
     }
 
@@ -431,6 +455,9 @@ impl Listeners {
 
     /// Ends pauses, and closes listeners that are due.
     pub fn tend(&mut self, sessions: &mut Sessions, cx: &mut Context) {
+        if self.retry_at.take_if(|at| *at <= cx.now).is_some() {
+            self.resume_accepting(cx);
+        }
         let paused_until = self.paused_until;
         if paused_until.is_some_and(|until| until <= cx.now) {
             self.paused_until = None;

@@ -62,7 +62,13 @@ impl Generation {
                 health(group.id),
             )
         };
-        let service = |it| Arc::new(Service::new(&config, Arc::clone(it)));
+        let service = |it: &Arc<ServiceSettings>| {
+            Arc::new(Service::new(
+                &config,
+                Arc::clone(it),
+                registry.load_of(it.id),
+            ))
+        };
         Generation {
             number,
             groups: Groups::of(config.groups.iter().map(build).collect(), &config),

@@ -36,6 +36,7 @@ use super::limits::client_rates::ClientRates;
 use super::limits::connections::Connections;
 use super::limits::descriptors::{self, DescriptorBudget, Descriptors};
 use super::shared::{ListenerCounts, Shared};
+use super::shares;
 use super::sockets::listener::{self, BoundSockets, ListenError, ListenOptions};
 use super::sockets::outgoing_ports;
 use super::sockets::transparent::{self, TransparentError};
@@ -316,7 +317,7 @@ impl Proxy {
                 self.reopen(&closing, &old.config);
             }
         })?;
-        let max_connections = max_connections(&config, &budget);
+        let max_connections = shares::max_and_excess(&config, budget.connections);
         let max_buffered = config.max_buffered_bytes;
         let options = ListenOptions::of(&config);
         let registry = &self.shared.registry;
@@ -556,19 +557,4 @@ pub(crate) fn check_descriptors(
 
 fn listened_addresses(config: &ProcessSettings) -> usize {
     config.listeners(Protocol::Tcp).len() + config.listeners(Protocol::Udp).len()
-}
-
-fn max_connections(config: &ProcessSettings, budget: &DescriptorBudget) -> usize {
-    let possible = budget.connections;
-    match config.max_connections {
-        Some(wanted) if wanted > possible => {
-            log::warn!(
-                "max_connections = {wanted} needs more file descriptors than this process may open; \
-                 the limit is {possible} connections"
-            );
-            possible
-        }
-        Some(wanted) => wanted,
-        None => possible,
-    }
 }

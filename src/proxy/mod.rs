@@ -42,6 +42,7 @@ mod lifecycle; // start, reload, stop
 mod open_sessions; // lists, counts and closes sessions for operators
 pub(crate) mod service; // a service in force
 mod shared; // what all workers share
+mod shares; // which service gives way at a limit
 mod statuses; // logs changes of the groups' statuses
 
 mod counters; // what is counted

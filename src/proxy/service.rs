@@ -2,9 +2,12 @@
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use super::limits::networks::{Access, Networks};
+use super::udp::Rank;
 use crate::config::{ProcessSettings, ServiceSettings};
+use crate::groups::ServiceLoad;
 use crate::net::bind_source::SourceAddresses;
 
 /// One service of one generation.
@@ -19,10 +22,15 @@ pub(crate) struct Service {
     pub optional_balancers: Networks,
     /// The source addresses of connections to targets.
     pub sources: SourceAddresses,
+    pub load: Arc<ServiceLoad>,
 }
 
 impl Service {
-    pub fn new(process: &ProcessSettings, config: Arc<ServiceSettings>) -> Service {
+    pub fn new(
+        process: &ProcessSettings,
+        config: Arc<ServiceSettings>,
+        load: Arc<ServiceLoad>,
+    ) -> Service {
         let optional = &config.accept_proxy_optional_from;
         Service {
             access: Access::new(&config.allow, &config.deny),
@@ -30,7 +38,18 @@ impl Service {
             optional_balancers: Networks::new(optional),
             sources: SourceAddresses::new(process, &config),
             config,
+            load,
         }
+    }
+
+    /// Its UDP sessions with this rank.
+    pub(super) fn udp_sessions(&self, rank: Rank) -> usize {
+        self.load.udp[rank as usize].load(Ordering::Relaxed)
+    }
+
+    /// Its UDP sessions that have had one exchange, and give way first.
+    pub fn udp_finished(&self) -> usize {
+        self.udp_sessions(Rank::Answered)
     }
 
     /// Whether there may be clients with the IP family of `target`.

@@ -79,7 +79,7 @@ mirror! {
     /// The stick table's part of a node's configuration, including its operators' orders.
     #[derive(Clone, Debug, PartialEq, Default)]
     pub struct MemberConfig = ops::MemberConfig {
-        expiration_ms: u64, max_entries: u64, full: StickTableFull, groups: Vec<MemberGroup>,
+        expiration_ms: u64, max_entries: u64, full: StickTableFull, groups: Vec<MemberGroup>, + service_expirations,
     }
 }
 

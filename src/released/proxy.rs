@@ -39,7 +39,7 @@ pub struct Generation {
 impl Generation {
     fn of(private: Arc<private::Generation>) -> Generation {
         let config = &private.config;
-        let top_level = Service::new(config, Arc::clone(&config.services[0]));
+        let top_level = Service::new(config, Arc::clone(&config.services[0]), Arc::default());
         let groups = private.groups.iter().map(Group::copy).collect();
         Generation {
             number: private.number,

@@ -33,7 +33,7 @@ mirror! {
     pub struct Agreed = agreed::Agreed {
         index: Index, expiration_ms: u64, max_entries: u64, full: StickTableFull,
         groups: BTreeMap<GroupId, AgreedGroup>, members: BTreeMap<NodeId, AgreedMember>,
-        health_statuses: Vec<HealthStatus>, fences: Vec<Index>, + ordered, + backup_ranks,
+        health_statuses: Vec<HealthStatus>, fences: Vec<Index>, + ordered, + backup_ranks, + service_expirations,
     }
 }
 
@@ -103,7 +103,10 @@ pub fn seed(
     entries: impl Iterator<Item = (Key, GroupId)> + Send + 'static,
     expiration_ms: u64,
 ) -> Box<dyn SnapshotSource> {
-    snapshot::seed(entries.map(Mirror::private), expiration_ms)
+    snapshot::seed(
+        entries.map(Mirror::private),
+        crate::stick_table::Expirations::all(expiration_ms),
+    )
 }
 
 /// Follows what the state machine applies.

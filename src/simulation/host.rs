@@ -134,8 +134,12 @@ impl Process for TestProxy {
 
     fn report_change(&self, _: GroupId, _: &str, _: Level) {}
 
-    fn lookup(&self, _: &str) -> Vec<IpAddr> {
-        self.answer.iter().map(|it| it.ip()).collect()
+    fn listing(&self, _: &str) -> Option<Vec<IpAddr>> {
+        Some(self.answer.iter().map(|it| it.ip()).collect())
+    }
+
+    fn has_failed(&self, _: &Group) -> bool {
+        false
     }
 
     fn now(&self) -> Millis {
@@ -215,7 +219,7 @@ impl Host {
     pub fn start(machine: Machine, boot: u64, now: u64, answer: Vec<Server>) -> Host {
         let (mut config, path) = (machine.settings(), Path::new(TABLE_PATH));
         let saved = SavedGroups::load_from(path, machine.disk.clone()).unwrap();
-        let lookup = |_: &str| answer.iter().map(|it| it.ip()).collect();
+        let lookup = |_: &str| Some(answer.iter().map(|it| it.ip()).collect());
         let discovery = discover_at_start(&mut config, &saved, &lookup, Millis(now));
         let (groups, registry) = (saved.update_for(&config), Arc::new(GroupRegistry::new(1)));
         groups.apply_to(&config, &registry);
@@ -245,7 +249,7 @@ impl Host {
             policy(&config),
             Box::new(Arc::clone(&runtime)),
         );
-        node.fallback().configure((&config).into());
+        node.fallback().configure(&config);
         let link = GroupLink::new(Arc::clone(&node));
         let cluster = Some(Arc::clone(&link));
         let manager = GroupManager::start(

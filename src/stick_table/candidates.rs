@@ -127,7 +127,8 @@ pub(crate) fn is_outranked(
     now: Millis,
 ) -> bool {
     let rank = |it: &Group| {
-        let has_left = it.settings.has_left() && key.ip.has_endless_stick();
+        let has_left =
+            it.settings.is_gone() || (it.settings.has_left() && key.ip.has_endless_stick());
         let backup = it.settings.service.failback.then(|| it.backup_rank());
         (has_left, fit(it, key), backup)
     };

@@ -17,7 +17,7 @@ use crate::util::clock::Millis;
 
 use super::replicated::node::Node;
 use super::store::{KeyHasher, SHARDS, SLOTS_PER_LOCK, Store, StoredEntry, shard_of};
-use super::{ClientIp, Counts, Key, KeyRef, Settings, Table};
+use super::{ClientIp, Counts, Expirations, Key, KeyRef, Settings, Table};
 
 /// Most entries of one address that are looked at to find the latest valid one.
 const MAX_LATEST: usize = 256;
@@ -119,23 +119,29 @@ pub(crate) struct EntryView {
 }
 
 /// The time by which a table's entries expire.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Moment {
     /// In a cluster, the log's time.
     pub now: Millis,
-    pub expiration: Duration,
+    pub expirations: Expirations,
 }
 
 /// What is shown of an entry.
 pub(super) trait ListedEntry: StoredEntry {
     /// [`EntryView::expires_in`]
-    fn expires_in(&self, at: Moment) -> Option<Duration>;
+    fn expires_in(&self, at: &Moment) -> Option<Duration>;
+    /// The same if its connections ended now.
+    fn time_left(&self, at: &Moment) -> Duration {
+        self.expires_in(at)
+            .unwrap_or_else(|| at.expirations.of(self.key().ip.service()))
+    }
+
     /// [`EntryView::connections`]
     fn connections(&self) -> u32;
     /// [`EntryView::provisional`]
     fn is_provisional(&self) -> bool;
 
-    fn view(&self, at: Moment) -> EntryView {
+    fn view(&self, at: &Moment) -> EntryView {
         EntryView {
             key: self.key().to_key(),
             group: self.group(),
@@ -216,7 +222,7 @@ pub(super) trait Sharded {
         let ip_hash = self.hasher().ip(key.ip);
         let shard = self.lock(shard_of(ip_hash));
         let slot = shard.store().find(ip_hash, key)?;
-        Some(shard.store()[slot].view(at))
+        Some(shard.store()[slot].view(&at))
     }
 
     /// Up to `limit` entries from a position on, and where to continue: `None` at the end of the
@@ -291,7 +297,7 @@ pub(super) trait Sharded {
             let (slots, after) = self.visit(cursor, SLOTS_PER_LOCK, |shard, slot| {
                 let entry = &shard.store()[slot];
                 if let Some(last) = last.get_mut(&entry.group()) {
-                    *last = entry.expires_in(at).unwrap_or(at.expiration).max(*last);
+                    *last = entry.time_left(&at).max(*last);
                 }
                 ControlFlow::Continue(())
             });
@@ -393,7 +399,7 @@ impl Page {
         let key = entry.key();
         if is_wanted(key, entry.group()) {
             self.slice_bytes += key.slice.map_or(0, <[u8]>::len);
-            self.entries.push(entry.view(self.at));
+            self.entries.push(entry.view(&self.at));
         }
         match self.has_room_for_entries() {
             true => ControlFlow::Continue(()),

@@ -27,6 +27,7 @@ mod counts; // entries and decisions, in total and per group
 mod open; // what open connections ask and report
 pub(crate) mod question; // what operators ask about all nodes' connections
 mod rendezvous; // a hash by which all nodes choose the same group
+mod shares; // which service gives way in a full table
 mod unsticky; // connections without an entry
 mod visits; // which clients a full table evicts first
 
@@ -42,7 +43,7 @@ pub(crate) use candidates::{
 };
 pub use counts::Counts;
 pub use key::{ClientIp, Key, KeyError, KeyRef};
-pub(crate) use lifetime::Lifetime;
+pub(crate) use lifetime::{Expirations, Lifetime, ServiceExpirations};
 pub use listing::{AddressFilter, Cursor, PageLimits, TableReader};
 pub(crate) use open::Permit;
 pub use open::{GroupPast, Position, Silence, Standing};

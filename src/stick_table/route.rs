@@ -144,6 +144,11 @@ pub(crate) trait StickTable: Send + Sync {
     /// Which group a connection goes to.
     fn route(&self, request: &RouteRequest<'_>) -> Route;
 
+    /// Whether [`Client::LatestOf`] would find an entry.
+    fn knows_address(&self, _ip: ClientIp) -> bool {
+        false
+    }
+
     /// Whether `established` would succeed now. Changes nothing.
     fn still_holds(&self, entry: EntryRef, groups: &Groups, now: Millis) -> bool;
 

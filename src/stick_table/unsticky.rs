@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use super::balance::Balancer;
 use super::{
-    EntryRef, GroupPast, KeyRef, Position, Refusal, RouteRequest, Silence, Stale, Standing,
-    UsedEntry,
+    ClientIp, EntryRef, GroupPast, KeyRef, Position, Refusal, RouteRequest, Silence, Stale,
+    Standing, UsedEntry,
 };
 use crate::groups::{Groups, StickId};
 use crate::stick_table::route::{Assignment, Route, StickTable};
@@ -62,6 +62,10 @@ impl Sticks {
 impl StickTable for Sticks {
     fn route(&self, request: &RouteRequest<'_>) -> Route {
         self.table.route(request)
+    }
+
+    fn knows_address(&self, ip: ClientIp) -> bool {
+        self.table.knows_address(ip)
     }
 
     fn still_holds(&self, entry: EntryRef, groups: &Groups, now: Millis) -> bool {

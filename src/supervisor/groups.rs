@@ -12,7 +12,7 @@ use log::Level;
 use super::orders::{self, Report};
 use crate::cluster::{GroupLink, Orders, OwnOrder};
 use crate::config::{GroupId, ProcessSettings};
-use crate::groups::discovery::{Discovery, Server, Sight};
+use crate::groups::discovery::{Discovery, Listing, Server, Sight};
 use crate::groups::saved_groups::{GroupUpdate, Renumbering, SavedGroups, identities_of_name};
 use crate::groups::{Group, GroupRegistry, Groups, HOLD_REASON, Status};
 use crate::proxy::generation::Generation;
@@ -44,8 +44,11 @@ pub(crate) trait Process {
     ) -> Result<(), String>;
     /// As [`Statuses::report_change`](crate::proxy::Statuses::report_change).
     fn report_change(&self, group: GroupId, cause: &str, level: Level);
-    /// The addresses of a host name; none if it has never been resolved.
-    fn lookup(&self, host: &str) -> Vec<IpAddr>;
+    /// What a name of `discover` lists. `None` if there has been no answer.
+    fn listing(&self, host: &str) -> Option<Vec<IpAddr>>;
+
+    /// Whether a group whose address is no longer listed has just failed a check.
+    fn has_failed(&self, group: &Group) -> bool;
     fn now(&self) -> Millis;
 }
 
@@ -110,6 +113,21 @@ impl GroupManager {
             || cluster.is_some_and(|it| it.has_discovered())
             || self.saved.has_several_addresses()
             || self.saved.is_unsaved()
+    }
+
+    /// Gives the health page the warnings of `discover`, and those `of_names`. New ones are logged.
+    pub fn publish_warnings(
+        &self,
+        config: &ProcessSettings,
+        of_names: impl IntoIterator<Item = String>,
+    ) {
+        let now = Arc::new(Vec::from_iter(
+            self.discovery.warnings(config).into_iter().chain(of_names),
+        ));
+        let before = self.registry.address_warnings.swap(Arc::clone(&now));
+        for line in now.iter().filter(|it| !before.contains(it)) {
+            log::warn!("{line}");
+        }
     }
 
     /// Saves the addresses in use, and whatever could not be saved before.
@@ -398,7 +416,8 @@ impl GroupManager {
             counters.is_some_and(|it| !knows_sticks || it.sticks() + it.connections() > 0)
         };
         let sight = Sight {
-            lookup: &|host| process.lookup(host),
+            listing: &|host| process.listing(host),
+            has_failed: &|server| groups.get(&server).is_some_and(|it| process.has_failed(it)),
             of_others,
             is_in_use: &is_in_use,
             now: process.now(),
@@ -411,12 +430,13 @@ impl GroupManager {
 pub(crate) fn discover_at_start(
     config: &mut ProcessSettings,
     saved: &SavedGroups,
-    lookup: &dyn Fn(&str) -> Vec<IpAddr>,
+    listing: Listing<'_>,
     now: Millis,
 ) -> Discovery {
     let mut discovery = Discovery::restored(saved.discovered());
     let sight = Sight {
-        lookup,
+        listing,
+        has_failed: &|_| false,
         of_others: BTreeMap::new(),
         is_in_use: &|_| true,
         now,

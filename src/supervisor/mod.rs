@@ -10,6 +10,7 @@ mod evacuate; // connections move to another node, or come from one
 pub mod files; // the files that the process writes
 pub(crate) mod groups; // changes the groups in force
 mod mode; // standalone node or member of a cluster
+mod names; // the host names of a configuration
 mod orders; // drain, disable, enable
 pub(crate) mod preflight; // what a start on this host would find
 mod process; // the proxy and the checks, for those changes
@@ -22,8 +23,7 @@ pub mod systemd; // reports to the service manager, and feeds its watchdog
 pub mod upgrade; // hands everything over to the installed program
 mod verdicts; // what follows a verdict of the health checks without a client
 
-use std::collections::BTreeSet;
-use std::net::{IpAddr, TcpListener};
+use std::net::TcpListener;
 use std::ops::ControlFlow;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -31,8 +31,7 @@ use std::time::Duration;
 
 use crossbeam_channel::{Receiver, after, never, select};
 
-use crate::cluster;
-use crate::config::{Environment, ProcessSettings, TargetAddr};
+use crate::config::{Environment, ProcessSettings};
 use crate::control::order::{Order, PendingOrder};
 use crate::control::pid_file::PidFile;
 use crate::control::{ControlSocket, Reply};
@@ -41,7 +40,6 @@ use crate::evacuation::Evacuation;
 use crate::groups::Status;
 use crate::groups::saved_groups::GroupUpdate;
 use crate::health::{Health, Plan};
-use crate::net::address::Port;
 use crate::net::resolve::Resolver;
 use crate::proxy::Proxy;
 use crate::stats::{self, Statistics};
@@ -52,6 +50,7 @@ use crate::util::state_file::PathLock;
 use crate::util::watched_loops::WatchedLoop;
 use groups::GroupManager;
 use mode::Mode;
+use names::{addresses_of, host_names, look_up_names};
 use orders::Report;
 use process::RunningProcess;
 use systemd::ServiceManager;
@@ -64,8 +63,6 @@ pub use start::StartError;
 #[cfg(not(test))]
 pub use crate::released::supervisor::Start;
 
-/// How long the start and a reload wait for the first addresses of host names.
-const FIRST_LOOKUP_TIMEOUT: Duration = Duration::from_secs(3);
 /// The longest time that one order may take before the watchdog considers the supervisor stuck. A
 /// reload waits 3 s for host names, a group's order 2 s for the cluster, the change of a stick up to 40
 /// s, and forming a cluster 5 s for each Raft group.
@@ -230,48 +227,4 @@ impl Supervisor {
 fn check_plan(config: &ProcessSettings, groups: &GroupUpdate) -> Plan {
     let plan = Plan::from(config).with_standalone_ids(&groups.standalone_ids());
     plan.with_cluster_ids(groups.cluster_ids())
-}
-
-/// All host names in a configuration.
-fn host_names(config: &ProcessSettings) -> BTreeSet<String> {
-    let targets = config.groups.iter().flat_map(|it| Port::with_targets(it));
-    let of_targets = targets.filter_map(|(_, target)| match target {
-        TargetAddr::Name { host, .. } => Some(host.clone()),
-        TargetAddr::Socket(_) | TargetAddr::Unix(_) => None,
-    });
-    of_targets.chain(changing_names(config)).collect()
-}
-
-/// The names that are looked up often: in containers, servers and peers get new addresses at each start.
-fn changing_names(config: &ProcessSettings) -> BTreeSet<String> {
-    let discovered = config.services.iter().filter_map(|it| it.discovered_name());
-    discovered.chain(cluster::peer_names(config)).collect()
-}
-
-/// Starts to look up every host name in a configuration, and waits a moment for the first
-/// addresses.
-fn look_up_names(names: &Resolver, config: &ProcessSettings) {
-    let hosts = host_names(config);
-    names.set_discovered(changing_names(config));
-    if hosts.is_empty() {
-        return;
-    }
-    for host in &hosts {
-        if let Err(error) = names.get(host) {
-            log::error!("cannot look up {host}: {error}");
-        }
-    }
-    let changing = changing_names(config);
-    for host in names.resolve_first(FIRST_LOOKUP_TIMEOUT) {
-        if changing.contains(&host) {
-            log::warn!("{host} is not resolved; it is looked up again every few seconds");
-        } else {
-            log::warn!("{host} is not resolved; targets with this name are not used until it is");
-        }
-    }
-}
-
-fn addresses_of(names: &Resolver, host: &str) -> Vec<IpAddr> {
-    let name = names.get(host).ok();
-    name.map(|name| name.addresses()).unwrap_or_default()
 }

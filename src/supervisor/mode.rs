@@ -40,6 +40,7 @@ impl PreparedMode {
             )?)));
         }
         let table = Table::new(parts.config.into(), Arc::clone(&parts.registry));
+        table.configure(parts.config.into(), parts.config.into());
         Ok(PreparedMode::Standalone(Arc::new(table)))
     }
 
@@ -232,7 +233,7 @@ impl Mode {
     pub fn apply_config(&mut self, new: &ProcessSettings) {
         match self {
             Mode::Standalone { table, saver } => {
-                table.apply(new.into());
+                table.configure(new.into(), new.into());
                 saver.set_save_interval(new.stick_table_save_interval);
             }
             Mode::Clustered(cluster) => cluster.reload(new),

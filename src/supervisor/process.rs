@@ -9,8 +9,8 @@ use log::Level;
 use super::groups::{Cause, GroupManager, Process};
 use super::{ORDER_TIMEOUT, Supervisor, addresses_of, check_plan};
 use crate::config::{GroupId, ProcessSettings};
-use crate::groups::Groups;
 use crate::groups::saved_groups::GroupUpdate;
+use crate::groups::{Group, Groups};
 use crate::health::Health;
 use crate::net::resolve::Resolver;
 use crate::proxy::generation::Generation;
@@ -63,8 +63,15 @@ impl Process for RunningProcess<'_> {
         self.proxy.statuses().report_change(group, cause, level);
     }
 
-    fn lookup(&self, host: &str) -> Vec<IpAddr> {
-        addresses_of(self.names, host)
+    fn listing(&self, host: &str) -> Option<Vec<IpAddr>> {
+        self.names.listing(host)
+    }
+
+    fn has_failed(&self, group: &Group) -> bool {
+        group
+            .settings
+            .watch_check()
+            .is_some_and(|it| self.health.has_failed(group.id, &it))
     }
 
     fn now(&self) -> Millis {
@@ -99,6 +106,8 @@ impl Supervisor {
         if groups.discover(&mut process) {
             self.report_discovered(&before.groups);
         }
+        self.groups
+            .publish_warnings(&before.config, self.names.warnings());
         drop(busy);
         let _busy = self.watched.busy(Duration::MAX);
         self.groups.save_addresses();

@@ -1,7 +1,8 @@
 //! A reload applies the changed configuration as a whole, or changes nothing and reports why.
 
+use super::Supervisor;
+use super::names::{host_names, look_up_names, uses};
 use super::orders::{describe_after_reload, present_orders};
-use super::{Supervisor, changing_names, host_names, look_up_names};
 use crate::config::{self, Change, ProcessSettings};
 use crate::control::Reply;
 use crate::groups::saved_groups::Renumbering;
@@ -59,7 +60,7 @@ impl Supervisor {
                 // Ends look-ups of names that only the refused file has.
                 let config = &self.proxy.in_force().config;
                 self.names.retain(&host_names(config));
-                self.names.set_discovered(changing_names(config));
+                self.names.set_uses(uses(config));
                 let summary = "reload refused; the running configuration stays as it is";
                 log::error!("{summary}");
                 for reason in &reasons {

@@ -114,12 +114,12 @@ impl Supervisor {
         let progress = start.service_manager.extend_timeout(STEP_TIMEOUT);
 
         progress.step("starting: looking up host names");
-        let names = Names::new();
+        let path_lock = lock_path(&environment.stick_table_save_path)?;
+        let saved_groups = SavedGroups::load(&environment.stick_table_save_path)?;
+        let names = Names::new(config, &saved_groups);
         look_up_names(&names.resolver, config);
 
         progress.step("starting: restoring the stick table");
-        let path_lock = lock_path(&environment.stick_table_save_path)?;
-        let saved_groups = SavedGroups::load(&environment.stick_table_save_path)?;
         let discovery = names.discover(config, &saved_groups);
         let config = &start.config;
         let mut starting =
@@ -144,9 +144,9 @@ impl Supervisor {
         // Everything that may fail, while the old process can still continue.
         let mut pid_file = old.pid_file(environment.pid_path())?;
         let control = ControlSocket::listen_beside(&pid_file, start.orders.clone())?;
-        let names = Names::new();
-        old.look_up_names(&names.resolver, config)?;
         let saved_groups = SavedGroups::read(&environment.stick_table_save_path);
+        let names = Names::new(config, &saved_groups);
+        old.look_up_names(&names.resolver, config)?;
         let discovery = names.discover(config, &saved_groups);
         let config = &start.config;
         let workers = config.workers.unwrap_or(old.workers());

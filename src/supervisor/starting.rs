@@ -12,6 +12,7 @@ use super::mode::PreparedMode;
 use super::systemd::watchdog::Watchdog;
 use super::{Launch, StartError, Supervisor, addresses_of, check_plan};
 use crate::cluster::{self, Cluster};
+use crate::config::Presence;
 use crate::config::{Environment, ProcessSettings};
 use crate::control::ControlSocket;
 use crate::control::pid_file::PidFile;
@@ -35,18 +36,25 @@ pub(super) struct Names {
 }
 
 impl Names {
-    pub fn new() -> Names {
+    pub fn new(config: &ProcessSettings, saved: &SavedGroups) -> Names {
         let (change, changed) = bounded(1);
         let resolver = Arc::new(Resolver::new(Box::new(move |_| {
             // If the channel is full, the supervisor is about to look at all names anyway.
             let _ = change.try_send(());
         })));
+        resolver.set_uses(super::names::uses(config));
+        for ((service, ip), presence) in saved.discovered() {
+            let host = config.service(service).and_then(|it| it.discovered_name());
+            if let Some(host) = host.filter(|_| presence == Presence::Listed) {
+                resolver.expect(host, ip);
+            }
+        }
         Names { resolver, changed }
     }
 
     /// Gives the configuration the groups of `discover`.
     pub fn discover(&self, config: &mut ProcessSettings, saved: &SavedGroups) -> Discovery {
-        let lookup = |host: &str| addresses_of(&self.resolver, host);
+        let lookup = |host: &str| self.resolver.listing(host);
         discover_at_start(config, saved, &lookup, Clock::start().now())
     }
 }

@@ -172,15 +172,30 @@ fn nodes_with_different_answers_split_no_client() {
         assert_eq!(servers.len(), 1, "client {client}: {servers:?}");
         servers.concat()
     };
+    let of_first = |known: &[String]| {
+        Vec::from_iter((0..known.len() as u32).filter(|&it| known[it as usize] == "0"))
+    };
     let mut known = Vec::new();
     eventually("all servers have clients", || {
         known.push(server(known.len() as u32));
-        distinct(known.clone()) == ["0", "1", "2"]
+        distinct(known.clone()) == ["0", "1", "2"] && of_first(&known).len() >= 2
     });
 
     ALL.into_iter().for_each(|node| list(node, &[1, 2, 3]));
     wait(&["Draining", "Up", "Up", "Up"]);
     assert_eq!(Vec::from_iter((0..known.len() as u32).map(server)), known);
+
+    // After 30 s only a connection holds a client there, through whichever node.
+    let [held, idle] = [0, 1].map(|it| of_first(&known)[it]);
+    let (_, open) = connect(&cluster, held, (1, 5280), Vec::new());
+    std::thread::sleep(std::time::Duration::from_secs(30));
+    eventually("the idle client has moved", || {
+        ask(&cluster, idle, 2, 5280) != "0"
+    });
+    assert_ne!(server(idle), "0");
+    assert_eq!(server(held), "0");
+    drop(open);
+    eventually("the other one too", || ask(&cluster, held, 3, 5280) != "0");
 }
 
 #[test]

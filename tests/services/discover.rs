@@ -1,8 +1,9 @@
 //! `discover`: a group for each address of a name.
 
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::time::Duration;
 
+use super::name_server::{Manner, NameServer};
 use super::{Scene, distinct};
 use crate::support::host::Host;
 use crate::support::wait::eventually_within;
@@ -11,9 +12,9 @@ use crate::support::{HostNames, cannot_run, client, eventually};
 const FILE: &str = "expiration = '1s'\nservices.app = { ports = 5281, discover = 'app.test:5280' }";
 
 /// The promise is 10 s.
-const SOON: Duration = Duration::from_secs(10);
+pub(super) const SOON: Duration = Duration::from_secs(10);
 
-fn on_a_host(body: impl FnOnce(HostNames) + Send + 'static) {
+pub(super) fn on_a_host(body: impl FnOnce(HostNames) + Send + 'static) {
     let host = Host::new().unwrap_or_else(|reason| cannot_run(reason));
     host.run(|| body(HostNames::new()));
 }
@@ -104,5 +105,98 @@ fn everybody_follows_the_name_and_never_has_two_servers() {
         assert_eq!(client::drain(&open).1, client::StreamEnd::Reset);
         assert_eq!(scene.ask(0, 5280), "b");
         eventually("it is forgotten", || scene.list("groups").len() == 1);
+    });
+}
+
+const LONG_STICKS: &str = "expiration = '1h'\nports = 5280\ndiscover = 'app.test'";
+
+#[test]
+#[ignore = "takes long, needs root"]
+fn after_30_s_only_clients_with_a_connection_go_to_an_address_that_has_left() {
+    on_a_host(|names| {
+        let scene = Scene::start(LONG_STICKS);
+        list(&names, [scene.block.backend(0)]);
+        eventually("it is found", || count(&scene, "Up") == 1);
+        let (_, open) = scene.open(0, 5280, b"");
+        let servers = |scene: &Scene| [0, 1].map(|it| scene.ask(it, 5280));
+        assert_eq!([1, 2].map(|it| scene.ask(it, 5280)), ["a", "a"]);
+        list(&names, [scene.block.backend(1)]);
+        eventually("it has left", || count(&scene, "Draining") == 1);
+        std::thread::sleep(2 * SOON);
+        assert_eq!(servers(&scene), ["a", "a"]);
+        std::thread::sleep(SOON);
+        eventually_within(SOON, "the other client has moved", || {
+            servers(&scene) == ["a", "b"]
+        });
+        scene.close(open);
+        assert_eq!(servers(&scene), ["b", "b"]);
+        assert_eq!(scene.restart(LONG_STICKS).ask(2, 5280), "b");
+    });
+}
+
+#[test]
+#[ignore = "takes long, needs root"]
+fn the_last_address_of_a_name_stays_until_it_fails_and_returns_only_by_being_listed() {
+    on_a_host(|_| {
+        let names = NameServer::start();
+        let mut scene = Scene::start(LONG_STICKS);
+        let pod = [scene.block.backend(0)];
+        names.set("app", &pod, Manner::Whole);
+        eventually("it is found", || count(&scene, "Up") == 1);
+        names.set("app", &pod[..0], Manner::Whole);
+        eventually("it is the last", || {
+            scene.warnings().contains("app.test has no addresses")
+        });
+        assert_eq!(scene.ask(0, 5280), "a");
+
+        scene.stop_server("a");
+        eventually("it has failed", || {
+            !scene.warnings().contains("its last ones")
+        });
+        scene.start_server("a");
+        names.wait_until_looked_up(&["app"]);
+        (0..2).for_each(|client| scene.expect_reset(client, 5280));
+        names.set("app", &pod, Manner::Whole);
+        eventually("it is back", || count(&scene, "Up") == 1);
+        assert_eq!(scene.ask(0, 5280), "a");
+    });
+}
+
+#[test]
+#[ignore = "takes long, needs root"]
+fn answers_that_fail_or_are_not_whole_remove_nobody() {
+    on_a_host(|_| {
+        let names = NameServer::start();
+        let labels = ["some", "half", "failing", "silent"];
+        let manners = [
+            Manner::OneOfThem,
+            Manner::OnlyAaaa,
+            Manner::Failing,
+            Manner::Silent,
+        ];
+        let all: [IpAddr; 3] = [
+            [127, 0, 0, 2].into(),
+            [127, 0, 0, 3].into(),
+            Ipv6Addr::LOCALHOST.into(),
+        ];
+        let mut file = "expiration = 60\n".to_owned();
+        for (port, label) in (5280..).zip(labels) {
+            names.set(label, &all, Manner::Whole);
+            file +=
+                &format!("services.{label} = {{ ports = {port}, discover = '{label}.test' }}\n");
+        }
+        let scene = Scene::start(&file);
+        eventually("all are found", || count(&scene, "Up") == 12);
+        for (label, manner) in labels.into_iter().zip(manners) {
+            names.set(label, &all, manner);
+        }
+        names.wait_until_looked_up(&labels);
+        assert_eq!(count(&scene, "Up"), 12);
+        let scene = scene.restart(&file);
+        assert_eq!(count(&scene, "Up"), 12);
+
+        names.set("some", &[scene.block.backend(0)], Manner::OneOfThem);
+        eventually_within(SOON, "the name has moved", || count(&scene, "Up") == 10);
+        assert_eq!(scene.ask(0, 5280), "a");
     });
 }

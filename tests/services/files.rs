@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tcpffee::config::TargetAddr;
 
-use crate::config::fixtures::{errors, valid};
+use crate::config::fixtures::{errors, problems, valid};
 
 #[test]
 fn times_have_units() {
@@ -51,7 +51,7 @@ fn a_mistake_gets_one_error_that_names_its_cause() {
             "services.db.servers",
         ),
         (
-            "ports = 81\nservers = '10.0.0.2'\nexpiration = 5",
+            "ports = 81\nservers = '10.0.0.2'\nworkers = 5",
             "top of the file",
         ),
         (
@@ -72,6 +72,10 @@ fn a_mistake_gets_one_error_that_names_its_cause() {
         ),
         ("ports = 81\ndiscover = '10.0.0.2'", "a host name"),
         (
+            "ports = 81\ndiscover = '_db._tcp.example.net'",
+            "SRV records",
+        ),
+        (
             "ports = 81\nservers = '10.0.0.2'\nidle_timeout = '5 parsecs'",
             "30s",
         ),
@@ -81,5 +85,56 @@ fn a_mistake_gets_one_error_that_names_its_cause() {
             found.len() == 1 && found[0].contains(cause),
             "{service}\n{found:#?}"
         );
+    }
+}
+
+#[test]
+fn a_service_that_would_surprise_gets_a_warning() {
+    let top = "expiration = 9\ndeny = ['10.6.0.0/16']\nallow = ['10.0.0.0/8']\n[services.app]\nports = 81\nservers = '10.0.0.1'";
+    for (lines, expected) in [
+        (
+            "deny = ['10.7.0.0/16']",
+            Some("so 10.6.0.0/16 may use this service"),
+        ),
+        ("deny = ['10.6.0.0/15']", None),
+        (
+            "allow = ['192.0.2.0/24']",
+            Some("so 192.0.2.0/24 may use this service"),
+        ),
+        ("allow = ['10.1.0.0/16']", None),
+        (
+            "udp_ports = 81\nkey = 'rdp-user'",
+            Some("add \"address\" to the key"),
+        ),
+        ("udp_ports = 81\nkey = ['address', 'rdp-user']", None),
+        (
+            "udp_ports = [81, '90-99']\nkey = 'sip-call-id'",
+            Some("such as RTP"),
+        ),
+        ("udp_ports = 81\nkey = 'sip-call-id'", None),
+        ("udp_ports = 81\nkey = 'tls-server-name'", Some("QUIC")),
+        ("sticky = false\nexpiration = 5", Some("without effect")),
+    ] {
+        let found = problems(&format!("{top}\n{lines}"));
+        assert_eq!(found.len(), expected.iter().count(), "{lines}\n{found:#?}");
+        assert!(
+            expected.is_none_or(|it| found[0].contains(it)),
+            "{found:#?}"
+        );
+    }
+}
+
+#[test]
+fn the_summary_says_what_the_limit_and_the_expiration_of_a_service_are() {
+    let scene = super::Scene::start(
+        "services.app = { ports = 5280, servers = '$a', expiration = 77, max_connections = 9 }",
+    );
+    let summary = scene.command("check");
+    for text in [
+        "77 s",
+        "max_connections counts for each server",
+        "no warnings",
+    ] {
+        assert!(summary.contains(text), "{summary}");
     }
 }

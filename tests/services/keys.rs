@@ -4,8 +4,8 @@ use std::io::Write;
 use std::net::Ipv4Addr;
 
 use super::{Scene, distinct, mqtt};
-use crate::support::client;
 use crate::support::udp::{UdpClient, UdpServer};
+use crate::support::{client, eventually};
 
 fn start(key: &str) -> Scene {
     Scene::start(&format!(
@@ -21,7 +21,7 @@ fn rdp(cookie: &str) -> Vec<u8> {
     [&head[..], cookie.as_bytes()].concat()
 }
 
-fn sip(call: &str) -> Vec<u8> {
+pub(super) fn sip(call: &str) -> Vec<u8> {
     format!("INVITE sip:bob@example.net SIP/2.0\r\nCall-ID: {call}\r\n\r\n").into_bytes()
 }
 
@@ -176,4 +176,74 @@ fn a_match_up_to_the_last_byte_counts_at_the_timeout() {
     );
     scene.ask_with(0, 5280, b"user=alice");
     assert_eq!(scene.proxy.log.sessions()[0].key, "*/alice");
+}
+
+fn request(method: &str, call: &str) -> Vec<u8> {
+    [method.as_bytes(), &sip(call)["INVITE".len()..]].concat()
+}
+
+#[test]
+fn keep_alives_keep_a_call_alive_but_not_one_that_is_over() {
+    for keep_alive in [b"\r\n\r\n".to_vec(), request("OPTIONS", "ping")] {
+        let scene = Scene::start(
+            "expiration = '5m'\nudp_ports = 5280\nudp_timeout = 2\nkey = 'sip-call-id'\nservers = '$a'",
+        );
+        let server = UdpServer::start("", scene.block.backend(0), &[5280]);
+        let phone = UdpClient::new(scene.block.client(0), scene.block.listener(5280));
+        let send = |message: &[u8]| {
+            phone.send(message);
+            assert_eq!(phone.receive(), message);
+        };
+        let has_ended = |key: &str| scene.proxy.log.sessions().iter().any(|it| it.key == key);
+        send(&sip("long"));
+        send(&sip("short"));
+        std::thread::sleep(std::time::Duration::from_millis(300));
+        send(&request("BYE", "short"));
+        eventually("udp_timeout has passed", || {
+            send(&keep_alive);
+            has_ended("*/short")
+        });
+        server.send_to(b"from the server", server.senders()[0]);
+        assert_eq!(phone.receive(), b"from the server");
+        eventually("the call ends when the phone is silent", || {
+            has_ended("*/long")
+        });
+    }
+}
+
+#[test]
+fn datagrams_without_a_key_follow_the_latest_real_key_of_their_address() {
+    for part in ["sip-call-id", "rdp-user"] {
+        let scene = start(&format!("['address', '{part}']"));
+        let servers = [(0, "a"), (1, "b"), (2, "c")].map(|(it, name)| {
+            (
+                name,
+                UdpServer::start(name, scene.block.backend(it), &[5280]),
+            )
+        });
+        let sockets =
+            [(); 7].map(|()| UdpClient::new(scene.block.client(0), scene.block.listener(5280)));
+        let (phone, media) = sockets.split_first().unwrap();
+        let begin = |id: &str| {
+            if part == "rdp-user" {
+                return scene.ask_with(0, 5280, &rdp(&format!("mstshash={id}")));
+            }
+            for message in [sip(id), request("OPTIONS", &format!("ping-{id}"))] {
+                phone.send(&message);
+                phone.receive();
+            }
+            servers
+                .iter()
+                .find(|(_, it)| it.count(&sip(id)) == 1)
+                .unwrap()
+                .0
+                .to_owned()
+        };
+        let used = media.iter().enumerate().map(|(id, socket)| {
+            let server = begin(&id.to_string());
+            assert_eq!(socket.ask(), server, "{part}");
+            server
+        });
+        assert_eq!(distinct(used), ["a", "b", "c"], "{part}");
+    }
 }

@@ -7,7 +7,9 @@ mod failures;
 mod files;
 mod keys;
 mod lifecycle;
+mod name_server;
 mod routing;
+mod shares;
 mod statistics;
 mod verdicts;
 

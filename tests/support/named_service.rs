@@ -20,6 +20,7 @@ const SERVICE: &str = "under-test";
 pub const MOVED_KEYS: &[&str] = &[
     "ports",
     "udp_ports",
+    "expiration",
     "key",
     "sticky",
     "failback",
@@ -47,6 +48,7 @@ pub const MOVED_KEYS: &[&str] = &[
     "queue_timeout",
     "allow",
     "deny",
+    "max_service_connections",
     "max_connections_per_client",
     "max_new_connections_per_second_per_client",
     "accept_proxy_from",

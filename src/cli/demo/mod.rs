@@ -106,7 +106,7 @@ impl DemoServers {
              Ctrl-C ends the demo.\n",
             servers.join(", "),
             commands(&proxy, &config.top_level().ports, config.stats_bind_socket),
-            config.expiration.as_secs_f64(),
+            config.top_level().expiration.as_secs_f64(),
         )
     }
 }

@@ -1,15 +1,14 @@
 //! What a node states in the log about itself. Each function compares the log with what is true here.
 
-use crate::cluster::raft_group::stated_expiration;
+use crate::cluster::raft_group::stated_expirations;
 use crate::config::ServiceId;
 use crate::groups::{Group, Status};
 use crate::proxy::generation::Generation;
 use crate::stick_table::replicated::LogView;
 use crate::stick_table::replicated::node::Identity;
 use crate::stick_table::replicated::ops::{
-    APPLIED_ORDERS, MemberConfig, MemberGroup, ORDERS, Op, SERVICES,
+    APPLIED_ORDERS, MemberConfig, MemberGroup, ORDERS, Op, SERVICES, SHARES,
 };
-use crate::util::clock::in_ms;
 
 /// The configuration. Stating it registers the process.
 pub(super) fn config(log: &LogView, own: Identity, generation: &Generation) -> Option<Op> {
@@ -51,8 +50,14 @@ fn member_config(generation: &Generation, version: u16) -> MemberConfig {
     let mut groups: Vec<MemberGroup> = generation.identified_groups().map(member_group).collect();
     groups.sort_by_key(|group| group.id);
     let config = &generation.config;
+    let expirations = stated_expirations(config);
     MemberConfig {
-        expiration_ms: in_ms(stated_expiration(config)),
+        expiration_ms: expirations.default_ms,
+        service_expirations: if version >= SHARES {
+            expirations.of_services
+        } else {
+            Default::default()
+        },
         max_entries: config.stick_table_max_entries as u64,
         full: config.stick_table_full,
         groups,

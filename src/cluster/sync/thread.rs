@@ -12,7 +12,7 @@ use tcpffee_raft::driver::{Conflict, Handle, Status, Trouble};
 use tcpffee_raft::ids::{Index, LogTime};
 
 use super::{FailingGroups, Leadership, Synchronizer};
-use crate::cluster::differences::{differences, different_keys};
+use crate::cluster::differences::{differences, different_expirations, different_keys};
 use crate::cluster::events::MemberChanges;
 use crate::cluster::form_command::lost_majority;
 use crate::cluster::peers::{NodeNames, PeerAddresses};
@@ -195,7 +195,8 @@ impl SyncThread {
             )
         };
         let keys = different_keys(roles, &generation.config, &self.names);
-        let now = Arc::new([keys, differences(agreed, &self.names, number)].concat());
+        let expirations = different_expirations(agreed, &generation.config);
+        let now = Arc::new([keys, expirations, differences(agreed, &self.names, number)].concat());
         let before = self.handle.differences.swap(Arc::clone(&now));
         for line in now.iter().filter(|line| !before.contains(line)) {
             log::warn!("{line}");

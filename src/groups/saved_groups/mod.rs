@@ -21,7 +21,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::config::{GroupId, GroupSettings, ProcessSettings, ServiceId};
+use crate::config::{GroupId, GroupSettings, Presence, ProcessSettings, ServiceId};
 use crate::groups::{GroupRegistry, Status, StickId};
 use crate::net::address::Port;
 use crate::util::state_file::{Disk, KeptFile, RealDisk, set_aside_now, with_suffix};
@@ -63,6 +63,9 @@ struct SavedGroup {
     /// Its address, if `discover` has found it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     discovered: Option<IpAddr>,
+    /// Set if the name no longer lists that address.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    presence: Option<Presence>,
     /// Its targets: a host, or `host:port` if the port differs from the listened one.
     targets: BTreeSet<String>,
     /// By host name: its addresses, the one in use first.
@@ -316,11 +319,14 @@ impl SavedGroups {
     }
 
     /// The addresses that `discover` had found, each with its service.
-    pub(crate) fn discovered(&self) -> impl Iterator<Item = (ServiceId, IpAddr)> + '_ {
+    pub(crate) fn discovered(&self) -> impl Iterator<Item = ((ServiceId, IpAddr), Presence)> + '_ {
         let in_force = self.groups.iter().filter(|group| !group.is_gone);
         in_force.filter_map(|group| {
             let service = group.service.as_deref().map(ServiceId::of);
-            Some((service.unwrap_or_default(), group.discovered?))
+            Some((
+                (service.unwrap_or_default(), group.discovered?),
+                group.presence.unwrap_or_default(),
+            ))
         })
     }
 
@@ -598,6 +604,7 @@ fn groups_of(config: &ProcessSettings) -> Vec<SavedGroup> {
         name: group.name.clone(),
         service: group.service.name.clone(),
         discovered: group.discovered_ip(),
+        presence: Some(group.presence()).filter(|&it| it != Presence::Listed),
         targets: targets(group),
         addresses: BTreeMap::new(),
         order: None,

@@ -11,6 +11,7 @@ fn groups(lines: &[&str]) -> Vec<SavedGroup> {
             cluster_id: None,
             service: None,
             discovered: None,
+            presence: Default::default(),
             name: (words[1] != "-").then(|| words[1].to_owned()),
             targets: words[2..].iter().map(|&word| word.to_owned()).collect(),
             order: None,

@@ -5,7 +5,7 @@
 //! that is cut off.
 
 use super::{Check, CheckState, CheckedTarget, Checks};
-use crate::config::GroupId;
+use crate::config::{GroupId, HealthCheck};
 use crate::groups::{Reply, Status};
 use crate::health::probe::{Failure, NotRun, Outcome};
 use crate::util::clock::Millis;
@@ -136,6 +136,19 @@ impl Checks {
         let own = || self.checks_of(group).iter().flat_map(|it| &it.targets);
         let mut others = self.targets().filter(|(id, ..)| *id != group);
         !self.is_alone || others.any(|(.., other)| own().any(|it| other.passes_beside(it)))
+    }
+
+    /// Whether the last run of this check has failed, or another check takes the group out.
+    pub fn has_failed(&self, group: GroupId, check: &HealthCheck) -> bool {
+        let same = self
+            .checks_of(group)
+            .iter()
+            .filter(|it| *it.definition == *check);
+        let takes_out =
+            |it: &Check| it.verdict == CheckState::Failing && it.status_if_failing() != Status::Up;
+        same.flat_map(|it| &it.targets)
+            .any(|it| it.failed.is_some())
+            || self.checks_of(group).iter().any(takes_out)
     }
 
     /// Whether a failing check has found that the group's server takes no connections.

@@ -7,7 +7,7 @@ mod mqtt;
 mod radius;
 mod rdp;
 mod regex;
-mod sip;
+pub(crate) mod sip;
 mod tls;
 
 #[cfg(any(test, feature = "testing"))]

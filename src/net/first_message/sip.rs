@@ -1,8 +1,48 @@
-//! The Call-ID of a SIP request or response (RFC 3261, section 7).
+//! The Call-ID of a SIP request or response, and what the message means for its call (RFC 3261, section 7).
 
 use super::{Missing, Result, require};
 
+/// What a message means for the call, registration or subscription with its Call-ID.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Message {
+    /// It begins one, or shows that there is one.
+    Begins,
+    CallAnswered,
+    CallFailed,
+    Bye,
+    /// A request outside of any dialog, as phones send to keep a NAT open.
+    KeepAlive,
+    Other,
+}
+
+pub(crate) fn classify(message: &[u8]) -> Message {
+    let mut words = message.trim_ascii_start().split(|&byte| byte == b' ');
+    let is_about_call = || header(message, &[b"CSeq"]).is_ok_and(|it| it.ends_with(b"INVITE"));
+    let is_in_dialog = || {
+        header(message, &[b"To", b"t"])
+            .is_ok_and(|to| to.windows(4).any(|it| it.eq_ignore_ascii_case(b"tag=")))
+    };
+    match (
+        words.next().unwrap_or_default(),
+        words.next().unwrap_or_default(),
+    ) {
+        (b"INVITE" | b"REGISTER" | b"SUBSCRIBE" | b"REFER" | b"UPDATE" | b"INFO", _) => {
+            Message::Begins
+        }
+        (b"BYE", _) => Message::Bye,
+        (b"OPTIONS" | b"NOTIFY" | b"PING", _) if !is_in_dialog() => Message::KeepAlive,
+        (b"SIP/2.0", [b'2', ..]) if is_about_call() => Message::CallAnswered,
+        (b"SIP/2.0", [b'3'..=b'6', ..]) if is_about_call() => Message::CallFailed,
+        _ => Message::Other,
+    }
+}
+
 pub(super) fn call_id(message: &[u8]) -> Result<&[u8]> {
+    header(message, &[b"Call-ID", b"i"])
+}
+
+/// The first header with one of these names.
+fn header<'m>(message: &'m [u8], names: &[&[u8]]) -> Result<&'m [u8]> {
     // Empty lines may come first, as keep-alives.
     let message = message.trim_ascii_start();
     require(message.first().is_none_or(u8::is_ascii_alphabetic))?;
@@ -18,7 +58,7 @@ pub(super) fn call_id(message: &[u8]) -> Result<&[u8]> {
             continue;
         };
         let name = line[..colon].trim_ascii_end();
-        if !name.eq_ignore_ascii_case(b"Call-ID") && !name.eq_ignore_ascii_case(b"i") {
+        if !names.iter().any(|it| name.eq_ignore_ascii_case(it)) {
             continue;
         }
         let value = line[colon + 1..].trim_ascii();

@@ -2,7 +2,9 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use crossbeam_channel::{Receiver, Sender, unbounded};
 
+use super::lookups::shown;
 use super::*;
+use std::thread;
 
 const LONG: Duration = Duration::from_secs(20);
 
@@ -271,4 +273,30 @@ fn the_system_resolver_knows_localhost() {
     let name = names.get("localhost").unwrap();
     assert!(names.resolve_first(LONG).is_empty());
     assert!(name.first().is_some_and(|ip| ip.is_loopback()));
+}
+
+#[test]
+fn names_that_hang_delay_no_other_service_and_no_peer() {
+    let (_release, held) = unbounded::<()>();
+    let lookup = move |host: &str| {
+        if host.starts_with("hangs") {
+            let _ = held.recv();
+        }
+        Ok(vec!["127.0.0.11".parse().unwrap()])
+    };
+    let (sender, changes) = unbounded();
+    let names = Resolver::with(FAST, Box::new(lookup), report_to(sender));
+    let hanging = [Use::Target(ServiceId(1)), Use::Changing]
+        .into_iter()
+        .cycle();
+    let mut uses = BTreeMap::from_iter((0..40).map(|it| format!("hangs-{it}")).zip(hanging));
+    uses.insert("other".to_owned(), Use::Target(ServiceId(2)));
+    uses.insert("peer".to_owned(), Use::Changing);
+    names.set_uses(uses.clone());
+    for host in uses.keys() {
+        names.get(host).unwrap();
+    }
+    let mut found = [(); 2].map(|()| changes.recv_timeout(LONG).unwrap().host);
+    found.sort();
+    assert_eq!(found, ["other", "peer"]);
 }

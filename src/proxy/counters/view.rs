@@ -57,6 +57,11 @@ impl View {
         self.shared.generation.load_full()
     }
 
+    /// Which addresses of names are not used, or are no longer listed.
+    pub(crate) fn address_warnings(&self) -> Vec<String> {
+        self.shared.registry.address_warnings.load().to_vec()
+    }
+
     /// Open connections.
     pub fn connections(&self) -> u64 {
         self.shared.connections.open() as u64
@@ -70,11 +75,6 @@ impl View {
     /// UDP sessions whose server has not answered yet.
     pub fn udp_unanswered(&self) -> u64 {
         self.shared.udp.unanswered() as u64
-    }
-
-    /// UDP sessions that would give way to any new client.
-    pub(crate) fn udp_finished(&self) -> u64 {
-        self.shared.udp.finished() as u64
     }
 
     /// Limit of open connections.

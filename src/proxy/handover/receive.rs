@@ -82,7 +82,11 @@ impl<'a> Adoption<'a> {
             ..file.top_level().clone()
         };
         let config = file.service(id).map_or_else(stand_in, |it| (**it).clone());
-        let service = Arc::new(Service::new(file, Arc::new(timeouts.applied_to(config))));
+        let service = Arc::new(Service::new(
+            file,
+            Arc::new(timeouts.applied_to(config)),
+            self.proxy.shared.registry.load_of(id),
+        ));
         self.services.push(Arc::clone(&service));
         service
     }

@@ -1,6 +1,7 @@
 //! A session of either protocol, with all that the worker can ask of it.
 
 use std::net::IpAddr;
+use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,7 +10,9 @@ use mio::event::Event;
 use super::{Review, Session, State, Step, Tcp, Transport, Udp};
 use crate::groups::GroupCounters;
 use crate::proxy::End;
+use crate::proxy::generation::ServiceView;
 use crate::proxy::open_sessions::{OpenSession, Selection};
+use crate::proxy::service::Service;
 use crate::proxy::udp::Need;
 use crate::proxy::worker::Context;
 use crate::stick_table::route::Route;
@@ -91,10 +94,24 @@ impl AnySession {
         either!(self, it => it.target.is_some() && matches!(it.state, State::Own(_)))
     }
 
+    pub fn service(&self) -> &Arc<Service> {
+        either!(self, it => &it.generation.service)
+    }
+
+    /// Whether it is a TCP connection of which no byte has reached a server.
+    pub fn awaits_server(&self) -> bool {
+        matches!(self, AnySession::Tcp(it) if Tcp::connected(it).is_none())
+    }
+
+    /// Closes its sockets.
+    pub fn into_view(self) -> Rc<ServiceView> {
+        either!(self, it => it.generation)
+    }
+
     pub fn has(&self, need: &Need) -> bool {
         either!(self, it => match need {
             &Need::OfClient(client, port) => it.is_counted && it.limited_client() == client && it.port == port,
-            Need::Slot(group) => it.slot.as_ref().is_some_and(|slot| Arc::ptr_eq(&slot.1, group)),
+            Need::Slot(_, group) => it.slot.as_ref().is_some_and(|slot| Arc::ptr_eq(&slot.1, group)),
         })
     }
 
@@ -102,7 +119,7 @@ impl AnySession {
     pub fn need(&self) -> Option<Need> {
         either!(self, it => {
             let group = it.assigned_group().filter(|_| matches!(it.state, State::Queued { .. }));
-            group.map(|group| Need::Slot(Arc::clone(&group.counters)))
+            group.map(|group| Need::Slot(group.service, Arc::clone(&group.counters)))
         })
     }
 }

@@ -275,7 +275,9 @@ impl<T: HandedTransport> Session<T> {
             group.counters.slots.count_existing();
             self.slot = Some(Box::new((group.stick_id, Arc::clone(&group.counters))));
         }
-        cx.shared.connections.count_existing();
+        cx.shared
+            .connections
+            .count_existing(&self.generation.service);
         self.enter(cx, handed.stage)
             .map_err(|end| io::Error::other(end.explanation()))
     }

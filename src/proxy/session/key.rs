@@ -5,10 +5,12 @@ use std::borrow::Cow;
 use std::net::SocketAddr;
 
 use super::{Session, Transport};
-use crate::config::ClientKey;
+use crate::config::{ClientKey, MessagePart};
 use crate::groups::StickId;
-use crate::net::first_message::{Found, Missing};
+use crate::net::first_message::sip::{self, Message};
+use crate::net::first_message::{self, Found, Missing};
 use crate::proxy::worker::Context;
+use crate::stick_table::route::StickTable;
 use crate::stick_table::{Client, ClientIp, Key, KeyParts, KeyRef};
 
 /// What makes a key besides the client's address.
@@ -44,11 +46,34 @@ impl<T: Transport> Session<T> {
         if !has_message || ports.as_ref().is_none_or(|it| it.contains(&self.port)) {
             return has_message;
         }
+        self.follow_latest_key();
+        false
+    }
+
+    fn follow_latest_key(&mut self) {
         self.message_key = match std::mem::replace(&mut self.message_key, MessageKey::None) {
             MessageKey::InService(key) => MessageKey::LatestInService(key),
             _ => MessageKey::Latest,
         };
-        false
+    }
+
+    /// [`Session::take_key`] for the first datagram of a UDP session. One without a key, such as RTP, belongs to
+    /// the latest call or connection of its address. So does a keep-alive, which must not become that.
+    pub(super) fn take_key_of_datagram(
+        &mut self,
+        cx: &Context,
+        part: &MessagePart,
+        datagram: &[u8],
+    ) {
+        let found = first_message::read(part, datagram, true);
+        let has_no_key = found.is_err()
+            || (*part == MessagePart::SipCallId && sip::classify(datagram) == Message::KeepAlive);
+        let follows_address = has_no_key && self.config().sticky && self.key_rule(cx).has_address;
+        if follows_address && cx.shared.sticks.knows_address(self.key().ip) {
+            self.follow_latest_key();
+        } else if !follows_address || found.is_err() {
+            self.take_key(cx, found);
+        }
     }
 
     /// Completes the key by what the first message had. Returns the group of a server that it names.
@@ -97,7 +122,7 @@ impl<T: Transport> Session<T> {
     /// The group that serves its clients and has this server as its target, at this port if possible.
     fn group_with(&self, server: SocketAddr) -> Option<StickId> {
         let groups = self.generation.groups.of_service(self.config().id);
-        let usable = groups.filter(|group| group.status().is_usable());
+        let usable = groups.filter(|group| group.status().is_usable() && !group.settings.is_gone());
         let at_host = usable.filter_map(|group| {
             let addresses = group.targets().get(&self.listened())?.addresses();
             let address = addresses.iter().find(|it| it.ip() == server.ip())?;

@@ -14,7 +14,7 @@ use mio::Interest;
 use mio::event::Event;
 use mio::unix::SourceFd;
 
-use crate::config::Protocol;
+use crate::config::{MessagePart, Protocol};
 use crate::net::sys;
 use crate::proxy::accept::LISTENERS_PER_TURN;
 use crate::proxy::generation::ServiceView;
@@ -131,6 +131,9 @@ impl Listeners {
                         Ends { tag, ..ends },
                         std::iter::once(datagram),
                     );
+                    if *part == MessagePart::SipCallId {
+                        note_sip(sessions, cx, Ends { tag, ..ends }, datagram.bytes);
+                    }
                 }
                 continue;
             }
@@ -208,6 +211,17 @@ impl Listeners {
         let service = at(local).or_else(|| at(port.address).filter(|_| is_open))?;
         let is_accepting = cx.shared.is_accepting.load(Ordering::Relaxed);
         is_accepting.then(|| Rc::clone(service))
+    }
+}
+
+/// Any datagram of a phone keeps its calls alive.
+fn note_sip(sessions: &mut Sessions, cx: &mut Context, ends: Ends, message: &[u8]) {
+    cx.udp_table.note_sender(ends.flow(), cx.now);
+    if let Some(id) = cx.udp_table.find(ends.flow()) {
+        sessions.step_udp(cx, id, |it, _| {
+            it.follow_dialog(ends.tag, message);
+            Ok(())
+        });
     }
 }
 

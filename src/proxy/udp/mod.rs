@@ -3,7 +3,8 @@
 mod flow; // which session a datagram belongs to
 mod listeners; // in place of `accept`: a datagram that belongs to no session starts one
 mod ranks; // which session is least likely to be needed
-mod room; // finds sessions, and makes room for new ones
+mod room; // makes room for new sessions
+mod table; // finds and counts sessions
 
 mod absent_clients; // keeps unplugged clients from filling a listener's buffer
 mod coalescing; // larger batches for fast streams
@@ -15,6 +16,7 @@ pub use flow::{Flow, Tag};
 pub use listeners::Listeners;
 pub use ranks::Rank;
 pub use room::{
-    Need, Table, UdpSessions, ask_other_workers, free_connection, free_ports, free_slots, give_way,
+    Need, ask_other_workers, displace_for, free_connection, free_ports, free_slots, give_way,
 };
+pub use table::{Table, UdpSessions};
 pub use target_sockets::{LocalPort, TargetSockets};

@@ -1,12 +1,14 @@
-//! Which UDP session of a worker is least likely to be needed again.
+//! Which UDP session of a worker and service is least likely to be needed again.
 //!
 //! An answered query and a telephone that has registered look alike: one exchange, then silence. So
 //! the oldest of them must not simply go first. The older half is kept until `udp_timeout`, and so are
 //! those on other ports than the flood, or of clients without many sessions. The others take turns in the room that is left.
 
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::Duration;
 
+use crate::config::ServiceId;
 use crate::proxy::worker::arena::SessionId;
 use crate::util::clock::Millis;
 use crate::util::split_mix::mix;
@@ -40,6 +42,10 @@ pub enum Rank {
     LongLived,
 }
 
+impl Rank {
+    pub const ALL: [Rank; 3] = [Rank::Unanswered, Rank::Answered, Rank::LongLived];
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum List {
     Unanswered,
@@ -68,11 +74,26 @@ struct Ends {
     length: usize,
 }
 
-/// All sessions, in lists whose first one has been silent longest. Every change takes constant time.
-#[derive(Debug)]
-pub struct Ranks {
+impl Default for Ends {
+    fn default() -> Ends {
+        Ends {
+            first: NONE,
+            last: NONE,
+            length: 0,
+        }
+    }
+}
+
+/// The sessions of all services.
+#[derive(Debug, Default)]
+pub struct AllRanks {
     /// By the index of each session.
     links: Vec<Option<Link>>,
+    services: BTreeMap<ServiceId, OfService>,
+}
+
+#[derive(Debug, Default)]
+struct OfService {
     lists: [Ends; 4],
     /// The port that most new sessions come to, and by how many it leads (Boyer-Moore majority vote).
     flood: (u16, u8),
@@ -80,24 +101,29 @@ pub struct Ranks {
     clients: Vec<u32>,
 }
 
-impl Default for Ranks {
-    fn default() -> Ranks {
-        let empty = Ends {
-            first: NONE,
-            last: NONE,
-            length: 0,
-        };
+/// The sessions of one service, in lists whose first one has been silent longest. Every change takes constant
+/// time.
+pub struct Ranks<'a> {
+    links: &'a mut Vec<Option<Link>>,
+    own: &'a mut OfService,
+}
+
+impl AllRanks {
+    pub fn of(&mut self, service: ServiceId) -> Ranks<'_> {
         Ranks {
-            links: Vec::new(),
-            lists: [empty; 4],
-            flood: (0, 0),
-            clients: Vec::new(),
+            links: &mut self.links,
+            own: self.services.entry(service).or_default(),
         }
+    }
+
+    pub fn forget_unused_services(&mut self) {
+        self.services
+            .retain(|_, it| it.lists.iter().any(|list| list.length > 0));
     }
 }
 
 /// Changes.
-impl Ranks {
+impl Ranks<'_> {
     /// A session of this client and listened port is active now. Returns its rank before.
     pub fn set(
         &mut self,
@@ -119,7 +145,7 @@ impl Ranks {
         let client = known.unwrap_or_else(|| counter_of(ip));
         let before = self.remove(id);
         if before.is_none() {
-            self.flood = match self.flood {
+            self.own.flood = match self.own.flood {
                 (flood, lead) if flood == port || lead == 0 => (port, (lead + 1).min(MAX_LEAD)),
                 (flood, lead) => (flood, lead - 1),
             };
@@ -145,9 +171,9 @@ impl Ranks {
             next,
             ..
         } = self.links.get_mut(id.index as usize)?.take()?;
-        let ends = &mut self.lists[list as usize];
+        let ends = &mut self.own.lists[list as usize];
         ends.length -= 1;
-        self.clients[usize::from(client)] -= 1;
+        self.own.clients[usize::from(client)] -= 1;
         match self.links.get_mut(previous as usize) {
             Some(Some(link)) => link.next = next,
             _ => ends.first = next,
@@ -164,11 +190,11 @@ impl Ranks {
     }
 
     fn push(&mut self, link: Link) {
-        let (index, ends) = (link.id.index, &mut self.lists[link.list as usize]);
+        let (index, ends) = (link.id.index, &mut self.own.lists[link.list as usize]);
         let previous = std::mem::replace(&mut ends.last, index);
         ends.length += 1;
-        self.clients.resize(CLIENT_COUNTERS, 0);
-        self.clients[usize::from(link.client)] += 1;
+        self.own.clients.resize(CLIENT_COUNTERS, 0);
+        self.own.clients[usize::from(link.client)] += 1;
         match self.links.get_mut(previous as usize) {
             Some(Some(link)) => link.next = index,
             _ => ends.first = index,
@@ -185,7 +211,7 @@ impl Ranks {
 }
 
 /// Which session gives way.
-impl Ranks {
+impl Ranks<'_> {
     /// Of all sessions. `can_end` says whether an unanswered one may be ended now.
     pub fn least_needed(
         &mut self,
@@ -217,13 +243,13 @@ impl Ranks {
             let (kept, recent) = (self.length(List::Kept), self.length(List::Recent));
             if kept > MOST_SPARED * recent {
                 return self
-                    .link(self.lists[List::Kept as usize].last)
+                    .link(self.own.lists[List::Kept as usize].last)
                     .map(|it| it.id);
             }
-            let oldest = self.link(self.lists[List::Recent as usize].first)?;
-            let share = if oldest.port != self.flood.0 {
+            let oldest = self.link(self.own.lists[List::Recent as usize].first)?;
+            let share = if oldest.port != self.own.flood.0 {
                 MOST_SPARED
-            } else if self.clients[usize::from(oldest.client)] <= FEW_SESSIONS {
+            } else if self.own.clients[usize::from(oldest.client)] <= FEW_SESSIONS {
                 SPARED_OF_FEW
             } else {
                 1
@@ -242,7 +268,7 @@ impl Ranks {
     /// Those that have had one exchange, the latest first.
     pub fn latest_finished(&self) -> impl Iterator<Item = SessionId> {
         let backwards = |list: List| {
-            let last = self.link(self.lists[list as usize].last);
+            let last = self.link(self.own.lists[list as usize].last);
             std::iter::successors(last, |link| self.link(link.previous))
         };
         backwards(List::Recent)
@@ -255,12 +281,12 @@ impl Ranks {
     }
 
     fn silent_for(&self, list: List, silence: Duration, now: Millis) -> Option<SessionId> {
-        let oldest = self.link(self.lists[list as usize].first)?;
+        let oldest = self.link(self.own.lists[list as usize].first)?;
         (oldest.active_at + silence <= now).then_some(oldest.id)
     }
 
     fn length(&self, list: List) -> usize {
-        self.lists[list as usize].length
+        self.own.lists[list as usize].length
     }
 
     fn link(&self, index: u32) -> Option<Link> {
@@ -288,7 +314,8 @@ mod tests {
     /// Sessions come one per millisecond, and displace others at the limit. Returns whether each is
     /// left. Each line has one client.
     fn survivors(arrivals: &[(usize, Rank, u16)]) -> Vec<Vec<bool>> {
-        let (mut ranks, mut count) = (Ranks::default(), 0);
+        let mut all = AllRanks::default();
+        let (mut ranks, mut count) = (all.of(ServiceId::UNNAMED), 0);
         let id = |index| SessionId { index, occupant: 0 };
         let mut ids = Vec::new();
         for &(sessions, rank, port) in arrivals {
@@ -346,7 +373,8 @@ mod tests {
 
     #[test]
     fn a_long_lived_session_gives_way_last_and_only_if_it_is_quiet() {
-        let mut ranks = Ranks::default();
+        let mut all = AllRanks::default();
+        let mut ranks = all.of(ServiceId::UNNAMED);
         let ids = [0, 1].map(|index| SessionId { index, occupant: 0 });
         for (id, at) in [(ids[0], 0), (ids[1], 10), (ids[0], 20)] {
             ranks.set(id, LongLived, ([0; 4].into(), SIP), Millis(at));

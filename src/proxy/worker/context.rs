@@ -5,12 +5,14 @@ use std::sync::Arc;
 
 use mio::Poll;
 
+use super::inbox::Message;
 use super::queue::Queue;
 use super::reactor::Reactor;
 use crate::net::address::Port;
 use crate::proxy::counters::{WorkerCells, WorkerCounters};
 use crate::proxy::generation::{LocalGeneration, ServiceView};
 use crate::proxy::shared::Shared;
+use crate::proxy::shares::Shares;
 use crate::proxy::sockets::datagrams::{Receiver, Sender};
 use crate::proxy::sockets::direction::BUFFER_BYTES;
 use crate::proxy::sockets::pipes::PipePool;
@@ -27,6 +29,7 @@ pub struct Context {
     pub generation: Rc<LocalGeneration>,
     pub reactor: Reactor,
     pub queue: Queue,
+    pub shares: Shares,
     pub udp_table: udp::Table,
     pub udp_sockets: udp::TargetSockets,
     pub absent_clients: udp::AbsentClients,
@@ -60,6 +63,7 @@ impl Context {
             shared,
             reactor: Reactor::new(poll, now),
             queue: Queue::default(),
+            shares: Shares::default(),
             udp_table: udp::Table::default(),
             udp_sockets: udp::TargetSockets::default(),
             absent_clients: udp::AbsentClients::default(),
@@ -79,6 +83,16 @@ impl Context {
 
     pub fn counters(&self) -> &WorkerCounters {
         &self.shared.counters[self.index]
+    }
+
+    pub fn tell_other_workers(&self, message: impl Fn() -> Message) {
+        let others = self
+            .shared
+            .workers
+            .iter()
+            .enumerate()
+            .filter(|&(at, _)| at != self.index);
+        others.for_each(|(_, worker)| worker.send(message()));
     }
 
     pub fn count_dropped(&self, datagrams: usize) {

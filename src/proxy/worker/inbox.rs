@@ -12,6 +12,7 @@ use mio::{Poll, Waker};
 
 use crate::groups::GroupCounters;
 use crate::proxy::End;
+use crate::proxy::shares::Demand;
 use crate::proxy::sockets::listener::ListenOptions;
 use crate::proxy::sockets::udp_ports::UdpPort;
 use crate::proxy::udp::Need;
@@ -54,6 +55,8 @@ pub enum Message {
     Route(Ticket, Route),
     /// A session of another worker is at a limit.
     GiveWay(Need),
+    /// The same for a limit that services share.
+    Share(Demand),
     /// A slot of this group.
     Slot(SessionId, Arc<GroupCounters>),
 }

@@ -13,7 +13,7 @@ use crate::groups::Status;
 use crate::net::bind_source;
 use crate::proxy::generation::LocalGeneration;
 use crate::proxy::session::{AnySession, Review, Session, Step, Tcp, Udp};
-use crate::proxy::{End, udp};
+use crate::proxy::{End, shares, udp};
 use crate::stick_table::route::{Route, StickTable};
 use crate::util::clock::Millis;
 
@@ -89,8 +89,8 @@ impl Sessions {
     pub fn close(&mut self, cx: &mut Context, id: SessionId, end: End) {
         if let Some(mut session) = self.arena.remove(id) {
             session.close(cx, end);
-            drop(session); // closes the sockets before another connection gets their room
-            cx.shared.connections.leave();
+            let view = session.into_view(); // closes the sockets before another connection gets their room
+            cx.shared.connections.leave(&view.service);
         }
     }
 
@@ -109,6 +109,7 @@ impl Sessions {
                         cx.shared.sticks.abandoned(assignment.stick, cx.now);
                     }
                 }
+                Message::Share(demand) => shares::give_way(self, cx, demand),
                 Message::GiveWay(need) => _ = udp::give_way(self, cx, &need),
                 // All connections are being reset: no session takes the slots that become free.
                 Message::Slot(..) if cx.shared.is_resetting_all.load(Ordering::SeqCst) => {}
@@ -149,6 +150,7 @@ impl Sessions {
         }
         udp::free_slots(self, cx, &waiting);
         udp::free_ports(self, cx);
+        shares::ask_other_workers(cx);
         self.arena.recycle();
     }
 
@@ -158,6 +160,7 @@ impl Sessions {
         if in_force.number != cx.generation.number {
             cx.generation = LocalGeneration::new(Arc::clone(&in_force));
             cx.cells.forget_groups();
+            cx.udp_table.forget_unused_services();
             self.count_in_limits(cx);
         }
     }

@@ -328,10 +328,10 @@ impl Statistics {
         let left = match (counts.connections, counts.sticks) {
             (0, 0) => Some(Duration::ZERO),
             (_, 1..) if self.has_endless_stick(group) => None,
-            (0, _) => Some(self.last_stick_expiry(group.stick_id, generation)),
+            (0, _) => Some(self.last_stick_expiry(group, generation)),
             (_, 0) => timeout_left,
             // The entries of connections that are cut live for one more `expiration`.
-            _ => timeout_left.map(|left| left + generation.config.expiration),
+            _ => timeout_left.map(|left| left + group.settings.service.expiration),
         };
         Some(Draining {
             for_seconds: seconds(lasted),
@@ -360,7 +360,7 @@ impl Statistics {
     /// When the last stick of a group without connections expires. The table is searched at most
     /// once a second, for all such groups at once. The age of the result is not subtracted: a client
     /// may have come back meanwhile, and the API says "at most".
-    fn last_stick_expiry(&self, id: StickId, generation: &Generation) -> Duration {
+    fn last_stick_expiry(&self, group: &groups::Group, generation: &Generation) -> Duration {
         let mut expiries = self
             .last_stick_expiries
             .lock()
@@ -376,8 +376,8 @@ impl Statistics {
             expiries.0 = Some((Instant::now(), found));
         }
         let found = expiries.0.as_ref();
-        let left = found.and_then(|(_, by_group)| by_group.get(&id).copied());
-        left.unwrap_or(generation.config.expiration)
+        let left = found.and_then(|(_, by_group)| by_group.get(&group.stick_id).copied());
+        left.unwrap_or(group.settings.service.expiration)
     }
 }
 

@@ -1,7 +1,7 @@
 //! `/api/v1/health`: whether this node is healthy, why not, and what needs attention.
 
 use std::collections::BTreeSet;
-use std::sync::{MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use serde::Serialize;
@@ -14,6 +14,7 @@ use crate::config;
 use crate::groups::{Group, MAX_QUEUED, Status};
 use crate::proxy::End;
 use crate::proxy::generation::Generation;
+use crate::proxy::service::Service;
 use crate::stats::request::{Access, Request};
 #[cfg(test)]
 use crate::stats::response::Problem;
@@ -140,6 +141,11 @@ impl Statistics {
             "health checks cannot start",
         ));
         warnings.extend(unresolved_names(generation));
+        warnings.extend(limited(
+            self.sources.proxy.address_warnings(),
+            |line| line,
+            "warnings about names",
+        ));
         warnings.extend(generation.warnings());
         let last_problems = self.reloads().last_problems.clone();
         if let Some(first) = last_problems.first() {
@@ -153,17 +159,28 @@ impl Statistics {
             warnings.push(format!("the last save of the stick table failed: {error}"));
         }
         let table = &self.sources.table;
-        warnings.extend(table_limit(
-            table.entries(),
-            table.settings().max_entries as u64,
-        ));
+        warnings.extend(
+            table_limit(table.entries(), table.settings().max_entries as u64).map(|line| {
+                line + &largest_service(generation, |it| {
+                    generation
+                        .groups
+                        .of_service(it.config.id)
+                        .map(|it| it.counters.sticks())
+                        .sum()
+                })
+            }),
+        );
         let proxy = &self.sources.proxy;
         let (open, most) = (proxy.connections(), proxy.max_connections());
-        if open >= most + proxy.udp_finished() {
+        // A new client of the largest service can only displace that service's finished UDP sessions.
+        let largest = generation.services.iter().max_by_key(|it| it.load.open());
+        if open >= most + largest.map_or(0, |it| it.udp_finished() as u64) {
             warnings.push(format!(
-                "max_connections is reached ({open} open connections): new clients wait"
+                "max_connections is reached ({open} open connections): new clients wait{}",
+                largest_service(generation, |it| it.load.open() as u64)
             ));
         }
+        warnings.extend(full_services(generation));
         warnings.extend(full_groups(generation));
         let now = Instant::now();
         let recent = self.recent_problems();
@@ -315,6 +332,37 @@ fn table_limit(entries: u64, most: u64) -> Option<String> {
     })
 }
 
+/// What a warning about a shared limit adds if the file has several services.
+fn largest_service(generation: &Generation, usage: impl Fn(&Service) -> u64) -> String {
+    let largest = generation.services.iter().max_by_key(|it| usage(it));
+    let Some(service) = largest.filter(|_| generation.config.has_several_services()) else {
+        return String::new();
+    };
+    format!(
+        "; {} has {}, and gives way to the others",
+        service.config.title(),
+        usage(service)
+    )
+}
+
+fn full_services(generation: &Generation) -> Vec<String> {
+    let line = |service: &Arc<Service>| {
+        let max = service
+            .config
+            .max_service_connections
+            .filter(|&it| service.load.open() >= it + service.udp_finished())?;
+        Some(format!(
+            "{} is full (max_service_connections = {max}): new clients wait",
+            service.config.title()
+        ))
+    };
+    limited(
+        generation.services.iter().filter_map(line),
+        |line| line,
+        "services are full",
+    )
+}
+
 /// Groups that have reached `max_connections` while connections wait for them.
 fn full_groups(generation: &Generation) -> Vec<String> {
     let has_waiting = |group: &&Group| group.counters.slots.queued() > 0;
@@ -377,7 +425,8 @@ impl RecentProblem {
             }
             RecentProblem::GroupFull => {
                 "in the last minute, clients were reset because their group was full (group_full, \
-                 queue_full): raise groups.N.max_connections, or add groups"
+                 queue_full): raise groups.N.max_connections, or add groups; or they made room for another \
+                 service: raise max_connections"
             }
             RecentProblem::LocalError => {
                 "in the last minute, clients were reset because this host could not connect to a \

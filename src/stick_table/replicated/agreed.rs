@@ -12,6 +12,7 @@ use super::ops::{
 use crate::config::{BackupRank, GroupId, ServiceId};
 use crate::groups::saved_groups::Label;
 use crate::groups::{Status, StickId};
+use crate::stick_table::{Expirations, ServiceExpirations};
 
 /// Most fences that are listed. The others follow when the first have passed.
 pub(super) const MAX_FENCES: usize = 1024;
@@ -23,6 +24,7 @@ pub(crate) struct Agreed {
     pub index: Index,
     /// `expiration` in milliseconds; 0 before any member has sent its configuration.
     pub expiration_ms: u64,
+    pub service_expirations: ServiceExpirations,
     /// `stick_table_max_entries`; 0 before any member has sent its configuration.
     pub max_entries: u64,
     /// `stick_table_full`
@@ -43,6 +45,28 @@ pub(crate) struct Agreed {
 }
 
 impl Agreed {
+    pub fn expirations(&self) -> Expirations {
+        Expirations {
+            default_ms: self.expiration_ms,
+            of_services: Arc::clone(&self.service_expirations),
+        }
+    }
+
+    pub fn expiration_ms_of(&self, service: ServiceId) -> u64 {
+        *self
+            .service_expirations
+            .get(&service)
+            .unwrap_or(&self.expiration_ms)
+    }
+
+    /// Nodes report the activity of all services as often as this one needs.
+    pub fn shortest_expiration_ms(&self) -> u64 {
+        self.service_expirations
+            .values()
+            .copied()
+            .fold(self.expiration_ms, u64::min)
+    }
+
     /// Whether the group serves its clients.
     pub fn is_usable(&self, group: StickId) -> bool {
         let group = self.groups.get(&group);

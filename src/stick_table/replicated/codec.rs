@@ -115,10 +115,10 @@ fn put_op(out: &mut Vec<u8>, op: &Op) {
             out.put_u8(7);
             put_key(out, key.as_ref());
         }
-        Op::SetConfig(config) if config.has_identities() => {
+        Op::SetConfig(config) if config.has_details() => {
             out.put_u8(34);
             put_member_config(out, config);
-            put_identities(out, config);
+            put_details(out, config);
         }
         Op::SetConfig(config) => {
             out.put_u8(8);
@@ -402,9 +402,9 @@ fn get_op(reader: &mut Reader<'_>) -> Result<Op> {
         },
         34 => {
             let mut config = get_member_config(reader)?;
-            get_identities(reader, &mut config)?;
+            get_details(reader, &mut config)?;
             // Otherwise it has kind 8.
-            if !config.has_identities() {
+            if !config.has_details() {
                 return Err(Malformed::OutOfRange);
             }
             Op::SetConfig(config)

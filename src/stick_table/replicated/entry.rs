@@ -109,7 +109,7 @@ impl StoredEntry for Entry {
 }
 
 impl ListedEntry for Entry {
-    fn expires_in(&self, at: Moment) -> Option<Duration> {
+    fn expires_in(&self, at: &Moment) -> Option<Duration> {
         let left = self.expires.0.saturating_sub(at.now.0);
         (!self.is_held()).then(|| Duration::from_millis(left))
     }

@@ -15,7 +15,7 @@
 //! has checked, the mark is known to be committed. From then on, the lagging node gets no lease
 //! that it could use, because a lease starts only when everything is applied that was committed
 //! when it was granted. So it stops answering from its copy when its last lease has run out. A
-//! sixth of an `expiration` later it has also reported the activity of every connection before
+//! sixth of the shortest `expiration` later it has also reported the activity of every connection before
 //! that.
 
 use std::collections::BTreeMap;
@@ -28,7 +28,7 @@ use super::entry::{Entry, EntryState};
 use super::ops::Op;
 use super::ops::{Outcome, STATUS_HISTORY};
 use super::replica::Replica;
-use super::state::entries::ExpiryKey;
+use super::state::expiry_order::{Among, ExpiryKey};
 use super::state::{Now, Sender, TableState};
 use crate::stick_table::listing::ListedEntry;
 use crate::stick_table::store::StoredEntry;
@@ -145,7 +145,7 @@ impl TableState {
 
     /// Stops waiting for nodes that have lagged for too long.
     pub(super) fn update_lagging(&mut self, time: LogTime) {
-        let patience_ms = LAST_LEASE_MS.saturating_add(self.agreement.expiration_ms() / 4);
+        let patience_ms = LAST_LEASE_MS.saturating_add(self.agreed().shortest_expiration_ms() / 4);
         if let Some((index, since)) = self.lagging.witness {
             if time.0.saturating_sub(since.0) < patience_ms {
                 return;
@@ -166,15 +166,14 @@ impl TableState {
             || members.all(|member| !member.is_registered || member.checked >= marked_at)
     }
 
-    /// Evicts the first answered client in the order of eviction, if it is known to be idle.
-    pub(super) fn evict(&mut self, now: Now) -> Result<(), Outcome> {
-        let Some(first) = self.entries.in_eviction_order(&Visits::ANSWERED).next() else {
-            return Err(Outcome::Full);
-        };
+    /// Evicts the first answered client of the first of these that has one, if it is known to be idle.
+    pub(super) fn evict(&mut self, giving_way: &[Among], now: Now) -> Result<(), Outcome> {
+        let (among, first) = self.first_evictable(giving_way).ok_or(Outcome::Full)?;
         let is_evicted = self.evict_if_idle(first, now);
         let next = self
             .entries
-            .in_eviction_order(&Visits::ANSWERED)
+            .orders
+            .evictable(among, &Visits::ANSWERED)
             .take(ASKED_AT_ONCE);
         self.ask_ahead(next.collect(), now);
         is_evicted.then_some(()).ok_or(Outcome::Fenced)

@@ -12,7 +12,7 @@ use crate::config::{MAX_SLICE_END, ServiceId};
 use crate::groups::saved_groups::Label;
 use crate::groups::{Status, StickId};
 use crate::stick_table::question::Question;
-use crate::stick_table::{ClientIp, Key, Visits};
+use crate::stick_table::{ClientIp, Key, ServiceExpirations, Visits};
 use crate::util::bytes::truncated;
 
 pub(crate) use crate::config::StickTableFull;
@@ -64,6 +64,9 @@ pub(crate) const APPLIED_ORDERS: u16 = 4;
 /// Since this version the log takes [`Op::FailOver`], knows the ranks of backups, and tells holds from
 /// operators' orders.
 pub(crate) const FAILOVERS: u16 = 4;
+
+/// Since this version each service has its own `expiration`, and the largest gives way in a full table.
+pub(crate) const SHARES: u16 = 4;
 
 /// Nodes before this version hash the number of a group when they are alone.
 pub(super) const HASHED_STICK_IDS: u16 = 4;
@@ -403,7 +406,7 @@ impl Op {
             Op::FailOver { .. } => FAILOVERS,
             Op::Order { order, .. } if order.is_hold => FAILOVERS,
             Op::DerivedOrder { .. } => APPLIED_ORDERS,
-            Op::SetConfig(config) if config.has_identities() => APPLIED_ORDERS,
+            Op::SetConfig(config) if config.has_details() => APPLIED_ORDERS,
             Op::Claim(_) | Op::Claiming(_) | Op::Expire { .. } => CLAIMS,
             Op::Order { .. } | Op::Witness => ORDERS,
             Op::Labels(_) | Op::Address { .. } => LABELS,
@@ -518,6 +521,7 @@ impl ClientKey {
 pub(crate) struct MemberConfig {
     /// `expiration`, in milliseconds.
     pub expiration_ms: u64,
+    pub service_expirations: ServiceExpirations,
     /// `stick_table_max_entries`.
     pub max_entries: u64,
     /// `stick_table_full`.
@@ -527,8 +531,10 @@ pub(crate) struct MemberConfig {
 }
 
 impl MemberConfig {
-    pub fn has_identities(&self) -> bool {
-        self.groups.iter().any(|group| group.identity.is_some())
+    /// Whether it has something that versions before 4 lack.
+    pub fn has_details(&self) -> bool {
+        !self.service_expirations.is_empty()
+            || self.groups.iter().any(|group| group.identity.is_some())
     }
 
     /// One group.

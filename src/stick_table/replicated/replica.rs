@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use std::ops::DerefMut;
 use std::sync::atomic::{AtomicU16, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Duration;
 
 use arc_swap::{ArcSwap, Guard};
 use crossbeam_utils::CachePadded;
@@ -95,7 +94,7 @@ impl Sharded for Replica {
     fn moment(&self, _: Millis) -> Moment {
         Moment {
             now: Millis(self.time().0),
-            expiration: Duration::from_millis(self.peek_agreed().expiration_ms),
+            expirations: self.peek_agreed().expirations(),
         }
     }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use crate::groups::StickId;
 use crate::stick_table::listing::{ListedEntry, Moment};
 use crate::stick_table::store::{NO_SLOT, StoredEntry};
-use crate::stick_table::{ClientIp, KeyRef, Lifetime, Visits};
+use crate::stick_table::{ClientIp, Expirations, KeyRef, Lifetime, Visits};
 use crate::util::clock::Millis;
 
 /// Where an entry is in its life.
@@ -101,11 +101,11 @@ impl StoredEntry for Entry {
 }
 
 impl ListedEntry for Entry {
-    fn expires_in(&self, at: Moment) -> Option<Duration> {
+    fn expires_in(&self, at: &Moment) -> Option<Duration> {
         match self.state {
             _ if self.open > 0 => None,
             EntryState::Lapsed => Some(Duration::ZERO),
-            _ => Some(match self.ip.lifetime(at.expiration) {
+            _ => Some(match at.expirations.lifetime(self.ip) {
                 Lifetime::Limited(time) => (self.last_activity + time).since(at.now),
                 endless => endless.duration(),
             }),
@@ -124,12 +124,12 @@ impl ListedEntry for Entry {
 impl Entry {
     /// Whether the client has to stay with the group. Connections that are only being made don't
     /// extend this.
-    pub fn is_valid(&self, now: Millis, expiration: Duration) -> bool {
+    pub fn is_valid(&self, now: Millis, expirations: &Expirations) -> bool {
         match self.state {
             EntryState::Free | EntryState::Lapsed => false,
             EntryState::Provisional | EntryState::Pinned | EntryState::Active => {
                 self.open > 0
-                    || match self.ip.lifetime(expiration) {
+                    || match expirations.lifetime(self.ip) {
                         Lifetime::Limited(time) => now < self.last_activity + time,
                         Lifetime::Endless => true,
                     }

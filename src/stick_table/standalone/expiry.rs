@@ -2,19 +2,21 @@
 //!
 //! `stick_table_full` applies when the answered clients alone fill the table. Unanswered ones only
 //! use the room that those leave. While sessions use their entries they may exceed the limit; the
-//! proxy limits the number of such sessions.
+//! proxy limits the number of such sessions. `shares` says which service gives way.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use crate::config::StickTableFull;
+use crate::config::{ServiceId, StickTableFull};
 use crate::groups::StickId;
 use crate::stick_table::Visits;
+use crate::stick_table::shares::{Share, giving_way_to, unanswered_surplus};
 use crate::stick_table::store::{SHARDS, SLOTS_PER_LOCK};
 use crate::util::clock::Millis;
 
 use super::lists::NEVER;
+use super::services::Summary;
 use super::shard::{Expired, Shard};
 use super::{Settings, Table};
 
@@ -38,20 +40,19 @@ impl Table {
     }
 
     fn trim_one(&self, now: Millis, settings: &Settings) -> bool {
-        self.entries() > settings.max_entries as u64
-            && self.remove_oldest(Visits::Unanswered, now, settings, true)
+        let limit = settings.max_entries as u64;
+        let beyond = self.entries().saturating_sub(limit);
+        let remove = |(service, _)| self.remove_oldest((service, Visits::Unanswered), now, None);
+        beyond > 0
+            && unanswered_surplus(&self.summaries.shares(), beyond, limit)
+                .into_iter()
+                .any(remove)
     }
 
-    /// Removes at most [`SLOTS_PER_LOCK`] expired entries of one shard. Returns whether there may
-    /// be more. A shard in which nothing has expired is not locked.
+    /// Removes at most [`SLOTS_PER_LOCK`] expired entries of one shard. Returns whether there are more.
     pub(super) fn sweep_some(&self, shard: usize, now: Millis) -> bool {
-        let cell = &self.shards[shard];
-        let expiration = self.settings().expiration;
-        if !has_expired(cell.oldest(), now, expiration) {
-            return false;
-        }
         let mut removed: HashMap<(StickId, Visits), usize> = HashMap::new();
-        let mut shard = cell.lock();
+        let mut shard = self.shards[shard].lock();
         let now = shard.advance(now);
         for _ in 0..SLOTS_PER_LOCK {
             match shard.expire_first(now) {
@@ -62,12 +63,16 @@ impl Table {
                 Some(Expired::Lapsed) => {}
             }
         }
+        let has_more = shard
+            .services
+            .first_expired(now, &shard.expirations)
+            .is_some();
         drop(shard);
         for ((group, visits), entries) in removed {
             self.group_counts.subtract(group, entries as u64);
             self.count_of(visits).fetch_sub(entries, Ordering::Relaxed);
         }
-        has_expired(cell.oldest(), now, expiration)
+        has_more
     }
 
     /// Counts one entry more, unless there are `max_entries`.
@@ -84,21 +89,29 @@ impl Table {
     /// Counts one entry more in a full table, if the client may have one, and removes another entry
     /// if possible. Entries with connections are never removed. Expired ones go first, then
     /// unanswered ones.
-    pub(super) fn make_room(&self, visits: Visits, now: Millis, settings: &Settings) -> bool {
-        let remove_expired = |visits| self.remove_oldest(visits, now, settings, false);
-        if visits.is_answered() {
-            if !count_up_to(&self.answered, settings.max_entries) {
-                return self.take_answered(now, settings);
+    pub(super) fn make_room(
+        &self,
+        service: ServiceId,
+        visits: Visits,
+        now: Millis,
+        settings: &Settings,
+    ) -> bool {
+        if visits.is_answered() && !count_up_to(&self.answered, settings.max_entries) {
+            return self.take_answered(service, self.summaries.shares(), now, settings);
+        }
+        let expiration = self.expirations().of(service);
+        let remove_expired = |visits| self.remove_oldest((service, visits), now, Some(expiration));
+        if !visits.is_answered() {
+            let is_refused = settings.full == StickTableFull::Refuse
+                && self.answered.load(Ordering::Relaxed) >= settings.max_entries
+                && giving_way_to(service, self.summaries.shares(), settings.full).is_empty();
+            if is_refused {
+                let has_room = Visits::ANSWERED.into_iter().any(remove_expired);
+                self.unanswered
+                    .fetch_add(has_room.into(), Ordering::Relaxed);
+                return has_room;
             }
-        } else if settings.full == StickTableFull::Evict
-            || self.answered.load(Ordering::Relaxed) < settings.max_entries
-        {
             self.unanswered.fetch_add(1, Ordering::Relaxed);
-        } else {
-            let has_room = Visits::ANSWERED.into_iter().any(remove_expired);
-            self.unanswered
-                .fetch_add(has_room.into(), Ordering::Relaxed);
-            return has_room;
         }
         if !Visits::ALL.into_iter().any(remove_expired) {
             self.trim_one(now, settings);
@@ -107,69 +120,94 @@ impl Table {
     }
 
     /// A client has got its first answer. If the answered ones exceed the limit now, one gives way.
-    pub(super) fn make_room_for_answered(&self, now: Millis, settings: &Settings) {
-        let is_beyond = self.answered.load(Ordering::Relaxed) > settings.max_entries;
-        if is_beyond && self.take_answered(now, settings) {
+    pub(super) fn make_room_for_answered(
+        &self,
+        service: ServiceId,
+        now: Millis,
+        settings: &Settings,
+    ) {
+        if self.answered.load(Ordering::Relaxed) <= settings.max_entries {
+            return;
+        }
+        let mut before = self.summaries.shares();
+        for own in before.iter_mut().filter(|it| it.service == service) {
+            own.answered = own.answered.saturating_sub(1);
+        }
+        if self.take_answered(service, before, now, settings) {
             self.answered.fetch_sub(1, Ordering::Relaxed);
         }
     }
 
-    /// Removes the entry of an answered client. Their number stays the same: the caller uses the
-    /// place. Expired ones go first. Then, if the settings allow evictions, the one with the oldest
-    /// activity among those with the lowest [`Visits`].
-    fn take_answered(&self, now: Millis, settings: &Settings) -> bool {
-        let take = |may_evict| {
+    /// Removes the entry of an answered client for a new one of `service`. Their number stays the same: the
+    /// caller uses the place. Expired ones go first. Then, in the service that gives way, the one with the
+    /// oldest activity among those with the lowest [`Visits`].
+    fn take_answered(
+        &self,
+        service: ServiceId,
+        shares: Vec<Share>,
+        now: Millis,
+        settings: &Settings,
+    ) -> bool {
+        let take = |service, expiration| {
             let mut lists = Visits::ANSWERED.into_iter();
-            lists.any(|visits| self.take_oldest(visits, now, settings.expiration, may_evict))
+            lists.any(|visits| self.take_oldest((service, visits), now, expiration))
         };
-        take(false) || settings.full == StickTableFull::Evict && take(true)
+        let (giving_way, expirations) = (
+            giving_way_to(service, shares, settings.full),
+            self.expirations(),
+        );
+        let mut concerned = giving_way
+            .iter()
+            .filter(|&&it| it != service)
+            .chain([&service]);
+        concerned.any(|&it| take(it, Some(expirations.of(it))))
+            || giving_way.iter().any(|&it| take(it, None))
     }
 
     /// [`Table::take_oldest`], and the entry is not counted any more.
     fn remove_oldest(
         &self,
-        visits: Visits,
+        (service, visits): (ServiceId, Visits),
         now: Millis,
-        settings: &Settings,
-        may_evict: bool,
+        expiration: Option<Duration>,
     ) -> bool {
-        let is_removed = self.take_oldest(visits, now, settings.expiration, may_evict);
+        let is_removed = self.take_oldest((service, visits), now, expiration);
         if is_removed {
             self.count_of(visits).fetch_sub(1, Ordering::Relaxed);
         }
         is_removed
     }
 
-    /// Removes the entry of these clients with the oldest activity that has no connections. If not
-    /// `may_evict`, only if it has expired.
+    /// Removes the entry of these clients with the oldest activity that has no connections. With an
+    /// `expiration`, only if it has expired.
     ///
     /// Which shard has it is known without locks, except that connections may be being made on a
     /// shard's oldest entries. So the shards are tried in the order of their oldest activity, until
     /// one has an entry to remove that is older than all that is left in the others.
     fn take_oldest(
         &self,
-        visits: Visits,
+        (service, visits): (ServiceId, Visits),
         now: Millis,
-        expiration: Duration,
-        may_evict: bool,
+        expiration: Option<Duration>,
     ) -> bool {
+        let summary = self.summaries.of(service);
         // Shards that were tried, and the oldest entry to remove in them.
         let mut tried = [false; SHARDS];
         let mut best: Option<(Millis, usize)> = None;
         loop {
-            let [first, second] = self.two_oldest(visits, &tried);
+            let [first, second] = two_oldest(&summary, visits, &tried);
             let bound = best.map_or(second.0, |(oldest, _)| oldest.min(second.0));
             let (at, limit) = match (first.0, best) {
                 (NEVER, None) => return false,
                 (oldest, Some((best, at))) if best <= oldest => (at, NEVER),
                 _ => (first.1, bound),
             };
-            let oldest = self.shards[at].oldest_of(visits);
-            if !may_evict && !has_expired(oldest, now, expiration) {
+            let oldest = summary.oldest(at, visits);
+            if expiration.is_some_and(|it| !has_expired(oldest, now, it)) {
                 return false;
             }
             let mut shard = self.shards[at].lock();
-            let Some(slot) = shard.first_to_evict(visits) else {
+            let Some(slot) = shard.first_to_evict(service, visits) else {
                 tried[at] = true;
                 best = best.filter(|&(_, best)| best != at);
                 continue;
@@ -180,13 +218,13 @@ impl Table {
                 best = best.into_iter().chain([(activity, at)]).min();
                 continue;
             }
-            return self.evict(&mut shard, slot, now, may_evict);
+            return self.evict(&mut shard, slot, now, expiration.is_none());
         }
     }
 
     fn evict(&self, shard: &mut Shard, slot: u32, now: Millis, may_evict: bool) -> bool {
         let now = shard.advance(now);
-        if !shard.store[slot].is_valid(now, shard.settings.expiration) {
+        if !shard.store[slot].is_valid(now, &shard.expirations) {
             shard.counts.expiries += 1;
         } else if may_evict {
             shard.counts.evictions += 1;
@@ -197,23 +235,20 @@ impl Table {
         self.group_counts.subtract(group, 1);
         true
     }
+}
 
-    /// The two shards with the oldest idle entries of these clients, among those not tried.
-    fn two_oldest(&self, visits: Visits, tried: &[bool; SHARDS]) -> [(Millis, usize); 2] {
-        let mut oldest = [(NEVER, 0); 2];
-        for (at, cell) in self.shards.iter().enumerate() {
-            if tried[at] {
-                continue;
-            }
-            let candidate = (cell.oldest_of(visits), at);
-            if candidate.0 < oldest[0].0 {
-                oldest = [candidate, oldest[0]];
-            } else if candidate.0 < oldest[1].0 {
-                oldest[1] = candidate;
-            }
+/// The two shards with the oldest idle entries of these clients, among those not tried.
+fn two_oldest(summary: &Summary, visits: Visits, tried: &[bool; SHARDS]) -> [(Millis, usize); 2] {
+    let mut oldest = [(NEVER, 0); 2];
+    for at in (0..SHARDS).filter(|&at| !tried[at]) {
+        let candidate = (summary.oldest(at, visits), at);
+        if candidate.0 < oldest[0].0 {
+            oldest = [candidate, oldest[0]];
+        } else if candidate.0 < oldest[1].0 {
+            oldest[1] = candidate;
         }
-        oldest
     }
+    oldest
 }
 
 /// Adds one to a count, unless it has reached `most`.

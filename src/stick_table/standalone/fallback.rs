@@ -137,6 +137,6 @@ fn use_at(shard: &Shard, slot: u32, now: Millis) -> Use {
         } else {
             entry.last_activity
         },
-        has_expired: !entry.is_valid(now, shard.settings.expiration),
+        has_expired: !entry.is_valid(now, &shard.expirations),
     }
 }

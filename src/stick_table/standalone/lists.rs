@@ -1,44 +1,15 @@
 //! The orders in which a shard keeps its entries: idle ones by their last activity, those of one
 //! address by their last route. The lists are linked through the entries.
 
+use crate::stick_table::ClientIp;
 use crate::stick_table::index::SlotIndex;
 use crate::stick_table::store::{NO_SLOT, Store};
-use crate::stick_table::{ClientIp, Visits};
 use crate::util::clock::Millis;
 
 use super::entry::{Entry, SliceKey};
 
 /// [`IdleList::oldest`] of an empty list.
 pub(in crate::stick_table) const NEVER: Millis = Millis(u64::MAX);
-
-/// The idle entries of a shard, in a list for each of [`Visits::ALL`].
-#[derive(Debug, Default)]
-pub(in crate::stick_table) struct IdleLists([IdleList; Visits::ALL.len()]);
-
-impl IdleLists {
-    pub fn of(&self, visits: Visits) -> &IdleList {
-        &self.0[visits as usize]
-    }
-
-    /// The entry with the oldest activity of all.
-    pub fn first(&self) -> Option<u32> {
-        let oldest = self.0.iter().min_by_key(|list| list.oldest);
-        oldest.and_then(IdleList::first)
-    }
-
-    /// Adds an entry. No entry on its list may have had a later activity.
-    pub fn push(&mut self, store: &mut Store<Entry>, slot: u32) {
-        self.list_of(&store[slot]).push(store, slot);
-    }
-
-    pub fn remove(&mut self, store: &mut Store<Entry>, slot: u32) {
-        self.list_of(&store[slot]).remove(store, slot);
-    }
-
-    fn list_of(&mut self, entry: &Entry) -> &mut IdleList {
-        &mut self.0[entry.visits as usize]
-    }
-}
 
 /// A list through `prev` and `next` of the entries, ordered by `last_activity`.
 #[derive(Debug)]
@@ -69,7 +40,7 @@ impl IdleList {
         self.oldest
     }
 
-    fn push(&mut self, store: &mut Store<Entry>, slot: u32) {
+    pub fn push(&mut self, store: &mut Store<Entry>, slot: u32) {
         let entry = &mut store[slot];
         let activity = entry.last_activity;
         entry.prev = self.tail;
@@ -85,7 +56,7 @@ impl IdleList {
         self.tail = slot;
     }
 
-    fn remove(&mut self, store: &mut Store<Entry>, slot: u32) {
+    pub fn remove(&mut self, store: &mut Store<Entry>, slot: u32) {
         let entry = &mut store[slot];
         let (prev, next) = (entry.prev, entry.next);
         entry.prev = NO_SLOT;

@@ -4,7 +4,7 @@
 //!
 //! 1. `mod.rs`: a connection asks for its group. A new key gets an entry, and the balancer chooses
 //!    the group.
-//! 2. `shard.rs`: connections open and close on the entry (`entry.rs`, `lists.rs`).
+//! 2. `shard.rs`: connections open and close on the entry (`entry.rs`, `lists.rs`, `services.rs`).
 //! 3. `expiry.rs`: the entry expires, or is evicted from a full table. `operators.rs`: it is removed
 //!    or replaced by hand.
 //! 4. `save/`: the entry is saved, with `journal_queue.rs`, and comes back after a restart with
@@ -22,10 +22,11 @@ pub(super) mod lists;
 mod operators;
 pub(crate) mod restore;
 pub mod save;
+mod services;
 pub(super) mod shard;
 
-use std::ops::{Deref, DerefMut};
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::ops::DerefMut;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -34,7 +35,7 @@ use crossbeam_utils::CachePadded;
 use crate::config::{Balance, ProcessSettings, StickTableFull};
 use crate::groups::{Group, GroupRegistry, Groups, StickId};
 use crate::net::address::Port;
-use crate::util::clock::Millis;
+use crate::util::clock::{Millis, in_ms};
 
 use super::balance::Balancer;
 use super::candidates::{awaits_first_checks, is_outranked};
@@ -42,15 +43,16 @@ use super::counts::{Counts, GroupCounts};
 use super::listing::{ListedEntry, Moment, Shard as _, Sharded};
 use super::store::{KeyHasher, SHARDS, StoredEntry, shard_of};
 use super::{
-    Client, EntryRef, KeyRef, Refusal, RouteRequest, Silence, Stale, Standing, UsedEntry, Visits,
+    Client, ClientIp, EntryRef, Expirations, KeyRef, Refusal, RouteRequest, Silence, Stale,
+    Standing, UsedEntry, Visits,
 };
 use crate::stick_table::route::{Assignment, Route, StickTable};
 use entry::EntryState;
 pub(super) use fallback::Use;
 pub use handover::TableCopy;
 use journal_queue::JournalSignal;
-use lists::NEVER;
 pub use restore::Remaining;
+use services::Summaries;
 use shard::Shard;
 
 /// The table's part of the configuration.
@@ -69,7 +71,7 @@ pub struct Settings {
 impl From<&ProcessSettings> for Settings {
     fn from(config: &ProcessSettings) -> Settings {
         Settings {
-            expiration: config.expiration,
+            expiration: config.top_level().expiration,
             max_entries: config.stick_table_max_entries,
             full: config.stick_table_full,
             balance: config.top_level().balance,
@@ -82,7 +84,8 @@ impl From<&ProcessSettings> for Settings {
 pub struct Table {
     pub(super) shards: Box<[CachePadded<ShardCell>]>,
     /// As last applied. Each shard uses a copy.
-    settings: Mutex<Settings>,
+    settings: Mutex<(Settings, Expirations)>,
+    pub(super) summaries: Arc<Summaries>,
     /// Number of entries of answered clients, including those that are about to be added.
     answered: AtomicUsize,
     /// The same of unanswered ones.
@@ -93,61 +96,14 @@ pub struct Table {
     balancer: Balancer,
 }
 
-/// A shard, and what can be read without its lock.
 #[derive(Debug)]
-pub(super) struct ShardCell {
-    /// The oldest activity on each idle list when the lock was last released.
-    oldest: OldestActivity,
-    shard: Mutex<Shard>,
-}
+pub(super) struct ShardCell(Mutex<Shard>);
 
-/// For each of [`Visits::ALL`].
-type OldestActivity = [AtomicU64; Visits::ALL.len()];
+type LockedShard<'t> = MutexGuard<'t, Shard>;
 
 impl ShardCell {
-    fn oldest_of(&self, visits: Visits) -> Millis {
-        Millis(self.oldest[visits as usize].load(Ordering::Relaxed))
-    }
-
-    /// The oldest activity of all idle entries.
-    fn oldest(&self) -> Millis {
-        let lists = Visits::ALL.map(|visits| self.oldest_of(visits));
-        lists.into_iter().fold(NEVER, Millis::min)
-    }
-
     pub fn lock(&self) -> LockedShard<'_> {
-        LockedShard {
-            shard: self.shard.lock().unwrap_or_else(PoisonError::into_inner),
-            oldest: &self.oldest,
-        }
-    }
-}
-
-/// A locked shard. Publishes its oldest activity when it is released.
-pub(super) struct LockedShard<'t> {
-    shard: MutexGuard<'t, Shard>,
-    oldest: &'t OldestActivity,
-}
-
-impl Deref for LockedShard<'_> {
-    type Target = Shard;
-    fn deref(&self) -> &Shard {
-        &self.shard
-    }
-}
-
-impl DerefMut for LockedShard<'_> {
-    fn deref_mut(&mut self) -> &mut Shard {
-        &mut self.shard
-    }
-}
-
-impl Drop for LockedShard<'_> {
-    fn drop(&mut self) {
-        for visits in Visits::ALL {
-            let oldest = self.shard.idle.of(visits).oldest();
-            self.oldest[visits as usize].store(oldest.0, Ordering::Relaxed);
-        }
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -163,8 +119,8 @@ impl Sharded for Table {
     }
 
     fn moment(&self, now: Millis) -> Moment {
-        let expiration = self.settings().expiration;
-        Moment { now, expiration }
+        let expirations = self.expirations();
+        Moment { now, expirations }
     }
 }
 
@@ -172,16 +128,15 @@ impl Table {
     /// An empty table. Groups have their counters in `registry`.
     pub fn new(settings: Settings, registry: Arc<GroupRegistry>) -> Table {
         let hasher = KeyHasher::default();
+        let summaries = Arc::<Summaries>::default();
         let cell = |number| {
-            let shard = Shard::new(number, hasher.clone(), settings);
-            CachePadded::new(ShardCell {
-                oldest: Visits::ALL.map(|_| AtomicU64::new(NEVER.0)),
-                shard: Mutex::new(shard),
-            })
+            let shard = Shard::new(number, hasher.clone(), settings, Arc::clone(&summaries));
+            CachePadded::new(ShardCell(Mutex::new(shard)))
         };
         Table {
             shards: (0..SHARDS as u32).map(cell).collect(),
-            settings: Mutex::new(settings),
+            settings: Mutex::new((settings, Expirations::all(in_ms(settings.expiration)))),
+            summaries,
             answered: AtomicUsize::new(0),
             unanswered: AtomicUsize::new(0),
             group_counts: GroupCounts::new(registry),
@@ -194,16 +149,33 @@ impl Table {
     /// Applies other settings, also to existing entries: they expire `expiration` after their last
     /// activity. A lower limit removes no answered client, but keeps new keys out.
     pub fn apply(&self, settings: Settings) {
+        self.configure(settings, Expirations::all(in_ms(settings.expiration)));
+    }
+
+    /// [`Table::apply`] with an `expiration` for each service.
+    pub(crate) fn configure(&self, settings: Settings, expirations: Expirations) {
         let mut current = self.settings.lock().unwrap_or_else(PoisonError::into_inner);
-        *current = settings;
         for cell in &self.shards {
-            cell.lock().apply(settings);
+            cell.lock().apply(settings, expirations.clone());
         }
+        *current = (settings, expirations);
+        self.summaries.forget_unused();
     }
 
     /// The settings in force.
     pub fn settings(&self) -> Settings {
-        *self.settings.lock().unwrap_or_else(PoisonError::into_inner)
+        self.settings
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .0
+    }
+
+    pub(super) fn expirations(&self) -> Expirations {
+        self.settings
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .1
+            .clone()
     }
 
     /// Number of entries, including expired ones that were not removed yet.
@@ -229,6 +201,9 @@ impl Table {
         if before.is_answered() == after.is_answered() {
             return false;
         }
+        let service = shard.store[slot].ip.service();
+        shard.services.count(service, after);
+        shard.services.uncount(service, before);
         self.count_of(before).fetch_sub(1, Ordering::Relaxed);
         self.count_of(after).fetch_add(1, Ordering::Relaxed);
         after.is_answered()
@@ -272,7 +247,7 @@ impl Table {
             Client::Key(key) => shard.store.find(ip_hash, key),
             Client::LatestOf(ip) => shard
                 .latest(ip_hash, ip, |entry| {
-                    entry.is_valid(now, shard.settings.expiration)
+                    entry.is_valid(now, &shard.expirations)
                         && usable(request.groups, entry.group).is_some()
                 })
                 .or_else(|| shard.store.find(ip_hash, KeyRef { ip, slice: None })),
@@ -302,8 +277,11 @@ impl Table {
         now: Millis,
     ) -> Route {
         let entry = &shard.store[slot];
-        let is_valid = entry.is_valid(now, shard.settings.expiration);
+        let is_valid = entry.is_valid(now, &shard.expirations);
         let leaves = |group: &Group| {
+            if group.settings.is_gone() && entry.open == 0 {
+                return true;
+            }
             // A further port of a session is no reason to move it.
             matches!(request.client, Client::Key(_))
                 && entry.state == EntryState::Active
@@ -405,7 +383,7 @@ impl Table {
         let entry = &shard.store[slot];
         let group = usable(request.groups, entry.group)
             .filter(|group| group.serves(request.port) && !tried.contains(&group.stick_id))?;
-        if !entry.is_valid(now, shard.settings.expiration) {
+        if !entry.is_valid(now, &shard.expirations) {
             return None;
         }
         shard.join(slot);
@@ -456,7 +434,7 @@ impl StickTable for Table {
         if !self.reserve(visits, shard.settings.max_entries) {
             let settings = shard.settings;
             drop(shard); // making room locks other shards
-            let has_room = self.make_room(visits, now, &settings);
+            let has_room = self.make_room(key.ip.service(), visits, now, &settings);
             shard = cell.lock();
             let now = shard.advance(now);
             if let Some(slot) = self.find(&shard, ip_hash, request, now) {
@@ -473,6 +451,10 @@ impl StickTable for Table {
         shard.counts.assignments += 1;
         group.counters.sticks.fetch_add(1, Ordering::Relaxed);
         Route::Group(assignment(&shard, slot, group, true))
+    }
+
+    fn knows_address(&self, ip: ClientIp) -> bool {
+        self.key_of(Client::LatestOf(ip)).is_some()
     }
 
     fn still_holds(&self, entry: EntryRef, groups: &Groups, _: Millis) -> bool {
@@ -529,10 +511,10 @@ impl StickTable for Table {
             return Err(Stale);
         }
         let is_first_answer = self.recount(&mut shard, slot, |shard| shard.open(slot, now));
-        let settings = shard.settings;
+        let (settings, service) = (shard.settings, shard.store[slot].ip.service());
         self.journal(shard);
         if is_first_answer {
-            self.make_room_for_answered(now, &settings);
+            self.make_room_for_answered(service, now, &settings);
         }
         Ok(())
     }

@@ -19,11 +19,11 @@ impl Table {
         let mut shard = self.shards[shard_of(ip_hash)].lock();
         let now = shard.advance(now);
         let slot = shard.store.find(ip_hash, key)?;
-        let expiration = shard.settings.expiration;
+        let expirations = shard.expirations.clone();
         let entry = &shard.store[slot];
-        let removed = entry.view(Moment { now, expiration });
+        let removed = entry.view(&Moment { now, expirations });
         // `discard` counts lapsed entries.
-        if entry.state == EntryState::Active && !entry.is_valid(now, expiration) {
+        if entry.state == EntryState::Active && !entry.is_valid(now, &shard.expirations) {
             shard.counts.expiries += 1;
         }
         self.discard(&mut shard, slot);
@@ -67,7 +67,7 @@ impl Table {
         if is_known {
             self.count_of(visits).fetch_add(1, Ordering::Relaxed);
         } else if !self.reserve(visits, settings.max_entries)
-            && !self.make_room(visits, now, &settings)
+            && !self.make_room(key.ip.service(), visits, now, &settings)
         {
             return false;
         }

@@ -1,5 +1,7 @@
 //! Fills a new table with what an earlier process saved.
 
+use std::cmp::Reverse;
+use std::collections::HashMap;
 use std::time::Duration;
 
 use crate::groups::StickId;
@@ -43,8 +45,7 @@ impl Table {
         entries.retain(|entry| entry.remaining != Remaining::Left(Duration::ZERO));
         let surplus = entries.len().saturating_sub(settings.max_entries);
         if surplus > 0 {
-            entries.sort_by_key(|entry| (entry.visits, entry.remaining));
-            entries.drain(..surplus);
+            entries = in_eviction_order(entries).skip(surplus).collect();
         }
         entries.sort_by_key(|entry| entry.remaining); // idle lists are in the order of activity
         let mut restored = 0;
@@ -58,7 +59,9 @@ impl Table {
             }
             let spent = match entry.remaining {
                 Remaining::Full => Duration::ZERO,
-                Remaining::Left(left) => settings.expiration.saturating_sub(left),
+                Remaining::Left(left) => {
+                    shard.expirations.of(key.ip.service()).saturating_sub(left)
+                }
             };
             shard.restore(ip_hash, key, entry.group, visits, now - spent);
             self.group_counts.add(entry.group, 1);
@@ -66,6 +69,19 @@ impl Table {
         }
         restored
     }
+}
+
+/// Unanswered clients first. Among both kinds, the service with the most entries first.
+fn in_eviction_order(mut entries: Vec<RestoredEntry>) -> impl Iterator<Item = RestoredEntry> {
+    entries.sort_by_key(|entry| (entry.visits, entry.remaining));
+    let mut counts = HashMap::new();
+    let mut ranked = Vec::from_iter(entries.into_iter().rev().map(|entry| {
+        let count = counts.entry(entry.key.ip.service()).or_insert(0_usize);
+        *count += 1;
+        ((entry.visits.is_answered(), Reverse(*count)), entry)
+    }));
+    ranked.sort_by_key(|(rank, _)| *rank);
+    ranked.into_iter().map(|(_, entry)| entry)
 }
 
 #[cfg(test)]

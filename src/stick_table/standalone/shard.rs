@@ -3,25 +3,29 @@
 //! A shard knows group ids only. The table keeps the groups' counters in step.
 
 use std::collections::{HashSet, VecDeque};
+use std::sync::Arc;
 
+use crate::config::ServiceId;
 use crate::groups::StickId;
 use crate::stick_table::counts::ShardCounts;
 use crate::stick_table::listing::{self, ListedEntry};
 use crate::stick_table::store::{KeyHasher, NO_SLOT, SHARDS, SLOTS_PER_LOCK, Store, StoredEntry};
-use crate::stick_table::{ClientIp, EntryRef, Key, KeyRef, Settings, Silence, Visits};
-use crate::util::clock::Millis;
+use crate::stick_table::{ClientIp, EntryRef, Expirations, Key, KeyRef, Settings, Silence, Visits};
+use crate::util::clock::{Millis, in_ms};
 
 use super::entry::{Entry, EntryState, SliceKey};
-use super::lists::{IdleLists, RoutedLists};
+use super::lists::RoutedLists;
+use super::services::{Services, Summaries};
 
 /// What a shard's lock guards.
 #[derive(Debug)]
 pub(in crate::stick_table) struct Shard {
     pub store: Store<Entry>,
-    pub idle: IdleLists,
+    pub services: Services,
     pub counts: ShardCounts,
     /// A copy of the table's settings, so that a route needs no other lock.
     pub settings: Settings,
+    pub expirations: Expirations,
     /// Slots whose entries are not in the journal yet, in the order in which they became active.
     pub journal_queue: VecDeque<u32>,
     /// Keys whose removal is not in the journal yet.
@@ -49,10 +53,16 @@ impl listing::Shard for Shard {
 }
 
 impl Shard {
-    pub fn new(number: u32, hasher: KeyHasher, settings: Settings) -> Shard {
+    pub fn new(
+        number: u32,
+        hasher: KeyHasher,
+        settings: Settings,
+        summaries: Arc<Summaries>,
+    ) -> Shard {
         Shard {
             store: Store::new(hasher),
-            idle: IdleLists::default(),
+            services: Services::new(number as usize, summaries),
+            expirations: Expirations::all(in_ms(settings.expiration)),
             counts: ShardCounts::default(),
             settings,
             journal_queue: VecDeque::new(),
@@ -67,8 +77,9 @@ impl Shard {
         }
     }
 
-    pub fn apply(&mut self, settings: Settings) {
-        self.settings = settings;
+    pub fn apply(&mut self, settings: Settings, expirations: Expirations) {
+        (self.settings, self.expirations) = (settings, expirations);
+        self.services.forget_unused();
         self.counts.changes += 1;
     }
 
@@ -124,6 +135,7 @@ impl Shard {
             ..Entry::free(NO_SLOT)
         };
         let slot = self.store.insert(ip_hash, entry);
+        self.services.count(key.ip.service(), visits);
         if key.slice.is_some() {
             self.routed.push(&mut self.store, slot);
         }
@@ -137,9 +149,8 @@ impl Shard {
         self.note_change(slot);
         self.leave_idle_list(slot);
         let version = self.take_version();
-        let expiration = self.settings.expiration;
         let entry = &mut self.store[slot];
-        if !entry.is_valid(now, expiration) {
+        if !entry.is_valid(now, &self.expirations) {
             // It counts as new, but only an answer ends `Visits::Unanswered`.
             entry.visits = entry.visits.min(first);
         } else {
@@ -246,7 +257,7 @@ impl Shard {
             self.counts.changes += 1;
         }
         if entry.is_idle() {
-            self.idle.push(&mut self.store, slot);
+            self.services.push_idle(&mut self.store, slot);
         }
         self.queue_for_journal(slot);
     }
@@ -260,7 +271,7 @@ impl Shard {
             entry.state = EntryState::Active;
             self.counts.changes += 1;
             if entry.is_idle() {
-                self.idle.push(&mut self.store, slot);
+                self.services.push_idle(&mut self.store, slot);
             }
             self.queue_for_journal(slot);
         }
@@ -291,7 +302,7 @@ impl Shard {
             entry.last_activity = now;
         }
         if entry.is_idle() {
-            self.idle.push(&mut self.store, slot);
+            self.services.push_idle(&mut self.store, slot);
         }
     }
 
@@ -305,9 +316,9 @@ impl Shard {
         entry.connecting = entry.connecting.saturating_sub(1);
         if entry.is_idle() && !was_idle {
             // The last session of an unanswered client. Its end is the activity that orders the list.
-            if entry.is_valid(self.latest_now, self.settings.expiration) {
+            if entry.is_valid(self.latest_now, &self.expirations) {
                 entry.last_activity = self.latest_now;
-                self.idle.push(&mut self.store, slot);
+                self.services.push_idle(&mut self.store, slot);
                 self.note_change(slot);
             } else {
                 entry.state = EntryState::Lapsed;
@@ -339,6 +350,7 @@ impl Shard {
             self.routed.remove(&mut self.store, slot);
         }
         let entry = self.store.remove(slot);
+        self.services.uncount(entry.ip.service(), entry.visits);
         self.store[slot].queued = entry.queued;
         if self.has_journal {
             self.removed.push(entry.key().to_key());
@@ -347,27 +359,24 @@ impl Shard {
         entry
     }
 
-    /// Removes the first idle entry if it has expired. If connections are being made on it, it
+    /// Removes an idle entry that has expired. If connections are being made on it, it
     /// lapses instead. `None` if nothing (more) has expired.
     pub fn expire_first(&mut self, now: Millis) -> Option<Expired> {
-        let slot = self.idle.first()?;
-        if self.store[slot].is_valid(now, self.settings.expiration) {
-            return None;
-        }
+        let slot = self.services.first_expired(now, &self.expirations)?;
         if self.store[slot].connecting == 0 {
             self.counts.expiries += 1;
             let entry = self.remove(slot);
             return Some(Expired::Removed(entry.group, entry.visits));
         }
-        self.idle.remove(&mut self.store, slot);
+        self.services.remove_idle(&mut self.store, slot);
         self.store[slot].state = EntryState::Lapsed;
         Some(Expired::Lapsed)
     }
 
     /// The entry to evict first: of these clients, the idle one with the oldest activity on which
     /// no connection is being made.
-    pub fn first_to_evict(&self, visits: Visits) -> Option<u32> {
-        let idle = std::iter::successors(self.idle.of(visits).first(), |&slot| {
+    pub fn first_to_evict(&self, service: ServiceId, visits: Visits) -> Option<u32> {
+        let idle = std::iter::successors(self.services.first_idle(service, visits), |&slot| {
             let next = self.store[slot].next;
             (next != NO_SLOT).then_some(next)
         });
@@ -389,7 +398,7 @@ impl Shard {
         entry.connecting = 0;
         entry.state = EntryState::Active;
         if entry.is_idle() {
-            self.idle.push(&mut self.store, slot);
+            self.services.push_idle(&mut self.store, slot);
         }
         self.queue_for_journal(slot);
     }
@@ -402,7 +411,7 @@ impl Shard {
 
     fn leave_idle_list(&mut self, slot: u32) {
         if self.store[slot].is_idle() {
-            self.idle.remove(&mut self.store, slot);
+            self.services.remove_idle(&mut self.store, slot);
         }
     }
 

@@ -128,6 +128,12 @@ impl Session<Tcp> {
         self.route(cx)
     }
 
+    /// Ends a connection that waits for a server, in favour of another service.
+    pub fn give_way(&mut self, cx: &mut Context) -> Step {
+        let why = "max_connections is reached, and a service with fewer connections needs the room";
+        Err(self.refuse_because(cx, End::QueueFull, &why))
+    }
+
     pub fn client_event(&mut self, cx: &mut Context, event: &Event) -> Step {
         self.transport.client.note(event);
         self.advance(cx)

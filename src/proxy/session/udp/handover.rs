@@ -8,6 +8,7 @@ use std::sync::Arc;
 use rustix::io::Errno;
 use serde::{Deserialize, Serialize};
 
+use super::calls::Dialog;
 use super::{Datagrams, Forwarding, Header, Phase, Server, Udp};
 use crate::net::channel::{ByteRange, Incoming, Outgoing, invalid};
 use crate::proxy::decide::flow::Exchange;
@@ -52,6 +53,8 @@ struct Details {
     tag: Tag,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     calls: Vec<Tag>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    dialog: Option<Dialog>,
 }
 
 impl HandedTransport for Udp {
@@ -81,6 +84,7 @@ impl HandedTransport for Udp {
                 interface: self.interface,
                 tag: self.tag,
                 calls: self.calls.clone(),
+                dialog: (self.tag != Tag::default()).then_some(self.dialog),
                 traffic_classes: queue().map(|it| it.traffic_class).collect(),
             }),
         };
@@ -146,6 +150,8 @@ impl HandedUdpClient {
             interface: details.map_or(0, |it| it.interface),
             tag: details.map(|it| it.tag).unwrap_or_default(),
             calls: details.map(|it| it.calls.clone()).unwrap_or_default(),
+            // An older process may hand over a call.
+            dialog: details.and_then(|it| it.dialog).unwrap_or(Dialog::Begun),
             server: self.server(cx.now),
             bytes_to_target: to_target.bytes,
             bytes_to_client: to_client.bytes,

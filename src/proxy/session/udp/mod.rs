@@ -7,7 +7,7 @@
 //! - `watch`: there is no end either, and no sign that a server is gone. `decide::flow` judges that.
 
 mod answer;
-mod calls; // SIP calls that the server begins
+mod calls; // SIP calls: how long they last, and those that the server begins
 mod forward;
 mod handover; // a session at an upgrade
 mod queue; // datagrams that wait for a target
@@ -26,7 +26,6 @@ use super::{AfterPause, Session, State, Step, Transport, watch_failed};
 use crate::groups::{Groups, StickId};
 use crate::net::address::Port;
 use crate::net::fault::Fault;
-use crate::net::first_message;
 use crate::net::sys::PeerState;
 use crate::proxy::End;
 use crate::proxy::decide::flow::Exchange;
@@ -68,6 +67,7 @@ pub struct Datagrams {
     tag: Tag,
     /// The tags of calls that the server has begun, the latest last.
     calls: Vec<Tag>,
+    dialog: calls::Dialog,
     /// The interface of that address, if it is link-local.
     interface: u32,
     /// When a datagram last came from either side.
@@ -144,6 +144,7 @@ impl Datagrams {
             local,
             tag: Tag::default(),
             calls: Vec::new(),
+            dialog: calls::Dialog::None,
             interface: 0,
             last_datagram: now,
             client_errors: None,
@@ -191,7 +192,7 @@ impl Session<Udp> {
         if self.needs_first_message(cx)
             && let Some(part) = self.key_rule(cx).message.clone()
         {
-            self.take_key(cx, first_message::read(&part, first.bytes, true));
+            self.take_key_of_datagram(cx, &part, first.bytes);
         }
         let (service, client) = (&self.generation.service, self.limited_client());
         let max = service.config.max_connections_per_client;
@@ -218,7 +219,8 @@ impl Session<Udp> {
         let client = &self.transport;
         client.port.sessions.fetch_add(1, Ordering::SeqCst);
         let addresses = (self.client_address, client.local, client.tag);
-        cx.udp_table.insert(&cx.shared.udp, addresses, self.id);
+        cx.udp_table
+            .insert(&cx.shared.udp, addresses, self.id, cx.now);
         for call in self.calls() {
             cx.udp_table.add_call(call, self.id);
         }
@@ -230,6 +232,7 @@ impl Session<Udp> {
         self.transport.last_datagram = at;
         cx.udp_table.rank(
             &cx.shared.udp,
+            &self.generation.service,
             self.id,
             self.rank(at),
             (self.client_address.ip(), self.port),
@@ -335,7 +338,8 @@ impl Transport for Udp {
             return Ok(false);
         }
         session.transport.port_tries += 1;
-        cx.udp_table.note_shortage(&cx.shared.udp, cx.now);
+        cx.udp_table
+            .note_shortage(&cx.shared.udp, &session.generation.service, cx.now);
         session.pause(cx, cx.now + Duration::from_millis(1), AfterPause::Connect)?;
         Ok(true)
     }
@@ -398,7 +402,12 @@ impl Transport for Udp {
         cx.count_dropped(client.queue.undelivered().count());
         client.queue.clear(&cx.shared.buffered);
         let addresses = (session.client_address, client.local, client.tag);
-        cx.udp_table.remove(&cx.shared.udp, addresses, session.id);
+        cx.udp_table.remove(
+            &cx.shared.udp,
+            &session.generation.service,
+            addresses,
+            session.id,
+        );
         client.port.sessions.fetch_sub(1, Ordering::SeqCst);
     }
 }

@@ -230,10 +230,17 @@ impl Session<Udp> {
         let of_group = self.assigned_group().and_then(|group| group.udp_timeout);
         let udp_timeout = of_group.unwrap_or(self.config().udp_timeout);
         let is_stopping = !cx.shared.is_accepting.load(Ordering::Relaxed);
-        let lifetime = self.key().ip.lifetime(cx.generation.config.expiration);
+        let lifetime = self
+            .key()
+            .ip
+            .lifetime(self.service_in_force(cx).config.expiration);
         let mut flow = Flow {
             exchange,
-            last_datagram: self.transport.last_datagram,
+            last_datagram: if is_stopping {
+                self.transport.last_datagram
+            } else {
+                self.last_sign_of_life(cx)
+            },
             is_established: Udp::is_established(self),
             is_movable: false,
             udp_timeout: if is_stopping {
@@ -246,7 +253,9 @@ impl Session<Udp> {
             target_answered: history.and_then(|it| it.answered_at()),
             target_refused: history.and_then(|it| it.refused_at()),
             failing,
-            is_served: self.is_served(cx),
+            // A sender cannot tell that another application has got the address.
+            is_served: self.is_served(cx)
+                && (Udp::is_established(self) || !group.is_some_and(|it| it.settings.is_gone())),
             is_replaced: has_choice && self.is_replaced(cx),
             can_leave: false,
             holds_up_stop: is_stopping && Self::are_only_senders_left(cx),

@@ -73,6 +73,11 @@ fn member_configs() -> impl Strategy<Value = MemberConfig> {
             .collect();
         MemberConfig {
             expiration_ms,
+            service_expirations: std::sync::Arc::new(
+                (0..max_entries % 3)
+                    .map(|it| (ServiceId(it as u32), expiration_ms))
+                    .collect(),
+            ),
             max_entries,
             full,
             groups,

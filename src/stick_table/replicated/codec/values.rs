@@ -4,12 +4,14 @@ use std::net::IpAddr;
 
 use bytes::BufMut;
 use tcpffee_raft::ids::{Index, LogTime};
+use tcpffee_raft::membership::MAX_MEMBERS;
 
 use super::{MAX_GROUPS, Result};
 use crate::config::BackupRank;
 use crate::config::{MAX_SLICE_END, ServiceId};
 use crate::groups::saved_groups::Label;
 use crate::groups::{Status, StickId};
+use crate::stick_table::ServiceExpirations;
 use crate::stick_table::replicated::ops::{
     Discovered, GroupName, GroupOrder, HealthStatus, MAX_REASON_BYTES, MemberConfig, MemberGroup,
     StickTableFull,
@@ -144,22 +146,24 @@ pub(in super::super) fn get_member_config(reader: &mut Reader<'_>) -> Result<Mem
     }
     Ok(MemberConfig {
         expiration_ms,
+        service_expirations: Default::default(),
         max_entries,
         full,
         groups,
     })
 }
 
-pub(in super::super) fn put_identities(out: &mut Vec<u8>, config: &MemberConfig) {
+pub(in super::super) fn put_details(out: &mut Vec<u8>, config: &MemberConfig) {
     for group in &config.groups {
         put_option(out, group.identity, |out, identity| {
             out.put_u64_le(identity);
             out.put_u8(group.backup_rank.0);
         });
     }
+    put_expirations(out, &config.service_expirations);
 }
 
-pub(in super::super) fn get_identities(
+pub(in super::super) fn get_details(
     reader: &mut Reader<'_>,
     config: &mut MemberConfig,
 ) -> Result<()> {
@@ -169,7 +173,27 @@ pub(in super::super) fn get_identities(
             group.backup_rank = BackupRank(reader.u8()?);
         }
     }
+    config.service_expirations = get_expirations(reader)?;
     Ok(())
+}
+
+pub(in super::super) fn put_expirations(out: &mut Vec<u8>, expirations: &ServiceExpirations) {
+    put_varint(out, expirations.len() as u64);
+    for (service, &ms) in expirations.iter() {
+        put_varint(out, service.0.into());
+        put_varint(out, ms);
+    }
+}
+
+pub(in super::super) fn get_expirations(reader: &mut Reader<'_>) -> Result<ServiceExpirations> {
+    // Each member may have other services.
+    let list = get_list(reader, MAX_GROUPS * MAX_MEMBERS, |reader| {
+        Ok((ServiceId(reader.varint32()?), reader.varint()?))
+    })?;
+    if !list.is_sorted_by(|one, next| one.0 < next.0) {
+        return Err(Malformed::Disorder);
+    }
+    Ok(ServiceExpirations::new(list.into_iter().collect()))
 }
 
 pub(in super::super) fn put_health_statuses(out: &mut Vec<u8>, health_statuses: &[HealthStatus]) {

@@ -119,6 +119,7 @@ impl<'a> Generator<'a> {
         };
         let config = MemberConfig {
             expiration_ms: 400,
+            service_expirations: self.service_expirations(),
             max_entries: 1 + u64::from(self.source.byte() % 8),
             full: self.full(),
             groups: (1..=4).map(group).collect(),
@@ -347,10 +348,18 @@ impl<'a> Generator<'a> {
         groups.dedup_by_key(|group| group.id);
         MemberConfig {
             expiration_ms,
+            service_expirations: self.service_expirations(),
             max_entries,
             full,
             groups,
         }
+    }
+
+    fn service_expirations(&mut self) -> crate::stick_table::ServiceExpirations {
+        let byte = self.source.byte();
+        let own =
+            (byte >= 192).then(|| (ServiceId(u32::from(byte % 2) + 1), 100 << (byte / 2 % 4)));
+        std::sync::Arc::new(own.into_iter().collect())
     }
 
     fn member_group(&mut self, id: StickId) -> MemberGroup {
@@ -425,7 +434,10 @@ impl<'a> Generator<'a> {
         let byte = self.source.byte();
         match byte {
             0..=191 => ClientIp::new(std::net::Ipv4Addr::new(10, 0, 0, byte % 4).into(), 128),
-            192..=247 => ClientIp::from_octets([byte; 16]),
+            192..=231 => {
+                ClientIp::from_octets([byte % 8; 16]).in_service(ServiceId(u32::from(byte % 2) + 1))
+            }
+            232..=247 => ClientIp::from_octets([byte; 16]),
             _ => ClientIp::from_octets(self.source.array()),
         }
     }

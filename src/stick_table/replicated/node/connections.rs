@@ -89,7 +89,7 @@ impl Connections {
         applied: Index,
         now: NodeTime,
     ) -> Option<Assignment> {
-        if !self.cx.may_hit(seen, now) {
+        if !self.cx.may_hit(key, seen, now) {
             return None;
         }
         let (ip_hash, mut shard) = self.records.lock_shard(key);
@@ -115,7 +115,7 @@ impl Connections {
         };
         entry.may_be_unanswered |= !visits.is_answered();
         let before = entry.visits.max(visits);
-        entry.visits = self.with_connection(before, seen, now);
+        entry.visits = self.with_connection(key, before, seen, now);
         if entry.visits != before && visits.is_answered() {
             self.proposer.push(QueuedOp {
                 op: Op::Returned {
@@ -129,12 +129,22 @@ impl Connections {
     }
 
     /// The visits of a client, with a connection that begins now.
-    fn with_connection(&self, visits: Visits, seen: &ReplicaEntry, now: NodeTime) -> Visits {
+    fn with_connection(
+        &self,
+        key: KeyRef<'_>,
+        visits: Visits,
+        seen: &ReplicaEntry,
+        now: NodeTime,
+    ) -> Visits {
         if visits == Visits::Regular {
             return visits;
         }
         let (time, version) = (self.cx.lease.latest_time(now), self.cx.replica.version());
-        let expiration_ms = self.cx.replica.peek_agreed().expiration_ms;
+        let expiration_ms = self
+            .cx
+            .replica
+            .peek_agreed()
+            .expiration_ms_of(key.ip.service());
         visits.connected_again(pause_before(time, seen.expires, expiration_ms, version))
     }
 
@@ -201,7 +211,7 @@ impl Connections {
             && self
                 .cx
                 .lease
-                .may_hit(now, expires, agreed.expiration_ms / 2)
+                .may_hit(now, expires, agreed.expiration_ms_of(key.ip.service()) / 2)
         {
             Standing::Valid
         } else {

@@ -109,16 +109,16 @@ impl Context {
     }
 
     /// Whether this node may answer by an entry of its replica now.
-    pub fn may_hit(&self, seen: &ReplicaEntry, now: NodeTime) -> bool {
+    pub fn may_hit(&self, key: KeyRef<'_>, seen: &ReplicaEntry, now: NodeTime) -> bool {
         // Until something was connected on an entry, the node that created it may move it or give
         // it up: other nodes ask the log.
         let is_settled =
             seen.made_by.is_none_or(|node| node == self.identity.node) || mutated!(HitsProvisional);
-        is_settled && self.is_valid(seen, now)
+        is_settled && self.is_valid(key, seen, now)
     }
 
     /// Whether an entry of the replica may be used now.
-    fn is_valid(&self, seen: &ReplicaEntry, now: NodeTime) -> bool {
+    fn is_valid(&self, key: KeyRef<'_>, seen: &ReplicaEntry, now: NodeTime) -> bool {
         let agreed = self.replica.peek_agreed();
         if seen.removed || !agreed.is_usable(seen.group) {
             return false;
@@ -129,7 +129,9 @@ impl Context {
         let is_being_checked = seen.asked_at != Index(0);
         is_registered
             && !is_being_checked
-            && (self.lease.may_hit(now, seen.expires, agreed.expiration_ms)
+            && (self
+                .lease
+                .may_hit(now, seen.expires, agreed.expiration_ms_of(key.ip.service()))
                 || mutated!(HitsWithoutLease))
     }
 
@@ -146,7 +148,7 @@ impl Context {
             return false;
         }
         let seen = self.newest_view(key, entry);
-        seen.is_some_and(|seen| self.is_valid(&seen, now))
+        seen.is_some_and(|seen| self.is_valid(key, &seen, now))
     }
 
     /// A record's entry by the replica and by the log's answers; `None` if it was replaced or is gone.

@@ -8,8 +8,8 @@ use crate::groups::{Groups, StickId};
 use crate::stick_table::replicated::ops::UNANSWERED_CLIENTS;
 use crate::stick_table::route::{Assignment, Route, StickTable};
 use crate::stick_table::{
-    EntryRef, GroupPast, KeyRef, Position, Refusal, RouteRequest, Silence, Stale, Standing,
-    UsedEntry,
+    Client, ClientIp, EntryRef, GroupPast, KeyRef, Position, Refusal, RouteRequest, Silence, Stale,
+    Standing, UsedEntry,
 };
 use crate::util::clock::Millis;
 
@@ -29,7 +29,7 @@ impl StickTable for Node {
         let route = if phase == Phase::Alone || mutated!(SkipsTheLog) {
             self.fallback.route_alone(request)
         } else if let Some(route) = self.lookups.leave_if_outranked(request) {
-            return route;
+            route
         } else if let Some(assignment) = hit() {
             count(&self.cx.counters.hits);
             Route::Group(assignment)
@@ -42,6 +42,11 @@ impl StickTable for Node {
             self.cx.count_refusal(refusal, request.port);
         }
         route
+    }
+
+    fn knows_address(&self, ip: ClientIp) -> bool {
+        self.cx.replica.latest_stick(ip).is_some()
+            || self.fallback.unclaimed(Client::LatestOf(ip)).is_some()
     }
 
     fn still_holds(&self, entry: EntryRef, groups: &Groups, at: Millis) -> bool {

@@ -11,7 +11,7 @@ use crate::config::NoQuorum;
 
 /// How often [`Node::tick`] is to be called, in milliseconds.
 pub const TICK_MS: u64 = 20;
-/// How often connections are reported in an `expiration`.
+/// How often connections are reported in the shortest `expiration`.
 const REPORTS_PER_EXPIRATION: u64 = 6;
 /// With so many unreported clients they are reported earlier: each takes three times the memory of its entry.
 pub(super) const MAX_UNREPORTED: usize = 8_192;
@@ -72,7 +72,7 @@ impl Node {
         }
         let is_stated = cx.registration.is_stated();
         self.claims.claim_some(&mut state.claims);
-        let interval = (agreed.expiration_ms / REPORTS_PER_EXPIRATION).max(TICK_MS);
+        let interval = (agreed.shortest_expiration_ms() / REPORTS_PER_EXPIRATION).max(TICK_MS);
         state.was_stated |= is_stated;
         let unreported = self.reports.report_first_uses();
         let is_crowded = unreported >= MAX_UNREPORTED && is_stated && !is_lost;

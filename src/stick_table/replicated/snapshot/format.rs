@@ -11,10 +11,11 @@ use tcpffee_raft::membership::MAX_MEMBERS;
 use crate::stick_table::listing::ListedEntry;
 use crate::stick_table::replicated::agreed::AgreedGroup;
 use crate::stick_table::replicated::codec::{
-    get_address, get_discovered, get_full, get_group_id, get_health_statuses, get_identities,
-    get_index, get_key, get_label, get_member_config, get_order, get_service_keys, get_status,
-    get_time, put_address, put_discovered, put_full, put_health_statuses, put_identities, put_key,
-    put_label, put_member_config, put_order, put_service_keys,
+    get_address, get_details, get_discovered, get_expirations, get_full, get_group_id,
+    get_health_statuses, get_index, get_key, get_label, get_member_config, get_order,
+    get_service_keys, get_status, get_time, put_address, put_details, put_discovered,
+    put_expirations, put_full, put_health_statuses, put_key, put_label, put_member_config,
+    put_order, put_service_keys,
 };
 use crate::stick_table::replicated::entry::{Entry, EntryState};
 use crate::stick_table::replicated::history::{Drain, MAX_DRAINS, StatusHistory};
@@ -43,7 +44,7 @@ const FORMAT_WITH_CHECKS: u8 = 2;
 /// orders.
 const FORMAT_WITH_HISTORY: u8 = 3;
 
-/// The same for a state with the identities of groups, and with the nodes that are starting. This is the
+/// The same for a state with the identities of groups, starting nodes and services' expirations. This is the
 /// newest format.
 pub(super) const FORMAT_WITH_IDENTITIES: u8 = 4;
 
@@ -140,7 +141,7 @@ fn put_header_parts(
             for member in agreement.members.values() {
                 out.push(member.is_starting.into());
                 if let Some(config) = &member.config {
-                    put_identities(out, config);
+                    put_details(out, config);
                 }
             }
             out.extend(
@@ -149,6 +150,7 @@ fn put_header_parts(
                     .values()
                     .map(|it| u8::from(it.order.is_hold)),
             );
+            put_expirations(out, &agreement.service_expirations);
         }
     });
 }
@@ -183,12 +185,13 @@ pub(super) fn get_header(bytes: &[u8], format: u8) -> Result<Header> {
         for member in header.agreement.members.values_mut() {
             member.is_starting = reader.flag()?;
             if let Some(config) = &mut member.config {
-                get_identities(&mut reader, Arc::make_mut(config))?;
+                get_details(&mut reader, Arc::make_mut(config))?;
             }
         }
         for logged in header.agreement.orders.values_mut() {
             logged.order.is_hold = reader.flag()?;
         }
+        header.agreement.service_expirations = get_expirations(&mut reader)?;
     }
     reader.finish()?;
     Ok(header)
@@ -381,6 +384,7 @@ fn get_agreement(reader: &mut Reader<'_>) -> Result<Agreement> {
         members,
         health_statuses,
         settings,
+        service_expirations: Arc::default(),
         expiration_fence,
         groups,
         orders: BTreeMap::new(),

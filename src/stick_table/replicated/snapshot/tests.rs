@@ -5,6 +5,7 @@ use proptest::prelude::*;
 
 use super::{FORMAT, digest, put_end, put_first_header, put_page};
 use crate::groups::StickId;
+use crate::stick_table::Expirations;
 use crate::stick_table::replicated::entry::{Entry, EntryState};
 use crate::stick_table::replicated::ops::*;
 use crate::stick_table::replicated::snapshot::seed;
@@ -158,7 +159,7 @@ fn entries_of_a_standalone_node_start_with_a_full_expiration() {
         .enumerate()
         .map(|(number, key)| (key, group(number)))
         .collect();
-    let mut source = seed(table.clone().into_iter(), EXPIRATION);
+    let mut source = seed(table.clone().into_iter(), Expirations::all(EXPIRATION));
     let bytes = try_read(&mut *source).unwrap();
     let mut log = TestLog::empty();
     log.state.restore(&mut &bytes[..]).unwrap();
@@ -182,7 +183,7 @@ fn entries_of_a_standalone_node_start_with_a_full_expiration() {
 
 #[test]
 fn an_empty_table_can_be_the_first_state() {
-    let bytes = try_read(&mut *seed(std::iter::empty(), 5)).unwrap();
+    let bytes = try_read(&mut *seed(std::iter::empty(), Expirations::all(5))).unwrap();
     let mut log = TestLog::new();
     log.state.restore(&mut &bytes[..]).unwrap();
     assert_eq!(digest(&log.state), digest(&TestLog::empty().state));
@@ -244,7 +245,7 @@ fn entries_with_the_same_serial_are_refused() {
 
 #[test]
 fn an_unknown_format_is_refused_by_its_number() {
-    let mut bytes = try_read(&mut *seed(std::iter::empty(), 5)).unwrap();
+    let mut bytes = try_read(&mut *seed(std::iter::empty(), Expirations::all(5))).unwrap();
     bytes[0] = 9;
     let error = TestLog::empty().state.restore(&mut &bytes[..]).unwrap_err();
     assert!(error.to_string().contains("format 9"), "{error}");

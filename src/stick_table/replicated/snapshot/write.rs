@@ -15,7 +15,7 @@ use crate::stick_table::replicated::entry::{Entry, EntryState, after};
 use crate::stick_table::replicated::replica::Replica;
 use crate::stick_table::replicated::state::TableState;
 use crate::stick_table::store::{PAGE_SLOTS, SHARDS};
-use crate::stick_table::{Key, Visits};
+use crate::stick_table::{Expirations, Key, Visits};
 
 /// A piece ends when it has this many bytes.
 const PIECE_BYTES: usize = 64 * 1024;
@@ -107,11 +107,11 @@ impl Drop for Snapshot {
 }
 
 /// The table of a standalone node as the first state of a cluster. All entries are active, live for
-/// `expiration_ms` from log time 0, and have version 1, the index at which the cluster starts. No
+/// their `expiration` from log time 0, and have version 1, the index at which the cluster starts. No
 /// key may occur twice.
 pub(crate) fn seed(
     entries: impl Iterator<Item = (Key, StickId)> + Send + 'static,
-    expiration_ms: u64,
+    expirations: Expirations,
 ) -> Box<dyn SnapshotSource> {
     let is_valid = |key: &Key| {
         let slice = key.slice.as_deref();
@@ -119,7 +119,7 @@ pub(crate) fn seed(
     };
     Box::new(Seed {
         entries: Some(Box::new(entries.filter(move |(key, _)| is_valid(key)))),
-        expires: after(LogTime(0), expiration_ms),
+        expirations,
         next_serial: 1,
         has_begun: false,
     })
@@ -128,7 +128,7 @@ pub(crate) fn seed(
 struct Seed {
     /// Until all are read.
     entries: Option<Box<dyn Iterator<Item = (Key, StickId)> + Send>>,
-    expires: LogTime,
+    expirations: Expirations,
     next_serial: u64,
     has_begun: bool,
 }
@@ -142,7 +142,7 @@ impl Seed {
             slice: key.slice,
             version: Index(1),
             serial,
-            expires: self.expires,
+            expires: after(LogTime(0), self.expirations.ms_of(key.ip.service())),
             nodes: 0,
             marked_at: Index(0),
             group,

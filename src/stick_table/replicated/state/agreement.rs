@@ -9,6 +9,7 @@ use tcpffee_raft::ids::{Index, NodeId};
 use super::entries::Entries;
 use crate::config::{BackupRank, ServiceId};
 use crate::groups::{HOLD_REASON, Status, StickId, override_reason};
+use crate::stick_table::ServiceExpirations;
 use crate::stick_table::replicated::agreed::{
     Addresses, Agreed, AgreedGroup, AgreedMember, Labels, MAX_FENCES, Roles,
 };
@@ -98,6 +99,7 @@ pub(in super::super) struct Agreement {
     pub members: BTreeMap<NodeId, Member>,
     pub health_statuses: Vec<HealthStatus>,
     pub settings: Settings,
+    pub service_expirations: ServiceExpirations,
     /// The last change of `expiration`, until every node knows it.
     pub expiration_fence: Option<Index>,
     pub groups: BTreeMap<StickId, Group>,
@@ -126,10 +128,6 @@ impl Agreement {
     pub fn takes_new(&self, group: StickId) -> bool {
         let group = self.groups.get(&group);
         group.is_some_and(|group| group.agreed.takes_new)
-    }
-
-    pub fn expiration_ms(&self) -> u64 {
-        self.settings.expiration_ms.unwrap_or(0)
     }
 
     /// Every node knows what was decided up to this index.
@@ -172,7 +170,8 @@ impl Agreement {
         let groups = self.groups.iter();
         Agreed {
             index,
-            expiration_ms: self.expiration_ms(),
+            expiration_ms: self.settings.expiration_ms.unwrap_or(0),
+            service_expirations: Arc::clone(&self.service_expirations),
             max_entries: self.settings.max_entries.unwrap_or(0),
             full: self.settings.full.unwrap_or_default(),
             groups: groups
@@ -276,10 +275,38 @@ impl Agreement {
                 .or(max_entries.smallest),
             full: full.majority().or(before.full).or(full.smallest),
         };
-        let after = self.settings.expiration_ms;
-        if before.expiration_ms.is_some() && before.expiration_ms != after {
+        let of_services = self.agreed_service_expirations(before.expiration_ms);
+        let has_changed = before.expiration_ms != self.settings.expiration_ms
+            || of_services != self.service_expirations;
+        self.service_expirations = of_services;
+        if before.expiration_ms.is_some() && has_changed {
             self.expiration_fence = Some(index);
         }
+    }
+
+    /// By the same rule. `default_before` is the top level's `expiration` until now.
+    fn agreed_service_expirations(&self, default_before: Option<u64>) -> ServiceExpirations {
+        let configs = self.members.values().filter_map(|it| it.config.as_deref());
+        let stated = configs.flat_map(|it| it.service_expirations.keys());
+        let services = BTreeSet::from_iter(stated.chain(self.service_expirations.keys()));
+        let agreed = services.into_iter().filter_map(|service| {
+            let values = Values::of(&self.members, |config| {
+                Some(
+                    *config
+                        .service_expirations
+                        .get(service)
+                        .unwrap_or(&config.expiration_ms),
+                )
+            });
+            let before = self
+                .service_expirations
+                .get(service)
+                .copied()
+                .or(default_before);
+            let ms = values.majority().or(before).or(values.largest)?;
+            (Some(ms) != self.settings.expiration_ms).then_some((*service, ms))
+        });
+        Arc::new(agreed.collect())
     }
 
     fn update_groups(&mut self, index: Index, entries: &Entries) {

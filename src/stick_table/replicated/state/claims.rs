@@ -131,7 +131,10 @@ impl TableState {
     /// An entry has expired on a node without a leader. Some node may just have answered by it, so it
     /// lives until that would be reported.
     pub(super) fn expire(&mut self, now: Now, key: &Key, serial: u64, expires: LogTime) -> Outcome {
-        let end = after(now.time, self.agreement.expiration_ms() / 4 + LEASE_MS);
+        let end = after(
+            now.time,
+            self.agreed().expiration_ms_of(key.ip.service()) / 4 + LEASE_MS,
+        );
         self.with_entry(key, |state, shard, at, slot| {
             let entry = shard.entry(slot);
             if (entry.serial, entry.expires) != (serial, expires) || entry.nodes != 0 {

@@ -8,7 +8,8 @@ use std::sync::Arc;
 use tcpffee_raft::ids::{Index, LogTime};
 use tcpffee_raft::membership::MAX_MEMBERS;
 
-use super::sorted::SortedSet;
+use super::expiry_order::{ExpiryKey, ExpiryOrders};
+use crate::config::ServiceId;
 use crate::groups::StickId;
 use crate::stick_table::listing::{ListedEntry, Shard as _, Sharded};
 use crate::stick_table::replicated::entry::{Entry, EntryState};
@@ -16,58 +17,7 @@ use crate::stick_table::replicated::idle_checks::mark;
 use crate::stick_table::replicated::replica::Replica;
 use crate::stick_table::replicated::shard::Shard;
 use crate::stick_table::store::{SHARDS, SLOTS_PER_LOCK};
-use crate::stick_table::{Counts, Cursor, Visits};
-
-/// Which entries a full table evicts first.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum EvictionRank {
-    Active(Visits),
-    /// Never: connections are being made on them.
-    Connecting,
-}
-
-impl EvictionRank {
-    const COUNT: usize = Visits::ALL.len() + 1;
-
-    fn number(self) -> usize {
-        match self {
-            EvictionRank::Active(visits) => visits as usize,
-            EvictionRank::Connecting => Visits::ALL.len(),
-        }
-    }
-}
-
-/// An [`ExpiryKey`] without its rank and without padding: there is one for nearly every entry.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-#[repr(C, packed)]
-struct PackedKey {
-    expires: u64,
-    serial: u64,
-    shard: u8,
-    slot: u32,
-}
-
-impl From<ExpiryKey> for PackedKey {
-    fn from(key: ExpiryKey) -> PackedKey {
-        const { assert!(SHARDS <= 256) };
-        PackedKey {
-            expires: key.expires.0,
-            serial: key.serial,
-            shard: key.position.shard as u8,
-            slot: key.position.slot,
-        }
-    }
-}
-
-/// The order of eviction, and within a rank the order of expiry. Serials are unique, so the
-/// position, which differs between nodes, never decides.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(in super::super) struct ExpiryKey {
-    rank: EvictionRank,
-    pub expires: LogTime,
-    serial: u64,
-    position: Cursor,
-}
+use crate::stick_table::{Counts, Cursor};
 
 /// An entry that an operator removed, at this index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -81,8 +31,7 @@ struct Removed {
 #[derive(Debug)]
 pub(in super::super) struct Entries {
     pub replica: Arc<Replica>,
-    /// The entries that no node holds, by rank.
-    order: [SortedSet<PackedKey>; EvictionRank::COUNT],
+    pub orders: ExpiryOrders,
     removed: BTreeSet<Removed>,
     /// Number of entries of each group that has some.
     groups: BTreeMap<StickId, u64>,
@@ -94,6 +43,8 @@ pub(in super::super) struct Entries {
     pub unanswered: u64,
     /// First answers for which no other answered client has been evicted yet.
     pub evictions_due: u64,
+    /// The services of the first answers at the present index. `evictions_due` includes them.
+    pub first_answers: Vec<ServiceId>,
     /// The set of removals that wait for their fence has changed.
     pub fences_changed: bool,
 }
@@ -120,7 +71,7 @@ impl Entries {
         replica.set_version(1);
         Entries {
             replica,
-            order: Default::default(),
+            orders: ExpiryOrders::default(),
             removed: BTreeSet::new(),
             groups: BTreeMap::new(),
             bits: [0; MAX_MEMBERS],
@@ -128,6 +79,7 @@ impl Entries {
             counts: Counts::default(),
             unanswered: 0,
             evictions_due: 0,
+            first_answers: Vec::new(),
             fences_changed: false,
         }
     }
@@ -193,39 +145,12 @@ impl Entries {
     /// Removes expired entries in the order of their expiry, at most `most`.
     pub fn purge(&mut self, time: LogTime, most: usize) {
         for _ in 0..most {
-            let first = self.next_to_expire();
-            let Some(first) = first.filter(|first| first.expires <= time) else {
+            let Some(first) = self.orders.next_to_expire(time) else {
                 return;
             };
             self.remove_first(first);
             self.counts.expiries += 1;
         }
-    }
-
-    /// The entry that expires next.
-    pub fn next_to_expire(&self) -> Option<ExpiryKey> {
-        let ranks = Visits::ALL.map(EvictionRank::Active).into_iter();
-        let ranks = ranks.chain([EvictionRank::Connecting]);
-        let firsts = ranks.filter_map(|rank| self.of_rank(rank).next());
-        firsts.min_by_key(|first| (first.expires, first.serial))
-    }
-
-    /// The entries of these clients that can be evicted, the first one first.
-    pub fn in_eviction_order(&self, clients: &[Visits]) -> impl Iterator<Item = ExpiryKey> {
-        let ranks = clients.iter().copied().map(EvictionRank::Active);
-        ranks.flat_map(|rank| self.of_rank(rank))
-    }
-
-    fn of_rank(&self, rank: EvictionRank) -> impl Iterator<Item = ExpiryKey> + '_ {
-        self.order[rank.number()].iter().map(move |key| ExpiryKey {
-            rank,
-            expires: LogTime(key.expires),
-            serial: key.serial,
-            position: Cursor {
-                shard: key.shard.into(),
-                slot: key.slot,
-            },
-        })
     }
 
     pub fn entry(&self, key: ExpiryKey) -> Entry {
@@ -266,12 +191,12 @@ impl Entries {
     }
 
     /// Some members hold nothing any more. The entries that they held live until `until` at least.
-    pub fn end_holds(&mut self, members: u64, until: LogTime) {
+    pub fn end_holds(&mut self, members: u64, until: impl Fn(&Entry) -> LogTime) {
         self.for_each_of(members, |entries, shard, at, slot| {
             if shard.entry(slot).holders() & members != 0 {
                 entries.change(shard, at, slot, |entry| {
                     entry.nodes &= !members;
-                    entry.expires = entry.expires.max(until);
+                    entry.expires = entry.expires.max(until(entry));
                 });
             }
         });
@@ -280,8 +205,8 @@ impl Entries {
     /// Some members have left the cluster: no entry keeps their bits. Provisional entries that only
     /// they used live until `until` as if a connection was established, because a member that has
     /// left may not know it yet.
-    pub fn remove_members(&mut self, members: u64, until: LogTime) {
-        self.end_holds(members, until);
+    pub fn remove_members(&mut self, members: u64, until: impl Fn(&Entry) -> LogTime) {
+        self.end_holds(members, &until);
         self.for_each_of(members, |entries, shard, at, slot| {
             let entry = shard.entry(slot);
             let left = entry.nodes & !members;
@@ -294,7 +219,7 @@ impl Entries {
                     return;
                 }
                 entry.activate();
-                entry.expires = entry.expires.max(until);
+                entry.expires = entry.expires.max(until(entry));
             });
         });
     }
@@ -325,11 +250,7 @@ impl Entries {
 
     /// Updates what follows from an entry after it has changed.
     fn account(&mut self, before: Option<Facts>, after: Option<Facts>) {
-        let order = |facts: Option<Facts>| facts.and_then(|facts| facts.order);
-        if order(before) != order(after) {
-            order(before).inspect(|&key| self.order[key.rank.number()].remove(key.into()));
-            order(after).inspect(|&key| self.order[key.rank.number()].insert(key.into()));
-        }
+        self.update_orders(before, after);
         let removed = |facts: Option<Facts>| facts.and_then(|facts| facts.removed);
         if removed(before) != removed(after) {
             removed(before).map(|removed| self.removed.remove(&removed));
@@ -346,6 +267,7 @@ impl Entries {
             (true, false) => {
                 self.unanswered -= 1;
                 self.evictions_due = self.evictions_due.saturating_add(after.is_some().into());
+                self.first_answers.extend(after.map(|it| it.service));
             }
             _ => {}
         }
@@ -353,6 +275,22 @@ impl Entries {
         if group(before) != group(after) {
             group(before).inspect(|&group| self.uncount(group));
             group(after).inspect(|&group| self.count(group));
+        }
+    }
+
+    fn update_orders(&mut self, before: Option<Facts>, after: Option<Facts>) {
+        let [kind_before, kind_after] =
+            [before, after].map(|it| it.map(|it| (it.service, it.is_unanswered)));
+        let [key_before, key_after] = [before, after].map(|it| it?.order);
+        if let Some((service, is_unanswered)) = kind_after.filter(|_| kind_before != kind_after) {
+            self.orders.count(service, is_unanswered, 1);
+        }
+        if key_before != key_after {
+            key_before.inspect(|&key| self.orders.remove(key));
+            key_after.inspect(|&key| self.orders.insert(key));
+        }
+        if let Some((service, is_unanswered)) = kind_before.filter(|_| kind_before != kind_after) {
+            self.orders.count(service, is_unanswered, -1);
         }
     }
 
@@ -377,6 +315,7 @@ impl Entries {
 #[derive(Clone, Copy)]
 struct Facts {
     order: Option<ExpiryKey>,
+    service: ServiceId,
     removed: Option<Removed>,
     nodes: u64,
     group: StickId,
@@ -388,16 +327,8 @@ impl Facts {
         let shard = at as u32;
         let (serial, position) = (entry.serial, Cursor { shard, slot });
         Facts {
-            order: (!entry.is_held()).then_some(ExpiryKey {
-                rank: if entry.is_provisional() {
-                    EvictionRank::Connecting
-                } else {
-                    EvictionRank::Active(entry.visits)
-                },
-                expires: entry.expires,
-                serial,
-                position,
-            }),
+            order: ExpiryKey::of(entry, position),
+            service: entry.ip.service(),
             removed: entry.is_removed().then_some(Removed {
                 at: entry.marked_at,
                 serial,

@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
-use tcpffee_raft::ids::{Index, NodeId};
+use tcpffee_raft::ids::{Index, LogTime, NodeId};
 use tcpffee_raft::membership::{MAX_MEMBERS, Membership};
 
 use super::agreement::Member;
 use super::{Now, TableState};
 
-use crate::stick_table::replicated::entry::after;
+use crate::stick_table::replicated::entry::{Entry, after};
 use crate::stick_table::replicated::ops::{MemberConfig, Outcome, QUESTIONS, STARTS};
 
 impl TableState {
@@ -120,7 +120,7 @@ impl TableState {
             stays
         });
         if left != 0 {
-            let until = after(now.time, self.agreement.expiration_ms());
+            let until = self.full_expiration(now);
             self.entries.remove_members(left, until);
         }
         for &node in membership.members.keys() {
@@ -130,13 +130,19 @@ impl TableState {
 
     /// The entries that the node holds get a full expiration from now on.
     fn end_registration(&mut self, now: Now, node: NodeId) {
-        let until = after(now.time, self.agreement.expiration_ms());
+        let until = self.full_expiration(now);
         let member = self.agreement.members.get_mut(&node);
         if let Some(member) = member.filter(|member| member.is_registered) {
             member.is_registered = false;
             member.unregistered_at = now.index;
             self.entries.end_holds(1 << member.slot, until);
         }
+    }
+
+    /// When an entry expires whose client is active now.
+    fn full_expiration(&self, now: Now) -> impl Fn(&Entry) -> LogTime + use<> {
+        let agreed = Arc::clone(self.agreed());
+        move |entry| after(now.time, agreed.expiration_ms_of(entry.ip.service()))
     }
 
     /// Adds a member, or changes whether it is a voter. There is a slot for every member that a

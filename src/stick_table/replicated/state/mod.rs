@@ -5,7 +5,8 @@
 
 pub(super) mod agreement; // settings and groups, as the members' configurations agree
 mod claims; // what nodes have served alone
-pub(super) mod entries; // all entries, with the order in which they expire
+pub(super) mod entries; // all entries, and their counts
+pub(super) mod expiry_order; // the order in which the entries of each service expire or are evicted
 mod members; // who belongs to the cluster, and what it holds
 mod operations; // on entries: assign, move, hold, renew, release, remove
 mod orders; // what operators have ordered
@@ -98,6 +99,7 @@ impl TableState {
     pub fn advance(&mut self, index: Index, time: LogTime) -> Now {
         self.index = index;
         self.time = self.time.max(time);
+        self.entries.first_answers.clear();
         self.entries.purge(self.time, MAX_PURGED);
         if self.lagging.witness.is_some() {
             self.update_lagging(self.time);

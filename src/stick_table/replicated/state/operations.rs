@@ -9,8 +9,9 @@ use std::sync::Arc;
 
 use tcpffee_raft::ids::{Index, LogTime};
 
-use super::entries::ExpiryKey;
+use super::expiry_order::ExpiryKey;
 use super::{MAX_PURGED, Now, Sender, TableState};
+use crate::config::ServiceId;
 use crate::groups::StickId;
 use crate::stick_table::listing::{ListedEntry, Shard as _, Sharded};
 use crate::stick_table::replicated::entry::{Entry, EntryState, after, pause_before};
@@ -53,7 +54,7 @@ impl TableState {
                 return Outcome::NotUp;
             };
             drop(shard); // making room may lock any shard
-            if let Err(why) = self.make_room(now, first) {
+            if let Err(why) = self.make_room(now, client.ip().service(), first) {
                 self.entries.counts.refusals += u64::from(why == Outcome::Full);
                 return why;
             }
@@ -215,7 +216,7 @@ impl TableState {
 
     /// How long an entry outlasts its last activity.
     pub(super) fn lifetime_ms(&self, ip: ClientIp) -> u64 {
-        let expiration_ms = self.agreement.expiration_ms();
+        let expiration_ms = self.agreed().expiration_ms_of(ip.service());
         match ip.lifetime(Duration::from_millis(expiration_ms)) {
             endless @ Lifetime::Endless if self.rules >= SERVICES => in_ms(endless.duration()),
             _ => expiration_ms,
@@ -225,7 +226,12 @@ impl TableState {
     /// Makes sure that there is room for one more entry. If the table is full, removes expired
     /// entries. If answered clients alone fill it, evicts one if that is agreed on, but not for an
     /// unanswered one. In all other cases the new entry exceeds the limit for a moment.
-    pub(super) fn make_room(&mut self, now: Now, visits: Visits) -> Result<(), Outcome> {
+    pub(super) fn make_room(
+        &mut self,
+        now: Now,
+        service: ServiceId,
+        visits: Visits,
+    ) -> Result<(), Outcome> {
         let most = self.agreement.settings.max_entries.unwrap_or(0);
         if self.entries.counts.entries >= most {
             self.entries.purge(now.time, MAX_PURGED);
@@ -234,19 +240,25 @@ impl TableState {
             return Ok(());
         }
         let is_full = self.entries.answered() >= most;
-        if is_full && (self.agreement.settings.full != Some(StickTableFull::Evict) || most == 0) {
+        let giving_way = self.giving_way_to(service);
+        let may_evict =
+            self.agreement.settings.full == Some(StickTableFull::Evict) || !giving_way.is_empty();
+        if is_full && (!may_evict || most == 0) {
             return Err(Outcome::Full);
         }
         if !visits.is_answered() {
-            return self.may_exceed_limit().then_some(()).ok_or(Outcome::Fenced);
+            return self
+                .may_exceed_limit(service)
+                .then_some(())
+                .ok_or(Outcome::Fenced);
         }
         if !is_full {
             return Ok(());
         }
         if self.rules >= IDLE_CHECKS {
-            return self.evict(now);
+            return self.evict(&giving_way, now);
         }
-        let first = self.entries.next_to_expire();
+        let first = self.entries.orders.next_to_expire(LogTime(u64::MAX));
         let first = first.filter(|&first| self.is_close_to_expiry(first, now.time));
         let first = first.ok_or(Outcome::Full)?;
         self.entries.remove_first(first);
@@ -262,7 +274,7 @@ impl TableState {
     /// `expiration`. This does not hold while a node may not know the agreed `expiration` yet.
     pub(in super::super) fn is_close_to_expiry(&self, entry: ExpiryKey, time: LogTime) -> bool {
         let left = entry.expires.0.saturating_sub(time.0);
-        let is_close = left.saturating_mul(4) < self.agreement.expiration_ms();
+        let is_close = left.saturating_mul(4) < self.agreed().expiration_ms_of(entry.service);
         is_close && self.agreement.expiration_fence.is_none()
     }
 
@@ -279,7 +291,7 @@ impl TableState {
         if !sender.is_current || !self.agreement.takes_new(to) {
             return Outcome::Stale;
         }
-        let expiration_ms = self.agreement.expiration_ms();
+        let expiration_ms = self.agreed().expiration_ms_of(key.ip.service());
         self.with_entry(key, |state, shard, at, slot| {
             let entry = shard.entry(slot);
             let is_its_own = entry.state == EntryState::Provisional && entry.maker == sender.slot;

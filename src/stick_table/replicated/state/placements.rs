@@ -47,7 +47,7 @@ impl TableState {
         let at = shard_of(ip_hash);
         let found = replica.lock(at).store().find(ip_hash, key.as_ref());
         let Some(slot) = found else {
-            if let Err(why) = self.make_room(now, placed.visits) {
+            if let Err(why) = self.make_room(now, key.ip.service(), placed.visits) {
                 return why;
             }
             let outcome = outcome_of(&placed);

@@ -130,7 +130,7 @@ impl SaveThread {
         let now = self.clock.now();
         if now >= self.next_sweep {
             self.sweep(now, watched);
-            let interval = self.table.settings().expiration / 8;
+            let interval = self.table.expirations().shortest() / 8;
             self.next_sweep = now + interval.clamp(MIN_SWEEP_INTERVAL, MAX_SWEEP_INTERVAL);
         }
         // A slow disk is reported as such. It is no reason for the watchdog to end the process.

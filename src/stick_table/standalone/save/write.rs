@@ -50,7 +50,7 @@ fn write_entries(table: &Table, file: &mut File, now: Millis) -> io::Result<u64>
     let mut next = Some(Cursor::START);
     while let Some(cursor) = next {
         (_, next) = table.visit(cursor, SLOTS_PER_LOCK, |shard, slot| {
-            entries += u64::from(save_entry(&mut block, &mut shard.store[slot], at));
+            entries += u64::from(save_entry(&mut block, &mut shard.store[slot], &at));
             until_full(&block)
         });
         if block.len() >= BLOCK_BYTES || (next.is_none() && block.len() > empty_bytes) {
@@ -64,13 +64,13 @@ fn write_entries(table: &Table, file: &mut File, now: Millis) -> io::Result<u64>
 }
 
 /// Adds an entry to the block, if it belongs into a save.
-fn save_entry(block: &mut Vec<u8>, entry: &mut Entry, at: Moment) -> bool {
-    if entry.state != EntryState::Active || !entry.is_valid(at.now, at.expiration) {
+fn save_entry(block: &mut Vec<u8>, entry: &mut Entry, at: &Moment) -> bool {
+    if entry.state != EntryState::Active || !entry.is_valid(at.now, &at.expirations) {
         // If a connection makes it active later, the journal has to say so.
         entry.stored = false;
         return false;
     }
-    let left = entry.expires_in(at).unwrap_or(at.expiration);
+    let left = entry.time_left(at);
     codec::put_entry(block, entry, in_ms(left));
     true
 }

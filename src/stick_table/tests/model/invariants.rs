@@ -25,6 +25,16 @@ impl World {
         assert_eq!(next, None);
         assert_eq!(listed.len(), self.entries.len());
         assert_eq!(self.table.counts().entries, listed.len() as u64);
+        let share = self.table.summaries.shares().pop().unwrap_or_default();
+        let answered = self
+            .entries
+            .values()
+            .filter(|it| it.visits.is_answered())
+            .count();
+        assert_eq!(
+            [share.answered, share.unanswered],
+            [answered, listed.len() - answered].map(|it| it as u64)
+        );
         for (key, entry) in &self.entries {
             let view = self
                 .view(key)
@@ -66,7 +76,9 @@ impl World {
             let shard = cell.lock();
             let mut listed = 0;
             for visits in Visits::ALL {
-                let mut at = shard.idle.of(visits).first();
+                let mut at = shard
+                    .services
+                    .first_idle(crate::config::ServiceId::UNNAMED, visits);
                 let mut before = Millis(0);
                 while let Some(slot) = at {
                     let entry = &shard.store[slot];

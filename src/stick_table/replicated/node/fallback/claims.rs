@@ -259,7 +259,10 @@ impl Claims {
             return None; // the log's own time has expired them
         }
 
-        let lapsed_at = contact.log_time.0 + self.cx.replica.peek_agreed().expiration_ms;
+        let (agreed, own) = (
+            self.cx.replica.load_agreed(),
+            self.fallback.table().expirations(),
+        );
         let (mut old, mut next) = (Vec::new(), Some(from));
         let mut passed = 0;
         while let Some(from) = next.filter(|_| passed < PER_TICK) {
@@ -274,9 +277,10 @@ impl Claims {
             let (_, shard) = self.records.lock_shard(key.as_ref());
             // The own table has had it, and has let it go. The client may just have come back.
             let is_replaced = shard.replaced.contains(&key);
+            let lapsed_at = contact.log_time.0 + agreed.expiration_ms_of(key.ip.service());
             let op = if is_replaced && shard.removed.contains(&key) {
                 Op::Remove { key }
-            } else if (is_replaced || absence.has_ended(key.ip)) && expires.0 <= lapsed_at {
+            } else if (is_replaced || absence.has_ended(key.ip, &own)) && expires.0 <= lapsed_at {
                 Op::Expire {
                     key,
                     serial,

@@ -100,9 +100,15 @@ impl Fallback {
         if !self.cx.phase.get().is_alone() {
             return self.cx.replica.last_remaining(groups, most_slots, now);
         }
-        let of_replica = self.replica_left(self.state());
         let mut last = self.table.last_remaining(groups, most_slots, now);
-        last.values_mut().for_each(|it| *it = of_replica.max(*it));
+        self.cx.with_groups(|groups| {
+            for (&id, last) in &mut last {
+                let of_replica = groups
+                    .of_stick(id)
+                    .map(|it| self.replica_left(it.settings.service.expiration));
+                *last = of_replica.unwrap_or_default().max(*last);
+            }
+        });
         last
     }
 
@@ -111,8 +117,8 @@ impl Fallback {
         &self,
         is_wanted: impl Fn(KeyRef<'_>, StickId) -> bool,
     ) -> impl Fn(KeyRef<'_>, StickId) -> bool {
-        let absence = self.absence().filter(|_| self.cx.phase.get().is_alone());
-        move |key, group| !absence.is_some_and(|it| it.has_ended(key.ip)) && is_wanted(key, group)
+        let (is_alone, has_ended) = (self.cx.phase.get().is_alone(), self.ended_clients());
+        move |key, group| !(is_alone && has_ended(key.ip)) && is_wanted(key, group)
     }
 
     fn both(
@@ -148,7 +154,7 @@ impl Fallback {
             let own = self.table.get(entry.key.as_ref(), now);
             return own.is_none().then_some(entry);
         }
-        let left = self.replica_left(self.state());
+        let left = self.replica_left(self.table.expirations().of(entry.key.ip.service()));
         let left = entry.key.ip.lifetime(left).duration();
         let (_, shard) = self.records.lock_shard(entry.key.as_ref());
         let is_current = !left.is_zero() && !shard.replaced.contains(&entry.key);

@@ -3,7 +3,8 @@
 //!
 //! The own table has only the clients that were served alone. A client that the replica knows is
 //! copied into it at its first connection. The log's time stands still without a leader, so the
-//! replica counts for one `expiration`, as a saved table does after a crash. Then it has lapsed.
+//! replica counts for one `expiration`, as a saved table does after a crash. Then it has lapsed, service by
+//! service.
 
 mod claims; // gives the own table to the log when a leader answers again
 mod listing; // both tables as one, for statistics
@@ -21,14 +22,16 @@ use tcpffee_raft::ids::{Index, LogTime};
 use super::context::Context;
 use super::records::{Records, Shard};
 use super::{Phase, lock};
-use crate::config::{Balance, StickTableFull};
+use crate::config::{Balance, ProcessSettings, StickTableFull};
 use crate::groups::StickId;
 use crate::stick_table::listing::{Shard as _, Sharded};
 use crate::stick_table::replicated::entry::Entry;
 use crate::stick_table::replicated::ops::{Batch, ClientKey, HASHED_STICK_IDS, Op};
 use crate::stick_table::standalone::restore::RestoredEntry;
 use crate::stick_table::store::{SLOTS_PER_LOCK, StoredEntry};
-use crate::stick_table::{Client, ClientIp, Cursor, Key, KeyRef, Settings, Table, Visits};
+use crate::stick_table::{
+    Client, ClientIp, Cursor, Expirations, Key, KeyRef, Settings, Table, Visits,
+};
 use crate::util::clock::{Millis, in_ms};
 
 pub(super) use claims::{ClaimProgress, Claims};
@@ -39,8 +42,11 @@ pub(crate) struct Absence {
     /// The serial of the log's next entry.
     serial: u64,
     log_time_ms: u64,
-    /// The node has been alone for an `expiration`, so only endless entries of its replica are valid.
+    /// The node has been alone for the longest `expiration`, so only endless entries of its replica are valid.
     has_lapsed: bool,
+    /// The same for the services with at most this `expiration`.
+    #[serde(default)]
+    lapsed_ms: u64,
 }
 
 impl Absence {
@@ -49,11 +55,16 @@ impl Absence {
         serial: 0,
         log_time_ms: 0,
         has_lapsed: false,
+        lapsed_ms: 0,
     };
 
     /// Whether the replica's entry of this client has expired during the absence.
-    fn has_ended(self, client: ClientIp) -> bool {
-        self.has_lapsed && !client.has_endless_stick()
+    fn has_ended(self, client: ClientIp, expirations: &Expirations) -> bool {
+        self.has_lapsed_after(expirations.ms_of(client.service())) && !client.has_endless_stick()
+    }
+
+    fn has_lapsed_after(self, expiration_ms: u64) -> bool {
+        self.has_lapsed || expiration_ms <= self.lapsed_ms
     }
 }
 
@@ -79,16 +90,6 @@ struct State {
     contact: Option<Contact>,
 }
 
-impl State {
-    fn has_lapsed(&self) -> bool {
-        self.absence.is_some_and(|it| it.has_lapsed)
-    }
-
-    fn has_ended(&self, client: ClientIp) -> bool {
-        self.absence.is_some_and(|it| it.has_ended(client))
-    }
-}
-
 /// The first lease of a process, or after it has begun to serve alone.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Contact {
@@ -106,12 +107,19 @@ impl Fallback {
     }
 
     /// New clients get their groups by hash, so that all nodes without a leader choose alike.
-    pub fn configure(&self, settings: Settings) {
-        let balance = Balance::Hash;
-        self.table.apply(Settings {
-            balance,
-            ..settings
-        });
+    pub fn configure(&self, config: &ProcessSettings) {
+        let (balance, before) = (Balance::Hash, self.table.expirations());
+        self.table.configure(
+            Settings {
+                balance,
+                ..config.into()
+            },
+            config.into(),
+        );
+        if self.cx.phase.get().is_alone() && before != self.table.expirations() {
+            self.count_lapsed();
+            self.replace_known_keys(self.cx.runtime.running_time());
+        }
     }
 
     /// Continues with what an earlier process has saved. Call it before the first tick.
@@ -223,7 +231,7 @@ impl Fallback {
     /// move into it.
     pub(super) fn begin(&self, leave_log: impl FnOnce()) {
         let (replica, now) = (&self.cx.replica, self.cx.runtime.running_time());
-        let has_lapsed = {
+        {
             let mut state = lock(&self.state);
             let serial = replica.next_serial();
             state.absence.take_if(|it| *it == Absence::UNKNOWN);
@@ -232,11 +240,13 @@ impl Fallback {
                 serial,
                 log_time_ms: replica.time().0,
                 has_lapsed: false,
+                lapsed_ms: 0,
             });
             // If the log has moved on, the replica has entries that are valid.
-            absence.has_lapsed &= serial <= absence.serial;
-            absence.has_lapsed
-        };
+            if serial > absence.serial {
+                (absence.has_lapsed, absence.lapsed_ms) = (false, 0);
+            }
+        }
         let left_at = replica.peek_agreed().index;
         self.left_at.store(left_at.0, Ordering::Release);
         let hashes_numbers = replica.version() < HASHED_STICK_IDS || mutated!(HashesNumbers);
@@ -244,21 +254,28 @@ impl Fallback {
         leave_log();
         self.cx.registry.clear_outdated_sticks();
         self.forget_replaced();
-        if has_lapsed {
-            self.let_replica_lapse();
-        }
+        self.count_lapsed();
         self.replace_known_keys(now);
-        if !has_lapsed {
-            self.copy_unapplied(now);
-        }
+        self.copy_unapplied(now);
         self.link_records(true, now);
     }
 
     /// To be called at each tick while the node is alone.
     pub(super) fn lapse_if_due(&self) {
-        let state = self.state();
-        if !state.has_lapsed() && self.replica_left(state).is_zero() {
-            self.let_replica_lapse();
+        let expirations = self.table.expirations();
+        let mut state = lock(&self.state);
+        let alone_ms = in_ms(self.cx.runtime.running_time().since(state.since));
+        let Some(absence) = &mut state.absence else {
+            return;
+        };
+        if expirations
+            .values_ms()
+            .any(|it| it <= alone_ms && !absence.has_lapsed_after(it))
+        {
+            absence.lapsed_ms = alone_ms;
+            absence.has_lapsed = expirations.values_ms().all(|it| it <= alone_ms);
+            drop(state);
+            self.count_lapsed();
             self.cx.runtime.phase_changed();
         }
     }
@@ -280,26 +297,40 @@ impl Fallback {
         self.cx.runtime.phase_changed();
     }
 
-    /// How much longer the entries of the replica are valid.
-    fn replica_left(&self, state: State) -> Duration {
-        if state.has_lapsed() {
+    /// How much longer the replica's entries with this `expiration` are valid.
+    fn replica_left(&self, expiration: Duration) -> Duration {
+        let state = self.state();
+        if state
+            .absence
+            .is_some_and(|it| it.has_lapsed_after(in_ms(expiration)))
+        {
             return Duration::ZERO;
         }
-        let end = state.since + self.table.settings().expiration;
-        end.since(self.cx.runtime.running_time())
+        (state.since + expiration).since(self.cx.runtime.running_time())
     }
 
-    fn let_replica_lapse(&self) {
-        if let Some(absence) = &mut lock(&self.state).absence {
-            absence.has_lapsed = true;
+    /// [`Absence::has_ended`], as it is now.
+    fn ended_clients(&self) -> impl Fn(ClientIp) -> bool + use<> {
+        let (absence, expirations) = (self.absence(), self.table.expirations());
+        move |client| absence.is_some_and(|it| it.has_ended(client, &expirations))
+    }
+
+    /// The groups no longer count the replica's entries that have lapsed.
+    fn count_lapsed(&self) {
+        if !self
+            .absence()
+            .is_some_and(|it| it.has_lapsed || it.lapsed_ms > 0)
+        {
+            return;
         }
+        let has_ended = self.ended_clients();
         let mut sticks: BTreeMap<StickId, u64> = BTreeMap::new();
         for shard in self.records.shards() {
             let mut shard = lock(shard);
             let before = std::mem::take(&mut shard.replaced);
             shard
                 .replaced
-                .extend(before.into_iter().filter(|key| key.ip.has_endless_stick()));
+                .extend(before.into_iter().filter(|key| !has_ended(key.ip)));
             for seen in shard
                 .replaced
                 .iter()
@@ -311,8 +342,7 @@ impl Fallback {
         let mut next = Some(Cursor::START);
         while let Some(from) = next {
             next = self.visit_replica(from, |entry| {
-                *sticks.entry(entry.group).or_default() +=
-                    u64::from(!entry.key().ip.has_endless_stick());
+                *sticks.entry(entry.group).or_default() += u64::from(has_ended(entry.key().ip));
             });
         }
         for (group, sticks) in sticks {
@@ -347,7 +377,7 @@ impl Fallback {
     /// the replica has for it, if those were valid until now.
     fn replace(&self, shard: &mut Shard, key: KeyRef<'_>) -> Option<(StickId, Visits)> {
         let seen = self.cx.replica.stick(key)?;
-        if self.state().has_ended(key.ip) || !shard.replaced.insert(key.to_key()) {
+        if self.ended_clients()(key.ip) || !shard.replaced.insert(key.to_key()) {
             return None;
         }
         let outdated = &self.cx.registry.counters_of(seen.group).outdated_sticks;
@@ -366,6 +396,9 @@ impl Fallback {
     /// The last entries of this node's log may have been committed without its knowledge, and
     /// another node may have served those clients.
     fn copy_unapplied(&self, now: Millis) {
+        if self.absence().is_some_and(|it| it.has_lapsed) {
+            return;
+        }
         let batches = self.cx.runtime.unapplied_commands().into_iter();
         let batches = batches.filter_map(|body| Batch::decode(&body).ok());
         let of_others = batches.filter(|batch| batch.boot != self.cx.identity.boot);
@@ -395,6 +428,8 @@ impl Fallback {
                 assigned.entry(key).or_insert((group, visits));
             }
         }
+        let has_ended = self.ended_clients();
+        assigned.retain(|key, _| !has_ended(key.ip));
         for (key, (group, visits)) in assigned {
             let key = key.as_ref();
             self.replace(&mut self.records.lock_shard(key).1, key);

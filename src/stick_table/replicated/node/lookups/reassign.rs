@@ -3,7 +3,7 @@
 //! - A new key, given to one connection only, is moved.
 //! - A known key stays, unless its server is dead and no connection of the client is open on any
 //!   node. Then the log assigns another group.
-//! - A known key also leaves a group that is outranked, once no connection of it is open.
+//! - A known key also leaves a group that is outranked or whose address is gone, once no connection of it is open.
 //! - If the last connection leaves an entry on which nothing was ever connected, it is given up.
 
 use tcpffee_raft::ids::{Index, LogTime};
@@ -19,6 +19,7 @@ use crate::stick_table::{
 };
 
 use super::Lookups;
+use crate::stick_table::replicated::node::Phase;
 use crate::stick_table::replicated::node::proposals::{Purpose, QueuedOp};
 use crate::stick_table::replicated::node::records::{Hold, LocalEntry, LookupKind, Shard, Waiter};
 
@@ -123,16 +124,16 @@ impl Lookups {
 
     /// Asks the log for another group, if one suits a known client better and the client may leave.
     pub fn leave_if_outranked(&self, ask: &RouteRequest<'_>) -> Option<Route> {
-        if !ask.groups.has_preferences()
-            || self.cx.replica.version() < SERVICES
-            || !self.cx.has_lease()
-        {
+        if !ask.groups.has_preferences() || self.cx.replica.version() < SERVICES {
             return None;
         }
-        // A further port of a session is no reason to move it.
-        let Client::Key(key) = ask.client else {
-            return None;
+        let latest = match ask.client {
+            Client::Key(_) => None,
+            Client::LatestOf(ip) => self.cx.replica.latest_stick(ip),
         };
+        let key = latest
+            .as_ref()
+            .map_or(ask.client.new_key(), |it| it.0.as_ref());
         let seen = self
             .cx
             .replica
@@ -144,8 +145,18 @@ impl Lookups {
             let record = self.records.find(key);
             record.is_some_and(|(shard, slot)| shard.entry(slot).is_some_and(|it| it.open > 0))
         };
-        let leaves = is_outranked(ask.groups, group, ask.port, key, ask.now)
-            && (at_once || (seen.expires != HELD && !is_open_here()));
+        let is_idle = || seen.expires != HELD && !is_open_here();
+        let has_to_leave =
+            group.settings.is_gone() && self.cx.phase.get() != Phase::Refusing && is_idle();
+        if has_to_leave && candidates_for(ask.groups, ask.port, key, &[], ask.now).is_empty() {
+            return Some(Route::Refuse(Refusal::NoGroup));
+        }
+        // A further port of a session is no reason to move it.
+        let leaves = has_to_leave
+            || (matches!(ask.client, Client::Key(_))
+                && self.cx.has_lease()
+                && is_outranked(ask.groups, group, ask.port, key, ask.now)
+                && (at_once || is_idle()));
         let leave = |key| Op::Leave {
             key,
             version,

@@ -18,6 +18,7 @@ fn a_setting_has_the_value_of_a_majority_of_voters() {
     log.membership(&[A, B, C]);
     let with = |expiration_ms, max_entries, full| MemberConfig {
         expiration_ms,
+        service_expirations: Default::default(),
         max_entries,
         full,
         groups: Vec::new(),
@@ -46,6 +47,7 @@ fn without_a_majority_the_most_cautious_values_apply() {
     log.membership(&[A, B, C]);
     let with = |expiration_ms, max_entries, full| MemberConfig {
         expiration_ms,
+        service_expirations: Default::default(),
         max_entries,
         full,
         groups: Vec::new(),

@@ -273,6 +273,7 @@ pub fn config_of(groups: &[u32]) -> MemberConfig {
     };
     MemberConfig {
         expiration_ms: EXPIRATION,
+        service_expirations: Default::default(),
         max_entries: 1000,
         full: StickTableFull::Refuse,
         groups: groups.iter().map(group).collect(),

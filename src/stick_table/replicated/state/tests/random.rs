@@ -76,6 +76,7 @@ fn statements() -> impl Strategy<Value = MemberConfig> {
             };
             MemberConfig {
                 expiration_ms,
+                service_expirations: Default::default(),
                 max_entries: most,
                 full: if evict {
                     StickTableFull::Evict

@@ -1,23 +1,32 @@
 //! Looks up the host names of targets and peers in the background.
 //!
-//! A few threads look up whichever name is due next, and publish all its addresses in the
+//! Threads look up whichever name is due next, and publish all its addresses in the
 //! [`ResolvedName`], where the event loops read them. After a failed look-up the last addresses
-//! remain. A look-up that hangs blocks one thread only.
+//! remain. A look-up that hangs blocks one thread. The targets of a service share a few threads; a
+//! name of `discover` or of a peer waits for no other.
 
-use std::collections::{BTreeSet, HashMap};
+mod lookups; // the threads, and what they publish
+mod pool; // names that list only some of their addresses
+mod system; // getaddrinfo
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::io;
-use std::net::{IpAddr, ToSocketAddrs};
+use std::net::IpAddr;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
-use std::thread;
 use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwapOption;
 
+use self::pool::Pool;
+use crate::config::ServiceId;
 use crate::logging::RateLimit;
 use crate::util::clock::Clock;
 
 /// Looks up a name; may block.
 pub type Lookup = dyn Fn(&str) -> io::Result<Vec<IpAddr>> + Send + Sync;
+
+/// The same for a name that has had these addresses.
+type LookupAgain = dyn Fn(&str, &[IpAddr]) -> io::Result<Vec<IpAddr>> + Send + Sync;
 
 /// Called when the addresses of a name have changed, after they are published.
 pub type OnChange = dyn Fn(&Change) + Send + Sync;
@@ -40,6 +49,24 @@ const MAX_ADDRESSES: usize = 64;
 const MAX_DISCOVERED: usize = 1_024;
 const DISCOVERY_INTERVAL: Duration = Duration::from_secs(5);
 
+/// What a name is used for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(crate) enum Use {
+    /// Targets of this service.
+    Target(ServiceId),
+    /// `discover` or a peer. In containers they get new addresses at each start, so it is looked up often.
+    Changing,
+}
+
+impl Use {
+    fn max_addresses(self) -> usize {
+        match self {
+            Use::Target(_) => MAX_ADDRESSES,
+            Use::Changing => MAX_DISCOVERED,
+        }
+    }
+}
+
 /// Intervals and limits.
 #[derive(Clone, Copy, Debug)]
 pub struct ResolverSettings {
@@ -51,7 +78,7 @@ pub struct ResolverSettings {
     pub suspect: Duration,
     /// Between warnings about one name.
     pub warning: Duration,
-    /// Look-ups at the same time, at least 1.
+    /// Look-ups at the same time for the targets of one service, at least 1.
     pub max_threads: usize,
 }
 
@@ -106,13 +133,29 @@ pub struct Resolver {
 impl Resolver {
     /// Uses the system's resolver (`getaddrinfo`). Threads start with the first name.
     pub fn new(on_change: Box<OnChange>) -> Resolver {
-        Resolver::with(ResolverSettings::default(), Box::new(look_up), on_change)
+        Resolver::build(
+            ResolverSettings::default(),
+            Box::new(system::look_up),
+            on_change,
+        )
     }
 
     /// The same with other settings and another way to look up names.
     pub fn with(
         settings: ResolverSettings,
         lookup: Box<Lookup>,
+        on_change: Box<OnChange>,
+    ) -> Resolver {
+        Resolver::build(
+            settings,
+            Box::new(move |host, _| system::not_empty(lookup(host)?)),
+            on_change,
+        )
+    }
+
+    fn build(
+        settings: ResolverSettings,
+        lookup: Box<LookupAgain>,
         on_change: Box<OnChange>,
     ) -> Resolver {
         Resolver {
@@ -142,7 +185,7 @@ impl Resolver {
         if let Some(entry) = table.entries.get(host) {
             return Ok(Arc::clone(&entry.name));
         }
-        self.add_thread(&mut table)?;
+        self.shared.keep_a_thread_free(&mut table)?;
         let name = Arc::new(ResolvedName::new(host.to_owned()));
         if !known.is_empty() {
             name.found.store(Some(Arc::new(known.to_vec())));
@@ -154,7 +197,14 @@ impl Resolver {
             busy: false,
             attempted: !known.is_empty(),
             suspect: false,
-            is_discovered: table.discovered.contains(host),
+            used: table
+                .uses
+                .get(host)
+                .copied()
+                .unwrap_or(Use::Target(ServiceId::UNNAMED)),
+            pool: Pool::of(&table.expected.remove(host).unwrap_or_default()),
+            listing: None,
+            has_too_many: false,
             failed_before: false,
             warned: RateLimit::every(self.shared.settings.warning),
         };
@@ -163,17 +213,51 @@ impl Resolver {
         Ok(name)
     }
 
-    /// Looks up these names of `discover` and of peers more often, and keeps more of their addresses.
-    pub(crate) fn set_discovered(&self, hosts: BTreeSet<String>) {
+    /// Says what each name is used for. Call it before the names are added.
+    pub(crate) fn set_uses(&self, uses: BTreeMap<String, Use>) {
         let mut table = self.shared.table();
         for (host, entry) in &mut table.entries {
-            let was_discovered = std::mem::replace(&mut entry.is_discovered, hosts.contains(host));
-            if entry.is_discovered && !was_discovered {
-                entry.due = Instant::now();
+            // Other names are about to be removed, unless the reload fails.
+            if let Some(&used) = uses.get(host)
+                && std::mem::replace(&mut entry.used, used) != used
+            {
+                (entry.pool, entry.listing) = Default::default();
+                if used == Use::Changing {
+                    (entry.due, entry.attempted) = (Instant::now(), false);
+                }
             }
         }
-        table.discovered = hosts;
+        table.uses = uses;
         self.shared.changed.notify_all();
+    }
+
+    /// The last process has found this address for a name that is not added yet. Half an answer does not
+    /// remove it.
+    pub(crate) fn expect(&self, host: String, ip: IpAddr) {
+        self.shared
+            .table()
+            .expected
+            .entry(host)
+            .or_default()
+            .push(ip);
+    }
+
+    /// What a name with [`Use::Changing`] lists, by the last answer. `None` if there has been no answer.
+    pub(crate) fn listing(&self, host: &str) -> Option<Vec<IpAddr>> {
+        self.shared.table().entries.get(host)?.listing.clone()
+    }
+
+    /// A line for each name that has more addresses than are used.
+    pub(crate) fn warnings(&self) -> BTreeSet<String> {
+        let table = self.shared.table();
+        let over = table.entries.iter().filter(|(_, entry)| entry.has_too_many);
+        let line = |(host, entry): (_, &Entry)| {
+            format!(
+                "{host} has more than {} addresses; the others are not used",
+                entry.used.max_addresses()
+            )
+        };
+        over.map(line).collect()
     }
 
     /// Looks up a name at once because a server at one of its addresses has failed: the name may
@@ -229,25 +313,6 @@ impl Resolver {
         let mut table = self.shared.table();
         table.entries.retain(|host, _| used.contains(host));
     }
-
-    /// Starts another thread if there are more names than threads, up to the limit.
-    fn add_thread(&self, table: &mut Table) -> io::Result<()> {
-        let max_threads = self.shared.settings.max_threads;
-        if table.threads >= max_threads.min(table.entries.len() + 1) {
-            return Ok(());
-        }
-        let shared = Arc::clone(&self.shared);
-        let spawned = thread::Builder::new()
-            .name("resolve".to_owned())
-            .spawn(move || shared.work());
-        match spawned {
-            Ok(_) => table.threads += 1,
-            // The running threads do its work too, only later.
-            Err(error) if table.threads > 0 => log::debug!("no further thread: {error}"),
-            Err(error) => return Err(error),
-        }
-        Ok(())
-    }
 }
 
 impl Drop for Resolver {
@@ -265,14 +330,9 @@ impl std::fmt::Debug for Resolver {
     }
 }
 
-/// The system's resolver, in its order of preference.
-fn look_up(host: &str) -> io::Result<Vec<IpAddr>> {
-    Ok((host, 0).to_socket_addrs()?.map(|at| at.ip()).collect())
-}
-
 struct Shared {
     settings: ResolverSettings,
-    lookup: Box<Lookup>,
+    lookup: Box<LookupAgain>,
     on_change: Box<OnChange>,
     clock: Clock,
     table: Mutex<Table>,
@@ -283,8 +343,11 @@ struct Shared {
 #[derive(Default)]
 struct Table {
     entries: HashMap<String, Entry>,
-    discovered: BTreeSet<String>,
-    threads: usize,
+    uses: BTreeMap<String, Use>,
+    expected: HashMap<String, Vec<IpAddr>>,
+    /// The threads that are looking up a name.
+    busy_threads: HashMap<Use, usize>,
+    free_threads: usize,
     ended: bool,
 }
 
@@ -297,7 +360,11 @@ struct Entry {
     attempted: bool,
     /// Its addresses became suspect during the present look-up.
     suspect: bool,
-    is_discovered: bool,
+    used: Use,
+    /// These two are only for [`Use::Changing`].
+    pool: Pool,
+    listing: Option<Vec<IpAddr>>,
+    has_too_many: bool,
     /// Its latest look-up failed.
     failed_before: bool,
     warned: RateLimit,
@@ -307,143 +374,6 @@ impl Shared {
     fn table(&self) -> MutexGuard<'_, Table> {
         self.table.lock().unwrap_or_else(PoisonError::into_inner)
     }
-
-    fn work(&self) {
-        while let Some(name) = self.next_due() {
-            let found = (self.lookup)(&name.host);
-            self.publish(&name, found);
-        }
-    }
-
-    /// Waits for the next name that is due and marks it busy. `None`: the resolver has ended.
-    fn next_due(&self) -> Option<Arc<ResolvedName>> {
-        let mut table = self.table();
-        loop {
-            if table.ended {
-                return None;
-            }
-            let idle = table.entries.values_mut().filter(|entry| !entry.busy);
-            let now = Instant::now();
-            let wait = match idle.min_by_key(|entry| entry.due) {
-                Some(entry) if entry.due <= now => {
-                    entry.busy = true;
-                    entry.begun = Some(now);
-                    return Some(Arc::clone(&entry.name));
-                }
-                next => next.map(|entry| entry.due - now),
-            };
-            table = match wait {
-                Some(wait) => {
-                    let waited = self.changed.wait_timeout(table, wait);
-                    waited.unwrap_or_else(PoisonError::into_inner).0
-                }
-                None => {
-                    let waited = self.changed.wait(table);
-                    waited.unwrap_or_else(PoisonError::into_inner)
-                }
-            };
-        }
-    }
-
-    /// Publishes the result of a look-up and schedules the next one.
-    fn publish(&self, name: &Arc<ResolvedName>, found: io::Result<Vec<IpAddr>>) {
-        let before = name.addresses();
-        let mut table = self.table();
-        let entry = table.entries.get_mut(&name.host);
-        // The name was removed meanwhile, or removed and added again.
-        let Some(entry) = entry.filter(|entry| Arc::ptr_eq(&entry.name, name)) else {
-            return;
-        };
-        let most = if entry.is_discovered {
-            MAX_DISCOVERED
-        } else {
-            MAX_ADDRESSES
-        };
-        let found = found.and_then(|ips| in_stable_order(&before, &ips, most));
-        let is_resolved = !before.is_empty() || found.is_ok();
-        let mut pause = match is_resolved {
-            true => self.settings.resolved,
-            false => self.settings.unresolved,
-        };
-        if entry.is_discovered {
-            pause = pause.min(DISCOVERY_INTERVAL);
-        }
-        let has_failed_again = std::mem::replace(&mut entry.failed_before, found.is_err());
-        let change = match found {
-            Ok(to) if before == to => None,
-            Ok(to) => {
-                name.found.store(Some(Arc::new(to.clone())));
-                let (host, from) = (name.host.clone(), before);
-                Some(Change { host, from, to })
-            }
-            // One failure is not reported: a packet was lost, or this process was paused.
-            Err(_) if !before.is_empty() && !has_failed_again => {
-                pause = pause.min(self.settings.suspect);
-                None
-            }
-            Err(error) => {
-                warn_unresolved(entry, &before, &error, self.clock);
-                None
-            }
-        };
-        if std::mem::take(&mut entry.suspect) {
-            pause = pause.min(self.settings.suspect);
-        }
-        entry.due = Instant::now() + pause;
-        entry.busy = false;
-        entry.attempted = true;
-        self.changed.notify_all();
-        drop(table);
-        if let Some(change) = change {
-            log_change(&change);
-            (self.on_change)(&change);
-        }
-    }
-}
-
-/// The result of a look-up in a stable order, as name servers shuffle their answers: addresses that
-/// the name had before come first, in their old order, then new ones.
-fn in_stable_order(before: &[IpAddr], found: &[IpAddr], most: usize) -> io::Result<Vec<IpAddr>> {
-    let kept = before.iter().filter(|ip| found.contains(ip));
-    let mut ordered: Vec<IpAddr> = Vec::new();
-    for &ip in kept.chain(found) {
-        if ordered.len() < most && !ordered.contains(&ip) {
-            ordered.push(ip);
-        }
-    }
-    match ordered.is_empty() {
-        true => Err(io::Error::other("the name has no address")),
-        false => Ok(ordered),
-    }
-}
-
-fn warn_unresolved(entry: &Entry, before: &[IpAddr], error: &io::Error, clock: Clock) {
-    let host = &entry.name.host;
-    if let Some(left_out) = entry.warned.admit(clock.now()) {
-        match before {
-            [] if entry.is_discovered => log::warn!("cannot resolve {host}: {error}{left_out}"),
-            [] => log::warn!(
-                "cannot resolve {host}: {error}; its targets are not used until it is resolved{left_out}"
-            ),
-            [ip] => log::warn!("cannot resolve {host}: {error}; still using {ip}{left_out}"),
-            ips => {
-                let ips = shown(ips);
-                log::warn!("cannot resolve {host}: {error}; still using {ips}{left_out}");
-            }
-        }
-    }
-}
-
-fn log_change(Change { host, from, to }: &Change) {
-    match from.as_slice() {
-        [] => log::info!("{host} is {}", shown(to)),
-        from => log::info!("{host} has moved from {} to {}", shown(from), shown(to)),
-    }
-}
-
-fn shown(ips: &[IpAddr]) -> String {
-    let shown: Vec<String> = ips.iter().map(IpAddr::to_string).collect();
-    shown.join(", ")
 }
 
 #[cfg(test)]

@@ -1,0 +1,277 @@
+//! Checks of the settings of one service that depend on each other, as `checks` has them for the process.
+
+use std::time::Duration;
+
+use super::addresses::{IpNetwork, show_ports};
+use super::choices::Balance;
+use super::client_key::{ClientKey, MessagePart};
+use super::group_settings::GroupSettings;
+use super::scopes::INHERITED_KEYS;
+use super::service_settings::ServiceSettings;
+use super::settings::ProcessSettings;
+use super::table::{Entry, Table};
+
+/// Checks the settings of one service, which may be the top level.
+pub(super) fn check_service(
+    table: &Table<'_>,
+    process: &ProcessSettings,
+    config: &ServiceSettings,
+    key: &ClientKey,
+    groups: &[&GroupSettings],
+) {
+    networks(table, config);
+    limits(table, process, config, groups);
+    expiration(table, process, config);
+    first_message(table, config, key);
+    srv_name(table, config);
+    unused_settings(table, config);
+    if let Some(entry) = table.get("failback").filter(|_| config.failback) {
+        if !config.sticky {
+            entry.warn("without effect: with sticky = false, new connections return by themselves");
+        } else if !groups.iter().any(|group| group.backup.is_backup()) {
+            entry.warn("without effect: no group has backup = true");
+        }
+    }
+    let has_reserved = groups.iter().any(|it| it.is_reserved());
+    if let Some(entry) = table.get("strict_clients")
+        && config.strict_clients
+        && !has_reserved
+        && key.message.is_none()
+    {
+        entry.warn("without effect: no group has clients");
+    }
+    let uses_key = config.sticky || config.balance == Balance::Hash || has_reserved;
+    if let Some(entry) = table.get("key").filter(|_| !uses_key) {
+        entry.warn(
+            "without effect: with sticky = false, only balance = \"hash\" and clients use the key",
+        );
+    } else {
+        datagrams_without_key(table, config, key);
+    }
+}
+
+pub(super) fn expiration(table: &Table<'_>, process: &ProcessSettings, config: &ServiceSettings) {
+    const SHORTEST_IN_CLUSTER: Duration = Duration::from_secs(3);
+    let Some(entry) = table.own("expiration") else {
+        return;
+    };
+    if !process.peers.is_empty()
+        && !process.is_for_everybody
+        && config.expiration < SHORTEST_IN_CLUSTER
+    {
+        entry.reject_for("at least 3 seconds in a cluster");
+    } else if config.name.is_some() && !config.sticky {
+        entry.warn("without effect: with sticky = false, no client is remembered");
+    }
+}
+
+fn srv_name(table: &Table<'_>, config: &ServiceSettings) {
+    let is_srv = |name: &String| name.starts_with('_') && name.contains("._");
+    if let Some(entry) = table
+        .get("discover")
+        .filter(|_| config.discover.as_ref().is_some_and(is_srv))
+    {
+        entry.error(
+            "this is the name of SRV records, but only A and AAAA records are looked up; give a host name and \
+             the port, such as \"app.example.net:5280\"",
+        );
+    }
+}
+
+/// A service's `deny` and `allow` replace those of the top level, which people take for additions.
+pub(super) fn replaced_lists(table: &Table<'_>, config: &ServiceSettings, top: &ServiceSettings) {
+    let has = |list: &[IpNetwork], network: &IpNetwork| list.iter().any(|it| it.covers(network));
+    let gets_in = |network: &&IpNetwork| {
+        let overlaps = |it: &IpNetwork| it.covers(network) || network.covers(it);
+        !has(&config.deny, network)
+            && (config.allow.is_empty() || config.allow.iter().any(overlaps))
+    };
+    if let Some((entry, network)) = table.own("deny").zip(top.deny.iter().find(gets_in)) {
+        entry.warn(format!("replaces the top level's deny, so {network} may use this service; to keep it out, list it here too"));
+    }
+    let added = config
+        .allow
+        .iter()
+        .filter(gets_in)
+        .find(|it| !has(&top.allow, it));
+    if let Some(entry) = table.own("allow").filter(|_| !top.allow.is_empty())
+        && (added.is_some() || config.allow.is_empty())
+    {
+        let added = added.map_or("every address".to_owned(), ToString::to_string);
+        entry.warn(format!("replaces the top level's allow, so {added} may use this service; if that is meant, set allow in each service instead"));
+    }
+}
+
+/// Datagrams without a key can only follow the latest key of their address.
+fn datagrams_without_key(table: &Table<'_>, config: &ServiceSettings, key: &ClientKey) {
+    let (Some(part), Some(entry)) = (
+        &key.message,
+        table
+            .get("udp_ports")
+            .filter(|_| !config.udp_ports.is_empty()),
+    ) else {
+        return;
+    };
+    let has_such_datagrams = match (part, &config.first_message_ports) {
+        (MessagePart::TlsServerName | MessagePart::MqttClientId | MessagePart::RdpUser, _) => true,
+        (_, Some(with_key)) => config.udp_ports.iter().any(|it| !with_key.contains(it)),
+        (MessagePart::SipCallId, None) => config.udp_ports.len() > 1,
+        (_, None) => false,
+    };
+    if *part == MessagePart::TlsServerName {
+        entry.warn(
+            "the server name is not read from QUIC, so datagrams can reach the server of another name; remove \
+             udp_ports, so that browsers use TCP, or give each site a service with its own bind_addr",
+        );
+    } else if has_such_datagrams && !key.has_address {
+        entry.warn(
+            "datagrams without the key, such as RTP or RDP's, can reach another server than their call or \
+             connection; add \"address\" to the key, as in key = [\"address\", \"sip-call-id\"], or set \
+             first_message_ports if all ports get the key",
+        );
+    }
+}
+
+/// The table's own value for a key. If named services inherit it, it may have an effect there.
+fn uninherited<'a>(table: &Table<'a>, key: &str) -> Option<Entry<'a>> {
+    let is_passed_on = table.own("services").is_some() && INHERITED_KEYS.contains(&key);
+    table.own(key).filter(|_| !is_passed_on)
+}
+
+/// `accept_proxy_from`, `allow` and `deny`.
+pub(super) fn networks(top: &Table<'_>, config: &ServiceSettings) {
+    let is_denied = |network: &IpNetwork| config.deny.iter().any(|deny| deny.covers(network));
+    for (key, networks) in [
+        ("accept_proxy_from", &config.accept_proxy_from),
+        (
+            "accept_proxy_optional_from",
+            &config.accept_proxy_optional_from,
+        ),
+    ] {
+        let Some(entry) = top.get(key) else { continue };
+        if networks.iter().any(is_whole_family) {
+            let others = match key {
+                "accept_proxy_from" => ", and clients without a header are reset",
+                _ => "",
+            };
+            entry.warn(format!(
+                "every client can claim any address in its header{others}; list only the load \
+                 balancers in front"
+            ));
+        }
+        if let Some(network) = networks.iter().find(|from| is_denied(from)) {
+            entry.warn(format!(
+                "connections from {network} are reset, even with a valid header: deny covers it"
+            ));
+        }
+    }
+    let Some(entry) = top.get("deny") else { return };
+    let denies_all = |is_ipv4| {
+        let mut all = config
+            .deny
+            .iter()
+            .filter(|network| is_whole_family(network));
+        all.any(|network| network.address.is_ipv4() == is_ipv4)
+    };
+    match [denies_all(false), denies_all(true)] {
+        [true, true] => entry.warn("no client is served"),
+        [true, false] => entry.warn("no IPv6 client is served"),
+        [false, true] => entry.warn("no IPv4 client is served"),
+        [false, false] => {
+            if !config.allow.is_empty() && config.allow.iter().all(is_denied) {
+                entry.warn("no client is served: it covers everything that allow lists");
+            }
+        }
+    }
+}
+
+fn is_whole_family(network: &IpNetwork) -> bool {
+    network.prefix == 0
+}
+
+/// Limits that are never reached, and a `queue_timeout` that has no effect or is too long.
+fn limits(
+    top: &Table<'_>,
+    process: &ProcessSettings,
+    config: &ServiceSettings,
+    groups: &[&GroupSettings],
+) {
+    if let (Some(all), Some(each), Some(entry)) = (
+        process.max_connections,
+        config.max_connections_per_client,
+        top.get("max_connections_per_client"),
+    ) && each as usize > all
+    {
+        entry.warn(format!(
+            "never reached: all clients together have at most {all} connections (max_connections)"
+        ));
+    }
+    let has_queue = groups.iter().any(|it| it.max_connections.is_some());
+    let queue_timeout = top.get("queue_timeout");
+    if let (Some(entry), false) = (uninherited(top, "queue_timeout"), has_queue) {
+        entry.warn("without effect: no group has max_connections, so no connection waits");
+    }
+    if let Some(entry) = queue_timeout.or(top.get("expiration"))
+        && has_queue
+        && !process.is_for_everybody
+        && config.queue_timeout > config.expiration
+    {
+        entry.warn(format!(
+            "a client may wait longer ({} s, queue_timeout) than its stick table entry lasts ({} s, \
+             expiration), and then get another group",
+            config.queue_timeout.as_secs_f64(),
+            config.expiration.as_secs_f64()
+        ));
+    }
+}
+
+/// Settings that only change another one, which is not set.
+fn unused_settings(top: &Table<'_>, config: &ServiceSettings) {
+    let has_optional = !config.accept_proxy_optional_from.is_empty();
+    for (key, needed, is_set) in [
+        (
+            "idle_timeout_scope",
+            "idle_timeout",
+            config.idle_timeout.is_some(),
+        ),
+        (
+            "accept_proxy_optional_timeout",
+            "accept_proxy_optional_from",
+            has_optional,
+        ),
+    ] {
+        if let Some(entry) = uninherited(top, key).filter(|_| !is_set) {
+            entry.warn(format!("without effect: {needed} is not set"));
+        }
+    }
+}
+
+/// Settings of the message that has the key.
+fn first_message(top: &Table<'_>, config: &ServiceSettings, key: &ClientKey) {
+    if key.message.is_none() {
+        let why = match config.key {
+            Some(_) => format!("the key is \"{key}\""),
+            None => format!("TCPFFEE_KEY_TYPE is {}", key.key_type().name()),
+        };
+        for name in ["first_message_timeout", "first_message_ports"] {
+            if let Some(entry) = uninherited(top, name) {
+                entry.warn(format!(
+                    "without effect: {why}, so no slice of the first message is read"
+                ));
+            }
+        }
+    }
+    let is_listened = |port: &u16| {
+        config.ports.binary_search(port).is_ok() || config.udp_ports.binary_search(port).is_ok()
+    };
+    let ports = config.first_message_ports.iter().flatten().copied();
+    let not_listened = show_ports(ports.filter(|port| !is_listened(port)));
+    if let Some(entry) = top.get("first_message_ports")
+        && !not_listened.is_empty()
+        && !top.report.has_errors()
+    {
+        entry.warn(format!(
+            "without effect for {not_listened}: not listed in ports"
+        ));
+    }
+}

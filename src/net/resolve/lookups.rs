@@ -1,0 +1,227 @@
+//! The threads that look names up, and what they publish.
+
+use std::collections::HashSet;
+use std::io::{self, ErrorKind};
+use std::net::IpAddr;
+use std::sync::{Arc, PoisonError};
+use std::thread;
+use std::time::Instant;
+
+use super::pool::Pool;
+use super::{Change, DISCOVERY_INTERVAL, Entry, ResolvedName, Shared, Table, Use};
+use crate::util::clock::Clock;
+
+/// Further threads without work end.
+const MAX_FREE_THREADS: usize = 4;
+
+/// One look-up.
+struct Job {
+    name: Arc<ResolvedName>,
+    used: Use,
+    pool: Pool,
+}
+
+impl Shared {
+    /// Starts a thread if all are busy. It fails only if there is none at all.
+    pub(super) fn keep_a_thread_free(self: &Arc<Self>, table: &mut Table) -> io::Result<()> {
+        if table.free_threads > 0 {
+            return Ok(());
+        }
+        let (shared, thread) = (
+            Arc::clone(self),
+            thread::Builder::new().name("resolve".to_owned()),
+        );
+        match thread.spawn(move || shared.work()) {
+            Ok(_) => table.free_threads += 1,
+            // The running threads do its work too, only later.
+            Err(error) if !table.busy_threads.is_empty() => {
+                log::debug!("no further thread: {error}")
+            }
+            Err(error) => return Err(error),
+        }
+        Ok(())
+    }
+
+    fn work(self: &Arc<Self>) {
+        while let Some(mut job) = self.next_due() {
+            let ask = |before: &[IpAddr]| (self.lookup)(&job.name.host, before);
+            let found = match job.used {
+                Use::Target(_) => ask(&job.name.addresses()),
+                Use::Changing => job.pool.refresh(ask),
+            };
+            self.publish(job, found);
+        }
+    }
+
+    /// Waits for the next name that is due and marks it busy. `None`: the thread is to end.
+    fn next_due(self: &Arc<Self>) -> Option<Job> {
+        let mut table = self.table();
+        loop {
+            if table.ended || table.free_threads > MAX_FREE_THREADS {
+                table.free_threads -= 1;
+                return None;
+            }
+            let Table {
+                entries,
+                busy_threads,
+                ..
+            } = &mut *table;
+            let has_room = |used| {
+                used == Use::Changing || busy_threads.get(&used) < Some(&self.settings.max_threads)
+            };
+            let idle = entries
+                .values_mut()
+                .filter(|entry| !entry.busy && has_room(entry.used));
+            let now = Instant::now();
+            let wait = match idle.min_by_key(|entry| entry.due) {
+                Some(entry) if entry.due <= now => {
+                    (entry.busy, entry.begun) = (true, Some(now));
+                    let job = Job {
+                        name: Arc::clone(&entry.name),
+                        used: entry.used,
+                        pool: entry.pool.clone(),
+                    };
+                    *busy_threads.entry(job.used).or_default() += 1;
+                    table.free_threads -= 1;
+                    if table.entries.values().any(|it| !it.busy) {
+                        let _ = self.keep_a_thread_free(&mut table); // this thread is busy, so it cannot fail
+                    }
+                    return Some(job);
+                }
+                next => next.map(|entry| entry.due - now),
+            };
+            table = match wait {
+                Some(wait) => {
+                    let waited = self.changed.wait_timeout(table, wait);
+                    waited.unwrap_or_else(PoisonError::into_inner).0
+                }
+                None => {
+                    let waited = self.changed.wait(table);
+                    waited.unwrap_or_else(PoisonError::into_inner)
+                }
+            };
+        }
+    }
+
+    /// Publishes the result of a look-up and schedules the next one.
+    fn publish(
+        &self,
+        Job {
+            name,
+            used,
+            mut pool,
+        }: Job,
+        found: io::Result<Vec<IpAddr>>,
+    ) {
+        let before = name.addresses();
+        let mut table = self.table();
+        table.free_threads += 1;
+        table.busy_threads.retain(|&of, count| {
+            *count -= usize::from(of == used);
+            *count > 0
+        });
+        let entry = table.entries.get_mut(&name.host);
+        // The name was removed meanwhile, or removed and added again.
+        let Some(entry) = entry.filter(|entry| Arc::ptr_eq(&entry.name, &name)) else {
+            return;
+        };
+        let found = found.map(|ips| {
+            let mut ips = in_stable_order(&before, &ips);
+            entry.has_too_many = ips.len() > entry.used.max_addresses();
+            ips.truncate(entry.used.max_addresses());
+            pool.keep_only(&ips);
+            ips
+        });
+        if entry.used == Use::Changing {
+            entry.pool = pool;
+            match &found {
+                Ok(ips) => entry.listing = Some(ips.clone()),
+                Err(error) if error.kind() == ErrorKind::NotFound => {
+                    entry.listing = Some(Vec::new())
+                }
+                Err(_) => {}
+            }
+        }
+        let is_resolved = !before.is_empty() || found.is_ok();
+        let mut pause = match is_resolved {
+            true => self.settings.resolved,
+            false => self.settings.unresolved,
+        };
+        if entry.used == Use::Changing {
+            pause = pause.min(DISCOVERY_INTERVAL);
+        }
+        let has_failed_again = std::mem::replace(&mut entry.failed_before, found.is_err());
+        let change = match found {
+            Ok(to) if before == to => None,
+            Ok(to) => {
+                name.found.store(Some(Arc::new(to.clone())));
+                let (host, from) = (name.host.clone(), before);
+                Some(Change { host, from, to })
+            }
+            // One failure is not reported: a packet was lost, or this process was paused.
+            Err(_) if !before.is_empty() && !has_failed_again => {
+                pause = pause.min(self.settings.suspect);
+                None
+            }
+            Err(error) => {
+                warn_unresolved(entry, &before, &error, self.clock);
+                None
+            }
+        };
+        if std::mem::take(&mut entry.suspect) {
+            pause = pause.min(self.settings.suspect);
+        }
+        entry.due = Instant::now() + pause;
+        entry.busy = false;
+        entry.attempted = true;
+        self.changed.notify_all();
+        drop(table);
+        if let Some(change) = change {
+            log_change(&change);
+            (self.on_change)(&change);
+        }
+    }
+}
+
+/// The result of a look-up in a stable order, as name servers shuffle their answers: addresses that
+/// the name had before come first, in their old order, then new ones.
+fn in_stable_order(before: &[IpAddr], found: &[IpAddr]) -> Vec<IpAddr> {
+    let mut left: HashSet<_> = found.iter().collect();
+    before
+        .iter()
+        .chain(found)
+        .filter(|ip| left.remove(ip))
+        .copied()
+        .collect()
+}
+
+fn warn_unresolved(entry: &Entry, before: &[IpAddr], error: &io::Error, clock: Clock) {
+    let host = &entry.name.host;
+    if let Some(left_out) = entry.warned.admit(clock.now()) {
+        match before {
+            [] if entry.used == Use::Changing => {
+                log::warn!("cannot resolve {host}: {error}{left_out}")
+            }
+            [] => log::warn!(
+                "cannot resolve {host}: {error}; its targets are not used until it is resolved{left_out}"
+            ),
+            [ip] => log::warn!("cannot resolve {host}: {error}; still using {ip}{left_out}"),
+            ips => {
+                let ips = shown(ips);
+                log::warn!("cannot resolve {host}: {error}; still using {ips}{left_out}");
+            }
+        }
+    }
+}
+
+fn log_change(Change { host, from, to }: &Change) {
+    match from.as_slice() {
+        [] => log::info!("{host} is {}", shown(to)),
+        from => log::info!("{host} has moved from {} to {}", shown(from), shown(to)),
+    }
+}
+
+pub(super) fn shown(ips: &[IpAddr]) -> String {
+    let shown: Vec<String> = ips.iter().map(IpAddr::to_string).collect();
+    shown.join(", ")
+}

@@ -1,0 +1,158 @@
+//! The entries by service. Each service has its own idle lists, as it has its own `expiration`, and gives way
+//! by its own number of entries.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use crossbeam_utils::CachePadded;
+
+use super::entry::Entry;
+use super::lists::{IdleList, NEVER};
+use crate::config::ServiceId;
+use crate::stick_table::shares::Share;
+use crate::stick_table::store::{SHARDS, Store};
+use crate::stick_table::{Expirations, Visits};
+use crate::util::clock::Millis;
+
+/// What can be read about a service without the lock of a shard.
+#[derive(Debug)]
+pub(super) struct Summary {
+    /// The numbers of unanswered and of answered clients.
+    entries: [AtomicU64; 2],
+    /// The oldest activity on each idle list of each shard.
+    oldest: [CachePadded<[AtomicU64; Visits::ALL.len()]>; SHARDS],
+}
+
+impl Default for Summary {
+    fn default() -> Summary {
+        Summary {
+            entries: Default::default(),
+            oldest: std::array::from_fn(|_| Visits::ALL.map(|_| AtomicU64::new(NEVER.0)).into()),
+        }
+    }
+}
+
+impl Summary {
+    pub fn oldest(&self, shard: usize, visits: Visits) -> Millis {
+        Millis(self.oldest[shard][visits as usize].load(Ordering::Relaxed))
+    }
+}
+
+/// The summaries of all services that have had entries since the last reload.
+#[derive(Debug, Default)]
+pub(in crate::stick_table) struct Summaries(Mutex<BTreeMap<ServiceId, Arc<Summary>>>);
+
+impl Summaries {
+    pub(super) fn of(&self, service: ServiceId) -> Arc<Summary> {
+        Arc::clone(self.lock().entry(service).or_default())
+    }
+
+    pub fn shares(&self) -> Vec<Share> {
+        let share = |(&service, summary): (_, &Arc<Summary>)| {
+            let [unanswered, answered] = summary
+                .entries
+                .each_ref()
+                .map(|it| it.load(Ordering::Relaxed));
+            Share {
+                service,
+                answered,
+                unanswered,
+            }
+        };
+        self.lock().iter().map(share).collect()
+    }
+
+    pub(super) fn forget_unused(&self) {
+        self.lock().retain(|_, it| Arc::strong_count(it) > 1);
+    }
+
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<ServiceId, Arc<Summary>>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// One shard's part of each service.
+#[derive(Debug)]
+pub(in crate::stick_table) struct Services {
+    shard: usize,
+    parts: BTreeMap<ServiceId, Part>,
+    summaries: Arc<Summaries>,
+}
+
+#[derive(Debug)]
+struct Part {
+    entries: usize,
+    /// For each of [`Visits::ALL`].
+    idle: [IdleList; Visits::ALL.len()],
+    summary: Arc<Summary>,
+}
+
+impl Services {
+    pub fn new(shard: usize, summaries: Arc<Summaries>) -> Services {
+        Services {
+            shard,
+            parts: BTreeMap::new(),
+            summaries,
+        }
+    }
+
+    pub fn count(&mut self, service: ServiceId, visits: Visits) {
+        let part = self.part(service);
+        part.entries += 1;
+        part.summary.entries[usize::from(visits.is_answered())].fetch_add(1, Ordering::Relaxed);
+    }
+
+    pub fn uncount(&mut self, service: ServiceId, visits: Visits) {
+        let part = self.part(service);
+        part.entries -= 1;
+        part.summary.entries[usize::from(visits.is_answered())].fetch_sub(1, Ordering::Relaxed);
+    }
+
+    pub fn forget_unused(&mut self) {
+        self.parts.retain(|_, part| part.entries > 0);
+    }
+
+    /// The idle entry of these clients with the oldest activity.
+    pub fn first_idle(&self, service: ServiceId, visits: Visits) -> Option<u32> {
+        self.parts.get(&service)?.idle[visits as usize].first()
+    }
+
+    /// An idle entry that has expired.
+    pub fn first_expired(&self, now: Millis, expirations: &Expirations) -> Option<u32> {
+        self.parts.iter().find_map(|(&service, part)| {
+            let list = part.idle.iter().min_by_key(|list| list.oldest())?;
+            list.first()
+                .filter(|_| list.oldest() + expirations.of(service) <= now)
+        })
+    }
+
+    /// No entry on its list may have had a later activity.
+    pub fn push_idle(&mut self, store: &mut Store<Entry>, slot: u32) {
+        self.change_list(store, slot, IdleList::push);
+    }
+
+    pub fn remove_idle(&mut self, store: &mut Store<Entry>, slot: u32) {
+        self.change_list(store, slot, IdleList::remove);
+    }
+
+    fn change_list(
+        &mut self,
+        store: &mut Store<Entry>,
+        slot: u32,
+        change: impl FnOnce(&mut IdleList, &mut Store<Entry>, u32),
+    ) {
+        let (shard, visits) = (self.shard, store[slot].visits as usize);
+        let part = self.part(store[slot].ip.service());
+        change(&mut part.idle[visits], store, slot);
+        part.summary.oldest[shard][visits].store(part.idle[visits].oldest().0, Ordering::Relaxed);
+    }
+
+    fn part(&mut self, service: ServiceId) -> &mut Part {
+        self.parts.entry(service).or_insert_with(|| Part {
+            entries: 0,
+            idle: Default::default(),
+            summary: self.summaries.of(service),
+        })
+    }
+}
