@@ -11,11 +11,11 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use tcpffee_raft::driver::boot_time;
-use tcpffee_raft::transport::SideStreamHandler;
+use tcpffee_raft::transport::{LinkState, SideStreamHandler};
 
 use super::identity::node_id;
 use super::{Cluster, ClusterView, raft_group};
-use crate::config::{KeyType, ProcessSettings};
+use crate::config::{KeyType, PeerSettings, ProcessSettings};
 use crate::stick_table::replicated::node::NodeCounts;
 use crate::util::histogram::Buckets;
 use crate::util::wait_until;
@@ -109,26 +109,8 @@ impl Cluster {
         }
     }
 
-    /// The other members' hosts, and where they take side streams, in the order of `[[peers]]`.
-    pub(crate) fn other_nodes(&self, config: &ProcessSettings) -> Vec<(String, SocketAddr)> {
-        let known = self.stick_table.status().peers;
-        let others = config.peers.iter().filter_map(|peer| {
-            let id = Some(node_id(peer.mac_address)).filter(|&id| id != self.own)?;
-            let [_, proposals] = known.iter().find(|it| it.id == id)?.addresses;
-            Some((peer.host.clone(), proposals))
-        });
-        others.collect()
-    }
-
     pub(crate) fn accept_side_streams(&self, handler: SideStreamHandler) {
         self.stick_table.handle.accept_side_streams(handler);
-    }
-
-    /// Waits a moment until this node answers clients by the cluster's table. Returns whether it does.
-    pub(crate) fn await_agreed_table(&self, timeout: Duration) -> bool {
-        wait_until(timeout, || {
-            !self.node.phase().decides_alone() && self.node.is_settled()
-        })
     }
 
     /// Waits until this node answers clients. Returns whether it does.
@@ -142,6 +124,33 @@ impl Cluster {
 }
 
 impl ClusterView {
+    /// The other members, and where they take side streams, in the order of `[[peers]]`.
+    pub(crate) fn other_nodes<'a>(
+        &self,
+        config: &'a ProcessSettings,
+    ) -> Vec<(&'a PeerSettings, SocketAddr)> {
+        let known = self.stick_table.status().peers;
+        let others = config.peers.iter().filter_map(|peer| {
+            let id = Some(node_id(peer.mac_address)).filter(|&id| id != self.own)?;
+            let [_, proposals] = known.iter().find(|it| it.id == id)?.addresses;
+            Some((peer, proposals))
+        });
+        others.collect()
+    }
+
+    pub(crate) fn hears_a_peer(&self) -> bool {
+        let peers = self.stick_table.status().peers;
+        peers
+            .iter()
+            .flat_map(|it| it.outgoing.iter().chain(&it.incoming))
+            .any(|it| matches!(it.state, LinkState::Connected { .. }))
+    }
+
+    /// Whether this node answers clients by the cluster's table.
+    pub(crate) fn has_agreed_table(&self) -> bool {
+        !self.node.phase().decides_alone() && self.node.is_settled()
+    }
+
     /// The counts so far.
     pub fn counts(&self) -> ClusterCounts {
         let stats = self.node.stats();

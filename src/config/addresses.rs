@@ -322,16 +322,21 @@ pub struct IpNetwork {
 impl IpNetwork {
     /// Whether another network is part of this one. Networks of different IP families never are.
     pub fn covers(&self, other: &IpNetwork) -> bool {
-        let common = match (self.address, other.address) {
-            (IpAddr::V4(own), IpAddr::V4(other)) => {
-                (u32::from(own) ^ u32::from(other)).leading_zeros()
-            }
-            (IpAddr::V6(own), IpAddr::V6(other)) => {
-                (u128::from(own) ^ u128::from(other)).leading_zeros()
-            }
-            _ => return false,
-        };
-        self.prefix <= other.prefix && u32::from(self.prefix) <= common
+        self.prefix <= other.prefix
+            && Some(self.prefix.into()) <= common_prefix(self.address, other.address)
+    }
+}
+
+/// In bits; `None` for two IP families.
+pub(crate) fn common_prefix(one: IpAddr, other: IpAddr) -> Option<u32> {
+    match (one, other) {
+        (IpAddr::V4(one), IpAddr::V4(other)) => {
+            Some((one.to_bits() ^ other.to_bits()).leading_zeros())
+        }
+        (IpAddr::V6(one), IpAddr::V6(other)) => {
+            Some((one.to_bits() ^ other.to_bits()).leading_zeros())
+        }
+        _ => None,
     }
 }
 

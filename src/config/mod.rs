@@ -50,6 +50,7 @@ mod unknown_names; // unknown keys and variables, with suggestions
 mod value; // how each type is read and shown
 mod variables; // every environment variable, declared once
 
+pub(crate) use addresses::common_prefix;
 pub use addresses::{HostPattern, IpNetwork, TargetAddr, UnixPath, canonical, network, show_ports};
 pub(crate) use certificates::tls_algorithms;
 pub use certificates::{Authorities, ClientCertificate};

@@ -127,7 +127,7 @@ settings! {
         ///
         /// Keep it longer than an election takes.
         no_quorum_after: Duration = seconds(100, HOUR_MS), Toml("3"), "5", Live;
-        /// The virtual IPs that keepalived moves together. `tcpffee evacuate` and a stop move their
+        /// The virtual IPs that keepalived moves. `tcpffee evacuate` and a stop move their
         /// open connections to another node.
         ///
         /// These connections reach the servers from one of the addresses too, whatever `bind_source`

@@ -47,6 +47,10 @@ pub(crate) enum Order {
         /// A host of the cluster; by default the first one that can take them
         #[arg(long, value_name = "HOST", value_hint = ValueHint::Hostname)]
         to: Option<String>,
+        /// Only say whether it would work now, and what could not move
+        #[arg(long)]
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        dry_run: bool,
     },
     /// Stop the running process, and print how it ended
     Stop,
@@ -119,8 +123,10 @@ impl std::fmt::Display for Order {
         match self {
             Order::Reload => f.write_str("reload"),
             Order::Upgrade => f.write_str("upgrade"),
-            Order::Evacuate { to: None } => f.write_str("evacuate"),
-            Order::Evacuate { to: Some(to) } => write!(f, "evacuate --to {to}"),
+            Order::Evacuate { to, dry_run } => {
+                write!(f, "evacuate{}", option(dry_run, " --dry-run"))?;
+                to.iter().try_for_each(|to| write!(f, " --to {to}"))
+            }
             Order::Stop => f.write_str("stop"),
             Order::Drain { group, keep } => write!(f, "drain {group}{}", option(keep, " --keep")),
             Order::Disable { group, keep } => {

@@ -18,7 +18,7 @@ use netlink_packet_xfrm::policy::{DelGetMessage, ModifyMessage};
 use netlink_packet_xfrm::{Selector, XfrmMessage};
 use rustix::net::netlink::XFRM;
 
-use super::netlink;
+use super::netlink::Netlink;
 
 /// After a crash of the receiving node, its block has to last until the address has left again. The
 /// kernel would reset all connections.
@@ -32,6 +32,7 @@ pub const OUTBOUND: &[u8] = &[XFRM_POLICY_OUT];
 /// Packets are blocked until this is dropped.
 #[derive(Debug)]
 pub struct Block {
+    addresses: Vec<IpAddr>,
     /// When the policies were last renewed in time.
     renewed: Arc<Mutex<Instant>>,
     /// Dropping the sender ends the thread, which removes the policies.
@@ -73,7 +74,9 @@ impl Policies {
             (policy.selector, policy.direction, policy.action) =
                 (selector, direction, XFRM_POLICY_BLOCK);
             policy.lifetime_cfg.hard_add_expires_seconds = LIFETIME.as_secs();
-            netlink::request(XFRM, NLM_F_ACK, XfrmMessage::UpdatePolicy(message)).map(drop)
+            Netlink::open(XFRM)?
+                .request(NLM_F_ACK, XfrmMessage::UpdatePolicy(message))
+                .map(drop)
         })
     }
 
@@ -93,7 +96,9 @@ fn remove(selector: Selector, direction: u8) -> io::Result<()> {
         message.user_policy_id.selector,
         message.user_policy_id.direction,
     ) = (selector, direction);
-    netlink::request(XFRM, NLM_F_ACK, XfrmMessage::DeletePolicy(message)).map(drop)
+    Netlink::open(XFRM)?
+        .request(NLM_F_ACK, XfrmMessage::DeletePolicy(message))
+        .map(drop)
 }
 
 impl Block {
@@ -117,6 +122,7 @@ impl Block {
             .name("packet-block".to_owned())
             .spawn(renew)?;
         let block = Block {
+            addresses: addresses.to_vec(),
             renewed,
             renewer: Some((end, thread)),
         };
@@ -150,10 +156,23 @@ impl Drop for Block {
 pub struct InboundBlock(Mutex<Weak<Block>>);
 
 impl InboundBlock {
+    pub fn is_on(&self) -> bool {
+        self.0
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .strong_count()
+            > 0
+    }
+
     pub fn hold(&self, addresses: &[IpAddr]) -> io::Result<Arc<Block>> {
         let mut current = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let block = match current.upgrade() {
-            Some(block) => block,
+            Some(block) if addresses.iter().all(|it| block.addresses.contains(it)) => block,
+            Some(_) => {
+                return Err(io::Error::other(
+                    "it is busy with a move of other addresses",
+                ));
+            }
             None => Arc::new(Block::start(addresses, INBOUND)?),
         };
         *current = Arc::downgrade(&block);

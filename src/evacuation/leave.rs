@@ -1,7 +1,7 @@
 //! The node that the connections leave.
 
 use std::io::{self, ErrorKind};
-use std::net::SocketAddr;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
@@ -9,15 +9,14 @@ use std::time::{Duration, Instant};
 use tcpffee_raft::wire::secrets::Secrets;
 
 use super::block::{Block, OUTBOUND};
+use super::forecast::Forecast;
 use super::link::{ANSWER_TIMEOUT, Link, explain, out_of_order};
 use super::standby::Hold;
 use super::{
-    Evacuation, FORMAT, FromLeaving, FromOther, Offer, Parts, Shared, check_rights, netlink,
+    Evacuation, FromLeaving, FromOther, Peer, Shared, check_rights, held_of, netlink, with_each,
 };
 use crate::cluster;
-use crate::config::Protocol;
 use crate::proxy::{Departure, Proxy};
-use crate::util::clock::Clock;
 use crate::util::counted;
 use crate::util::wait_until;
 
@@ -42,15 +41,15 @@ const RETURN_TIMEOUT: Duration = Duration::from_secs(15);
 const RETURN_SETTLES: Duration = Duration::from_millis(300);
 const ABORT_POLL: Duration = Duration::from_millis(20);
 
+/// If the other node refuses more than so many sessions, and more than it takes, the fault is not theirs.
+const FEW_REFUSED: usize = 10;
+
+pub(super) const NOTHING_TO_MOVE: &str =
+    "this node does not have the movable addresses; nothing has to move";
+const STILL_OPEN: &str = "could not move, and still open here";
+
 /// For the operator: a summary, and details.
 pub(crate) type Report = (String, Vec<String>);
-
-/// Another node of the cluster.
-#[derive(Clone)]
-struct Peer {
-    host: String,
-    address: SocketAddr,
-}
 
 /// One attempt to leave.
 struct Leaving<'a> {
@@ -58,6 +57,8 @@ struct Leaving<'a> {
     proxy: &'a Proxy,
     secrets: Secrets,
     id: u64,
+    /// The movable addresses that this node has.
+    moving: Vec<IpAddr>,
     /// The nodes that are on standby for it.
     aside: Vec<Link>,
     /// While the proxy is paused.
@@ -96,37 +97,35 @@ impl Evacuation {
     /// Why they have not moved, and what has become of them.
     pub fn leave(
         &self,
-        parts: Parts<'_>,
+        proxy: &Proxy,
+        forecast: &Forecast,
         to: Option<&str>,
         is_last: bool,
     ) -> Result<Report, Report> {
         let then = if is_last { "" } else { "; this node goes on" };
-        let stays = |reasons| (format!("nothing has moved{then}"), reasons);
-        let config = &parts.proxy.in_force().config;
-        let peers = parts.cluster.other_nodes(config).into_iter();
-        let peers: Vec<_> = peers
-            .map(|(host, address)| Peer { host, address })
-            .collect();
-        if let Some(to) = to.filter(|to| !peers.iter().any(|peer| peer.is_named(to))) {
-            let hosts: Vec<_> = peers.iter().map(|peer| &*peer.host).collect();
-            return Err(stays(vec![format!(
-                "{to:?} is no other node of [[peers]]; those are: {}",
-                hosts.join(", ")
-            )]));
-        }
+        let warning = Vec::from_iter(forecast.majority_warning(&self.shared));
+        let stays = |reasons| {
+            (
+                format!("nothing has moved{then}"),
+                [reasons, warning.clone()].concat(),
+            )
+        };
+        self.shared.check_name(to).map_err(stays)?;
         if !self.has_addresses() {
-            let text = "this node does not have the movable addresses; nothing has to move";
+            let departure = proxy.foresee_departure(&[]).unwrap_or_default();
             return Ok((
-                text.to_owned(),
-                staying(parts.proxy.connections()).into_iter().collect(),
+                NOTHING_TO_MOVE.to_owned(),
+                [departure.losses(STILL_OPEN, STILL_OPEN), warning].concat(),
             ));
         }
-        let mut candidates = peers
-            .iter()
-            .filter(|peer| to.is_none_or(|to| peer.is_named(to)));
+        let mut peers = Vec::from_iter(forecast.others.iter().map(|(peer, _)| peer.clone()));
+        if let Ok(best) = forecast.receiver(to) {
+            peers.sort_by_key(|it| it.address != best.address);
+        }
+        let mut candidates = peers.iter().filter(|it| it.is_candidate(to));
         let (deadline, mut reasons) = (Instant::now() + ATTEMPTS_TIMEOUT, Vec::new());
         while candidates.clone().next().is_some() && Instant::now() < deadline {
-            let agreed = Leaving::new(&self.shared, parts)
+            let agreed = Leaving::new(&self.shared, proxy)
                 .map_err(|reason| reasons.push(reason))
                 .ok()
                 .and_then(|mut it| Some((it.agree(&peers, &mut candidates, &mut reasons)?, it)));
@@ -134,7 +133,7 @@ impl Evacuation {
                 break;
             };
             match leaving.move_to(receiver, is_last) {
-                Ok((text, lines)) => return Ok((text, [lines, reasons].concat())),
+                Ok((text, lines)) => return Ok((text, [lines, reasons, warning].concat())),
                 Err(Failure::Lost(report)) => return Err(report),
                 Err(Failure::Stayed(reason)) => reasons.push(reason),
             }
@@ -143,30 +142,21 @@ impl Evacuation {
     }
 }
 
-impl Peer {
-    fn is_named(&self, name: &str) -> bool {
-        let address = name.trim_matches(['[', ']']).parse();
-        self.host.eq_ignore_ascii_case(name) || address == Ok(self.address.ip())
-    }
-}
-
 /// Before any connection is touched.
 impl<'a> Leaving<'a> {
-    fn new(shared: &'a Shared, parts: Parts<'a>) -> Result<Leaving<'a>, String> {
+    fn new(shared: &'a Shared, proxy: &'a Proxy) -> Result<Leaving<'a>, String> {
         check_rights().map_err(|error| error.to_string())?;
-        if !shared.has_all_addresses() {
-            return Err("this node has only some of movable_addresses; keepalived has to move them together".to_owned());
-        }
         if shared.standby.is_on() {
             return Err("this node stands aside for another move".to_owned());
         }
-        let secrets = cluster::secrets(&parts.proxy.in_force().config);
-        if !parts.cluster.await_agreed_table(LEADER_TIMEOUT) {
+        let secrets = cluster::secrets(&proxy.in_force().config);
+        if !shared.await_agreed_table(LEADER_TIMEOUT) {
             return Err("no leader of the cluster answers".to_owned());
         }
         Ok(Leaving {
             shared,
-            proxy: parts.proxy,
+            proxy,
+            moving: shared.held(),
             secrets: secrets.map_err(|error| error.to_string())?,
             id: cluster::random_number().map_err(|error| error.to_string())?,
             aside: Vec::new(),
@@ -192,57 +182,31 @@ impl<'a> Leaving<'a> {
         let others = peers
             .iter()
             .filter(|peer| peer.address != receiver.peer.address);
-        let answers: Vec<_> = std::thread::scope(|scope| {
-            let (secrets, addresses) = (&self.secrets, &self.shared.addresses);
-            let ask = |peer: &Peer| {
-                let mut link = Link::connect(peer.address, secrets, addresses)?;
-                link.send(&FromLeaving::StandAside)?;
-                link.answer(ANSWER_TIMEOUT).map(|_| link)
-            };
-            let asking = others.map(|peer| {
-                (
-                    peer,
-                    std::thread::Builder::new().spawn_scoped(scope, move || ask(peer)),
-                )
-            });
-            let asking: Vec<_> = asking.collect();
-            let join = |thread: std::thread::ScopedJoinHandle<'_, _>| {
-                thread.join().expect("a panic ends the process")
-            };
-            asking
-                .into_iter()
-                .map(|(peer, thread)| (peer, thread.and_then(join)))
-                .collect()
+        let (secrets, addresses) = (&self.secrets, &self.shared.addresses);
+        let answers = with_each(others.cloned().collect(), |peer| {
+            let mut link = Link::connect(peer.address, secrets, addresses)?;
+            link.send(&FromLeaving::StandAside)?;
+            link.answer(ANSWER_TIMEOUT).map(|_| link)
         });
         let before = reasons.len();
         for (peer, answer) in answers {
             match answer {
                 Ok(link) => self.aside.push(link),
                 Err(error) if is_away(&error) => {}
-                Err(error) => reasons.push(about(peer, error) + "; it might take the address"),
+                Err(error) => reasons.push(about(&peer, error) + "; it might take the address"),
             }
         }
         (reasons.len() == before).then_some(receiver)
     }
 
     fn offer(&self, peer: &Peer) -> io::Result<Receiver> {
-        let (config, addresses) = (&self.proxy.in_force().config, &self.shared.addresses);
-        let listeners = |protocol| {
-            let ports = config.services.iter().flat_map(|it| it.ports_of(protocol));
-            let all =
-                ports.flat_map(|&port| addresses.iter().map(move |&ip| SocketAddr::new(ip, port)));
-            all.filter(|&at| config.service_at(protocol, at).is_some())
-                .collect()
-        };
-        let mut link = Link::connect(peer.address, &self.secrets, addresses)?;
-        link.send(&FromLeaving::Offer(Offer {
-            format: FORMAT,
-            id: self.id,
-            addresses: addresses.clone(),
-            listeners: [Protocol::Tcp, Protocol::Udp].map(listeners),
-            sessions: self.proxy.movable_sessions()?,
-            now: Clock::start().now(),
-        }))?;
+        let sessions = self.proxy.foresee_departure(&self.moving)?.moving();
+        let mut link = Link::connect(peer.address, &self.secrets, &self.shared.addresses)?;
+        link.send(&FromLeaving::Offer(self.shared.offer(
+            self.id,
+            &self.moving,
+            sessions,
+        )))?;
         let FromOther::Ready {
             workers: workers @ 1..,
         } = link.answer(ANSWER_TIMEOUT)?
@@ -259,7 +223,7 @@ impl<'a> Leaving<'a> {
 }
 
 /// Whether a node cannot be reached at all. One that has stopped is on standby anyway.
-fn is_away(error: &io::Error) -> bool {
+pub(super) fn is_away(error: &io::Error) -> bool {
     use ErrorKind::{ConnectionRefused, HostUnreachable, NetworkUnreachable, TimedOut};
     matches!(
         error.kind(),
@@ -274,7 +238,7 @@ impl<'a> Leaving<'a> {
         let ended = self.end_handshakes();
         let paused_at = Instant::now();
         proxy.pause();
-        let outcome = match ended.and_then(|()| self.send_sessions(&mut receiver)) {
+        let outcome = match ended.and_then(|()| self.send_sessions(&mut receiver, is_last)) {
             Ok(hold) => self.await_decision(receiver, hold, paused_at),
             Err(error) => Outcome::Stay(explain(&error)),
         };
@@ -306,6 +270,9 @@ impl<'a> Leaving<'a> {
         // It cannot fail.
         let _ = proxy.hold_back_handshakes(false);
         proxy.resume();
+        if !matches!(result, Err(Failure::Stayed(_))) {
+            self.shared.standby.note_leaving();
+        }
         result
     }
 
@@ -313,7 +280,7 @@ impl<'a> Leaving<'a> {
     fn end_handshakes(&self) -> io::Result<()> {
         self.proxy.hold_back_handshakes(true)?;
         wait_until(HANDSHAKES_TIMEOUT, || {
-            let found = netlink::has_handshakes(&self.shared.addresses);
+            let found = netlink::has_handshakes(&self.moving);
             !found
                 .inspect_err(|_| sleep(HANDSHAKES_GUESS))
                 .unwrap_or(false)
@@ -322,16 +289,16 @@ impl<'a> Leaving<'a> {
     }
 
     /// Stops the sessions, and copies them. At the end this node is on standby.
-    fn send_sessions(&mut self, receiver: &mut Receiver) -> io::Result<Hold<'a>> {
+    fn send_sessions(&mut self, receiver: &mut Receiver, is_last: bool) -> io::Result<Hold<'a>> {
         let (shared, link) = (self.shared, &mut receiver.link);
         let deadline = Instant::now() + COPY_TIMEOUT;
-        self.blocks.push(shared.block.hold(&shared.addresses)?);
+        self.blocks.push(shared.block.hold(&self.moving)?);
         // Its new connects would fail if packets could not leave.
-        self.departure = self.proxy.plan_departure()?;
+        self.departure = self.proxy.plan_departure(&self.moving)?;
         self.blocks
-            .push(Arc::new(Block::start(&shared.addresses, OUTBOUND)?));
+            .push(Arc::new(Block::start(&self.moving, OUTBOUND)?));
         self.proxy
-            .copy_departure(&self.departure, receiver.workers, |some, bytes| {
+            .copy_departure(&mut self.departure, receiver.workers, |some, bytes| {
                 if Instant::now() > deadline {
                     return Err(io::Error::other(
                         "the connections hold more data than can be sent in time",
@@ -340,9 +307,18 @@ impl<'a> Leaving<'a> {
                 link.send_with(&FromLeaving::Sessions(some), bytes)
             })?;
         link.send(&FromLeaving::Complete(self.proxy.client_rates()))?;
-        let FromOther::Accepted = link.answer(ANSWER_TIMEOUT)? else {
-            return Err(out_of_order());
+        let refused = match link.answer(ANSWER_TIMEOUT)? {
+            FromOther::Accepted => Vec::new(),
+            FromOther::AcceptedExcept(refused) => refused,
+            _ => return Err(out_of_order()),
         };
+        if !is_last && refused.len() > FEW_REFUSED.max(self.departure.moving() / 2) {
+            return Err(io::Error::other(format!(
+                "most connections would end ({})",
+                refused[0].1
+            )));
+        }
+        self.departure.note_refused(refused);
         if !self.blocks.iter().all(|block| block.has_held()) {
             return Err(io::Error::other("this process was paused for too long"));
         }
@@ -357,7 +333,7 @@ impl<'a> Leaving<'a> {
     ) -> Outcome<'a> {
         let shared = self.shared;
         let link = &mut receiver.link;
-        let has_left = || shared.held_addresses() == 0 || link.has_news(Duration::ZERO);
+        let has_left = || held_of(&self.moving).is_empty() || link.has_news(Duration::ZERO);
         let reason = if !wait_until(RELEASE_TIMEOUT, has_left) {
             let path = shared.standby.path().display();
             format!("the address has not left this node; keepalived has to track {path}")
@@ -379,7 +355,7 @@ impl<'a> Leaving<'a> {
 
     /// Asks the receiver not to commit, and waits until the address is back.
     fn abort(&mut self, peer: &Peer, reason: String, paused_at: Instant) -> Outcome<'a> {
-        let (shared, deadline) = (self.shared, Instant::now() + RETURN_TIMEOUT);
+        let deadline = Instant::now() + RETURN_TIMEOUT;
         let mut is_aborted = false;
         while Instant::now() < deadline {
             if !is_aborted {
@@ -392,7 +368,7 @@ impl<'a> Leaving<'a> {
                     Err(error) => log::debug!("cannot abort the move: {}", explain(&error)),
                 }
             }
-            if !wait_until(RETURN_SETTLES, || !shared.has_all_addresses()) {
+            if !wait_until(RETURN_SETTLES, || held_of(&self.moving) != self.moving) {
                 return Outcome::Stay(reason);
             }
             sleep(ABORT_POLL);
@@ -419,7 +395,7 @@ impl<'a> Leaving<'a> {
     fn close(&mut self, departure: &Departure) {
         self.proxy.close_moved(departure);
         // While the address is here, the kernel would answer their packets with resets.
-        wait_until(RELEASE_TIMEOUT, || self.shared.held_addresses() == 0);
+        wait_until(RELEASE_TIMEOUT, || held_of(&self.moving).is_empty());
         self.blocks.clear();
         self.proxy.reset_stranded(departure);
     }
@@ -440,17 +416,8 @@ fn moved(departure: &Departure, host: &str, pause: Duration) -> Report {
         "moved {count} to {host}, paused for {} ms",
         pause.as_millis()
     );
-    let stranded = departure.stranded().into_iter();
-    let stranded = stranded.map(|(reason, count)| {
-        format!(
-            "could not move, and ended: {} ({reason})",
-            counted(count, "connection")
-        )
-    });
-    (text, stranded.chain(staying(departure.staying())).collect())
-}
-
-fn staying(count: usize) -> Option<String> {
-    let open = counted(count as u64, "connection");
-    (count > 0).then(|| format!("could not move, and still open here: {open} (at other addresses)"))
+    (
+        text,
+        departure.losses("could not move, and ended", STILL_OPEN),
+    )
 }

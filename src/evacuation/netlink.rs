@@ -2,6 +2,7 @@
 
 use std::io;
 use std::net::IpAddr;
+use std::os::fd::OwnedFd;
 
 use netlink_packet_core::{
     NLM_F_DUMP, NLM_F_REQUEST, NetlinkDeserializable, NetlinkHeader, NetlinkMessage,
@@ -19,38 +20,55 @@ use crate::net::channel::invalid;
 /// The kernel fills at most this much for one read.
 const BUFFER_BYTES: usize = 32 * 1024;
 
-/// Sends a request that is acknowledged or dumps a table, and returns the answers.
-pub fn request<T>(protocol: Protocol, flags: u16, request: T) -> io::Result<Vec<T>>
-where
-    T: NetlinkSerializable + NetlinkDeserializable,
-{
-    let socket = rustix::net::socket_with(
-        AddressFamily::NETLINK,
-        SocketType::RAW,
-        SocketFlags::CLOEXEC,
-        Some(protocol),
-    )?;
-    let mut header = NetlinkHeader::default();
-    header.flags = NLM_F_REQUEST | flags;
-    let mut message = NetlinkMessage::new(header, NetlinkPayload::InnerMessage(request));
-    message.finalize();
-    let mut buffer = vec![0; BUFFER_BYTES];
-    message.serialize(&mut buffer[..message.buffer_len()]);
-    rustix::net::send(&socket, &buffer[..message.buffer_len()], SendFlags::empty())?;
-    let mut answers = Vec::new();
-    loop {
-        // The kernel has answered during the call before.
-        let (length, _) = rustix::net::recv(&socket, &mut buffer[..], RecvFlags::DONTWAIT)?;
-        let mut rest = &buffer[..length];
-        while !rest.is_empty() {
-            let answer = NetlinkMessage::<T>::deserialize(rest).map_err(invalid)?;
-            match answer.payload {
-                NetlinkPayload::InnerMessage(inner) => answers.push(inner),
-                NetlinkPayload::Error(error) if error.code.is_some() => return Err(error.to_io()),
-                _ => return Ok(answers),
+pub struct Netlink {
+    socket: OwnedFd,
+    buffer: Vec<u8>,
+}
+
+impl Netlink {
+    pub fn open(protocol: Protocol) -> io::Result<Netlink> {
+        let socket = rustix::net::socket_with(
+            AddressFamily::NETLINK,
+            SocketType::RAW,
+            SocketFlags::CLOEXEC,
+            Some(protocol),
+        )?;
+        Ok(Netlink {
+            socket,
+            buffer: vec![0; BUFFER_BYTES],
+        })
+    }
+
+    /// Sends a request that is acknowledged or dumps a table, and returns the answers.
+    pub fn request<T>(&mut self, flags: u16, request: T) -> io::Result<Vec<T>>
+    where
+        T: NetlinkSerializable + NetlinkDeserializable,
+    {
+        let Netlink { socket, buffer } = self;
+        let mut header = NetlinkHeader::default();
+        header.flags = NLM_F_REQUEST | flags;
+        let mut message = NetlinkMessage::new(header, NetlinkPayload::InnerMessage(request));
+        message.finalize();
+        buffer[..message.buffer_len()].fill(0);
+        message.serialize(&mut buffer[..message.buffer_len()]);
+        rustix::net::send(&socket, &buffer[..message.buffer_len()], SendFlags::empty())?;
+        let mut answers = Vec::new();
+        loop {
+            // The kernel has answered during the call before.
+            let (length, _) = rustix::net::recv(&socket, &mut buffer[..], RecvFlags::DONTWAIT)?;
+            let mut rest = &buffer[..length];
+            while !rest.is_empty() {
+                let answer = NetlinkMessage::<T>::deserialize(rest).map_err(invalid)?;
+                match answer.payload {
+                    NetlinkPayload::InnerMessage(inner) => answers.push(inner),
+                    NetlinkPayload::Error(error) if error.code.is_some() => {
+                        return Err(error.to_io());
+                    }
+                    _ => return Ok(answers),
+                }
+                let next = (answer.header.length as usize).next_multiple_of(4);
+                rest = rest.get(next..).unwrap_or_default();
             }
-            let next = (answer.header.length as usize).next_multiple_of(4);
-            rest = rest.get(next..).unwrap_or_default();
         }
     }
 }
@@ -72,7 +90,8 @@ pub fn has_handshakes(addresses: &[IpAddr]) -> io::Result<bool> {
             matches!(answer, SockDiagMessage::InetResponse(it)
                 if addresses.contains(&it.header.socket_id.source_address.to_canonical()))
         };
-        if request(netlink::SOCK_DIAG, NLM_F_DUMP, dump)?
+        if Netlink::open(netlink::SOCK_DIAG)?
+            .request(NLM_F_DUMP, dump)?
             .iter()
             .any(is_ours)
         {

@@ -1,16 +1,18 @@
 //! The node that gets the connections, and those that stand aside meanwhile.
 
-use std::collections::BTreeSet;
 use std::io;
-use std::sync::Arc;
+use std::net::IpAddr;
+use std::sync::{Arc, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 use tcpffee_raft::transport::SideStreamHandler;
 
+use super::conntrack::Conntrack;
+use super::forecast::CANNOT_STAND_ASIDE;
 use super::link::{ANSWER_TIMEOUT, Link, explain, out_of_order};
-use super::{Evacuation, FORMAT, FromLeaving, FromOther, Offer, Parts, Shared};
+use super::{Evacuation, FORMAT, FromLeaving, FromOther, Offer, Shared, held_of};
 use crate::config::Protocol;
-use crate::proxy::{Arrival, HandedRates};
+use crate::proxy::{Arrival, HandedRates, Proxy};
 use crate::util::clock::Clock;
 use crate::util::{counted, wait_until};
 
@@ -37,13 +39,15 @@ pub(crate) struct OfferedMove {
 }
 
 /// Answers each link on a thread of its own.
-pub(super) fn handler(shared: Arc<Shared>) -> SideStreamHandler {
+pub(super) fn handler(shared: Weak<Shared>) -> SideStreamHandler {
     let links = Arc::new(());
     Box::new(move |socket, secrets| {
         if Arc::strong_count(&links) > MAX_LINKS {
             return;
         }
-        let (shared, counted) = (Arc::clone(&shared), Arc::clone(&links));
+        let (Some(shared), counted) = (shared.upgrade(), Arc::clone(&links)) else {
+            return;
+        };
         let answer = move || {
             let _counted = counted;
             if let Err(error) = Link::accept(socket, &secrets).and_then(|link| shared.answer(link))
@@ -62,6 +66,9 @@ impl Shared {
     fn answer(&self, mut link: Link) -> io::Result<()> {
         let failed = |reason: &str| FromOther::Failed(reason.to_owned());
         match link.receive(ANSWER_TIMEOUT)?.0 {
+            FromLeaving::Ask { offer, is_thorough } => link.send(&FromOther::Condition(
+                self.condition(Some(&offer), is_thorough),
+            )),
             FromLeaving::StandAside if self.is_witness => link.send(&FromOther::Aside),
             _ if self.is_witness => link.send(&failed("it is a witness")),
             _ if self.addresses.is_empty() => link.send(&failed("it has no movable_addresses")),
@@ -86,18 +93,31 @@ impl Shared {
                         .send(&failed("it is busy with another command")),
                 }
             }
+            FromLeaving::StandAside if !self.held().is_empty() => {
+                link.send(&failed(CANNOT_STAND_ASIDE))
+            }
             FromLeaving::StandAside => self.stand_aside(link, ASIDE_AFTER_LOSS),
             FromLeaving::Abort(id) => {
                 // If the address comes here late, its packets must not be answered with resets.
-                let block = self.block.hold(&self.addresses)?;
+                let coming = self.coming().clone();
+                let block = self.block.hold(&coming)?;
                 if self.decisions.decide(id, false) {
                     drop(block);
                     return link.send(&FromOther::Running);
+                }
+                if self.held().iter().any(|it| !coming.contains(it)) {
+                    // The standby would take this node's own addresses too.
+                    link.send(&FromOther::Aside)?;
+                    return link.receive::<FromLeaving>(ASIDE_TIMEOUT).map(drop);
                 }
                 self.stand_aside(link, Duration::ZERO)
             }
             _ => Err(out_of_order()),
         }
+    }
+
+    fn coming(&self) -> MutexGuard<'_, Vec<IpAddr>> {
+        self.coming.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Stays on standby until the other node is done, or for `after_loss` after it is gone.
@@ -119,10 +139,10 @@ impl Evacuation {
     pub fn receive(
         &self,
         OfferedMove { mut link, offer }: OfferedMove,
-        parts: Parts<'_>,
+        proxy: &Proxy,
     ) -> Result<String, String> {
         let from = link.peer();
-        match self.take_connections(&mut link, &offer, parts) {
+        match self.take_connections(&mut link, &offer, proxy) {
             Ok(count) => {
                 // If the link is broken, the other node asks again.
                 let _ = link.send(&FromOther::Running);
@@ -142,31 +162,39 @@ impl Evacuation {
         }
     }
 
-    fn take_connections(
-        &self,
-        link: &mut Link,
-        offer: &Offer,
-        parts: Parts<'_>,
-    ) -> io::Result<usize> {
-        let (shared, proxy) = (&self.shared, parts.proxy);
-        self.check(offer, parts).map_err(io::Error::other)?;
-        let block = shared.block.hold(&shared.addresses)?;
+    fn take_connections(&self, link: &mut Link, offer: &Offer, proxy: &Proxy) -> io::Result<usize> {
+        let (shared, has_arrived) = (&self.shared, || {
+            held_of(&offer.addresses) == offer.addresses
+        });
+        shared.check(offer).map_err(io::Error::other)?;
+        if !shared.await_agreed_table(BUSY_TIMEOUT) {
+            return Err(io::Error::other("no leader of the cluster answers it"));
+        }
+        shared.coming().clone_from(&offer.addresses);
+        let block = shared.block.hold(&offer.addresses)?;
         link.send(&FromOther::Ready {
             workers: proxy.workers(),
         })?;
         let (arrival, rates) = receive_sessions(link)?;
-        link.send(&FromOther::Accepted)?;
+        if offer.knows_exceptions {
+            link.send(&FromOther::AcceptedExcept(arrival.refused.clone()))?;
+        } else {
+            if !arrival.refused.is_empty() {
+                log::warn!(
+                    "cannot make the sockets of {}",
+                    counted(arrival.refused.len() as u64, "connection")
+                );
+            }
+            link.send(&FromOther::Accepted)?;
+        }
         // The link is not needed for this: if the other node dies now, its connections are saved.
         wait_until(ADDRESS_TIMEOUT, || {
-            shared.has_all_addresses() || shared.decisions.is_decided(offer.id)
+            has_arrived() || shared.decisions.is_decided(offer.id)
         });
         if !block.has_held() {
             return Err(io::Error::other("it was paused for too long"));
         }
-        if !shared
-            .decisions
-            .decide(offer.id, shared.has_all_addresses())
-        {
+        if !shared.decisions.decide(offer.id, has_arrived()) {
             return Err(io::Error::other("the address has not arrived"));
         }
         let count = arrival.sessions();
@@ -175,23 +203,34 @@ impl Evacuation {
         }
         Ok(count)
     }
+}
 
+impl Shared {
     /// Checks that this node could serve the connections. The error is for the other node's operator.
-    fn check(&self, offer: &Offer, parts: Parts<'_>) -> Result<(), String> {
-        let (shared, config) = (&self.shared, &parts.proxy.in_force().config);
+    pub(super) fn check(&self, offer: &Offer) -> Result<(), String> {
+        let config = &self.proxy.in_force().config;
+        if self.is_witness {
+            return Err("it is a witness".to_owned());
+        }
+        if self.addresses.is_empty() {
+            return Err("it has no movable_addresses".to_owned());
+        }
+        if !self.proxy.is_accepting() {
+            return Err("it is stopping".to_owned());
+        }
         if offer.format != FORMAT {
             return Err(format!(
                 "its version reads the format {FORMAT}, not {}",
                 offer.format
             ));
         }
-        if BTreeSet::from_iter(&offer.addresses) != BTreeSet::from_iter(&shared.addresses) {
+        if !offer.addresses.iter().all(|it| self.addresses.contains(it)) {
             return Err(format!(
                 "it has other movable_addresses: {:?}",
-                shared.addresses
+                self.addresses
             ));
         }
-        if shared.held_addresses() > 0 {
+        if !held_of(&offer.addresses).is_empty() {
             return Err("it has the address too; check keepalived".to_owned());
         }
         for (protocol, listeners) in [Protocol::Tcp, Protocol::Udp]
@@ -205,29 +244,40 @@ impl Evacuation {
                 return Err(format!("it does not listen on {at} ({protocol})"));
             }
         }
-        let room = parts.proxy.room();
+        let room = self
+            .proxy
+            .max_connections()
+            .saturating_sub(self.proxy.connections()) as usize;
         if room < offer.sessions {
             return Err(format!(
                 "it has room for {room} of {} connections (max_connections)",
                 offer.sessions
             ));
         }
-        if !parts.cluster.await_agreed_table(BUSY_TIMEOUT) {
-            return Err("no leader of the cluster answers it".to_owned());
-        }
         Ok(())
     }
 }
 
 fn receive_sessions(link: &mut Link) -> io::Result<(Arrival, HandedRates)> {
-    let (mut arrival, mut restored) = (Arrival::default(), Ok(()));
+    let mut arrival = Arrival::default();
+    // Most firewalls pick the connections up without it.
+    let mut conntrack = Conntrack::open()
+        .inspect_err(|error| log::warn!("{error}"))
+        .unwrap_or_default();
+    let mut tracked = Ok(());
     loop {
         match link.receive(SESSIONS_TIMEOUT)? {
-            // After a failure the rest is read too, or the other node would not get the reason.
             (FromLeaving::Sessions(some), bytes) => {
-                restored = restored.and_then(|()| arrival.add(some, bytes))
+                for flow in arrival.add(some, bytes) {
+                    tracked = tracked.and(conntrack.as_mut().map_or(Ok(()), |it| it.replace(flow)));
+                }
             }
-            (FromLeaving::Complete(rates), _) => return restored.map(|()| (arrival, rates)),
+            (FromLeaving::Complete(rates), _) => {
+                if let Err(error) = tracked {
+                    log::warn!("cannot tell the firewall about all moved connections: {error}");
+                }
+                return Ok((arrival, rates));
+            }
             _ => return Err(out_of_order()),
         }
     }

@@ -5,8 +5,20 @@ use std::io::{self, Write};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
 
-use crate::util::state_file::with_suffix;
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rustix::fs::inotify;
+
+use crate::util::state_file::{self, with_suffix};
+
+/// After a boot, a switch port may forward nothing for up to 50 s (spanning tree).
+const RETURN_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long keepalived may take to read the file.
+const READ_TIMEOUT: Timespec = Timespec {
+    tv_sec: 1,
+    tv_nsec: 0,
+};
 
 #[derive(Debug)]
 pub struct Standby {
@@ -14,6 +26,10 @@ pub struct Standby {
     is_used: bool,
     /// How many reasons there are.
     holds: Mutex<usize>,
+    /// An empty file that exists from an evacuation until this node has an address again.
+    has_left: PathBuf,
+    /// It has started with that file, and has heard no peer yet. It would take the address from one that it cannot hear.
+    returns_until: Mutex<Option<Instant>>,
 }
 
 /// The node is on standby at least until this is dropped.
@@ -22,15 +38,32 @@ pub struct Hold<'a>(&'a Standby);
 
 impl Standby {
     /// Ends what an earlier process has left, even if the file is not used any more.
-    pub fn start(pid_path: &Path, is_used: bool, is_for_good: bool) -> Standby {
+    pub fn start(
+        [pid_path, table_path]: [&Path; 2],
+        is_used: bool,
+        is_for_good: bool,
+        has_addresses: bool,
+    ) -> Standby {
+        let has_left = with_suffix(table_path, ".evacuated");
+        let returns = is_used && !has_addresses && has_left.exists();
         let path = Some(pid_path.with_extension("standby")).filter(|path| path != pid_path);
         let standby = Standby {
             path: path.unwrap_or_else(|| with_suffix(pid_path, ".standby")),
             is_used,
-            holds: Mutex::new(is_for_good.into()),
+            holds: Mutex::new(usize::from(is_for_good) + usize::from(returns)),
+            has_left,
+            returns_until: Mutex::new(returns.then(|| Instant::now() + RETURN_TIMEOUT)),
         };
         if is_used || standby.path.exists() {
-            standby.write_or_log(is_for_good);
+            standby.write_or_log(is_for_good || returns);
+        }
+        if returns {
+            log::info!(
+                "this node has evacuated; it stands aside until it hears a peer, for at most {} s",
+                RETURN_TIMEOUT.as_secs()
+            );
+        } else {
+            standby.forget_leaving();
         }
         standby
     }
@@ -59,6 +92,25 @@ impl Standby {
         }
     }
 
+    /// Checks that the file can be written, and that somebody then reads it.
+    pub fn check(&self) -> io::Result<()> {
+        let holds = self.holds();
+        let reads = inotify::init(inotify::CreateFlags::CLOEXEC).and_then(|it| {
+            inotify::add_watch(&it, &self.path, inotify::WatchFlags::ACCESS).map(|_| it)
+        });
+        self.write(*holds > 0)?;
+        drop(holds);
+        if reads.is_ok_and(|it| {
+            poll(&mut [PollFd::new(&it, PollFlags::IN)], Some(&READ_TIMEOUT)) == Ok(0)
+        }) {
+            return Err(io::Error::other(format!(
+                "keepalived does not run, or does not track {}",
+                self.path.display()
+            )));
+        }
+        Ok(())
+    }
+
     fn holds(&self) -> MutexGuard<'_, usize> {
         self.holds.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -77,7 +129,14 @@ impl Standby {
             let _ = file.set_permissions(Permissions::from_mode(0o644));
             Ok(())
         };
-        write().map_err(|error: io::Error| {
+        // keepalived's `init_file` makes one that belongs to root.
+        let written = write().or_else(|error: io::Error| match error.kind() {
+            io::ErrorKind::PermissionDenied => std::fs::remove_file(&self.path)
+                .map_err(|_| error)
+                .and_then(|()| write()),
+            _ => Err(error),
+        });
+        written.map_err(|error: io::Error| {
             io::Error::new(
                 error.kind(),
                 format!("cannot write {}: {error}", self.path.display()),
@@ -89,6 +148,48 @@ impl Standby {
         if let Err(error) = self.write(is_on) {
             log::error!("{error}; keepalived may keep the address from this node");
         }
+    }
+}
+
+/// The return after an evacuation.
+impl Standby {
+    pub fn note_leaving(&self) {
+        if let Err(error) = state_file::replace(&self.has_left, &[]) {
+            log::warn!(
+                "cannot write {}: {error}; after a reboot this node may take the address back",
+                self.has_left.display()
+            );
+        }
+    }
+
+    pub fn forget_leaving(&self) {
+        let _ = std::fs::remove_file(&self.has_left); // mostly there is none
+    }
+
+    pub fn follow_return(&self, hears_a_peer: impl FnOnce() -> bool) {
+        let Some(until) = *self.returns_until() else {
+            return;
+        };
+        if hears_a_peer() {
+            self.end_return();
+        } else if until <= Instant::now() {
+            log::warn!(
+                "no peer was heard since the start; this node may now take the movable addresses"
+            );
+            self.end_return();
+        }
+    }
+
+    pub fn end_return(&self) {
+        if self.returns_until().take().is_some() {
+            drop(Hold(self));
+        }
+    }
+
+    fn returns_until(&self) -> MutexGuard<'_, Option<Instant>> {
+        self.returns_until
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
     }
 }
 

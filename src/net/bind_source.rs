@@ -13,9 +13,9 @@ use std::time::{Duration, Instant};
 
 use rustix::net::{SocketFlags, SocketType};
 
-use crate::config::{ProcessSettings, ServiceSettings};
+use crate::config::{ProcessSettings, ServiceSettings, common_prefix};
 use crate::net::address::family;
-use crate::net::fault::Fault;
+use crate::net::fault::{Fault, route_socket};
 use crate::net::sys;
 use crate::util::split_mix::mix;
 
@@ -260,27 +260,20 @@ impl Exhausted {
     }
 }
 
+/// The address from which the kernel would connect to the target.
+pub(crate) fn usual_source(target: SocketAddr) -> Option<IpAddr> {
+    let probe = route_socket(target.ip()).ok()?;
+    rustix::net::connect(&probe, &target).ok()?;
+    let chosen = SocketAddr::try_from(rustix::net::getsockname(&probe).ok()?);
+    Some(chosen.ok()?.ip())
+}
+
 /// Another address of this host, if the kernel would connect to the target from one of `avoided`. It
 /// may prefer a virtual IPv6 address.
 pub(crate) fn source_besides(avoided: &[IpAddr], target: SocketAddr) -> Option<IpAddr> {
     avoided.iter().find(|it| it.is_ipv4() == target.is_ipv4())?;
-    let probe = rustix::net::socket_with(
-        family(target.ip()),
-        SocketType::DGRAM,
-        SocketFlags::CLOEXEC,
-        None,
-    )
-    .ok()?;
-    rustix::net::connect(&probe, &target).ok()?;
-    let chosen = SocketAddr::try_from(rustix::net::getsockname(&probe).ok()?)
-        .ok()?
-        .ip();
+    let chosen = usual_source(target)?;
     avoided.iter().find(|&&it| it == chosen)?;
-    let distance = |other: &IpAddr| match (chosen, other) {
-        (IpAddr::V4(one), IpAddr::V4(other)) => u128::from(one.to_bits() ^ other.to_bits()),
-        (IpAddr::V6(one), IpAddr::V6(other)) => one.to_bits() ^ other.to_bits(),
-        _ => u128::MAX,
-    };
     let is_usable = |ip: &IpAddr| {
         let is_link_local = matches!(ip, IpAddr::V6(ip) if ip.is_unicast_link_local());
         ip.is_ipv4() == target.is_ipv4()
@@ -292,7 +285,7 @@ pub(crate) fn source_besides(avoided: &[IpAddr], target: SocketAddr) -> Option<I
         .ok()?
         .into_iter()
         .filter(is_usable)
-        .min_by_key(distance)
+        .min_by_key(|&it| Reverse(common_prefix(chosen, it)))
 }
 
 /// Whether this host does not hold the address.

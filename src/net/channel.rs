@@ -26,7 +26,7 @@ const HEAD_BYTES: usize = 12;
 const CONTROL_BYTES: usize = rustix::cmsg_space!(ScmRights(MAX_DESCRIPTORS));
 
 /// Stands in a message for one of its descriptors.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Descriptor(usize);
 
 /// Stands in a message for some of its attached bytes.

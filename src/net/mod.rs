@@ -5,6 +5,7 @@ pub mod bind_source; // `bind_source`: the addresses that connections come from
 pub mod channel; // messages and descriptors between two processes
 pub mod fault; // failed connects: the target's fault or this host's
 pub mod first_message; // finds a client's key in what it sends first
+pub(crate) mod movable_source; // which of `movable_addresses` a connection comes from
 pub(crate) mod neighbours; // hosts on the local networks that do not answer ARP
 pub mod proxy_protocol; // PROXY protocol headers
 pub mod resolve; // looks up host names in the background

@@ -177,6 +177,11 @@ pub(crate) fn set_option<T: OptionValue>(
 
 /// The addresses of all interfaces of this host.
 pub fn interface_addresses() -> io::Result<Vec<IpAddr>> {
+    Ok(interface_networks()?.into_iter().map(|it| it.0).collect())
+}
+
+/// The same, each with the length of its network's prefix.
+pub(crate) fn interface_networks() -> io::Result<Vec<(IpAddr, u8)>> {
     let mut list: *mut libc::ifaddrs = std::ptr::null_mut();
     // SAFETY: getifaddrs writes a pointer to a list that it allocates.
     if unsafe { libc::getifaddrs(&raw mut list) } < 0 {
@@ -187,8 +192,13 @@ pub fn interface_addresses() -> io::Result<Vec<IpAddr>> {
     while !at.is_null() {
         // SAFETY: `at` is a node of the list, which lives until freeifaddrs below.
         let node = unsafe { &*at };
-        // SAFETY: ifa_addr is null or points to a socket address of its family.
-        addresses.extend(unsafe { address_of(node.ifa_addr) });
+        // SAFETY: each is null or points to a socket address of its family.
+        let [address, mask] = [node.ifa_addr, node.ifa_netmask].map(|it| unsafe { address_of(it) });
+        let prefix = mask.map_or(0, |mask| match mask {
+            IpAddr::V4(it) => it.to_bits().count_ones(),
+            IpAddr::V6(it) => it.to_bits().count_ones(),
+        });
+        addresses.extend(address.map(|it| (it, prefix as u8)));
         at = node.ifa_next;
     }
     // SAFETY: the list came from getifaddrs and is not used afterwards.

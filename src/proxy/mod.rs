@@ -55,7 +55,7 @@ mod tests;
 pub use counters::{GroupTraffic, OTHER_PORT, PortTraffic, View};
 pub use end::End;
 pub use handover::{Adoption, HandedListeners, HandedProxy, HandedSessions, InheritedListeners};
-pub(crate) use handover::{Arrival, Departure, MovedSessions};
+pub(crate) use handover::{Arrival, ArrivingFlow, Departure, MovedSessions};
 pub use lifecycle::{ApplyError, Completer, Health, Proxy};
 pub(crate) use lifecycle::{ProxyParts, check_descriptors};
 pub(crate) use limits::client_rates::HandedRates;

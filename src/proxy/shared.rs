@@ -11,6 +11,7 @@ use crossbeam_channel::Sender;
 
 use crate::config::KeyType;
 use crate::groups::{Group, GroupCounters, GroupRegistry, TargetState, Waiter};
+use crate::net::movable_source::MovableSources;
 use crate::stick_table::Sticks;
 use crate::util::clock::Clock;
 
@@ -36,6 +37,7 @@ pub struct Shared {
     pub udp: UdpSessions,
     pub clients: ClientConnections,
     pub client_rates: ClientRates,
+    pub movable_sources: MovableSources,
     pub buffered: BufferedBytes,
     /// By worker.
     pub counters: Vec<WorkerCounters>,

@@ -25,7 +25,7 @@ mirror! {
     pub enum Order = order::Order {
         Reload,
         Upgrade,
-        Evacuate { to: Option<String> },
+        Evacuate { to: Option<String>; not dry_run },
         Stop,
         Drain { group: String, keep: bool },
         Disable { group: String, keep: bool },

@@ -123,6 +123,7 @@ unchanged!(
 
 /// `pub struct Released = Private { … }`, or the same with `enum`. The one field of a tuple variant needs
 /// a name here: `Passed(index: Index)`. `+ field,` at the end of a struct is one that only the private type has.
+/// `; not flag` says the same of a variant, which is released only while the flag is false.
 macro_rules! mirror {
     ($(#[$attribute:meta])* pub struct $name:ident = $private:ty { $($field:ident: $type:ty,)+ $(+ $new:ident,)* }) => { $(#[$attribute])* pub struct $name {
             $(pub $field: $type,)+
@@ -144,7 +145,7 @@ macro_rules! mirror {
     (
         $(#[$attribute:meta])*
         pub enum $name:ident = $private:ty {
-            $($variant:ident $(($value:ident: $value_type:ty))? $({ $($field:ident: $type:ty),+ })?,)+
+            $($variant:ident $(($value:ident: $value_type:ty))? $({ $($field:ident: $type:ty),+ $(; not $flag:ident)* })?,)+
         }
     ) => {
         $(#[$attribute])*
@@ -159,14 +160,14 @@ macro_rules! mirror {
                 type Private = $private;
                 match self {
                     $($name::$variant $(($value))? $({ $($field),+ })? => Private::$variant
-                        $((Mirror::private($value)))? $({ $($field: Mirror::private($field)),+ })?,)+
+                        $((Mirror::private($value)))? $({ $($field: Mirror::private($field),)+ $($flag: false,)* })?,)+
                 }
             }
 
             fn released(private: $private) -> Option<$name> {
                 type Private = $private;
                 match private {
-                    $(Private::$variant $(($value))? $({ $($field,)+ .. })? => Some($name::$variant
+                    $(Private::$variant $(($value))? $({ $($field,)+ $($flag: false,)* .. })? => Some($name::$variant
                         $((Mirror::released($value)?))? $({ $($field: Mirror::released($field)?),+ })?),)+
                     _ => None,
                 }

@@ -1,53 +1,89 @@
 //! Connections move to another node, or come from one. [`crate::evacuation`] does the work.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use super::Supervisor;
 use crate::control::Reply;
-use crate::evacuation::{OfferedMove, Parts};
+use crate::evacuation::{OfferedMove, Report};
 use crate::util::event_log::EventKind;
 
 /// Longer than all steps of a move together, which have their own limits.
-const MOVE_TIMEOUT: Duration = Duration::from_secs(120);
+const MOVE_TIMEOUT: Duration = Duration::from_secs(150);
+/// Between two questions to a node that is on its way.
+const WAIT_POLL: Duration = Duration::from_millis(200);
 
 impl Supervisor {
     /// `tcpffee evacuate`.
-    pub(super) fn evacuate(&self, to: Option<&str>, reply: Reply) {
+    pub(super) fn evacuate(&mut self, to: Option<&str>, dry_run: bool, reply: Reply) {
         if self.proxy.in_force().config.movable_addresses.is_empty() {
             return reply.failed(
                 "no connection can move: movable_addresses is not set",
                 Vec::new(),
             );
         }
-        match self.leave(to, false) {
+        let result = if dry_run {
+            self.evacuation.dry_run(&self.proxy, to)
+        } else {
+            self.leave(to, false, &reply, || true)
+        };
+        match result {
             Ok((text, lines)) => reply.done(text, lines),
             Err((text, lines)) => reply.failed(text, lines),
         }
     }
 
     /// The first step of a stop. If the connections cannot move, they get their time as usual.
-    pub(super) fn evacuate_before_stop(&self, reply: &Reply) {
+    pub(super) fn evacuate_before_stop(&mut self, reply: &Reply, may_wait: impl Fn() -> bool) {
         if !self.evacuation.has_addresses() {
             return self.evacuation.stay_on_standby();
         }
         let progress = self.service_manager.extend_timeout(MOVE_TIMEOUT);
         progress.step("stopping: moving connections to another node");
-        let (Ok((text, lines)) | Err((text, lines))) = self.leave(None, true);
+        let (Ok((text, lines)) | Err((text, lines))) = self.leave(None, true, reply, may_wait);
         std::iter::once(text)
             .chain(lines)
             .for_each(|line| reply.progress(line));
     }
 
+    /// Acts on addresses that have left, or are about to.
+    pub(super) fn follow_addresses(&mut self) {
+        self.evacuation.follow_addresses(&self.proxy);
+        if let Some(host) = self.evacuation.better_node() {
+            log::info!("{host} reaches more servers than this node, which evacuates");
+            let _ = self.leave(Some(&host), false, &Reply::to_nobody(), || false); // the log has the result
+            self.evacuation.give_up_traffic();
+        }
+    }
+
+    /// First waits for a node that is on its way, as long as `may_wait`.
     fn leave(
-        &self,
+        &mut self,
         to: Option<&str>,
         is_last: bool,
-    ) -> Result<(String, Vec<String>), (String, Vec<String>)> {
+        reply: &Reply,
+        may_wait: impl Fn() -> bool,
+    ) -> Result<Report, Report> {
         let _busy = self.watched.busy(MOVE_TIMEOUT);
-        let alone = || ("this node has no cluster".to_owned(), Vec::new());
-        let result = self
-            .evacuation
-            .leave(self.parts_for_moves().ok_or_else(alone)?, to, is_last);
+        let (began, mut forecast, mut told) =
+            (Instant::now(), self.evacuation.forecast(), Duration::ZERO);
+        while let Some((limit, reason)) = forecast.delay(to)
+            && began.elapsed() < limit
+            && (!is_last || self.proxy.connections() > 0)
+            && may_wait()
+        {
+            if std::mem::replace(&mut told, limit) != limit {
+                let text = format!(
+                    "waiting up to {} s for the other node; {reason}",
+                    limit.as_secs()
+                );
+                log::info!("{text}");
+                reply.progress(text);
+            }
+            std::thread::sleep(WAIT_POLL);
+            self.follow_cluster();
+            forecast = self.evacuation.forecast();
+        }
+        let result = self.evacuation.leave(&self.proxy, &forecast, to, is_last);
         let (Ok((text, lines)) | Err((text, lines))) = &result;
         let all: Vec<_> = std::iter::once(text)
             .chain(lines)
@@ -59,15 +95,8 @@ impl Supervisor {
 
     pub(super) fn take_connections(&self, offer: OfferedMove) {
         let _busy = self.watched.busy(MOVE_TIMEOUT);
-        if let Some(parts) = self.parts_for_moves() {
-            let result = self.evacuation.receive(offer, parts);
-            self.note_move(result.is_err(), result.unwrap_or_else(|text| text));
-        }
-    }
-
-    fn parts_for_moves(&self) -> Option<Parts<'_>> {
-        let (proxy, cluster) = (&self.proxy, self.mode.cluster()?);
-        Some(Parts { proxy, cluster })
+        let result = self.evacuation.receive(offer, &self.proxy);
+        self.note_move(result.is_err(), result.unwrap_or_else(|text| text));
     }
 
     fn note_move(&self, has_failed: bool, text: String) {

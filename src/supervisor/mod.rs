@@ -119,8 +119,10 @@ impl Supervisor {
             self.watched.alive();
             self.poll_groups();
             self.follow_verdicts();
+            self.follow_addresses();
             let needs_polling = self.groups.needs_polling(&self.proxy.in_force().config)
-                || self.has_verdicts_to_follow();
+                || self.has_verdicts_to_follow()
+                || self.evacuation.needs_polling();
             let address_poll = if !self.pid_file.retry() || needs_polling {
                 after(ADDRESS_POLL)
             } else {
@@ -168,8 +170,8 @@ impl Supervisor {
             }
             Order::Stop => return ControlFlow::Break(Ending::Stop(reply)),
             Order::Upgrade => return self.upgrade(reply),
-            Order::Evacuate { to } => {
-                self.evacuate(to.as_deref(), reply);
+            Order::Evacuate { to, dry_run } => {
+                self.evacuate(to.as_deref(), *dry_run, reply);
                 return ControlFlow::Continue(());
             }
             Order::Reload => {

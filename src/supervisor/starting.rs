@@ -258,7 +258,12 @@ impl<'a> Starting<'a> {
             Some(watchdog) => watchdog,
             None => start_watchdog(start, &watched_loops)?,
         };
-        let evacuation = Evacuation::start(&start.config, pid_file.path(), mode.cluster());
+        let evacuation = Evacuation::start(
+            proxy.view(),
+            [pid_file.path(), &start.environment.stick_table_save_path],
+            mode.cluster(),
+            Arc::clone(&statistics.evacuation),
+        );
         Ok(Supervisor {
             everybody: super::verdicts::Everybody::default(),
             evacuation,

@@ -29,7 +29,7 @@ impl Supervisor {
     /// the exit code.
     pub(super) fn stop(mut self, reply: Reply, orders: Receiver<PendingOrder>) -> u8 {
         let grace = self.proxy.in_force().config.shutdown_grace;
-        self.evacuate_before_stop(&reply);
+        self.evacuate_before_stop(&reply, || orders.is_empty()); // a second signal ends the wait
         self.proxy.stop_accepting();
         let open = counted(self.proxy.connections() as u64, "open connection");
         let text = format!(

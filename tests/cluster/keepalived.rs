@@ -7,7 +7,6 @@ use std::time::{Duration, Instant};
 use crate::cluster::guides::{self, Program};
 use crate::support::cluster::config::PORTS;
 use crate::support::cluster::{TestCluster, network};
-use crate::support::guide::block;
 use crate::support::wait::{eventually_some, holds_within};
 use crate::support::{client, eventually, process};
 
@@ -32,7 +31,7 @@ fn pair() -> TestCluster {
 /// keepalived on all nodes.
 fn start_keepalived(cluster: &TestCluster) -> Vec<Program> {
     let start = |node: usize| {
-        let text = block(GUIDE, "# /etc/keepalived/keepalived.conf");
+        let text = include_str!("../../packaging/examples/keepalived.conf");
         assert_eq!(text.matches("priority 200").count(), 1);
         let text = text.replace("priority 200", &format!("priority {}", 250 - 50 * node));
         let node = cluster.node(node);

@@ -24,11 +24,6 @@ pub const ELSEWHERE: &[(&str, &str, &str)] = &[
         "tcpffee drain birch\nuntil",
         "tests/config/man/examples.rs",
     ),
-    (
-        "docs/CLUSTER.md",
-        "# /etc/keepalived/keepalived.conf",
-        "tests/cluster/keepalived.rs",
-    ),
     (EVACUATING, "# /etc/tcpffee/tcpffee.toml", EVACUATION),
     (EVACUATING, "# /etc/keepalived/keepalived.conf", EVACUATION),
     (

@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering;
 use crate::config::GroupId;
 use crate::groups::Groups;
 use crate::net::address::Port;
+use crate::net::movable_source::MovableSources;
 use crate::proxy::End;
 use crate::proxy::generation::Generation;
 use crate::proxy::shared::Shared;
@@ -60,6 +61,10 @@ impl View {
     /// Which addresses of names are not used, or are no longer listed.
     pub(crate) fn address_warnings(&self) -> Vec<String> {
         self.shared.registry.address_warnings.load().to_vec()
+    }
+
+    pub(crate) fn movable_sources(&self) -> &MovableSources {
+        &self.shared.movable_sources
     }
 
     /// Open connections.

@@ -5,8 +5,9 @@
 //!
 //! Both have the same number of workers, and everything stays with the worker of the same number.
 
+mod arrival; // sessions come from another machine
 mod listeners; // copies the listeners
-mod moving; // the same with another machine
+mod moving; // sessions go to another machine
 mod receive; // builds sessions from their descriptions
 
 use std::io;
@@ -24,8 +25,9 @@ use super::worker::inbox::WorkerTask;
 use crate::groups::HandedGroup;
 use crate::net::channel::{MAX_DESCRIPTORS, Outgoing};
 
+pub(crate) use arrival::{Arrival, ArrivingFlow};
 pub use listeners::{HandedListeners, InheritedListeners, Listening};
-pub(crate) use moving::{Arrival, Departure, MovedSessions};
+pub(crate) use moving::{Departure, MovedSessions};
 pub use receive::Adoption;
 
 /// A session has at most two sockets, and two pipes with two ends each.

@@ -1,16 +1,16 @@
 //! The proxy's part of an evacuation: the sessions at `movable_addresses` go to another machine.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::os::fd::OwnedFd;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use crossbeam_channel::{Sender, bounded};
 use serde::{Deserialize, Serialize};
 
-use super::{Adoption, HandedSessions, SESSIONS_PER_MESSAGE, result_of};
-use crate::net::channel::{Descriptor, Incoming, Outgoing};
+use super::{HandedSessions, SESSIONS_PER_MESSAGE, result_of};
+use crate::net::channel::{Descriptor, Outgoing};
 use crate::net::sys;
 use crate::proxy::session::AnySession;
 use crate::proxy::sockets::repair::{Addresses, SocketCopy};
@@ -18,6 +18,7 @@ use crate::proxy::sockets::udp_ports::worker_of;
 use crate::proxy::worker::Worker;
 use crate::proxy::worker::arena::SessionId;
 use crate::proxy::{End, HandedRates, Proxy};
+use crate::util::counted;
 
 /// A message ends when it has so many attached bytes.
 const MESSAGE_BYTES: usize = 1024 * 1024;
@@ -25,8 +26,8 @@ const MESSAGE_BYTES: usize = 1024 * 1024;
 /// Some sessions for one worker of the other machine, with copies of their sockets.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct MovedSessions {
-    sessions: HandedSessions,
-    sockets: Vec<(Descriptor, SocketCopy)>,
+    pub(super) sessions: HandedSessions,
+    pub(super) sockets: Vec<(Descriptor, SocketCopy)>,
 }
 
 /// What becomes of the sessions of a paused proxy.
@@ -34,34 +35,59 @@ pub(crate) struct MovedSessions {
 pub(crate) struct Departure {
     /// By worker.
     shares: Vec<Share>,
+    /// In the order of sending, each with its worker.
+    sent: Vec<(usize, SessionId)>,
 }
 
 #[derive(Clone, Debug, Default)]
 struct Share {
-    /// The oldest first.
+    /// The oldest first. Those whose copy has failed are among `stranded` too.
     moving: Vec<SessionId>,
     /// They lose their address and cannot follow it, each for this reason.
-    stranded: Vec<(SessionId, &'static str)>,
+    stranded: Vec<(SessionId, String)>,
     /// The number of those at other addresses.
     staying: usize,
 }
 
+impl Share {
+    fn moved(&self) -> impl Iterator<Item = SessionId> {
+        let stranded = BTreeSet::from_iter(self.stranded.iter().map(|it| it.0.index));
+        self.moving
+            .iter()
+            .copied()
+            .filter(move |it| !stranded.contains(&it.index))
+    }
+}
+
+/// One message, and the sessions of this worker that it has.
+type Copied = (MovedSessions, Vec<u8>, Vec<(usize, SessionId)>);
+
 impl Departure {
     pub fn moving(&self) -> usize {
-        self.shares.iter().map(|it| it.moving.len()).sum()
+        self.shares.iter().map(|it| it.moved().count()).sum()
     }
 
-    pub fn staying(&self) -> usize {
-        self.shares.iter().map(|it| it.staying).sum()
-    }
-
-    /// How many cannot move, by the reason.
-    pub fn stranded(&self) -> BTreeMap<&'static str, u64> {
-        let mut counts = BTreeMap::new();
-        for (_, reason) in self.shares.iter().flat_map(|it| &it.stranded) {
-            *counts.entry(*reason).or_default() += 1;
+    /// The other machine has left these out, see [`super::Arrival::refused`].
+    pub fn note_refused(&mut self, refused: Vec<(usize, String)>) {
+        for (number, reason) in refused {
+            if let Some(&(worker, id)) = self.sent.get(number) {
+                self.shares[worker].stranded.push((id, reason));
+            }
         }
-        counts
+    }
+
+    /// A line for each reason why some do not move. It begins with one of the two texts.
+    pub fn losses(&self, end: &str, stay: &str) -> Vec<String> {
+        let staying = self.shares.iter().map(|it| it.staying as u64).sum();
+        let mut counts = BTreeMap::from([((stay, "at other addresses"), staying)]);
+        for (_, reason) in self.shares.iter().flat_map(|it| &it.stranded) {
+            *counts.entry((end, reason)).or_default() += 1;
+        }
+        counts.retain(|_, count| *count > 0);
+        let line = |((what, reason), count)| {
+            format!("{what}: {} ({reason})", counted(count, "connection"))
+        };
+        counts.into_iter().map(line).collect()
     }
 }
 
@@ -90,32 +116,37 @@ impl Proxy {
         self.on_workers(job, || Ok(())).map(drop)
     }
 
-    /// The number of sessions at movable addresses.
-    pub(crate) fn movable_sessions(&self) -> io::Result<usize> {
-        let count = |_, worker: &mut Worker| {
-            let (sessions, cx) = worker.sessions();
-            let all = sessions.starting_at(0);
-            Ok(all.filter(|(_, it)| it.is_at_movable_address(cx)).count())
-        };
-        Ok(self.on_workers(count, || Ok(()))?.into_iter().sum())
+    /// Which sessions would follow these addresses now.
+    pub(crate) fn foresee_departure(&self, moving: &[IpAddr]) -> io::Result<Departure> {
+        self.departure(moving, foresee_share)
     }
 
     /// Accepts the clients that wait, and finds out which sessions move. The proxy is paused, and no
     /// packet arrives any more.
-    pub(crate) fn plan_departure(&self) -> io::Result<Departure> {
+    pub(crate) fn plan_departure(&self, moving: &[IpAddr]) -> io::Result<Departure> {
+        self.departure(moving, plan_share)
+    }
+
+    fn departure(
+        &self,
+        moving: &[IpAddr],
+        share: fn(&mut Worker, &Addresses) -> io::Result<Share>,
+    ) -> io::Result<Departure> {
         let addresses = Arc::new(Addresses {
-            movable: self.in_force().config.movable_addresses.clone(),
+            movable: moving.to_vec(),
             own: sys::interface_addresses()?,
         });
-        let plan = move |_, worker: &mut Worker| plan_share(worker, &addresses);
-        let shares = self.on_workers(plan, || Ok(()))?;
-        Ok(Departure { shares })
+        let shares = self.on_workers(move |_, worker| share(worker, &addresses), || Ok(()))?;
+        Ok(Departure {
+            shares,
+            sent: Vec::new(),
+        })
     }
 
     /// Sends copies of the sessions to a proxy with so many `workers`. No packet leaves any more.
     pub(crate) fn copy_departure(
         &self,
-        departure: &Departure,
+        departure: &mut Departure,
         workers: usize,
         mut send: impl FnMut(MovedSessions, &[u8]) -> io::Result<()>,
     ) -> io::Result<()> {
@@ -127,9 +158,16 @@ impl Proxy {
         let send_all = || {
             copied
                 .into_iter()
-                .try_for_each(|(some, bytes)| send(some, &bytes))
+                .try_for_each(|(some, bytes, ids): Copied| {
+                    departure.sent.extend(ids);
+                    send(some, &bytes)
+                })
         };
-        self.on_workers(copy, send_all).map(drop)
+        let failed = self.on_workers(copy, send_all)?;
+        for (share, failed) in departure.shares.iter_mut().zip(failed) {
+            share.stranded.extend(failed);
+        }
+        Ok(())
     }
 
     /// For the other machine: how fast the clients have connected.
@@ -151,7 +189,7 @@ impl Proxy {
     pub(crate) fn close_moved(&self, departure: &Departure) {
         self.for_each_share(departure, |worker, share| {
             let (sessions, cx) = worker.sessions();
-            for &id in &share.moving {
+            for id in share.moved() {
                 sessions.close(cx, id, End::Moved);
             }
         });
@@ -165,6 +203,23 @@ impl Proxy {
                 sessions.close(cx, id, End::NotMoved);
             }
         });
+    }
+
+    /// Resets the sessions at an address that this machine has lost, so that their servers learn of it. Returns
+    /// their number.
+    pub(crate) fn reset_at(&self, address: IpAddr) -> io::Result<usize> {
+        let reset = move |_, worker: &mut Worker| {
+            let (sessions, cx) = worker.sessions();
+            let lost = sessions
+                .starting_at(0)
+                .filter(|(_, it)| it.movable_address(cx) == Some(address));
+            let lost = Vec::from_iter(lost.map(|(id, _)| id));
+            for &id in &lost {
+                sessions.close(cx, id, End::NotMoved);
+            }
+            Ok(lost.len())
+        };
+        Ok(self.on_workers(reset, || Ok(()))?.into_iter().sum())
     }
 
     fn for_each_share(
@@ -182,21 +237,28 @@ impl Proxy {
     }
 }
 
-fn plan_share(worker: &mut Worker, addresses: &Addresses) -> io::Result<Share> {
-    let (listeners, sessions, cx) = worker.accepting();
-    listeners.accept_movable(sessions, cx)?;
+fn foresee_share(worker: &mut Worker, addresses: &Addresses) -> io::Result<Share> {
+    let (sessions, cx) = worker.sessions();
     let mut all: Vec<_> = sessions.starting_at(0).collect();
     all.sort_by_key(|(_, session)| session.accepted());
     let mut share = Share::default();
     for (id, session) in all {
-        if !session.is_at_movable_address(cx) {
+        if session.movable_address(cx).is_none() {
             share.staying += 1;
         } else if let Some(reason) = session.obstacle(addresses) {
-            share.stranded.push((id, reason));
+            share.stranded.push((id, reason.to_owned()));
         } else {
             share.moving.push(id);
         }
     }
+    Ok(share)
+}
+
+fn plan_share(worker: &mut Worker, addresses: &Addresses) -> io::Result<Share> {
+    let (listeners, sessions, cx) = worker.accepting();
+    listeners.accept_movable(sessions, cx)?;
+    let share = foresee_share(worker, addresses)?;
+    let (sessions, cx) = worker.sessions();
     for &id in &share.moving {
         let prepared = sessions.step(cx, id, |session, cx| Ok(session.prepare_to_move(cx)));
         prepared.transpose()?;
@@ -204,107 +266,52 @@ fn plan_share(worker: &mut Worker, addresses: &Addresses) -> io::Result<Share> {
     Ok(share)
 }
 
+/// Returns the sessions that could not be copied.
 fn copy_share(
     worker: &mut Worker,
     moving: &[SessionId],
     workers: usize,
-    to_sender: &Sender<(MovedSessions, Vec<u8>)>,
-) -> io::Result<()> {
+    to_sender: &Sender<Copied>,
+) -> io::Result<Vec<(SessionId, String)>> {
+    let mut failed = Vec::new();
     let (sessions, cx) = worker.sessions();
-    let mut by_worker: BTreeMap<usize, Vec<&AnySession>> = BTreeMap::new();
-    for session in moving.iter().filter_map(|&id| sessions.get(id)) {
+    let mut by_worker: BTreeMap<usize, Vec<(SessionId, &AnySession)>> = BTreeMap::new();
+    for (id, session) in moving
+        .iter()
+        .filter_map(|&id| Some((id, sessions.get(id)?)))
+    {
         let to = worker_of(session.client_address(), workers);
-        by_worker.entry(to).or_default().push(session);
+        by_worker.entry(to).or_default().push((id, session));
     }
     for (worker, left) in by_worker {
         let mut left = left.into_iter().peekable();
         while left.peek().is_some() {
             let (mut attached, mut sessions, mut sockets) =
                 (Outgoing::default(), Vec::new(), Vec::new());
-            while sessions.len() < SESSIONS_PER_MESSAGE
-                && attached.byte_count() < MESSAGE_BYTES
-                && let Some(session) = left.next()
+            let (mut some, mut ids) = (left.by_ref().take(SESSIONS_PER_MESSAGE), Vec::new());
+            while attached.byte_count() < MESSAGE_BYTES
+                && let Some((id, session)) = some.next()
             {
                 let mut handed = session.hand_over(cx, &mut attached);
-                handed.copy_sockets(&mut attached, &mut sockets)?;
+                let before = sockets.len();
+                if let Err(error) = handed.copy_sockets(&mut attached, &mut sockets) {
+                    sockets.truncate(before);
+                    failed.push((id, format!("the socket cannot be copied: {error}")));
+                    continue;
+                }
                 sessions.push(handed);
+                ids.push((cx.index, id));
             }
             let sessions = HandedSessions { worker, sessions };
-            let message = (MovedSessions { sessions, sockets }, attached.into_bytes());
+            let message = (
+                MovedSessions { sessions, sockets },
+                attached.into_bytes(),
+                ids,
+            );
             to_sender
                 .send(message)
                 .map_err(|_| io::ErrorKind::BrokenPipe)?;
         }
     }
-    Ok(())
-}
-
-/// Sessions from another machine whose sockets are made, but not started. Dropping it leaves no trace.
-#[derive(Debug, Default)]
-pub(crate) struct Arrival {
-    messages: Vec<(MovedSessions, Incoming)>,
-}
-
-impl Arrival {
-    /// Makes the sockets of one message.
-    pub fn add(&mut self, moved: MovedSessions, bytes: Vec<u8>) -> io::Result<()> {
-        let mut attached = Incoming::of_bytes(bytes);
-        for (descriptor, copy) in &moved.sockets {
-            let socket = copy.restore(&attached)?;
-            attached.put(*descriptor, socket)?;
-        }
-        self.messages.push((moved, attached));
-        Ok(())
-    }
-
-    pub fn sessions(&self) -> usize {
-        let messages = self.messages.iter();
-        messages.map(|(it, _)| it.sessions.sessions.len()).sum()
-    }
-
-    /// Nothing can be undone now, so a socket that fails is left to the relay.
-    fn for_each_socket(&self, step: fn(&SocketCopy, &OwnedFd) -> io::Result<()>) {
-        for (moved, attached) in &self.messages {
-            for (descriptor, copy) in &moved.sockets {
-                if let Some(Err(error)) = attached.borrow(*descriptor).map(|it| step(copy, it)) {
-                    log::debug!("a connection from another node cannot go on: {error}");
-                }
-            }
-        }
-    }
-}
-
-/// The machine that gets the sessions.
-impl Proxy {
-    /// How many more connections `max_connections` allows.
-    pub(crate) fn room(&self) -> usize {
-        self.shared
-            .connections
-            .max()
-            .saturating_sub(self.connections())
-    }
-
-    /// Goes on with the sessions. This machine has their address; `unblock` lets its packets in. The
-    /// other machine's clock is `behind_ms`.
-    pub(crate) fn welcome(
-        &self,
-        arrival: Arrival,
-        (rates, behind_ms): (HandedRates, i64),
-        unblock: impl FnOnce(),
-    ) -> io::Result<()> {
-        // Or a datagram could begin a second session before its own is here.
-        self.pause();
-        arrival.for_each_socket(SocketCopy::end_stream);
-        unblock();
-        arrival.for_each_socket(SocketCopy::start);
-        self.shared.client_rates.add(rates, behind_ms);
-        let mut adoption = Adoption::begin(self);
-        adoption.is_arrival = true;
-        let mut messages = arrival.messages.into_iter();
-        let added =
-            messages.try_for_each(|(moved, attached)| adoption.add(moved.sessions, attached));
-        let finished = adoption.finish();
-        self.resume();
-        added.and(finished)
-    }
+    Ok(failed)
 }

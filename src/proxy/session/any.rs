@@ -58,7 +58,9 @@ impl AnySession {
 
     /// Gives back everything but the sockets, which close when the session is dropped.
     pub fn close(&mut self, cx: &mut Context, end: End) {
-        if matches!(end, End::NotMoved | End::Shutdown) && self.is_at_movable_address(cx) {
+        if !matches!(end, End::Moved | End::ClientFinished | End::TargetFinished)
+            && self.movable_address(cx).is_some()
+        {
             self.allow_last_reset();
         }
         either!(self, it => it.close(cx, end));

@@ -189,9 +189,13 @@ impl<T: Transport> Session<T> {
         upstream: &Upstream<'_>,
     ) -> Result<Started, Fault> {
         if let Some(source) = self.movable_source(cx, address) {
-            return self
+            match self
                 .transport
-                .open(cx, address, Some(Source::Own(source)), data_follows);
+                .open(cx, address, Some(Source::Own(source)), data_follows)
+            {
+                Err(Fault::Source(..)) => {} // it has just left
+                opened => return opened,
+            }
         }
         let client = self.client_ip().ip();
         let sources = &upstream.service.sources;

@@ -36,8 +36,10 @@ impl<T: Transport> Session<T> {
         let reached = self
             .movable_address(cx)
             .filter(|_| !target.ip().is_loopback())?;
-        let mut all = std::iter::once(&reached).chain(&cx.generation.config.movable_addresses);
-        all.find(|ip| ip.is_ipv4() == target.is_ipv4()).copied()
+        let all = std::iter::once(&reached).chain(&cx.generation.config.movable_addresses);
+        cx.shared
+            .movable_sources
+            .choose(all.copied(), target, cx.now)
     }
 
     /// Gives it more time for what it waits for, and begins its connect anew: the kernel has noted
@@ -76,8 +78,8 @@ impl<T: Transport> Session<T> {
 }
 
 impl AnySession {
-    pub fn is_at_movable_address(&self, cx: &Context) -> bool {
-        either!(self, it => it.movable_address(cx).is_some())
+    pub fn movable_address(&self, cx: &Context) -> Option<IpAddr> {
+        either!(self, it => it.movable_address(cx))
     }
 
     pub fn client_address(&self) -> SocketAddr {
@@ -120,6 +122,7 @@ impl AnySession {
         for stream in self.tcp_streams() {
             // It fails for a Unix socket, which needs nothing. IPv6 has the same flag.
             let _ = sys::set_transparent(&stream.socket, false, true);
+            let _ = repair::leave_repair_mode(&stream.socket, repair::REPAIR_OFF); // it may have been copied in vain
         }
     }
 
@@ -133,6 +136,19 @@ impl AnySession {
 }
 
 impl HandedSession {
+    /// Its own sockets, each with the side that it leads to.
+    pub fn sockets(&self) -> impl Iterator<Item = (Descriptor, Side)> + use<> {
+        let client = match &self.client {
+            HandedClient::Tcp(stream) => Some((stream.socket, Side::Client)),
+            HandedClient::Udp(_) => None,
+        };
+        client.into_iter().chain(
+            self.target
+                .as_ref()
+                .map(|it| (it.stream.socket, Side::Target)),
+        )
+    }
+
     /// Adds copies of its sockets to `copies`, and takes what those cannot hold into its buffers.
     pub fn copy_sockets(
         &mut self,

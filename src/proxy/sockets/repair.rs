@@ -27,7 +27,7 @@ use crate::net::sys::{self, get_option, set_int, set_option};
 /// Values of TCP_REPAIR, linux/tcp.h. The probe makes the peer repeat its acknowledgement and window.
 const REPAIR_ON: c_int = 1;
 const REPAIR_OFF_WITH_PROBE: c_int = 0;
-const REPAIR_OFF: c_int = -1;
+pub const REPAIR_OFF: c_int = -1;
 
 /// Values of TCP_REPAIR_QUEUE.
 const NO_QUEUE: c_int = 0;
@@ -82,8 +82,8 @@ pub enum SocketCopy {
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct Ends {
-    local: SocketAddr,
-    peer: SocketAddr,
+    pub local: SocketAddr,
+    pub peer: SocketAddr,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -100,6 +100,9 @@ pub struct TcpCopy {
     timestamp: Option<u32>,
     /// `struct tcp_repair_window`.
     window: [u32; 5],
+    /// The largest window that it would offer.
+    #[serde(default)]
+    window_clamp: Option<c_int>,
     /// For receiving, and for sending.
     buffer_bytes: [usize; 2],
     plain_options: [c_int; PLAIN_OPTIONS.len()],
@@ -139,7 +142,7 @@ impl Addresses {
         if peer.is_loopback() || self.own.contains(&peer) {
             Some("the client or the server is on this machine")
         } else if !self.movable.contains(&local.ip()) {
-            Some("movable_addresses has no address of the server's IP family")
+            Some("no movable address has a route to the server")
         } else {
             None
         }
@@ -255,6 +258,7 @@ fn copy_tcp(socket: BorrowedFd<'_>, attached: &mut Outgoing<'_>) -> io::Result<(
             get_option(socket, IPPROTO_TCP, libc::TCP_REPAIR_WINDOW)?,
             received_upto,
         ),
+        window_clamp: Some(get_tcp(socket, libc::TCP_WINDOW_CLAMP)?),
         buffer_bytes: [
             sockopt::socket_recv_buffer_size(socket)?,
             sockopt::socket_send_buffer_size(socket)?,
@@ -325,7 +329,7 @@ pub fn resume(socket: impl AsFd) -> io::Result<()> {
     leave_repair_mode(socket, REPAIR_OFF_WITH_PROBE)
 }
 
-fn leave_repair_mode(socket: impl AsFd, how: c_int) -> io::Result<()> {
+pub fn leave_repair_mode(socket: impl AsFd, how: c_int) -> io::Result<()> {
     set_tcp(&socket, libc::TCP_REPAIR, how)?;
     // It has just lost this, and would keep a listener from its port.
     Ok(sockopt::set_socket_reuseaddr(socket, true)?)
@@ -350,30 +354,18 @@ impl SocketCopy {
             SocketCopy::Tcp(ends, _) => (ends, SocketType::STREAM),
             SocketCopy::Udp(ends, _) => (ends, SocketType::DGRAM),
         };
-        let restore = || {
-            let socket = open(local.ip(), kind)?;
-            match self {
-                SocketCopy::Tcp(_, tcp) => tcp.before_connect(&socket)?,
-                SocketCopy::Udp(_, buffer_bytes) => datagrams::prepare(&socket, buffer_bytes / 2),
-                SocketCopy::Closed(_) => {}
-            }
-            bind(&socket, &local)?;
-            connect(&socket, &peer)?;
-            if let SocketCopy::Tcp(_, tcp) = self {
-                tcp.after_connect(&socket, attached)?;
-            }
-            Ok(socket)
-        };
-        restore().map_err(|error: io::Error| {
-            let hint = match error.kind() {
-                io::ErrorKind::AddrNotAvailable => {
-                    "; its ports are probably in TIME_WAIT there, try again in a minute"
-                }
-                _ => "",
-            };
-            let text = format!("cannot restore {local} to {peer}: {error}{hint}");
-            io::Error::new(error.kind(), text)
-        })
+        let socket = open(local.ip(), kind)?;
+        match self {
+            SocketCopy::Tcp(_, tcp) => tcp.before_connect(&socket)?,
+            SocketCopy::Udp(_, buffer_bytes) => datagrams::prepare(&socket, buffer_bytes / 2),
+            SocketCopy::Closed(_) => {}
+        }
+        bind(&socket, &local)?;
+        connect(&socket, &peer)?;
+        if let SocketCopy::Tcp(_, tcp) = self {
+            tcp.after_connect(&socket, attached)?;
+        }
+        Ok(socket)
     }
 
     /// The first step of the start, while incoming packets are still blocked. The peer may have
@@ -450,6 +442,9 @@ impl TcpCopy {
             unacknowledged,
             send_bytes,
         )?;
+        // Linux 6.1 raises this only when the buffer grows, and that one may be at its limit.
+        let clamp = self.window_clamp.unwrap_or((receive_bytes / 2) as c_int);
+        set_tcp(socket, libc::TCP_WINDOW_CLAMP, clamp.max(1))?;
         // The kernel adjusts the sizes again. An older one keeps them.
         let _ = set_int(socket, SOL_SOCKET, SO_BUF_LOCK, 0);
         let mut options = PLAIN_OPTIONS.into_iter().zip(self.plain_options);

@@ -147,6 +147,7 @@ impl Statistics {
             "warnings about names",
         ));
         warnings.extend(generation.warnings());
+        warnings.extend(self.evacuation.warnings());
         let last_problems = self.reloads().last_problems.clone();
         if let Some(first) = last_problems.first() {
             let more = match last_problems.len() {

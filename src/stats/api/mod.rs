@@ -33,6 +33,7 @@ use serde::Serialize;
 
 use super::response::Response;
 use crate::config::KeyType;
+use crate::evacuation::Notices;
 use crate::health::HealthView;
 use crate::stick_table::{TableReader, save};
 use crate::util::clock::Clock;
@@ -75,6 +76,7 @@ pub struct Statistics {
     recent_problems: Mutex<RecentProblems>,
     is_rejoining: AtomicBool,
     readiness: Mutex<Readiness>,
+    pub(crate) evacuation: Arc<Notices>,
     last_stick_expiries: Mutex<LastStickExpiries>,
 }
 
@@ -90,6 +92,7 @@ impl Statistics {
             recent_problems: Mutex::default(),
             is_rejoining: AtomicBool::new(false),
             readiness: Mutex::default(),
+            evacuation: Arc::default(),
             last_stick_expiries: Mutex::default(),
         }
     }

@@ -139,10 +139,22 @@ impl Statistics {
         }
         let (not_ready, offer) = readiness.history.decide(&facts, now);
         self.sources.health.set_offer(offer);
+        let better = match &not_ready {
+            Some(NotReady::Better(node, _)) => {
+                peer_hosts(&self.sources.proxy.in_force().config.peers).remove(node)
+            }
+            _ => None,
+        };
+        let not_ready = if self.evacuation.must_leave_for(better) {
+            None
+        } else {
+            not_ready
+        };
         let ready = Ready {
             ready: not_ready.is_none(),
             reasons: not_ready.map_or_else(Vec::new, |why| self.explain(why)),
         };
+        self.evacuation.note_ready(&ready.reasons);
         if !facts.is_stopping {
             readiness.record(&ready.reasons);
         }
