@@ -236,10 +236,23 @@ impl GroupSettings {
     }
 
     /// A check that notices a break of a server that is no longer listed, whatever checks the file has. It asks
-    /// one port, as others may be closed at times.
+    /// one port, as others may be closed at times: one that a check names, or else the first.
     pub fn watch_check(&self) -> Option<HealthCheck> {
         if !matches!(self.presence(), Presence::Last | Presence::Left) {
             return None;
+        }
+        let is_target = |protocol, port| {
+            self.targets_of(protocol)
+                .values()
+                .any(|it| it.port() == Some(port))
+        };
+        let mut checked = self
+            .healthchecks
+            .iter()
+            .filter_map(|it| Some((it.protocol, it.port?)));
+        if let Some((protocol, port)) = checked.find(|&(protocol, port)| is_target(protocol, port))
+        {
+            return Some(HealthCheck::watching(protocol, port));
         }
         let singles = Protocol::ALL.map(|it| (it, self.service.single_ports_of(it).first()));
         let of_ranges = Protocol::ALL.map(|it| (it, self.service.ports_of(it).first()));

@@ -124,11 +124,14 @@ fn datagrams_without_key(table: &Table<'_>, config: &ServiceSettings, key: &Clie
              udp_ports, so that browsers use TCP, or give each site a service with its own bind_addr",
         );
     } else if has_such_datagrams && !key.has_address {
-        entry.warn(
+        let or = if *part == MessagePart::SipCallId && config.first_message_ports.is_none() {
+            ", or set first_message_ports if all ports get the key"
+        } else {
+            ""
+        };
+        entry.warn(format!(
             "datagrams without the key, such as RTP or RDP's, can reach another server than their call or \
-             connection; add \"address\" to the key, as in key = [\"address\", \"sip-call-id\"], or set \
-             first_message_ports if all ports get the key",
-        );
+             connection; add \"address\" to the key, as in key = [\"address\", …]{or}"));
     }
 }
 
@@ -213,7 +216,7 @@ fn limits(
     }
     if let Some(entry) = queue_timeout.or(top.get("expiration"))
         && has_queue
-        && !process.is_for_everybody
+        && !config.key.as_ref().is_some_and(ClientKey::is_everybody)
         && config.queue_timeout > config.expiration
     {
         entry.warn(format!(

@@ -130,6 +130,27 @@ impl Group {
         failed.filter(move |(port, ..)| !(has_single && self.is_in_range(*port)))
     }
 
+    /// Whether the server has failed a client at this port within this time, even if it works again.
+    pub(crate) fn has_had_break(
+        &self,
+        (protocol, port): (Protocol, Option<u16>),
+        within: Duration,
+        now: Millis,
+    ) -> bool {
+        let targets = self
+            .targets
+            .iter()
+            .filter(|(at, it)| at.protocol() == protocol && it.configured.port() == port);
+        let times = targets.map(|(_, it)| {
+            it.state
+                .failure
+                .get()
+                .map(|it| it.at)
+                .or(it.state.failure.recovered.get())
+        });
+        times.flatten().any(|at| now.since(at) < within)
+    }
+
     /// A client begins to connect.
     pub(crate) fn note_try(&self, target: &Target, now: Millis) {
         target.state.failure.note_try(now);

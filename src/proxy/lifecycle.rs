@@ -199,6 +199,7 @@ impl Proxy {
             udp: UdpSessions::default(),
             clients: ClientConnections::default(),
             client_rates: ClientRates::default(),
+            latest_calls: Default::default(),
             movable_sources: Default::default(),
             buffered: BufferedBytes::default(),
             counters: (0..parts.workers)

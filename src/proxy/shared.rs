@@ -21,6 +21,7 @@ use super::limits::buffered_bytes::BufferedBytes;
 use super::limits::client_connections::ClientConnections;
 use super::limits::client_rates::ClientRates;
 use super::limits::connections::Connections;
+use super::session::latest_calls::LatestCalls;
 use super::udp::UdpSessions;
 use super::worker::arena::SessionId;
 use super::worker::inbox::{Message, WorkerHandle};
@@ -37,6 +38,7 @@ pub struct Shared {
     pub udp: UdpSessions,
     pub clients: ClientConnections,
     pub client_rates: ClientRates,
+    pub latest_calls: LatestCalls,
     pub movable_sources: MovableSources,
     pub buffered: BufferedBytes,
     /// By worker.

@@ -23,6 +23,8 @@ use crate::util::clock::Millis;
 /// `max_connections` may be exceeded by one in so many, but at least by `MIN_EXCESS`.
 const EXCESS_PART: usize = 8;
 const MIN_EXCESS: usize = 16;
+/// A service is large if it has more than one in so many of `max_connections`.
+const LARGE_PART: usize = 3;
 /// The most sessions that a worker ends at one request.
 const MAX_ENDED: usize = 64;
 /// A connection counts as waiting after this long. All sessions are searched for such at most this often.
@@ -82,9 +84,8 @@ pub struct Demand {
 pub struct Shares {
     /// Those of this turn.
     demands: Vec<Demand>,
-    /// The connections of one service that waited for a server at the last search, the oldest last.
-    waiting: Vec<SessionId>,
-    searched: Option<(ServiceId, Millis)>,
+    /// When each service was last searched for connections that wait for a server, and those, the oldest last.
+    waiting: BTreeMap<ServiceId, (Millis, Vec<SessionId>)>,
     /// The services whose new connections wait for a larger one to give way.
     held_up_since: BTreeMap<ServiceId, Millis>,
 }
@@ -153,8 +154,12 @@ pub fn enter(sessions: &mut Sessions, cx: &mut Context, service: &Service) -> Re
         return entered;
     }
     let max = cx.shared.connections.max();
-    let most = take_from_largest(sessions, cx, service, Resource::Connections, max)
-        .ok_or(Full::Process)?;
+    let most = take_from_largest(sessions, cx, service, Resource::Connections, max);
+    // Connections outlive a service that a reload removes or renames.
+    let in_file = cx.generation.services.iter().map(|it| it.load.open()).sum();
+    let of_removed = Some(cx.shared.connections.open().saturating_sub(in_file))
+        .filter(|&it| it > service.load.open());
+    let most = most.max(of_removed).ok_or(Full::Process)?;
     // The smaller a service is, the further it may go. So a second flood leaves room for a third service, and
     // room that becomes free goes to the smallest.
     let beyond =
@@ -170,13 +175,37 @@ pub fn enter_tcp(sessions: &mut Sessions, cx: &mut Context, service: &Service) -
         cx.shares.held_up_since.remove(&id);
         return Ok(());
     };
-    let waits = full == Full::Process
-        && larger_service(cx, service, Resource::Connections).is_some()
-        && cx.now < *cx.shares.held_up_since.entry(id).or_insert(cx.now) + TIME_TO_GIVE_WAY;
-    if waits || !udp::free_connection(sessions, cx, id) {
-        return Err(full);
+    let is_shared = full == Full::Process && cx.generation.config.has_several_services();
+    let has_waited = is_shared
+        && *cx.shares.held_up_since.entry(id).or_insert(cx.now) + TIME_TO_GIVE_WAY <= cx.now;
+    let waits =
+        is_shared && !has_waited && larger_service(cx, service, Resource::Connections).is_some();
+    if !waits && udp::free_connection(sessions, cx, id) {
+        return enter(sessions, cx, service);
     }
-    enter(sessions, cx, service)
+    if has_waited && take_from_flood(sessions, cx, id) {
+        cx.shared.connections.count_existing(service);
+        return Ok(());
+    }
+    Err(full)
+}
+
+/// The largest service may have only connected clients. If `own` has nothing to give either, another large service
+/// loses a finished UDP session or a waiting connection.
+fn take_from_flood(sessions: &mut Sessions, cx: &mut Context, own: ServiceId) -> bool {
+    let (generation, large) = (
+        Rc::clone(&cx.generation),
+        cx.shared.connections.max() / LARGE_PART,
+    );
+    let mut others = generation
+        .services
+        .iter()
+        .filter(|it| it.config.id != own && it.load.open() > large);
+    others.any(|it| {
+        longest_waiting(sessions, cx, own).is_none()
+            && (udp::free_connection(sessions, cx, it.config.id)
+                || reset_waiting(sessions, cx, it.config.id))
+    })
 }
 
 /// At the end of a turn: passes on what this worker could not do itself.
@@ -206,25 +235,28 @@ fn end_one(sessions: &mut Sessions, cx: &mut Context, demand: Demand) -> bool {
 
 /// Resets the connection of a service that has waited longest for a server.
 fn reset_waiting(sessions: &mut Sessions, cx: &mut Context, service: ServiceId) -> bool {
-    let is_fresh = cx
-        .shares
-        .searched
-        .is_some_and(|(of, at)| of == service && cx.now < at + SEARCH_INTERVAL);
-    if !is_fresh {
+    longest_waiting(sessions, cx, service)
+        .is_some_and(|id| sessions.step_tcp(cx, id, Session::give_way).is_none())
+}
+
+fn longest_waiting(sessions: &Sessions, cx: &mut Context, service: ServiceId) -> Option<SessionId> {
+    let now = cx.now;
+    cx.shares
+        .waiting
+        .retain(|_, (at, _)| now < *at + SEARCH_INTERVAL);
+    let (_, waiting) = cx.shares.waiting.entry(service).or_insert_with(|| {
         let waiting = sessions.starting_at(0).filter(|(_, it)| {
             it.awaits_server()
                 && it.service().config.id == service
-                && it.accepted() + SEARCH_INTERVAL <= cx.now
+                && it.accepted() + SEARCH_INTERVAL <= now
         });
         let mut waiting = Vec::from_iter(waiting);
         waiting.sort_by_key(|(_, it)| Reverse(it.accepted()));
-        cx.shares.waiting = waiting.into_iter().map(|(id, _)| id).collect();
-        cx.shares.searched = Some((service, cx.now));
-    }
-    while let Some(id) = cx.shares.waiting.pop() {
-        if sessions.get(id).is_some_and(|it| it.awaits_server()) {
-            return sessions.step_tcp(cx, id, Session::give_way).is_none();
-        }
-    }
-    false
+        (now, waiting.into_iter().map(|(id, _)| id).collect())
+    });
+    while waiting
+        .pop_if(|id| !sessions.get(*id).is_some_and(|it| it.awaits_server()))
+        .is_some()
+    {}
+    waiting.last().copied()
 }

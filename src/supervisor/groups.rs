@@ -44,10 +44,10 @@ pub(crate) trait Process {
     ) -> Result<(), String>;
     /// As [`Statuses::report_change`](crate::proxy::Statuses::report_change).
     fn report_change(&self, group: GroupId, cause: &str, level: Level);
-    /// What a name of `discover` lists. `None` if there has been no answer.
+    /// What a name of `discover` lists. `None` while there are no answers.
     fn listing(&self, host: &str) -> Option<Vec<IpAddr>>;
 
-    /// Whether a group whose address is no longer listed has just failed a check.
+    /// Whether a group whose address is no longer listed has just failed a check or a client.
     fn has_failed(&self, group: &Group) -> bool;
     fn now(&self) -> Millis;
 }

@@ -12,7 +12,7 @@ use crate::config::{GroupId, ProcessSettings};
 use crate::groups::saved_groups::GroupUpdate;
 use crate::groups::{Group, Groups};
 use crate::health::Health;
-use crate::net::resolve::Resolver;
+use crate::net::resolve::{DISCOVERY_INTERVAL, Resolver};
 use crate::proxy::generation::Generation;
 use crate::proxy::{self, Proxy};
 use crate::util::clock::{Clock, Millis};
@@ -68,10 +68,11 @@ impl Process for RunningProcess<'_> {
     }
 
     fn has_failed(&self, group: &Group) -> bool {
-        group
-            .settings
-            .watch_check()
-            .is_some_and(|it| self.health.has_failed(group.id, &it))
+        group.settings.watch_check().is_some_and(|it| {
+            // The break may have been over before the look-up.
+            self.health.has_failed(group.id, &it)
+                || group.has_had_break((it.protocol, it.port), DISCOVERY_INTERVAL, self.now())
+        })
     }
 
     fn now(&self) -> Millis {

@@ -247,3 +247,22 @@ fn datagrams_without_a_key_follow_the_latest_real_key_of_their_address() {
         assert_eq!(distinct(used), ["a", "b", "c"], "{part}");
     }
 }
+
+#[test]
+fn the_media_of_a_call_that_a_server_begins_reach_that_server() {
+    let scene = start("['address', 'sip-call-id']");
+    let servers = [0, 1, 2].map(|it| UdpServer::start("", scene.block.backend(it), &[5280]));
+    let [phone, media] =
+        [(); 2].map(|()| UdpClient::new(scene.block.client(0), scene.block.listener(5280)));
+    let send = |socket: &UdpClient, message: &[u8]| {
+        socket.send(message);
+        socket.receive();
+        servers.iter().position(|it| it.count(message) > 0).unwrap()
+    };
+    let registrar = send(&phone, &request("REGISTER", "registration"));
+    assert_ne!(send(&phone, &sip("outgoing")), registrar);
+    servers[registrar].send_to(&sip("incoming"), servers[registrar].senders()[0]);
+    phone.receive();
+    assert_ne!(send(&phone, &request("PUBLISH", "presence")), registrar);
+    assert_eq!(send(&media, b"\x80 sound"), registrar);
+}

@@ -276,16 +276,31 @@ fn the_total_of_a_service_counts_for_all_its_servers_and_for_no_other_service() 
     assert_eq!(client::read_line(&fourth).unwrap(), first.0);
 }
 
+const TWO_SIZES: &str = "expiration = 60\nmax_connections = 20\nudp_timeout = '1h'
+    services.large = { ports = 5280, servers = '$a' }
+    services.small = { ports = 5281, udp_ports = 5281, servers = '$b' }";
+
+#[test]
+fn finished_queries_of_another_service_do_not_keep_the_largest_at_half_the_limit() {
+    let scene = Scene::start(&TWO_SIZES.replace("= 20", "= 120"));
+    let _server = UdpServer::start("b", scene.block.backend(1), &[5281]);
+    let _open = Vec::from_iter((0..62).map(|_| scene.open(0, 5280, b"")));
+    for client in 0..100 {
+        UdpClient::new(scene.block.client(client), scene.block.listener(5281)).ask();
+    }
+    let more = Vec::from_iter((0..8).map(|_| scene.open(0, 5280, b"")));
+    assert!(more.iter().all(|it| it.0 == "a"));
+}
+
 #[test]
 fn connected_clients_of_the_largest_service_are_not_cut_and_keep_nobody_out() {
-    let scene = Scene::start(
-        "expiration = 60\nmax_connections = 20\nservices.large = { ports = 5280, servers = '$a' }
-         services.small = { ports = 5281, servers = '$b' }",
-    );
+    let mut scene = Scene::start(TWO_SIZES);
     let large = Vec::from_iter((0..20).map(|_| scene.open(0, 5280, b"").1));
     let one_more = connect(&scene, 5280);
     let small = Vec::from_iter((0..5).map(|_| scene.open(0, 5281, b"").1));
     client::expect_silence(&one_more);
+    scene.reload(&TWO_SIZES.replace("large", "renamed"));
+    assert_eq!(scene.ask(0, 5281), "b");
     for stream in large.iter().chain(&small) {
         client::exchange(stream, b"still there").unwrap();
     }

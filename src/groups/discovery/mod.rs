@@ -13,7 +13,7 @@
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
 
@@ -31,7 +31,7 @@ const WARNING_LASTS: Duration = Duration::from_secs(60);
 /// An address of one service.
 pub(crate) type Server = (ServiceId, IpAddr);
 
-/// What a name lists, by the last answer. `None` if there has been no answer.
+/// What a name lists, by the last answer. `None` while there are no answers.
 pub(crate) type Listing<'a> = &'a dyn Fn(&str) -> Option<Vec<IpAddr>>;
 
 /// The discovered addresses of all services.
@@ -40,6 +40,8 @@ pub(crate) struct Discovery {
     servers: BTreeMap<Server, State>,
     /// When a service last lost a departed address with clients, for lack of room.
     crowded_at: BTreeMap<ServiceId, Millis>,
+    /// This node gets no answers for them. It goes by what the other nodes list, and lists nothing itself.
+    unanswered: BTreeSet<ServiceId>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -117,8 +119,17 @@ impl Discovery {
         self.servers
             .retain(|(service, _), _| names.contains_key(service));
         let known = self.servers.len();
+        self.unanswered.clear();
         for (&service, name) in &names {
-            if let Some(answer) = (sight.listing)(name) {
+            let answer = (sight.listing)(name).or_else(|| {
+                self.unanswered.insert(service);
+                let listed = sight
+                    .of_others
+                    .iter()
+                    .filter(|&(it, &is_listed)| it.0 == service && is_listed);
+                Some(Vec::from_iter(listed.map(|(it, _)| it.1))).filter(|it| !it.is_empty())
+            });
+            if let Some(answer) = answer {
                 self.take_answer(service, &answer);
             }
         }
@@ -228,6 +239,11 @@ impl Discovery {
                     "in the last minute, addresses that had left {name} lost their clients early: {limit}"
                 ));
             }
+            if self.unanswered.contains(&service.id) && own.clone().next().is_some() {
+                warn(format!(
+                    "the name server does not answer for {name}; its addresses may be out of date"
+                ));
+            }
             if own.any(|(_, it)| it.presence == Presence::Last) {
                 warn(format!(
                     "{name} has no addresses; its last ones are used until they fail"
@@ -247,6 +263,7 @@ impl Discovery {
         self.servers
             .get(&server)
             .is_some_and(|it| it.own < Presence::Left)
+            && !self.unanswered.contains(&server.0)
     }
 
     fn groups(&self) -> impl Iterator<Item = (ServiceId, IpAddr, Presence)> + '_ {

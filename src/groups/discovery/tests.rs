@@ -162,3 +162,15 @@ fn at_the_limit_departed_addresses_give_way_and_then_the_largest_service() {
         "{warning}"
     );
 }
+
+#[test]
+fn a_node_without_answers_follows_the_others_and_holds_no_address_for_them() {
+    let mut node = Node::default();
+    node.at(1, Some(&[1, 2]));
+    assert_eq!(node.at(2, None), [(1, Listed), (2, Listed)]);
+    assert!(!node.discovery.is_listed((ServiceId::UNNAMED, ip(1))));
+    node.others = vec![(2, true), (3, true)];
+    assert_eq!(node.at(3, None), [(1, Left), (2, Listed), (3, Listed)]);
+    node.others.clear();
+    assert_eq!(node.at(99, None), [(2, Listed), (3, Listed)]);
+}

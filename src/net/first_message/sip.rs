@@ -8,7 +8,7 @@ pub(crate) enum Message {
     /// It begins one, or shows that there is one.
     Begins,
     CallAnswered,
-    CallFailed,
+    Rejected,
     Bye,
     /// A request outside of any dialog, as phones send to keep a NAT open.
     KeepAlive,
@@ -17,7 +17,8 @@ pub(crate) enum Message {
 
 pub(crate) fn classify(message: &[u8]) -> Message {
     let mut words = message.trim_ascii_start().split(|&byte| byte == b' ');
-    let is_about_call = || header(message, &[b"CSeq"]).is_ok_and(|it| it.ends_with(b"INVITE"));
+    let answers =
+        |method: &str| header(message, &[b"CSeq"]).is_ok_and(|it| it.ends_with(method.as_bytes()));
     let is_in_dialog = || {
         header(message, &[b"To", b"t"])
             .is_ok_and(|to| to.windows(4).any(|it| it.eq_ignore_ascii_case(b"tag=")))
@@ -31,8 +32,14 @@ pub(crate) fn classify(message: &[u8]) -> Message {
         }
         (b"BYE", _) => Message::Bye,
         (b"OPTIONS" | b"NOTIFY" | b"PING", _) if !is_in_dialog() => Message::KeepAlive,
-        (b"SIP/2.0", [b'2', ..]) if is_about_call() => Message::CallAnswered,
-        (b"SIP/2.0", [b'3'..=b'6', ..]) if is_about_call() => Message::CallFailed,
+        (b"SIP/2.0", [b'2', ..]) if answers("INVITE") => Message::CallAnswered,
+        (b"SIP/2.0", [b'3'..=b'6', ..])
+            if ["INVITE", "REGISTER", "SUBSCRIBE", "REFER"]
+                .into_iter()
+                .any(answers) =>
+        {
+            Message::Rejected
+        }
         _ => Message::Other,
     }
 }

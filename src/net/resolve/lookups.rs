@@ -139,6 +139,7 @@ impl Shared {
                 Err(error) if error.kind() == ErrorKind::NotFound => {
                     entry.listing = Some(Vec::new())
                 }
+                Err(_) if entry.failed_before => entry.listing = None,
                 Err(_) => {}
             }
         }

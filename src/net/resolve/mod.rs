@@ -47,7 +47,7 @@ const MAX_ADDRESSES: usize = 64;
 
 /// The same for a name whose addresses are servers of their own, and the time between its look-ups.
 const MAX_DISCOVERED: usize = 1_024;
-const DISCOVERY_INTERVAL: Duration = Duration::from_secs(5);
+pub(crate) const DISCOVERY_INTERVAL: Duration = Duration::from_secs(5);
 
 /// What a name is used for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -242,7 +242,7 @@ impl Resolver {
             .push(ip);
     }
 
-    /// What a name with [`Use::Changing`] lists, by the last answer. `None` if there has been no answer.
+    /// What a name with [`Use::Changing`] lists, by the last answer. `None` while there are no answers.
     pub(crate) fn listing(&self, host: &str) -> Option<Vec<IpAddr>> {
         self.shared.table().entries.get(host)?.listing.clone()
     }

@@ -3,9 +3,12 @@
 //! An answer that lacks a known address is not believed at once: the name is asked again. The address has left
 //! when so many answers have lacked it that chance is no explanation. For a name that always lists everything,
 //! that takes a fraction of a second.
+//!
+//! A cache repeats one answer, so asking again shows nothing. That is noticed when addresses that seemed to have
+//! left take the place of others. From then on, each new answer counts once.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::{self, ErrorKind};
+use std::io;
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
@@ -14,6 +17,41 @@ const ENOUGH_MISSES: f64 = 20.0;
 /// Limits of one round of questions. A large pool needs several rounds to lose an address.
 const MAX_QUESTIONS: usize = 64;
 const MAX_TIME: Duration = Duration::from_secs(2);
+/// An answer that stays the same for so many rounds is whole.
+const CACHE_ROUNDS: u32 = 15;
+
+/// The first answers of the last rounds, while they have one size.
+#[derive(Clone, Debug, Default)]
+struct History {
+    last: BTreeSet<IpAddr>,
+    earlier: BTreeSet<IpAddr>,
+    repeats: u32,
+    has_turns: bool,
+}
+
+impl History {
+    /// Returns whether addresses take turns. A name that moves as a whole and back does not count.
+    fn add(&mut self, answer: &BTreeSet<IpAddr>) -> bool {
+        self.repeats = if *answer == self.last {
+            self.repeats + 1
+        } else {
+            0
+        };
+        if answer.len() != self.last.len()
+            || self.repeats == CACHE_ROUNDS
+            || self.earlier.len() > super::MAX_DISCOVERED
+        {
+            *self = History::default();
+        }
+        self.has_turns |= !answer.is_disjoint(&self.last)
+            && answer
+                .difference(&self.last)
+                .any(|it| self.earlier.contains(it));
+        self.earlier
+            .extend(std::mem::replace(&mut self.last, answer.clone()));
+        self.has_turns
+    }
+}
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Pool {
@@ -21,13 +59,16 @@ pub(super) struct Pool {
     misses: BTreeMap<IpAddr, f64>,
     /// Answers have lately differed within one round.
     varies: bool,
+    /// They have once changed more often than a cache would allow.
+    is_uncached: bool,
+    history: History,
 }
 
 impl Pool {
     pub fn of(addresses: &[IpAddr]) -> Pool {
         Pool {
             misses: addresses.iter().map(|&ip| (ip, 0.0)).collect(),
-            varies: false,
+            ..Pool::default()
         }
     }
 
@@ -45,13 +86,10 @@ impl Pool {
         mut ask: impl FnMut(&[IpAddr]) -> io::Result<Vec<IpAddr>>,
     ) -> io::Result<Vec<IpAddr>> {
         let known = Vec::from_iter(self.misses.keys().copied());
-        let mut listed = ask(&known).inspect_err(|error| {
-            if error.kind() == ErrorKind::NotFound {
-                self.misses.clear();
-            }
-        })?;
+        let mut listed = ask(&known)?;
         let first = BTreeSet::from_iter(listed.iter().copied());
-        let (mut seen, mut answers, mut differs, mut has_failed) = (first.clone(), 1, false, false);
+        let (mut seen, mut answers, mut changes, mut has_failed) = (first.clone(), 1, 0, false);
+        let mut previous = first.clone();
         while known.iter().any(|it| !seen.contains(it))
             && answers < MAX_QUESTIONS
             && Instant::now() < deadline
@@ -60,11 +98,17 @@ impl Pool {
                 has_failed = true;
                 break;
             };
-            differs |= answer != first;
-            seen.extend(answer);
+            changes += usize::from(answer != previous);
+            seen.extend(&answer);
+            previous = answer;
             answers += 1;
         }
-        self.varies = differs || (self.varies && answers < MAX_QUESTIONS);
+        let has_turns = self.history.add(&first);
+        self.is_uncached |= changes > 4;
+        self.varies = changes > 0 || (self.varies && answers < MAX_QUESTIONS);
+        if has_turns && !self.is_uncached {
+            (self.varies, answers) = (true, changes + usize::from(self.history.repeats == 0));
+        }
         let has_moved = known.iter().all(|it| !seen.contains(it));
         self.misses.extend(seen.iter().map(|&ip| (ip, 0.0)));
         let size = if has_moved {
@@ -93,6 +137,7 @@ impl Pool {
 
 #[cfg(test)]
 mod tests {
+    use std::io::ErrorKind;
     use std::ops::Range;
 
     use tcpffee_test_support::rng::Rng;
@@ -138,6 +183,21 @@ mod tests {
             assert_eq!(before, all(1..servers));
             assert_eq!(round(&mut pool, rng, 200..201, 1), all(200..201));
         }
+    }
+
+    #[test]
+    fn a_cache_of_partial_answers_is_noticed_and_an_empty_answer_forgets_nothing() {
+        let mut pool = Pool::default();
+        let mut round = |servers: Range<u8>| {
+            assert!(pool.refresh(|_| Err(ErrorKind::NotFound.into())).is_err());
+            pool.refresh(|_| Ok(all(servers.clone()))).unwrap().len()
+        };
+        assert_eq!(
+            [0..3, 1..4, 0..3, 3..6, 3..6, 2..5].map(&mut round),
+            [3, 3, 4, 6, 6, 6]
+        );
+        assert_eq!((0..CACHE_ROUNDS).map(|_| round(2..5)).min(), Some(3));
+        assert_eq!([7..8, 8..9, 7..8].map(round), [1; 3]);
     }
 
     #[test]

@@ -46,11 +46,17 @@ impl<T: Transport> Session<T> {
         if !has_message || ports.as_ref().is_none_or(|it| it.contains(&self.port)) {
             return has_message;
         }
-        self.follow_latest_key();
+        self.follow_latest_key(cx);
         false
     }
 
-    fn follow_latest_key(&mut self) {
+    fn follow_latest_key(&mut self, cx: &Context) {
+        if self.key_rule(cx).message == Some(MessagePart::SipCallId)
+            && let Some(key) = cx.shared.latest_calls.key_of(self.key().ip, cx.now)
+        {
+            self.message_key = key;
+            return;
+        }
         self.message_key = match std::mem::replace(&mut self.message_key, MessageKey::None) {
             MessageKey::InService(key) => MessageKey::LatestInService(key),
             _ => MessageKey::Latest,
@@ -70,7 +76,7 @@ impl<T: Transport> Session<T> {
             || (*part == MessagePart::SipCallId && sip::classify(datagram) == Message::KeepAlive);
         let follows_address = has_no_key && self.config().sticky && self.key_rule(cx).has_address;
         if follows_address && cx.shared.sticks.knows_address(self.key().ip) {
-            self.follow_latest_key();
+            self.follow_latest_key(cx);
         } else if !follows_address || found.is_err() {
             self.take_key(cx, found);
         }

@@ -16,6 +16,7 @@ mod describe; // what operators see
 mod failover;
 mod guard; // whether a connected session may go on
 mod key; // what identifies the client
+pub(super) mod latest_calls; // which SIP call the media of an address follow
 mod route;
 mod slots;
 

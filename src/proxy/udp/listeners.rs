@@ -218,8 +218,8 @@ impl Listeners {
 fn note_sip(sessions: &mut Sessions, cx: &mut Context, ends: Ends, message: &[u8]) {
     cx.udp_table.note_sender(ends.flow(), cx.now);
     if let Some(id) = cx.udp_table.find(ends.flow()) {
-        sessions.step_udp(cx, id, |it, _| {
-            it.follow_dialog(ends.tag, message);
+        sessions.step_udp(cx, id, |it, cx| {
+            it.follow_dialog(cx, ends.tag, message);
             Ok(())
         });
     }

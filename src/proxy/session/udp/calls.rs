@@ -39,7 +39,7 @@ impl Dialog {
         match (self, message) {
             (_, Message::Begins) if !is_own => Dialog::Shared,
             _ if !is_own || self == Dialog::Shared => self,
-            (_, Message::Bye) | (Dialog::Begun, Message::CallFailed) => Dialog::None,
+            (_, Message::Bye) | (Dialog::Begun, Message::Rejected) => Dialog::None,
             (_, Message::CallAnswered) => Dialog::Answered,
             (Dialog::None, Message::Begins) => Dialog::Begun,
             _ => self,
@@ -49,9 +49,17 @@ impl Dialog {
 
 impl Session<Udp> {
     /// A SIP message with this tag has passed, in either direction.
-    pub fn follow_dialog(&mut self, tag: Tag, message: &[u8]) {
+    pub fn follow_dialog(&mut self, cx: &Context, tag: Tag, message: &[u8]) {
+        let kind = sip::classify(message);
+        if (kind == Message::CallAnswered || message.starts_with(b"INVITE "))
+            && self.key_rule(cx).has_address
+        {
+            cx.shared
+                .latest_calls
+                .note(self.key().ip, self.message_key.clone(), cx.now);
+        }
         let own = &mut self.transport;
-        own.dialog = own.dialog.after(sip::classify(message), tag == own.tag);
+        own.dialog = own.dialog.after(kind, tag == own.tag);
     }
 
     /// From when `udp_timeout` counts.
@@ -78,7 +86,7 @@ impl Session<Udp> {
         }
         for datagram in datagrams {
             let tag = Tag::of(&MessagePart::SipCallId, datagram.bytes);
-            self.follow_dialog(tag, datagram.bytes);
+            self.follow_dialog(cx, tag, datagram.bytes);
             if tag == self.transport.tag || tag == Tag::default() {
                 continue;
             }
@@ -108,6 +116,7 @@ fn a_dialog_lasts_from_its_first_request_to_its_end() {
     for (messages, is_kept) in [
         ("REGISTER 401/REGISTER REGISTER 200/REGISTER", true),
         ("OPTIONS 200/OPTIONS", false),
+        ("REGISTER 403/REGISTER", false),
         ("INVITE 407/INVITE ACK INVITE 180/INVITE", true),
         ("INVITE 486/INVITE ACK", false),
         ("INVITE 200/INVITE ACK INVITE 491/INVITE ACK OPTIONS", true),
