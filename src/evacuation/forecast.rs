@@ -62,6 +62,7 @@ impl Shared {
         };
         let ready = self.notices.state().ready.clone();
         let delay = match ready {
+            _ if !self.proxy.is_accepting() => Some("it is stopping".to_owned()),
             _ if !self.await_agreed_table(Duration::ZERO) => {
                 Some("no leader of the cluster answers it".to_owned())
             }

@@ -215,9 +215,7 @@ impl Shared {
         if self.addresses.is_empty() {
             return Err("it has no movable_addresses".to_owned());
         }
-        if !self.proxy.is_accepting() {
-            return Err("it is stopping".to_owned());
-        }
+
         if offer.format != FORMAT {
             return Err(format!(
                 "its version reads the format {FORMAT}, not {}",

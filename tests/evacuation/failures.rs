@@ -10,22 +10,26 @@ use crate::support::{Proxy, eventually};
 
 impl Scene {
     /// A pair whose first node has the address.
-    fn by_hand() -> Scene {
+    pub(super) fn by_hand() -> Scene {
         let scene = Scene::new(2, "").start();
         scene.give_address(1);
         scene
     }
 
-    fn give_address(&self, node: usize) {
+    pub(super) fn give_address(&self, node: usize) {
         self.host(node)
             .ip(format!("address add {VIRTUAL_6}/64 dev eth0 nodad"));
         self.host(node)
             .ip(format!("address add {VIRTUAL}/24 dev eth0"));
+        self.forget_neighbours();
+    }
+
+    pub(super) fn forget_neighbours(&self) {
         self.cluster.network.clients.ip("neighbour flush dev eth0");
         self.cluster.network.servers.ip("neighbour flush dev eth0");
     }
 
-    fn take_address(&self, node: usize) {
+    pub(super) fn take_address(&self, node: usize) {
         self.host(node)
             .ip(format!("address delete {VIRTUAL_6}/64 dev eth0"));
         self.host(node)
@@ -39,7 +43,7 @@ impl Scene {
     }
 
     /// The same, until node 2 has all connections and waits for the address.
-    fn begin_until_standby(&self) -> JoinHandle<CommandOutput> {
+    pub(super) fn begin_until_standby(&self) -> JoinHandle<CommandOutput> {
         let command = self.begin();
         eventually("node 1 is on standby", || self.is_on_standby(1));
         command
@@ -116,6 +120,8 @@ fn a_failed_move_uses_up_no_timeout() {
     scene.change(|it| it.set("connect_timeout", 3));
     let scene = scene.start();
     scene.give_address(1);
+expect(&scene.begin().join().unwrap(), 1, "keepalived has to track"); // the next one need not wait for node 2
+scene.wait_tidy();
     // The server's answers get lost, so the connect is under way when the move begins.
     let servers = &scene.cluster.network.servers;
     servers.ip(format!("route add blackhole {VIRTUAL}"));

@@ -2,8 +2,10 @@
 
 mod failures; // with the test in keepalived's place, to stop at each step
 mod far; // a link with delay and loss
+mod foresight; // before a move, and after the return
 mod load; // connections in every state
 mod moves; // with keepalived
+pub(crate) mod networks; // firewalls, routes, active/active
 mod programs; // SSH and PostgreSQL
 mod speed;
 

@@ -7,17 +7,19 @@
 set -e
 base=$1 root=$2 kind=$3
 
-# What is written goes to memory.
-mount -t tmpfs tmpfs "$root"
-mkdir "$root/upper" "$root/work" "$root/merged"
-mount -t overlay overlay -o "lowerdir=$base,upperdir=$root/upper,workdir=$root/work" "$root/merged"
+# What is written goes to memory, and stays for the next boot.
+if [[ ! -e $root/merged ]]; then
+    mount -t tmpfs tmpfs "$root"
+    mkdir "$root/upper" "$root/work" "$root/merged"
+    mount -t overlay overlay -o "lowerdir=$base,upperdir=$root/upper,workdir=$root/work" "$root/merged"
+fi
 system=$root/merged
 
 # A control group of its own in both hierarchies that systemd 252 uses.
 for hierarchy in "cgroup2 unified" "cgroup systemd none,name=systemd"; do
     read -r type name options <<<"$hierarchy"
-    mkdir "$root/$name"
-    mount -t "$type" ${options:+-o "$options"} "$type" "$root/$name"
+    mkdir -p "$root/$name"
+    mountpoint -q "$root/$name" || mount -t "$type" ${options:+-o "$options"} "$type" "$root/$name"
     mkdir "$root/$name/tcpffee-test-$$"
     echo $$ >"$root/$name/tcpffee-test-$$/cgroup.procs"
 done

@@ -22,7 +22,7 @@ const ENVIRONMENT: [&str; 4] = [
 
 /// A running system. At drop all its processes are killed, and nothing is left behind.
 pub struct Machine {
-    host: Host,
+    pub host: Host,
     /// The id of its process 1, outside of its namespace.
     init: u32,
     unshare: Child,
@@ -75,7 +75,6 @@ impl Machine {
     }
 
     fn start(kind: &str) -> Machine {
-        let base = deb::base();
         let host = match Host::new() {
             Ok(host) => host,
             Err(reason) => {
@@ -86,23 +85,37 @@ impl Machine {
             .prefix("tcpffee-package-")
             .tempdir()
             .expect("a temporary directory can be made");
-        let mut command = Command::new(WITH_ITS_PARENT[0]);
-        command.args(&WITH_ITS_PARENT[1..]);
-        command.args(["bash", "-c", include_str!("boot.sh"), "boot.sh"]);
-        command.arg(base).arg(place.path()).arg(kind);
-        let log = tempfile::tempfile().expect("a temporary file can be made");
-        let written = log.try_clone().expect("a file can be shared");
-        command.stdin(Stdio::null()).stderr(written);
-        let unshare = host.run(move || command.spawn().expect("bash can be started"));
+        let (unshare, log) = boot(&host, place.path(), kind);
         let mut machine = Machine {
             host,
             init: 0,
             unshare,
             place,
         };
-        let children = format!("/proc/{0}/task/{0}/children", machine.unshare.id());
+        machine.await_init(log);
+        machine
+    }
+
+    /// Shuts systemd down, and boots the same files until the service runs. The network stays as it is.
+    pub fn reboot(&mut self) {
+        // As the first process it takes this for `poweroff`. `systemctl` would not see its end.
+        self.run("kill -s RTMIN+4 1");
+        eventually("the system is off", || {
+            self.unshare.try_wait().unwrap().is_some()
+        });
+        self.remove_groups();
+        let log;
+        (self.unshare, log) = boot(&self.host, self.place.path(), "init");
+        self.await_init(log);
+        eventually("the service is active", || {
+            self.run("systemctl is-active tcpffee").code == Some(0)
+        });
+    }
+
+    fn await_init(&mut self, log: File) {
+        let children = format!("/proc/{0}/task/{0}/children", self.unshare.id());
         let init = eventually_some("the system's first process runs", || {
-            let ended = machine.unshare.try_wait().expect("a child can be asked");
+            let ended = self.unshare.try_wait().expect("a child can be asked");
             if ended.is_some() {
                 return Some(None);
             }
@@ -114,7 +127,7 @@ impl Machine {
             is_up.then_some(Some(pid))
         });
         match init {
-            Some(init) => machine.init = init,
+            Some(init) => self.init = init,
             None => {
                 let errors = io::read_to_string(rewound(log)).unwrap_or_default();
                 crate::support::cannot_run(format_args!(
@@ -122,7 +135,6 @@ impl Machine {
                 ));
             }
         }
-        machine
     }
 
     /// Runs a command line in the system's shell.
@@ -268,6 +280,19 @@ impl Machine {
     }
 }
 
+/// Returns the parent of the first process, and its errors.
+fn boot(host: &Host, place: &Path, kind: &str) -> (Child, File) {
+    let mut command = Command::new(WITH_ITS_PARENT[0]);
+    command.args(&WITH_ITS_PARENT[1..]);
+    command.args(["bash", "-c", include_str!("boot.sh"), "boot.sh"]);
+    command.arg(deb::base()).arg(place).arg(kind);
+    let log = tempfile::tempfile().expect("a temporary file can be made");
+    let written = log.try_clone().expect("a file can be shared");
+    command.stdin(Stdio::null()).stderr(written);
+    let unshare = host.run(move || command.spawn().expect("bash can be started"));
+    (unshare, log)
+}
+
 fn rewound(mut file: File) -> File {
     let _ = file.rewind();
     file
@@ -290,6 +315,12 @@ impl Drop for Machine {
         }
         let _ = self.unshare.kill();
         let _ = self.unshare.wait();
+        self.remove_groups();
+    }
+}
+
+impl Machine {
+    fn remove_groups(&self) {
         // Its groups are named after the first process of all, which became `unshare`.
         let name = format!("tcpffee-test-{}", self.unshare.id());
         let root = self.place.path().to_owned();
