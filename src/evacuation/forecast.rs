@@ -24,6 +24,7 @@ const READY_FOR: Duration = Duration::from_secs(3);
 const JOINS_WITHIN: Duration = Duration::from_secs(30);
 const STARTS_WITHIN: Duration = Duration::from_secs(5);
 
+const STOPPING: &str = "it is stopping";
 pub(super) const CANNOT_STAND_ASIDE: &str =
     "it has movable addresses of its own, and cannot stand aside";
 
@@ -62,14 +63,14 @@ impl Shared {
         };
         let ready = self.notices.state().ready.clone();
         let delay = match ready {
-            _ if !self.proxy.is_accepting() => Some("it is stopping".to_owned()),
+            _ if !self.proxy.is_accepting() => Some(STOPPING.to_owned()),
             _ if !self.await_agreed_table(Duration::ZERO) => {
                 Some("no leader of the cluster answers it".to_owned())
             }
             _ if self.standby.is_on() => Some("it stands aside".to_owned()),
             _ if offer.is_none() => None,
             Some(Ok(since)) if since.elapsed() >= READY_FOR => None,
-            Some(Err(reason)) => Some(format!("it is not ready: {reason}")),
+            Some(Err(reason)) => Some(format!("it is not ready, and says: {reason}")),
             _ => Some("it has only just become ready".to_owned()),
         };
         Condition {
@@ -166,6 +167,7 @@ impl Forecast {
             .err()
             .filter(|_| self.own.fault.is_none() && !self.own.held.is_empty())?;
         let limits = self.proxies(to).filter_map(|(_, answer)| match answer {
+            Ok(it) if it.delay.as_deref() == Some(STOPPING) => Some(STARTS_WITHIN),
             Ok(it) => (it.fault.is_none() && (it.delay.is_some() || self.own.delay.is_some()))
                 .then_some(JOINS_WITHIN),
             Err(error) => (error.kind() == ErrorKind::ConnectionRefused || is_closed(error))
@@ -236,7 +238,11 @@ impl Evacuation {
             "could not move, and would end",
             "could not move, and would stay here",
         );
-        lines.extend(routes::warning(shared).map(|it| format!("warning: {it}")));
+        lines.extend(
+            routes::warnings(shared)
+                .iter()
+                .map(|it| format!("warning: {it}")),
+        );
         lines.extend(forecast.majority_warning(shared));
         if forecast.own.held.is_empty() {
             lines.extend(forecast.faults().iter().map(|it| format!("warning: {it}")));

@@ -119,7 +119,10 @@ impl Evacuation {
             ));
         }
         let mut peers = Vec::from_iter(forecast.others.iter().map(|(peer, _)| peer.clone()));
-        if let Ok(best) = forecast.receiver(to) {
+        // If there is a choice, it is worth a closer look.
+        if peers.iter().filter(|it| it.is_candidate(to)).count() > 1
+            && let Ok(best) = self.shared.forecast(0, true).receiver(to)
+        {
             peers.sort_by_key(|it| it.address != best.address);
         }
         let mut candidates = peers.iter().filter(|it| it.is_candidate(to));

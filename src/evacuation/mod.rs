@@ -154,23 +154,23 @@ impl Peer {
     }
 }
 
-/// Talks to these nodes at the same time.
-fn with_each<T: Send>(
-    peers: Vec<Peer>,
-    talk: impl Fn(&Peer) -> io::Result<T> + Sync,
-) -> Vec<(Peer, io::Result<T>)> {
+/// Talks to these hosts at the same time.
+fn with_each<H: Sync, T: Send>(
+    hosts: Vec<H>,
+    talk: impl Fn(&H) -> io::Result<T> + Sync,
+) -> Vec<(H, io::Result<T>)> {
     let answers: Vec<_> = std::thread::scope(|scope| {
         let threads = Vec::from_iter(
-            peers
+            hosts
                 .iter()
-                .map(|peer| std::thread::Builder::new().spawn_scoped(scope, || talk(peer))),
+                .map(|host| std::thread::Builder::new().spawn_scoped(scope, || talk(host))),
         );
         threads
             .into_iter()
             .map(|it| it?.join().expect("a panic ends the process"))
             .collect()
     });
-    peers.into_iter().zip(answers).collect()
+    hosts.into_iter().zip(answers).collect()
 }
 
 /// Those of the addresses that this machine has.
@@ -191,6 +191,7 @@ impl Evacuation {
         paths: [&Path; 2],
         cluster: Option<&Cluster>,
         notices: Arc<Notices>,
+        is_upgrade: bool,
     ) -> Evacuation {
         let config = &proxy.in_force().config;
         let addresses = config.movable_addresses.clone();
@@ -206,7 +207,7 @@ impl Evacuation {
                 paths,
                 !addresses.is_empty(),
                 config.is_witness,
-                !held_of(&addresses).is_empty(),
+                !is_upgrade && held_of(&addresses).is_empty(),
             ),
             coming: Mutex::new(addresses.clone()),
             proxy,
@@ -238,6 +239,11 @@ impl Evacuation {
     /// Whether this node has any of the addresses.
     pub fn has_addresses(&self) -> bool {
         !self.shared.held().is_empty()
+    }
+
+    /// While it is, no other node leaves the traffic to this one.
+    pub fn set_leaving(&self, is_leaving: bool) {
+        self.shared.notices.state().is_leaving = is_leaving;
     }
 
     /// This process ends, so the node must not have the addresses any more.

@@ -14,6 +14,9 @@ pub(super) struct State {
     pub warnings: Vec<String>,
     /// The last answer of the page `ready`: since when it is 200, or why it is not.
     pub ready: Option<Result<Instant, String>>,
+    /// A warning while the node stands aside after its start.
+    pub returning: Option<String>,
+    pub is_leaving: bool,
     pub has_addresses: bool,
     pub better_node: Option<BetterNode>,
 }
@@ -32,7 +35,17 @@ impl Notices {
     }
 
     pub fn warnings(&self) -> Vec<String> {
-        self.state().warnings.clone()
+        let state = self.state();
+        state
+            .warnings
+            .iter()
+            .chain(&state.returning)
+            .cloned()
+            .collect()
+    }
+
+    pub fn is_leaving(&self) -> bool {
+        self.state().is_leaving
     }
 
     /// Notes which node would serve better, if any. Returns whether this one has to stay ready until it has

@@ -24,6 +24,8 @@ const BUSY_TIMEOUT: Duration = Duration::from_millis(1_500);
 const SESSIONS_TIMEOUT: Duration = Duration::from_secs(12);
 /// How long the sockets wait for the address. The leaving node gives up earlier.
 const ADDRESS_TIMEOUT: Duration = Duration::from_secs(8);
+/// How long a node that cannot stand aside still waits for it after an `Abort`.
+const LATE_ADDRESS: Duration = Duration::from_secs(3);
 /// The longest time on standby for another node.
 const ASIDE_TIMEOUT: Duration = Duration::from_secs(60);
 /// If the leaving node is lost, the receiving one has so long to get the address.
@@ -101,12 +103,16 @@ impl Shared {
                 // If the address comes here late, its packets must not be answered with resets.
                 let coming = self.coming().clone();
                 let block = self.block.hold(&coming)?;
+                // The standby would take this node's own addresses too. So a late address would stay here.
+                let has_others = self.held().iter().any(|it| !coming.contains(it));
+                wait_until(LATE_ADDRESS, || {
+                    !has_others || self.decisions.is_decided(id)
+                });
                 if self.decisions.decide(id, false) {
                     drop(block);
                     return link.send(&FromOther::Running);
                 }
-                if self.held().iter().any(|it| !coming.contains(it)) {
-                    // The standby would take this node's own addresses too.
+                if has_others {
                     link.send(&FromOther::Aside)?;
                     return link.receive::<FromLeaving>(ASIDE_TIMEOUT).map(drop);
                 }

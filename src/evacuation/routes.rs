@@ -1,6 +1,6 @@
 //! Tries whether servers answer the movable addresses, for `net::movable_source`.
 //!
-//! A server notices a trial, so it gets one only if no address is known to fit, or if it is silent to clients.
+//! A server notices a trial, so it gets one only if it is used to health checks, or if there is a doubt.
 
 use std::collections::{BTreeMap, HashMap};
 use std::io::{self, ErrorKind};
@@ -9,8 +9,9 @@ use std::time::{Duration, Instant};
 
 use socket2::{Domain, Socket, Type};
 
-use super::Shared;
+use super::{Shared, with_each};
 use crate::net::bind_source::source_besides;
+use crate::net::movable_source::Place;
 use crate::net::sys;
 use crate::util::clock::Clock;
 use crate::util::counted;
@@ -18,27 +19,54 @@ use crate::util::counted;
 /// Long enough for one lost SYN.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(1_200);
 /// Between two trials of one server.
-const PAUSE: Duration = Duration::from_secs(30);
-/// No trial begins later in a round.
-const ROUND: Duration = Duration::from_secs(2);
+const PAUSE: Duration = Duration::from_secs(15);
+/// The most servers in one round.
+const AT_ONCE: usize = 32;
 
 /// When each server was last tried.
 #[derive(Debug, Default)]
 pub(super) struct Trials(HashMap<IpAddr, Instant>);
 
-/// One port of each server that clients of the `held` addresses can get, and whether it is silent to them.
-fn servers(shared: &Shared, held: &[IpAddr]) -> BTreeMap<IpAddr, (SocketAddr, bool)> {
+#[derive(Clone, Copy)]
+struct Server {
+    /// With one of its ports.
+    address: SocketAddr,
+    has_checks: bool,
+    fails_clients: bool,
+}
+
+/// What a connect has got, the worst first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Answer {
+    None,
+    Refusal,
+    Connection,
+}
+
+/// The servers that clients of the `held` addresses can get.
+fn servers(shared: &Shared, held: &[IpAddr]) -> BTreeMap<IpAddr, Server> {
     let (generation, mut servers) = (shared.proxy.in_force(), BTreeMap::new());
     let groups = generation.groups.iter();
     for group in groups.filter(|it| held.iter().any(|&ip| it.settings.service.covers(ip))) {
+        let server = |address, fails_clients| Server {
+            address,
+            has_checks: group.settings.has_deciding_check(),
+            fails_clients,
+        };
         for &address in group.targets().values().flat_map(|it| it.addresses()) {
-            servers.entry(address.ip()).or_insert((address, false));
+            servers
+                .entry(address.ip())
+                .or_insert_with(|| server(address, false));
         }
-        let silent = group.failed_targets().filter(|(.., it)| it.is_silence());
+        let ignoring = group
+            .targets()
+            .values()
+            .filter(|it| it.state.udp.ignores_all_since().is_some());
+        let failing = ignoring.chain(group.failed_targets().map(|it| it.1));
         servers.extend(
-            silent
-                .flat_map(|(_, it, _)| it.addresses())
-                .map(|&it| (it.ip(), (it, true))),
+            failing
+                .flat_map(|it| it.addresses())
+                .map(|&it| (it.ip(), server(it, true))),
         );
     }
     let own = sys::interface_addresses().unwrap_or_default();
@@ -46,80 +74,86 @@ fn servers(shared: &Shared, held: &[IpAddr]) -> BTreeMap<IpAddr, (SocketAddr, bo
     servers
 }
 
-fn has_source(shared: &Shared, held: &[IpAddr], server: SocketAddr) -> bool {
-    shared
-        .proxy
-        .movable_sources()
-        .choose(held.iter().copied(), server, Clock::start().now())
-        .is_some()
+/// That of the address from which the server gets its connections, if that is a movable one.
+fn place(shared: &Shared, server: &Server) -> Option<Place> {
+    let chosen = shared.proxy.movable_sources().choose(
+        shared.addresses.iter().copied(),
+        server.address,
+        Clock::start().now(),
+    );
+    chosen.map(|it| it.1)
 }
 
-/// Names the servers whose connections cannot move.
-pub(super) fn warning(shared: &Shared) -> Option<String> {
-    let held = shared.held();
-    let mut lacking = servers(shared, &held)
-        .into_values()
-        .filter(|it| !has_source(shared, &held, it.0));
-    let first = lacking.next()?.0.ip();
-    let more = match lacking.count() as u64 {
-        0 => String::new(),
-        count => format!(" and {}", counted(count, "other server")),
+/// Names the servers whose connections cannot move, or may break then.
+pub(super) fn warnings(shared: &Shared) -> Vec<String> {
+    let servers = servers(shared, &shared.held());
+    let with = |wanted| {
+        let mut found = servers.values().filter(|it| place(shared, it) == wanted);
+        let first = found.next()?.address.ip();
+        Some(match found.count() as u64 {
+            0 => first.to_string(),
+            count => format!("{first} and {}", counted(count, "other server")),
+        })
     };
-    Some(format!(
-        "no route from a movable address to {first}{more}, so those connections cannot move; add a virtual IP \
-         of the servers' network, or check their routes and firewalls"
-    ))
+    let remedy = "add a virtual IP of the servers' network to movable_addresses";
+    let without = with(None).map(|it| format!("no route from a movable address to {it}, so those connections cannot move; {remedy}, or check their firewalls"));
+    let doubtful = with(Some(Place::OtherNetwork)).map(|it| {
+        format!(
+            "connections to {it} hang after a move unless the servers' gateway moves too; {remedy}"
+        )
+    });
+    without.into_iter().chain(doubtful).collect()
 }
 
 impl Trials {
     pub fn run(&mut self, shared: &Shared) {
-        let (held, began) = (shared.held(), Instant::now());
+        let (held, sources) = (shared.held(), shared.proxy.movable_sources());
         let servers = servers(shared, &held);
         self.0.retain(|ip, _| servers.contains_key(ip));
         if !held.is_empty() {
-            shared
-                .proxy
-                .movable_sources()
-                .keep_servers(|ip| servers.contains_key(&ip));
+            sources.keep_servers(|ip| servers.contains_key(&ip));
         }
-        let doubtful = servers
-            .into_values()
-            .filter(|&(it, is_silent)| is_silent || !has_source(shared, &held, it));
-        let mut doubtful =
-            Vec::from_iter(doubtful.map(|(it, _)| (self.0.get(&it.ip()).copied(), it)));
-        doubtful.sort();
-        for (last, server) in doubtful {
-            if began.elapsed() > ROUND || last.is_some_and(|at| at.elapsed() < PAUSE) {
-                break;
-            }
-            self.0.insert(server.ip(), Instant::now());
+        let mut due = Vec::from_iter(servers.iter().filter_map(|(ip, server)| {
+            let (last, place) = (self.0.get(ip).copied(), place(shared, server));
+            let is_doubtful = server.fails_clients || place.is_none();
+            let is_due = match last {
+                Some(at) => is_doubtful && at.elapsed() >= PAUSE,
+                None => is_doubtful || server.has_checks || place != Some(Place::Near),
+            };
+            is_due.then_some((last, server.address))
+        }));
+        due.sort();
+        due.truncate(AT_ONCE);
+        self.0
+            .extend(due.iter().map(|it| (it.1.ip(), Instant::now())));
+        with_each(due, |&(_, server)| {
             for &ip in held.iter().filter(|it| it.is_ipv4() == server.is_ipv4()) {
-                if let Some(is_answered) = trial(shared, ip, server) {
-                    shared
-                        .proxy
-                        .movable_sources()
-                        .note_trial((ip, server.ip()), is_answered);
+                if let Some(works) = trial(shared, ip, server) {
+                    sources.note_trial((ip, server.ip()), works);
                 }
             }
-        }
+            Ok(())
+        });
     }
 }
 
-/// Whether the server answers this address. `None` if it answers nobody, or a move is in the way.
+/// Whether the server treats this address as well as the node's own. A refusal of both counts, so this also works
+/// for servers of UDP. `None` if it answers neither, or a move is in the way.
 fn trial(shared: &Shared, from: IpAddr, server: SocketAddr) -> Option<bool> {
     let is_undisturbed = || !shared.block.is_on() && shared.held().contains(&from);
-    if answers(Some(from), server) {
+    let first = connect(Some(from), server);
+    if first == Answer::Connection {
         return Some(true);
     }
-    if !answers(source_besides(&shared.addresses, server), server) || !is_undisturbed() {
-        return None;
+    let usual = connect(source_besides(&shared.addresses, server), server);
+    if first >= usual || !is_undisturbed() {
+        return (first >= usual && first != Answer::None).then_some(true);
     }
-    // It may just have come back.
-    Some(answers(Some(from), server)).filter(|_| is_undisturbed())
+    // The server may just have come back.
+    Some(connect(Some(from), server) >= usual).filter(|_| is_undisturbed())
 }
 
-/// A refusal is an answer too, so this also works for servers of UDP.
-fn answers(from: Option<IpAddr>, server: SocketAddr) -> bool {
+fn connect(from: Option<IpAddr>, server: SocketAddr) -> Answer {
     let connect = || -> io::Result<()> {
         let socket = Socket::new(Domain::for_address(server), Type::STREAM, None)?;
         if let Some(ip) = from {
@@ -127,7 +161,9 @@ fn answers(from: Option<IpAddr>, server: SocketAddr) -> bool {
         }
         socket.connect_timeout(&server.into(), CONNECT_TIMEOUT)
     };
-    connect()
-        .err()
-        .is_none_or(|it| it.kind() == ErrorKind::ConnectionRefused)
+    match connect() {
+        Ok(()) => Answer::Connection,
+        Err(error) if error.kind() == ErrorKind::ConnectionRefused => Answer::Refusal,
+        Err(_) => Answer::None,
+    }
 }

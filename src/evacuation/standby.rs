@@ -26,7 +26,7 @@ pub struct Standby {
     is_used: bool,
     /// How many reasons there are.
     holds: Mutex<usize>,
-    /// An empty file that exists from an evacuation until this node has an address again.
+    /// An empty file that exists from an evacuation until this node has returned, or has an address again.
     has_left: PathBuf,
     /// It has started with that file, and has heard no peer yet. It would take the address from one that it cannot hear.
     returns_until: Mutex<Option<Instant>>,
@@ -42,10 +42,10 @@ impl Standby {
         [pid_path, table_path]: [&Path; 2],
         is_used: bool,
         is_for_good: bool,
-        has_addresses: bool,
+        may_have_booted: bool,
     ) -> Standby {
         let has_left = with_suffix(table_path, ".evacuated");
-        let returns = is_used && !has_addresses && has_left.exists();
+        let returns = is_used && may_have_booted && has_left.exists();
         let path = Some(pid_path.with_extension("standby")).filter(|path| path != pid_path);
         let standby = Standby {
             path: path.unwrap_or_else(|| with_suffix(pid_path, ".standby")),
@@ -57,12 +57,9 @@ impl Standby {
         if is_used || standby.path.exists() {
             standby.write_or_log(is_for_good || returns);
         }
-        if returns {
-            log::info!(
-                "this node has evacuated; it stands aside until it hears a peer, for at most {} s",
-                RETURN_TIMEOUT.as_secs()
-            );
-        } else {
+        if let Some(text) = standby.warning() {
+            log::info!("{text}");
+        } else if !is_used {
             standby.forget_leaving();
         }
         standby
@@ -180,8 +177,13 @@ impl Standby {
         }
     }
 
+    pub fn warning(&self) -> Option<String> {
+        self.returns_until().map(|_| format!("this node has evacuated, and takes no address until it reaches a peer, for at most {} s", RETURN_TIMEOUT.as_secs()))
+    }
+
     pub fn end_return(&self) {
         if self.returns_until().take().is_some() {
+            self.forget_leaving();
             drop(Hold(self));
         }
     }

@@ -65,7 +65,7 @@ fn look_for_trouble(shared: &Weak<Shared>, woken: &Receiver<()>, found: &Sender<
             let findings = forecast
                 .faults()
                 .into_iter()
-                .chain(routes::warning(&shared));
+                .chain(routes::warnings(&shared));
             let warnings = Vec::from_iter(findings.map(|it| format!("evacuation: {it}")));
             let before = std::mem::replace(&mut shared.notices.state().warnings, warnings.clone());
             // Only what lasts is logged: keepalived may start a moment later.
@@ -98,6 +98,7 @@ impl Evacuation {
         shared
             .standby
             .follow_return(|| shared.cluster.as_ref().is_some_and(|it| it.hears_a_peer()));
+        shared.notices.state().returning = shared.standby.warning();
         if held != watch.held {
             let before = std::mem::replace(&mut watch.held, held.clone());
             if before.is_empty() {

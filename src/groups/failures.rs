@@ -59,6 +59,8 @@ pub(super) struct LastFailure {
     at_ms: AtomicU64,
     error: AtomicI32,
     tried: LastTime,
+    /// It stays after a success.
+    failed: LastTime,
     recovered: LastTime,
 }
 
@@ -80,6 +82,7 @@ impl LastFailure {
     fn set(&self, error: Errno, began: Millis, now: Millis) {
         if self.recovered.get() <= Some(began) {
             self.error.store(error.raw_os_error(), Ordering::Relaxed);
+            self.failed.note(now);
             self.at_ms.store(now.0.max(1), Ordering::Release);
         }
     }
@@ -141,14 +144,9 @@ impl Group {
             .targets
             .iter()
             .filter(|(at, it)| at.protocol() == protocol && it.configured.port() == port);
-        let times = targets.map(|(_, it)| {
-            it.state
-                .failure
-                .get()
-                .map(|it| it.at)
-                .or(it.state.failure.recovered.get())
-        });
-        times.flatten().any(|at| now.since(at) < within)
+        targets
+            .filter_map(|(_, it)| it.state.failure.failed.get())
+            .any(|at| now.since(at) < within)
     }
 
     /// A client begins to connect.

@@ -49,7 +49,7 @@ impl Supervisor {
     pub(super) fn follow_addresses(&mut self) {
         self.evacuation.follow_addresses(&self.proxy);
         if let Some(host) = self.evacuation.better_node() {
-            log::info!("{host} reaches more servers than this node, which evacuates");
+            log::info!("evacuating to {host}, which reaches more servers");
             let _ = self.leave(Some(&host), false, &Reply::to_nobody(), || false); // the log has the result
             self.evacuation.give_up_traffic();
         }
@@ -64,11 +64,11 @@ impl Supervisor {
         may_wait: impl Fn() -> bool,
     ) -> Result<Report, Report> {
         let _busy = self.watched.busy(MOVE_TIMEOUT);
+        self.evacuation.set_leaving(true);
         let (began, mut forecast, mut told) =
             (Instant::now(), self.evacuation.forecast(), Duration::ZERO);
         while let Some((limit, reason)) = forecast.delay(to)
             && began.elapsed() < limit
-            && (!is_last || self.proxy.connections() > 0)
             && may_wait()
         {
             if std::mem::replace(&mut told, limit) != limit {
@@ -84,6 +84,7 @@ impl Supervisor {
             forecast = self.evacuation.forecast();
         }
         let result = self.evacuation.leave(&self.proxy, &forecast, to, is_last);
+        self.evacuation.set_leaving(is_last);
         let (Ok((text, lines)) | Err((text, lines))) = &result;
         let all: Vec<_> = std::iter::once(text)
             .chain(lines)

@@ -71,7 +71,7 @@ impl Process for RunningProcess<'_> {
         group.settings.watch_check().is_some_and(|it| {
             // The break may have been over before the look-up.
             self.health.has_failed(group.id, &it)
-                || group.has_had_break((it.protocol, it.port), DISCOVERY_INTERVAL, self.now())
+                || group.has_had_break((it.protocol, it.port), 2 * DISCOVERY_INTERVAL, self.now())
         })
     }
 

@@ -263,6 +263,7 @@ impl<'a> Starting<'a> {
             [pid_file.path(), &start.environment.stick_table_save_path],
             mode.cluster(),
             Arc::clone(&statistics.evacuation),
+            is_upgrade,
         );
         Ok(Supervisor {
             everybody: super::verdicts::Everybody::default(),

@@ -120,8 +120,8 @@ fn a_failed_move_uses_up_no_timeout() {
     scene.change(|it| it.set("connect_timeout", 3));
     let scene = scene.start();
     scene.give_address(1);
-expect(&scene.begin().join().unwrap(), 1, "keepalived has to track"); // the next one need not wait for node 2
-scene.wait_tidy();
+    expect(&scene.begin().join().unwrap(), 1, "keepalived has to track"); // the next one need not wait for node 2
+    scene.wait_tidy();
     // The server's answers get lost, so the connect is under way when the move begins.
     let servers = &scene.cluster.network.servers;
     servers.ip(format!("route add blackhole {VIRTUAL}"));

@@ -89,15 +89,21 @@ fn a_node_that_the_majority_needs_says_so() {
 
 #[test]
 #[ignore = "takes long, needs root"]
-fn a_node_evacuates_before_it_leaves_the_traffic_to_a_better_one() {
+fn a_node_evacuates_before_it_leaves_the_traffic_to_a_better_one_whose_stop_moves_it_back() {
     let more = "[services.quick]\nports = 7002\nservers = '10.77.0.101:5280'\nhealthchecks = [{ interval = 0.5 }]";
-    let scene = Scene::new(2, more).start().with_keepalived(false);
+    let mut scene = Scene::new(2, more).start().with_keepalived(true);
     let ends = scene.open_from(scene.near(), BOTH_ENDS);
     let is_ready = || api::get(scene.host(1), 1, "/api/v1/ready").unwrap().0 == 200;
     eventually("node 1 is ready", is_ready);
     scene.cluster.network.cut_from_server(1, 1);
     eventually("it is not ready any more", || !is_ready());
     assert!(!scene.holders().contains(&1));
+    expect(
+        &scene.cluster.node(2).subcommand(&["stop"]),
+        0,
+        "moved 1 connection to 10.77.0.1",
+    );
+    scene.cluster.node_mut(2).reap();
     send_and_end(&ends.client, &ends.server);
 }
 
@@ -110,6 +116,7 @@ fn deaf_return() -> Scene {
     let config = scene.cluster.config.clone();
     scene.cluster.node_mut(1).launch(&config);
     scene.cluster.node_mut(1).wait_ready();
+    scene.wait_for_warning(1, "takes no address until");
     assert!(!holds_within(Duration::from_secs(5), || !scene.is_on_standby(1)));
     scene
 }

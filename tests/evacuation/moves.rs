@@ -72,7 +72,14 @@ fn a_stop_tries_the_next_node_if_the_address_does_not_arrive() {
     let mut scene = Scene::new(3, "").start().with_keepalived(false);
     drop(scene.keepalived.remove(1));
     let load = Load::waiting(&scene, scene.near());
-    let stopped = scene.cluster.node(1).subcommand(&["stop"]);
+    let files = scene.cluster.node(1).process().state().clone();
+    std::thread::sleep(Duration::from_secs(4)); // until no node has only just become ready
+    let command = std::thread::spawn(move || crate::support::proxy::subcommand(&files, &["stop"]));
+    eventually("the stop has ended", || {
+        scene.is_on_standby(2); // somebody reads the file, so node 2 seems prepared
+        command.is_finished()
+    });
+    let stopped = command.join().unwrap();
     expect(&stopped, 0, "moved 12 connections to 10.77.0.3");
     expect(&stopped, 0, "the move to 10.77.0.2 has failed");
     scene.cluster.node_mut(1).reap();

@@ -60,12 +60,12 @@ fn connections_move_there_and_back_through_a_firewall_that_resets_unknown_packet
 fn a_server_that_cannot_answer_the_virtual_ip_is_served_from_the_nodes_own_with_a_warning() {
     let mut scene = Scene::new(2, "");
     scene.change(|it| it.set("connect_timeout", 1));
-    let scene = scene.start().with_keepalived(false);
     scene
         .cluster
         .network
         .servers
         .ip(format!("route add blackhole {VIRTUAL}"));
+    let scene = scene.start().with_keepalived(false);
     let greet = || {
         scene
             .near()

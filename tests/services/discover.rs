@@ -159,6 +159,13 @@ fn the_last_address_of_a_name_stays_until_it_fails_and_returns_only_by_being_lis
         names.set("app", &pod, Manner::Whole);
         eventually("it is back", || count(&scene, "Up") == 1);
         assert_eq!(scene.ask(0, 5280), "a");
+
+        // Only a client sees this break.
+        scene.stop_server("a");
+        scene.expect_reset(1, 5280);
+        scene.start_server("a");
+        names.set("app", &pod[..0], Manner::Whole);
+        eventually("it is out", || count(&scene, "Up") == 0);
     });
 }
 

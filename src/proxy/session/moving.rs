@@ -40,6 +40,7 @@ impl<T: Transport> Session<T> {
         cx.shared
             .movable_sources
             .choose(all.copied(), target, cx.now)
+            .map(|it| it.0)
     }
 
     /// Gives it more time for what it waits for, and begins its connect anew: the kernel has noted

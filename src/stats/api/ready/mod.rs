@@ -138,7 +138,13 @@ impl Statistics {
             }
         }
         let (not_ready, offer) = readiness.history.decide(&facts, now);
-        self.sources.health.set_offer(offer);
+        self.sources
+            .health
+            .set_offer(if self.evacuation.is_leaving() {
+                Offer::Withdrawn
+            } else {
+                offer
+            });
         let better = match &not_ready {
             Some(NotReady::Better(node, _)) => {
                 peer_hosts(&self.sources.proxy.in_force().config.peers).remove(node)
