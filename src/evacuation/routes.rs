@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use socket2::{Domain, Socket, Type};
 
 use super::{Shared, with_each};
-use crate::net::bind_source::source_besides;
+use crate::net::bind_source::{is_gone, source_besides};
 use crate::net::movable_source::Place;
 use crate::net::sys;
 use crate::util::clock::Clock;
@@ -140,7 +140,12 @@ impl Trials {
 /// Whether the server treats this address as well as the node's own. A refusal of both counts, so this also works
 /// for servers of UDP. `None` if it answers neither, or a move is in the way.
 fn trial(shared: &Shared, from: IpAddr, server: SocketAddr) -> Option<bool> {
-    let is_undisturbed = || !shared.block.is_on() && shared.held().contains(&from);
+    let is_undisturbed =
+        || !shared.block.is_on() && shared.held().contains(&from) && !is_gone(from);
+    if !is_undisturbed() {
+        return None;
+    } // a new IPv6 address cannot be bound at once
+
     let first = connect(Some(from), server);
     if first == Answer::Connection {
         return Some(true);

@@ -69,8 +69,11 @@ impl MovableSources {
         self.known().trials.insert(way, is_answered);
     }
 
+    /// Before a round of trials. The next choice reads the addresses anew.
     pub fn keep_servers(&self, is_kept: impl Fn(IpAddr) -> bool) {
-        self.known().trials.retain(|way, _| is_kept(way.1));
+        let mut known = self.known();
+        known.trials.retain(|way, _| is_kept(way.1));
+        known.read_at = None;
     }
 
     fn known(&self) -> MutexGuard<'_, Known> {
