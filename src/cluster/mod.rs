@@ -30,11 +30,13 @@ mod start; // starts the node
 mod stick_ids; // all nodes know a group by the same id, whatever its number
 pub(crate) mod sync; // keeps the configuration, the log and the groups' statuses in line
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use arc_swap::ArcSwap;
 use tcpffee_raft::ids::NodeId;
 use tcpffee_raft::lease::LeaseReader;
 use tcpffee_raft::wire::hello::SharedSettings;
@@ -126,6 +128,7 @@ impl Cluster {
     /// For statistics.
     pub fn view(&self) -> ClusterView {
         ClusterView {
+            unresolved: Arc::clone(&self.addresses.unresolved),
             own: self.own,
             node: self.node(),
             stick_table: self.stick_table.clone(),
@@ -319,6 +322,7 @@ impl Cluster {
 
 /// A node of a cluster, as statistics show it.
 pub struct ClusterView {
+    unresolved: Arc<ArcSwap<BTreeSet<NodeId>>>,
     own: NodeId,
     /// This node's part of the stick table.
     pub node: Arc<Node>,
@@ -350,10 +354,11 @@ impl ClusterView {
 
     /// The peers whose names have never had an address.
     pub(crate) fn unresolved_peers(&self) -> Vec<String> {
-        let status = self.stick_table.status();
-        let peers = status.peers.iter();
-        let unresolved = peers.filter(|it| it.addresses[0].ip() == peers::UNKNOWN_ADDRESS);
-        unresolved.map(|it| self.name(it.id)).collect()
+        self.unresolved
+            .load()
+            .iter()
+            .map(|&id| self.name(id))
+            .collect()
     }
 
     /// As [`Cluster::checks_lease`]. The lease in a Raft status may be outdated.

@@ -17,7 +17,7 @@ use crate::net::resolve::Resolver;
 use crate::util::clock::Clock;
 
 /// Used for a peer whose name does not resolve. Connecting to it fails at once.
-pub(super) const UNKNOWN_ADDRESS: IpAddr = IpAddr::V4(Ipv4Addr::BROADCAST);
+const UNKNOWN_ADDRESS: IpAddr = IpAddr::V4(Ipv4Addr::BROADCAST);
 
 /// The hosts of these peers by node.
 pub(crate) fn peer_hosts(peers: &[PeerSettings]) -> BTreeMap<NodeId, String> {
@@ -158,6 +158,8 @@ pub(super) struct PeerAddresses {
     names: Arc<Resolver>,
     clock: Clock,
     groups: [(RaftMember, Mutex<KnownAddresses>); 2],
+    /// The peers whose names have no address. They may be reached where they have connected from.
+    pub unresolved: Arc<ArcSwap<BTreeSet<NodeId>>>,
 }
 
 #[derive(Default)]
@@ -174,12 +176,14 @@ impl PeerAddresses {
         PeerAddresses {
             names,
             clock: Clock::start(),
+            unresolved: Arc::default(),
             groups: groups.map(|group| (group, Mutex::default())),
         }
     }
 
     /// Resolves the peers of a configuration again.
     pub fn refresh(&self, config: &ProcessSettings) {
+        let mut unresolved = BTreeSet::new();
         for (member, known) in &self.groups {
             let mut known = known.lock().unwrap_or_else(PoisonError::into_inner);
             let (status, now) = (member.status(), self.clock.now());
@@ -187,6 +191,7 @@ impl PeerAddresses {
             let mut peers = addresses(member.group, config, &self.names, |settings, ips| {
                 let id = node_id(settings.mac_address);
                 let peer = status.peers.iter().find(|it| it.id == id);
+                unresolved.extend((ips.is_empty() && id != status.node).then_some(id));
                 let connected = peer.filter(|it| is_open(&it.outgoing[0]));
                 let dialled = known.dialled.entry(id).or_default();
                 if connected.is_none() {
@@ -210,5 +215,6 @@ impl PeerAddresses {
                 member.handle.set_peers(peers);
             }
         }
+        self.unresolved.store(unresolved.into());
     }
 }
