@@ -237,7 +237,8 @@ impl World {
                 .generation()
                 .groups
                 .iter()
-                .filter(|it| it.intended_status().is_usable())
+                // Clients leave an address 30 s after it has left its name.
+                .filter(|it| it.intended_status().is_usable() && !it.settings.is_gone())
             {
                 usable_on[usize::from(Server::of(group).0)] += 1;
             }
