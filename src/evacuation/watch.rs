@@ -57,7 +57,7 @@ fn look_for_trouble(shared: &Weak<Shared>, woken: &Receiver<()>, found: &Sender<
         let forecast = shared.forecast(0, true);
         let answers = || forecast.others.iter().map(|(_, answer)| answer.as_ref());
         if answers().any(|it| it.is_err_and(|it| it.kind() == ErrorKind::ConnectionRefused)) {
-            shared.standby.end_return(); // the machine is heard, though tcpffee does not run there
+            shared.standby.end_return(); // a refusal shows that the network works
         }
         let _ = found.try_send(answers().flatten().flat_map(|it| it.held.clone()).collect());
         // The addresses may have moved meanwhile.

@@ -3,7 +3,7 @@
 //! A smaller service does not wait for that, as the sessions may belong to another worker. It exceeds the limit,
 //! and all workers then end sessions of the largest one: UDP sessions that are unlikely to be needed, and
 //! connections that still wait for a server. No connected TCP session is cut. If there are only such, the
-//! largest service gets no new ones until the limit holds again.
+//! largest service gets no new ones until the limit holds again, or `take_from_flood` makes room.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
