@@ -5,8 +5,9 @@ use std::net::{SocketAddr, TcpListener};
 
 use socket2::{Domain, Protocol, Socket, Type};
 
-/// Connections that may wait to be accepted.
-const BACKLOG: i32 = 1_024;
+/// Connections that may wait to be accepted; the kernel lowers it to `net.core.somaxconn`. A client that finds
+/// the backlog full tries again only after a second, which is too late for a probe.
+const BACKLOG: i32 = 4_096;
 
 /// The server cannot listen on `stats_bind_socket`.
 #[derive(Debug, thiserror::Error)]
