@@ -5,9 +5,9 @@
 pub mod chromium; // drives the browser
 
 use std::io::Write;
-use std::net::SocketAddr;
+use std::net::{SocketAddr, TcpStream};
 
-use crate::support::{Fleet, HealthServer, Proxy, client, health, real};
+use crate::support::{Fleet, HealthServer, Proxy, Settings, client, eventually, health, real};
 use chromium::Browser;
 use serde_json::json;
 
@@ -35,6 +35,19 @@ fn assert_clean(browser: &mut Browser, fleet: &Fleet) {
 fn open_dashboard(browser: &mut Browser, fleet: &Fleet) {
     browser.go(&format!("http://{}/", server(fleet)));
     browser.wait_text("#link-state", "Live");
+}
+
+/// Replaces the text of the field with this id, and presses Enter.
+fn enter(browser: &mut Browser, id: &str, text: &str) {
+    let field = format!("document.getElementById('{id}')");
+    browser.evaluate(&format!("{field}.focus(); {field}.select()"));
+    browser.type_text(text);
+    browser.press_enter();
+}
+
+/// How many elements a selector finds.
+fn count(browser: &mut Browser, selector: &str) -> serde_json::Value {
+    browser.evaluate(&format!("document.querySelectorAll('{selector}').length"))
 }
 
 #[test]
@@ -125,7 +138,7 @@ fn the_dashboard_updates_itself_when_a_group_drains() {
     browser.evaluate("window.isSamePage = true");
     proxy.reload_ok(&fleet.settings.clone().group_set(1, "drain", true));
     browser.wait_text("[data-group=\"1\"] .status", "Draining");
-    browser.wait_text("[data-group=\"1\"] .progress", "rain");
+    browser.wait_text("[data-group=\"1\"] .progress", "may be switched off");
     browser.wait_text("#verdict-headline", "This node is healthy, with 1 warning");
     let colour = "getComputedStyle(document.querySelector('[data-group=\"1\"] .badge')).color";
     assert_eq!(browser.evaluate(colour), json!("rgb(138, 82, 0)"), "amber");
@@ -161,7 +174,7 @@ fn a_disabled_group_is_shown_even_if_it_is_on_a_later_page_of_the_api() {
     browser.wait_text("#groups-summary", "1 disabled, 4 up");
     browser.wait_text("[data-group=\"4\"] .status", "Disabled");
     let pages = "performance.getEntriesByType('resource')
-        .filter((one) => one.name.includes('/api/v1/groups?limit=200&after='))
+        .filter((one) => one.name.includes('/api/v1/groups?limit=1000&after='))
         .length";
     assert_ne!(
         browser.evaluate(pages),
@@ -170,6 +183,77 @@ fn a_disabled_group_is_shown_even_if_it_is_on_a_later_page_of_the_api() {
     );
     let overlaps = browser.evaluate(OVERLAPS);
     assert_eq!(overlaps, json!(0));
+    assert_clean(&mut browser, &fleet);
+}
+
+#[test]
+#[ignore = "needs chromium"]
+fn every_dead_server_among_many_is_listed_on_a_short_page_with_a_filter() {
+    let mut browser = open();
+    let fleet = Fleet::new(0);
+    let hosts = |third, amount| -> Vec<String> {
+        let host = |fourth| fleet.block.address(third, fourth).to_string();
+        (1..=amount).map(host).collect()
+    };
+    let (unchecked, dead) = (hosts(2, 250), hosts(3, 30));
+    let settings = Settings::of_file(&format!(
+        "{}
+        [services.chat]
+        ports = 5280
+        servers = {unchecked:?}
+        [services.mail]
+        ports = 5281
+        servers = {dead:?}
+        healthchecks = [{{ interval = 0.5, fall = 1 }}]",
+        fleet.settings.clone().unset("ports").text()
+    ));
+    let _proxy = Proxy::start(&settings);
+    open_dashboard(&mut browser, &fleet);
+    browser.wait_text("#groups-summary", "30 failing, 250 up");
+    browser.wait_text("#services li", "0 of 30 groups up, 30 failing");
+    browser.wait_text("#services li + li", "chat");
+    assert_eq!(count(&mut browser, "#group-rows > [data-level=bad]"), 30);
+    assert_eq!(count(&mut browser, "#group-rows > *"), 30);
+    for (width, most) in [(360, 4_000), (1280, 3_000)] {
+        browser.look_as("light", width);
+        let height = browser.evaluate("document.documentElement.scrollHeight");
+        assert!(height.as_u64().unwrap() < most, "{height} at {width}");
+        let over = "document.documentElement.scrollWidth > innerWidth";
+        assert_eq!(browser.evaluate(over), false, "{width}");
+    }
+
+    browser.click("#group-rows summary");
+    browser.wait_text("#group-rows .group h3", &format!("mail/{}", dead[0]));
+    assert!(!browser.text("main").contains("switched off"));
+    let has_hash = r"/\d{10}/.test(document.body.innerText)";
+    assert_eq!(browser.evaluate(has_hash), false);
+    browser.click("#groups-more");
+    assert_eq!(count(&mut browser, "#group-rows > *"), 280);
+
+    enter(&mut browser, "groups-filter", "failing");
+    browser.wait_text("#groups-summary", "30 failing of 280 groups");
+    enter(&mut browser, "groups-filter", "Chat .2.250");
+    browser.wait_text("#groups h3", &format!("chat/{}", unchecked[249]));
+    assert_eq!(count(&mut browser, ".group"), 1);
+    assert_clean(&mut browser, &fleet);
+}
+
+#[test]
+#[ignore = "needs chromium"]
+fn a_denied_client_is_counted_listed_and_explained() {
+    let mut browser = open();
+    let fleet = Fleet::new(1);
+    let denied = fleet.block.client(0);
+    let settings = fleet.settings.clone().set("deny", vec![denied.to_string()]);
+    let _proxy = Proxy::start(&settings);
+    client::expect_reset(denied, fleet.listener(5280));
+    open_dashboard(&mut browser, &fleet);
+    browser.wait_text(".tile:nth-child(5) .note", "1 since the start");
+    browser.wait_text("#failures button", &denied.to_string());
+    browser.click("#failures button");
+    browser.wait_text(".explanation .badge", "Refused");
+    browser.wait_text(".explanation > p", "deny");
+    browser.wait_text(".explanation .failures", &format!("{denied}:"));
     assert_clean(&mut browser, &fleet);
 }
 
@@ -192,15 +276,16 @@ fn a_search_finds_a_client_and_shows_markup_as_text() {
         .collect();
     open_dashboard(&mut browser, &fleet);
     let wanted = fleet.block.client(1);
-    browser.evaluate("document.getElementById('search-ip').focus()");
-    browser.type_text(&wanted.to_string());
-    browser.press_enter();
+    enter(&mut browser, "search-text", &format!("{wanted}/32"));
     browser.wait_text("#search-state", &format!("1 stick of {wanted}"));
-    let key = browser.text("#search-rows td");
+    let key = browser.text("#search-found td");
     assert_eq!(key, format!("{wanted}/{}", String::from_utf8_lossy(markup)));
-    browser.wait_text("#search-rows", "held by a connection");
-    browser.wait_text("#connections-state", "1 open connection on this node");
-    let shown = browser.text("#connections-rows");
+    browser.wait_text("#search-found", "held by a connection");
+    assert_eq!(count(&mut browser, "main script, main img"), 0);
+    enter(&mut browser, "search-text", &key);
+    browser.wait_text(".explanation .badge", "Served");
+    browser.wait_text(".explanation", "1 open connection on this node");
+    let shown = browser.text(".explanation tbody");
     let client = held[1].local_addr().unwrap();
     for part in [
         &format!("{client} ({key})"),
@@ -210,11 +295,8 @@ fn a_search_finds_a_client_and_shows_markup_as_text() {
     ] {
         assert!(shown.contains(part), "{part} is not in {shown}");
     }
-    let made = "document.querySelectorAll('tbody script, tbody img').length";
-    assert_eq!(browser.evaluate(made), json!(0));
-    browser.evaluate("document.getElementById('search-ip').select()");
-    browser.type_text("no address");
-    browser.press_enter();
+    assert_eq!(count(&mut browser, "main script, main img"), 0);
+    enter(&mut browser, "search-text", "192.0.2.0/99");
     browser.wait_text("#search-state", "Search failed: ");
     assert_ne!(browser.evaluate("document.title"), json!("taken"));
     assert_clean(&mut browser, &fleet);
@@ -256,7 +338,8 @@ fn a_failing_check_is_shown_with_its_target_and_last_results() {
         label.starts_with("Last ") && !label.contains(" 0 failed"),
         "{label}"
     );
-    browser.wait_text("[data-group=\"0\"] .status", "Disabled");
+    browser.wait_text("[data-group=\"0\"] .status", "Failing");
+    browser.wait_text("[data-group=\"0\"] .progress", "Disabled");
     assert_clean(&mut browser, &fleet);
 }
 
@@ -270,7 +353,7 @@ fn the_nodes_of_a_cluster_are_shown_with_their_state() {
     browser.evaluate(&format!(
         "import('./dashboard/cluster.js').then(({{showCluster}}) => {{
              const raft = {};
-             const look = () => showCluster(raft, 'n1');
+             const look = () => showCluster(raft, 'n1', [{{node: 'n2', witness: true}}]);
              look();
              // The page hides the section every three seconds, because this node is standalone.
              window.showing = setInterval(look, 10);
@@ -291,8 +374,8 @@ fn the_nodes_of_a_cluster_are_shown_with_their_state() {
         (
             2,
             [
-                "n2 (b.example)",
-                "follower",
+                "b.example (n2)",
+                "witness, follower",
                 "3 entries",
                 "2 s ago",
                 "not connected, has received 2.00 KiB of a snapshot",
@@ -328,6 +411,32 @@ fn the_nodes_of_a_cluster_are_shown_with_their_state() {
         "only the group that there is has a panel",
         "document.querySelectorAll('#raft-groups > *').length === 1",
     );
+    assert_clean(&mut browser, &fleet);
+}
+
+#[test]
+#[ignore = "needs chromium"]
+fn a_witness_is_called_one_and_nodes_are_named_by_host() {
+    let mut browser = open();
+    let fleet = Fleet::new(1);
+    let [own, second, third] = [2, 12, 13].map(|fourth| fleet.block.address(0, fourth));
+    let settings = Settings::of_file(&format!(
+        "peers = [{{ host = '{own}', witness = true }}, {{ host = '{second}' }}, {{ host = '{third}' }}]
+        {}",
+        fleet.settings.text()
+    ));
+    // `start` would wait for the proxied ports, which a witness does not open.
+    let _proxy = Proxy::builder(&settings).launch();
+    eventually("the witness listens", || {
+        TcpStream::connect(server(&fleet)).is_ok()
+    });
+    open_dashboard(&mut browser, &fleet);
+    browser.wait_text("#identity", &format!("witness {own} ·"));
+    browser.wait_text("#verdict-summary", "This node is a witness");
+    browser.wait_text("#raft-groups", &format!("waiting for peer {second}"));
+    let unwanted =
+        r"(document.title + document.body.innerText).match(/.*(03(:\w\w){5}|Services).*/g)";
+    assert_eq!(browser.evaluate(unwanted), json!(null));
     assert_clean(&mut browser, &fleet);
 }
 

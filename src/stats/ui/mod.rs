@@ -56,12 +56,15 @@ const FILES: &[StaticFile] = files! {
     "/dashboard/cluster.js": SCRIPT, STRICT, "dashboard/cluster.js";
     "/dashboard/dom.js": SCRIPT, STRICT, "dashboard/dom.js";
     "/dashboard/events.js": SCRIPT, STRICT, "dashboard/events.js";
+    "/dashboard/failures.js": SCRIPT, STRICT, "dashboard/failures.js";
     "/dashboard/format.js": SCRIPT, STRICT, "dashboard/format.js";
+    "/dashboard/group.js": SCRIPT, STRICT, "dashboard/group.js";
     "/dashboard/groups.js": SCRIPT, STRICT, "dashboard/groups.js";
     "/dashboard/main.js": SCRIPT, STRICT, "dashboard/main.js";
     "/dashboard/process.js": SCRIPT, STRICT, "dashboard/process.js";
     "/dashboard/search.js": SCRIPT, STRICT, "dashboard/search.js";
     "/dashboard/series.js": SCRIPT, STRICT, "dashboard/series.js";
+    "/dashboard/services.js": SCRIPT, STRICT, "dashboard/services.js";
     "/dashboard/status_times.js": SCRIPT, STRICT, "dashboard/status_times.js";
     "/dashboard/targets.js": SCRIPT, STRICT, "dashboard/targets.js";
     "/dashboard/totals.js": SCRIPT, STRICT, "dashboard/totals.js";

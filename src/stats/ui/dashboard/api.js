@@ -12,7 +12,7 @@ let last = Promise.resolve();
  * next page of a list, or null. It waits until the previous request has ended, so that a slow proxy
  * never has more than one request of this page.
  */
-export function request(path) {
+function request(path) {
   const response = last.then(() => fetchJson(path));
   last = response.catch(() => {});
   return response;
@@ -51,16 +51,15 @@ export async function get(path) {
   return (await page(path)).body;
 }
 
-/** The first `most` items of a list, from at most `mostPages` pages. */
-export async function getList(path, most, mostPages) {
-  const items = [];
-  let next = `${path}?limit=${most}`;
-  for (let pages = 0; next !== null && pages < mostPages && items.length < most; pages += 1) {
+/** All pages of a list. */
+export async function getPages(path) {
+  const pages = [];
+  for (let next = `${path}?limit=1000`; next !== null;) {
     const response = await page(next);
-    items.push(...response.body);
+    pages.push(response.body);
     next = response.next;
   }
-  return items.slice(0, most);
+  return pages;
 }
 
 async function page(path) {

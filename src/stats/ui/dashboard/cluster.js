@@ -1,17 +1,18 @@
 // The cluster: how this node serves clients, and the nodes of both Raft groups.
 
 import { byId, el, syncChildren, mark, setText, setMark, show } from "./dom.js";
-import { bytes, count, counted, duration } from "./format.js";
+import { bytes, count, counted, duration, nodeTitle } from "./format.js";
 
 const NAMES = { stick_table: "Stick table", healthchecks: "Health checks" };
 /** On a phone, CSS turns the tables into blocks. The ARIA roles keep them tables for screen readers. */
 const COLUMNS = ["Node", "Role", "Behind", "Last message", "State"];
 
 /** Shows the Raft groups. For a standalone node the section is hidden. */
-export function showCluster(raft, ownNode) {
+export function showCluster(raft, ownNode, peers) {
+  const witnesses = new Set(peers.filter((peer) => peer.witness).map((peer) => peer.node));
   const groups = Object.keys(NAMES)
     .filter((name) => raft[name] !== null)
-    .map((name) => ({ name, group: raft[name], ownNode }));
+    .map((name) => ({ name, group: raft[name], ownNode, witnesses }));
   show(byId("cluster"), groups.length > 0);
   showServing(raft.node ?? null);
   syncChildren(byId("raft-groups"), groups, ({ name }) => name, raftView);
@@ -74,12 +75,12 @@ function raftView({ name }) {
   const line = el("p", { class: "line" }, sign, state);
   return {
     element: el("article", { class: "panel raft" }, el("h3", {}, NAMES[name]), line, trouble, table, log),
-    update({ group, ownNode }) {
+    update({ group, ownNode, witnesses }) {
       setMark(sign, levelOf(group));
       setText(state, sentence(group, ownNode));
       setText(trouble, group.trouble ?? "");
       show(trouble, group.trouble !== null);
-      const members = group.members.map((member) => ({ member, group, ownNode }));
+      const members = group.members.map((member) => ({ member, group, ownNode, witnesses }));
       syncChildren(rows, members, ({ member }) => member.node, memberView);
       setText(log, logOf(group));
     },
@@ -96,15 +97,14 @@ function levelOf({ trouble, leader, has_lease: hasLease, members }) {
 
 function sentence({ role, term, leader, has_lease: hasLease, forming, cluster, members }, ownNode) {
   if (cluster === null) {
-    return `No cluster yet: ${forming}`;
+    return `No cluster yet: ${forming.replace(/^no cluster yet: /, "")}`;
   }
   const who = leader === null ? "no leader" : leader === ownNode ? "led by this node" : `led by ${titleOf(leader, members)}`;
   return `This node is ${role} in term ${count(term)}, ${who}; ${hasLease ? "has a lease" : "has no lease"}`;
 }
 
 function titleOf(node, members) {
-  const host = members.find((member) => member.node === node)?.host ?? null;
-  return host === null ? node : `${node} (${host})`;
+  return nodeTitle(members.find((member) => member.node === node) ?? { node, host: null });
 }
 
 function logOf({ log_bytes: size, first, last, commit, applied, snapshot_bytes: snapshot, leader_changes: changes }) {
@@ -124,10 +124,10 @@ function memberView() {
   cells[4].append(sign, state);
   return {
     element: el("tr", { role: "row" }, ...cells),
-    update({ member, group, ownNode }) {
+    update({ member, group, ownNode, witnesses }) {
       const isOwn = member.node === ownNode;
-      setText(cells[0], isOwn ? `${member.node} (this node)` : titleOf(member.node, [member]));
-      setText(cells[1], roleOf(member, group));
+      setText(cells[0], nodeTitle(member) + (isOwn ? " (this node)" : ""));
+      setText(cells[1], (witnesses.has(member.node) ? "witness, " : "") + roleOf(member, group));
       setText(cells[2], member.lag === null ? "–" : counted(member.lag, "entry", "entries"));
       setText(cells[3], lastMessage(member, isOwn));
       setMark(sign, member.conflict !== null ? "bad" : member.connected ? "good" : "warning");

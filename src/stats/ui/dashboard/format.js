@@ -110,13 +110,13 @@ export function portRanges(ports) {
   return ranges.map(([from, to]) => (from === to ? `${from}` : `${from}–${to}`)).join(", ");
 }
 
-/** From here on, the id of a group follows from its name, and tells a reader nothing. */
-const FIRST_DERIVED_ID = 2 ** 31;
+/** The top level of the file is a service without a name. */
+export const serviceTitle = (name) => name ?? "top level";
 
-/** The name of a group that its file gives no number, with its service; null for other groups. */
-export function fullName({ id, name, service }) {
-  if (id < FIRST_DERIVED_ID || name === null) {
-    return null;
+/** A node's host, then its MAC address. An id that begins with 03 is only derived from the host. */
+export function nodeTitle({ node, host }) {
+  if (host === null) {
+    return node;
   }
-  return service === undefined ? name : `${service}/${name}`;
+  return node.startsWith("03:") ? host : `${host} (${node})`;
 }

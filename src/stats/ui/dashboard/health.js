@@ -1,7 +1,10 @@
 // The health of the node, and whether the page is up to date.
 
-import { byId, el, syncChildren, mark, setText, setAttribute, setMark } from "./dom.js";
+import { byId, el, syncChildren, mark, setText, setAttribute, setMark, show } from "./dom.js";
 import { clock, count, counted } from "./format.js";
+
+/** Further reasons and warnings are folded away. */
+const SHOWN_CONCERNS = 4;
 
 const verdict = byId("verdict");
 const verdictMark = mark();
@@ -14,12 +17,23 @@ export function showHealth(health, overview) {
   setMark(verdictMark, level);
   setText(byId("verdict-headline"), headline);
   setText(byId("verdict-summary"), summary(overview));
-  const concerns = [
+  showConcerns(numbered([
     ...health.reasons.map((text) => ({ level: "bad", text })),
     ...health.warnings.map((text) => ({ level: "warning", text })),
-  ];
-  syncChildren(byId("verdict-concerns"), numbered(concerns), (concern) => concern.key, concernView);
+  ]));
   setTitle(word, overview);
+}
+
+function showConcerns(concerns) {
+  // Warnings about groups can be many, and the list of groups repeats them.
+  const isOfGroups = ({ level, text }) => level === "warning" && /^(group|\d+ more groups) /.test(text);
+  const areFew = concerns.length <= SHOWN_CONCERNS;
+  const shown = concerns.filter((concern) => areFew || !isOfGroups(concern)).slice(0, SHOWN_CONCERNS);
+  const folded = concerns.filter((concern) => !shown.includes(concern));
+  syncChildren(byId("verdict-concerns"), shown, ({ key }) => key, concernView);
+  syncChildren(byId("verdict-folded"), folded, ({ key }) => key, concernView);
+  setText(byId("verdict-more"), shown.length > 0 ? `${count(folded.length)} more` : "Warnings about groups");
+  show(byId("verdict-more").parentElement, folded.length > 0);
 }
 
 function judge({ status, reasons, warnings }) {
@@ -36,7 +50,10 @@ function judge({ status, reasons, warnings }) {
   return { level: "good", headline: "All is well", word: "ok" };
 }
 
-function summary({ totals }) {
+function summary({ totals, witness }) {
+  if (witness) {
+    return "This node is a witness: it votes, and serves no clients";
+  }
   const up = `${count(totals.groups_up)} of ${counted(totals.groups, "group")} up`;
   return `${up}, ${counted(totals.connections, "connection")}`;
 }
@@ -59,8 +76,8 @@ function concernView({ level, text }) {
   return { element: el("li", {}, sign, el("span", {}, kind, text)), update() {} };
 }
 
-function setTitle(word, { node }) {
-  const title = ["tcpffee", node].filter(Boolean).join(" ");
+function setTitle(word, { node, host }) {
+  const title = ["tcpffee", host ?? node].filter(Boolean).join(" ");
   document.title = `${word} · ${title}`;
 }
 
@@ -80,6 +97,6 @@ export function showLost(since, problem) {
   setMark(verdictMark, "unknown");
   setText(byId("verdict-headline"), `No answer from the proxy since ${clock(since)}, trying again`);
   setText(byId("verdict-summary"), `The values below are from that time. Error: ${problem}`);
-  syncChildren(byId("verdict-concerns"), [], () => "", concernView);
+  showConcerns([]);
   document.title = "LOST · tcpffee";
 }

@@ -1,11 +1,13 @@
 // The dashboard: reads the proxy's API every second and shows the values.
 
-import { RequestError, get, getHealth, getList } from "./api.js";
+import { RequestError, get, getHealth, getPages } from "./api.js";
 import { showCluster } from "./cluster.js";
 import { showEvents } from "./events.js";
-import { showGroups } from "./groups.js";
+import { showFailures } from "./failures.js";
+import { showGroups, startGroups } from "./groups.js";
 import { showProcess } from "./process.js";
-import { setGroupNames, startSearch } from "./search.js";
+import { searchFor, setGroupNames, startSearch } from "./search.js";
+import { showServices } from "./services.js";
 import { statusTimes } from "./status_times.js";
 import { addGapToTotals, showTotals } from "./totals.js";
 import { showHealth, showLive, showLost } from "./health.js";
@@ -14,12 +16,12 @@ const PERIOD_MS = 1000;
 const HIDDEN_PERIOD_MS = 5000;
 /** Events and the cluster are read only in every third round. */
 const SLOW_ROUNDS = 3;
-/** Most groups that are shown. */
-const MAX_GROUPS = 200;
-/** Most pages that they are read in. Groups with very many targets make a page shorter. */
-const MAX_PAGES = 20;
+/** Groups that fill N pages are read in every Nth round, up to this N. */
+const MAX_GROUP_ROUNDS = 10;
+const SHOWN_FAILURES = 5;
 
 let round = 0;
+let groupRounds = 1;
 let lastAnswer = new Date();
 let wake = null;
 let events = { events: [], dropped: 0 };
@@ -29,18 +31,28 @@ async function refresh() {
   const overview = await get("api/v1/");
   const now = Date.now();
   const health = await getHealth();
-  const groups = await getList("api/v1/groups", MAX_GROUPS, MAX_PAGES);
-  const raft = round % SLOW_ROUNDS === 0 ? await get("api/v1/raft") : null;
+  const services = await get("api/v1/services");
+  const pages = round % groupRounds === 0 ? await getPages("api/v1/groups") : null;
+  const failures = await get(`api/v1/failures?limit=${SHOWN_FAILURES}`);
+  let cluster = null;
   if (round % SLOW_ROUNDS === 0) {
+    cluster = { raft: await get("api/v1/raft"), ...await get("api/v1/peers") };
     events = await get("api/v1/events");
   }
+  document.body.toggleAttribute("data-witness", overview.witness);
   showTotals(now, overview);
   showProcess(now, overview);
-  setGroupNames(groups);
-  showGroups(now, groups, overview.totals.groups, statusTimes(events.events, groups));
+  showServices(services);
+  if (pages !== null) {
+    const groups = pages.flat();
+    groupRounds = Math.min(pages.length, MAX_GROUP_ROUNDS);
+    setGroupNames(groups);
+    showGroups(now, groups, statusTimes(events.events, groups));
+  }
+  showFailures(failures, searchFor);
   showEvents(events);
-  if (raft !== null) {
-    showCluster(raft, overview.node);
+  if (cluster !== null) {
+    showCluster(cluster.raft, overview.node, cluster.peers);
   }
   showHealth(health, overview);
   lastAnswer = new Date(now);
@@ -85,5 +97,6 @@ document.addEventListener("visibilitychange", () => {
   }
 });
 
+startGroups();
 startSearch();
 void run();

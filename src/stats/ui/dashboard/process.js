@@ -1,7 +1,7 @@
 // The process, and why connections ended.
 
 import { byId, el, syncChildren, setText, setAttribute } from "./dom.js";
-import { bytes, clock, count, counted, duration } from "./format.js";
+import { bytes, clock, count, counted, duration, nodeTitle } from "./format.js";
 import { Growth, Rate } from "./series.js";
 
 /** Normal reasons. The others are highlighted. */
@@ -19,8 +19,9 @@ export function showProcess(now, overview) {
   syncChildren(byId("process"), facts(overview), ({ title }) => title, factView);
 }
 
-function showIdentity({ version, node, uptime_seconds: uptime }) {
-  const words = [`version ${version}`, node === null ? "standalone" : `node ${node}`, `up ${duration(uptime)}`];
+function showIdentity({ version, node, host, witness, uptime_seconds: uptime }) {
+  const role = node === null ? "standalone" : `${witness ? "witness" : "node"} ${nodeTitle({ node, host })}`;
+  const words = [`version ${version}`, role, `up ${duration(uptime)}`];
   setText(byId("identity"), words.join(" · "));
 }
 

@@ -1,37 +1,49 @@
-// The search for a client's sticks and connections.
+// The search. It explains what happens to one client, or lists the sticks and connections of a network.
 
-import { RequestError, request } from "./api.js";
-import { byId, el, syncChildren, setText, show } from "./dom.js";
-import { bytes, clock, count, counted, duration, fullName } from "./format.js";
+import { RequestError, get } from "./api.js";
+import { byId, el, mark, setMark, setText, show } from "./dom.js";
+import { failureList } from "./failures.js";
+import { bytes, clock, count, counted, duration, serviceTitle } from "./format.js";
 
 const PAGE = 50;
 /** Most sticks that are shown. The API has all. */
 const MAX_SHOWN = 500;
 /** Most pages of one search step. A page may be empty although more follow. */
 const PAGES_AT_ONCE = 20;
+/** From here on, the id of a group follows from its name, and tells a reader nothing. */
+const FIRST_DERIVED_ID = 2 ** 31;
+const NETWORK = /^((\d+\.){3}\d+\/\d{1,2}|[\da-f]*:[\da-f:.]*\/\d{1,3})$/i;
+const OUTCOMES = {
+  served: ["good", "Served"],
+  waits: ["warning", "Waits"],
+  doubtful: ["warning", "May fail"],
+  refused: ["bad", "Refused"],
+};
 
 let search = null;
-let titles = new Map();
+let labels = new Map();
 
 /** Sets the names of the groups for the results. */
 export function setGroupNames(groups) {
-  titles = new Map(groups.map((group) => [group.id, fullName(group) ?? numbered(group)]));
-}
-
-function numbered({ id, name }) {
-  return name === null ? `group ${id}` : `${name} (${id})`;
+  labels = new Map(groups.map(({ id, label }) => [id, label]));
 }
 
 /** Connects the form. */
 export function startSearch() {
   byId("search").addEventListener("submit", (event) => {
     event.preventDefault();
-    const ip = byId("search-ip").value.trim();
-    search = { ip, entries: [], next: null };
-    void goOn();
-    void findConnections(search);
+    searchFor(byId("search-text").value.trim());
   });
   byId("search-more").addEventListener("click", () => void goOn());
+}
+
+/** Begins a new search. */
+export function searchFor(text) {
+  byId("search-text").value = text;
+  byId("search").scrollIntoView({ block: "nearest" });
+  byId("search-found").replaceChildren();
+  search = { text, sticks: [], next: null };
+  void goOn();
 }
 
 async function goOn() {
@@ -39,115 +51,110 @@ async function goOn() {
   setText(byId("search-state"), "Searching…");
   show(byId("search-more"), false);
   try {
-    await readPages(mine);
+    const { state, parts } = await (mine.text === "" || NETWORK.test(mine.text) ? list(mine) : explain(mine));
     if (mine === search) {
-      showFound(mine);
+      setText(byId("search-state"), `${state}, as of ${clock(new Date())}`);
+      byId("search-found").replaceChildren(...parts);
     }
   } catch (error) {
     if (mine === search) {
       setText(byId("search-state"), `Search failed: ${error.message}`);
-      show(byId("search-more"), mine.next !== null);
     }
     if (!(error instanceof RequestError)) {
       throw error; // a bug in this page
     }
-  }
-}
-
-/** Reads pages until one has entries. */
-async function readPages(mine) {
-  const before = mine.entries.length;
-  for (let pages = 0; pages < PAGES_AT_ONCE; pages += 1) {
-    const page = await readPage(mine);
-    mine.entries.push(...page.entries);
-    mine.next = page.next;
-    if (mine !== search || mine.next === null || mine.entries.length > before) {
-      return;
-    }
-  }
-}
-
-async function readPage({ ip, next }) {
-  const query = new URLSearchParams({ limit: PAGE });
-  if (ip !== "") {
-    query.set("ip", ip);
-  }
-  if (next !== null) {
-    query.set("after", next);
-  }
-  const { status, body } = await request(`api/v1/stick_table?${query}`);
-  if (status !== 200) {
-    throw new RequestError(body.detail ?? `status ${status}`);
-  }
-  return body;
-}
-
-function showFound({ ip, entries, next }) {
-  const shown = entries.slice(0, MAX_SHOWN);
-  syncChildren(byId("search-rows"), shown, (stick) => stick.key, row);
-  show(byId("search-found"), shown.length > 0);
-  const isFull = entries.length >= MAX_SHOWN;
-  show(byId("search-more"), next !== null && !isFull);
-  const found = entries.length === 0 ? "No stick" : counted(entries.length, "stick");
-  const where = ip === "" ? "in the table" : `of ${ip}`;
-  const more = next === null ? "" : isFull ? "; more are in the API" : " so far";
-  setText(byId("search-state"), `${found} ${where}${more}, as of ${clock(new Date())}`);
-}
-
-function row() {
-  const columns = ["Key", "Group", "Expires", "Connections"];
-  const cells = columns.map((title) => el("td", { role: "cell", "data-title": title }));
-  return {
-    element: el("tr", { role: "row" }, ...cells),
-    update(stick) {
-      setText(cells[0], stick.key);
-      setText(cells[1], titles.get(stick.group) ?? `group ${stick.group}`);
-      setText(cells[2], expiry(stick));
-      setText(cells[3], count(stick.connections) + (stick.provisional ? " (provisional)" : ""));
-    },
-  };
-}
-
-async function findConnections(mine) {
-  const query = new URLSearchParams({ limit: PAGE, ...(mine.ip === "" ? {} : { ip: mine.ip }) });
-  let page = { entries: [], next: null };
-  let text = "";
-  try {
-    const { status, body } = await request(`api/v1/connections?${query}`);
-    if (status === 200) {
-      page = body;
-      const found = page.entries.length === 0 ? "No open connection" : counted(page.entries.length, "open connection");
-      text = `${found} on this node${page.next === null ? "" : "; more are in the API"}`;
-    } else if (status !== 400) { // the search for sticks reports a wrong address
-      text = `No list of connections: ${body.detail ?? `status ${status}`}`;
-    }
-  } catch (error) {
-    if (!(error instanceof RequestError)) {
-      throw error; // a bug in this page
-    }
-    text = `No list of connections: ${error.message}`;
   }
   if (mine === search) {
-    const rows = page.entries.map((connection, at) => ({ ...connection, at }));
-    syncChildren(byId("connections-rows"), rows, ({ at }) => at, connectionRow);
-    show(byId("connections-found"), rows.length > 0);
-    setText(byId("connections-state"), text);
+    show(byId("search-more"), mine.next !== null && mine.sticks.length < MAX_SHOWN);
   }
 }
 
-function connectionRow() {
-  const columns = ["Client", "Port", "Group", "Age", "Bytes"];
-  const cells = columns.map((title) => el("td", { role: "cell", "data-title": title }));
-  return {
-    element: el("tr", { role: "row" }, ...cells),
-    update({ client, key, port, protocol, group, ...counts }) {
-      setText(cells[0], client.includes(key) ? client : `${client} (${key})`);
-      setText(cells[1], `${port}/${protocol}`);
-      setText(cells[2], group === null ? "none yet" : titles.get(group) ?? counts.group_name ?? `group ${group}`);
-      setText(cells[3], `${duration(Math.floor(counts.age_seconds))}, idle ${duration(Math.floor(counts.idle_seconds))}`);
-      setText(cells[4], `${bytes(counts.bytes_in)} in, ${bytes(counts.bytes_out)} out`);
-    },
-  };
+async function explain({ text }) {
+  const { client, notes, services } = await get(`api/v1/explain?client=${encodeURIComponent(text)}`);
+  return { state: `Client ${client}`, parts: [...services.map(explanation), ...notes.map(sentence)] };
+}
+
+function explanation({ service, ports, outcome, now, failures, advice, connections, connections_left_out: leftOut }) {
+  const [level, word] = OUTCOMES[outcome];
+  const sign = mark();
+  setMark(sign, level);
+  const badge = el("span", { class: "badge" }, sign, word);
+  const head = el("header", {}, badge, el("h3", {}, serviceTitle(service)), el("span", { class: "note" }, ports));
+  const element = el("article", { class: "explanation", "data-level": level }, head, ...now.map(sentence));
+  if (advice.length > 0) {
+    element.append(el("h4", {}, "What to do"), ...advice.map(sentence));
+  }
+  if (failures.length > 0) {
+    element.append(el("h4", {}, "Last failed connections"), failureList(failures));
+  }
+  element.append(connectionTable(connections, leftOut > 0));
+  return element;
+}
+
+/** A sentence of the API, which has commands in backticks. */
+function sentence(text) {
+  return el("p", {}, ...text.split(/`([^`]+)`/).map((part, at) => (at % 2 === 1 ? el("code", {}, part) : part)));
+}
+
+/** Reads pages of sticks until one has entries, and the open connections. */
+async function list(mine) {
+  const { text, sticks } = mine;
+  const query = `limit=${PAGE}${text === "" ? "" : `&ip=${encodeURIComponent(text)}`}`;
+  for (let pages = 0; pages < PAGES_AT_ONCE; pages += 1) {
+    const after = mine.next === null ? "" : `&after=${encodeURIComponent(mine.next)}`;
+    const page = await get(`api/v1/stick_table?${query}${after}`);
+    sticks.push(...page.entries);
+    mine.next = page.next;
+    if (mine !== search || page.next === null || page.entries.length > 0) {
+      break;
+    }
+  }
+  const connections = await get(`api/v1/connections?${query}`).then(
+    ({ entries, next }) => connectionTable(entries, next !== null),
+    (error) => el("p", { class: "note" }, `No list of connections: ${error.message}`),
+  );
+  const found = sticks.length === 0 ? "No stick" : counted(sticks.length, "stick");
+  const where = text === "" ? "in the table" : `of ${text}`;
+  const more = mine.next === null ? "" : sticks.length >= MAX_SHOWN ? "; more are in the API" : " so far";
+  return { state: `${found} ${where}${more}`, parts: [stickTable(sticks), connections] };
+}
+
+function stickTable(sticks) {
+  return table("Sticks", sticks, {
+    Key: ({ key }) => key,
+    Group: groupOf,
+    Expires: expiry,
+    Connections: ({ connections, provisional }) => count(connections) + (provisional ? " (provisional)" : ""),
+  });
+}
+
+function connectionTable(connections, hasMore) {
+  const title = `${counted(connections.length, "open connection")} on this node${hasMore ? "; more are in the API" : ""}`;
+  return table(title, connections, {
+    Client: ({ client, key }) => (client.includes(key) ? client : `${client} (${key})`),
+    Port: ({ port, protocol }) => `${port}/${protocol}`,
+    Group: groupOf,
+    Age: (it) => `${duration(Math.floor(it.age_seconds))}, idle ${duration(Math.floor(it.idle_seconds))}`,
+    Bytes: (it) => `${bytes(it.bytes_in)} in, ${bytes(it.bytes_out)} out`,
+  });
+}
+
+/** A table, or nothing if there is no item. `columns` has a function for each column's text, by title. */
+function table(caption, items, columns) {
+  if (items.length === 0) {
+    return "";
+  }
+  const row = (cell) => el("tr", { role: "row" }, ...Object.keys(columns).map(cell));
+  const head = el("thead", { role: "rowgroup" }, row((title) => el("th", { role: "columnheader" }, title)));
+  const rows = items.map((item) => row((title) => el("td", { role: "cell", "data-title": title }, columns[title](item))));
+  return el("table", { role: "table" }, el("caption", {}, caption), head, el("tbody", { role: "rowgroup" }, ...rows));
+}
+
+function groupOf({ group, group_name: name }) {
+  if (group === null) {
+    return "none yet";
+  }
+  return labels.get(group) ?? name ?? (group < FIRST_DERIVED_ID ? `${group}` : "unknown on this node");
 }
 
 function expiry({ expires_in_seconds: seconds }) {

@@ -6,11 +6,12 @@ const seen = new Map();
 /** When the status of each group began, by id. Groups for which this is unknown are left out. */
 export function statusTimes(events, groups) {
   const times = new Map();
-  for (const { id, status, draining } of groups) {
+  for (const { id, label, status, draining, failing } of groups) {
     const seenAt = seenChange(id, status);
-    const time = newestEvent(events, id) ?? seenAt;
-    // For a draining group the API has the time.
-    if (time && status !== "Up" && draining === null) {
+    // A group that is drained on purpose shows the API's time with its progress.
+    const needsTime = status !== "Up" && (draining === null || failing);
+    const time = needsTime && (newestEvent(events, label) ?? seenAt);
+    if (time) {
       times.set(id, time);
     }
   }
@@ -18,9 +19,8 @@ export function statusTimes(events, groups) {
 }
 
 /** The time of the group's newest event, such as "group 1 (birch): Up → Draining, …". */
-function newestEvent(events, id) {
-  const names = new RegExp(`^group ${id}\\b`);
-  const event = events.find(({ kind, text }) => kind === "status" && names.test(text));
+function newestEvent(events, label) {
+  const event = events.find(({ kind, text }) => kind === "status" && text.startsWith(`group ${label}: `));
   return event && new Date(event.time);
 }
 

@@ -40,26 +40,15 @@ dashes.append(svg("path", { class: "line second", d: "M0 2H18" }));
 const outgoing = el("span", { class: "unbroken" }, dashes, directions.out);
 tiles.traffic.note.replaceChildren(directions.in, outgoing);
 
-/** Reasons that should never end a connection. */
-const FAILURES = [
-  "connect_failed", "connect_timeout", "no_port", "local_error", "no_group",
-  "no_target", "table_full", "unanswered", "unsettled",
-];
-
-/** How many connections ended for these reasons since the start. */
-function failed(totals) {
-  return FAILURES.reduce((sum, reason) => sum + (totals.ended[reason] ?? 0), 0);
-}
-
 /** Shows an overview that was read at `now`. */
-export function showTotals(now, { totals, sticks: table }) {
+export function showTotals(now, { totals, failed, sticks: table }) {
   connections.add(now, totals.connections);
   accepted.count(now, totals.accepted);
   bytesIn.count(now, totals.bytes_in);
   bytesOut.count(now, totals.bytes_out);
   bytesAll.count(now, totals.bytes_in + totals.bytes_out);
   sticks.add(now, table.entries);
-  failures.count(now, failed(totals));
+  failures.count(now, failed);
   showUdp(now, totals.udp);
   drawTotals(now);
 
@@ -74,7 +63,7 @@ export function showTotals(now, { totals, sticks: table }) {
   setText(tiles.sticks.note, share(table.entries, table.max_entries, sticks));
   setText(tiles.failures.figure, rate(failures.now));
   setAttribute(tiles.failures.figure, "data-level", failures.now > 0 ? "bad" : null);
-  setText(tiles.failures.note, `${count(failed(totals))} since the start`);
+  setText(tiles.failures.note, `${count(failed)} since the start`);
 }
 
 /** Only a node with UDP has this tile. */

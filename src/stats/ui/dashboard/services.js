@@ -1,0 +1,46 @@
+// One row for each service, those with problems first.
+
+import { byId, el, syncChildren, mark, setText, setAttribute, setMark } from "./dom.js";
+import { count, counted, serviceTitle } from "./format.js";
+
+const LEVELS = ["bad", "warning", "good"];
+
+/** Shows the services. */
+export function showServices(services) {
+  const rows = services.map((service) => ({ ...service, ...judge(service) }));
+  rows.sort((a, b) => LEVELS.indexOf(a.level) - LEVELS.indexOf(b.level));
+  syncChildren(byId("services"), rows, ({ name }) => name, serviceView);
+}
+
+function judge({ groups, groups_up: up, groups_failing: failing, takes_new_clients: takesNew }) {
+  const words = [groups === 0 ? "no server" : `${count(up)} of ${counted(groups, "group")} up`];
+  if (failing > 0) {
+    words.push(`${count(failing)} failing`);
+  }
+  if (!takesNew) {
+    words.push("takes no new clients");
+  }
+  const state = words.join(", ");
+  if (!takesNew || failing === groups) {
+    return { level: "bad", state };
+  }
+  return { level: failing > 0 || up < groups ? "warning" : "good", state };
+}
+
+function serviceView({ name }) {
+  const sign = mark();
+  const ports = el("span", { class: "note" });
+  const state = el("span", { class: "status" });
+  const clients = el("span", { class: "note" });
+  const element = el("li", { class: "row" }, sign, el("b", {}, serviceTitle(name)), ports, state, clients);
+  return {
+    element,
+    update(service) {
+      setAttribute(element, "data-level", service.level);
+      setMark(sign, service.level);
+      setText(ports, service.ports);
+      setText(state, service.state);
+      setText(clients, `${counted(service.sticks, "stick")}, ${counted(service.connections, "connection")}`);
+    },
+  };
+}
