@@ -21,13 +21,22 @@ groups:
           summary: "{{ $labels.instance }} should not get the traffic"
           description: "/api/v1/ready on the instance gives the reasons."
 
-      - alert: TcpffeeNoGroupUp
-        expr: sum without (group, name, status) (tcpffee_group_status{status="Up"}) == 0
+      - alert: TcpffeeNoServer
+        expr: tcpffee_service_groups == 0
         for: 15s
         labels:
           severity: critical
         annotations:
-          summary: "no group of {{ $labels.instance }} is Up"
+          summary: "{{ with $labels.service }}service {{ . }}{{ else }}the top level{{ end }} of {{ $labels.instance }} has no server"
+          description: "Its clients are refused. Check that the name in discover resolves; /api/v1/health on the instance gives the reason."
+
+      - alert: TcpffeeNoGroupUp
+        expr: tcpffee_service_groups_up == 0 and tcpffee_service_groups > 0
+        for: 15s
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ with $labels.service }}service {{ . }}{{ else }}the top level{{ end }} of {{ $labels.instance }} has no group that is Up"
           description: "New clients are refused. /api/v1/groups on the instance gives each group's reason."
 
       - alert: TcpffeeGroupOut
@@ -36,8 +45,13 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "group {{ $labels.group }} ({{ $labels.name }}) of {{ $labels.instance }} is Disabled"
-          description: "Its clients are sent to other groups. /api/v1/groups/{{ $labels.group }} gives the reason."
+          # An id of ten digits follows from the group's name, and tells a reader nothing.
+          summary: >-
+            group {{ with $labels.service }}{{ . }}/{{ end }}
+            {{- if and $labels.name (eq (len $labels.group) 10) }}{{ $labels.name }}
+            {{- else }}{{ $labels.group }}{{ with $labels.name }} ({{ . }}){{ end }}{{ end }}
+            of {{ $labels.instance }} is Disabled
+          description: "Its clients are sent to other groups. `tcpffee status` on the instance gives the reason."
 
       - alert: TcpffeeTargetFailing
         expr: tcpffee_check_target_failing > 0
@@ -45,7 +59,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.target }} of group {{ $labels.group }} fails its {{ $labels.kind }} check"
+          summary: "{{ $labels.target }} of group {{ with $labels.service }}{{ . }}/{{ end }}{{ or $labels.name $labels.group }} fails its {{ $labels.kind }} check"
           description: "/api/v1/healthchecks on {{ $labels.instance }} gives the last error."
 
       - alert: TcpffeeStickTableNearlyFull
@@ -126,7 +140,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.instance }} does not reach node {{ $labels.member }}"
+          summary: "{{ $labels.instance }} does not reach node {{ or $labels.host $labels.member }}"
           description: "The next failure may stop the cluster. /api/v1/peers on the instance shows the last error."
 
       - alert: TcpffeeRaftConflict

@@ -33,23 +33,48 @@ tests:
               description: "/api/v1/ready on the instance gives the reasons."
   - interval: 1m
     input_series:
-      - series: 'tcpffee_group_status{instance="a",group="1",name="x",status="Up"}'
+      - series: 'tcpffee_service_groups{instance="a"}'
+        values: '2+0x20'
+      - series: 'tcpffee_service_groups_up{instance="a"}'
         values: '0+0x20'
-      - series: 'tcpffee_group_status{instance="a",group="2",name="y",status="Up"}'
+      - series: 'tcpffee_service_groups{instance="a",service="mail"}'
+        values: '2+0x20'
+      - series: 'tcpffee_service_groups_up{instance="a",service="mail"}'
         values: '0+0x20'
-      - series: 'tcpffee_group_status{instance="b",group="1",name="x",status="Up"}'
+      - series: 'tcpffee_service_groups{instance="a",service="shop"}'
+        values: '2+0x20'
+      - series: 'tcpffee_service_groups_up{instance="a",service="shop"}'
         values: '1+0x20'
+      - series: 'tcpffee_service_groups{instance="a",service="devices"}'
+        values: '0+0x20'
+      - series: 'tcpffee_service_groups_up{instance="a",service="devices"}'
+        values: '0+0x20'
     alert_rule_test:
+      - eval_time: 10m
+        alertname: TcpffeeNoServer
+        exp_alerts:
+          - exp_labels: { severity: critical, instance: a, service: devices }
+            exp_annotations:
+              summary: "service devices of a has no server"
+              description: "Its clients are refused. Check that the name in discover resolves; /api/v1/health on the instance gives the reason."
       - eval_time: 10m
         alertname: TcpffeeNoGroupUp
         exp_alerts:
+          - exp_labels: { severity: critical, instance: a, service: mail }
+            exp_annotations:
+              summary: "service mail of a has no group that is Up"
+              description: "New clients are refused. /api/v1/groups on the instance gives each group's reason."
           - exp_labels: { severity: critical, instance: a }
             exp_annotations:
-              summary: "no group of a is Up"
+              summary: "the top level of a has no group that is Up"
               description: "New clients are refused. /api/v1/groups on the instance gives each group's reason."
   - interval: 1m
     input_series:
       - series: 'tcpffee_group_status{instance="a",group="1",name="x",status="Disabled"}'
+        values: '1+0x20'
+      - series: 'tcpffee_group_status{instance="a",group="3327588484",service="mail",name="10.0.0.11",status="Disabled"}'
+        values: '1+0x20'
+      - series: 'tcpffee_group_status{instance="a",group="3",status="Disabled"}'
         values: '1+0x20'
       - series: 'tcpffee_group_status{instance="a",group="2",name="y",status="Disabled"}'
         values: '0+0x20'
@@ -57,13 +82,23 @@ tests:
       - eval_time: 10m
         alertname: TcpffeeGroupOut
         exp_alerts:
+          - exp_labels: { severity: warning, instance: a, group: "3327588484", service: mail, name: 10.0.0.11, status: Disabled }
+            exp_annotations:
+              summary: "group mail/10.0.0.11 of a is Disabled"
+              description: "Its clients are sent to other groups. `tcpffee status` on the instance gives the reason."
+          - exp_labels: { severity: warning, instance: a, group: "3", status: Disabled }
+            exp_annotations:
+              summary: "group 3 of a is Disabled"
+              description: "Its clients are sent to other groups. `tcpffee status` on the instance gives the reason."
           - exp_labels: { severity: warning, instance: a, group: "1", name: x, status: Disabled }
             exp_annotations:
               summary: "group 1 (x) of a is Disabled"
-              description: "Its clients are sent to other groups. /api/v1/groups/1 gives the reason."
+              description: "Its clients are sent to other groups. `tcpffee status` on the instance gives the reason."
   - interval: 1m
     input_series:
       - series: 'tcpffee_check_target_failing{instance="a",group="1",kind="tcp",target="t"}'
+        values: '1+0x20'
+      - series: 'tcpffee_check_target_failing{instance="a",group="3327588484",service="mail",name="10.0.0.11",kind="tcp",target="t"}'
         values: '1+0x20'
       - series: 'tcpffee_check_target_failing{instance="a",group="1",kind="tcp",target="u"}'
         values: '0+0x20'
@@ -71,6 +106,10 @@ tests:
       - eval_time: 10m
         alertname: TcpffeeTargetFailing
         exp_alerts:
+          - exp_labels: { severity: warning, instance: a, group: "3327588484", service: mail, name: 10.0.0.11, kind: tcp, target: t }
+            exp_annotations:
+              summary: "t of group mail/10.0.0.11 fails its tcp check"
+              description: "/api/v1/healthchecks on a gives the last error."
           - exp_labels: { severity: warning, instance: a, group: "1", kind: tcp, target: t }
             exp_annotations:
               summary: "t of group 1 fails its tcp check"
@@ -215,6 +254,8 @@ tests:
     input_series:
       - series: 'tcpffee_raft_member_connected{instance="a",raft="stick_table",member="b"}'
         values: '0+0x20'
+      - series: 'tcpffee_raft_member_connected{instance="a",raft="stick_table",member="d",host="lb4"}'
+        values: '0+0x20'
       - series: 'tcpffee_raft_member_connected{instance="a",raft="healthchecks",member="b"}'
         values: '0+0x20'
       - series: 'tcpffee_raft_member_connected{instance="a",raft="stick_table",member="c"}'
@@ -223,6 +264,10 @@ tests:
       - eval_time: 10m
         alertname: TcpffeeClusterNodeDown
         exp_alerts:
+          - exp_labels: { severity: warning, instance: a, raft: stick_table, member: d, host: lb4 }
+            exp_annotations:
+              summary: "a does not reach node lb4"
+              description: "The next failure may stop the cluster. /api/v1/peers on the instance shows the last error."
           - exp_labels: { severity: warning, instance: a, raft: stick_table, member: b }
             exp_annotations:
               summary: "a does not reach node b"

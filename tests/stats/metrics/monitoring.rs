@@ -9,7 +9,7 @@ use serde_json::Value;
 use super::PROMTOOL;
 use super::exposition::Exposition;
 use super::snapshot::snapshot;
-use crate::support::real;
+use crate::support::{Fleet, Proxy, real};
 
 #[test]
 #[ignore = "needs promtool"]
@@ -46,6 +46,14 @@ fn each_alert_fires_only_for_its_condition() {
     }
 }
 
+#[test]
+fn graphs_name_groups_and_nodes_instead_of_showing_their_ids() {
+    let dashboard = monitoring("grafana-dashboard.json");
+    for id in ["{{group}}", "{{member}}", "by (group"] {
+        assert!(!dashboard.contains(id), "{id}");
+    }
+}
+
 fn check_rules(rules: &str) {
     let directory = real::directory();
     let path = directory.path().join("rules.yml");
@@ -57,7 +65,11 @@ fn check_rules(rules: &str) {
 
 #[test]
 fn every_metric_of_the_dashboard_and_the_alerts_exists() {
-    let exposition = Exposition::parse(&snapshot().to_text());
+    // Only a running proxy has series of services.
+    let fleet = Fleet::new(1);
+    let proxy = Proxy::start(&fleet.settings);
+    let mut samples = super::scrape(proxy.statistics()).samples;
+    samples.extend(Exposition::parse(&snapshot().to_text()).samples);
     let alerts = monitoring("alerts.yml");
     let expressions = alerts
         .lines()
@@ -67,7 +79,7 @@ fn every_metric_of_the_dashboard_and_the_alerts_exists() {
     let named: BTreeSet<&str> = all.iter().flat_map(|query| metrics_in(query)).collect();
     assert!(named.len() > 40, "{named:?}");
     for name in named {
-        let exists = exposition.samples.iter().any(|sample| sample.name == name);
+        let exists = samples.iter().any(|sample| sample.name == name);
         assert!(exists, "{name} is not a metric");
     }
 }
