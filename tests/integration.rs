@@ -8,6 +8,7 @@
 mod browser;
 mod cluster;
 mod config;
+mod diagnosis;
 mod evacuation;
 mod examples;
 mod operators;

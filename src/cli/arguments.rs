@@ -8,10 +8,12 @@ use clap::{ArgGroup, Args, CommandFactory, Parser, Subcommand, ValueHint};
 
 use super::drain::Drain;
 use super::exit;
+use super::status::GroupFilter;
 use super::sticks::SticksFilter;
 use crate::config::StateDir;
 use crate::config::environment::Instance;
 use crate::control::ConnectionsFilter;
+use crate::control::command::ExplainQuery;
 use crate::control::order::Order;
 
 /// Shown at the end of `--help`.
@@ -25,6 +27,8 @@ Examples:
   tcpffee check new.toml              check a configuration file before you use it
   tcpffee run my.toml --state state   run in the foreground, as any user: all files in ./state
   tcpffee reload                      apply the changed file; no connection is cut
+  tcpffee reload --dry-run            show what it would change, and how many clients would move
+  tcpffee explain 192.0.2.7           show why this client can or cannot connect
   tcpffee stop                        stop the process, and return when it has ended
   tcpffee status --watch              health, groups, clients and connections, every second
   tcpffee drain birch                 send no new clients to a group, until the next reload
@@ -74,6 +78,7 @@ const DRAIN_HELP: &str = "\
 Examples:
   tcpffee drain birch                              by name, until the next reload or restart
   tcpffee drain 1 --keep                           by id, until `tcpffee enable`
+  tcpffee drain --host 192.0.2.20                  that machine, in all services
   tcpffee drain birch --wait --timeout 3600        return when it is empty, or after an hour";
 
 /// What `--version` shows. `build.rs` finds the commit.
@@ -141,6 +146,25 @@ pub(crate) enum Task {
         /// Repeat every second until Ctrl-C, with rates; continues while the process restarts
         #[arg(long)]
         watch: bool,
+        #[command(flatten)]
+        groups: GroupFilter,
+    },
+    /// Show why a client can or cannot connect, and what to do about it
+    ///
+    /// For each service: what a new connection would meet now, and the client's open and failed
+    /// connections on this node. It changes nothing.
+    Explain {
+        #[command(flatten)]
+        query: ExplainQuery,
+        /// Print one JSON object, with the fields of /api/v1/explain
+        #[arg(long)]
+        json: bool,
+    },
+    /// Show or change what the running process logs
+    Log {
+        /// Levels as in RUST_LOG; `info` adds a line for each connection, `default` undoes a change
+        #[arg(value_hint = ValueHint::Other)]
+        filter: Option<String>,
     },
     /// Show the stick table: which client belongs to which group
     #[command(args_conflicts_with_subcommands = true, after_help = STICKS_HELP)]
@@ -299,10 +323,14 @@ impl Task {
     /// Why the task reads no configuration file; `None`: it does.
     fn without_config(&self) -> Option<&'static str> {
         match self {
-            Task::Run(_) | Task::Check(_) => None,
+            Task::Run(_)
+            | Task::Check(_)
+            | Task::Order(Order::ReloadWith { dry_run: true, .. }) => None,
             Task::Demo => Some("`demo` has a configuration of its own"),
             Task::Order(_)
             | Task::Drain(_)
+            | Task::Explain { .. }
+            | Task::Log { .. }
             | Task::Connections { .. }
             | Task::Status { .. }
             | Task::Sticks { .. }

@@ -12,6 +12,7 @@ use crate::config::environment::Instance;
 use crate::control::command::Command;
 use crate::control::pid_file::{self, Holder};
 use crate::control::{self, Response, ResponseKind, UNKNOWN_COMMAND};
+use crate::util::shell_word;
 
 /// Printed if the running process does not know a command.
 const OLDER_PROCESS: &str = "the running process may be an older version without this command; restart \
@@ -46,7 +47,10 @@ impl RunningProcess {
             instance: state.instance().cloned(),
             options: match state {
                 StateDir::OfInstance(instance) => Some(format!("--name {instance}")),
-                StateDir::Folder(path) => Some(format!("--state {}", shell_word(path))),
+                StateDir::Folder(path) => Some(format!(
+                    "--state {}",
+                    shell_word(&path.display().to_string())
+                )),
                 _ => None,
             },
         }
@@ -94,8 +98,12 @@ impl RunningProcess {
         Err(Failure { lines, exit })
     }
 
+    pub fn may_run(&self) -> bool {
+        self.pid_paths.iter().any(|path| may_run(path))
+    }
+
     fn no_answer(&self, command: &str, error: impl std::fmt::Display) -> Failure {
-        if self.pid_paths.iter().any(|path| may_run(path)) {
+        if self.may_run() {
             return Failure::no_answer(command, error);
         }
         let reason = match self.instance.as_ref().map(Instance::unit) {
@@ -165,16 +173,4 @@ fn with_options(text: &str, options: &str) -> String {
         result += part;
     }
     result
-}
-
-/// A path as one word for a shell.
-fn shell_word(path: &Path) -> String {
-    let text = path.display().to_string();
-    if text
-        .chars()
-        .all(|c| c.is_alphanumeric() || "/._-+@:".contains(c))
-    {
-        return text;
-    }
-    format!("'{}'", text.replace('\'', r"'\''"))
 }

@@ -3,8 +3,10 @@
 use std::process::ExitCode;
 
 use super::Arguments;
+use super::orders::{preview_reload, set_status};
 use super::run::{demo, run, with_log};
 use crate::cli::arguments::{ClusterTask, ConnectionsTask, SticksTask, Task};
+use crate::control::command::Command;
 use crate::control::order::Order;
 use crate::{cli, logging};
 
@@ -25,7 +27,13 @@ pub fn main() -> ExitCode {
                 .or_else(|| state.config_path_for_subcommand());
             cli::check(&state, path.as_deref())
         }
-        Task::Status { json, watch } => cli::status(&state, json, watch),
+        Task::Status {
+            json,
+            watch,
+            groups,
+        } => cli::show_status(&state, &groups, json, watch),
+        Task::Explain { query, json } => cli::explain::explain(&state, query, json),
+        Task::Log { filter } => cli::client::send(&state, Command::Log { filter }),
         Task::Sticks { filter, task: None } => cli::sticks(&state, filter),
         Task::Sticks {
             task: Some(SticksTask::Remove { key }),
@@ -46,6 +54,22 @@ pub fn main() -> ExitCode {
         } => send(Order::ConnectionsClose(filter)),
         Task::Drain(drain) => cli::drain(&state, drain),
         Task::Cluster(ClusterTask::Form { yes }) => send(Order::ClusterForm { yes }),
-        Task::Order(order) => send(order),
+        Task::Order(Order::ReloadWith { dry_run: true, .. }) => {
+            preview_reload(&state, arguments.config.as_deref())
+        }
+        Task::Order(Order::Disable { group, host, keep }) => {
+            set_status(&state, (&group, host.as_deref()), |group| Order::Disable {
+                group,
+                host: None,
+                keep,
+            })
+        }
+        Task::Order(Order::Enable { group, host }) => {
+            set_status(&state, (&group, host.as_deref()), |group| Order::Enable {
+                group,
+                host: None,
+            })
+        }
+        Task::Order(order) => send(order.plain()),
     }
 }

@@ -8,6 +8,7 @@ use serde::Deserialize;
 
 use super::Exit;
 use super::client::{Failure, RunningProcess};
+use super::orders::order_groups;
 use super::output::{duration, escaped, print, print_error};
 use crate::config::StateDir;
 use crate::control::command::Command;
@@ -29,8 +30,11 @@ const PATIENCE: Duration = Duration::from_secs(30);
 #[command(about = None, long_about = None)]
 pub struct Drain {
     /// The group's id, or its name
-    #[arg(value_hint = ValueHint::Other)]
+    #[arg(required_unless_present = "host", default_value = "", hide_default_value = true, value_hint = ValueHint::Other)]
     group: String,
+    /// Instead of GROUP: all groups with a target on this machine, in all services
+    #[arg(long, value_name = "ADDRESS", conflicts_with = "group", value_hint = ValueHint::Hostname)]
+    host: Option<String>,
     /// Keep it so through reloads and restarts, until `tcpffee enable`
     #[arg(long)]
     keep: bool,
@@ -52,19 +56,27 @@ fn time(text: &str) -> Result<Duration, &'static str> {
 /// Drains a group, and waits if that is asked for.
 pub fn drain(state: &StateDir, arguments: Drain) -> ExitCode {
     let (process, started) = (RunningProcess::new(state), Instant::now());
-    let order = Order::Drain {
-        group: arguments.group.clone(),
-        keep: arguments.keep,
-    };
-    let result = match process.order(order.into()) {
-        Ok(_) if arguments.wait => wait(&process, &arguments, started).map(ExitCode::from),
-        other => other,
-    };
-    result.unwrap_or_else(|failure| failure.print())
+    let (which, keep) = (
+        (&*arguments.group, arguments.host.as_deref()),
+        arguments.keep,
+    );
+    let result =
+        order_groups(&process, which, |group| Order::Drain { group, keep }).and_then(|groups| {
+            let awaited = groups.iter().filter(|_| arguments.wait);
+            let mut results = awaited.map(|group| wait(&process, group, &arguments, started));
+            results
+                .find(|it| !matches!(it, Ok(Exit::Done)))
+                .unwrap_or(Ok(Exit::Done))
+        });
+    result.map_or_else(|failure| failure.print(), ExitCode::from)
 }
 
-fn wait(process: &RunningProcess, arguments: &Drain, started: Instant) -> Result<Exit, Failure> {
-    let group = &arguments.group;
+fn wait(
+    process: &RunningProcess,
+    group: &str,
+    arguments: &Drain,
+    started: Instant,
+) -> Result<Exit, Failure> {
     let mut last = request(process, group, None)?;
     let (mut answered_at, mut printed) = (Instant::now(), None::<(Instant, String)>);
     let mut was_empty = false;

@@ -11,6 +11,8 @@ pub mod demo; // tcpffee demo
 pub(crate) mod dispatch; // from the command line to one of these files
 mod drain; // tcpffee drain
 mod exit; // exit codes
+mod explain; // tcpffee explain
+mod orders; // reload --dry-run, and --host
 mod output; // lines, tables, sizes and times
 mod pages; // long lists
 mod run; // tcpffee run
@@ -24,8 +26,8 @@ pub use connections::connections;
 pub use drain::{Drain, drain};
 pub use exit::Exit;
 pub use output::{print, print_error};
-pub use status::status;
+pub(crate) use status::show_status;
 pub use sticks::sticks;
 
 #[cfg(not(test))]
-pub use crate::released::cli::{ClusterTask, ConnectionsTask, SticksTask, Task, send};
+pub use crate::released::cli::{ClusterTask, ConnectionsTask, SticksTask, Task, send, status};

@@ -57,6 +57,19 @@ pub(super) fn escaped(text: &str) -> String {
     escaped
 }
 
+/// A text of at most `width` characters. Its end stays, since an error has its cause there.
+pub(super) fn cut(text: &str, width: usize) -> String {
+    let characters = Vec::from_iter(text.chars());
+    if characters.len() <= width {
+        return text.to_owned();
+    }
+    let (start, end) = (
+        &characters[..width - width / 3 - 1],
+        &characters[characters.len() - width / 3..],
+    );
+    start.iter().chain(&['…']).chain(end).collect()
+}
+
 /// One column of a [`Table`].
 pub(super) struct Column {
     pub name: &'static str,

@@ -82,12 +82,28 @@ pub(super) fn cell(value: &Value) -> String {
     }
 }
 
-/// The group of an entry: `1 (birch)`, or the name alone if the file gives it no number.
+/// The group of an entry: `1 (birch)`, or `mail/birch` if the file gives it no number.
 pub(super) fn group_cell(entry: &Value) -> String {
     let (id, name) = (&entry["group"], &entry["group_name"]);
-    match id.as_u64() {
-        _ if name.is_null() => cell(id),
-        Some(id) if GroupId(id as u32).may_be_derived() => cell(name),
-        _ => format!("{id} ({})", cell(name)),
+    if name.is_null() || has_derived_id(entry) {
+        group_handle(entry)
+    } else {
+        format!("{id} ({})", cell(name))
     }
+}
+
+/// The group of an entry in one word, as commands take it.
+pub(super) fn group_handle(entry: &Value) -> String {
+    match (&entry["service"], &entry["group_name"]) {
+        _ if !has_derived_id(entry) => cell(&entry["group"]),
+        (_, Value::Null) => "(removed)".to_owned(),
+        (Value::Null, name) => cell(name),
+        (service, name) => format!("{}/{}", cell(service), cell(name)),
+    }
+}
+
+fn has_derived_id(entry: &Value) -> bool {
+    entry["group"]
+        .as_u64()
+        .is_some_and(|id| GroupId(id as u32).may_be_derived())
 }

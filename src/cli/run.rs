@@ -52,6 +52,7 @@ fn start_from_file(
 ) -> Result<Option<Supervisor>, Failure> {
     let mut environment = state.environment()?;
     let config_path = config_path.unwrap_or_else(|| environment.config_path.clone());
+    let config_stamp = config::FileStamp::of(&config_path);
     let mut loaded = config::read_file(&config_path, &environment)?;
     let mut wait = NameWait::default();
     let pid_path = environment.pid_path().to_owned();
@@ -73,6 +74,7 @@ fn start_from_file(
     let has_peers = !loaded.config.peers.is_empty();
     let start = Launch {
         program: Some(Program::of_this_process()),
+        config_stamp,
         ..prepare(
             loaded,
             environment.clone(),
@@ -168,6 +170,7 @@ fn prepare(
         config: loaded.config,
         environment,
         config_path: Some(config_path),
+        config_stamp: None,
         service_manager: service_manager.clone(),
         orders,
         program: None,

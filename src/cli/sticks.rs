@@ -7,7 +7,7 @@ use serde_json::Value;
 use super::Exit;
 use super::client::RunningProcess;
 use super::output::{Column, Table, duration, left, right};
-use super::pages::{List, cell};
+use super::pages::{List, cell, group_handle};
 use crate::config::StateDir;
 use crate::control::command::Command;
 use crate::control::{SticksQuery, address_or_network};
@@ -74,7 +74,7 @@ fn row(entry: &Value) -> Vec<String> {
     };
     vec![
         cell(&entry["key"]),
-        cell(&entry["group"]),
+        group_handle(entry),
         expires,
         cell(&entry["connections"]),
         // Last, as scripts count the other columns.

@@ -88,7 +88,7 @@ impl FormTarget<'_> {
 
     /// A line of the plan, indented, with hosts beside the nodes' ids.
     fn with_hosts(&self, line: &str) -> String {
-        let mut line = format!("  {line}");
+        let mut line = crate::util::node_hosts::with_hosts(format!("  {line}"));
         for (id, host) in &self.hosts {
             let id = id.to_string();
             line = line.replace(&id, &format!("{host} [{id}]"));

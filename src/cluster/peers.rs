@@ -15,6 +15,7 @@ use super::raft_group::{RaftGroup, RaftMember};
 use crate::config::{PeerSettings, ProcessSettings};
 use crate::net::resolve::Resolver;
 use crate::util::clock::Clock;
+use crate::util::node_hosts;
 
 /// Used for a peer whose name does not resolve. Connecting to it fails at once.
 const UNKNOWN_ADDRESS: IpAddr = IpAddr::V4(Ipv4Addr::BROADCAST);
@@ -36,15 +37,20 @@ pub(super) struct NodeNames {
 
 impl NodeNames {
     pub fn new(own: NodeId, config: &ProcessSettings) -> NodeNames {
-        NodeNames {
+        let names = NodeNames {
             own,
-            hosts: ArcSwap::from_pointee(peer_hosts(&config.peers)),
-        }
+            hosts: ArcSwap::default(),
+        };
+        names.reload(config);
+        names
     }
 
     /// Takes the hosts from a new configuration.
     pub fn reload(&self, config: &ProcessSettings) {
         self.hosts.store(peer_hosts(&config.peers).into());
+        for peer in config.peers.iter().filter(|it| it.mac_address.is_of_host()) {
+            node_hosts::add(&peer.mac_address.to_string(), &peer.host);
+        }
     }
 
     /// This node.
@@ -54,11 +60,11 @@ impl NodeNames {
 
     /// A node with its host, or `this node`.
     pub fn name(&self, node: NodeId) -> String {
-        match self.hosts.load().get(&node) {
+        node_hosts::with_hosts(match self.hosts.load().get(&node) {
             _ if node == self.own => format!("this node ({node})"),
             Some(host) => format!("{node} ({host})"),
             None => node.to_string(),
-        }
+        })
     }
 
     /// Node 1 (this one) on a.example, node 2 on b.example.
@@ -118,7 +124,7 @@ pub(super) fn check_reachable(
     let Some(elsewhere) = config.peers.iter().find(is_elsewhere) else {
         return Ok(());
     };
-    let local = config.raft_sockets.on_loopback();
+    let local = config.keys_on_loopback();
     match local.is_empty() {
         true => Ok(()),
         false => Err(StartError::Unreachable {

@@ -169,7 +169,7 @@ impl fmt::Display for Host {
     }
 }
 
-pub(super) fn plain_name(name: &str) -> String {
+pub(crate) fn plain_name(name: &str) -> String {
     name.strip_suffix('.').unwrap_or(name).to_ascii_lowercase()
 }
 

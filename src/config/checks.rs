@@ -221,14 +221,18 @@ fn unreachable_sockets(entry: &Entry<'_>, config: &ProcessSettings) {
     let Some(other) = others.iter().find(is_ip).or(others.first()) else {
         return;
     };
-    let local = config.raft_sockets.on_loopback();
+    let local = config.keys_on_loopback();
     if local.is_empty() {
         return;
     }
     let sentence = format!(
-        "{other} cannot reach this node: {} on a loopback address; use an address that the other nodes \
-         can reach",
-        local.join(", ")
+        "{other} cannot reach this node: {} on a loopback address; {}",
+        local.join(", "),
+        if local == ["raft_bind_addr"] {
+            "set it to an address that the other nodes can reach, such as raft_bind_addr = \"0.0.0.0\""
+        } else {
+            "use an address that the other nodes can reach"
+        }
     );
     match other {
         Host::Ip(_) | Host::LinkLocal(..) => entry.error(sentence),

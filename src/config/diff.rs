@@ -83,6 +83,10 @@ fn check_settings(path: &str, check: &HealthCheck) -> Vec<Setting> {
                 tls.authorities.as_ref().map(ToString::to_string)
             }
             ("tls_cert_file", _) => tls.certificate.as_ref().map(ToString::to_string),
+            ("http_target", true) => {
+                setting.shown = check.http.iter().map(HttpCheck::shown_target).collect();
+                None
+            }
             ("rise", _) if check.rises_manually() => {
                 "manual".clone_into(&mut setting.shown);
                 None

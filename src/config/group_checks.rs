@@ -1,8 +1,8 @@
 //! Checks of a group's settings that depend on each other, or on its service's.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 
-use super::addresses::TargetAddr;
+use super::addresses::{TargetAddr, canonical, plain_name};
 use super::choices::FallAction;
 use super::choices::{HttpMethod, Protocol, ProxyHeader};
 use super::client_key::{ClientKey, ClientPattern};
@@ -29,6 +29,40 @@ pub(super) fn same_name(
         entry.warn(format!("{other} has the same name"));
     }
     paths.entry(name.clone()).or_insert(path);
+}
+
+/// Warns if an earlier group of the service has the same server in another spelling, or with another status.
+/// `places` has the indices in `earlier`, by their first and last targets.
+pub(super) fn same_server(
+    entry: &Entry<'_>,
+    group: &GroupSettings,
+    earlier: &[GroupSettings],
+    places: &mut HashMap<[String; 2], usize>,
+) {
+    let plain = |target: &TargetAddr| match target {
+        TargetAddr::Socket(address) => canonical(*address).to_string(),
+        TargetAddr::Name { host, port } => format!("{}:{port}", plain_name(host)),
+        TargetAddr::Unix(path) => path.to_string(),
+    };
+    let targets = || group.targets.values().chain(group.udp_targets.values());
+    let Some((first, last)) = targets().next().zip(targets().next_back()) else {
+        return;
+    };
+    let place = *places
+        .entry([first, last].map(plain))
+        .or_insert(earlier.len());
+    let Some(other) = earlier.get(place).filter(|it| it.clients == group.clients) else {
+        return;
+    };
+    let is_out = |it: &GroupSettings| it.drain || it.disabled;
+    if is_out(group) != is_out(other) {
+        entry.warn(format!("{} has the same server, and only one of the two is drained or disabled, so the server still gets new clients; list it once", other.path()));
+    } else if [group.origin, other.origin].contains(&Origin::Listed) {
+        entry.warn(format!(
+            "{} has the same server, which therefore gets twice its share; list it once",
+            other.path()
+        ));
+    }
 }
 
 /// `checks`: the tables of its health checks.

@@ -1,14 +1,14 @@
 //! The groups of a service: its tables `[groups.N]` and `[groups.NAME]`, the entries of `servers`, and
 //! the addresses that `discover` finds.
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use super::addresses::{Host, TargetAddr};
 use super::certificates::CertificateFiles;
 use super::client_key::{ClientKey, ClientPattern};
-use super::group_checks::{check_group, same_name};
+use super::group_checks::{check_group, same_name, same_server};
 use super::group_settings::{GroupId, GroupSettings, Origin, Presence};
 use super::healthchecks::HealthCheck;
 use super::portmap::{Listened, Portmap};
@@ -16,6 +16,7 @@ use super::scopes::{is_for_all_groups, is_for_all_groups_at_top};
 use super::service_settings::ServiceSettings;
 use super::services::ServiceId;
 use super::settings::{ProcessSettings, tables};
+use super::slips;
 use super::table::{Entry, Table};
 use crate::util::stable_hash;
 
@@ -73,12 +74,16 @@ impl GroupReader {
                 ));
             }
         }
-        let mut names = BTreeMap::new();
+        let (mut names, mut servers) = (BTreeMap::new(), HashMap::new());
         for source in &sources {
             let Some(group) = self.read_group(source, service, process, config, key) else {
                 continue;
             };
             same_name(&source.table, &group, &mut names);
+            source
+                .portmap
+                .iter()
+                .for_each(|it| same_server(it, &group, &self.groups, &mut servers));
             self.groups.push(group);
         }
         if let Some(source) = discovered(service, config) {
@@ -99,6 +104,13 @@ impl GroupReader {
         let (tcp, udp) = (&config.ports[..], &config.udp_ports[..]);
         let portmap = match &source.portmap {
             Some(entry) => Portmap::read(entry, Listened { tcp, udp }),
+            None if source.name.is_some() && !config.servers.is_empty() => {
+                table.missing(
+                    "portmap",
+                    "a line such as portmap = \"192.0.2.20\", or the table's name in servers",
+                );
+                Portmap::default()
+            }
             None => {
                 table.missing_setting("portmap");
                 Portmap::default()
@@ -168,18 +180,26 @@ fn sources<'a>(service: &Table<'a>, config: &ServiceSettings) -> Vec<Source<'a>>
             sources.extend(members.iter().filter_map(read));
         }
     }
-    let mut names: HashSet<String> = sources.iter().filter_map(|it| it.name.clone()).collect();
+    let named = sources
+        .iter()
+        .zip(0..)
+        .filter_map(|(it, at)| Some((it.name.clone()?, at)));
+    let (tables, mut listed) = (BTreeMap::<String, usize>::from_iter(named), HashSet::new());
     let servers = service.with_keys(ServiceSettings::KEYS).get("servers");
     for element in servers.iter().flat_map(Entry::one_or_more) {
-        let name = element.text().map(plain_server);
-        if name
-            .as_ref()
-            .is_some_and(|name| !names.insert(name.clone()))
-        {
-            element.error("the service has this server already; list each once, or set weight in a table of its own");
-        } else if name.is_some() {
-            sources.push(of_entry(element, Origin::Listed, name, service, config));
-        }
+        let Some(text) = element.text() else { continue };
+        let name = plain_server(text);
+        let table = tables.get(&name).or(tables
+            .get(text)
+            .filter(|&&at| sources[at].portmap.is_none()));
+        match table.map(|&at| &mut sources[at]) {
+_ if !listed.insert(name.clone()) => element.error(format!(
+"the service has this server already; list each once, or set weight in [{}groups.{name:?}]", config.prefix())),
+Some(Source { portmap: Some(_), .. }) => element.error("the service has this server already, as a group; remove it here, or remove that group's portmap"),
+// The table has further settings for this server.
+Some(source) => (source.portmap, source.origin, source.name) = (Some(element), Origin::Listed, Some(name)),
+None => sources.push(of_entry(element, Origin::Listed, Some(name), service, config)),
+}
     }
     sources
 }
@@ -190,6 +210,13 @@ fn of_table<'a>(
     service: &Table<'a>,
     config: &ServiceSettings,
 ) -> Option<Source<'a>> {
+    if let Some(address) = slips::dotted_address(name, member) {
+        member.error_at_key(format!(
+            "{address} needs quotes: write [{}groups.{address:?}]",
+            config.prefix()
+        ));
+        return None;
+    }
     let number = name.parse::<u32>().ok().filter(|id| id.to_string() == name);
     let is_name = !name
         .trim_start_matches(['-', '+'])

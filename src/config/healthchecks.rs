@@ -137,8 +137,8 @@ impl HealthCheck {
             self.protocol.as_str().to_uppercase()
         };
         match (&self.http, self.steps.len()) {
-            (Some(http), _) if http.tls => format!("HTTPS {} {}", http.method, http.target),
-            (Some(http), _) => format!("HTTP {} {}", http.method, http.target),
+            (Some(http), _) if http.tls => format!("HTTPS {} {}", http.method, http.shown_target()),
+            (Some(http), _) => format!("HTTP {} {}", http.method, http.shown_target()),
             (None, 0) => protocol,
             (None, steps) => format!("{protocol} with {}", counted(steps as u64, "step")),
         }
@@ -277,6 +277,13 @@ settings! {
 }
 
 impl HttpCheck {
+    /// `http_target` without its query, which often has a token.
+    pub(crate) fn shown_target(&self) -> String {
+        self.target
+            .split_once('?')
+            .map_or_else(|| self.target.clone(), |(path, _)| format!("{path}?***"))
+    }
+
     pub(crate) fn expected_statuses(&self) -> HttpStatuses {
         if self.statuses.lowest() == self.status {
             self.statuses.clone()

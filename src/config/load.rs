@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fs::OpenOptions;
 use std::io::{self, Read};
-use std::os::unix::fs::{FileTypeExt, OpenOptionsExt};
+use std::os::unix::fs::{FileTypeExt, MetadataExt, OpenOptionsExt};
 use std::path::Path;
 
 use toml::de::DeTable;
@@ -14,7 +14,7 @@ use super::settings::ProcessSettings;
 use super::sockets::OutgoingPorts;
 use super::table::Table;
 use super::unknown_names::report_unknown_keys;
-use super::{services, text};
+use super::{services, slips, text};
 
 /// The largest file that is read, in bytes.
 pub const MAX_FILE_BYTES: u64 = 4 << 20;
@@ -36,9 +36,36 @@ pub(crate) struct Checked {
 /// If the file cannot be read, is larger than [`MAX_FILE_BYTES`], or is neither UTF-8 nor UTF-16 with
 /// a byte order mark; and as [`read_text`].
 pub(crate) fn read_file(path: &Path, env: &Environment) -> Result<Checked, Problems> {
+    read_draft(&file_text(path)?, path, env)
+}
+
+pub(crate) fn file_text(path: &Path) -> Result<String, Problems> {
     let bytes = read_bytes(path).map_err(|sentence| Problem::of_file(path, sentence))?;
-    let text = text::decode(bytes).map_err(|error| error.in_file(path))?;
-    load_with(&text, path, env, OutgoingPorts::of_this_host().as_ref())
+    Ok(text::decode(bytes).map_err(|error| error.in_file(path))?)
+}
+
+/// [`read_file`] for a text that is read already.
+pub(crate) fn read_draft(text: &str, path: &Path, env: &Environment) -> Result<Checked, Problems> {
+    load_with(text, path, env, OutgoingPorts::of_this_host().as_ref())
+}
+
+/// Changes whenever a file is written or replaced.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct FileStamp {
+    inode: u64,
+    size: u64,
+    changed: (i64, i64),
+}
+
+impl FileStamp {
+    pub fn of(path: &Path) -> Option<FileStamp> {
+        let file = path.metadata().ok()?;
+        Some(FileStamp {
+            inode: file.ino(),
+            size: file.size(),
+            changed: (file.ctime(), file.ctime_nsec()),
+        })
+    }
 }
 
 fn read_bytes(path: &Path) -> Result<Vec<u8>, String> {
@@ -148,7 +175,8 @@ fn parse<'t>(text: &'t str, report: &Report<'_>) -> Option<DeTable<'t>> {
         let at = start(error);
         let sentence = match report.line(line).trim_start().starts_with("```") {
             true => "the mark of a code block (```), not TOML; remove the line".to_owned(),
-            false => format!("not TOML: {}", error.message()),
+            false => slips::missing_quotes(text, at)
+                .unwrap_or_else(|| format!("not TOML: {}", error.message())),
         };
         report.error(at..at, "", Fault::Other(sentence));
     }

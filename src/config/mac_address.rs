@@ -31,7 +31,7 @@ impl MacAddress {
 
     /// A MAC address, and whether an empty part of it was ignored: the original project's example
     /// has `00:00:00:00:00::01`.
-    pub(super) fn parse(text: &str) -> Option<(MacAddress, bool)> {
+    pub(crate) fn parse(text: &str) -> Option<(MacAddress, bool)> {
         let separator = if text.contains(':') { ':' } else { '-' };
         let parts = || text.split(separator).filter(|part| !part.is_empty());
         if parts().count() != 6 {

@@ -41,6 +41,7 @@ mod service_checks; // settings of a service that depend on each other
 mod service_settings; // the settings of a service
 mod services; // the top level and [services.NAME], read by the same code
 mod settings; // the settings of the process
+mod slips; // values without quotes, times in milliseconds
 mod sockets; // listeners that collide, or whose port may be taken
 mod state_dir; // --state: one folder for all files that the process writes
 mod steps; // what a health check sends and expects
@@ -73,7 +74,7 @@ pub use key_type::KeyType;
 pub use load::MAX_FILE_BYTES;
 #[cfg(test)]
 pub(crate) use load::valid;
-pub(crate) use load::{Checked, read_file, read_text};
+pub(crate) use load::{Checked, FileStamp, file_text, read_draft, read_file, read_text};
 pub use mac_address::MacAddress;
 pub use peer_settings::PeerPorts;
 pub(crate) use peer_settings::PeerSettings;

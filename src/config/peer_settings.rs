@@ -7,7 +7,7 @@ use super::key::Absent::{Required, Toml, Unset};
 use super::key::ValueType::Bool;
 use super::key::{Key, TakesEffect, other, settings, text};
 use super::mac_address::MacAddress;
-use super::settings::{PORT, SOCKET, is_host};
+use super::settings::{PORT, ProcessSettings, SOCKET, is_host};
 use super::table::Table;
 use super::value::{self, Setting, Show, Value};
 
@@ -66,6 +66,26 @@ impl RaftSockets {
         let sockets = self.with_keys().into_iter();
         let local = sockets.filter(|(_, socket)| socket.ip().to_canonical().is_loopback());
         local.map(|(key, _)| key).collect()
+    }
+}
+
+impl ProcessSettings {
+    /// The keys to change so that other hosts reach this node.
+    pub fn keys_on_loopback(&self) -> Vec<&'static str> {
+        let (keys, sockets) = (
+            self.raft_sockets.on_loopback(),
+            self.raft_sockets.with_keys(),
+        );
+        let mut addresses = sockets
+            .iter()
+            .map(|(_, socket)| (socket.ip(), socket.port()));
+        let are_defaults =
+            addresses.all(|(ip, port)| ip == self.raft_bind_addr && (2341..=2344).contains(&port));
+        if are_defaults && !keys.is_empty() {
+            vec!["raft_bind_addr"]
+        } else {
+            keys
+        }
     }
 }
 

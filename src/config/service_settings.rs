@@ -272,6 +272,14 @@ impl ServiceSettings {
         key.map_or_else(|| Cow::Owned(variable.into()), Cow::Borrowed)
     }
 
+    /// Whether the messages in its keys are in lower case, whatever the client has sent.
+    pub fn key_ignores_case(&self) -> bool {
+        self.key
+            .iter()
+            .flat_map(|it| &it.message)
+            .any(|it| it.ignores_case())
+    }
+
     /// Whether its keys are names of sites, each of which has many users and may never be idle.
     pub fn has_shared_keys(&self) -> bool {
         self.key.as_ref().is_some_and(ClientKey::is_site)

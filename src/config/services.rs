@@ -73,11 +73,20 @@ pub(super) fn read(top: &Table<'_>, env: &Environment) -> Option<ProcessSettings
         let is_for_everybody = it.key.as_ref().is_some_and(ClientKey::is_everybody);
         has_ports(&it.name.as_deref()) && it.sticky && !is_for_everybody
     }));
-    if expiring
-        .iter()
-        .any(|(_, table)| table.get("expiration").is_none())
-    {
-        top.with_keys(ServiceSettings::KEYS)
+    let lacking = Vec::from_iter(
+        expiring
+            .iter()
+            .map(|it| it.1)
+            .filter(|it| it.get("expiration").is_none()),
+    );
+    if let Some(&first) = lacking.first() {
+        let table = if lacking.len() == expiring.len() {
+            top
+        } else {
+            first
+        };
+        table
+            .with_keys(ServiceSettings::KEYS)
             .missing_setting("expiration");
     }
     // The top level's also applies to the sticks of removed services.
@@ -227,21 +236,25 @@ impl ProcessSettings {
     /// Warns of each service with sticks that has lost a port to another service in `new`.
     pub fn renamed_services(&self, new: &ProcessSettings) -> Vec<String> {
         let sticky = self.services.iter().filter(|it| it.sticky);
-        sticky.filter_map(|old| moved_port(old, new)).collect()
+        let line = |old: &Arc<ServiceSettings>| {
+            let (port, now) = new.moved_port(old)?;
+            Some(format!(
+                "port {port} has moved from {} to {}: its clients get new groups, while their open \
+                 connections stay with the old ones; `tcpffee connections` lists those",
+                old.title(),
+                now.title()
+            ))
+        };
+        sticky.filter_map(line).collect()
     }
-}
 
-fn moved_port(old: &ServiceSettings, new: &ProcessSettings) -> Option<String> {
-    let (port, now) = Protocol::ALL.into_iter().find_map(|protocol| {
-        old.listeners(protocol).find_map(|(address, _)| {
-            let now = new.service_at(protocol, address)?;
-            (now.id != old.id).then_some((address.port(), now))
+    /// A port of an earlier file's service that belongs to another service in this file.
+    pub fn moved_port(&self, old: &ServiceSettings) -> Option<(u16, &ServiceSettings)> {
+        Protocol::ALL.into_iter().find_map(|protocol| {
+            old.listeners(protocol).find_map(|(address, _)| {
+                let now: &ServiceSettings = self.service_at(protocol, address)?;
+                (now.id != old.id).then_some((address.port(), now))
+            })
         })
-    })?;
-    Some(format!(
-        "port {port} has moved from {} to {}: its clients get new groups, while their open \
-         connections stay with the old ones; `tcpffee connections` lists those",
-        old.title(),
-        now.title()
-    ))
+    }
 }

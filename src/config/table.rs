@@ -13,6 +13,7 @@ use toml::de::{DeTable, DeValue};
 use super::addresses::missing_interface;
 use super::key::{DAY_MS, HOUR_MS, Key, ValueType};
 use super::problems::{Fault, Report, Span, shown, shown_key, shown_with_type};
+use super::slips;
 use super::value::Value;
 
 /// One table of the file.
@@ -241,7 +242,13 @@ impl<'a> Entry<'a> {
     /// The value as a problem repeats it: problems are logged, and shown by the statistics.
     fn found(&self, show: fn(&DeValue<'_>) -> String) -> String {
         let value = self.value.get_ref();
-        match self.key.is_some_and(Key::is_secret) {
+        let has_query = |key: &Key| {
+            key.name() == "http_target" && value.as_str().is_some_and(|it| it.contains('?'))
+        };
+        match self
+            .key
+            .is_some_and(|key| key.is_secret() || has_query(key))
+        {
             true => format!("a value of type {} (not shown)", value.type_str()),
             false if value.is_str() => show(value) + &self.odd_character(),
             false => show(value),
@@ -315,7 +322,18 @@ impl<'a> Entry<'a> {
         let takes = self.takes();
         match *takes {
             ValueType::Seconds { min_ms, max_ms } => {
-                self.seconds_within(min_ms, max_ms, &takes.expected())
+                let Some(hint) = slips::milliseconds_meant(self.key?.name(), self.value.get_ref())
+                else {
+                    return self.seconds_within(min_ms, max_ms, &takes.expected());
+                };
+                let time =
+                    self.seconds_within(min_ms, max_ms, &format!("{} ({hint})", takes.expected()))?;
+                self.warn(format!(
+                    "this is {} minutes: {hint}, or \"{}s\" to keep it",
+                    time.as_secs() / 60,
+                    time.as_secs()
+                ));
+                Some(time)
             }
             ValueType::WholeSeconds { min, max } if self.value.get_ref().is_str() => {
                 let time = self.seconds_within(min * 1000, max * 1000, &takes.expected())?;

@@ -1,5 +1,8 @@
 //! What a client can send to the running process, and who answers the commands that only read.
 
+use std::net::IpAddr;
+
+use clap::ValueHint;
 use serde::{Deserialize, Serialize};
 
 use super::order::Order;
@@ -32,9 +35,34 @@ pub(crate) enum Command {
         /// From an earlier response. By it the group is found if it has got another id, or is gone.
         stick_id: Option<u32>,
     },
+    /// Report why a client can or cannot connect.
+    Explain(ExplainQuery),
+    /// Return the groups with a target on a machine, as orders name them.
+    GroupsAt {
+        host: String,
+        addresses: Vec<IpAddr>,
+    },
+    /// Return the filter of the log, after setting it if one is given. It need not wait for the supervisor.
+    Log { filter: Option<String> },
     /// Change something.
     #[serde(untagged)]
     Order(Order),
+}
+
+/// What `tcpffee explain` asks.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, clap::Args)]
+#[serde(deny_unknown_fields)]
+#[command(about = None, long_about = None)]
+pub(crate) struct ExplainQuery {
+    /// An address, a key as `tcpffee sticks` shows it, or a name such as an MQTT client id
+    #[arg(value_hint = ValueHint::Other)]
+    pub client: String,
+    /// Only this listened port, such as 5280 or udp/53
+    #[arg(long, value_hint = ValueHint::Other)]
+    pub port: Option<String>,
+    /// Only this named service
+    #[arg(long, value_name = "NAME", value_hint = ValueHint::Other)]
+    pub service: Option<String>,
 }
 
 impl From<Order> for Command {
@@ -51,6 +79,9 @@ impl std::fmt::Display for Command {
             Command::Sticks(_) => f.write_str("sticks"),
             Command::Connections { .. } => f.write_str("connections"),
             Command::Remaining { .. } => f.write_str("drain --wait"),
+            Command::Explain(_) => f.write_str("explain"),
+            Command::GroupsAt { .. } => f.write_str("--host"),
+            Command::Log { .. } => f.write_str("log"),
             Command::Order(order) => order.fmt(f),
         }
     }
@@ -67,6 +98,16 @@ pub(crate) trait StatusSource: Send + Sync {
 
     /// The response to [`Command::Connections`].
     fn connections(&self, _filter: &ConnectionsFilter, _after: Option<&str>) -> Response {
+        Response::failed(UNKNOWN_COMMAND)
+    }
+
+    /// The response to [`Command::Explain`].
+    fn explanation(&self, _query: &ExplainQuery) -> Response {
+        Response::failed(UNKNOWN_COMMAND)
+    }
+
+    /// The response to [`Command::GroupsAt`].
+    fn groups_at(&self, _host: &str, _addresses: &[IpAddr]) -> Response {
         Response::failed(UNKNOWN_COMMAND)
     }
 

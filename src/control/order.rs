@@ -11,6 +11,7 @@ use super::{EXIT_FAILED, Response, ResponseKind};
 use crate::groups::Groups;
 use crate::proxy::Selection;
 use crate::stick_table::AddressFilter;
+use crate::util::node_hosts::with_hosts;
 
 /// Orders that wait for the supervisor. When the queue is full, senders wait.
 pub const MAX_PENDING_ORDERS: usize = 64;
@@ -30,8 +31,19 @@ Examples:
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, clap::Subcommand)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub(crate) enum Order {
-    /// Apply the changed configuration file, and print what changed
+    /// `tcpffee reload` without options, in the form that all versions read.
+    #[command(skip)]
     Reload,
+    /// Apply the changed configuration file, and print what changed
+    #[command(name = "reload")]
+    ReloadWith {
+        /// Only print what would change, and how many clients would get another server; exit with 1 if
+        /// the reload would be refused. With --config, for a file that is not in place yet
+        #[arg(long)]
+        dry_run: bool,
+        #[arg(skip)]
+        draft: Option<Draft>,
+    },
     /// Replace the running program by the installed one; no connection is cut or refused
     ///
     /// The new process reads the configuration file, and takes over listeners, open connections,
@@ -71,8 +83,12 @@ pub(crate) enum Order {
     #[command(after_help = GROUP_HELP)]
     Disable {
         /// The group's id, or its name
-        #[arg(value_hint = ValueHint::Other)]
+        #[arg(required_unless_present = "host", default_value = "", hide_default_value = true, value_hint = ValueHint::Other)]
         group: String,
+        /// Instead of GROUP: all groups with a target on this machine, in all services
+        #[arg(long, value_name = "ADDRESS", conflicts_with = "group", value_hint = ValueHint::Hostname)]
+        #[serde(skip)]
+        host: Option<String>,
         /// Keep it so through reloads and restarts, until `tcpffee enable`
         #[arg(long)]
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -86,8 +102,12 @@ pub(crate) enum Order {
     #[command(after_help = GROUP_HELP)]
     Enable {
         /// The group's id, or its name
-        #[arg(value_hint = ValueHint::Other)]
+        #[arg(required_unless_present = "host", default_value = "", hide_default_value = true, value_hint = ValueHint::Other)]
         group: String,
+        /// Instead of GROUP: all groups with a target on this machine, in all services
+        #[arg(long, value_name = "ADDRESS", conflicts_with = "group", value_hint = ValueHint::Hostname)]
+        #[serde(skip)]
+        host: Option<String>,
     },
     /// `tcpffee sticks remove`: remove an entry from the stick table.
     #[command(skip)]
@@ -116,12 +136,33 @@ pub(crate) enum Order {
     },
 }
 
+/// A configuration file that is not in place yet.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Draft {
+    /// Its path, for messages.
+    pub name: String,
+    pub text: String,
+}
+
+impl Order {
+    /// The same order in its simplest form.
+    pub fn plain(self) -> Order {
+        match self {
+            Order::ReloadWith { dry_run: false, .. } => Order::Reload,
+            order => order,
+        }
+    }
+}
+
 /// As typed on the command line.
 impl std::fmt::Display for Order {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let option = |is_set: &bool, text| if *is_set { text } else { "" };
         match self {
             Order::Reload => f.write_str("reload"),
+            Order::ReloadWith { dry_run, .. } => {
+                write!(f, "reload{}", option(dry_run, " --dry-run"))
+            }
             Order::Upgrade => f.write_str("upgrade"),
             Order::Evacuate { to, dry_run } => {
                 write!(f, "evacuate{}", option(dry_run, " --dry-run"))?;
@@ -129,10 +170,10 @@ impl std::fmt::Display for Order {
             }
             Order::Stop => f.write_str("stop"),
             Order::Drain { group, keep } => write!(f, "drain {group}{}", option(keep, " --keep")),
-            Order::Disable { group, keep } => {
+            Order::Disable { group, keep, .. } => {
                 write!(f, "disable {group}{}", option(keep, " --keep"))
             }
-            Order::Enable { group } => write!(f, "enable {group}"),
+            Order::Enable { group, .. } => write!(f, "enable {group}"),
             Order::SticksRemove { key } => write!(f, "sticks remove {key}"),
             Order::SticksMove { key, group, close } => {
                 write!(f, "sticks move {key} {group}{}", option(close, " --close"))
@@ -166,7 +207,7 @@ impl ConnectionsFilter {
                 .as_deref()
                 .map(|it| groups.find_stick_id(it))
                 .transpose()?,
-            elsewhere: None,
+            ..Selection::default()
         })
     }
 }
@@ -281,8 +322,8 @@ impl Reply {
             // An error means that the client has disconnected.
             let _ = responses.try_send(Response {
                 kind,
-                text,
-                lines,
+                text: with_hosts(text),
+                lines: lines.into_iter().map(with_hosts).collect(),
                 exit,
                 data: None,
             });

@@ -21,8 +21,8 @@ use crate::control::order::PendingOrder;
 
 /// Clients at once. Further ones are rejected, and told to try again.
 const MAX_CLIENTS: usize = 16;
-/// The longest request: room for the longest key, with every byte written as `\\xNN`.
-const MAX_REQUEST_BYTES: usize = 32 * 1024;
+/// The longest request has the text of a configuration file, in JSON.
+pub(super) const MAX_REQUEST_BYTES: usize = 2 * crate::config::MAX_FILE_BYTES as usize + 32 * 1024;
 /// The limit for receiving a request, for one write to a client, and for a place in the
 /// supervisor's queue.
 const CLIENT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -313,7 +313,7 @@ impl Server {
             }
         };
         let order = match command {
-            Command::Order(order) => order,
+            Command::Order(order) => order.plain(),
             Command::Status => {
                 return self.read(stream, |source| {
                     let mut lines = source.status();
@@ -327,6 +327,22 @@ impl Server {
                 return self.read(stream, |source| {
                     write(stream, &source.connections(&filter, after.as_deref()))
                 });
+            }
+            Command::Explain(query) => {
+                return self.read(stream, |source| write(stream, &source.explanation(&query)));
+            }
+            Command::GroupsAt { host, addresses } => {
+                return self.read(stream, |source| {
+                    write(stream, &source.groups_at(&host, &addresses))
+                });
+            }
+            Command::Log { filter } => {
+                let done = |(text, lines)| Response {
+                    lines,
+                    ..Response::new(ResponseKind::Done, text)
+                };
+                let changed = crate::logging::change_filter(filter.as_deref());
+                return write(stream, &changed.map_or_else(Response::failed, done));
             }
             Command::Remaining { group, stick_id } => {
                 return self.read(stream, |source| {

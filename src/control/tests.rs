@@ -449,10 +449,14 @@ fn an_order_reaches_the_supervisor_as_it_was_given() {
             keep: false,
         },
         Order::Disable {
+            host: None,
             group: group(),
             keep: true,
         },
-        Order::Enable { group: group() },
+        Order::Enable {
+            host: None,
+            group: group(),
+        },
         Order::SticksRemove {
             key: "::1/a\\x00".to_owned(),
         },
@@ -495,6 +499,7 @@ fn the_protocol_is_the_one_of_released_versions() {
         ),
         (
             Order::Disable {
+                host: None,
                 group: group(),
                 keep: false,
             }
@@ -502,7 +507,11 @@ fn the_protocol_is_the_one_of_released_versions() {
             r#"{"disable":{"group":"birch"}}"#,
         ),
         (
-            Order::Enable { group: group() }.into(),
+            Order::Enable {
+                host: None,
+                group: group(),
+            }
+            .into(),
             r#"{"enable":{"group":"birch"}}"#,
         ),
         (remove.into(), r#"{"sticks_remove":{"key":"::1"}}"#),

@@ -25,9 +25,10 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::config::addresses::plain_name;
 use crate::config::{
     BackupRank, GroupId, GroupSettings, OnDisabled, ProcessSettings, ProxyHeader, ServiceId,
-    ServiceSettings,
+    ServiceSettings, TargetAddr,
 };
 use crate::net::address::Port;
 use crate::util::clock::Millis;
@@ -189,6 +190,12 @@ impl Groups {
         }
     }
 
+    /// [`Groups::find`] for an id. Any number counts, as for [`Groups::find_stick_id`].
+    pub(crate) fn find_id(&self, wanted: &str) -> Result<GroupId, String> {
+        let found = self.find(wanted).map(|it| it.id);
+        found.or_else(|error| wanted.parse().map(GroupId).map_err(|_| error))
+    }
+
     /// [`Groups::find`] for a stick id. Any number counts: a group that has left the file may still have
     /// sticks and connections.
     pub(crate) fn find_stick_id(&self, wanted: &str) -> Result<StickId, String> {
@@ -247,12 +254,7 @@ impl Groups {
 
 /// `0 (alder), 1 (birch)`.
 fn list<'g>(groups: impl ExactSizeIterator<Item = &'g Group>) -> String {
-    let left_out = groups.len().saturating_sub(MAX_LISTED);
-    let mut names: Vec<String> = groups.take(MAX_LISTED).map(Group::label).collect();
-    if left_out > 0 {
-        names.push(format!("and {left_out} more"));
-    }
-    names.join(", ")
+    crate::util::listed(groups.map(Group::label), MAX_LISTED)
 }
 
 /// One group of one generation.
@@ -479,6 +481,28 @@ impl Group {
     /// its portmap, the target's name is not resolved, or the target is this proxy itself.
     pub fn serves(&self, port: Port) -> bool {
         self.targets.get(&port).is_some_and(Target::has_endpoint)
+    }
+
+    /// Why [`Group::serves`] is false, as the rest of a sentence.
+    pub(crate) fn why_unserved(&self, port: Port) -> String {
+        match self.targets.get(&port) {
+            None => "has no target for the port".to_owned(),
+            Some(target) if target.is_own_listener() => {
+                "has this proxy itself as its target".to_owned()
+            }
+            Some(target) => format!(
+                "has the target {}, whose name does not resolve",
+                target.configured
+            ),
+        }
+    }
+
+    /// Whether one of its targets is on the machine with this name or one of these addresses.
+    pub(crate) fn is_at(&self, name: &str, addresses: &[IpAddr]) -> bool {
+        self.targets.values().any(|target| {
+            let has_name = matches!(&target.configured, TargetAddr::Name { host, .. } if plain_name(host) == plain_name(name));
+            has_name || target.first(|_| true).is_some_and(|it| addresses.contains(&it.ip().to_canonical()))
+        })
     }
 
     /// Its targets by listened port.

@@ -39,6 +39,8 @@ pub struct FilterError {
 /// Decides which records are logged.
 #[derive(Debug)]
 pub(super) struct Filter {
+    /// As it was written.
+    pub spec: String,
     levels: env_filter::Filter,
     text: Option<Regex>,
 }
@@ -61,7 +63,11 @@ impl Filter {
             .build();
         let text = text.map(Regex::new).transpose();
         let text = text.map_err(|error| refused(format!("invalid regular expression: {error}")))?;
-        Ok(Filter { levels, text })
+        Ok(Filter {
+            spec: spec.to_owned(),
+            levels,
+            text,
+        })
     }
 
     /// The most detailed level that any module logs.

@@ -7,6 +7,8 @@ use log::{Level, LevelFilter, Log, Record};
 use simplelog::{Config, ConfigBuilder, LevelPadding, WriteLogger};
 use time::macros::format_description;
 
+use crate::util::node_hosts::with_hosts;
+
 /// Longer lines are cut. Together with the length of the queue, this limits the log's memory.
 pub(super) const MAX_LINE_BYTES: usize = 8_192;
 
@@ -35,7 +37,8 @@ impl Shape {
         // share.
         let logger = WriteLogger::new(LevelFilter::Trace, layout(self), text.clone());
         logger.log(record);
-        let raw = text.take();
+        let raw = String::from_utf8(text.take())
+            .map_or_else(|cut| cut.into_bytes(), |it| with_hosts(it).into());
         let mut line = printable(&raw);
         if self.journal {
             line = with_priority(&line, record.level());

@@ -7,6 +7,7 @@
 //! If nobody reads standard error, the queue fills and further lines are dropped. Once lines can be
 //! written again, one of them reports how many were lost.
 
+mod change; // `tcpffee log`
 mod filter; // `RUST_LOG`
 mod line; // formats one line
 mod panics; // a panic ends the process with a message
@@ -19,8 +20,10 @@ use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
+use arc_swap::ArcSwap;
 use log::{Log, Metadata, Record};
 
+pub(crate) use change::change_filter;
 use filter::Filter;
 pub use filter::FilterError;
 use line::Shape;
@@ -112,6 +115,8 @@ pub fn start(settings: &Settings) -> io::Result<LogGuard> {
         })?;
     panics::install(Arc::clone(&queue));
     log::set_max_level(filter.max_level());
+    let filter = Arc::new(ArcSwap::from_pointee(filter));
+    change::install(&filter);
     log::set_boxed_logger(Box::new(QueuedLog {
         filter,
         shape,
@@ -143,18 +148,18 @@ fn wants_colours() -> bool {
 
 /// Puts records that pass the filter into the queue.
 struct QueuedLog {
-    filter: Filter,
+    filter: Arc<ArcSwap<Filter>>,
     shape: Shape,
     queue: Arc<Queue>,
 }
 
 impl Log for QueuedLog {
     fn enabled(&self, metadata: &Metadata<'_>) -> bool {
-        self.filter.enabled(metadata)
+        self.filter.load().enabled(metadata)
     }
 
     fn log(&self, record: &Record<'_>) {
-        if self.filter.matches(record) {
+        if self.filter.load().matches(record) {
             self.queue.push(self.shape.line(record));
         }
     }

@@ -69,7 +69,7 @@ fn log_to(out: Gated, lines: usize, filter: &str) -> QueuedLog {
         queue::write_lines(&items, &lost, out, |n| format!("LOST {n}\n").into_bytes())
     });
     QueuedLog {
-        filter: Filter::parse(filter).unwrap(),
+        filter: Arc::new(ArcSwap::from_pointee(Filter::parse(filter).unwrap())),
         shape: PLAIN,
         queue: Arc::new(queue),
     }

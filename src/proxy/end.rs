@@ -1,5 +1,7 @@
 //! Why a connection ended: one list for the log (`end=`), the metrics and the API.
 
+use crate::stick_table::Refusal;
+
 macro_rules! reasons {
     ($($reason:ident = $name:literal: $explanation:literal,)*) => {
         /// Why a connection ended.
@@ -78,6 +80,24 @@ reasons! {
     ClosedByOperator = "closed_by_operator": "an operator closed it (connections close, sticks move --close)",
     Moved = "moved": "it goes on at another node (evacuate)",
     NotMoved = "not_moved": "its address went to another node, and it could not follow (evacuate)",
+}
+
+impl End {
+    /// Whether the connection never reached a server, though its client stayed.
+    pub(crate) fn is_refusal(self) -> bool {
+        (End::ProxyHeaderInvalid as u8..=End::QueueFull as u8).contains(&(self as u8))
+    }
+
+    pub(crate) fn of_refusal(refusal: Refusal) -> End {
+        match refusal {
+            Refusal::NoGroup => End::NoGroup,
+            Refusal::NoTarget => End::NoTarget,
+            Refusal::TableFull => End::TableFull,
+            Refusal::NoQuorum => End::NoQuorum,
+            Refusal::Rejected => End::NodeRejected,
+            Refusal::ConnectFailed => End::ConnectFailed,
+        }
+    }
 }
 
 impl std::fmt::Display for End {

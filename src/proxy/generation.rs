@@ -6,12 +6,14 @@ use std::rc::Rc;
 use std::sync::{Arc, OnceLock};
 
 use crate::config::{
-    GroupId, GroupSettings, ProcessSettings, Protocol, ServiceId, ServiceSettings, TargetAddr,
+    ClientKey, GroupId, GroupSettings, ProcessSettings, Protocol, ServiceId, ServiceSettings,
+    TargetAddr,
 };
 use crate::groups::own_listeners::OwnListeners;
 use crate::groups::saved_groups::{self, Label};
 use crate::groups::{Group, GroupRegistry, Groups, SharedStatus, StickId, Target, TargetState};
 use crate::net::address::Port;
+use crate::stick_table::ClientIp;
 
 use super::service::Service;
 
@@ -118,6 +120,20 @@ impl Generation {
 
     pub fn service(&self, id: ServiceId) -> Option<&Service> {
         Some(&self.services[self.index_of(id)?])
+    }
+
+    /// Whether a client's address is part of its key. It is if the message is missing. And a client whose
+    /// network has its own groups must not share an entry with others.
+    pub fn key_has_address(
+        &self,
+        service: ServiceId,
+        rule: &ClientKey,
+        ip: ClientIp,
+        has_message: bool,
+    ) -> bool {
+        rule.has_address
+            || (!has_message && !rule.is_everybody())
+            || self.groups.reserve_for(service, ip.ip())
     }
 
     fn index_of(&self, service: ServiceId) -> Option<usize> {

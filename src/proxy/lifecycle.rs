@@ -200,6 +200,7 @@ impl Proxy {
             clients: ClientConnections::default(),
             client_rates: ClientRates::default(),
             latest_calls: Default::default(),
+            failed_sessions: Default::default(),
             movable_sources: Default::default(),
             buffered: BufferedBytes::default(),
             counters: (0..parts.workers)
@@ -264,47 +265,13 @@ impl Proxy {
         health: Health<'_>,
         lookup: Lookup<'_>,
     ) -> Result<(), ApplyError> {
-        transparent::check(&config)?;
-        let old = self.in_force();
-        let is_start = old.number == 0;
-        for (key, protocol) in [("ports", Protocol::Tcp), ("udp_ports", Protocol::Udp)] {
-            let [ports, before] =
-                [&config, &old.config].map(|config| Vec::from_iter(config.all_ports(protocol)));
-            if !is_start
-                && ports != before
-                && let Some(range) = outgoing_ports::whole_range_in(&ports)
-            {
-                let (&first, &last) = (range.start(), range.end());
-                return Err(ApplyError::NoOutgoingPort { key, first, last });
-            }
-        }
-        let workers = self.shared.workers.len();
+        let budget = self.check_limits(&config, health.descriptors)?;
+        let (old, workers) = (self.in_force(), self.shared.workers.len());
         let after = config.listeners(Protocol::Tcp);
-        let budget = usable_budget(self.descriptors, &config, workers, health.descriptors)?;
-        for service in &config.services {
-            // An address that is lost since an earlier reload must not block this one.
-            let mut before = old.config.services.iter();
-            if before.all(|it| it.bind_source != service.bind_source) {
-                SourceAddresses::new(&config, service).probe(service.freebind)?;
-            }
-        }
         let udp_ports = self.udp_ports.open(&config, workers)?;
-        // Whether an IPv6 socket accepts IPv4 too cannot be changed after bind(2).
-        let missing_in = |list: &[(SocketAddr, bool)], other: &[(SocketAddr, bool)]| {
-            let key = |&(at, v6only): &(SocketAddr, bool)| (at, v6only && at.ip().is_unspecified());
-            let other: HashSet<_> = other.iter().map(key).collect();
-            let missing = list
-                .iter()
-                .filter(|listener| !other.contains(&key(listener)));
-            missing.map(|(address, _)| *address).collect::<Vec<_>>()
-        };
         let opening = missing_in(&after, &self.listening);
         let closing = missing_in(&self.listening, &after);
-        let own = [
-            missing_in(&self.listening, &[]),
-            self.shared.listeners.closing(),
-        ]
-        .concat();
+        let own = self.own_listeners();
         let sockets = opening.len() * workers;
         let closes_first =
             !self.await_room(&budget, sockets) && !closing.is_empty() && !opening.is_empty();
@@ -334,6 +301,60 @@ impl Proxy {
         self.listening = after;
         self.set_udp_ports(udp_ports);
         Ok(())
+    }
+
+    /// Whether [`Proxy::apply`] would succeed. New ports are bound for a moment, and take no client.
+    pub(crate) fn try_config(
+        &self,
+        config: &ProcessSettings,
+        checks: usize,
+    ) -> Result<(), ApplyError> {
+        self.check_limits(config, checks)?;
+        self.udp_ports.try_open(config)?;
+        let opening = missing_in(&config.listeners(Protocol::Tcp), &self.listening);
+        listener::open(&opening, config, 0, &self.own_listeners())?;
+        Ok(())
+    }
+
+    /// All that may stand in the way of a configuration, except for its ports. `checks`: their descriptors.
+    fn check_limits(
+        &self,
+        config: &ProcessSettings,
+        checks: usize,
+    ) -> Result<DescriptorBudget, ApplyError> {
+        transparent::check(config)?;
+        let old = self.in_force();
+        let is_start = old.number == 0;
+        for (key, protocol) in [("ports", Protocol::Tcp), ("udp_ports", Protocol::Udp)] {
+            let [ports, before] =
+                [config, &old.config].map(|config| Vec::from_iter(config.all_ports(protocol)));
+            if !is_start
+                && ports != before
+                && let Some(range) = outgoing_ports::whole_range_in(&ports)
+            {
+                let (&first, &last) = (range.start(), range.end());
+                return Err(ApplyError::NoOutgoingPort { key, first, last });
+            }
+        }
+        let workers = self.shared.workers.len();
+        let budget = usable_budget(self.descriptors, config, workers, checks)?;
+        for service in &config.services {
+            // An address that is lost since an earlier reload must not block this one.
+            let mut before = old.config.services.iter();
+            if before.all(|it| it.bind_source != service.bind_source) {
+                SourceAddresses::new(config, service).probe(service.freebind)?;
+            }
+        }
+        Ok(budget)
+    }
+
+    /// The TCP listeners, closing ones included.
+    fn own_listeners(&self) -> Vec<SocketAddr> {
+        [
+            missing_in(&self.listening, &[]),
+            self.shared.listeners.closing(),
+        ]
+        .concat()
     }
 
     /// Applies the same configuration again, with new addresses of its host names.
@@ -525,6 +546,16 @@ impl Proxy {
     pub fn view(&self) -> View {
         View::new(Arc::clone(&self.shared))
     }
+}
+
+/// The listeners that another list lacks. Whether an IPv6 socket accepts IPv4 too cannot be changed after bind(2).
+fn missing_in(list: &[(SocketAddr, bool)], other: &[(SocketAddr, bool)]) -> Vec<SocketAddr> {
+    let key = |&(at, v6only): &(SocketAddr, bool)| (at, v6only && at.ip().is_unspecified());
+    let other: HashSet<_> = other.iter().map(key).collect();
+    let missing = list
+        .iter()
+        .filter(|listener| !other.contains(&key(listener)));
+    missing.map(|(address, _)| *address).collect()
 }
 
 fn usable_budget(

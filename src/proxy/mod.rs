@@ -36,6 +36,7 @@ mod decide; // the rules of failover, without sockets
 mod end; // the reasons for the end of a connection
 mod upstream; // the target of a session and its addresses
 
+mod failed_sessions; // the last failed connections of each client
 pub(crate) mod generation; // a configuration in force
 mod handover; // listeners and sessions move to the new process of an upgrade
 mod lifecycle; // start, reload, stop
@@ -54,6 +55,7 @@ mod tests;
 
 pub use counters::{GroupTraffic, OTHER_PORT, PortTraffic, View};
 pub use end::End;
+pub(crate) use failed_sessions::{FailedSession, FailedSessions};
 pub use handover::{Adoption, HandedListeners, HandedProxy, HandedSessions, InheritedListeners};
 pub(crate) use handover::{Arrival, ArrivingFlow, Departure, MovedSessions};
 pub use lifecycle::{ApplyError, Completer, Health, Proxy};

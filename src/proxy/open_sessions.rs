@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use super::worker::Worker;
 use super::{End, Proxy, View};
+use crate::config::ServiceId;
 use crate::groups::StickId;
 use crate::net::address::{Endpoint, Port};
 use crate::stick_table::question::Question;
@@ -22,6 +23,9 @@ const WORKER_TIMEOUT: Duration = Duration::from_secs(1);
 pub(crate) struct Selection {
     pub address: Option<AddressFilter>,
     pub group: Option<StickId>,
+    pub services: Option<Vec<ServiceId>>,
+    /// Those whose key has this part of a first message.
+    pub message: Option<Vec<u8>>,
     /// Those of this client that are connected to another group than this one.
     pub elsewhere: Option<(Key, StickId)>,
 }

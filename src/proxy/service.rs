@@ -52,6 +52,13 @@ impl Service {
         self.udp_sessions(Rank::Answered)
     }
 
+    /// `max_service_connections`, if new clients have to wait because of it.
+    pub fn reached_limit(&self) -> Option<usize> {
+        self.config
+            .max_service_connections
+            .filter(|&it| self.load.open() >= it + self.udp_finished())
+    }
+
     /// Whether there may be clients with the IP family of `target`.
     pub fn has_clients_like(&self, target: SocketAddr) -> bool {
         let config = &self.config;

@@ -39,6 +39,7 @@ pub struct Shared {
     pub clients: ClientConnections,
     pub client_rates: ClientRates,
     pub latest_calls: LatestCalls,
+    pub failed_sessions: super::FailedSessions,
     pub movable_sources: MovableSources,
     pub buffered: BufferedBytes,
     /// By worker.

@@ -25,7 +25,7 @@ mirror! {
         Check(file: ConfigFile),
         Order(order: Order),
         Drain(drain: Drain),
-        Status { json: bool, watch: bool },
+        Status { json: bool, watch: bool; not groups },
         Sticks { filter: SticksFilter, task: Option<SticksTask> },
         Connections { filter: ConnectionsFilter, json: bool, task: Option<ConnectionsTask> },
         Cluster(task: ClusterTask),
@@ -101,6 +101,11 @@ impl Arguments {
     pub fn task(&self) -> Task {
         Task::released(self.chosen_task()).unwrap_or_else(|| later_command().exit())
     }
+}
+
+/// Prints the state of the node; with `watch`, every second until Ctrl-C.
+pub fn status(state: &StateDir, json: bool, watch: bool) -> ExitCode {
+    crate::cli::show_status(state, &Default::default(), json, watch)
 }
 
 /// Sends a command to the running process and prints the result.

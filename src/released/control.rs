@@ -22,14 +22,14 @@ unchanged!(ConnectionsFilter, SticksQuery);
 mirror! {
     /// A command that changes something in the running process.
     #[derive(Clone, Debug, PartialEq, Eq)]
-    pub enum Order = order::Order {
+    pub enum Order = order::Order, after plain {
         Reload,
         Upgrade,
         Evacuate { to: Option<String>; not dry_run },
         Stop,
         Drain { group: String, keep: bool },
-        Disable { group: String, keep: bool },
-        Enable { group: String },
+        Disable { group: String, keep: bool; not host },
+        Enable { group: String; not host },
         SticksRemove { key: String },
         SticksMove { key: String, group: String, close: bool },
         ConnectionsClose(filter: ConnectionsFilter),

@@ -21,6 +21,10 @@ pub(super) fn released<T: Mirror>(private: T::Private) -> T {
     T::released(private).expect("only an enum can lack a variant")
 }
 
+pub(super) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
+}
+
 /// Where a mirrored type has a `GroupId`, it means the stick id.
 impl Mirror for GroupId {
     type Private = StickId;
@@ -123,7 +127,8 @@ unchanged!(
 
 /// `pub struct Released = Private { … }`, or the same with `enum`. The one field of a tuple variant needs
 /// a name here: `Passed(index: Index)`. `+ field,` at the end of a struct is one that only the private type has.
-/// `; not flag` says the same of a variant, which is released only while the flag is false.
+/// `; not flag` says the same of a variant, which is released only while that field has its default.
+/// `, after method` simplifies a private value first.
 macro_rules! mirror {
     ($(#[$attribute:meta])* pub struct $name:ident = $private:ty { $($field:ident: $type:ty,)+ $(+ $new:ident,)* }) => { $(#[$attribute])* pub struct $name {
             $(pub $field: $type,)+
@@ -144,7 +149,7 @@ macro_rules! mirror {
     };
     (
         $(#[$attribute:meta])*
-        pub enum $name:ident = $private:ty {
+        pub enum $name:ident = $private:ty $(, after $first:ident)? {
             $($variant:ident $(($value:ident: $value_type:ty))? $({ $($field:ident: $type:ty),+ $(; not $flag:ident)* })?,)+
         }
     ) => {
@@ -160,14 +165,15 @@ macro_rules! mirror {
                 type Private = $private;
                 match self {
                     $($name::$variant $(($value))? $({ $($field),+ })? => Private::$variant
-                        $((Mirror::private($value)))? $({ $($field: Mirror::private($field),)+ $($flag: false,)* })?,)+
+                        $((Mirror::private($value)))? $({ $($field: Mirror::private($field),)+ $($flag: Default::default(),)* })?,)+
                 }
             }
 
             fn released(private: $private) -> Option<$name> {
                 type Private = $private;
-                match private {
-                    $(Private::$variant $(($value))? $({ $($field,)+ $($flag: false,)* .. })? => Some($name::$variant
+                match private$(.$first())? {
+                    $(Private::$variant $(($value))? $({ $($field,)+ $($flag,)* .. })?
+                        if true $($(&& $crate::released::mirror::is_default(&$flag))*)? => Some($name::$variant
                         $((Mirror::released($value)?))? $({ $($field: Mirror::released($field)?),+ })?),)+
                     _ => None,
                 }

@@ -30,6 +30,7 @@ impl Supervisor {
             config: start.config.private(),
             environment: start.environment,
             config_path: start.config_path,
+            config_stamp: None,
             service_manager: start.service_manager,
             orders: private_sender(start.orders),
             program: start.program,

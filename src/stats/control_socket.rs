@@ -1,11 +1,14 @@
 //! Statistics for the control socket: `tcpffee status`, `sticks` and `connections` get the API's types, line
 //! by line.
 
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
 use serde_json::{Value, json};
 
 use super::api::Statistics;
 use super::api::stick_table::StickSelection;
-use crate::control::command::StatusSource;
+use crate::control::command::{ExplainQuery, StatusSource};
 use crate::control::{ConnectionsFilter, Response, ResponseKind, SticksQuery, address_filter};
 use crate::stick_table::Cursor;
 
@@ -27,9 +30,9 @@ impl StatusSource for Statistics {
             .flatten()
             .map(|group| line(ResponseKind::Progress, Ok(json!({ "group": group }))));
         let end = std::iter::once_with(|| {
-            let (overview, health) = (self.overview(), self.health());
-            let cluster = json!({ "raft": self.raft(), "peers": self.peers() });
-            let end = json!({ "overview": overview, "health": health, "cluster": cluster });
+            let (overview, health) = (self.node_overview(), self.health());
+            let cluster = json!({ "raft": self.raft(), "peers": self.nodes() });
+            let end = json!({ "overview": overview, "services": self.services(), "health": health, "cluster": cluster });
             line(ResponseKind::Done, Ok(end))
         });
         Box::new(groups.chain(end))
@@ -53,6 +56,28 @@ impl StatusSource for Statistics {
         line(ResponseKind::Done, page())
     }
 
+    fn explanation(&self, query: &ExplainQuery) -> Response {
+        line(
+            ResponseKind::Done,
+            self.explain_client(query).map(|it| json!(it)),
+        )
+    }
+
+    fn groups_at(&self, host: &str, addresses: &[IpAddr]) -> Response {
+        let generation = self.sources.proxy.in_force();
+        let found = generation
+            .groups
+            .iter()
+            .filter(|it| it.is_at(host, addresses));
+        let handles = BTreeSet::from_iter(found.map(|it| it.settings.handle()));
+        if handles.is_empty() {
+            return Response::failed(format!(
+                "no group has a target at {host:?}; `tcpffee status --all` lists the groups"
+            ));
+        }
+        Response::data(ResponseKind::Done, json!(handles))
+    }
+
     fn remaining(&self, group: &str, stick_id: Option<u32>) -> Response {
         let remaining = self.remaining_in(group, stick_id);
         line(ResponseKind::Done, remaining.map(|it| json!(it)))
@@ -61,12 +86,11 @@ impl StatusSource for Statistics {
 
 impl Statistics {
     fn selection(&self, query: &SticksQuery) -> Result<StickSelection, String> {
-        let group = query.group.as_ref().map(|wanted| {
-            let generation = self.sources.proxy.in_force();
-            let found = generation.groups.find(wanted).map(|group| group.id.0);
-            // A group that was removed from the configuration may still have entries.
-            found.or_else(|error| wanted.parse().map_err(|_| error))
-        });
+        let generation = self.sources.proxy.in_force();
+        let group = query
+            .group
+            .as_ref()
+            .map(|it| generation.groups.find_id(it).map(|id| id.0));
         Ok(StickSelection {
             limit: ENTRIES_PER_PAGE,
             after: query.after.as_deref().map(cursor).transpose()?,

@@ -3,8 +3,8 @@
 //! The server has checked the method and the `Host` header already.
 
 use super::api::{
-    Statistics, config, connections, events, groups, health, healthchecks, overview, peers, raft,
-    ready, stick_table,
+    Statistics, config, connections, events, explain, failures, groups, health, healthchecks,
+    overview, peers, raft, ready, services, stick_table,
 };
 use super::request::{Access, HEALTH_PATH, Plus, READY_PATH, Request, percent_decoded, quoted};
 use super::response::Response;
@@ -28,11 +28,14 @@ const fn route(
 /// Every path but the files for browsers ([`ui`]).
 pub static ROUTES: &[Route] = &[
     route("/api/v1/", overview::overview),
+    route("/api/v1/services", services::services),
     route("/api/v1/groups", groups::groups),
     route("/api/v1/groups/{id}", groups::group),
     route("/api/v1/stick_table", stick_table::stick_table),
     route("/api/v1/stick_table/{key}", stick_table::stick),
     route("/api/v1/connections", connections::connections),
+    route("/api/v1/failures", failures::failures),
+    route("/api/v1/explain", explain::explain),
     route("/api/v1/healthchecks", healthchecks::healthchecks),
     route("/api/v1/raft", raft::raft),
     route("/api/v1/peers", peers::peers),
@@ -92,14 +95,15 @@ fn respond(statistics: &Statistics, target: &str, access: Access) -> Result<Resp
     Err(Response::problem(404, detail))
 }
 
-/// The parameter of a path that matches this pattern; empty if the pattern has none. Only `{key}` may
+/// The parameter of a path that matches this pattern; empty if the pattern has none. Keys and names may
 /// contain slashes.
 fn path_parameter<'a>(pattern: &str, path: &'a str) -> Option<&'a str> {
     let Some(at) = pattern.find('{') else {
         return (pattern == path).then_some("");
     };
     let parameter = path.strip_prefix(&pattern[..at])?;
-    let may_have_slashes = pattern.ends_with("{key}");
+    let may_have_slashes = pattern.ends_with("{key}")
+        || (!parameter.ends_with('/') && parameter.split('/').next()?.parse::<u32>().is_err());
     let is_valid = !parameter.is_empty() && (may_have_slashes || !parameter.contains('/'));
     is_valid.then_some(parameter)
 }

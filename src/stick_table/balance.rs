@@ -252,6 +252,22 @@ impl Balancer {
     }
 }
 
+/// The groups that a new client may get. It is one if the choice does not depend on other clients.
+pub(crate) fn possible_groups<'g>(
+    policy: Balance,
+    groups: &'g Groups,
+    port: Port,
+    key: KeyRef<'_>,
+    now: Millis,
+) -> Vec<&'g Group> {
+    if policy == Balance::Hash || key.ip.is_everybody() {
+        return Vec::from_iter(Balancer::default().choose_as_alone(groups, port, key, now));
+    }
+    let mut possible = with_room(candidates_for(groups, port, key, &[], now));
+    possible.sort_by_cached_key(|it| it.label());
+    possible
+}
+
 /// The group that everybody goes to when checks have taken `from` out, even if nobody connects. It has to
 /// pass its own checks at present.
 pub(crate) fn successor<'g>(
@@ -271,7 +287,7 @@ pub(crate) fn successor<'g>(
 }
 
 /// Those with room for a connection, or else all.
-fn with_room(mut candidates: Vec<&Group>) -> Vec<&Group> {
+pub(super) fn with_room(mut candidates: Vec<&Group>) -> Vec<&Group> {
     // Each group is checked once, because other workers take and free slots meanwhile.
     let mut with_room = 0;
     for at in 0..candidates.len() {

@@ -65,7 +65,7 @@ fn gives_way_without_verdict(group: &Group, key: KeyRef<'_>) -> bool {
 
 /// The groups that are Up and fit the client best. With `strict_clients`, no group stands in for a
 /// closer one that is out.
-fn up_for<'g>(groups: &'g Groups, port: Port, key: KeyRef<'_>) -> Vec<&'g Group> {
+pub(super) fn up_for<'g>(groups: &'g Groups, port: Port, key: KeyRef<'_>) -> Vec<&'g Group> {
     let of_service = groups.of_service(key.ip.service());
     let up = of_service.filter(|group| group.status() == Status::Up && group.serves(port));
     let mut up: Vec<&Group> = up.collect();
@@ -78,7 +78,7 @@ fn up_for<'g>(groups: &'g Groups, port: Port, key: KeyRef<'_>) -> Vec<&'g Group>
 }
 
 /// With `strict_clients`: the fit of the only groups that may serve a client that is listed.
-fn strict_fit(groups: &Groups, port: Port, key: KeyRef<'_>) -> Option<Fit> {
+pub(super) fn strict_fit(groups: &Groups, port: Port, key: KeyRef<'_>) -> Option<Fit> {
     let service = groups.service(key.ip.service());
     let of_service = groups.of_service(service.filter(|it| it.strict_clients)?.id);
     let with_port = of_service.filter(|group| group.targets().contains_key(&port));
@@ -100,13 +100,13 @@ pub(crate) fn is_refused_strictly(
 
 /// How well a group suits a client, the best first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Fit {
+pub(super) enum Fit {
     Reserved(Reverse<Closeness>),
     ForAnybody,
     ForOthers,
 }
 
-fn fit(group: &Group, key: KeyRef<'_>) -> Fit {
+pub(super) fn fit(group: &Group, key: KeyRef<'_>) -> Fit {
     if !group.settings.is_reserved() {
         return Fit::ForAnybody;
     }
@@ -157,6 +157,21 @@ pub(crate) fn is_outranked(
             .any(is_better)
 }
 
+/// Whether a known client gets another group although its own is usable. `is_idle`: it has no open connection.
+/// `may_move`: the connection begins a session; a further port of one is no reason to move it.
+pub(crate) fn leaves_group(
+    groups: &Groups,
+    group: &Group,
+    (port, key): (Port, KeyRef<'_>),
+    (is_idle, may_move): (bool, bool),
+    now: Millis,
+) -> bool {
+    (group.settings.is_gone() && is_idle)
+        || (may_move
+            && (is_idle || group.settings.service.has_shared_keys())
+            && is_outranked(groups, group, port, key, now))
+}
+
 /// Whether a new client has to wait for the first results of health checks.
 pub(crate) fn awaits_first_checks(groups: &Groups, port: Port, key: KeyRef<'_>) -> bool {
     trusted(&up_for(groups, port, key)).is_none()
@@ -165,7 +180,7 @@ pub(crate) fn awaits_first_checks(groups: &Groups, port: Port, key: KeyRef<'_>) 
 /// Which of these groups get new clients: those that have passed their checks once, or all if every one
 /// has failed. `None`: it is too early to say. Backups count only when all groups of lower ranks have
 /// failed, so none wins because its check answers first.
-fn trusted(groups: &[&Group]) -> Option<FirstCheck> {
+pub(super) fn trusted(groups: &[&Group]) -> Option<FirstCheck> {
     let mut done: Option<BackupRank> = None;
     let ranks = || groups.iter().map(|group| group.backup_rank());
     while let Some(rank) = ranks().filter(|&it| Some(it) > done).min() {

@@ -26,6 +26,7 @@ mod candidates; // which groups may take a new client
 mod counts; // entries and decisions, in total and per group
 mod open; // what open connections ask and report
 pub(crate) mod question; // what operators ask about all nodes' connections
+mod reasons; // why a group is left out, in words
 mod rendezvous; // a hash by which all nodes choose the same group
 mod shares; // which service gives way in a full table
 mod unsticky; // connections without an entry
@@ -37,9 +38,9 @@ pub(crate) mod standalone; // the table of a standalone node, and its save files
 #[cfg(test)]
 pub(crate) mod tests;
 
-pub(crate) use balance::successor;
+pub(crate) use balance::{possible_groups, successor};
 pub(crate) use candidates::{
-    awaits_first_checks, candidates_for, is_outranked, is_refused_strictly,
+    awaits_first_checks, candidates_for, is_outranked, is_refused_strictly, leaves_group,
 };
 pub use counts::Counts;
 pub use key::{ClientIp, Key, KeyError, KeyRef};
@@ -47,8 +48,10 @@ pub(crate) use lifetime::{Expirations, Lifetime, ServiceExpirations};
 pub use listing::{AddressFilter, Cursor, PageLimits, TableReader};
 pub(crate) use open::Permit;
 pub use open::{GroupPast, Position, Silence, Standing};
+pub(crate) use reasons::{exclusions, why_no_group};
 pub use route::{Client, EntryRef, Refusal, RouteRequest, Stale, Ticket, UsedEntry};
 pub(crate) use service_key::KeyParts;
+pub(crate) use shares::can_displace;
 pub use standalone::{Remaining, Settings, Table, TableCopy, save};
 pub(crate) use unsticky::Sticks;
 pub(crate) use visits::Visits;

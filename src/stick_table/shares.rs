@@ -3,8 +3,10 @@
 //! They are rules of the cluster's log too, so a change needs a new version of its commands.
 
 use std::cmp::Reverse;
+use std::collections::BTreeMap;
 
 use crate::config::{ServiceId, StickTableFull};
+use crate::groups::Groups;
 
 /// Unanswered clients may have forged addresses, so they evict no answered one. But one-way senders must
 /// not lose their sticks because another service has filled the table. They may exceed it by one in so many.
@@ -34,6 +36,20 @@ pub(super) fn giving_way_to(
         StickTableFull::Refuse => it.answered > own + 1,
     });
     largest_first(shares)
+}
+
+/// With `"refuse"`: whether another service would give way to a new client of this one.
+pub(crate) fn can_displace(groups: &Groups, service: ServiceId) -> bool {
+    let mut sticks = BTreeMap::<ServiceId, u64>::new();
+    for group in groups.iter() {
+        *sticks.entry(group.service).or_default() += group.counters.sticks();
+    }
+    let shares = sticks.into_iter().map(|(service, answered)| Share {
+        service,
+        answered,
+        unanswered: 0,
+    });
+    !giving_way_to(service, shares.collect(), StickTableFull::Refuse).is_empty()
 }
 
 /// By their answered clients.

@@ -275,6 +275,9 @@ fn parse_key(generation: &Generation, text: &str) -> Result<Key, String> {
 fn title_of(generation: &Generation, stick_id: StickId) -> String {
     match generation.groups.of_stick(stick_id) {
         Some(group) => group.title(),
+        None if stick_id.as_number().may_be_derived() => {
+            "a group that is not configured any more".to_owned()
+        }
         None => format!("group {stick_id}, which is not configured any more"),
     }
 }

@@ -345,19 +345,38 @@ impl GroupManager {
         Some(orders::report_removed(wanted, saved?))
     }
 
-    /// Finds the present groups, and those of the cluster, in another configuration, and puts it into force.
+    /// What a reload would put into force.
+    pub fn preview(
+        &self,
+        process: &dyn Process,
+        new: &ProcessSettings,
+    ) -> (ProcessSettings, GroupUpdate) {
+        let mut discovery = self.discovery.clone();
+        self.update_discovery(&mut discovery, process, new);
+        let config = discovery.expand(new);
+        let groups = self.update_for(&config);
+        (config, groups)
+    }
+
+    /// Finds the present groups, and those of the cluster, in another configuration.
+    fn update_for(&self, config: &ProcessSettings) -> GroupUpdate {
+        let mut groups = self.saved.update_for(config);
+        if self.saved.has_cluster_ids()
+            && let Some(known) = self.cluster.as_ref().and_then(|it| it.known_groups())
+        {
+            groups.follow(&known);
+        }
+        groups
+    }
+
+    /// Puts another configuration into force.
     fn publish(
         &self,
         process: &mut dyn Process,
         cause: Cause,
         config: ProcessSettings,
     ) -> Result<GroupUpdate, String> {
-        let mut groups = self.saved.update_for(&config);
-        if self.saved.has_cluster_ids()
-            && let Some(known) = self.cluster.as_ref().and_then(|it| it.known_groups())
-        {
-            groups.follow(&known);
-        }
+        let groups = self.update_for(&config);
         groups.apply_to(&config, &self.registry);
         if let Err(error) = process.publish(cause, config, &groups) {
             self.saved

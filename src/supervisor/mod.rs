@@ -6,6 +6,7 @@
 
 mod clients; // sticks remove, sticks move, connections close
 
+mod dry_run; // what a reload would do
 mod evacuate; // connections move to another node, or come from one
 pub mod files; // the files that the process writes
 pub(crate) mod groups; // changes the groups in force
@@ -178,14 +179,18 @@ impl Supervisor {
                 self.reload(reply);
                 return ControlFlow::Continue(());
             }
+            Order::ReloadWith { draft, .. } => {
+                self.preview_reload(draft.as_ref(), reply);
+                return ControlFlow::Continue(());
+            }
             Order::ClusterForm { yes } => {
                 let generation = self.proxy.in_force();
                 self.mode.form_cluster(&generation.config, *yes, reply);
                 return ControlFlow::Continue(());
             }
             Order::Drain { group, keep } => self.set_status(group, Status::Draining, *keep),
-            Order::Disable { group, keep } => self.set_status(group, Status::Disabled, *keep),
-            Order::Enable { group } => self.set_status(group, Status::Up, false),
+            Order::Disable { group, keep, .. } => self.set_status(group, Status::Disabled, *keep),
+            Order::Enable { group, .. } => self.set_status(group, Status::Up, false),
             Order::SticksRemove { key } => self.remove_stick(key),
             Order::SticksMove { key, group, close } => self.move_stick(key, group, *close),
             Order::ConnectionsClose(filter) => self.close_connections(filter),

@@ -160,9 +160,11 @@ impl Mode {
                 let system = rustix::system::uname();
                 system.nodename().to_string_lossy().into_owned()
             }
-            Mode::Clustered(cluster) => {
-                format!("{} of a cluster of {}", cluster.id(), config.peers.len())
-            }
+            Mode::Clustered(cluster) => crate::util::node_hosts::with_hosts(format!(
+                "{} of a cluster of {}",
+                cluster.id(),
+                config.peers.len()
+            )),
         }
     }
 

@@ -3,8 +3,9 @@
 use super::Supervisor;
 use super::names::{host_names, look_up_names, uses};
 use super::orders::{describe_after_reload, present_orders};
-use crate::config::{self, Change, ProcessSettings};
+use crate::config::{self, Change, Changes, Checked, FileStamp, ProcessSettings};
 use crate::control::Reply;
+use crate::control::order::Draft;
 use crate::groups::saved_groups::Renumbering;
 
 use crate::util::counted;
@@ -23,7 +24,10 @@ impl Supervisor {
     pub(super) fn reload(&mut self, reply: Reply) {
         self.service_manager.reloading();
         let orders = present_orders(&self.proxy.in_force().groups, self.groups.saved());
-        match self.try_reload() {
+        let stamp = self.config_path.as_deref().and_then(FileStamp::of);
+        let result = self.try_reload();
+        self.statistics.file.note_read(stamp, &self.environment);
+        match result {
             Ok(Reloaded {
                 changes,
                 renumbering,
@@ -83,15 +87,40 @@ impl Supervisor {
         self.event_log.note(EventKind::Reload, is_refused, text);
     }
 
+    /// Reads the file, or a draft in its place.
+    pub(super) fn read_config(&self, draft: Option<&Draft>) -> Result<Checked, Vec<String>> {
+        let read = match (&self.config_path, draft) {
+            (None, _) => {
+                return Err(vec![
+                    "the configuration is built in; there is no file to read".to_owned(),
+                ]);
+            }
+            (_, Some(draft)) => {
+                config::read_draft(&draft.text, draft.name.as_ref(), &self.environment)
+            }
+            (Some(path), None) => config::read_file(path, &self.environment),
+        };
+        read.map_err(|problems| problems.iter().map(ToString::to_string).collect())
+    }
+
+    /// Why this process cannot change to a configuration that is valid.
+    pub(super) fn reasons_against(&self, diff: &Changes, new: &ProcessSettings) -> Vec<String> {
+        if diff.needs_restart.is_empty() {
+            return Vec::from_iter(
+                self.mode
+                    .check_config(&self.proxy.in_force().config, new)
+                    .err(),
+            );
+        }
+        diff.needs_restart
+            .iter()
+            .map(|change| format!("{change}: needs a restart"))
+            .collect()
+    }
+
     /// Reads and applies the file, or returns every reason against it.
     fn try_reload(&mut self) -> Result<Reloaded, Vec<String>> {
-        let Some(path) = &self.config_path else {
-            return Err(vec![
-                "the configuration is built in; there is no file to read".to_owned(),
-            ]);
-        };
-        let loaded = config::read_file(path, &self.environment)
-            .map_err(|problems| problems.iter().map(ToString::to_string).collect::<Vec<_>>())?;
+        let loaded = self.read_config(None)?;
         // Warnings about the environment were logged at the start.
         for warning in &loaded.warnings {
             if !self.environment.warnings.contains(warning) {
@@ -101,18 +130,16 @@ impl Supervisor {
         let new = loaded.config;
         let old = self.proxy.in_force();
         let diff = config::changes(&old.config, &new);
-        if !diff.needs_restart.is_empty() {
-            let describe = |change| format!("{change}: needs a restart");
-            return Err(diff.needs_restart.iter().map(describe).collect());
+        let reasons = self.reasons_against(&diff, &new);
+        if !reasons.is_empty() {
+            return Err(reasons);
         }
         let changes: Vec<String> = diff
             .changed
             .iter()
             .map(|change| describe_change(change, &new))
             .collect();
-        self.mode
-            .check_config(&old.config, &new)
-            .map_err(|reason| vec![reason])?;
+
         let changed = (!changes.is_empty()).then_some(&new);
         if changed.is_some() {
             look_up_names(&self.names, &new);
@@ -136,7 +163,7 @@ impl Supervisor {
 }
 
 /// Describes a change, with its consequence for a node of a cluster.
-fn describe_change(change: &Change, config: &ProcessSettings) -> String {
+pub(super) fn describe_change(change: &Change, config: &ProcessSettings) -> String {
     let is_shared = ["accept_proxy_from", "accept_proxy_optional_from"].contains(&&*change.key);
     match is_shared && !config.peers.is_empty() {
         true => format!(

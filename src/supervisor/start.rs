@@ -40,6 +40,8 @@ pub(crate) struct Launch {
     pub environment: Environment,
     /// The file for reloads; `None`: the configuration is built in and cannot be reloaded.
     pub config_path: Option<PathBuf>,
+    /// That of the file just before it was read.
+    pub config_stamp: Option<crate::config::FileStamp>,
     /// Gets reports about the start, the stop and every reload.
     pub service_manager: ServiceManager,
     /// The supervisor's queue, for the control socket.

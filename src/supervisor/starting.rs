@@ -252,6 +252,9 @@ impl<'a> Starting<'a> {
             event_log: Arc::clone(&event_log),
             cluster: mode.cluster().map(Cluster::view),
         }));
+        statistics
+            .file
+            .note_read(start.config_stamp, &start.environment);
         control.answer_from(Arc::clone(&statistics) as _);
         let (watched, wakeups) = watched_loops.register_channel("supervisor");
         let watchdog = match self.watchdog {

@@ -76,7 +76,7 @@ pub struct HandedEvents(Vec<(u64, SystemTime, EventKind, bool, String)>);
 impl EventLog {
     /// Adds an event that has just happened.
     pub fn note(&self, kind: EventKind, is_warning: bool, text: impl Into<String>) {
-        let mut text = text.into();
+        let mut text = super::node_hosts::with_hosts(text.into());
         if text.len() > MAX_TEXT_BYTES {
             text = format!("{}…", truncated(&text, MAX_TEXT_BYTES));
         }

@@ -5,6 +5,7 @@ pub mod clock; // the process's monotonic clock
 pub mod event_log; // recent events
 pub mod histogram; // durations counted in fixed buckets
 pub mod liveness; // how long ago a leader last heard from each node
+pub(crate) mod node_hosts; // hosts in place of made-up ids of nodes
 pub mod split_mix; // a hash that is the same in every version and on every node
 pub mod state_file; // files that keep state: locked, replaced whole
 pub(crate) mod threads; // starts threads, also in advance
@@ -37,4 +38,27 @@ pub(crate) fn wait_until(timeout: Duration, condition: impl Fn() -> bool) -> boo
         std::thread::sleep(Duration::from_millis(2));
     }
     true
+}
+
+/// `a, b, and 7 more`.
+pub(crate) fn listed(items: impl IntoIterator<Item: ToString>, most: usize) -> String {
+    let mut items = items.into_iter();
+    let mut texts = Vec::from_iter(items.by_ref().take(most).map(|it| it.to_string()));
+    texts.extend(
+        Some(items.count())
+            .filter(|&it| it > 0)
+            .map(|more| format!("and {more} more")),
+    );
+    texts.join(", ")
+}
+
+/// A text as one word for a shell.
+pub(crate) fn shell_word(text: &str) -> String {
+    if text
+        .chars()
+        .all(|c| c.is_alphanumeric() || "/._-+@:".contains(c))
+    {
+        return text.to_owned();
+    }
+    format!("'{}'", text.replace('\'', r"'\''"))
 }

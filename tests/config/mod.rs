@@ -13,6 +13,7 @@ mod malformed;
 pub mod man;
 mod protocol_checks;
 mod reference;
+mod slips;
 mod udp_and_ranges;
 mod values;
 mod warnings;

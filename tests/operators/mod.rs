@@ -23,7 +23,7 @@ fn words(line: &str) -> Vec<&str> {
 }
 
 #[track_caller]
-fn expect(answer: &CommandOutput, code: i32, parts: &[&str]) {
+pub(crate) fn expect(answer: &CommandOutput, code: i32, parts: &[&str]) {
     assert_eq!(answer.code, code, "{}", answer.text);
     for part in parts {
         assert!(

@@ -175,6 +175,7 @@ fn without_a_source_address_connections_end_with_local_error() {
         client::expect_reset(block.client(0), block.listener(PORT));
         let session = proxy.log.wait_session("the one in vain", |_| true);
         assert_eq!(session.end, "local_error");
+        proxy.expect_explained("local_error");
         let groups = support::http::json(proxy.statistics(), "/api/v1/groups");
         for group in 0..2 {
             assert_eq!(groups[group]["targets"][0]["connect_failures"], 0);

@@ -103,6 +103,7 @@ fn a_client_that_vanishes_with_a_closed_window_is_noticed() {
         netns::ip("address del 10.9.0.2/24 dev void0").unwrap();
         let session = proxy.log.wait_session("the vanished one", |_| true);
         assert_eq!(session.end, "client_lost");
+        proxy.expect_explained("client_lost");
         eventually("the target is told", || fleet.backends[0].open() == 0);
     });
 }

@@ -447,6 +447,7 @@ fn a_slow_header_is_accepted_within_its_timeout() {
     proxy.log.wait_sessions(2, "given up", |session| {
         session.end == "proxy_header_timeout"
     });
+    proxy.expect_explained("proxy_header_timeout");
     proxy.log.wait_session("the slow one", |session| {
         session.key == "203.0.113.1" && session.end == "client_finished"
     });

@@ -391,6 +391,7 @@ fn a_client_is_reset_if_the_queue_is_full() {
     client::expect_reset(fleet.block.client(2), fleet.listener(PORT));
     let session = proxy.log.wait_session("the one too many", |_| true);
     assert_eq!(session.end, "queue_full");
+    proxy.expect_explained("queue_full");
     eventually_warned(&proxy);
     client::reset(queue.pop().unwrap());
     eventually_queued(&proxy, u64::from(MAX_QUEUED) - 1);

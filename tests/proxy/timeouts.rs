@@ -34,6 +34,7 @@ fn connect_timeout_resets_a_client_whose_target_does_not_answer() {
     assert_took_at_least(started, 1.0);
     let session = proxy.log.wait_session("the one in vain", |_| true);
     assert_eq!(session.end, "connect_timeout");
+    proxy.expect_explained("connect_timeout");
 }
 
 #[test]
@@ -93,6 +94,7 @@ fn half_closed_timeout_closes_connections_that_are_silent_after_one_side_has_clo
     let session = proxy.log.wait_session("the half-closed one", |_| true);
     assert_took_at_least(started, 1.0);
     assert_eq!(session.end, "half_closed_timeout");
+    proxy.expect_explained("half_closed_timeout");
     client::drain(&stream);
 }
 

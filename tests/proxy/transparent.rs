@@ -175,6 +175,7 @@ fn a_client_of_another_ip_family_is_reset_counted_and_logged() {
     client::expect_reset(v6, SocketAddr::new(v6, port));
     let session = proxy.log.wait_session("the one refused", |_| true);
     assert_eq!(session.end, "not_transparent");
+    proxy.expect_explained("not_transparent");
     assert_eq!(session.group, Some(0));
     proxy.log.wait("who, and where to", |line| {
         line.contains("[::1]:") && line.contains(&target) && line.contains("(transparent)")

@@ -58,6 +58,7 @@ fn everybody_returns_after_the_backup_has_lost_its_connections() {
         .proxy
         .log
         .wait_session("ends", |it| it.end == "failback");
+    scene.proxy.expect_explained("failback");
 }
 
 #[test]

@@ -242,6 +242,9 @@ If Prometheus uses a public name that is not this host's own, list it in `stats_
 `/usr/share/doc/tcpffee/examples/` (in the source tree `packaging/monitoring/`) has alert rules for Prometheus
 (`alerts.yml`) and a dashboard for Grafana (`grafana-dashboard.json`: Dashboards, New, Import).
 
+Series with the label `group` also have `service` in a named service, and `name` if the file gives the group no number.
+Series with the label `member` also have `host`.
+
 Counters begin at 0 when the process starts, and continue over reloads. A metric has series for at most 1,000
 ports, targets or groups; the others are summed under the label value `other`, and
 `tcpffee_metrics_series_left_out` has their number. Groups that are not in the configuration are counted under

@@ -487,6 +487,16 @@ impl Proxy {
         subcommand(&self.state, arguments)
     }
 
+    /// Waits for a session with this `end=`. `tcpffee explain` must list it for its client.
+    #[track_caller]
+    pub fn expect_explained(&self, end: &str) {
+        let session = self.log.wait_session(end, |it| it.end == end);
+        let answer = self
+            .subcommand(&["explain", "--json", &session.client])
+            .text;
+        assert!(answer.contains(&format!(r#""end":"{end}""#)), "{answer}");
+    }
+
     /// Sends a signal.
     pub fn signal(&self, signal: Signal) {
         kill_process(self.child(), signal).expect("the process is there until it is waited for");

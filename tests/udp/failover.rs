@@ -39,6 +39,7 @@ fn a_known_client_waits_for_its_restarting_server() {
     scene.stop_first();
     client.send(WHO);
     assert_eq!(ended(&proxy, &client).end, "udp_refused");
+    proxy.expect_explained("udp_refused");
     client.send(WHO);
     eventually("it is refused again", || {
         number(&proxy, "/totals/connect_failures") > 1
@@ -71,6 +72,7 @@ fn a_client_that_keeps_sending_leaves_a_silent_server_that_fails_its_checks() {
         !scene.servers[1].arrivals().is_empty()
     });
     assert_eq!(ended(&proxy, &client).end, "target_lost");
+    proxy.expect_explained("target_lost");
 }
 
 #[test]

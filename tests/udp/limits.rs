@@ -51,6 +51,7 @@ fn forged_sources_displace_each_other_and_no_answered_session() {
     answered.ask();
     assert_eq!(number(&proxy, "/totals/accepted"), 102);
     assert_eq!(number(&proxy, "/totals/ended/udp_displaced"), 90);
+    proxy.expect_explained("udp_displaced");
     assert_eq!(scene.fleet.served_by(5, PORT), "g0", "TCP has its share");
 }
 
@@ -99,6 +100,7 @@ fn a_lack_of_local_ports_is_not_the_servers_fault() {
             [20_000, 20_001].map(|port| std::net::UdpSocket::bind(("0.0.0.0", port)).unwrap());
         client.send(WHO);
         assert_eq!(ended(&proxy, &client).end, "no_port");
+        proxy.expect_explained("no_port");
         assert_eq!(number(&proxy, "/totals/connect_failures"), 0);
     });
 }

@@ -3,6 +3,7 @@
 use serde::Deserialize;
 
 use crate::cli::output::{Table, bytes, escaped, left, right};
+use crate::config::MacAddress;
 use crate::util::counted;
 
 /// Differences that are shown; the others are counted.
@@ -66,6 +67,7 @@ struct Peer {
     node: String,
     host: Option<String>,
     own: bool,
+    witness: bool,
     connected: bool,
     conflict: Option<String>,
     stick_table: Option<Member>,
@@ -129,10 +131,7 @@ impl Cluster {
         let found = self.peers.peers.iter().find(|peer| peer.node == node);
         match found {
             Some(peer) if peer.own => "this node".to_owned(),
-            Some(Peer {
-                host: Some(host), ..
-            }) => format!("{} ({})", escaped(node), escaped(host)),
-            _ => escaped(node),
+            _ => node_name(node, found.and_then(|it| it.host.as_deref())),
         }
     }
 
@@ -142,7 +141,12 @@ impl Cluster {
         let row = |peer: &Peer| {
             let leads = sticks.leader.as_deref() == Some(peer.node.as_str());
             vec![
-                escaped(&peer.node),
+                escaped(
+                    peer.host
+                        .as_deref()
+                        .filter(|_| is_made_up(&peer.node))
+                        .unwrap_or(&peer.node),
+                ),
                 escaped(peer.host.as_deref().unwrap_or("")),
                 peer.role(leads).to_owned(),
                 peer.lag(),
@@ -152,6 +156,19 @@ impl Cluster {
         let rows: Vec<Vec<String>> = self.peers.peers.iter().map(row).collect();
         Table::new(columns.collect()).lines(&rows)
     }
+}
+
+/// Whether a node's id follows from its host, because the file has no `mac_address` for it.
+fn is_made_up(id: &str) -> bool {
+    MacAddress::parse(id).is_some_and(|(it, _)| it.is_of_host())
+}
+
+pub(super) fn node_name(id: &str, host: Option<&str>) -> String {
+    escaped(&match host {
+        Some(host) if is_made_up(id) => host.to_owned(),
+        Some(host) => format!("{id} ({host})"),
+        None => id.to_owned(),
+    })
 }
 
 impl Serving {
@@ -203,6 +220,7 @@ impl Peer {
             true => "connected".to_owned(),
             false => "not connected".to_owned(),
         }];
+        parts.extend(self.witness.then(|| "witness".to_owned()));
         let both = [&self.stick_table, &self.healthchecks];
         let mut flows = both.into_iter().flatten().map(|member| &member.flow);
         if flows.any(|flow| flow.as_deref() == Some("snapshot")) {

@@ -1,6 +1,7 @@
 //! `tcpffee status`: the state of the node, once or every second.
 
 mod cluster; // the node's part in its cluster
+mod groups; // the tables of services and groups
 
 use std::io::{IsTerminal, Write};
 use std::process::ExitCode;
@@ -12,11 +13,12 @@ use serde_json::{Value, json};
 
 use super::Exit;
 use super::client::{Failure, RunningProcess};
-use super::output::{Table, bytes, duration, escaped, left, print, print_error, right};
-use crate::config::{GroupId, StateDir};
+use super::output::{bytes, duration, escaped, print, print_error};
+use crate::config::StateDir;
 use crate::control::command::Command;
 use crate::util::counted;
-use cluster::Cluster;
+use cluster::{Cluster, node_name};
+use groups::{Group, MANY, Service, group_table, service_table, short_table};
 
 /// Between two updates of `--watch`.
 const WATCH_INTERVAL: Duration = Duration::from_secs(1);
@@ -24,15 +26,32 @@ const WATCH_INTERVAL: Duration = Duration::from_secs(1);
 /// Clears a terminal.
 const CLEAR: &str = "\x1b[H\x1b[2J";
 
+/// Which groups are listed.
+#[derive(Clone, Debug, Default, PartialEq, Eq, clap::Args)]
+#[command(about = None, long_about = None)]
+pub(crate) struct GroupFilter {
+    /// Only groups with this text in their service, name or target; or with this status, or `failing`
+    #[arg(long, value_name = "TEXT", value_hint = clap::ValueHint::Other)]
+    filter: Option<String>,
+    /// List all groups; of more than 40, only those that need attention are listed otherwise
+    #[arg(long)]
+    all: bool,
+}
+
 /// Prints the state of the node; with `watch`, every second until Ctrl-C.
-pub fn status(state: &StateDir, json: bool, watch: bool) -> ExitCode {
+pub(crate) fn show_status(
+    state: &StateDir,
+    filter: &GroupFilter,
+    json: bool,
+    watch: bool,
+) -> ExitCode {
     let process = RunningProcess::new(state);
     if watch {
-        return watch_status(&process, json);
+        return watch_status(&process, filter, json);
     }
-    match Snapshot::request(&process) {
+    match Snapshot::request(&process, filter) {
         Ok(snapshot) => {
-            print(&snapshot.text(&process, json, None));
+            print(&snapshot.text(&process, filter, json, None));
             match snapshot.node.is_healthy() {
                 true => Exit::Done.into(),
                 false => Exit::Refused.into(),
@@ -42,14 +61,14 @@ pub fn status(state: &StateDir, json: bool, watch: bool) -> ExitCode {
     }
 }
 
-fn watch_status(process: &RunningProcess, json: bool) -> ExitCode {
+fn watch_status(process: &RunningProcess, filter: &GroupFilter, json: bool) -> ExitCode {
     let is_terminal = std::io::stdout().is_terminal();
     let mut previous: Option<Snapshot> = None;
     loop {
         let start = Instant::now();
-        let snapshot = Snapshot::request(process);
+        let snapshot = Snapshot::request(process, filter);
         let text = match &snapshot {
-            Ok(snapshot) => snapshot.text(process, json, previous.as_ref()),
+            Ok(snapshot) => snapshot.text(process, filter, json, previous.as_ref()),
             Err(failure) => failure.lines.join("\n"),
         };
         let text = match json {
@@ -84,12 +103,15 @@ struct Snapshot {
 }
 
 impl Snapshot {
-    fn request(process: &RunningProcess) -> Result<Snapshot, Failure> {
+    fn request(process: &RunningProcess, filter: &GroupFilter) -> Result<Snapshot, Failure> {
         let mut groups = Vec::new();
         let response = process.request(Command::Status, &mut |progress| {
             let group = progress.data.as_ref().and_then(|data| data.get("group"));
             groups.extend(group.cloned());
         })?;
+        if let Some(text) = &filter.filter {
+            groups.retain(|group| Group::deserialize(group).is_ok_and(|it| it.matches(text)));
+        }
         let mut data = response.data.unwrap_or_default();
         let json = json!({
             "overview": data["overview"].take(),
@@ -97,17 +119,26 @@ impl Snapshot {
             "health": data["health"].take(),
             "cluster": data["cluster"].take(),
         });
-        let node =
+        let mut node =
             Node::deserialize(&json).map_err(|error| Failure::bad_response("status", &error))?;
+        node.services = Vec::deserialize(&data["services"]).unwrap_or_default();
         Ok(Snapshot { json, node })
     }
 
-    fn text(&self, process: &RunningProcess, json: bool, previous: Option<&Snapshot>) -> String {
+    fn text(
+        &self,
+        process: &RunningProcess,
+        filter: &GroupFilter,
+        json: bool,
+        previous: Option<&Snapshot>,
+    ) -> String {
         match json {
             true => self.json.to_string(),
-            false => {
-                process.with_options(&self.node.table(previous.map(|previous| &previous.node)))
-            }
+            false => process.with_options(
+                &self
+                    .node
+                    .table(filter, previous.map(|previous| &previous.node)),
+            ),
         }
     }
 }
@@ -116,6 +147,8 @@ impl Snapshot {
 #[derive(Debug, Default, Deserialize)]
 struct Node {
     overview: Overview,
+    #[serde(skip)]
+    services: Vec<Service>,
     groups: Vec<Group>,
     health: Health,
     #[serde(default)]
@@ -127,6 +160,8 @@ struct Node {
 struct Overview {
     version: String,
     node: Option<String>,
+    host: Option<String>,
+    witness: bool,
     started: String,
     uptime_seconds: f64,
     generation: u64,
@@ -187,54 +222,66 @@ struct Health {
     warnings: Vec<String>,
 }
 
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-struct Group {
-    id: u32,
-    name: Option<String>,
-    service: Option<String>,
-    status: String,
-    reason: String,
-    sticks: u64,
-    connections: u64,
-    max_connections: Option<u64>,
-    queued: u64,
-    connections_total: u64,
-    bytes_in: u64,
-    bytes_out: u64,
-    drained: bool,
-    draining: Option<Draining>,
-}
-
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-struct Draining {
-    drained_in_at_most_seconds: Option<f64>,
-}
-
 impl Node {
     fn is_healthy(&self) -> bool {
         self.health.status == "ok"
     }
 
     /// All lines, with rates if there is a `previous` state.
-    fn table(&self, previous: Option<&Node>) -> String {
+    fn table(&self, filter: &GroupFilter, previous: Option<&Node>) -> String {
         let rates = previous.and_then(|previous| Rates::between(previous, self));
-        let mut lines = vec![self.title()];
-        let health = &self.health;
-        let labelled = |label, texts: &[String]| -> Vec<String> {
-            let line = |text: &String| format!("  {label}: {}", escaped(text));
-            texts.iter().map(line).collect()
+        let (health, rates) = (&self.health, rates.as_ref());
+        let is_short = self.groups.len() > MANY && *filter == GroupFilter::default();
+        // The table of groups says the same.
+        let is_about_groups = |line: &&String| {
+            (line.starts_with("group ")
+                && [" is Draining: ", " is Disabled: ", " the clients of port "]
+                    .iter()
+                    .any(|it| line.contains(it)))
+                || line.contains(" more groups ")
         };
-        lines.extend(labelled("reason", &health.reasons));
-        lines.extend(labelled("warning", &health.warnings));
-        lines.push(String::new());
-        lines.extend(self.totals(rates.as_ref()));
-        lines.extend(self.overview.totals.udp.line());
-        lines.extend(self.cluster.iter().flat_map(Cluster::lines));
-        lines.push(String::new());
-        lines.extend(self.group_table(rates.as_ref()));
-        lines.join("\n")
+        let has_all_warnings = self.groups.len() <= MANY && filter.filter.is_none();
+        let warnings = health
+            .warnings
+            .iter()
+            .filter(|it| has_all_warnings || !is_about_groups(it));
+        let mut head = vec![self.title()];
+        head.extend(
+            health
+                .reasons
+                .iter()
+                .map(|it| format!("  reason: {}", escaped(it))),
+        );
+        head.extend(warnings.map(|it| format!("  warning: {}", escaped(it))));
+        let cluster = Vec::from_iter(self.cluster.iter().flat_map(Cluster::lines));
+        if self.overview.witness {
+            return [head, cluster].concat().join("\n");
+        }
+        let mut parts = vec![head];
+        if self
+            .services
+            .iter()
+            .any(|it| it.name.is_some() || self.groups.len() > MANY)
+        {
+            parts.push(service_table(&self.services));
+        }
+        parts.extend(is_short.then(|| short_table(&self.groups, rates)));
+        parts.push(
+            self.totals(rates)
+                .into_iter()
+                .chain(self.overview.totals.udp.line())
+                .chain(cluster)
+                .collect(),
+        );
+        match &filter.filter {
+            Some(text) if self.groups.is_empty() => {
+                parts.push(vec![format!("no group matches {text:?}")])
+            }
+            _ => {
+                parts.extend((!is_short).then(|| group_table(self.groups.iter().collect(), rates)))
+            }
+        }
+        parts.join(&String::new()).join("\n")
     }
 
     fn title(&self) -> String {
@@ -243,7 +290,10 @@ impl Node {
             "tcpffee {}, {}: {}, up {}, generation {}",
             escaped(&overview.version),
             match &overview.node {
-                Some(node) => format!("node {}", escaped(node)),
+                Some(node) => {
+                    let kind = if overview.witness { "witness" } else { "node" };
+                    format!("{kind} {}", node_name(node, overview.host.as_deref()))
+                }
                 None => "standalone".to_owned(),
             },
             match self.is_healthy() {
@@ -276,77 +326,6 @@ impl Node {
             ),
             format!("sticks       {} of {}", sticks.entries, sticks.max_entries),
         ]
-    }
-
-    fn group_table(&self, rates: Option<&Rates<'_>>) -> Vec<String> {
-        // An id that follows from a name tells nobody anything.
-        let number = |it: &Group| {
-            Some(it.id).filter(|&id| !GroupId(id).may_be_derived() || it.name.is_none())
-        };
-        let has_services = self.groups.iter().any(|it| it.service.is_some());
-        let has_numbers =
-            self.groups.is_empty() || self.groups.iter().any(|it| number(it).is_some());
-        let mut columns = Vec::from_iter(has_services.then(|| left("SERVICE")));
-        if has_numbers {
-            columns.extend([right("GROUP"), left("NAME")]);
-        } else {
-            columns.push(left("GROUP"));
-        }
-        columns.push(left("STATUS"));
-        columns.extend(["STICKS", "CONNECTIONS"].map(right));
-        if rates.is_some() {
-            columns.extend(["NEW/S", "IN/S", "OUT/S"].map(right));
-        }
-        columns.push(left("REASON"));
-        let row = |group: &Group| {
-            let service = || escaped(group.service.as_deref().unwrap_or("-"));
-            let mut row = Vec::from_iter(has_services.then(service));
-            row.extend(
-                has_numbers.then(|| number(group).map_or("-".to_owned(), |id| id.to_string())),
-            );
-            row.extend([
-                escaped(group.name.as_deref().unwrap_or("")),
-                escaped(&group.status),
-                group.sticks.to_string(),
-                group.connections.to_string(),
-            ]);
-            row.extend(rates.iter().flat_map(|rates| rates.of_group(group)));
-            row.push(group.reason());
-            row
-        };
-        let mut groups = Vec::from_iter(&self.groups);
-        groups.sort_by_key(|it| (&it.service, number(it).is_none(), number(it), &it.name));
-        let rows: Vec<Vec<String>> = groups.into_iter().map(row).collect();
-        Table::new(columns).lines(&rows)
-    }
-}
-
-impl Group {
-    /// Why it has its status, how far it has drained, and how many connections wait for it.
-    fn reason(&self) -> String {
-        let mut parts = Vec::new();
-        if !self.reason.is_empty() {
-            parts.push(escaped(&self.reason));
-        }
-        if self.drained {
-            parts.push("drained".to_owned());
-        } else if let Some(draining) = &self.draining {
-            let end = draining
-                .drained_in_at_most_seconds
-                .map_or_else(String::new, |seconds| {
-                    format!(", drained in at most {}", duration(seconds.ceil()))
-                });
-            parts.push(format!(
-                "{}, {} left{end}",
-                counted(self.sticks, "stick"),
-                counted(self.connections, "connection"),
-            ));
-        }
-        if let Some(max) = self.max_connections.filter(|_| self.queued > 0) {
-            let wait = counted(self.queued, "connection");
-            parts.push(format!("{wait} waiting for one of its {max} places"));
-        }
-        parts.join("; ")
     }
 }
 
@@ -417,7 +396,7 @@ mod tests {
     #[test]
     fn the_table_shows_node_and_groups() {
         assert_eq!(
-            node(3_725.0, 7).table(None),
+            node(3_725.0, 7).table(&GroupFilter::default(), None),
             "tcpffee 0.1.0, standalone: healthy, up 1 h 2 min, generation 2\n  \
                warning: group 12 is Draining\n\
              \n\
@@ -434,7 +413,7 @@ mod tests {
 
     #[test]
     fn two_states_give_rates() {
-        let shown = node(12.0, 9).table(Some(&node(10.0, 5)));
+        let shown = node(12.0, 9).table(&GroupFilter::default(), Some(&node(10.0, 5)));
         assert!(shown.contains("9 accepted (2.0/s)"), "{shown}");
         assert!(
             shown.contains("9.0 kB in (2.0 kB/s), 0 B out (0 B/s)"),
@@ -448,8 +427,16 @@ mod tests {
     fn a_restarted_process_has_no_rates_yet() {
         let mut before = node(10.0, 5);
         before.overview.started = "2026-11-26T09:00:00Z".to_owned();
-        assert!(!node(12.0, 9).table(Some(&before)).contains("/s"));
-        assert!(!node(2.0, 1).table(Some(&node(10.0, 5))).contains("/s"));
+        assert!(
+            !node(12.0, 9)
+                .table(&GroupFilter::default(), Some(&before))
+                .contains("/s")
+        );
+        assert!(
+            !node(2.0, 1)
+                .table(&GroupFilter::default(), Some(&node(10.0, 5)))
+                .contains("/s")
+        );
     }
 
     #[test]
@@ -457,7 +444,7 @@ mod tests {
         let mut node = node(1.0, 0);
         node.health.status = "unhealthy".to_owned();
         node.health.reasons = vec!["no group is Up".to_owned()];
-        let shown = node.table(None);
+        let shown = node.table(&GroupFilter::default(), None);
         assert!(shown.contains("standalone: unhealthy, up 1 s"), "{shown}");
         assert!(shown.contains("\n  reason: no group is Up\n"), "{shown}");
     }

@@ -189,10 +189,11 @@ impl SyncThread {
             (compared.insert(log), self.view.in_force());
         let number = |id| {
             let own = generation.groups.of_stick(id);
-            own.map_or_else(
-                || roles.number_of(id).to_string(),
-                |it| it.settings.handle(),
-            )
+            // The log has no names, and an id that follows from one tells nobody anything.
+            let number = Some(roles.number_of(id)).filter(|it| !it.may_be_derived());
+            own.map(|it| it.settings.handle())
+                .or(number.map(|it| it.to_string()))
+                .unwrap_or_else(|| "(see `tcpffee status` on another node)".to_owned())
         };
         let keys = different_keys(roles, &generation.config, &self.names);
         let expirations = different_expirations(agreed, &generation.config);

@@ -79,7 +79,7 @@ impl VoteState {
             let votes = self.votes(key);
             let nodes: Vec<String> = votes
                 .filter(|vote| vote.counts && vote.state == state)
-                .map(|vote| vote.node.to_string())
+                .map(|vote| crate::util::node_hosts::with_hosts(vote.node.to_string()))
                 .collect();
             let is_any = !nodes.is_empty();
             is_any.then(|| format!("{} on {}", state.as_str(), nodes.join(", ")))

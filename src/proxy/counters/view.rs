@@ -1,16 +1,18 @@
 //! The proxy as statistics see it.
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use crate::config::GroupId;
+use crate::config::{GroupId, ServiceSettings};
 use crate::groups::Groups;
 use crate::net::address::Port;
 use crate::net::movable_source::MovableSources;
-use crate::proxy::End;
 use crate::proxy::generation::Generation;
 use crate::proxy::shared::Shared;
+use crate::proxy::{End, FailedSessions};
+use crate::stick_table::ClientIp;
 
 use super::{Count, GroupTraffic, PortTraffic, WorkerCounters};
 
@@ -65,6 +67,32 @@ impl View {
 
     pub(crate) fn movable_sources(&self) -> &MovableSources {
         &self.shared.movable_sources
+    }
+
+    pub(crate) fn failed_sessions(&self) -> &FailedSessions {
+        &self.shared.failed_sessions
+    }
+
+    /// The limit that would refuse a further connection of a client, and its value.
+    pub(crate) fn reached_client_limit(
+        &self,
+        service: &ServiceSettings,
+        ip: IpAddr,
+    ) -> Option<(End, String)> {
+        let shared = &self.shared;
+        let client =
+            ClientIp::new(ip, self.in_force().config.key_ipv6_prefix).in_service(service.id);
+        if let Some(max) = service
+            .max_connections_per_client
+            .filter(|&it| shared.clients.count(client) >= it)
+        {
+            return Some((End::ClientConnections, max.to_string()));
+        }
+        let rate = service.max_new_connections_per_second_per_client?;
+        (!shared
+            .client_rates
+            .has_token(client, rate, shared.clock.now()))
+        .then(|| (End::ClientRate, rate.to_string()))
     }
 
     /// Open connections.

@@ -124,6 +124,15 @@ impl ClientRates {
         true
     }
 
+    /// Whether [`ClientRates::take`] would succeed.
+    pub fn has_token(&self, client: ClientIp, rate: PerSecond, now: Millis) -> bool {
+        let (mut shard, set) = self.set_of(client);
+        let latest_ns = shard.advance(now) + SECOND_NS.saturating_sub(rate.interval_ns());
+        shard.sets[set]
+            .iter()
+            .all(|it| it.client != client || it.full_at_ns <= latest_ns)
+    }
+
     /// The client's shard, and its set there.
     fn set_of(&self, client: ClientIp) -> (MutexGuard<'_, Shard>, usize) {
         let hash = self.hasher.hash_one(client);

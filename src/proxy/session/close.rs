@@ -32,6 +32,8 @@ impl<T: Transport> Session<T> {
             let what = if port.is_udp() { "dropped" } else { "reset" };
             log::warn!("{client} on port {port} is {what}: {why}{left_out}");
         }
+        self.note_failure(cx, end, why.to_string());
+        self.is_refused.set(true);
         end
     }
 
@@ -49,6 +51,11 @@ impl<T: Transport> Session<T> {
     /// Counts and logs the end. `connected`: when the target was connected, if it was.
     pub(super) fn report_end(&self, cx: &Context, end: End, connected: Option<Millis>) {
         self.count_end(cx, end, connected.is_some());
+        if !self.is_refused.get()
+            && let Some(cause) = self.failure_cause(cx, end)
+        {
+            self.note_failure(cx, end, cause);
+        }
         self.log(end, connected, cx.now);
     }
 

@@ -16,7 +16,22 @@ impl<T: Transport> Session<T> {
             .address
             .is_none_or(|it| it.contains(self.client_address.ip()))
             && selection.group.is_none_or(|it| group() == Some(it))
+            && selection
+                .services
+                .as_ref()
+                .is_none_or(|it| it.contains(&self.config().id))
+            && selection
+                .message
+                .as_ref()
+                .is_none_or(|it| self.has_message(it))
             && selection.elsewhere.as_ref().is_none_or(is_elsewhere)
+    }
+
+    fn has_message(&self, wanted: &[u8]) -> bool {
+        let own = self.key().parts().message;
+        own.is_some_and(|own| {
+            own == wanted || (self.config().key_ignores_case() && own.eq_ignore_ascii_case(wanted))
+        })
     }
 
     fn is_of(&self, cx: &Context, key: KeyRef<'_>) -> bool {

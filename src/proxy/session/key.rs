@@ -102,13 +102,9 @@ impl<T: Transport> Session<T> {
 
     fn set_key(&mut self, cx: &Context, message: Option<&[u8]>) {
         let (rule, ip) = (self.key_rule(cx), self.client_ip());
-        // A client whose network has its own groups must not share an entry with others.
-        let has_address = rule.has_address
-            || (message.is_none() && !rule.is_everybody())
-            || self
-                .generation
-                .groups
-                .reserve_for(self.config().id, ip.ip());
+        let has_address =
+            self.generation
+                .key_has_address(self.config().id, &rule, ip, message.is_some());
         self.message_key = match (&self.config().name, has_address, message) {
             (None, true, None) => MessageKey::None,
             (None, true, Some(message)) => MessageKey::Slice(message.into()),

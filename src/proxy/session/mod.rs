@@ -14,6 +14,7 @@ mod close;
 mod connect;
 mod describe; // what operators see
 mod failover;
+mod failure; // which ends are failures
 mod guard; // whether a connected session may go on
 mod key; // what identifies the client
 pub(super) mod latest_calls; // which SIP call the media of an address follow
@@ -25,7 +26,7 @@ mod moving; // the same on the way to another machine
 mod tcp;
 mod udp;
 
-use std::cell::OnceCell;
+use std::cell::{Cell, OnceCell};
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::rc::Rc;
@@ -223,6 +224,8 @@ pub struct Session<T: Transport> {
     movable_at: OnceCell<Option<u8>>,
     /// It counts among the connections of its client, as those are limited.
     is_counted: bool,
+    /// It is among the failed sessions already, with a closer cause than its end has.
+    is_refused: Cell<bool>,
     /// What the key has besides the client's address.
     message_key: MessageKey,
 
@@ -304,6 +307,7 @@ impl<T: Transport> Session<T> {
             port_cell: cx.cells.port(&cx.shared.cells, port),
             movable_at: OnceCell::new(),
             is_counted: false,
+            is_refused: Cell::new(false),
             message_key: MessageKey::None,
             assignment: None,
             group_cell: None,

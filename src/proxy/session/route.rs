@@ -12,6 +12,7 @@ use crate::proxy::worker::Context;
 use crate::stick_table::route::{Assignment, Route, StickTable};
 use crate::stick_table::{
     Refusal, RouteRequest, Ticket, awaits_first_checks, is_outranked, is_refused_strictly,
+    why_no_group,
 };
 use crate::util::clock::Millis;
 
@@ -48,15 +49,11 @@ impl<T: Transport> Session<T> {
             Route::Wait => return self.await_answer(cx, false),
             Route::Refuse(refusal) => refusal,
         };
-        let end = match refusal {
-            Refusal::NoGroup => return self.no_group(cx),
-            Refusal::NoTarget => End::NoTarget,
-            Refusal::TableFull => End::TableFull,
-            Refusal::NoQuorum => End::NoQuorum,
-            Refusal::Rejected => End::NodeRejected,
-            Refusal::ConnectFailed => return self.stay_with_group(cx),
-        };
-        Err(self.refuse(cx, end))
+        match refusal {
+            Refusal::NoGroup => self.no_group(cx),
+            Refusal::ConnectFailed => self.stay_with_group(cx),
+            _ => Err(self.refuse(cx, End::of_refusal(refusal))),
+        }
     }
 
     fn is_refused_strictly(&self, assignment: Assignment) -> bool {
@@ -96,7 +93,8 @@ impl<T: Transport> Session<T> {
             let may_be_outdated =
                 self.reroutes == 0 && groups.any(|it| !it.healthchecks.is_empty());
             if !may_be_outdated || self.candidates(&generation.groups, &[], cx.now).is_empty() {
-                return Err(self.refuse(cx, End::NoGroup));
+                let why = why_no_group(&generation.groups, port, self.key(), &self.key_rule(cx));
+                return Err(self.refuse_because(cx, End::NoGroup, &why));
             }
             self.reroutes += 1; // the results have come since the table looked
         }

@@ -70,10 +70,7 @@ impl UdpPorts {
         workers: usize,
     ) -> Result<Vec<Arc<UdpPort>>, ListenError> {
         self.0.retain(|port| port.strong_count() > 0);
-        let mut by_number: HashMap<u16, Vec<Arc<UdpPort>>> = HashMap::new();
-        for port in self.iter() {
-            by_number.entry(port.address.port()).or_default().push(port);
-        }
+        let by_number = self.by_number();
         let _lock = config.has_ports(Protocol::Udp).then(lock_opening);
         let open = |(address, v6only): UdpPortKey| {
             let mut own = by_number.get(&address.port()).into_iter().flatten();
@@ -95,6 +92,35 @@ impl UdpPorts {
             .into_iter()
             .map(open)
             .collect()
+    }
+
+    /// Whether [`UdpPorts::open`] could bind the new ports. One that overlaps an open port is not tried: its
+    /// socket would get datagrams of that port.
+    pub fn try_open(&self, config: &ProcessSettings) -> Result<(), ListenError> {
+        let (by_number, _lock) = (
+            self.by_number(),
+            config.has_ports(Protocol::Udp).then(lock_opening),
+        );
+        for address in config.listen_addresses(Protocol::Udp) {
+            let mut own = by_number.get(&address.port()).into_iter().flatten();
+            if !own.any(|own| overlap(own.address, address)) {
+                let bound = bind_one(
+                    address,
+                    BindOptions::of(config, Protocol::Udp, address),
+                    true,
+                );
+                bound.map_err(|source| ListenError::of_udp(address, source))?;
+            }
+        }
+        Ok(())
+    }
+
+    fn by_number(&self) -> HashMap<u16, Vec<Arc<UdpPort>>> {
+        let mut by_number: HashMap<u16, Vec<Arc<UdpPort>>> = HashMap::new();
+        for port in self.iter() {
+            by_number.entry(port.address.port()).or_default().push(port);
+        }
+        by_number
     }
 
     /// Makes a port of sockets that are bound.

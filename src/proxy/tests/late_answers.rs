@@ -51,6 +51,15 @@ fn a_refusal_and_a_missing_answer_have_different_reasons() {
     let mut client = rig.connect();
     assert!(client.read(&mut [0]).is_err(), "reset");
     wait_for("its count", || rig.proxy.view().ended(End::Unanswered) == 1);
+    let mut client = rig.connect();
+    rig.table.ticket(); // that of the connection before
+    rig.answer(rig.table.ticket(), Route::Refuse(Refusal::Rejected));
+    assert!(client.read(&mut [0]).is_err(), "reset");
+    let failed = rig.proxy.view().failed_sessions().find(|_| true);
+    assert_eq!(
+        Vec::from_iter(failed.iter().map(|it| it.end)),
+        [End::NodeRejected, End::Unanswered, End::NoGroup]
+    );
     rig.proxy.quit();
 }
 

@@ -25,8 +25,8 @@ use crate::stick_table::{AddressFilter, Cursor};
             description = "Most connections on the page; 100 by default"),
         ("after" = Option<String>, Query, pattern = "^[0-9]{1,19}$",
             description = "`next` of the previous page"),
-        ("group" = Option<u64>, Query, minimum = 0, maximum = 4294967295_u64,
-            description = "Only connections of this group"),
+        ("group" = Option<String>, Query, example = "0",
+            description = "Only connections of the group with this id or name"),
         ("ip" = Option<String>, Query, example = "192.0.2.77",
             description = "Only connections from this address or network (`192.0.2.0/24`)"),
     ),
@@ -35,13 +35,13 @@ pub(in crate::stats) fn connections(request: &Request<'_>) -> Result<Response, R
     let (mut query, statistics) = (Query::parse(request.query)?, request.statistics);
     let (limit, after) = (query.limit()?, query.take("after", parse_cursor)?);
     let (group, generation) = (
-        query.number("group", 0..=u32::MAX)?,
+        query.take("group", |it| request.statistics.group_id(it))?,
         statistics.sources.proxy.in_force(),
     );
     let selection = Selection {
         address: query.take("ip", AddressFilter::parse)?,
         group: group.map(|id| generation.groups.stick_id_for(GroupId(id))),
-        elsewhere: None,
+        ..Selection::default()
     };
     query.finish()?;
     let page = statistics.connections_page(&selection, after, limit);
@@ -114,7 +114,7 @@ impl Statistics {
     }
 }
 
-fn shown(session: OpenSession, groups: &Groups) -> Connection {
+pub(super) fn shown(session: OpenSession, groups: &Groups) -> Connection {
     let (group, name) = session.group.unzip();
     let in_force = group.and_then(|id| groups.of_stick(id));
     Connection {

@@ -8,6 +8,7 @@ use serde::Serialize;
 #[cfg(test)]
 use utoipa::ToSchema;
 
+use super::health::is_failing;
 use super::healthchecks::Check;
 use super::{Statistics, page_response, seconds};
 use crate::config::GroupId;
@@ -48,7 +49,10 @@ const MAX_SEARCHED_SLOTS: usize = 4 << 20;
         Refused, Busy)))]
 pub fn groups(request: &Request<'_>) -> Result<Response, Response> {
     let mut query = Query::parse(request.query)?;
-    let (limit, after) = (query.limit()?, query.number("after", 0..=u32::MAX)?);
+    let (limit, after) = (
+        query.limit()?,
+        query.take("after", |it| request.statistics.group_id(it))?,
+    );
     query.finish()?;
     let page = request.statistics.groups_with_services(limit, after);
     Ok(page_response("/api/v1/groups", page, limit, |group| {
@@ -58,7 +62,7 @@ pub fn groups(request: &Request<'_>) -> Result<Response, Response> {
 
 /// One server group
 #[cfg_attr(test, utoipa::path(get, path = "/api/v1/groups/{id}", tag = "groups",
-    params(("id" = u64, Path, minimum = 0, maximum = 4294967295_u64, description = "N of `[groups.N]`, or the id that follows from a name")),
+    params(("id" = String, Path, example = "0", description = "The group's id, its name, or `SERVICE/NAME`")),
     responses(
         (status = 200, description = "The group", body = ServiceGroup),
         (status = 404, description = "The configuration has no such group",
@@ -66,9 +70,7 @@ pub fn groups(request: &Request<'_>) -> Result<Response, Response> {
         Refused, Busy)))]
 pub fn group(request: &Request<'_>) -> Result<Response, Response> {
     request.expect_no_query()?;
-    let id = request.path_parameter;
-    let has_only_digits = id.bytes().all(|byte| byte.is_ascii_digit());
-    let id = id.parse().ok().filter(|_| has_only_digits);
+    let id = request.statistics.group_id(request.path_parameter).ok();
     match id
         .and_then(|id| request.statistics.group(id))
         .map(|it| request.statistics.with_service(it))
@@ -123,8 +125,7 @@ pub struct Group {
     pub bytes_out: u64,
     /// Its ended connections by reason; only reasons that occurred.
     pub ended: BTreeMap<String, u64>,
-    /// Whether it is out of service with no sticks and connections left: its server may be switched
-    /// off.
+    /// Whether it is out of service with no sticks and connections left, for whatever reason.
     pub drained: bool,
     /// How far it has drained; null unless it is Draining.
     pub draining: Option<Draining>,
@@ -184,14 +185,44 @@ pub(crate) struct ServiceGroup {
     /// The name of its service; absent for the top level of the file.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub service: Option<String>,
+    /// How messages name it: `mail/192.0.2.20`, `1 (birch)`.
+    label: String,
+    /// Whether its health checks have taken it out, or a client's connect has failed in the last minute and none
+    /// has worked since.
+    failing: bool,
 }
 
 impl Statistics {
+    /// The id for a parameter that names a group. The error is what was expected.
+    pub(super) fn group_id(&self, text: &str) -> Result<u32, String> {
+        let found = self
+            .sources
+            .proxy
+            .in_force()
+            .groups
+            .find_id(text)
+            .ok()
+            .filter(|_| !text.starts_with('+'));
+        found.map(|id| id.0).ok_or_else(|| {
+            format!(
+                "an integer from 0 to {}, or the name of one group",
+                u32::MAX
+            )
+        })
+    }
+
     fn with_service(&self, group: Group) -> ServiceGroup {
         let generation = self.sources.proxy.in_force();
         let found = generation.groups.get(GroupId(group.id));
         let service = found.and_then(|it| it.settings.service.name.clone());
-        ServiceGroup { group, service }
+        let label = found.map_or_else(|| group.id.to_string(), groups::Group::label);
+        let failing = found.is_some_and(|it| is_failing(it, self.sources.clock.now()));
+        ServiceGroup {
+            group,
+            service,
+            label,
+            failing,
+        }
     }
 
     /// [`Statistics::groups_page`] as the API shows it.

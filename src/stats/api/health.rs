@@ -23,6 +23,7 @@ use crate::stats::response::Response;
 use crate::stats::spec::document::Refused;
 use crate::util::clock::Millis;
 use crate::util::counted;
+use crate::util::node_hosts::with_hosts;
 
 /// Most lines about one kind of problem. A further line says how many more there are.
 const MAX_LINES: usize = 20;
@@ -126,8 +127,12 @@ impl Statistics {
             } else {
                 HealthStatus::Unhealthy
             },
-            reasons,
-            warnings: self.warnings(&generation, &raft),
+            reasons: reasons.into_iter().map(with_hosts).collect(),
+            warnings: self
+                .warnings(&generation, &raft)
+                .into_iter()
+                .map(with_hosts)
+                .collect(),
         }
     }
 
@@ -156,6 +161,9 @@ impl Statistics {
             };
             warnings.push(format!("the last reload was refused: {first}{more}"));
         }
+        let path = self.sources.config_path.as_ref();
+        warnings
+            .extend(path.and_then(|it| self.file.warning(it, || self.sources.proxy.in_force())));
         if let Some(error) = self.saves().last_error {
             warnings.push(format!("the last save of the stick table failed: {error}"));
         }
@@ -258,6 +266,15 @@ fn groups_not_up(generation: &Generation) -> Vec<String> {
     limited(not_up, line, "groups are not Up")
 }
 
+/// Whether a group's server fails, by its checks or by the connects of clients.
+pub(super) fn is_failing(group: &Group, now: Millis) -> bool {
+    group.fails_checks()
+        || group.is_held()
+        || group
+            .failed_targets()
+            .any(|(.., it)| now.since(it.at) < RECENT)
+}
+
 /// Groups with a target that has lately refused a client's connect or not answered it, and has taken none since.
 fn failed_targets(generation: &Generation, now: Millis) -> Vec<String> {
     let line = |group: &Group| {
@@ -348,10 +365,7 @@ fn largest_service(generation: &Generation, usage: impl Fn(&Service) -> u64) -> 
 
 fn full_services(generation: &Generation) -> Vec<String> {
     let line = |service: &Arc<Service>| {
-        let max = service
-            .config
-            .max_service_connections
-            .filter(|&it| service.load.open() >= it + service.udp_finished())?;
+        let max = service.reached_limit()?;
         Some(format!(
             "{} is full (max_service_connections = {max}): new clients wait",
             service.config.title()

@@ -38,7 +38,10 @@ const TARGET_LIMITS: TargetLimits = TargetLimits {
         Refused, Busy)))]
 pub fn healthchecks(request: &Request<'_>) -> Result<Response, Response> {
     let mut query = Query::parse(request.query)?;
-    let (limit, after) = (query.limit()?, query.number("after", 0..=u32::MAX)?);
+    let (limit, after) = (
+        query.limit()?,
+        query.take("after", |it| request.statistics.group_id(it))?,
+    );
     query.finish()?;
     let page = request.statistics.checks_page(limit, after);
     let group_of = |check: &Check| check.group;
@@ -216,7 +219,7 @@ impl From<CheckView> for Check {
                 None if definition.protocol == Protocol::Udp => CheckKind::Udp,
                 None => CheckKind::Tcp,
             },
-            path: http.map(|http| http.target.clone()),
+            path: http.map(|http| http.shown_target()),
             steps: definition.steps.iter().map(ToString::to_string).collect(),
             tls: tls.is_on.then(|| CheckTls {
                 verify: tls.verify,

@@ -13,6 +13,8 @@ pub mod cluster_node; // /api/v1/raft: how this node serves, and what the cluste
 pub mod config; // /api/v1/config
 pub(super) mod connections; // /api/v1/connections
 pub mod events; // /api/v1/events
+pub(super) mod explain; // /api/v1/explain
+pub(super) mod failures; // /api/v1/failures
 pub mod groups; // /api/v1/groups
 pub mod handover; // no path: the counts that outlive an upgrade
 pub mod health; // /api/v1/health
@@ -22,6 +24,7 @@ pub mod peers; // /api/v1/peers
 pub mod process; // /api/v1/: what the kernel knows about this process
 pub mod raft; // /api/v1/raft
 pub(crate) mod ready; // /api/v1/ready
+pub(super) mod services; // /api/v1/services
 pub mod stick_table; // /api/v1/stick_table
 
 use std::path::PathBuf;
@@ -31,6 +34,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use serde::Serialize;
 
+use super::file_watch::FileWatch;
 use super::response::Response;
 use crate::config::KeyType;
 use crate::evacuation::Notices;
@@ -77,6 +81,7 @@ pub struct Statistics {
     is_rejoining: AtomicBool,
     readiness: Mutex<Readiness>,
     pub(crate) evacuation: Arc<Notices>,
+    pub(crate) file: FileWatch,
     last_stick_expiries: Mutex<LastStickExpiries>,
 }
 
@@ -93,6 +98,7 @@ impl Statistics {
             is_rejoining: AtomicBool::new(false),
             readiness: Mutex::default(),
             evacuation: Arc::default(),
+            file: FileWatch::default(),
             last_stick_expiries: Mutex::default(),
         }
     }

@@ -24,10 +24,10 @@ use crate::util::event_log::Timestamp;
 ///
 /// Version, uptime, totals, and links to everything else.
 #[cfg_attr(test, utoipa::path(get, path = "/api/v1/", tag = "node",
-    responses((status = 200, description = "The node", body = Overview), Refused, Busy)))]
+    responses((status = 200, description = "The node", body = NodeOverview), Refused, Busy)))]
 pub fn overview(request: &Request<'_>) -> Result<Response, Response> {
     request.expect_no_query()?;
-    Ok(Response::json(&request.statistics.overview()))
+    Ok(Response::json(&request.statistics.node_overview()))
 }
 
 /// The node as a whole.
@@ -61,6 +61,20 @@ pub struct Overview {
     pub process: Process,
     /// Names and paths of everything else.
     pub links: BTreeMap<String, String>,
+}
+
+/// The node as a whole, with its place in the cluster.
+#[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(ToSchema))]
+pub(in crate::stats) struct NodeOverview {
+    #[serde(flatten)]
+    overview: Overview,
+    /// This node's `host` in `[[peers]]`; null for a standalone node.
+    host: Option<String>,
+    /// Whether it only votes, and serves no clients.
+    witness: bool,
+    /// Connections since the start that were refused, or whose target could not be connected.
+    failed: u64,
 }
 
 /// Totals of the node. Counters begin at the start of the process.
@@ -217,6 +231,19 @@ impl Statistics {
         }
     }
 
+    pub(in crate::stats) fn node_overview(&self) -> NodeOverview {
+        let ended = End::ALL.into_iter().zip(self.sources.proxy.ends());
+        NodeOverview {
+            overview: self.overview(),
+            host: self.own_host(),
+            witness: self.sources.proxy.in_force().config.is_witness,
+            failed: ended
+                .filter(|(end, _)| end.is_refusal())
+                .map(|(_, count)| count)
+                .sum(),
+        }
+    }
+
     fn totals(&self, generation: &Generation) -> Totals {
         let proxy = &self.sources.proxy;
         let totals = proxy.totals();
@@ -332,6 +359,8 @@ fn links() -> BTreeMap<String, String> {
         ("explorer", "/ui/v1/"),
         ("specification", "/spec/v1/"),
         ("metrics", "/metrics"),
+        ("services", "/api/v1/services"),
+        ("failures", "/api/v1/failures"),
         ("groups", "/api/v1/groups"),
         ("stick_table", "/api/v1/stick_table"),
         ("connections", "/api/v1/connections"),

@@ -21,15 +21,14 @@ use crate::stick_table::replicated::agreed::Agreed;
 ///
 /// Configured peers and members of the cluster, by id, with their progress in both Raft groups.
 #[cfg_attr(test, utoipa::path(get, path = "/api/v1/peers", tag = "cluster",
-    responses((status = 200, description = "The nodes; none for a standalone node", body = Peers), Refused, Busy)))]
+    responses((status = 200, description = "The nodes; none for a standalone node", body = Nodes), Refused, Busy)))]
 pub fn peers(request: &Request<'_>) -> Result<Response, Response> {
     request.expect_no_query()?;
-    Ok(Response::json(&request.statistics.peers()))
+    Ok(Response::json(&request.statistics.nodes()))
 }
 
 /// The nodes of the cluster; none for a standalone node.
 #[derive(Clone, Debug, PartialEq, Serialize)]
-#[cfg_attr(test, derive(ToSchema))]
 pub struct Peers {
     /// Configured peers and members of the cluster, including this node, by id.
     pub peers: Vec<Peer>,
@@ -63,6 +62,24 @@ pub struct Peer {
     pub healthchecks: Member,
 }
 
+/// The nodes of the cluster; none for a standalone node.
+#[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(ToSchema), schema(as = Peers))]
+pub(in crate::stats) struct Nodes {
+    /// Configured peers and members of the cluster, including this node, by id.
+    peers: Vec<PeerWithRole>,
+}
+
+/// A node, and whether it serves clients.
+#[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(ToSchema))]
+struct PeerWithRole {
+    #[serde(flatten)]
+    peer: Peer,
+    /// Whether it only votes, by this node's file.
+    witness: bool,
+}
+
 /// The host names or addresses of the configured peers, including this node.
 pub(super) type HostNames = BTreeMap<NodeId, String>;
 
@@ -79,6 +96,27 @@ impl Statistics {
             &self.host_names(),
             boot_time(),
         )
+    }
+
+    /// [`Statistics::peers`] as the API shows them.
+    pub(in crate::stats) fn nodes(&self) -> Nodes {
+        let generation = self.sources.proxy.in_force();
+        let with_role = |peer: Peer| {
+            let witness = generation
+                .config
+                .peers
+                .iter()
+                .any(|it| it.witness && it.mac_address.to_string() == peer.node);
+            PeerWithRole { peer, witness }
+        };
+        Nodes {
+            peers: self.peers().peers.into_iter().map(with_role).collect(),
+        }
+    }
+
+    pub(super) fn own_host(&self) -> Option<String> {
+        self.host_names()
+            .remove(&self.sources.cluster.as_ref()?.node.identity().node)
     }
 
     pub(super) fn host_names(&self) -> HostNames {

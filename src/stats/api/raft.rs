@@ -18,6 +18,7 @@ use crate::stats::request::Request;
 use crate::stats::response::Response;
 #[cfg(test)]
 use crate::stats::spec::document::{Busy, Refused};
+use crate::util::node_hosts::with_hosts;
 
 /// The Raft groups of this node
 #[cfg_attr(test, utoipa::path(get, path = "/api/v1/raft", tag = "cluster",
@@ -309,7 +310,7 @@ impl RaftGroup {
         let conflicts = status.conflicts.iter();
         RaftGroup {
             cluster: status.cluster.map(|cluster| cluster.to_string()),
-            forming: status.bootstrap.to_string(),
+            forming: with_hosts(status.bootstrap.to_string()),
             role: status.role.into(),
             term: status.term.0,
             leader: status.leader.map(|leader| leader.to_string()),
@@ -336,7 +337,7 @@ impl RaftGroup {
                 .map(|(&id, why)| Conflict {
                     node: id.to_string(),
                     host: hosts.get(&id).cloned(),
-                    reason: why.to_string(),
+                    reason: with_hosts(why.to_string()),
                 })
                 .collect(),
             members: members
@@ -413,7 +414,7 @@ impl Member {
             life: life.map(|life| life.to_string()),
             version: status.versions.get(&id).copied(),
             links,
-            conflict: conflict.map(|conflict| conflict.to_string()),
+            conflict: conflict.map(|conflict| with_hosts(conflict.to_string())),
         }
     }
 }

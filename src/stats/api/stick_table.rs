@@ -33,8 +33,8 @@ const SLOTS_PER_PAGE: usize = 131_072;
             description = "Most sticks on the page; 100 by default. Long slices make a page shorter."),
         ("after" = Option<String>, Query, pattern = "^[0-9]{1,19}$",
             description = "`next` of the previous page"),
-        ("group" = Option<u64>, Query, minimum = 0, maximum = 4294967295_u64,
-            description = "Only sticks of this group"),
+        ("group" = Option<String>, Query, example = "0",
+            description = "Only sticks of the group with this id or name"),
         ("ip" = Option<String>, Query, example = "192.0.2.77",
             description = "Only sticks of this address or network (`192.0.2.0/24`)"),
         ("service" = Option<String>, Query, description = "Only sticks of this named service"),
@@ -45,7 +45,7 @@ pub fn stick_table(request: &Request<'_>) -> Result<Response, Response> {
     let selection = StickSelection {
         limit: query.limit()?,
         after: query.take("after", parse_cursor)?,
-        group: query.number("group", 0..=u32::MAX)?,
+        group: query.take("group", |it| request.statistics.group_id(it))?,
         address: query.take("ip", AddressFilter::parse)?,
     };
     let service = query.take("service", |name| Ok(name.to_owned()))?;
@@ -192,7 +192,7 @@ impl Statistics {
     }
 }
 
-fn shown(entry: &EntryView, groups: &Groups) -> Stick {
+pub(super) fn shown(entry: &EntryView, groups: &Groups) -> Stick {
     let key = entry.key.as_ref().to_string();
     // An address has no slash.
     let slice = key.split_once('/').map(|(_, slice)| slice.to_owned());

@@ -104,8 +104,8 @@ pub struct Text {
     out: String,
     /// Metrics with series that were summed, and how many.
     left_out: Vec<(&'static str, usize)>,
-    /// By the id of each group of a named service. Its series get the label `service`.
-    pub services: HashMap<String, String>,
+    /// By the value of the label `group` or `member`: further labels, which name it for people.
+    pub names: HashMap<String, Vec<(&'static str, String)>>,
 }
 
 impl Text {
@@ -223,14 +223,14 @@ impl Series<'_> {
         let out = &mut self.text.out;
         out.push_str(self.name);
         out.push_str(suffix);
-        let group = self
-            .labels
-            .iter()
-            .chain(labels)
-            .find(|(name, _)| *name == "group");
-        let service = group.and_then(|(_, id)| self.text.services.get(*id));
-        let service = service.map(|name| ("service", name.as_str()));
-        let all = self.labels.iter().chain(labels).chain(&service);
+        let own = || self.labels.iter().chain(labels).copied();
+        let id = own().find(|(name, _)| ["group", "member"].contains(name));
+        let names = id
+            .and_then(|(_, id)| self.text.names.get(id))
+            .into_iter()
+            .flatten();
+        let names = names.filter(|(name, _)| own().all(|(it, _)| it != *name));
+        let all = own().chain(names.map(|(name, value)| (*name, value.as_str())));
         let mut separator = '{';
         for (name, value) in all {
             out.push(separator);

@@ -5,9 +5,23 @@ use super::format::{MAX_SERIES, Metric, OTHER, Series, Text, counter, gauge, his
 use crate::groups::Status;
 use crate::proxy::{End, GroupTraffic};
 use crate::stats::api::groups::Group;
+use crate::stats::api::services::ServiceSummary;
 
 /// The label value for connections that ended before they had a group.
 const NO_GROUP: &str = "none";
+
+pub(super) const SERVICES: &[Metric<Vec<ServiceSummary>>] = &[
+    gauge(
+        "tcpffee_service_groups",
+        "Groups of a service; the label is empty for the top level of the file.",
+        |services, out| by_service(services, out, |it| it.groups),
+    ),
+    gauge(
+        "tcpffee_service_groups_up",
+        "Groups of a service that are Up.",
+        |services, out| by_service(services, out, |it| it.groups_up),
+    ),
+];
 
 const GROUPS: &[Metric<Snapshot>] = &[
     gauge(
@@ -142,6 +156,19 @@ fn others(node: &Snapshot) -> GroupTraffic {
         sum += &group.traffic;
     }
     sum
+}
+
+fn by_service(
+    services: &[ServiceSummary],
+    out: &mut Series<'_>,
+    value: fn(&ServiceSummary) -> u64,
+) {
+    for service in services {
+        out.add(
+            &[("service", service.name.as_deref().unwrap_or_default())],
+            value(service),
+        );
+    }
 }
 
 fn by_group(node: &Snapshot, out: &mut Series<'_>, value: fn(&Group) -> Option<u64>) {

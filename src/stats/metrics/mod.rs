@@ -23,6 +23,7 @@ use super::response::Response;
 use super::spec::document::{Busy, Refused};
 use crate::health::Durations;
 use crate::net::address::Port;
+use crate::proxy::generation::Generation;
 use crate::proxy::{End, GroupTraffic, PortTraffic, View};
 use format::Text;
 
@@ -37,8 +38,7 @@ pub use format::MAX_SERIES;
 pub(super) fn metrics(request: &Request<'_>) -> Result<Response, Response> {
     request.expect_no_query()?;
     let is_ready = request.statistics.decide_ready().ready;
-    let text =
-        Snapshot::take(request.statistics).text(is_ready, Some(&request.statistics.sources.proxy));
+    let text = Snapshot::take(request.statistics).text(is_ready, Some(request.statistics));
     let content_type = "text/plain; version=0.0.4; charset=utf-8";
     Ok(Response::ok(content_type, text.into_bytes()))
 }
@@ -90,23 +90,47 @@ impl Snapshot {
         self.text(self.is_healthy, None)
     }
 
-    fn text(&self, is_ready: bool, proxy: Option<&View>) -> String {
+    fn text(&self, is_ready: bool, statistics: Option<&Statistics>) -> String {
         let mut text = Text::default();
-        if let Some(generation) = proxy.map(View::in_force) {
-            let groups = generation.groups.iter();
-            let named = groups
-                .filter_map(|it| Some((it.id.to_string(), it.settings.service.name.clone()?)));
-            text.services = named.collect();
-        }
+        let proxy = statistics.map(|it| &it.sources.proxy);
+        text.names
+            .extend(proxy.iter().flat_map(|it| names(&it.in_force())));
+        let services = statistics.map_or_else(
+            || vec![(&self.overview.totals).into()],
+            Statistics::services,
+        );
         text.write(node::READY, &[(&[], &is_ready)]);
         text.write(node::METRICS, &[(&[], self)]);
         text.write(
             node::KEYS_MISSING,
             &[(&[], &proxy.map_or(0, View::keys_missing))],
         );
+        text.write(groups::SERVICES, &[(&[], &services)]);
         groups::write(self, &mut text);
         text.write(checks::METRICS, &[(&[], self)]);
         cluster::write(&self.raft, &mut text);
         text.finish()
     }
+}
+
+/// For [`Text::names`].
+fn names(generation: &Generation) -> Vec<(String, Vec<(&'static str, String)>)> {
+    let groups = generation.groups.iter().map(|group| {
+        let name = group.name.clone().filter(|_| !group.settings.is_numbered());
+        let labels = [
+            ("name", name),
+            ("service", group.settings.service.name.clone()),
+        ];
+        (
+            group.id.to_string(),
+            labels
+                .into_iter()
+                .filter_map(|(label, it)| Some((label, it?)))
+                .collect(),
+        )
+    });
+    let peers = generation.config.peers.iter();
+    groups
+        .chain(peers.map(|it| (it.mac_address.to_string(), vec![("host", it.host.clone())])))
+        .collect()
 }

@@ -7,8 +7,8 @@ use utoipa::openapi::{ContentBuilder, Ref, RefOr, ResponseBuilder};
 use utoipa::{IntoResponses, OpenApi};
 
 use crate::stats::api::{
-    config, connections, events, groups, health, healthchecks, overview, peers, raft, ready,
-    stick_table,
+    config, connections, events, explain, failures, groups, health, healthchecks, overview, peers,
+    raft, ready, services, stick_table,
 };
 use crate::stats::response::{PROBLEM, Problem};
 use crate::stats::routes::ROUTES;
@@ -24,11 +24,14 @@ use crate::stats::{metrics, spec};
     ),
     paths(
         overview::overview,
+        services::services,
         groups::groups,
         groups::group,
         stick_table::stick_table,
         stick_table::stick,
         connections::connections,
+        failures::failures,
+        explain::explain,
         healthchecks::healthchecks,
         raft::raft,
         peers::peers,

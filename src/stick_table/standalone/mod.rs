@@ -38,7 +38,7 @@ use crate::net::address::Port;
 use crate::util::clock::{Millis, in_ms};
 
 use super::balance::Balancer;
-use super::candidates::{awaits_first_checks, is_outranked};
+use super::candidates::{awaits_first_checks, leaves_group};
 use super::counts::{Counts, GroupCounts};
 use super::listing::{ListedEntry, Moment, Shard as _, Sharded};
 use super::store::{KeyHasher, SHARDS, StoredEntry, shard_of};
@@ -278,15 +278,16 @@ impl Table {
     ) -> Route {
         let entry = &shard.store[slot];
         let is_valid = entry.is_valid(now, &shard.expirations);
+        let may_move =
+            matches!(request.client, Client::Key(_)) && entry.state == EntryState::Active;
         let leaves = |group: &Group| {
-            if group.settings.is_gone() && entry.open == 0 {
-                return true;
-            }
-            // A further port of a session is no reason to move it.
-            matches!(request.client, Client::Key(_))
-                && entry.state == EntryState::Active
-                && (entry.open == 0 || group.settings.service.has_shared_keys())
-                && is_outranked(request.groups, group, request.port, entry.key(), now)
+            leaves_group(
+                request.groups,
+                group,
+                (request.port, entry.key()),
+                (entry.open == 0, may_move),
+                now,
+            )
         };
         if let Some(group) =
             usable(request.groups, entry.group).filter(|it| is_valid && !leaves(it))

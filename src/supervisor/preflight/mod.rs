@@ -7,10 +7,11 @@
 mod ports; // listeners that could not be opened
 mod service; // who would start tcpffee, and whether it runs
 
+use std::collections::BTreeSet;
 use std::error::Error;
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::MetadataExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::{fs, iter};
 
 use rustix::fs::{major, minor, statvfs};
@@ -42,11 +43,7 @@ pub(crate) fn problems(
         .services
         .iter()
         .map(|it| SourceAddresses::new(config, it).probe(it.freebind));
-    lines.extend(
-        sources
-            .filter_map(line)
-            .collect::<std::collections::BTreeSet<_>>(),
-    );
+    lines.extend(sources.filter_map(line).collect::<BTreeSet<_>>());
     match transparent::check(config) {
         Err(TransparentError::Forbidden { .. }) if !service.has_our_capabilities() => {}
         result => lines.extend(line(result)),
@@ -77,6 +74,7 @@ pub(crate) fn problems(
         lines.extend(line(check_unlocked(&environment.stick_table_save_path)));
         lines.extend(line(check_unlocked(&environment.healthcheck_save_path)));
     }
+    lines.extend(open_secrets(config));
     lines.extend(full_disks(config, environment));
     lines.extend(service.as_its_user(|has_its_rights| {
         let mut lines = unusable_files(config, environment, has_its_rights);
@@ -125,6 +123,29 @@ fn unusable_files(
     }
     errors.retain(|error| has_its_rights || !is_denied(&**error));
     errors.iter().map(ToString::to_string).collect()
+}
+
+/// Files with a secret that every user of this host can read.
+fn open_secrets(config: &ProcessSettings) -> BTreeSet<String> {
+    let groups = config
+        .groups
+        .iter()
+        .map(|it| &**it)
+        .chain(&config.group_models);
+    let checks = groups.flat_map(|it| &it.healthchecks);
+    let keys = checks.filter_map(|it| it.tls.key_file.as_ref().or(it.tls.cert_file.as_ref()));
+    let is_open =
+        |path: &&PathBuf| fs::metadata(path).is_ok_and(|it| it.mode() & libc::S_IROTH != 0);
+    let line = |path: &PathBuf| {
+        format!(
+            "everybody can read the secret in {}; give the file the group of tcpffee's user, and mode 640",
+            path.display()
+        )
+    };
+    keys.chain(&config.peer_secret_file)
+        .filter(is_open)
+        .map(line)
+        .collect()
 }
 
 /// Files whose disk has no free block or inode. The disk is that of the nearest folder that exists.

@@ -37,7 +37,13 @@ fn every_response_matches_its_schema_in_the_openapi_document() {
             .replace("{id}", "1")
             .replace("{key}", &fleet.block.client(9).to_string());
         for (target, status) in [
-            (concrete.clone(), 200),
+            (
+                concrete.replace(
+                    "explain",
+                    &format!("explain?client={}", fleet.block.client(9)),
+                ),
+                200,
+            ),
             (format!("{concrete}?nonsense=1"), 400),
             (
                 path.replace("{id}", "77").replace("{key}", "192.0.2.1"),
@@ -61,7 +67,9 @@ fn every_response_matches_its_schema_in_the_openapi_document() {
     }
     // The document has all fields of the response.
     let overview = http::json(server, "/api/v1/");
-    let documented = keys(&document["components"]["schemas"]["Overview"]["properties"]);
+    let schemas = &document["components"]["schemas"];
+    let mut documented = keys(&schemas["Overview"]["properties"]);
+    documented.extend(keys(&schemas["NodeOverview"]["allOf"][1]["properties"]));
     assert_eq!(keys(&overview), documented);
 }
 

@@ -63,7 +63,7 @@ fn groups_are_shown_with_their_clients_targets_and_checks() {
     let expected = json!({"port": PORT, "protocol": "tcp", "target": address, "address": address, "connect_failures": 0});
     assert_eq!(targets[0], expected);
     assert_eq!(http::json(server, "/api/v1/groups/1")["id"], 1);
-    for absent in ["7", "birch", "01x", "4294967296", "-1"] {
+    for absent in ["7", "beech", "01x", "4294967296", "-1"] {
         assert_eq!(
             http::get(server, &format!("/api/v1/groups/{absent}")).status,
             404,

@@ -215,6 +215,15 @@ impl StickTable for Node {
 }
 
 impl Node {
+    /// Why [`StickTable::route`] refuses every client now, if it does.
+    pub(crate) fn refusal_of_all(&self) -> Option<Refusal> {
+        let rejected = self
+            .cx
+            .is_rejected(self.cx.runtime.boot_time())
+            .then_some(Refusal::Rejected);
+        rejected.or((self.phase() == Phase::Refusing).then_some(Refusal::NoQuorum))
+    }
+
     /// `is_exchange`: the connection had data in both directions.
     fn close(&self, entry: EntryRef, is_exchange: bool, at: Millis) {
         let own = self

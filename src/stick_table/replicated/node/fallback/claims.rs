@@ -239,8 +239,16 @@ impl Claims {
             return;
         };
         let roles = self.cx.replica.roles();
-        let own = roles.number_of(own);
-        match agreed.map(|id| roles.number_of(id)) {
+        let name = |id| {
+            let handle = self
+                .cx
+                .with_groups(|groups| Some(groups.of_stick(id)?.settings.handle()));
+            handle
+                .flatten()
+                .unwrap_or_else(|| roles.number_of(id).to_string())
+        };
+        let own = name(own);
+        match agreed.map(name) {
             Some(agreed) => log::warn!(
                 "{key} was assigned to group {own} without a leader; the cluster has agreed on \
                  group {agreed}, which applies from now on{left_out}"

@@ -1,0 +1,83 @@
+//! Orders that the command line prepares: `reload --dry-run`, and those for all groups of a `--host`.
+
+use std::net::ToSocketAddrs;
+use std::path::Path;
+use std::process::ExitCode;
+
+use serde::Deserialize;
+
+use super::Exit;
+use super::client::{Failure, RunningProcess, send};
+use super::output::{print, print_error};
+use crate::config::{self, StateDir};
+use crate::control::command::Command;
+use crate::control::order::{Draft, Order};
+
+/// Asks what a reload would do. The text of `file` travels with the order, since the process may not be allowed
+/// to read the file.
+pub(super) fn preview_reload(state: &StateDir, file: Option<&Path>) -> ExitCode {
+    if file.is_some() && !RunningProcess::new(state).may_run() {
+        print("no process runs, so the file is checked as for a start");
+        return super::check(state, file);
+    }
+    let read = |path: &Path| {
+        config::file_text(path).map(|text| Draft {
+            name: path.display().to_string(),
+            text,
+        })
+    };
+    match file.map(read).transpose() {
+        Ok(draft) => send(
+            state,
+            Order::ReloadWith {
+                dry_run: true,
+                draft,
+            }
+            .into(),
+        ),
+        Err(problems) => {
+            print_error(&problems.to_string());
+            Exit::Refused.into()
+        }
+    }
+}
+
+/// Gives an order to one group, or to all groups of a host. Returns those groups.
+pub(super) fn order_groups(
+    process: &RunningProcess,
+    (group, host): (&str, Option<&str>),
+    order: impl Fn(String) -> Order,
+) -> Result<Vec<String>, Failure> {
+    let groups = host.map_or_else(
+        || Ok(vec![group.to_owned()]),
+        |host| groups_at(process, host),
+    )?;
+    for group in &groups {
+        process.order(order(group.clone()).into())?;
+    }
+    Ok(groups)
+}
+
+/// `disable` and `enable`.
+pub(super) fn set_status(
+    state: &StateDir,
+    which: (&str, Option<&str>),
+    order: impl Fn(String) -> Order,
+) -> ExitCode {
+    let result = order_groups(&RunningProcess::new(state), which, order);
+    result.map_or_else(|failure| failure.print(), |_| Exit::Done.into())
+}
+
+fn groups_at(process: &RunningProcess, host: &str) -> Result<Vec<String>, Failure> {
+    let host = host.trim_matches(['[', ']']).to_owned();
+    // A name that does not resolve here may still be that of a target.
+    let addresses = (&*host, 0)
+        .to_socket_addrs()
+        .into_iter()
+        .flatten()
+        .map(|it| it.ip().to_canonical())
+        .collect();
+    let response = process.request(Command::GroupsAt { host, addresses }, &mut |_| {})?;
+    Vec::deserialize(response.data.unwrap_or_default())
+        .map_err(|error| Failure::bad_response("--host", &error))
+}

@@ -1,0 +1,196 @@
+//! The tables of services and groups in `tcpffee status`.
+
+use serde::Deserialize;
+
+use super::Rates;
+use crate::cli::output::{Table, cut, duration, escaped, left, right};
+use crate::config::GroupId;
+use crate::util::counted;
+
+/// With more groups than this, only those that need attention are listed, and at most so many.
+pub(super) const MANY: usize = 40;
+/// The longest line of that list.
+const MAX_WIDTH: usize = 120;
+const MAX_PORTS_WIDTH: usize = 30;
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+pub(super) struct Service {
+    pub name: Option<String>,
+    ports: String,
+    groups: u64,
+    groups_up: u64,
+    groups_failing: u64,
+    sticks: u64,
+    connections: u64,
+    takes_new_clients: bool,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+pub(super) struct Group {
+    pub id: u32,
+    name: Option<String>,
+    service: Option<String>,
+    label: String,
+    status: String,
+    reason: String,
+    failing: bool,
+    targets: Vec<Target>,
+    sticks: u64,
+    connections: u64,
+    max_connections: Option<u64>,
+    queued: u64,
+    pub connections_total: u64,
+    pub bytes_in: u64,
+    pub bytes_out: u64,
+    drained: bool,
+    draining: Option<Draining>,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+struct Target {
+    target: String,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+struct Draining {
+    drained_in_at_most_seconds: Option<f64>,
+}
+
+pub(super) fn service_table(services: &[Service]) -> Vec<String> {
+    let numbers = ["UP", "FAILING", "STICKS", "CONNECTIONS"].map(right);
+    let columns = ["SERVICE", "PORTS"]
+        .map(left)
+        .into_iter()
+        .chain(numbers)
+        .chain([left("")]);
+    let row = |it: &Service| {
+        vec![
+            escaped(it.name.as_deref().unwrap_or("-")),
+            cut(&it.ports, MAX_PORTS_WIDTH),
+            format!("{} of {}", it.groups_up, it.groups),
+            it.groups_failing.to_string(),
+            it.sticks.to_string(),
+            it.connections.to_string(),
+            if it.takes_new_clients {
+                ""
+            } else {
+                "refuses new clients"
+            }
+            .to_owned(),
+        ]
+    };
+    Table::new(columns.collect()).lines(&Vec::from_iter(services.iter().map(row)))
+}
+
+/// Of many groups, those that need attention.
+pub(super) fn short_table(groups: &[Group], rates: Option<&Rates<'_>>) -> Vec<String> {
+    let mut wrong = Vec::from_iter(
+        groups
+            .iter()
+            .filter(|it| it.status != "Up" || it.failing || it.queued > 0),
+    );
+    wrong.sort_by_key(|it| !it.failing);
+    let (well, more) = (groups.len() - wrong.len(), wrong.len().saturating_sub(MANY));
+    wrong.truncate(MANY);
+    let lines = if wrong.is_empty() {
+        Vec::new()
+    } else {
+        group_table(wrong, rates)
+    };
+    let mut lines = Vec::from_iter(lines.iter().map(|line| cut(line, MAX_WIDTH)));
+    let more = (more > 0).then(|| format!("{more} more like these, and "));
+    lines.push(format!(
+        "not listed: {}{} without trouble; see `tcpffee status --filter TEXT`, or --all",
+        more.unwrap_or_default(),
+        counted(well as u64, "group")
+    ));
+    lines
+}
+
+pub(super) fn group_table(mut groups: Vec<&Group>, rates: Option<&Rates<'_>>) -> Vec<String> {
+    let has_services = groups.iter().any(|it| it.service.is_some());
+    let has_numbers = groups.is_empty() || groups.iter().any(|it| it.number().is_some());
+    let mut columns = Vec::from_iter(has_services.then(|| left("SERVICE")));
+    if has_numbers {
+        columns.extend([right("GROUP"), left("NAME")]);
+    } else {
+        columns.push(left("GROUP"));
+    }
+    columns.push(left("STATUS"));
+    columns.extend(["STICKS", "CONNECTIONS"].map(right));
+    if rates.is_some() {
+        columns.extend(["NEW/S", "IN/S", "OUT/S"].map(right));
+    }
+    columns.push(left("REASON"));
+    let row = |group: &Group| {
+        let service = || escaped(group.service.as_deref().unwrap_or("-"));
+        let mut row = Vec::from_iter(has_services.then(service));
+        row.extend(has_numbers.then(|| group.number().map_or("-".to_owned(), |id| id.to_string())));
+        row.extend([
+            escaped(group.name.as_deref().unwrap_or("")),
+            escaped(&group.status),
+            group.sticks.to_string(),
+            group.connections.to_string(),
+        ]);
+        row.extend(rates.iter().flat_map(|rates| rates.of_group(group)));
+        row.push(group.reason());
+        row
+    };
+    groups.sort_by_key(|it| (&it.service, it.number().is_none(), it.number(), &it.name));
+    let rows: Vec<Vec<String>> = groups.into_iter().map(row).collect();
+    Table::new(columns).lines(&rows)
+}
+
+impl Group {
+    /// An id that follows from a name tells nobody anything.
+    fn number(&self) -> Option<u32> {
+        Some(self.id).filter(|&id| !GroupId(id).may_be_derived() || self.name.is_none())
+    }
+
+    pub fn matches(&self, filter: &str) -> bool {
+        let filter = filter.to_lowercase();
+        let names = [&self.label]
+            .into_iter()
+            .chain(&self.name)
+            .chain(&self.service);
+        let mut texts = names.chain(self.targets.iter().map(|it| &it.target));
+        self.status.to_lowercase() == filter
+            || (self.failing && filter == "failing")
+            || texts.any(|it| it.to_lowercase().contains(&filter))
+    }
+
+    /// Why it has its status, how far it has drained, and how many connections wait for it.
+    fn reason(&self) -> String {
+        let mut parts = Vec::new();
+        if !self.reason.is_empty() {
+            parts.push(escaped(&self.reason));
+        } else if self.failing {
+            parts.push("clients' connects to it fail".to_owned());
+        }
+        if self.failing {
+            // Nobody has drained it: its server has failed.
+        } else if self.drained {
+            parts.push("drained".to_owned());
+        } else if let Some(draining) = &self.draining {
+            let end = draining
+                .drained_in_at_most_seconds
+                .map_or_else(String::new, |seconds| {
+                    format!(", drained in at most {}", duration(seconds.ceil()))
+                });
+            parts.push(format!(
+                "{}, {} left{end}",
+                counted(self.sticks, "stick"),
+                counted(self.connections, "connection")
+            ));
+        }
+        if let Some(max) = self.max_connections.filter(|_| self.queued > 0) {
+            let wait = counted(self.queued, "connection");
+            parts.push(format!("{wait} waiting for one of its {max} places"));
+        }
+        parts.join("; ")
+    }
+}

@@ -1,0 +1,70 @@
+//! Slips that come from other programs' files: values without quotes, and times in milliseconds.
+
+use toml::de::DeValue;
+
+use super::table::Entry;
+
+/// What to write instead, if a syntax error at this place is in an address, a range or a time without quotes.
+pub(super) fn missing_quotes(text: &str, at: usize) -> Option<String> {
+    /// Longer words are no addresses, and may be secrets.
+    const MAX_WORD_BYTES: usize = 80;
+    let is_part = |it: char| it.is_ascii_alphanumeric() || ".:/-_%*".contains(it);
+    let (before, after) = text.split_at_checked(at)?;
+    let (start, end) = (
+        before.trim_end_matches(is_part).len(),
+        text.len() - after.trim_start_matches(is_part).len(),
+    );
+    let (word, line) = (&text[start..end], text[..start].rsplit('\n').next()?);
+    let is_value =
+        text[..start].trim_end().ends_with(['=', '[', ',']) && !line.trim_start().starts_with('[');
+    let is_key = text[end..].trim_start().starts_with('=');
+    let is_in_quotes =
+        line.matches(['"', '\'']).count() % 2 == 1 || text[end..].starts_with(['"', '\'']);
+    let is_range = word
+        .split_once('-')
+        .is_some_and(|(first, last)| first.parse::<u16>().and(last.parse::<u16>()).is_ok());
+    let is_time = super::milliseconds(word).is_some() && word.ends_with(char::is_alphabetic);
+    let is_address = word.contains([':', '/']) || word.matches('.').count() > 1;
+    let needs_quotes = if is_key {
+        word.contains([':', '/'])
+    } else {
+        is_value && (is_range || is_time || is_address)
+    };
+    (needs_quotes && !is_in_quotes && word.len() <= MAX_WORD_BYTES)
+        .then(|| format!("{word} needs quotes: write \"{word}\""))
+}
+
+/// The address in `[groups.10.0.0.11]`, which TOML reads as four tables. `name` is the first of them.
+pub(super) fn dotted_address(name: &str, entry: &Entry<'_>) -> Option<String> {
+    let (mut address, mut table) = (name.to_owned(), entry.as_table()?);
+    for _ in 0..3 {
+        let (part, inner) = table.entries().next()?;
+        (address, table) = (format!("{address}.{part}"), inner.as_table()?);
+    }
+    address
+        .parse::<std::net::Ipv4Addr>()
+        .is_ok()
+        .then_some(address)
+}
+
+/// What to say about a number of seconds that looks like HAProxy's milliseconds.
+pub(super) fn milliseconds_meant(key: &str, value: &DeValue<'_>) -> Option<String> {
+    let number: u64 = value.as_integer()?.as_str().parse().ok()?;
+    // A round number of milliseconds that is no round number of hours or days.
+    let is_suspect = match key {
+        "interval"
+        | "timeout"
+        | "connect_timeout"
+        | "queue_timeout"
+        | "first_message_timeout"
+        | "no_quorum_after" => number.is_multiple_of(250) && !number.is_multiple_of(3_600),
+        "idle_timeout"
+        | "half_closed_timeout"
+        | "udp_timeout"
+        | "slow_start"
+        | "drain_timeout"
+        | "shutdown_grace" => number.is_multiple_of(5_000) && !number.is_multiple_of(86_400),
+        _ => false,
+    };
+    is_suspect.then(|| format!("a number is in seconds; for milliseconds write \"{number}ms\""))
+}

@@ -1,0 +1,183 @@
+//! The last failed connections of each client, in bounded memory.
+//!
+//! A client's source, which is its IPv4 address or its IPv6 subnet, chooses one of many short lists. A failure
+//! that repeats is counted, not added. A client or source that has its share of a list replaces its own oldest
+//! entry, so it cannot push out the others.
+
+use std::hash::BuildHasher;
+use std::net::SocketAddr;
+use std::sync::{Mutex, PoisonError};
+use std::time::SystemTime;
+
+use foldhash::quality::RandomState;
+
+use super::End;
+use crate::config::ServiceId;
+use crate::net::address::{Endpoint, Port};
+use crate::stick_table::{ClientIp, Key, KeyParts};
+
+const LISTS: usize = 256;
+const MAX_IN_LIST: usize = 64;
+const MAX_OF_SOURCE: usize = 32;
+const MAX_OF_CLIENT: usize = 8;
+/// So much is kept of the message in a key.
+const MAX_MESSAGE_BYTES: usize = 128;
+
+/// A connection or UDP session that has failed, and earlier ones that have failed in the same way.
+#[derive(Clone, Debug)]
+pub(crate) struct FailedSession {
+    pub time: SystemTime,
+    pub count: u64,
+    pub client: SocketAddr,
+    pub key: Key,
+    pub port: Port,
+    /// The group's label.
+    pub group: Option<String>,
+    pub target: Option<Endpoint>,
+    pub end: End,
+    pub cause: String,
+}
+
+impl FailedSession {
+    /// The key to keep for a client.
+    pub(super) fn short_key(parts: KeyParts<'_>) -> Key {
+        let message = parts.message.map(shortened);
+        KeyParts { message, ..parts }.to_key()
+    }
+
+    pub fn has_message(&self, message: &[u8]) -> bool {
+        self.key.as_ref().parts().message == Some(shortened(message))
+    }
+
+    pub fn service(&self) -> ServiceId {
+        self.key.ip.service()
+    }
+
+    fn source(&self) -> ClientIp {
+        ClientIp::new(self.client.ip(), 64)
+    }
+
+    fn has_client_of(&self, other: &FailedSession) -> bool {
+        self.client.ip() == other.client.ip() && self.key == other.key
+    }
+
+    fn repeats(&self, other: &FailedSession) -> bool {
+        self.has_client_of(other)
+            && (self.port, &self.target, &self.cause) == (other.port, &other.target, &other.cause)
+    }
+}
+
+fn shortened(message: &[u8]) -> &[u8] {
+    &message[..message.len().min(MAX_MESSAGE_BYTES)]
+}
+
+pub(crate) struct FailedSessions {
+    /// Each has its oldest entry first.
+    lists: Box<[Mutex<Vec<FailedSession>>]>,
+    hasher: RandomState,
+}
+
+impl Default for FailedSessions {
+    fn default() -> FailedSessions {
+        FailedSessions {
+            lists: (0..LISTS).map(|_| Mutex::default()).collect(),
+            hasher: RandomState::default(),
+        }
+    }
+}
+
+impl FailedSessions {
+    pub(super) fn add(&self, mut new: FailedSession) {
+        let source = new.source();
+        let list = &self.lists[self.hasher.hash_one(source) as usize % LISTS];
+        let mut list = list.lock().unwrap_or_else(PoisonError::into_inner);
+        let repeated = list.iter().rposition(|it| new.repeats(it));
+        new.count += repeated.map_or(0, |at| list[at].count);
+        let replaced = repeated
+            .or_else(|| oldest_at_limit(&list, MAX_OF_CLIENT, |it| it.has_client_of(&new)))
+            .or_else(|| oldest_at_limit(&list, MAX_OF_SOURCE, |it| it.source() == source))
+            .or_else(|| oldest_at_limit(&list, MAX_IN_LIST, |_| true));
+        if let Some(at) = replaced {
+            list.remove(at);
+        }
+        list.push(new);
+    }
+
+    /// The newest first.
+    pub fn find(&self, is_wanted: impl Fn(&FailedSession) -> bool) -> Vec<FailedSession> {
+        let mut found = Vec::new();
+        for list in &self.lists {
+            let list = list.lock().unwrap_or_else(PoisonError::into_inner);
+            found.extend(list.iter().rev().filter(|it| is_wanted(it)).cloned());
+        }
+        found.sort_by_key(|it| std::cmp::Reverse(it.time));
+        found
+    }
+}
+
+/// The place of the first entry that counts, if there are `limit` of them.
+fn oldest_at_limit(
+    list: &[FailedSession],
+    limit: usize,
+    counts: impl Fn(&FailedSession) -> bool,
+) -> Option<usize> {
+    let first = list.iter().position(&counts)?;
+    (list[first..].iter().filter(|it| counts(it)).count() >= limit).then_some(first)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+
+    use super::*;
+
+    fn failed(ip: impl Into<IpAddr>, port: u16, message: &[u8]) -> FailedSession {
+        let (service, address, message) = (None, None, Some(message));
+        FailedSession {
+            time: SystemTime::now(),
+            count: 1,
+            client: SocketAddr::new(ip.into(), 40_000),
+            key: FailedSession::short_key(KeyParts {
+                service,
+                address,
+                message,
+            }),
+            port: Port::Tcp(port),
+            group: None,
+            target: None,
+            end: End::Denied,
+            cause: String::new(),
+        }
+    }
+
+    #[test]
+    fn noisy_clients_push_out_no_others() {
+        let kept = FailedSessions::default();
+        (0..1_000).for_each(|it| kept.add(failed(Ipv4Addr::from(it), 1, b"quiet")));
+        for round in 0..5_000_u16 {
+            // A port scan from the address of a quiet client, and one with ever new keys and addresses.
+            kept.add(failed(Ipv4Addr::from(7), round, b"scan"));
+            kept.add(failed(
+                Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, round),
+                1,
+                &round.to_be_bytes(),
+            ));
+            kept.add(failed(Ipv4Addr::from(8), 1, b"again"));
+        }
+        assert_eq!(kept.find(|it| it.has_message(b"quiet")).len(), 1_000);
+        assert_eq!(
+            kept.find(|_| true).len(),
+            1_000 + MAX_OF_CLIENT + MAX_OF_SOURCE + 1
+        );
+        assert_eq!(kept.find(|it| it.has_message(b"again"))[0].count, 5_000);
+    }
+
+    #[test]
+    fn memory_is_bounded() {
+        let (kept, long) = (FailedSessions::default(), [b'x'; 4_000]);
+        (0..40_000).for_each(|it| kept.add(failed(Ipv4Addr::from(it), 1, &long)));
+        let all = kept.find(|it| it.has_message(&long));
+        assert_eq!(all.len(), LISTS * MAX_IN_LIST);
+        assert_eq!(all[0].key.slice.as_ref().unwrap().len(), MAX_MESSAGE_BYTES);
+    }
+}

@@ -1,0 +1,90 @@
+//! Whether a session that ends has failed, and its cause in words, for `tcpffee explain`.
+
+use std::time::{Duration, SystemTime};
+
+use super::{Session, State, Transport};
+use crate::config::canonical;
+use crate::groups::Group;
+use crate::proxy::worker::Context;
+use crate::proxy::{End, FailedSession};
+use crate::stick_table::KeyParts;
+
+/// A client that leaves sooner has not waited for anything. Most such clients only test the port.
+const MIN_WAIT: Duration = Duration::from_millis(250);
+
+impl<T: Transport> Session<T> {
+    /// `None` for an ordinary end.
+    pub(super) fn failure_cause(&self, cx: &Context, end: End) -> Option<String> {
+        let is_unanswered = self.transport.bytes().1 == 0;
+        let has_waited = || cx.now.since(self.accepted) >= MIN_WAIT;
+        // Some protocols have no answers at all.
+        let expects_answer = || {
+            self.group_cell
+                .as_ref()
+                .is_some_and(|it| it.bytes_out.get() > 0)
+                || (T::IS_UDP && self.config().udp_responses > Some(0))
+        };
+        let error = || self.attempt.as_ref()?.refused;
+        let cause = match end {
+            End::TargetFinished if is_unanswered => {
+                "the target closed the connection without an answer"
+            }
+            End::TargetReset if is_unanswered => {
+                "the target reset the connection without an answer"
+            }
+            End::ClientFinished | End::ClientReset | End::UdpTimeout
+                if is_unanswered && has_waited() && expects_answer() =>
+            {
+                "the target sent nothing"
+            }
+            End::ClientLeft if self.retry.is_some() => {
+                "the client gave up while its target refused"
+            }
+            End::ClientLeft if has_waited() => match self.state {
+                State::Routing { .. } => "the client gave up while it waited for the cluster",
+                State::Queued { .. } => "the client gave up while its group was full",
+                State::Connecting { .. } => "the client gave up while its target did not answer",
+                State::Own(_) => {
+                    "the client left without sending its PROXY protocol header or its key"
+                }
+                State::Running | State::Paused { .. } => end.explanation(),
+            },
+            End::ConnectFailed if error().is_some() => {
+                return Some(format!("the connect to the target failed: {}", error()?));
+            }
+            End::ClientFinished
+            | End::TargetFinished
+            | End::ClientReset
+            | End::ClientLeft
+            | End::UdpTimeout
+            | End::UdpAnswered
+            | End::UdpDisplaced
+            | End::Moved
+            | End::Shutdown => return None,
+            _ => end.explanation(),
+        };
+        Some(cause.to_owned())
+    }
+
+    pub(super) fn note_failure(&self, cx: &Context, end: End, cause: String) {
+        let group = self
+            .group()
+            .and_then(|id| self.generation.groups.of_stick(id));
+        // A session that is not admitted has no service in its key yet.
+        let service = self.config().name.as_deref();
+        cx.shared.failed_sessions.add(FailedSession {
+            time: SystemTime::now(),
+            count: 1,
+            client: canonical(self.client_address),
+            key: FailedSession::short_key(KeyParts {
+                service,
+                ..self.key().parts()
+            }),
+            port: self.listened(),
+            group: group.map(Group::label),
+            target: self.endpoint().cloned(),
+            end,
+            cause,
+        });
+    }
+}

@@ -1,0 +1,239 @@
+//! `/api/v1/explain`: why a client can or cannot connect. It changes nothing.
+
+mod advice; // what to do about a failure
+mod forecast; // what a connection would meet now
+mod question; // which client, services and ports are meant
+
+use std::time::Duration;
+
+use serde::Serialize;
+#[cfg(test)]
+use utoipa::ToSchema;
+
+use super::Statistics;
+use super::connections::{self, Connection};
+use super::failures::Failure;
+use super::stick_table::{self, Stick};
+use crate::control::command::ExplainQuery;
+use crate::net::address::Port;
+use crate::proxy::generation::Generation;
+use crate::proxy::service::Service;
+use crate::proxy::{FailedSession, OpenSession};
+use crate::stats::request::{Query, Request};
+use crate::stats::response::Response;
+#[cfg(test)]
+use crate::stats::spec::document::{Busy, Refused};
+use crate::stick_table::{Cursor, Key};
+use forecast::Forecaster;
+use question::Question;
+
+/// The most open connections that are looked at.
+const MAX_SESSIONS: usize = 1_000;
+/// The most connections, and the most failures, that are listed for one service.
+const MAX_LISTED: usize = 10;
+/// For this long, a failure that nothing predicts casts doubt on the next connection.
+const RECENT: Duration = Duration::from_secs(60);
+
+/// Why a client can or cannot connect
+///
+/// For each service: what a new connection would meet now, the client's open and failed connections, and what
+/// to do. The sentences are for people, and may change.
+#[cfg_attr(test, utoipa::path(get, path = "/api/v1/explain", tag = "stick table",
+    params(
+        ("client" = String, Query, example = "192.0.2.77",
+            description = "An address, a key as in `Stick.key`, or the part of the first message alone"),
+        ("port" = Option<String>, Query, description = "Only this listened port: `5280`, `udp/53`"),
+        ("service" = Option<String>, Query, description = "Only this named service"),
+    ),
+    responses((status = 200, description = "The answer", body = Explanation), Refused, Busy)))]
+pub(in crate::stats) fn explain(request: &Request<'_>) -> Result<Response, Response> {
+    let mut query = Query::parse(request.query)?;
+    let mut text = |name| query.take(name, |text| Ok(text.to_owned()));
+    let asked = ExplainQuery {
+        client: text("client")?.unwrap_or_default(),
+        port: text("port")?,
+        service: text("service")?,
+    };
+    query.finish()?;
+    let answer = request.statistics.explain_client(&asked);
+    Ok(Response::json(
+        &answer.map_err(|why| Response::problem(400, why))?,
+    ))
+}
+
+/// Why a client can or cannot connect.
+#[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(ToSchema))]
+pub(in crate::stats) struct Explanation {
+    /// The client, as it was asked for.
+    client: String,
+    /// What this answer does not cover.
+    notes: Vec<String>,
+    /// The services that the client has used come first.
+    services: Vec<ServiceExplanation>,
+}
+
+/// A client in one service.
+#[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(ToSchema))]
+struct ServiceExplanation {
+    /// The service's name; null for the top level of the file.
+    service: Option<String>,
+    /// The listened ports that the answer is about.
+    ports: String,
+    /// What would happen to a new connection; the worst, if the ports differ.
+    outcome: Outcome,
+    /// Why, in sentences.
+    now: Vec<String>,
+    /// The client's sticks, at most 5.
+    sticks: Vec<Stick>,
+    /// Its open connections on this node, at most 10.
+    connections: Vec<Connection>,
+    /// How many more were found.
+    connections_left_out: u64,
+    /// Its last failed connections on this node, the newest first.
+    failures: Vec<Failure>,
+    /// What to do, if that is known.
+    advice: Vec<String>,
+}
+
+/// What would happen to a new connection.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[cfg_attr(test, derive(ToSchema))]
+#[serde(rename_all = "lowercase")]
+enum Outcome {
+    /// Nothing is known against it.
+    #[default]
+    Served,
+    /// It would have to wait.
+    Waits,
+    /// It would be tried, but may well fail.
+    Doubtful,
+    /// It would be reset, or its datagrams dropped.
+    Refused,
+}
+
+impl ServiceExplanation {
+    fn is_unused(&self) -> bool {
+        self.sticks.is_empty() && self.connections.is_empty() && self.failures.is_empty()
+    }
+}
+
+impl Statistics {
+    pub(in crate::stats) fn explain_client(
+        &self,
+        query: &ExplainQuery,
+    ) -> Result<Explanation, String> {
+        let (proxy, generation) = (&self.sources.proxy, self.sources.proxy.in_force());
+        let question = Question::parse(query, &generation, self.sources.key_type)?;
+        let mut notes = Vec::new();
+        let open = proxy.sessions(&question.selection(), Cursor::START, MAX_SESSIONS);
+        if !matches!(open, Ok((_, None))) {
+            notes.push(
+                "not all open connections were counted; see `tcpffee connections`".to_owned(),
+            );
+        }
+        let open = open.unwrap_or_default().0;
+        let failed = proxy.failed_sessions().find(|it| question.is_about(it));
+        let explain =
+            |service: &&Service| self.explain_in(&generation, service, &question, &open, &failed);
+        let mut services = Vec::from_iter(question.services.iter().map(explain));
+        services.sort_by_cached_key(|it| (it.is_unused(), it.service.clone()));
+        if services.iter().all(ServiceExplanation::is_unused) {
+            notes.push("no stick, connection or failure of this client is known here; if it has just tried, look for a \
+                        firewall or NAT on its way".to_owned());
+        }
+        if question.address.is_none() {
+            notes.push(
+                "allow, deny and the limits for clients go by the address; ask for that too"
+                    .to_owned(),
+            );
+        }
+        notes.extend(self.cluster_note());
+        Ok(Explanation {
+            client: query.client.clone(),
+            notes,
+            services,
+        })
+    }
+
+    fn explain_in(
+        &self,
+        generation: &Generation,
+        service: &Service,
+        question: &Question<'_>,
+        open: &[OpenSession],
+        failed: &[FailedSession],
+    ) -> ServiceExplanation {
+        let (config, groups) = (&service.config, &generation.groups);
+        let open = Vec::from_iter(
+            open.iter()
+                .filter(|it| it.service == config.name && question.has_port(it.port)),
+        );
+        let failed = Vec::from_iter(
+            failed
+                .iter()
+                .filter(|it| it.service() == config.id)
+                .take(MAX_LISTED),
+        );
+        let ports = Vec::from_iter(Port::of_service(config).filter(|&it| question.has_port(it)));
+        let forecaster = Forecaster {
+            sources: &self.sources,
+            generation,
+            service,
+            question,
+        };
+        let keys = forecaster.keys(
+            failed
+                .iter()
+                .map(|it| &it.key)
+                .chain(open.iter().map(|it| &it.key)),
+        );
+        let mut forecast = forecaster.forecast(&keys, &ports);
+        if let Some(last) = failed.first() {
+            let ago = last.time.elapsed().unwrap_or_default();
+            let has_worked_since = open.iter().any(|it| it.age < ago && it.bytes.1 > 0);
+            if ago < RECENT && !has_worked_since && advice::may_repeat(last.end) {
+                forecast.add(
+                    Outcome::Doubtful,
+                    "a connection has just failed, and the next may fail in the same way",
+                );
+            }
+            if forecast.advice.is_empty()
+                && (forecast.outcome != Outcome::Served || !advice::is_predicted(last.end))
+            {
+                forecast
+                    .advice
+                    .extend(advice::about(last.end).map(str::to_owned));
+            }
+        }
+        let stick = |key: &Key| Some(stick_table::shown(&forecaster.stick(key.as_ref())?, groups));
+        ServiceExplanation {
+            service: config.name.clone(),
+            ports: Port::show(ports),
+            outcome: forecast.outcome,
+            now: forecast.lines,
+            sticks: keys.iter().filter_map(stick).collect(),
+            connections: open
+                .iter()
+                .take(MAX_LISTED)
+                .map(|&it| connections::shown(it.clone(), groups))
+                .collect(),
+            connections_left_out: open.len().saturating_sub(MAX_LISTED) as u64,
+            failures: failed.into_iter().map(Failure::from).collect(),
+            advice: forecast.advice,
+        }
+    }
+
+    fn cluster_note(&self) -> Option<String> {
+        let (cluster, host) = (self.sources.cluster.as_ref()?, self.own_host()?);
+        Some(if cluster.node.phase().is_alone() {
+            format!("this node ({host}) serves alone, so all of this is its own view")
+        } else {
+            format!(
+                "sticks and statuses are the cluster's; connections, failures and limits are those of this node \
+                     ({host}) alone, so ask the node that the client reaches"
+            )
+        })
+    }
+}

@@ -1,0 +1,199 @@
+//! Which client, services and ports an operator asks about.
+
+use std::net::{IpAddr, SocketAddr};
+
+use crate::config::{self, KeyType, MAX_SLICE_END, ServiceSettings};
+use crate::control::command::ExplainQuery;
+use crate::net::address::Port;
+use crate::proxy::generation::Generation;
+use crate::proxy::service::Service;
+use crate::proxy::{FailedSession, Selection};
+use crate::stats::request::quoted;
+use crate::stick_table::{AddressFilter, ClientIp, Key};
+use crate::util::listed;
+
+pub(super) struct Question<'g> {
+    pub address: Option<IpAddr>,
+    /// The part of the first message, as it was typed.
+    pub message: Option<Vec<u8>>,
+    pub services: Vec<&'g Service>,
+    /// Empty for all ports.
+    ports: Vec<Port>,
+}
+
+impl<'g> Question<'g> {
+    pub fn parse(
+        query: &ExplainQuery,
+        generation: &'g Generation,
+        key_type: KeyType,
+    ) -> Result<Question<'g>, String> {
+        if generation.config.is_witness {
+            return Err(
+                "this node is a witness, and serves no clients; ask one of the proxies".to_owned(),
+            );
+        }
+        let text = query.client.trim();
+        if text.is_empty() || text.len() > 4 * MAX_SLICE_END {
+            return Err(format!(
+                "client: found {}, expected an address or a key",
+                quoted(text)
+            ));
+        }
+        let all = generation.services.iter().map(|it| &**it);
+        let mut question = Question {
+            address: None,
+            message: Some(text.into()),
+            services: all.filter(|it| it.config.has_ports()).collect(),
+            ports: query
+                .port
+                .as_deref()
+                .map(ports)
+                .transpose()?
+                .unwrap_or_default(),
+        };
+        let names = Vec::from_iter(
+            generation
+                .config
+                .services
+                .iter()
+                .filter_map(|it| it.name.as_deref()),
+        );
+        // The log shows a client with its port.
+        let without_port = text.parse::<SocketAddr>().map(|it| it.ip().to_string());
+        let key = Key::parse(without_port.as_deref().unwrap_or(text)).ok();
+        // A SIP Call-ID has the form of a key, with something else in place of the service.
+        let parts = key.as_ref().map(|it| it.as_ref().parts());
+        let parts = parts.filter(|it| it.service.is_none_or(|name| names.contains(&name)));
+        if let Some(parts) = parts {
+            (question.address, question.message) = (
+                parts.address.map(ClientIp::ip),
+                parts.message.map(Vec::from),
+            );
+        }
+        for name in query
+            .service
+            .as_deref()
+            .into_iter()
+            .chain(parts.and_then(|it| it.service))
+        {
+            question.keep(
+                |it| it.name.as_deref() == Some(name),
+                || match &names[..] {
+                    [] => "the file has no named services".to_owned(),
+                    _ if names.contains(&name) => format!("the key belongs to service {name}"),
+                    names => format!(
+                        "there is no service {}; services are {}",
+                        quoted(name),
+                        listed(names, 20)
+                    ),
+                },
+            )?;
+        }
+        if let Some(port) = &query.port {
+            let wanted = question.ports.clone();
+            let listened = listed(
+                question
+                    .services
+                    .iter()
+                    .map(|it| Port::show(Port::of_service(&it.config))),
+                20,
+            );
+            question.keep(
+                |service| {
+                    wanted
+                        .iter()
+                        .any(|it| service.has_port(it.protocol(), it.number()))
+                },
+                || format!("port {port} is not listened on; the ports are {listened}"),
+            )?;
+        }
+        let is_network = text.contains('/') && config::network(text).is_ok();
+        let (has_address, has_message) = (question.address.is_some(), question.message.is_some());
+        let fits = |service: &ServiceSettings| {
+            let rule = service.client_key(key_type);
+            if has_message {
+                rule.message.is_some() && (rule.has_address || !is_network)
+            } else {
+                has_address || rule.is_everybody()
+            }
+        };
+        question.keep(fits, || {
+            if is_network {
+                format!(
+                    "{text} is a network; ask for one address, or see `tcpffee sticks --ip {text}`"
+                )
+            } else {
+                format!(
+                    "{} is no IP address, and no key of a service here",
+                    quoted(text)
+                )
+            }
+        })?;
+        Ok(question)
+    }
+
+    /// Narrows the services down. It is an error if none is left.
+    fn keep(
+        &mut self,
+        fits: impl Fn(&ServiceSettings) -> bool,
+        error: impl FnOnce() -> String,
+    ) -> Result<(), String> {
+        self.services.retain(|it| fits(&it.config));
+        if self.services.is_empty() {
+            Err(error())
+        } else {
+            Ok(())
+        }
+    }
+
+    pub fn has_port(&self, port: Port) -> bool {
+        self.ports.is_empty() || self.ports.contains(&port)
+    }
+
+    pub fn is_about(&self, failed: &FailedSession) -> bool {
+        let ignores_case = || {
+            self.services
+                .iter()
+                .any(|it| it.config.id == failed.service() && it.config.key_ignores_case())
+        };
+        self.address.is_none_or(|it| it == failed.client.ip())
+            && self.has_port(failed.port)
+            && self.message.as_ref().is_none_or(|it| {
+                failed.has_message(it)
+                    || (ignores_case() && failed.has_message(&it.to_ascii_lowercase()))
+            })
+    }
+
+    pub fn selection(&self) -> Selection {
+        Selection {
+            address: self.address.map(AddressFilter::One),
+            message: self.message.clone(),
+            services: Some(self.services.iter().map(|it| it.config.id).collect()),
+            ..Selection::default()
+        }
+    }
+}
+
+/// A number alone stands for both protocols. `tcpffee connections` writes `53/udp`, a portmap `udp/53`.
+fn ports(text: &str) -> Result<Vec<Port>, String> {
+    let lower = text.to_ascii_lowercase();
+    let found = match lower.split_once('/') {
+        None => lower
+            .parse()
+            .ok()
+            .map(|it| vec![Port::Tcp(it), Port::Udp(it)]),
+        Some(("tcp", number) | (number, "tcp")) => {
+            number.parse().ok().map(|it| vec![Port::Tcp(it)])
+        }
+        Some(("udp", number) | (number, "udp")) => {
+            number.parse().ok().map(|it| vec![Port::Udp(it)])
+        }
+        Some(_) => None,
+    };
+    found.ok_or_else(|| {
+        format!(
+            "port: found {}, expected a port such as 5280 or udp/53",
+            quoted(text)
+        )
+    })
+}

@@ -1,0 +1,85 @@
+//! `/api/v1/services`: one row for each service.
+
+use serde::Serialize;
+#[cfg(test)]
+use utoipa::ToSchema;
+
+use super::Statistics;
+use super::health::is_failing;
+use super::overview::Totals;
+use crate::groups::Status;
+use crate::net::address::Port;
+use crate::stats::request::Request;
+use crate::stats::response::Response;
+#[cfg(test)]
+use crate::stats::spec::document::{Busy, Refused};
+
+/// Services
+///
+/// An array, by name. The top level of the file comes first, if it has ports.
+#[cfg_attr(test, utoipa::path(get, path = "/api/v1/services", tag = "groups",
+    responses((status = 200, description = "The services", body = Vec<ServiceSummary>), Refused, Busy)))]
+pub(in crate::stats) fn services(request: &Request<'_>) -> Result<Response, Response> {
+    request.expect_no_query()?;
+    Ok(Response::json(&request.statistics.services()))
+}
+
+/// A service, with the sums of its groups.
+#[derive(Debug, Default, Serialize)]
+#[cfg_attr(test, derive(ToSchema))]
+pub(in crate::stats) struct ServiceSummary {
+    /// Its name; null for the top level of the file.
+    pub name: Option<String>,
+    /// Its listened ports.
+    #[cfg_attr(test, schema(example = "21, 30000-30099, udp/53"))]
+    ports: String,
+    /// Its groups.
+    pub groups: u64,
+    /// Groups that are Up.
+    pub groups_up: u64,
+    /// Groups that are `failing`, whatever their status.
+    groups_failing: u64,
+    /// Sticks of its groups.
+    sticks: u64,
+    /// Open connections and UDP sessions on this node.
+    connections: u64,
+    /// Whether each port has a group that is Up.
+    takes_new_clients: bool,
+}
+
+/// All groups as those of the top level.
+impl From<&Totals> for ServiceSummary {
+    fn from(totals: &Totals) -> ServiceSummary {
+        ServiceSummary {
+            groups: totals.groups,
+            groups_up: totals.groups_up,
+            ..ServiceSummary::default()
+        }
+    }
+}
+
+impl Statistics {
+    pub(in crate::stats) fn services(&self) -> Vec<ServiceSummary> {
+        let (generation, now) = (self.sources.proxy.in_force(), self.sources.clock.now());
+        let with_ports = generation
+            .services
+            .iter()
+            .filter(|it| it.config.has_ports());
+        let mut rows = Vec::from_iter(with_ports.map(|service| {
+            let (id, ports) = (service.config.id, || Port::of_service(&service.config));
+            let groups = || generation.groups.of_service(id);
+            ServiceSummary {
+                name: service.config.name.clone(),
+                ports: Port::show(ports()),
+                groups: groups().count() as u64,
+                groups_up: groups().filter(|it| it.status() == Status::Up).count() as u64,
+                groups_failing: groups().filter(|it| is_failing(it, now)).count() as u64,
+                sticks: groups().map(|it| it.counters.sticks()).sum(),
+                connections: service.load.open() as u64,
+                takes_new_clients: generation.groups.unserved_in(id, ports()).is_empty(),
+            }
+        }));
+        rows.sort_by(|one, other| one.name.cmp(&other.name));
+        rows
+    }
+}

@@ -1,0 +1,89 @@
+//! Notices that the configuration file differs from what runs.
+//!
+//! The file is looked at when somebody asks for the health, and read only if it has changed. A large file takes
+//! time, so that is done on a thread, for which the answer waits only briefly.
+
+use std::path::Path;
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::time::Duration;
+
+use crate::config::{self, Environment, FileStamp, ProcessSettings};
+use crate::proxy::generation::Generation;
+use crate::util::{listed, wait_until};
+
+const READ_PATIENCE: Duration = Duration::from_millis(250);
+
+#[derive(Default)]
+pub(crate) struct FileWatch(Mutex<Option<Seen>>);
+
+struct Seen {
+    environment: Environment,
+    stamp: Option<FileStamp>,
+    /// About the file with that stamp; unset while it is being read.
+    warning: Arc<OnceLock<Option<String>>>,
+}
+
+impl FileWatch {
+    /// A start or a reload has read the file with this stamp. A refused reload has a warning of its own.
+    pub fn note_read(&self, stamp: Option<FileStamp>, environment: &Environment) {
+        let (environment, warning) = (environment.clone(), Arc::new(OnceLock::from(None)));
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(Seen {
+            environment,
+            stamp,
+            warning,
+        });
+    }
+
+    pub fn warning(
+        &self,
+        path: &Path,
+        generation: impl FnOnce() -> Arc<Generation>,
+    ) -> Option<String> {
+        let stamp = FileStamp::of(path);
+        let mut guard = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let seen = guard.as_mut()?;
+        let known = seen.warning.get()?;
+        if seen.stamp == stamp {
+            return known.clone();
+        }
+        let warning = Arc::new(OnceLock::new());
+        let (result, path, environment, generation) = (
+            Arc::clone(&warning),
+            path.to_owned(),
+            seen.environment.clone(),
+            generation(),
+        );
+        let read = move || result.set(compare(&path, &environment, &generation.config));
+        std::thread::Builder::new()
+            .name("config-file".to_owned())
+            .spawn(read)
+            .ok()?;
+        (seen.stamp, seen.warning) = (stamp, Arc::clone(&warning));
+        drop(guard);
+        wait_until(READ_PATIENCE, || warning.get().is_some());
+        warning.get()?.clone()
+    }
+}
+
+fn compare(path: &Path, environment: &Environment, running: &ProcessSettings) -> Option<String> {
+    let how = match config::read_file(path, environment) {
+        Err(_) => "and a reload or restart would fail".to_owned(),
+        Ok(file) => {
+            let changes = config::changes(running, &file.config);
+            let mut keys = Vec::from_iter(
+                changes
+                    .needs_restart
+                    .iter()
+                    .chain(&changes.changed)
+                    .map(|it| &it.key),
+            );
+            keys.dedup();
+            keys.first()?;
+            format!("in {}", listed(keys, 3))
+        }
+    };
+    Some(format!(
+        "{} differs from what runs, {how}; see `tcpffee reload --dry-run`",
+        path.display()
+    ))
+}

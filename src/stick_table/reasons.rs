@@ -1,0 +1,78 @@
+//! Why `candidates` and `balance` leave a group out, in words for operators.
+
+use std::collections::HashSet;
+
+use super::KeyRef;
+use super::balance::with_room;
+use super::candidates::{Fit, candidates_for, fit, strict_fit, trusted, up_for};
+use crate::config::ClientKey;
+use crate::groups::{Group, Groups, Status};
+use crate::net::address::Port;
+use crate::util::clock::Millis;
+
+/// Why a new client has no candidate at all.
+pub(crate) fn why_no_group(
+    groups: &Groups,
+    port: Port,
+    key: KeyRef<'_>,
+    rule: &ClientKey,
+) -> String {
+    let mut of_service = groups.of_service(key.ip.service());
+    if of_service.clone().next().is_none() {
+        "the service has no server (discover)".to_owned()
+    } else if !groups.has_preferences()
+        || !of_service.any(|it| it.status() == Status::Up && it.serves(port))
+    {
+        "no group is Up with a target for the port".to_owned()
+    } else if strict_fit(groups, port, key).is_some() {
+        "the groups that list it in clients are out, and no other may stand in (strict_clients)"
+            .to_owned()
+    } else if rule.message.is_some() && key.parts().message.is_none() {
+        format!("its key ({rule}) is missing, and the groups that are Up take only listed clients")
+    } else {
+        "the groups that are Up are reserved for other clients (clients)".to_owned()
+    }
+}
+
+/// The groups of its service that a new client cannot get, each with the rest of a sentence. Those that would
+/// fit it best come first.
+pub(crate) fn exclusions<'g>(
+    groups: &'g Groups,
+    port: Port,
+    key: KeyRef<'_>,
+    now: Millis,
+) -> Vec<(&'g Group, String)> {
+    let ids = |groups: &[&Group]| groups.iter().map(|it| it.id).collect::<HashSet<_>>();
+    let (up, candidates) = (
+        up_for(groups, port, key),
+        candidates_for(groups, port, key, &[], now),
+    );
+    let rank = candidates.first().map(|it| it.backup_rank());
+    let (trusted, fitting, able) = (trusted(&up), ids(&up), ids(&candidates));
+    let chosen = ids(&with_room(candidates));
+    let why = |group: &Group| match (group.status(), group.failure_at(port)) {
+        _ if fit(group, key) == Fit::ForOthers => "is reserved for other clients".to_owned(),
+        (status @ (Status::Draining | Status::Disabled), _) => {
+            format!("is {status}: {}", group.reason())
+        }
+        _ if !group.serves(port) => group.why_unserved(port),
+        _ if !fitting.contains(&group.id) => {
+            "is passed over, since another group lists the client more closely".to_owned()
+        }
+        _ if Some(group.health.first_check()) != trusted => {
+            "has not passed a health check yet".to_owned()
+        }
+        _ if able.contains(&group.id) => "is full (max_connections)".to_owned(),
+        (_, Some(failure)) if Some(group.backup_rank()) <= rank => {
+            format!("has just failed a connect: {}", failure.error)
+        }
+        _ => "is a backup".to_owned(),
+    };
+    let mut out = Vec::from_iter(
+        groups
+            .of_service(key.ip.service())
+            .filter(|it| !chosen.contains(&it.id)),
+    );
+    out.sort_by_cached_key(|it| (fit(it, key), it.label()));
+    out.into_iter().map(|group| (group, why(group))).collect()
+}

@@ -1,0 +1,305 @@
+//! `tcpffee reload --dry-run`: what a reload would change, and what that means for the clients. It changes nothing.
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use super::reload::describe_change;
+use super::{Supervisor, check_plan};
+use crate::config::{self, ProcessSettings};
+use crate::control::Reply;
+use crate::control::order::Draft;
+use crate::groups::saved_groups::GroupUpdate;
+use crate::groups::{Group, GroupRegistry, SharedStatus, StickId, override_reason};
+use crate::proxy::generation::Generation;
+use crate::stick_table::listing::EntryView;
+use crate::stick_table::{Cursor, PageLimits, is_outranked};
+use crate::util::clock::Millis;
+use crate::util::counted;
+
+/// The count of clients ends after this time.
+const COUNT_TIMEOUT: Duration = Duration::from_secs(10);
+const PAGE: PageLimits = PageLimits {
+    limit: 1_000,
+    slice_bytes: 1 << 20,
+    slots: 1 << 16,
+};
+
+/// What a reload does to a client.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Effect {
+    Moves,
+    /// It gets a group anew, which may be the same server.
+    MayMove,
+    IsRefused,
+}
+
+/// With its reason.
+type Fate = (Effect, String);
+
+#[derive(Default)]
+struct Clients {
+    all: u64,
+    by_fate: BTreeMap<Fate, u64>,
+    is_partial: bool,
+}
+
+impl Supervisor {
+    pub(super) fn preview_reload(&mut self, draft: Option<&Draft>, reply: Reply) {
+        const REFUSED: &str = "a reload would be refused";
+        let file = match self.read_config(draft) {
+            Ok(file) => file,
+            Err(reasons) => return reply.failed(REFUSED, reasons),
+        };
+        let old = self.proxy.in_force();
+        let diff = config::changes(&old.config, &file.config);
+        let (groups, process) = self.groups_and_process();
+        let (config, update) = groups.preview(&process, &file.config);
+        let mut reasons = self.reasons_against(&diff, &config);
+        if reasons.is_empty() && !diff.changed.is_empty() {
+            let checks = self
+                .health
+                .prepare_reload(check_plan(&config, &update))
+                .descriptors();
+            reasons.extend(
+                self.proxy
+                    .try_config(&config, checks)
+                    .err()
+                    .map(|it| it.to_string()),
+            );
+        }
+        let new = self.trial_generation(&old, config, &update);
+        let clients = self.count_clients(&old, &new);
+        let mut warnings = clients.warnings();
+        warnings.extend(old.config.renamed_services(&new.config));
+        warnings.extend_from_slice(update.warnings());
+        warnings.extend(old.groups.iter().filter_map(ending_order));
+        warnings.extend(new.warnings());
+        let mut lines = Vec::from_iter(
+            diff.changed
+                .iter()
+                .map(|it| describe_change(it, &new.config)),
+        );
+        lines.extend(warnings.iter().map(|it| format!("warning: {it}")));
+        lines.extend(file.warnings.iter().map(ToString::to_string));
+        match diff.changed.len() as u64 {
+            _ if !reasons.is_empty() => reply.failed(REFUSED, [reasons, lines].concat()),
+            0 => reply.done(
+                format!("a reload would change no setting; {}", clients.summary()),
+                lines,
+            ),
+            count => reply.done(
+                format!(
+                    "a reload would make {}; {}",
+                    counted(count, "change"),
+                    clients.summary()
+                ),
+                lines,
+            ),
+        }
+    }
+
+    /// The groups after the reload, with copies of their present health. It shares nothing with those in force.
+    fn trial_generation(
+        &self,
+        old: &Generation,
+        config: ProcessSettings,
+        update: &GroupUpdate,
+    ) -> Generation {
+        let registry = GroupRegistry::new(1);
+        update.apply_to(&config, &registry);
+        let health = |id| {
+            let before = registry
+                .of_configured(id)
+                .stick_id
+                .and_then(|it| old.groups.of_stick(it));
+            Arc::new(before.map_or_else(SharedStatus::up, |it| {
+                SharedStatus::new(it.health.status(), "")
+            }))
+        };
+        // No new name is looked up. It counts as resolved, to an address of no server (RFC 5737).
+        let known = super::host_names(&old.config);
+        let lookup = |host: &str| {
+            if known.contains(host) {
+                super::addresses_of(&self.names, host)
+            } else {
+                vec![[192, 0, 2, 0].into()]
+            }
+        };
+        Generation::new(old.number + 1, config, &registry, &health, &lookup)
+    }
+
+    fn count_clients(&self, old: &Generation, new: &Generation) -> Clients {
+        let serving = old.groups.iter().filter(|it| it.status().is_usable());
+        let of_groups: HashMap<StickId, _> = serving
+            .map(|it| (it.stick_id, fate_of_group(it, new)))
+            .collect();
+        let (table, now, started) = (self.mode.table_reader(), self.clock.now(), Instant::now());
+        let (mut clients, mut next) = (Clients::default(), Some(Cursor::START));
+        while let Some(from) = next.filter(|_| started.elapsed() < COUNT_TIMEOUT) {
+            let (sticks, after) =
+                table.find(from, PAGE, now, |_, group| of_groups.contains_key(&group));
+            for stick in sticks
+                .iter()
+                .filter(|it| it.expires_in != Some(Duration::ZERO))
+            {
+                clients.all += 1;
+                if let Some(fate) = of_groups[&stick.group]
+                    .clone()
+                    .or_else(|| fate_of_client(stick, old, new, now))
+                {
+                    *clients.by_fate.entry(fate).or_default() += 1;
+                }
+            }
+            next = after;
+        }
+        Clients {
+            is_partial: next.is_some(),
+            ..clients
+        }
+    }
+}
+
+/// What happens to all clients of a group.
+fn fate_of_group(group: &Group, new: &Generation) -> Option<Fate> {
+    let (before, title) = (&group.settings.service, group.title());
+    let service = before.title();
+    let Some(after) = new.config.service(before.id).filter(|it| it.has_ports()) else {
+        return Some(match new.config.moved_port(before) {
+            Some((_, heir)) => (
+                Effect::MayMove,
+                format!("the sticks of {service} do not apply in {}", heir.title()),
+            ),
+            None => (
+                Effect::IsRefused,
+                format!("{service} has no ports any more"),
+            ),
+        });
+    };
+    if after.key != before.key || (before.sticky && !after.sticky) {
+        return Some((
+            Effect::MayMove,
+            format!("key or sticky changes in {service}"),
+        ));
+    }
+    if group.settings.discovered_ip().is_some() && after.discover != before.discover {
+        return Some((Effect::MayMove, format!("discover changes in {service}")));
+    }
+    let Some(successor) = new.groups.of_stick(group.stick_id) else {
+        let mut others = new.groups.of_service(before.id);
+        let is_still_there = others.any(|it| !has_other_server(group, it));
+        return Some((
+            if is_still_there {
+                Effect::MayMove
+            } else {
+                Effect::Moves
+            },
+            format!("{title} is removed"),
+        ));
+    };
+    if !successor.status().is_usable() {
+        return Some((Effect::Moves, format!("{title} becomes Disabled")));
+    }
+    has_other_server(group, successor)
+        .then(|| (Effect::Moves, format!("{title} gets another target")))
+}
+
+fn has_other_server(before: &Group, after: &Group) -> bool {
+    before.targets().iter().any(|(port, old)| {
+        let new = after.targets().get(port);
+        new.is_some_and(|new| new.configured != old.configured && new.endpoint() != old.endpoint())
+    })
+}
+
+/// What happens to one client whose group stays.
+fn fate_of_client(
+    stick: &EntryView,
+    old: &Generation,
+    new: &Generation,
+    now: Millis,
+) -> Option<Fate> {
+    let key = stick.key.as_ref();
+    let (before, after) = (
+        old.service(key.ip.service())?,
+        new.service(key.ip.service())?,
+    );
+    if key
+        .parts()
+        .address
+        .is_some_and(|it| before.access.admits(it.ip()) && !after.access.admits(it.ip()))
+    {
+        return Some((Effect::IsRefused, "allow or deny changes".to_owned()));
+    }
+    let shortened_by = before
+        .config
+        .expiration
+        .saturating_sub(after.config.expiration);
+    if stick.expires_in.is_some_and(|left| left <= shortened_by) {
+        return Some((Effect::MayMove, "expiration becomes shorter".to_owned()));
+    }
+    let leaves = |generation: &Generation| {
+        let group = generation.groups.of_stick(stick.group)?;
+        Some(is_outranked(
+            &generation.groups,
+            group,
+            *group.targets().keys().next()?,
+            key,
+            now,
+        ))
+    };
+    (leaves(new)? && !leaves(old)?).then(|| {
+        (
+            Effect::Moves,
+            "another group comes first (clients, backup, failback)".to_owned(),
+        )
+    })
+}
+
+fn ending_order(group: &Group) -> Option<String> {
+    let status = group
+        .status_override
+        .get()
+        .filter(|&it| Some(it) != group.counters.lasting_order.get())?;
+    Some(format!(
+        "{} would no longer be {}",
+        group.title(),
+        override_reason(status, false)
+    ))
+}
+
+impl Clients {
+    fn with(&self, effect: Effect) -> u64 {
+        self.by_fate
+            .iter()
+            .filter(|((it, _), _)| *it == effect)
+            .map(|(_, count)| count)
+            .sum()
+    }
+
+    fn summary(&self) -> String {
+        let (sure, unsure) = (self.with(Effect::Moves), self.with(Effect::MayMove));
+        let up_to = if unsure > 0 { "up to " } else { "" };
+        let first = if self.is_partial { "the first " } else { "" };
+        let refused = Some(self.with(Effect::IsRefused))
+            .filter(|&it| it > 0)
+            .map(|it| format!(", and {it} would be refused"));
+        format!(
+            "{up_to}{} of {first}{} would get another server{}",
+            sure + unsure,
+            counted(self.all, "client"),
+            refused.unwrap_or_default()
+        )
+    }
+
+    fn warnings(&self) -> Vec<String> {
+        let line = |((effect, why), &count): (&Fate, &u64)| {
+            let what = match effect {
+                Effect::Moves => "would get another server",
+                Effect::MayMove => "would be balanced anew, which gives most another server",
+                Effect::IsRefused => "would be refused",
+            };
+            format!("{} {what}: {why}", counted(count, "client"))
+        };
+        self.by_fate.iter().map(line).collect()
+    }
+}

@@ -1,0 +1,68 @@
+//! The same in a cluster whose file has no `mac_address`.
+
+use super::expect;
+use crate::services::cluster::ask;
+use crate::support::cluster::{ClusterConfig, TestCluster, network};
+use crate::support::{PATIENCE, eventually};
+
+#[test]
+#[ignore = "needs root"]
+fn nodes_go_by_their_hosts_and_answers_say_what_is_local() {
+    let [one, two, three] = [1, 2, 3].map(network::address);
+    let file = format!(
+        "expiration = 300\nports = 5280\nservers = '{}'\nraft_bind_addr = '0.0.0.0'\nno_quorum = 'refuse'\n\
+         peers = [{{ host = '{one}' }}, {{ host = '{two}' }}, {{ host = '{three}', witness = true }}]",
+        network::server(0)
+    );
+    let mut cluster = TestCluster::started_with(ClusterConfig::from_file(&file), 3);
+    ask(&cluster, 1, 1, 5280);
+    let explain = format!("explain {}", network::client(1));
+    let says = |cluster: &TestCluster, line: &str, part: &str| {
+        eventually(part, || {
+            cluster
+                .node(2)
+                .subcommand(&Vec::from_iter(line.split(' ')))
+                .text
+                .contains(part)
+        });
+    };
+    says(&cluster, &explain, "its stick has group");
+    says(
+        &cluster,
+        &explain,
+        &format!("those of this node ({two}) alone"),
+    );
+    says(&cluster, "reload --dry-run", "0 of 1 client");
+    says(&cluster, "status", "connected; witness");
+    expect(cluster.node(3).process(), &explain, 1, &["is a witness"]);
+    assert!(
+        cluster
+            .node(3)
+            .subcommand(&["status"])
+            .text
+            .contains(&format!("witness {three}:"))
+    );
+
+    cluster.kill(&[1, 3]);
+    says(&cluster, &explain, "would be refused");
+    cluster.ask(1, &[2], PATIENCE);
+    says(
+        &cluster,
+        &explain,
+        "5280/tcp: no leader of the cluster answers",
+    );
+    says(&cluster, "status", &format!("node {one} does not answer"));
+    let node = cluster.node(2);
+    let shown = [
+        node.subcommand(&["status"]).text,
+        node.subcommand(&["cluster", "form"]).text,
+        node.process().log.text(),
+    ]
+    .concat();
+    assert_eq!(
+        shown.lines().find(|it| [" 03:", "(03:", "[03:"]
+            .iter()
+            .any(|id| format!(" {it}").contains(id))),
+        None
+    );
+}

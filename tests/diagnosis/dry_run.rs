@@ -1,0 +1,154 @@
+//! `tcpffee reload --dry-run`, and the warning about a file that is not applied.
+
+use std::net::{TcpListener, UdpSocket};
+
+use super::expect;
+use crate::services::{Scene, settings};
+use crate::support::{eventually, http};
+
+const FILE: &str = "expiration = 300\nports = 5280\nservers = ['$a', '$b', '$c']\n";
+
+#[track_caller]
+fn preview(scene: &Scene, text: &str, code: i32, parts: &[&str]) {
+    let draft = scene.proxy.state().path("draft.toml");
+    let comments = "# \"a long file\"\n".repeat(5_000);
+    std::fs::write(&draft, comments + &settings(&scene.block, text).text()).unwrap();
+    expect(
+        &scene.proxy,
+        &format!("reload --dry-run --config {}", draft.display()),
+        code,
+        parts,
+    );
+}
+
+fn servers(scene: &Scene) -> Vec<String> {
+    (0..6).map(|client| scene.ask(client, 5280)).collect()
+}
+
+#[test]
+fn it_counts_the_clients_that_the_reload_then_moves() {
+    let numbered = |lines: &str| format!("expiration = 300\nports = 5280\n{lines}");
+    let two = numbered("groups.0.portmap = '$a'\ngroups.1.portmap = '$b'");
+    for (before, after, moved) in [
+        (FILE, FILE.replace(", '$c'", ""), 2),
+        (FILE, format!("{FILE}groups.'$c'.weight = 3"), 0),
+        (FILE, format!("{FILE}groups.'$c'.drain = true"), 0),
+        (FILE, format!("{FILE}groups.'$c'.disabled = true"), 2),
+        (
+            FILE,
+            format!("{FILE}groups.'$c'.clients = '127.0.0.0/8'"),
+            4,
+        ),
+        (
+            &two,
+            numbered("groups.1.portmap = '$a'\ngroups.0.portmap = '$b'"),
+            0,
+        ),
+        (&two, two.replace("$b", "$c"), 3),
+    ] {
+        let mut scene = Scene::start(before);
+        let first = servers(&scene);
+        preview(
+            &scene,
+            &after,
+            0,
+            &[&format!("; {moved} of 6 clients would get another server")],
+        );
+        assert_eq!(servers(&scene), first);
+        assert_eq!(
+            http::json(scene.proxy.statistics(), "/api/v1/")["generation"],
+            1
+        );
+        scene.reload(&after);
+        assert_eq!(
+            first
+                .iter()
+                .zip(servers(&scene))
+                .filter(|(old, new)| *old != new)
+                .count(),
+            moved,
+            "{after}"
+        );
+    }
+}
+
+#[test]
+fn it_warns_about_a_new_service_name_denied_clients_and_orders_that_end() {
+    let scene = Scene::start(FILE);
+    servers(&scene);
+    preview(
+        &scene,
+        &FILE.replace("ports", "[services.web]\nports"),
+        0,
+        &["up to 6 of 6", "most another server", "service web"],
+    );
+    preview(
+        &scene,
+        &format!("{FILE}deny = '{}'", scene.block.client(1)),
+        0,
+        &["and 1 would be refused"],
+    );
+    preview(
+        &scene,
+        &FILE.replace("300", "0.001"),
+        0,
+        &["expiration becomes shorter"],
+    );
+    scene.command(&format!("drain {}", scene.block.backend(0)));
+    expect(
+        &scene.proxy,
+        "reload --dry-run",
+        0,
+        &["no setting", "would no longer be drained"],
+    );
+    assert!(scene.warnings().contains("is Draining"));
+}
+
+#[test]
+fn it_fails_as_the_reload_would() {
+    let mut scene = Scene::start(FILE);
+    let taken = scene.block.listener(5281);
+    let _others = (
+        TcpListener::bind(taken).unwrap(),
+        UdpSocket::bind(taken).unwrap(),
+    );
+    for (text, part) in [
+        (
+            format!("{FILE}key_ipv6_prefix = 64"),
+            "key_ipv6_prefix: 128 → 64: needs a restart",
+        ),
+        (format!("{FILE}wieght = 3"), "draft.toml:"),
+        (format!("{FILE}udp_ports = 5281"), ":5281"),
+        (FILE.replace("5280", "[5280, 5281]"), ":5281"),
+        (format!("{FILE}bind_source = '192.0.2.99'"), "192.0.2.99"),
+    ] {
+        preview(&scene, &text, 1, &["would be refused", part]);
+    }
+    assert_eq!(scene.warnings(), "[]");
+    expect(&scene.proxy, "reload --config other.toml", 2, &["--config"]);
+    // The first run of a playbook finds no process.
+    scene.proxy.stop();
+    preview(&scene, FILE, 0, &["no process runs", "is valid"]);
+    preview(&scene, "ports = 0", 1, &["is refused"]);
+}
+
+#[test]
+fn the_health_warns_while_the_file_differs_from_what_runs() {
+    let mut scene = Scene::start(FILE);
+    let same = settings(&scene.block, FILE).text();
+    for (text, warning) in [
+        (
+            format!("idle_timeout = 60\n{same}"),
+            "differs from what runs, in idle_timeout",
+        ),
+        (format!("# only a comment\n{same}"), "[]"),
+        ("ports = ".to_owned(), "a reload or restart would fail"),
+        (format!("udp_timeout = 60\n{same}"), "in udp_timeout"),
+    ] {
+        scene.proxy.write_config(&text);
+        eventually(warning, || scene.warnings().contains(warning));
+    }
+    expect(&scene.proxy, "status", 0, &["differs from what runs"]);
+    scene.command("reload");
+    assert_eq!(scene.warnings(), "[]");
+}
