@@ -344,7 +344,8 @@ fn group_line(group: &GroupSettings, number: Option<GroupId>) -> String {
 fn target_lines(group: &GroupSettings, protocol: Protocol) -> Vec<String> {
     let mut by_host: BTreeMap<String, Vec<u16>> = BTreeMap::new();
     let mut mapped = Vec::new();
-    for (port, target) in group.targets_of(protocol) {
+    let targets = BTreeMap::from(group.targets_of(protocol).clone());
+    for (port, target) in &targets {
         match target.host_for(*port) {
             Some(host) => by_host.entry(host).or_default().push(*port),
             None => mapped.push((port, target)),

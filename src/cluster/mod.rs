@@ -29,6 +29,7 @@ mod runtime; // connects the stick table's node to Raft and the proxy
 mod start; // starts the node
 mod stick_ids; // all nodes know a group by the same id, whatever its number
 pub(crate) mod sync; // keeps the configuration, the log and the groups' statuses in line
+mod ticker; // has the node do what is due, and sleeps while it is idle
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -48,7 +49,7 @@ use crate::health::votes::{HealthVotes, SharedVotes};
 use crate::proxy::generation::Generation;
 use crate::proxy::{Completer, Statuses, View};
 use crate::stick_table::Key;
-use crate::stick_table::replicated::node::{Answers, Node, Policy, TICK_MS, TickState};
+use crate::stick_table::replicated::node::{Answers, Node, Policy};
 
 use crate::util::clock::{Clock, in_ms};
 use crate::util::event_log::EventLog;
@@ -166,13 +167,9 @@ impl Cluster {
         let (node, is_stopping) = (Arc::clone(&self.node), Arc::clone(&self.is_stopping));
         // Both threads turn several times a second: the watchdog need not wake them.
         let watched = self.watched_loops.register("sticks", |_| ());
+        let (proxy, sync) = (view.clone(), Arc::clone(&self.sync));
         self.spawn("sticks", move || {
-            let mut state = TickState::default();
-            while !is_stopping.load(Ordering::Acquire) {
-                watched.alive();
-                node.tick(&mut state);
-                std::thread::sleep(Duration::from_millis(TICK_MS));
-            }
+            ticker::run(&node, &proxy, &sync, &is_stopping, &watched)
         })?;
         let sync = SyncThread {
             sync: Synchronizer::new(
@@ -304,6 +301,7 @@ impl Cluster {
         drop(self.watched_drivers);
         self.node.report_last();
         self.is_stopping.store(true, Ordering::Release);
+        self.node.replica().bell.ring();
         self.sync.wake();
         // At the same time: a leader first waits until another node has taken over.
         let healthchecks = self.healthchecks.handle.clone();

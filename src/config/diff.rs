@@ -372,11 +372,14 @@ impl Changes {
     /// Compares targets on ports that both configurations listen on: a port that is added or removed
     /// changes no group.
     fn portmap(&mut self, group: &str, old: &GroupSettings, new: &GroupSettings) {
+        if (&old.targets, &old.udp_targets) == (&new.targets, &new.udp_targets) {
+            return;
+        }
         let changed = Protocol::ALL.map(|protocol| {
             let mut ports = old.service.ports_of(protocol).to_vec();
             ports.retain(|port| {
                 new.service.ports_of(protocol).binary_search(port).is_ok()
-                    && old.targets_of(protocol).get(port) != new.targets_of(protocol).get(port)
+                    && old.targets_of(protocol).get(*port) != new.targets_of(protocol).get(*port)
             });
             (protocol, ports)
         });
@@ -385,9 +388,10 @@ impl Changes {
         }
         let shown = |group: &GroupSettings| {
             let [tcp, udp] = changed.each_ref().map(|(protocol, ports)| {
-                let mut targets = group.targets_of(*protocol).clone();
-                targets.retain(|port, _| ports.binary_search(port).is_ok());
+                let targets = group.targets_of(*protocol).iter();
                 targets
+                    .filter(|(port, _)| ports.binary_search(port).is_ok())
+                    .collect()
             });
             Some(show_targets(&tcp, &udp))
         };

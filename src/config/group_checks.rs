@@ -44,7 +44,7 @@ pub(super) fn same_server(
         TargetAddr::Name { host, port } => format!("{}:{port}", plain_name(host)),
         TargetAddr::Unix(path) => path.to_string(),
     };
-    let targets = || group.targets.values().chain(group.udp_targets.values());
+    let targets = || group.targets.firsts().chain(group.udp_targets.firsts());
     let Some((first, last)) = targets().next().zip(targets().next_back()) else {
         return;
     };
@@ -137,7 +137,7 @@ fn udp_header(table: &Table<'_>, group: &GroupSettings) {
 
 /// Settings that a Unix socket among the targets rules out.
 fn unix_socket(table: &Table<'_>, checks: &[Table<'_>], group: &GroupSettings) {
-    let mut targets = group.targets.values();
+    let mut targets = group.targets.firsts();
     let Some(unix) = targets.find(|target| matches!(target, TargetAddr::Unix(_))) else {
         return;
     };
@@ -150,7 +150,7 @@ fn unix_socket(table: &Table<'_>, checks: &[Table<'_>], group: &GroupSettings) {
     for (check, table) in group.healthchecks.iter().zip(checks) {
         let is_asked = check
             .targets_in(group)
-            .values()
+            .firsts()
             .any(|target| target == unix);
         if let Some(entry) = table
             .get("port")
@@ -290,11 +290,13 @@ fn checked_range(entry: &Entry<'_>, group: &GroupSettings, protocol: Protocol) {
     let checks_targets = |check: &HealthCheck| check.port.is_none() && check.protocol == protocol;
     if targets.len() > 1
         && group.healthchecks.iter().any(checks_targets)
+        && group
+            .service
+            .single_ports_of(protocol)
+            .iter()
+            .all(|&port| targets.get(port).is_none())
         && !targets
-            .keys()
-            .any(|port| group.service.single_ports_of(protocol).contains(port))
-        && !targets
-            .values()
+            .firsts()
             .any(|target| matches!(target, TargetAddr::Unix(_)))
     {
         entry.warn(format!(

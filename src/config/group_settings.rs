@@ -1,11 +1,9 @@
 //! The settings of a group, declared like those in `settings`.
 
-use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
-use super::addresses::TargetAddr;
 use super::choices::{FallAction, OnDisabled, Protocol, ProxyHeader, SEND_PROXY, UdpHeader};
 use super::client_key::{ClientPattern, Closeness};
 use super::healthchecks::HealthCheck;
@@ -14,6 +12,7 @@ use super::key::ValueType::{Bool, Choice};
 use super::key::{
     DAY_MS, Key, TakesEffect, YEAR_MS, integer, list, other, seconds, settings, text,
 };
+use super::port_targets::PortTargets;
 use super::portmap::Portmap;
 use super::service_settings::{ServiceSettings, UDP_RESPONSES};
 use super::table::{Entry, Table};
@@ -119,7 +118,7 @@ settings! {
         /// table, a range leads to a host, to one port or to a range of the same length: `30000-30099 = "192.0.2.20:40000-40099"`.
         /// `"udp/5060"` or `"tcp/6000-6099"` overrides a line for one protocol. Ports that are left
         /// out are not served, with a warning.
-        targets as "portmap": BTreeMap<u16, TargetAddr> =
+        targets as "portmap": PortTargets =
             other("string or table", r#"an IP address, a host name or "unix:/path", or a table of listened port = "address:port" or "unix:/path""#),
             Required, r#""192.0.2.20""#, NewConnections, by portmap.tcp;
         /// Name in logs, commands and statistics.
@@ -191,7 +190,7 @@ settings! {
         /// The service that it belongs to.
         service: Arc<ServiceSettings> = Arc::clone(service);
         /// The target for each listened UDP port, never a Unix socket; `targets` has those for TCP.
-        udp_targets: BTreeMap<u16, TargetAddr> = portmap.udp;
+        udp_targets: PortTargets = portmap.udp;
         /// In the order of the file.
         healthchecks: Vec<HealthCheck> = checks;
     }
@@ -199,7 +198,7 @@ settings! {
 
 impl GroupSettings {
     /// The target for each listened port of a protocol.
-    pub fn targets_of(&self, protocol: Protocol) -> &BTreeMap<u16, TargetAddr> {
+    pub fn targets_of(&self, protocol: Protocol) -> &PortTargets {
         match protocol {
             Protocol::Tcp => &self.targets,
             Protocol::Udp => &self.udp_targets,
@@ -241,11 +240,7 @@ impl GroupSettings {
         if !matches!(self.presence(), Presence::Last | Presence::Left) {
             return None;
         }
-        let is_target = |protocol, port| {
-            self.targets_of(protocol)
-                .values()
-                .any(|it| it.port() == Some(port))
-        };
+        let is_target = |protocol, port| self.targets_of(protocol).leads_to(port);
         let mut checked = self
             .healthchecks
             .iter()
@@ -262,7 +257,7 @@ impl GroupSettings {
             .find_map(|(protocol, listened)| {
                 Some(HealthCheck::watching(
                     protocol,
-                    self.targets_of(protocol).get(listened?)?.port()?,
+                    self.targets_of(protocol).get(*listened?)?.port()?,
                 ))
             })
     }

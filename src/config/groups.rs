@@ -306,8 +306,8 @@ impl GroupSettings {
         let mut group = self.clone();
         for target in group
             .targets
-            .values_mut()
-            .chain(group.udp_targets.values_mut())
+            .firsts_mut()
+            .chain(group.udp_targets.firsts_mut())
         {
             *target = TargetAddr::Socket(SocketAddr::new(ip, target.port().unwrap_or_default()));
         }

@@ -5,7 +5,6 @@ use std::path::PathBuf;
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
-use super::addresses::TargetAddr;
 use super::certificates::{Authorities, ClientCertificate};
 use super::check_command::CheckCommand;
 use super::choices::{CheckHeader, FallAction, HttpMethod, Protocol, ProxyHeader, SEND_PROXY};
@@ -14,6 +13,7 @@ use super::http_answer::HttpStatuses;
 use super::key::Absent::{Empty, Toml, Unset};
 use super::key::ValueType::{self, Bool, Choice};
 use super::key::{DAY_MS, Key, TakesEffect, integer, list, other, seconds, settings, text};
+use super::port_targets::PortTargets;
 use super::portmap::Portmap;
 use super::settings::{PORT, is_host, is_path};
 use super::steps::{MAX_STEP_BYTES, Pattern, Step};
@@ -179,7 +179,7 @@ impl HealthCheck {
 
     /// The targets of a group that it asks: those of its protocol. If there are none, it asks its own
     /// `port` at the hosts of the others.
-    pub(crate) fn targets_in<'g>(&self, group: &'g GroupSettings) -> &'g BTreeMap<u16, TargetAddr> {
+    pub(crate) fn targets_in<'g>(&self, group: &'g GroupSettings) -> &'g PortTargets {
         match group.targets_of(self.protocol) {
             none if none.is_empty() => group.targets_of(self.protocol.other()),
             targets => targets,
@@ -198,9 +198,9 @@ impl HealthCheck {
 
 /// The protocol of a check. By default, a server that has only UDP ports is not asked for them by TCP.
 fn protocol(check: &Table<'_>, port: Option<u16>, portmap: &Portmap) -> Protocol {
-    let is_asked = |target: &TargetAddr| port.is_none() || target.port() == port;
+    let is_asked = port.map_or(!portmap.udp.is_empty(), |it| portmap.udp.leads_to(it));
     let needs_tcp = is_http(check) || check.get("tls").is_some();
-    let is_udp = portmap.tcp.is_empty() && !needs_tcp && portmap.udp.values().any(is_asked);
+    let is_udp = portmap.tcp.is_empty() && !needs_tcp && is_asked;
     let given = check
         .get("protocol")
         .and_then(|entry| Protocol::read(&entry));

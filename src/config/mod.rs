@@ -33,6 +33,7 @@ mod load; // from a file to its settings
 mod mac_address; // the ids of nodes
 pub(crate) mod peer_settings; // the settings of peers
 mod peers; // this node's place among the [[peers]]
+mod port_targets; // the targets of a group, in ranges
 mod portmap; // the targets of a group
 mod problems; // error messages with their place
 pub mod reference; // every key, for messages, documentation and tests
@@ -79,6 +80,7 @@ pub use mac_address::MacAddress;
 pub use peer_settings::PeerPorts;
 pub(crate) use peer_settings::PeerSettings;
 pub(crate) use peers::interface_macs;
+pub(crate) use port_targets::PortRange;
 pub use portmap::show_ranges;
 pub use problems::{Place, Problem, Problems};
 pub(crate) use service_settings::ServiceSettings;

@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 
 use super::addresses::{self, Host, TargetAddr, show_ports};
 use super::choices::Protocol;
+use super::port_targets::{PortRange, PortTargets};
 use super::table::Entry;
 use super::value::Show;
 
@@ -49,8 +50,8 @@ impl<'a> Listened<'a> {
 /// The targets of one group.
 #[derive(Default)]
 pub(super) struct Portmap {
-    pub tcp: Targets,
-    pub udp: Targets,
+    pub tcp: PortTargets,
+    pub udp: PortTargets,
 }
 
 impl Portmap {
@@ -63,13 +64,13 @@ impl Portmap {
         let lacks_interface = |target: &&TargetAddr| matches!(target, TargetAddr::Socket(SocketAddr::V6(it)) if it.ip().is_unicast_link_local() && it.scope_id() == 0);
         if let Some(target) = portmap
             .tcp
-            .values()
-            .chain(portmap.udp.values())
+            .firsts()
+            .chain(portmap.udp.firsts())
             .find(lacks_interface)
         {
             entry.warn(format!("{target} cannot be reached: a link-local address needs its interface, as in \"fe80::1%eth0\""));
         }
-        let mut udp = portmap.udp.iter();
+        let mut udp = portmap.udp.ranges().iter().map(|it| (it.first, &it.target));
         if let Some((port, unix)) = udp.find(|(_, target)| target.port().is_none()) {
             entry.error(format!(
                 "UDP port {port} cannot lead to {unix}, as Unix sockets serve only TCP ports; use a \
@@ -83,8 +84,8 @@ impl Portmap {
 /// One host or Unix socket for all ports.
 fn one_host(entry: &Entry<'_>, listened: Listened<'_>) -> Option<Portmap> {
     let for_all = |target: &dyn Fn(u16) -> TargetAddr| {
-        let [tcp, udp] = [listened.tcp, listened.udp]
-            .map(|ports| ports.iter().map(|&port| (port, target(port))).collect());
+        let [tcp, udp] =
+            [listened.tcp, listened.udp].map(|ports| PortTargets::of_host(ports, target));
         Some(Portmap { tcp, udp })
     };
     let text = entry.text()?;
@@ -233,7 +234,10 @@ fn by_port(entry: &Entry<'_>, listened: Listened<'_>) -> Portmap {
         warn_of_gaps(entry, Protocol::Udp, listened.udp, &udp);
         warn_of_unused(entry, &mappings, listened);
     }
-    Portmap { tcp, udp }
+    Portmap {
+        tcp: tcp.into(),
+        udp: udp.into(),
+    }
 }
 
 fn warn_of_gaps(entry: &Entry<'_>, protocol: Protocol, ports: &[u16], targets: &Targets) {
@@ -274,19 +278,16 @@ fn warn_of_unused(entry: &Entry<'_>, mappings: &[Mapping<'_>], listened: Listene
     }
 }
 
-impl Show for Targets {
+impl Show for PortTargets {
     fn text(&self) -> Option<String> {
-        Some(show_targets(self, &Targets::new()))
+        Some(show_targets(self, &PortTargets::default()))
     }
 }
 
 /// Targets by listened port: only the host if it is the same for all, else the first few targets.
-pub(super) fn show_targets(tcp: &Targets, udp: &Targets) -> String {
+pub(super) fn show_targets(tcp: &PortTargets, udp: &PortTargets) -> String {
     const SHOWN: usize = 4;
-    let mut hosts = tcp
-        .iter()
-        .chain(udp)
-        .map(|(port, target)| target.host_for(*port));
+    let mut hosts = tcp.ranges().iter().chain(udp.ranges()).map(PortRange::host);
     match hosts.next() {
         None => return "none".to_owned(),
         Some(Some(first)) if hosts.all(|other| other.as_ref() == Some(&first)) => return first,
@@ -294,7 +295,7 @@ pub(super) fn show_targets(tcp: &Targets, udp: &Targets) -> String {
     }
     let mut parts = Vec::new();
     for (prefix, targets) in [("", tcp), ("udp/", udp)] {
-        let ranges = show_ranges(targets).into_iter();
+        let ranges = show_ranges(&Targets::from(targets.clone())).into_iter();
         parts.extend(ranges.map(|(ports, target)| format!("{prefix}{ports} = {target}")));
     }
     if parts.len() > SHOWN {

@@ -53,14 +53,15 @@ fn servers(shared: &Shared, held: &[IpAddr]) -> BTreeMap<IpAddr, Server> {
             has_checks: group.settings.has_deciding_check(),
             fails_clients,
         };
-        for &address in group.targets().values().flat_map(|it| it.addresses()) {
+        for &address in group.targets.firsts().flat_map(|(_, it)| it.addresses()) {
             servers
                 .entry(address.ip())
                 .or_insert_with(|| server(address, false));
         }
         let ignoring = group
-            .targets()
-            .values()
+            .targets
+            .all_used()
+            .map(|(_, it)| it)
             .filter(|it| it.state.udp.ignores_all_since().is_some());
         let failing = ignoring.chain(group.failed_targets().map(|it| it.1));
         servers.extend(

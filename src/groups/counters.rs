@@ -2,17 +2,19 @@
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU8, AtomicU32, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use crossbeam_utils::CachePadded;
+use crossbeam_utils::atomic::AtomicCell;
 
-use super::ServiceLoad;
 use super::addresses::NameAddresses;
+use super::changes::{Watchers, note_change};
 use super::failures::LastFailure;
 use super::slots::Slots;
 use super::target::TargetState;
 use super::udp::LastTime;
 use super::{Group, SharedStatus, Status, StatusOverride, StickId};
+use super::{ServiceLoad, TargetRange, Targets};
 use crate::config::{BackupRank, Balance, GroupId, ServiceId, TargetAddr};
 use crate::util::clock::Millis;
 use arc_swap::ArcSwap;
@@ -23,7 +25,7 @@ pub struct GroupCounters {
     /// Stick entries that name the group.
     pub sticks: AtomicU64,
     /// Those of them that a node without a leader has replaced, or that have expired there.
-    pub(crate) outdated_sticks: AtomicU64,
+    outdated_sticks: AtomicU64,
     /// `max_connections`, and the queue for it.
     pub slots: Slots,
     /// The order of `tcpffee drain --keep` or `disable --keep`, with which each generation begins.
@@ -53,6 +55,10 @@ pub struct GroupCounters {
     connecting: CachePadded<AtomicU64>,
     /// The last silence of a target at a port of a range.
     pub(super) range_failure: LastFailure,
+    pub(super) stick_watchers: Watchers,
+    pub(super) connection_watchers: Watchers,
+    /// Its last turn in a round-robin among many groups; zero: it has had none.
+    pub(super) last_turn: AtomicCell<f64>,
 }
 
 /// Counts a connection that is on its way to a group, until it is dropped.
@@ -72,6 +78,7 @@ impl Connecting {
 impl Drop for Connecting {
     fn drop(&mut self) {
         self.0.connecting.fetch_sub(1, Ordering::Relaxed);
+        self.0.connection_watchers.notify();
     }
 }
 
@@ -91,6 +98,9 @@ impl GroupCounters {
             cluster_backup_rank: AtomicU8::new(0),
             connecting: CachePadded::default(),
             range_failure: LastFailure::default(),
+            stick_watchers: Watchers::default(),
+            connection_watchers: Watchers::default(),
+            last_turn: AtomicCell::new(0.0),
             draining_since_ms: AtomicU64::new(0),
             up_since_ms: AtomicU64::new(0),
             disables: AtomicU32::new(0),
@@ -111,8 +121,8 @@ impl GroupCounters {
 
     /// Sets what the cluster has agreed on.
     pub fn set_cluster_weight(&self, weight: u32, backup: bool) {
-        self.cluster_backup.store(backup, Ordering::Relaxed);
-        self.cluster_weight.store(weight, Ordering::Relaxed);
+        note_change(self.cluster_backup.swap(backup, Ordering::Relaxed), backup);
+        note_change(self.cluster_weight.swap(weight, Ordering::Relaxed), weight);
     }
 
     pub(super) fn cluster_backup_rank(&self) -> BackupRank {
@@ -120,7 +130,10 @@ impl GroupCounters {
     }
 
     pub(crate) fn set_cluster_backup_rank(&self, rank: BackupRank) {
-        self.cluster_backup_rank.store(rank.0, Ordering::Relaxed);
+        note_change(
+            self.cluster_backup_rank.swap(rank.0, Ordering::Relaxed),
+            rank.0,
+        );
     }
 
     /// Whether a check with `rise = "manual"` has given the lasting order.
@@ -144,6 +157,22 @@ impl GroupCounters {
         self.sticks.load(Ordering::Relaxed).saturating_sub(outdated)
     }
 
+    pub(crate) fn remove_sticks(&self, count: u64) {
+        let before = self.sticks.fetch_sub(count, Ordering::Relaxed);
+        debug_assert!(before >= count, "{:?} counted fewer entries", self.stick_id);
+        self.stick_watchers.notify();
+    }
+
+    pub(crate) fn set_outdated_sticks(&self, count: u64) {
+        self.outdated_sticks.store(count, Ordering::Relaxed);
+        self.stick_watchers.notify();
+    }
+
+    pub(crate) fn add_outdated_stick(&self) {
+        self.outdated_sticks.fetch_add(1, Ordering::Relaxed);
+        self.stick_watchers.notify();
+    }
+
     /// When the group became Draining; `None`: it is not.
     pub fn draining_since(&self) -> Option<Millis> {
         let since = self.draining_since_ms.load(Ordering::Relaxed);
@@ -158,15 +187,18 @@ impl GroupCounters {
 
     /// Notes that the group comes Up now; its slow start begins.
     pub fn note_up(&self, now: Millis) {
-        self.up_since_ms.store(now.0.max(1), Ordering::Relaxed);
+        note_change(
+            self.up_since_ms.swap(now.0.max(1), Ordering::Relaxed),
+            now.0,
+        );
     }
 
     /// Continues the `drain_timeout` and the slow start of another process.
     pub(super) fn set_times(&self, draining_since: Option<Millis>, up_since: Option<Millis>) {
         self.draining_since_ms
             .store(draining_since.unwrap_or_default().0, Ordering::Relaxed);
-        self.up_since_ms
-            .store(up_since.unwrap_or_default().0, Ordering::Relaxed);
+        let up_since = up_since.unwrap_or_default().0;
+        note_change(self.up_since_ms.swap(up_since, Ordering::Relaxed), up_since);
     }
 
     /// How often the group has become Disabled, however briefly.
@@ -202,6 +234,9 @@ impl GroupCounters {
     /// Adds to the connections of one worker. Each worker writes its own cache line.
     pub fn add_connections(&self, worker: usize, by: i64) {
         self.connections[worker].fetch_add(by, Ordering::Relaxed);
+        if by < 0 {
+            self.connection_watchers.notify();
+        }
     }
 
     /// Open connections with the group, of all workers.
@@ -226,6 +261,8 @@ pub struct GroupRegistry {
     renumbered: Mutex<HashMap<GroupId, StickId>>,
     /// By configured id, stick id and address.
     targets: Mutex<HashMap<(GroupId, StickId, TargetAddr), Arc<TargetState>>>,
+    /// By configured id and stick id: the targets in the latest generation.
+    ranges: Mutex<HashMap<(GroupId, StickId), Weak<Targets>>>,
     /// By stick id and host name: all ports of a group use the same address of a name. A client's
     /// session stays at its address even if the group is renumbered.
     names: Mutex<HashMap<(StickId, String), Arc<NameAddresses>>>,
@@ -242,6 +279,7 @@ impl GroupRegistry {
             counters: Mutex::default(),
             renumbered: Mutex::default(),
             targets: Mutex::default(),
+            ranges: Mutex::default(),
             names: Mutex::default(),
             services: Mutex::default(),
             address_warnings: ArcSwap::default(),
@@ -362,6 +400,23 @@ impl GroupRegistry {
         Arc::clone(targets.entry(key).or_insert_with(made))
     }
 
+    /// The targets of the group with this configured id, for a new generation.
+    pub(crate) fn targets_of(&self, group: GroupId, ranges: Vec<TargetRange>) -> Arc<Targets> {
+        let key = (group, self.stick_id(group));
+        let mut all = self.ranges.lock().unwrap_or_else(PoisonError::into_inner);
+        let targets = Targets::after(all.get(&key).and_then(Weak::upgrade), ranges);
+        all.insert(key, Arc::downgrade(&targets));
+        targets
+    }
+
+    /// The counters of all groups, without keeping any of them.
+    pub(crate) fn all_counters(&self) -> HashMap<StickId, Weak<GroupCounters>> {
+        self.lock_counters()
+            .iter()
+            .map(|(&id, it)| (id, Arc::downgrade(it)))
+            .collect()
+    }
+
     /// All host names in use, by stick id and name.
     pub(crate) fn names(&self) -> HashMap<(StickId, String), Arc<NameAddresses>> {
         let names = self.names.lock().unwrap_or_else(PoisonError::into_inner);
@@ -376,6 +431,10 @@ impl GroupRegistry {
 
     /// Removes targets that no generation uses, and their names once they have no connections.
     pub fn forget_unused_targets(&self) {
+        self.ranges
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .retain(|_, it| it.strong_count() > 0);
         let mut targets = self.targets.lock().unwrap_or_else(PoisonError::into_inner);
         targets.retain(|_, state| Arc::strong_count(state) > 1);
         let mut names = self.names.lock().unwrap_or_else(PoisonError::into_inner);

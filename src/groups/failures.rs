@@ -111,13 +111,11 @@ impl Group {
             self.counters
                 .range_failure
                 .get()
-                .filter(|_| self.is_in_range(port))
+                .filter(|_| self.is_in_range(port) && self.targets.like(port).is_some())
         };
         self.targets
-            .get(&port)?
-            .state
-            .failure
-            .get()
+            .used(port)
+            .and_then(|it| it.state.failure.get())
             .or_else(of_range)
     }
 
@@ -128,8 +126,8 @@ impl Group {
         let has_single = !service.single_ports.is_empty() || !service.single_udp_ports.is_empty();
         let failed = self
             .targets
-            .iter()
-            .filter_map(|(&port, it)| Some((port, it, it.state.failure.get()?)));
+            .all_used()
+            .filter_map(|(port, it)| Some((port, it, it.state.failure.get()?)));
         failed.filter(move |(port, ..)| !(has_single && self.is_in_range(*port)))
     }
 
@@ -142,7 +140,7 @@ impl Group {
     ) -> bool {
         let targets = self
             .targets
-            .iter()
+            .all_used()
             .filter(|(at, it)| at.protocol() == protocol && it.configured.port() == port);
         targets
             .filter_map(|(_, it)| it.state.failure.failed.get())
@@ -163,7 +161,7 @@ impl Group {
 
     /// A connect for a listened port has failed now.
     pub(crate) fn note_failure(&self, port: Port, error: Errno, began: Millis, now: Millis) {
-        if let Some(target) = self.targets.get(&port) {
+        if let Some(target) = self.targets.get(port) {
             target.state.failure.set(error, began, now);
         }
         if is_silence(error) && self.is_in_range(port) {
@@ -174,8 +172,8 @@ impl Group {
     /// The group is Up again, by its checks or by an operator.
     pub(crate) fn forget_failures(&self, now: Millis) {
         self.targets
-            .values()
-            .for_each(|it| self.note_success(it, now));
+            .all_used()
+            .for_each(|(_, it)| self.note_success(it, now));
     }
 
     fn is_in_range(&self, port: Port) -> bool {

@@ -54,7 +54,7 @@ impl Group {
         };
         let (mut failed_connects, mut avoided) = (BTreeMap::new(), BTreeMap::new());
         let mut addresses = BTreeMap::new();
-        for target in self.targets().values() {
+        for (_, target) in self.targets.all_used() {
             if let count @ 1.. = target.state.failed_connects() {
                 failed_connects.insert(target.configured.to_string(), count);
             }
@@ -89,12 +89,12 @@ impl Group {
             .cluster_status
             .set(handed.cluster.0, &handed.cluster.1);
         counters.set_times(handed.draining_since, handed.up_since);
-        for target in self.targets().values() {
-            if !handed.failed_connects.is_empty()
-                && let Some(&count) = handed.failed_connects.get(&target.configured.to_string())
-            {
-                target.state.set_failed_connects(count);
-            }
+        for (text, &count) in &handed.failed_connects {
+            self.targets
+                .get_written(text)
+                .inspect(|it| it.state.set_failed_connects(count));
+        }
+        for (_, target) in self.targets.firsts() {
             if let TargetAddr::Name { host, .. } = &target.configured
                 && let Some(name) = target.name()
             {

@@ -7,17 +7,21 @@
 //! health checks; in a cluster also what its nodes have agreed on. The most severe one applies.
 
 mod addresses; // which address of a host name is used
+mod changes; // tells the pools what has changed
 mod counters; // counts and state that outlive a reload
 pub(crate) mod discovery; // the addresses that `discover` has groups for
 mod failures; // what clients' connects have shown about the targets
 mod handover; // their state at an upgrade
 pub mod own_listeners; // the proxy's own listeners as targets
+mod pools; // the groups of a service, kept ready for new clients
+mod ranking; // the least load among many groups
 pub mod saved_groups; // recognises renumbered groups after a reload or a restart; lasting orders
 mod service_load; // the connections of a whole service
 mod slots; // max_connections, and the queue for it
 mod status; // Up, Draining, Disabled, and who decides
 mod stick_id; // the id by which the stick table knows a group
 mod target; // where a group's connections go
+mod targets; // a group's targets by listened port, in ranges
 mod udp; // what UDP sessions and health checks find out about the server
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -38,13 +42,17 @@ pub(crate) use addresses::NameAddresses;
 pub(crate) use counters::Connecting;
 pub use counters::{GroupCounters, GroupRegistry};
 
+pub(crate) use changes::status_version;
 pub use handover::HandedGroup;
+pub(crate) use pools::{Lineup, Pool, ServicePools};
+pub(crate) use ranking::Measure;
 pub(crate) use service_load::ServiceLoad;
 pub use slots::{MAX_QUEUED, SlotResult, Waiter};
 pub(crate) use status::{FirstCheck, HOLD_REASON};
 pub use status::{SharedStatus, Status, StatusOverride, override_reason};
 pub(crate) use stick_id::StickId;
 pub use target::{Target, TargetState};
+pub(crate) use targets::{TargetRange, Targets, with_port};
 pub(crate) use udp::{FailedChecks, ICMP_GAP, Reply};
 
 /// Parts of one unit of weight, for slow starts. A power of two, so that it changes no comparison
@@ -57,12 +65,13 @@ const MAX_LISTED: usize = 20;
 #[derive(Debug, Default)]
 pub struct Groups {
     list: Vec<Group>,
-    /// Indices in the list by stick id, in ascending order; empty if all stick ids equal the ids.
+    /// Indices in the list by stick id, in ascending order. It is small, so a search stays in the cache.
     by_stick_id: Vec<(StickId, usize)>,
     /// Some group is reserved, has `failback`, or has left its name.
     has_preferences: bool,
     /// The services that have these groups, in ascending order of their ids.
     services: Vec<Arc<ServiceSettings>>,
+    pools: BTreeMap<ServiceId, ServicePools>,
     are_of_cluster: bool,
 }
 
@@ -70,18 +79,17 @@ impl Groups {
     /// Takes groups in any order.
     pub fn new(mut list: Vec<Group>) -> Groups {
         list.sort_by_key(|group| group.id);
-        let mut by_stick_id = Vec::new();
-        if list
-            .iter()
-            .any(|group| group.stick_id != StickId::same_as(group.id))
-        {
-            by_stick_id.extend(list.iter().map(|it| it.stick_id).zip(0..));
-            by_stick_id.sort();
-        }
+        let mut by_stick_id = Vec::from_iter(list.iter().map(|it| it.stick_id).zip(0..));
+        by_stick_id.sort();
         let is_special = |Group { settings, .. }: &Group| {
             settings.is_reserved() || settings.service.failback || settings.has_left()
         };
+        let mut pools = BTreeMap::<ServiceId, ServicePools>::new();
+        for (index, group) in list.iter().enumerate() {
+            pools.entry(group.service).or_default().add(index, group);
+        }
         Groups {
+            pools,
             has_preferences: list.iter().any(is_special),
             list,
             by_stick_id,
@@ -115,20 +123,24 @@ impl Groups {
     }
 
     pub(crate) fn of_service(&self, service: ServiceId) -> impl Iterator<Item = &Group> + Clone {
-        self.iter().filter(move |it| it.service == service)
+        let indices = self.pools_of(service).map_or(&[][..], |it| &it.all);
+        indices.iter().map(|&index| &self.list[index])
+    }
+
+    pub(crate) fn pools_of(&self, service: ServiceId) -> Option<&ServicePools> {
+        self.pools.get(&service)
     }
 
     /// Whether a group of the service is reserved for a network with this address.
     pub(crate) fn reserve_for(&self, service: ServiceId, ip: IpAddr) -> bool {
-        let lists = |group: &Group| group.settings.lists(Some(ip), None).is_some();
-        self.has_preferences && self.of_service(service).any(lists)
+        self.has_preferences
+            && self
+                .pools_of(service)
+                .is_some_and(|it| it.listing(Some(ip), None).next().is_some())
     }
 
     /// The group with this stick id.
     pub(crate) fn of_stick(&self, id: StickId) -> Option<&Group> {
-        if self.by_stick_id.is_empty() {
-            return self.get(id.as_number());
-        }
         let found = self.by_stick_id.binary_search_by_key(&id, |(id, _)| *id);
         found.ok().map(|at| &self.list[self.by_stick_id[at].1])
     }
@@ -136,10 +148,10 @@ impl Groups {
     /// The id to show for a stick id: that of its group in the configuration. If the group is not
     /// configured any more, the stick id itself, or 4294967295 if another group has this id now.
     pub(crate) fn number_for(&self, id: StickId) -> GroupId {
-        match (self.of_stick(id), self.get(id.as_number())) {
-            (Some(group), _) => group.id,
-            (None, None) => id.as_number(),
-            (None, Some(_)) => GroupId(u32::MAX),
+        match self.of_stick(id) {
+            Some(group) => group.id,
+            None if self.get(id.as_number()).is_none() => id.as_number(),
+            None => GroupId(u32::MAX),
         }
     }
 
@@ -226,20 +238,17 @@ impl Groups {
         service: ServiceId,
         ports: impl Iterator<Item = Port>,
     ) -> BTreeSet<Port> {
-        let mut missing: BTreeSet<Port> = ports.collect();
+        let mut missing = Vec::from_iter(ports);
         for group in self
             .of_service(service)
             .filter(|group| group.status() == Status::Up)
         {
-            let targets = group.targets().iter();
-            for (port, _) in targets.filter(|(_, target)| target.has_endpoint()) {
-                missing.remove(port);
-            }
+            missing.retain(|&port| !group.serves(port));
             if missing.is_empty() {
                 break;
             }
         }
-        missing
+        missing.into_iter().collect()
     }
 
     /// Keeps the operators' orders of another generation of the same configuration.
@@ -293,17 +302,17 @@ pub struct Group {
     pub(crate) stick_id: StickId,
     /// All that the file says about it.
     pub(crate) settings: Arc<GroupSettings>,
-    /// As in `settings`. Choosing a group compares it for all groups.
+    /// As in `settings`.
     pub(crate) service: ServiceId,
     pub(crate) configured: Status,
-    pub(crate) targets: BTreeMap<Port, Target>,
+    pub(crate) targets: Arc<Targets>,
 }
 
 impl Group {
     /// A group as configured, with its targets by listened port.
     pub(crate) fn configured_by(
         config: &Arc<GroupSettings>,
-        targets: BTreeMap<Port, Target>,
+        targets: Arc<Targets>,
         counters: Arc<GroupCounters>,
         health: Arc<SharedStatus>,
     ) -> Group {
@@ -312,8 +321,7 @@ impl Group {
             (false, true) => Status::Draining,
             (false, false) => Status::Up,
         };
-        let udp = targets.iter().filter(|(port, _)| port.is_udp());
-        health.set_udp_targets(udp::UdpTargets::new(udp.map(|(_, target)| &target.state)));
+        health.set_targets(Arc::clone(&targets));
         Group {
             id: config.id,
             stick_id: counters.stick_id.unwrap_or(StickId::same_as(config.id)),
@@ -480,12 +488,12 @@ impl Group {
     /// Whether it has a usable target for the listened `port`. It has none if the port is not in
     /// its portmap, the target's name is not resolved, or the target is this proxy itself.
     pub fn serves(&self, port: Port) -> bool {
-        self.targets.get(&port).is_some_and(Target::has_endpoint)
+        self.targets.like(port).is_some_and(Target::has_endpoint)
     }
 
     /// Why [`Group::serves`] is false, as the rest of a sentence.
     pub(crate) fn why_unserved(&self, port: Port) -> String {
-        match self.targets.get(&port) {
+        match self.targets.like(port) {
             None => "has no target for the port".to_owned(),
             Some(target) if target.is_own_listener() => {
                 "has this proxy itself as its target".to_owned()
@@ -499,15 +507,10 @@ impl Group {
 
     /// Whether one of its targets is on the machine with this name or one of these addresses.
     pub(crate) fn is_at(&self, name: &str, addresses: &[IpAddr]) -> bool {
-        self.targets.values().any(|target| {
+        self.targets.firsts().any(|(_, target)| {
             let has_name = matches!(&target.configured, TargetAddr::Name { host, .. } if plain_name(host) == plain_name(name));
             has_name || target.first(|_| true).is_some_and(|it| addresses.contains(&it.ip().to_canonical()))
         })
-    }
-
-    /// Its targets by listened port.
-    pub fn targets(&self) -> &BTreeMap<Port, Target> {
-        &self.targets
     }
 }
 
@@ -530,7 +533,7 @@ mod tests {
         };
         let counters = Arc::new(GroupCounters::new(1));
         let config = config.groups.remove(0);
-        let group = Group::configured_by(&config, BTreeMap::new(), counters, Arc::new(health));
+        let group = Group::configured_by(&config, Arc::default(), counters, Arc::new(health));
         group.status_override.set(ordered);
         group
     }

@@ -2,15 +2,17 @@
 //! loop.
 
 use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
 
-use crate::config::{ProcessSettings, Protocol};
+use crate::config::{ProcessSettings, Protocol, ServiceSettings};
 use crate::net::sys;
 
 /// The addresses at which this proxy listens.
 #[derive(Debug)]
 pub struct OwnListeners {
-    /// Each address, and whether `[::]` accepts no IPv4 there.
-    listening: Vec<(SocketAddr, bool)>,
+    protocol: Protocol,
+    /// Those with ports of that protocol.
+    services: Vec<Arc<ServiceSettings>>,
     /// The addresses of this host's interfaces.
     host: Vec<IpAddr>,
 }
@@ -23,26 +25,41 @@ impl OwnListeners {
             Vec::new()
         });
         OwnListeners {
-            listening: config.listeners(protocol),
+            protocol,
+            services: config
+                .services
+                .iter()
+                .filter(|it| !it.ports_of(protocol).is_empty())
+                .cloned()
+                .collect(),
             host,
         }
     }
 
     /// Whether connecting to `target` would reach one of them.
     pub fn contains(&self, target: SocketAddr) -> bool {
-        let ip = target.ip().to_canonical();
+        self.services_at(target.ip())
+            .any(|it| it.has_port(self.protocol, target.port()))
+    }
+
+    /// Whether that is so for any port of this address.
+    pub(crate) fn has_address(&self, ip: IpAddr) -> bool {
+        self.services_at(ip).next().is_some()
+    }
+
+    fn services_at(&self, ip: IpAddr) -> impl Iterator<Item = &Arc<ServiceSettings>> {
+        let ip = ip.to_canonical();
         let is_own = ip.is_loopback() || ip.is_unspecified() || self.host.contains(&ip);
-        self.listening
-            .iter()
-            .filter(|(listening, _)| listening.port() == target.port())
-            .any(|(listening, v6only)| {
-                let bound = listening.ip().to_canonical();
+        self.services.iter().filter(move |service| {
+            service.bind_addrs.iter().any(|listening| {
+                let bound = listening.to_canonical();
                 let takes_family = bound.is_ipv4() == ip.is_ipv4()
-                    || (listening.is_ipv6() && ip.is_ipv4() && !v6only);
+                    || (listening.is_ipv6() && ip.is_ipv4() && !service.is_v6only());
                 // Connecting to the unspecified address reaches this host.
                 bound == ip
                     || (is_own && takes_family && (bound.is_unspecified() || ip.is_unspecified()))
             })
+        })
     }
 }
 
@@ -50,15 +67,19 @@ impl OwnListeners {
 mod tests {
     use super::*;
 
+    fn own(lines: &str) -> OwnListeners {
+        let config = crate::config::valid(&format!(
+            "expiration = 9\nports = 80\nservers = 'a'\n{lines}"
+        ));
+        OwnListeners {
+            host: vec![[198, 51, 100, 7].into()],
+            ..OwnListeners::new(&config, Protocol::Tcp)
+        }
+    }
+
     #[test]
     fn own_listeners_are_recognised_by_address_and_by_wildcard() {
-        let own = OwnListeners {
-            listening: vec![
-                ("0.0.0.0:80".parse().unwrap(), true),
-                ("192.0.2.1:81".parse().unwrap(), true),
-            ],
-            host: vec!["198.51.100.7".parse().unwrap()],
-        };
+        let own = own("services.b = { bind_addr = '192.0.2.1', ports = 81, servers = 'a' }");
         for (target, expected) in [
             ("127.0.0.1:80", true),
             ("127.9.9.9:80", true),
@@ -77,11 +98,11 @@ mod tests {
     #[test]
     fn an_ipv6_wildcard_accepts_ipv4_only_if_it_is_dual_stack() {
         for v6only in [true, false] {
-            let listening = vec![("[::]:80".parse().unwrap(), v6only)];
-            let own = OwnListeners {
-                listening,
-                host: Vec::new(),
-            };
+            let own = own(if v6only {
+                "bind_addr = ['::', '192.0.2.1']"
+            } else {
+                "bind_addr = '::'"
+            });
             assert_eq!(own.contains("127.0.0.1:80".parse().unwrap()), !v6only);
             assert!(own.contains("[::1]:80".parse().unwrap()));
         }

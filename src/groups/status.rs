@@ -3,10 +3,11 @@
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use arc_swap::{ArcSwap, ArcSwapOption};
+use arc_swap::ArcSwapOption;
 
-use super::TargetState;
-use super::udp::{FailedChecks, UdpTargets};
+use super::changes::note_change;
+use super::udp::FailedChecks;
+use super::{TargetState, Targets};
 use crate::config::TargetAddr;
 use crate::util::clock::Millis;
 
@@ -107,7 +108,7 @@ pub struct SharedStatus {
     /// In [`Millis`]; zero: the host answers.
     unreachable_since_ms: AtomicU64,
     failed_checks: ArcSwapOption<FailedChecks>,
-    udp_targets: ArcSwap<UdpTargets>,
+    targets: ArcSwapOption<Targets>,
 }
 
 impl SharedStatus {
@@ -119,7 +120,7 @@ impl SharedStatus {
             first_check: AtomicU8::new(FirstCheck::Passed as u8),
             unreachable_since_ms: AtomicU64::new(0),
             failed_checks: ArcSwapOption::empty(),
-            udp_targets: ArcSwap::default(),
+            targets: ArcSwapOption::empty(),
         }
     }
 
@@ -142,7 +143,10 @@ impl SharedStatus {
     pub fn set(&self, status: Status, reason: &str) {
         let mut with_reason = self.lock();
         *with_reason = (status, Arc::from(reason));
-        self.status.store(status as u8, Ordering::Release);
+        note_change(
+            self.status.swap(status as u8, Ordering::Release),
+            status as u8,
+        );
     }
 
     /// By this node's own checks.
@@ -151,7 +155,10 @@ impl SharedStatus {
     }
 
     pub(crate) fn set_first_check(&self, first: FirstCheck) {
-        self.first_check.store(first as u8, Ordering::Release);
+        note_change(
+            self.first_check.swap(first as u8, Ordering::Release),
+            first as u8,
+        );
     }
 
     /// Since when a check has had no sign of the server's host, not even a refusal.
@@ -176,11 +183,13 @@ impl SharedStatus {
 
     /// The group's UDP target with this address, or else its first one on the same host.
     pub(crate) fn udp_target_at(&self, address: &TargetAddr) -> Option<Arc<TargetState>> {
-        self.udp_targets.load().at(address)
+        Some(Arc::clone(
+            &self.targets.load().as_ref()?.udp_at(address)?.state,
+        ))
     }
 
-    pub(super) fn set_udp_targets(&self, targets: UdpTargets) {
-        self.udp_targets.store(Arc::new(targets));
+    pub(super) fn set_targets(&self, targets: Arc<Targets>) {
+        self.targets.store(Some(targets));
     }
 
     fn lock(&self) -> MutexGuard<'_, (Status, Arc<str>)> {
@@ -210,7 +219,7 @@ impl StatusOverride {
     /// Changes the override; `None` removes it.
     pub fn set(&self, status: Option<Status>) {
         let byte = status.map_or(NO_OVERRIDE, |status| status as u8);
-        self.0.store(byte, Ordering::Release);
+        note_change(self.0.swap(byte, Ordering::Release), byte);
     }
 }
 

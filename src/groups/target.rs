@@ -22,7 +22,7 @@ pub struct Target {
     location: Location,
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq)]
 enum Location {
     At(SocketAddr),
     /// The addresses of a name that has several.
@@ -70,6 +70,28 @@ impl Target {
             location: Location::OwnListener,
             ..Target::new(state, &[])
         }
+    }
+
+    /// The target at another port of the same host.
+    pub(super) fn with_state(&self, state: Arc<TargetState>) -> Target {
+        let moved =
+            |&address: &SocketAddr| super::with_port(address, state.configured.port().unwrap_or(0));
+        let location = match &self.location {
+            Location::At(address) => Location::At(moved(address)),
+            Location::AtOneOf(addresses) => {
+                Location::AtOneOf(addresses.iter().map(moved).collect())
+            }
+            other => other.clone(),
+        };
+        Target {
+            configured: state.configured.clone(),
+            state,
+            location,
+        }
+    }
+
+    pub(super) fn is_same(&self, other: &Target) -> bool {
+        Arc::ptr_eq(&self.state, &other.state) && self.location == other.location
     }
 
     /// What new connections are made to first.
@@ -202,6 +224,11 @@ impl TargetState {
             udp: UdpHistory::default(),
             name,
         }
+    }
+
+    /// A new state for another port of the same host.
+    pub(super) fn beside(&self, configured: TargetAddr) -> TargetState {
+        TargetState::new(self.group, configured, self.name.clone())
     }
 
     /// Its name has these addresses now. One that it loses and gets again counts as new.

@@ -1,13 +1,9 @@
 //! What UDP sessions and health checks find out about a group's server. UDP has no handshake and no
 //! acknowledgements, so each needs what the other has seen.
 
-use std::collections::HashMap;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;
 
-use super::TargetState;
-use crate::config::TargetAddr;
 use crate::util::clock::Millis;
 
 /// After one ICMP error, a host may send none for this long (icmp(7), `icmp_ratelimit`).
@@ -113,39 +109,6 @@ impl UdpHistory {
         let are_many = self.ignored.load(Ordering::Relaxed) >= MANY_SESSIONS;
         self.ignored_many.get().filter(|_| are_many)
     }
-}
-
-/// The UDP targets of a group, as its health checks find them.
-#[derive(Debug, Default)]
-pub(super) struct UdpTargets(HashMap<TargetAddr, Arc<TargetState>>);
-
-impl UdpTargets {
-    pub fn new<'t>(targets: impl Iterator<Item = &'t Arc<TargetState>>) -> UdpTargets {
-        let mut all = HashMap::new();
-        for target in targets {
-            for key in [target.configured.clone(), host_of(&target.configured)] {
-                all.entry(key).or_insert_with(|| Arc::clone(target));
-            }
-        }
-        UdpTargets(all)
-    }
-
-    /// The target with this address, or else the first one on the same host.
-    pub fn at(&self, address: &TargetAddr) -> Option<Arc<TargetState>> {
-        let found = self.0.get(address);
-        found.or_else(|| self.0.get(&host_of(address))).cloned()
-    }
-}
-
-/// The address with port 0, which no target has.
-fn host_of(address: &TargetAddr) -> TargetAddr {
-    let mut host = address.clone();
-    match &mut host {
-        TargetAddr::Socket(socket) => socket.set_port(0),
-        TargetAddr::Name { port, .. } => *port = 0,
-        TargetAddr::Unix(_) => {}
-    }
-    host
 }
 
 #[cfg(test)]

@@ -1,11 +1,11 @@
 //! What is to be checked under one configuration.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
 use crate::config::{
-    GroupId, GroupSettings, HealthCheck, ProcessSettings, Protocol, ProxyHeader, ServiceSettings,
-    TargetAddr, UdpHeader,
+    GroupId, GroupSettings, HealthCheck, PortRange, ProcessSettings, Protocol, ProxyHeader,
+    ServiceSettings, TargetAddr, UdpHeader,
 };
 use crate::groups::own_listeners::OwnListeners;
 use crate::groups::{SharedStatus, StickId};
@@ -73,7 +73,7 @@ pub(super) struct PlannedTarget {
     /// The address that is checked, with the check's own port if it has one.
     pub target: TargetAddr,
     /// The targets of the portmap that it stands for.
-    pub serves: Vec<TargetAddr>,
+    pub serves: Vec<PortRange>,
 }
 
 impl Plan {
@@ -172,44 +172,49 @@ fn checked_targets(
     single_ports: &BTreeSet<u16>,
 ) -> Vec<PlannedTarget> {
     let host = |target: &TargetAddr| target.at(0);
-    let is_single = |port: &u16| check.port.is_some() || single_ports.contains(port);
-    let (singles, ranges): (Vec<_>, Vec<_>) = check
-        .targets_in(group)
-        .iter()
-        .partition(|(port, _)| is_single(port));
+    let is_single = |range: &PortRange| check.port.is_some() || single_ports.contains(&range.first);
+    let mut ranges = check.targets_in(group).split_at(single_ports);
+    ranges.sort_by_key(|it| !is_single(it));
     let mut targets: Vec<PlannedTarget> = Vec::new();
-    let (mut positions, mut first_at_host) = (HashMap::new(), HashMap::new());
-    let mut seen = HashSet::new();
-    for (port, configured) in singles.into_iter().chain(ranges) {
-        if !seen.insert(configured) {
-            continue;
-        }
-        let single_port = match is_single(port) {
-            true => None,
-            false => first_at_host.get(&host(configured)).copied(),
-        };
+    let (mut positions, mut first_at_host) = (HashMap::new(), HashMap::<_, usize>::new());
+    let mut add = |targets: &mut Vec<PlannedTarget>, served: PortRange| {
         let target = check
             .port
-            .map_or_else(|| configured.clone(), |port| configured.at(port));
-        let position = single_port.or_else(|| positions.get(&target).copied());
-        let position = position.unwrap_or_else(|| {
-            positions.insert(target.clone(), targets.len());
+            .map_or_else(|| served.target.clone(), |port| served.target.at(port));
+        let position = *positions.entry(target.clone()).or_insert(targets.len());
+        if position == targets.len() {
             targets.push(PlannedTarget {
                 target,
                 serves: Vec::new(),
             });
-            targets.len() - 1
-        });
-        targets[position].serves.push(configured.clone());
-        if is_single(port) {
-            first_at_host.entry(host(configured)).or_insert(position);
+        }
+        targets[position].serves.push(served);
+        position
+    };
+    for range in ranges {
+        let at_host = host(&range.target);
+        if is_single(&range) {
+            let position = add(&mut targets, range);
+            first_at_host.entry(at_host).or_insert(position);
+        } else if let Some(&position) = first_at_host.get(&at_host) {
+            targets[position].serves.push(range);
+        } else {
+            let last = if range.counts_up {
+                range.last
+            } else {
+                range.first
+            };
+            (range.first..=last).for_each(|port| _ = add(&mut targets, range.part(port, port)));
         }
     }
     // A client that fails at a target of the other protocol triggers this check too.
-    for configured in group.targets_of(check.protocol.other()).values() {
-        if seen.insert(configured) {
-            let position = first_at_host.get(&host(configured)).copied().unwrap_or(0);
-            targets[position].serves.push(configured.clone());
+    for range in group.targets_of(check.protocol.other()).ranges() {
+        if !check.targets_in(group).ranges().contains(range) {
+            let position = first_at_host
+                .get(&host(&range.target))
+                .copied()
+                .unwrap_or(0);
+            targets[position].serves.push(range.clone());
         }
     }
     targets
@@ -230,7 +235,15 @@ mod tests {
         let plan = Plan::from(&valid(&text));
         let targets = plan.groups[&GroupId(1)].checks[0].targets.iter();
         targets
-            .map(|target| (target.target.to_string(), target.serves.len()))
+            .map(|target| {
+                (target.target.to_string(), {
+                    let served = target
+                        .serves
+                        .iter()
+                        .flat_map(|it| (it.first..=it.last).map(|port| it.at(port).to_string()));
+                    BTreeSet::from_iter(served).len()
+                })
+            })
             .collect()
     }
 

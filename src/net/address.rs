@@ -5,7 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use rustix::net::AddressFamily;
 
-use crate::config::{GroupSettings, Protocol, ServiceSettings, TargetAddr, UnixPath, show_ports};
+use crate::config::{Protocol, ServiceSettings, UnixPath, show_ports};
 
 /// A listened port. It is shown as in a portmap: `5060`, `udp/5060`.
 #[derive(
@@ -25,11 +25,11 @@ impl Port {
         tcp.chain(config.udp_ports.iter().copied().map(Port::Udp))
     }
 
-    /// All targets of a group, with their ports.
-    pub(crate) fn with_targets(group: &GroupSettings) -> impl Iterator<Item = (Port, &TargetAddr)> {
-        let (tcp, udp) = (group.targets.iter(), group.udp_targets.iter());
-        let tcp = tcp.map(|(&port, target)| (Port::Tcp(port), target));
-        tcp.chain(udp.map(|(&port, target)| (Port::Udp(port), target)))
+    pub(crate) fn new(protocol: Protocol, number: u16) -> Port {
+        match protocol {
+            Protocol::Tcp => Port::Tcp(number),
+            Protocol::Udp => Port::Udp(number),
+        }
     }
 
     /// Ascending ports as ranges: `21, 80-89, udp/5060`.

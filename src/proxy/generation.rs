@@ -1,17 +1,19 @@
 //! A generation: one configuration with its services and groups, which never changes.
 
-use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::rc::Rc;
 use std::sync::{Arc, OnceLock};
 
 use crate::config::{
-    ClientKey, GroupId, GroupSettings, ProcessSettings, Protocol, ServiceId, ServiceSettings,
-    TargetAddr,
+    ClientKey, GroupId, GroupSettings, PortRange, ProcessSettings, Protocol, ServiceId,
+    ServiceSettings, TargetAddr,
 };
 use crate::groups::own_listeners::OwnListeners;
 use crate::groups::saved_groups::{self, Label};
-use crate::groups::{Group, GroupRegistry, Groups, SharedStatus, StickId, Target, TargetState};
+use crate::groups::{
+    Group, GroupRegistry, Groups, SharedStatus, StickId, Target, TargetRange, TargetState,
+    with_port,
+};
 use crate::net::address::Port;
 use crate::stick_table::ClientIp;
 
@@ -52,14 +54,25 @@ impl Generation {
         let [own_tcp, own_udp] =
             [Protocol::Tcp, Protocol::Udp].map(|it| OwnListeners::new(&config, it));
         let build = |group: &Arc<GroupSettings>| {
-            let targets = Port::with_targets(group).map(|(port, configured)| {
-                let own = if port.is_udp() { &own_udp } else { &own_tcp };
-                let state = registry.target(group.id, configured);
-                (port, target(state, own, lookup))
-            });
+            let mut ranges = Vec::new();
+            for (protocol, own) in [(Protocol::Tcp, &own_tcp), (Protocol::Udp, &own_udp)] {
+                for ports in group
+                    .targets_of(protocol)
+                    .split_at(group.service.single_ports_of(protocol))
+                {
+                    let addresses = addresses_of(&ports.target, lookup);
+                    ranges.extend(split_at_listeners(ports, &addresses, own).into_iter().map(
+                        |part| {
+                            let first =
+                                target(registry.target(group.id, &part.target), &addresses, own);
+                            TargetRange::new(protocol, part, first)
+                        },
+                    ));
+                }
+            }
             Group::configured_by(
                 group,
-                targets.collect::<BTreeMap<_, _>>(),
+                registry.targets_of(group.id, ranges),
                 registry.of_configured(group.id),
                 health(group.id),
             )
@@ -171,7 +184,7 @@ impl Generation {
                         ""
                     }
             };
-            let mut addresses = group.targets().values().flat_map(Target::addresses);
+            let mut addresses = group.targets.firsts().flat_map(|(_, it)| it.addresses());
             let has_no_source = |address: &&SocketAddr| service.sources.leave_out(**address);
             if let Some(address) = addresses.find(has_no_source)
                 && !group.transparent
@@ -182,7 +195,7 @@ impl Generation {
                      the kernel chooses the source of connections there"
                 ));
             }
-            for (port, target) in group.targets() {
+            for (port, target) in group.targets.firsts() {
                 let addresses = target.addresses();
                 let is_unseen = |&address: &SocketAddr| !service.has_clients_like(address);
                 let problem = if target.is_own_listener() {
@@ -206,19 +219,46 @@ impl Generation {
     }
 }
 
-fn target(state: Arc<TargetState>, own: &OwnListeners, lookup: Lookup<'_>) -> Target {
-    let mut addresses = match &state.configured {
+fn addresses_of(target: &TargetAddr, lookup: Lookup<'_>) -> Vec<SocketAddr> {
+    match target {
         TargetAddr::Socket(address) => vec![*address],
-        TargetAddr::Name { host, port } => {
-            let ips = lookup(host).into_iter();
-            ips.map(|ip| SocketAddr::new(ip.to_canonical(), *port))
-                .collect()
-        }
-        TargetAddr::Unix(path) => {
-            let path = path.clone();
-            return Target::unix(state, path);
-        }
+        TargetAddr::Name { host, port } => lookup(host)
+            .iter()
+            .map(|ip| SocketAddr::new(ip.to_canonical(), *port))
+            .collect(),
+        TargetAddr::Unix(_) => Vec::new(),
+    }
+}
+
+/// Divides a range with these addresses where its targets begin or cease to be this proxy's own listeners.
+fn split_at_listeners(
+    range: PortRange,
+    addresses: &[SocketAddr],
+    own: &OwnListeners,
+) -> Vec<PortRange> {
+    if !range.counts_up || !addresses.iter().any(|it| own.has_address(it.ip())) {
+        return vec![range];
+    }
+    let is_own = |address, port| own.contains(with_port(address, range.target_port(port)));
+    let are_alike = |&one: &u16, &next: &u16| {
+        addresses
+            .iter()
+            .all(|&it| is_own(it, one) == is_own(it, next))
     };
+    let ports = Vec::from_iter(range.first..=range.last);
+    ports
+        .chunk_by(are_alike)
+        .map(|row| range.part(row[0], row[row.len() - 1]))
+        .collect()
+}
+
+/// `of_host`: the addresses of the target's host, with any port.
+fn target(state: Arc<TargetState>, of_host: &[SocketAddr], own: &OwnListeners) -> Target {
+    if let TargetAddr::Unix(path) = state.configured.clone() {
+        return Target::unix(state, path);
+    }
+    let port = state.configured.port().unwrap_or_default();
+    let mut addresses = Vec::from_iter(of_host.iter().map(|&it| with_port(it, port)));
     state.note_listed(&addresses);
     let found = addresses.len();
     addresses.retain(|&address| !own.contains(address));

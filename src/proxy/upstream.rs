@@ -40,7 +40,7 @@ impl<'g> Upstream<'g> {
             generation,
             service: generation.service(group.service)?,
             group,
-            target: group.targets().get(&port)?,
+            target: group.targets.get(port)?,
             is_udp: port.is_udp(),
             client: group.transparent.then_some(client),
         })

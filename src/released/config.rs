@@ -41,11 +41,11 @@ macro_rules! flattened {
 
         impl $struct {
             fn copy_of($($part: &$private,)+ ($($other,)*): ($($other_type,)*)) -> $struct {
-                $struct { $($($field: Clone::clone(&$part.$field),)+)+ $($other,)* }
+                $struct { $($($field: Clone::clone(&$part.$field).into(),)+)+ $($other,)* }
             }
 
             $(fn $part(&self, mut private: $private) -> $private {
-                $(private.$field = Clone::clone(&self.$field);)+
+                $(private.$field = Clone::clone(&self.$field).into();)+
                 private
             })+
         }

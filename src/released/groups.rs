@@ -9,7 +9,7 @@ use crate::config::{GroupId, Protocol};
 use crate::groups::own_listeners::OwnListeners;
 use crate::groups::saved_groups::{GroupUpdate, SavedGroups};
 use crate::groups::{
-    Group, GroupCounters, GroupRegistry, Groups, SharedStatus, Status, StickId, Target,
+    Group, GroupCounters, GroupRegistry, Groups, SharedStatus, Status, StickId, Target, Targets,
 };
 use crate::health::{HealthView, Plan};
 use crate::net::address::Port;
@@ -22,7 +22,23 @@ impl Group {
         counters: Arc<GroupCounters>,
         health: Arc<SharedStatus>,
     ) -> Group {
-        Group::configured_by(&Arc::new(config.private()), targets, counters, health)
+        Group::configured_by(
+            &Arc::new(config.private()),
+            Targets::of_ports(targets),
+            counters,
+            health,
+        )
+    }
+
+    /// Its targets by listened port.
+    pub fn targets(&self) -> &BTreeMap<Port, Target> {
+        let made = |port| Some((port, self.targets.get(port)?.clone()));
+        self.targets.by_port.get_or_init(|| {
+            self.targets
+                .views()
+                .filter_map(|it| made(it.port))
+                .collect()
+        })
     }
 
     /// Its id in the stick table.

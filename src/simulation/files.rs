@@ -31,7 +31,7 @@ impl Server {
     }
 
     pub fn of(group: &Group) -> Server {
-        let target = group.targets().values().next().expect("it has a target");
+        let (_, target) = group.targets.firsts().next().expect("it has a target");
         let ip = target.addresses()[0].ip();
         Server::all().find(|it| it.ip() == ip).expect("it is known")
     }

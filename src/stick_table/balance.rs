@@ -5,14 +5,16 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 
 use crate::config::{Balance, GroupId};
-use crate::groups::{FirstCheck, Group, Groups, StickId};
+use crate::groups::{FirstCheck, Group, GroupCounters, Groups, Measure, StickId};
 use crate::net::address::Port;
 use crate::util::clock::Millis;
 
-use super::candidates::candidates_for;
+use super::candidates::{candidates_for, lineup_for};
 use super::key::KeyRef;
 use super::{RouteRequest, rendezvous};
 
+/// Up to so many groups are compared one by one, which is faster than keeping them ranked.
+const FEW: usize = 16;
 /// One new key, in the units of [`Balancer::allowances`].
 const WHOLE_KEY: u64 = 1 << 32;
 
@@ -31,6 +33,46 @@ pub(super) struct Balancer {
     pub hashes_numbers: AtomicBool,
 }
 
+/// A new client, or a connection without an entry.
+#[derive(Clone, Copy)]
+pub(super) struct Choice<'g, 'a> {
+    pub groups: &'g Groups,
+    pub port: Port,
+    pub key: KeyRef<'a>,
+    pub tried: &'a [StickId],
+    pub now: Millis,
+}
+
+impl<'g> Choice<'g, '_> {
+    pub fn candidates(&self) -> Vec<&'g Group> {
+        candidates_for(self.groups, self.port, self.key, self.tried, self.now)
+    }
+
+    /// The group in which the connection has a slot already, if it takes new clients.
+    fn with_slot(&self, slot_in: Option<GroupId>) -> Option<&'g Group> {
+        slot_in.and_then(|id| self.candidates().into_iter().find(|group| group.id == id))
+    }
+
+    /// Whether a member of a lineup can take the client at once.
+    fn accepts(&self, group: &Group) -> bool {
+        group.counters.slots.has_room()
+            && !self.tried.contains(&group.stick_id)
+            && group.serves(self.port)
+            && group
+                .failure_at(self.port)
+                .is_none_or(|it| it.is_due(self.now))
+    }
+}
+
+/// How one of several groups is chosen.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Rule {
+    Least(Measure),
+    Hash,
+    FirstInFile,
+}
+
+/// What the tables ask.
 impl Balancer {
     /// [`Balancer::choose`] for a connection that may already have a slot in a group (`slot_in`).
     /// That group is chosen if it takes new clients.
@@ -42,11 +84,16 @@ impl Balancer {
         key: KeyRef<'_>,
         now: Millis,
     ) -> Option<&'g Group> {
-        let with_slot = slot_in.and_then(|id| {
-            let candidates = candidates_for(groups, port, key, &[], now);
-            candidates.into_iter().find(|group| group.id == id)
-        });
-        with_slot.or_else(|| self.choose(policy, groups, port, key, &[], now))
+        let choice = Choice {
+            groups,
+            port,
+            key,
+            tried: &[],
+            now,
+        };
+        choice
+            .with_slot(slot_in)
+            .or_else(|| self.choose(policy, groups, port, key, &[], now))
     }
 
     /// The group for a new key of a connection on a listening port, except those in `tried`.
@@ -62,27 +109,19 @@ impl Balancer {
         tried: &[StickId],
         now: Millis,
     ) -> Option<&'g Group> {
-        let candidates = with_room(candidates_for(groups, port, key, tried, now));
-        if let Some(first) = self.first_for_everybody(&candidates, key) {
-            return Some(first);
-        }
         let of_service = groups.service(key.ip.service()).map(|it| it.balance);
         let of_service = of_service.filter(|_| !self.has_one_policy.load(Ordering::Relaxed));
-        let candidates = candidates.iter().copied();
-        match of_service.unwrap_or(policy) {
-            Balance::LeastSticks => self.least_loaded(groups, candidates, now, |group| {
-                let sticks = group.counters.sticks();
-                [0, sticks]
-            }),
-            // If clients come one after the other, all groups have no connection. Then
-            // the number of entries decides, or one group would get all clients.
-            Balance::LeastConnections => self.least_loaded(groups, candidates, now, |group| {
-                let counters = &group.counters;
-                [counters.load(), counters.sticks()]
-            }),
-            Balance::RoundRobin => self.next_in_turn(groups, candidates, now),
-            Balance::Hash => self.highest_score(groups, candidates, key, now),
-        }
+        let rule = self.rule_for_key(of_service.unwrap_or(policy), groups, key);
+        self.choose_by(
+            rule,
+            &Choice {
+                groups,
+                port,
+                key,
+                tried,
+                now,
+            },
+        )
     }
 
     /// The group that a node without a leader would choose.
@@ -93,25 +132,32 @@ impl Balancer {
         key: KeyRef<'_>,
         now: Millis,
     ) -> Option<&'g Group> {
-        let candidates = with_room(candidates_for(groups, port, key, &[], now));
-        self.first_for_everybody(&candidates, key)
-            .or_else(|| self.highest_score(groups, candidates.into_iter(), key, now))
+        self.choose_by(
+            self.rule_for_key(Balance::Hash, groups, key),
+            &Choice {
+                groups,
+                port,
+                key,
+                tried: &[],
+                now,
+            },
+        )
     }
 
     /// Everybody gets the first candidate in the file, unless the file asks for the hash.
-    fn first_for_everybody<'g>(
-        &self,
-        candidates: &[&'g Group],
-        key: KeyRef<'_>,
-    ) -> Option<&'g Group> {
-        if !key.ip.is_everybody() || self.hashes_numbers.load(Ordering::Relaxed) {
-            return None;
+    fn rule_for_key(&self, policy: Balance, groups: &Groups, key: KeyRef<'_>) -> Rule {
+        let is_everybody = key.ip.is_everybody() && !self.hashes_numbers.load(Ordering::Relaxed);
+        match policy {
+            _ if is_everybody && balance_in_file(groups, key) != Some(Balance::Hash) => {
+                Rule::FirstInFile
+            }
+            Balance::LeastSticks => Rule::Least(Measure::Sticks),
+            // If clients come one after the other, all groups have no connection. Then
+            // the number of entries decides, or one group would get all clients.
+            Balance::LeastConnections => Rule::Least(Measure::ConnectionsThenSticks),
+            Balance::RoundRobin => Rule::Least(Measure::Turns),
+            Balance::Hash => Rule::Hash,
         }
-        let first = candidates
-            .iter()
-            .copied()
-            .min_by_key(|it| it.settings.place_in_file());
-        first.filter(|it| it.settings.service.balance != Balance::Hash)
     }
 
     /// The group for a connection that gets no entry. Groups with the same load take turns.
@@ -120,24 +166,27 @@ impl Balancer {
         request: &RouteRequest<'g>,
         tried: &[StickId],
     ) -> Option<&'g Group> {
-        let (groups, key, now) = (request.groups, request.client.new_key(), request.now);
-        let candidates = candidates_for(groups, request.port, key, tried, now);
-        if let Some(group) = candidates.iter().find(|it| Some(it.id) == request.slot_in) {
-            return Some(group);
-        }
-        let mut candidates = with_room(candidates);
-        match candidates.first()?.settings.service.balance {
-            Balance::Hash => return self.highest_score(groups, candidates.into_iter(), key, now),
-            Balance::LeastConnections => {
-                let load = |it: &Group| it.counters.load() as f64 / it.parts(now) as f64;
-                let loads: Vec<f64> = candidates.iter().map(|it| load(it)).collect();
-                let least = loads.iter().copied().fold(f64::INFINITY, f64::min);
-                let mut loads = loads.into_iter();
-                candidates.retain(|_| loads.next() <= Some(least));
-            }
-            Balance::LeastSticks | Balance::RoundRobin => {}
-        }
-        self.next_in_turn(groups, candidates.into_iter(), now)
+        let (
+            RouteRequest {
+                groups, port, now, ..
+            },
+            key,
+        ) = (*request, request.client.new_key());
+        let rule = match balance_in_file(groups, key)? {
+            Balance::Hash => Rule::Hash,
+            Balance::LeastConnections => Rule::Least(Measure::ConnectionsThenTurns),
+            Balance::LeastSticks | Balance::RoundRobin => Rule::Least(Measure::Turns),
+        };
+        let choice = Choice {
+            groups,
+            port,
+            key,
+            tried,
+            now,
+        };
+        choice
+            .with_slot(request.slot_in)
+            .or_else(|| self.choose_by(rule, &choice))
     }
 
     /// `now`, or the last time given here.
@@ -153,73 +202,155 @@ impl Balancer {
     pub fn remembered(&self) -> usize {
         self.credits.lock().unwrap().len()
     }
+}
 
-    /// The candidate with the least load for its weight. If the first measure is equal the second
-    /// one decides, then the lower id.
-    ///
+/// The rules.
+impl Balancer {
+    /// All groups of the service are looked at only if no member of the lineup can take the client.
+    pub fn choose_by<'g>(&self, rule: Rule, choice: &Choice<'g, '_>) -> Option<&'g Group> {
+        self.choose_in_lineup(rule, choice)
+            .or_else(|| self.compare_all(rule, choice, &with_room(choice.candidates())))
+    }
+
+    pub fn choose_in_lineup<'g>(&self, rule: Rule, choice: &Choice<'g, '_>) -> Option<&'g Group> {
+        let (pool, lineup) = lineup_for(choice.groups, choice.key, choice.now)?;
+        let group = |member| pool.group(choice.groups, member);
+        match rule {
+            _ if lineup.members.len() <= FEW => {
+                let (mut few, mut count) = ([group(lineup.members.first()?); FEW], 0);
+                for accepted in lineup
+                    .members
+                    .iter()
+                    .map(group)
+                    .filter(|it| choice.accepts(it))
+                {
+                    few[count] = accepted;
+                    count += 1;
+                }
+                self.compare_all(rule, choice, &few[..count])
+            }
+            Rule::Least(measure) => {
+                let missing = lineup
+                    .starting
+                    .iter()
+                    .map(|it| it.parts.saturating_sub(group(it).parts(choice.now)));
+                let whole = || lineup.parts - missing.sum::<u64>();
+                self.with_slow_starts(
+                    choice,
+                    lineup.starting.iter().map(group),
+                    whole,
+                    |is_allowed| {
+                        pool.least(choice.groups, &lineup, measure, |it| {
+                            choice.accepts(it) && is_allowed(it)
+                        })
+                    },
+                )
+            }
+            Rule::Hash => {
+                let (mut highest, id_of) =
+                    (HighestScore::new(choice), self.hashed_id(choice.groups));
+                for member in &lineup.members {
+                    let id = id_of(member.id, member.stick_id);
+                    if rendezvous::may_exceed(
+                        highest.key_hash,
+                        id,
+                        member.parts as f64,
+                        highest.score,
+                    ) && choice.accepts(group(member))
+                    {
+                        highest.offer(id, group(member));
+                    }
+                }
+                highest.group
+            }
+            Rule::FirstInFile => None, // everybody is new only once
+        }
+    }
+
+    pub fn compare_all<'g>(
+        &self,
+        rule: Rule,
+        choice: &Choice<'g, '_>,
+        candidates: &[&'g Group],
+    ) -> Option<&'g Group> {
+        let (all, groups, now) = (|| candidates.iter().copied(), choice.groups, choice.now);
+        let least_loaded = |load: fn(&GroupCounters) -> [u64; 2]| {
+            let whole = || all().map(|group| group.parts(now)).sum();
+            self.with_slow_starts(choice, all(), whole, |is_allowed| {
+                least(all().filter(|it| is_allowed(it)), |it| load(&it.counters))
+            })
+        };
+        match rule {
+            Rule::Least(Measure::Sticks) => least_loaded(|it| [0, it.sticks()]),
+            Rule::Least(Measure::ConnectionsThenSticks) => {
+                least_loaded(|it| [it.load(), it.sticks()])
+            }
+            Rule::Least(Measure::Turns) => self.next_in_turn(groups, all(), now),
+            Rule::Least(Measure::ConnectionsThenTurns) => {
+                let load = |it: &Group| it.counters.load() as f64 / it.parts(now) as f64;
+                let (least, first) = all()
+                    .map(|it| (load(it), it))
+                    .min_by(|one, other| one.0.total_cmp(&other.0))?;
+                // Other workers may raise the loads meanwhile.
+                self.next_in_turn(groups, all().filter(|it| load(it) <= least), now)
+                    .or(Some(first))
+            }
+            Rule::Hash => {
+                let (mut highest, id_of) = (HighestScore::new(choice), self.hashed_id(groups));
+                all().for_each(|it| highest.offer(id_of(it.id, it.stick_id), it));
+                highest.group
+            }
+            Rule::FirstInFile => all().min_by_key(|it| it.settings.place_in_file()),
+        }
+    }
+
     /// A group that has just returned has the least load until it has caught up with the others. So
     /// during its slow start, it is chosen only as often as its rising weight allows.
-    fn least_loaded<'g>(
+    ///
+    /// `among` has at least the candidates in a slow start, and `whole` returns the parts of all. `best` chooses
+    /// among the candidates that it is allowed.
+    fn with_slow_starts<'g>(
         &self,
-        groups: &Groups,
-        candidates: impl Iterator<Item = &'g Group> + Clone,
-        now: Millis,
-        load: impl Fn(&Group) -> [u64; 2],
+        &Choice { groups, now, .. }: &Choice<'g, '_>,
+        among: impl Iterator<Item = &'g Group>,
+        whole: impl FnOnce() -> u64,
+        best: impl Fn(&dyn Fn(&Group) -> bool) -> Option<&'g Group>,
     ) -> Option<&'g Group> {
-        let starts_slowly = |group: &&Group| group.slow_start_left(now).is_some();
-        if !candidates.clone().any(|group| starts_slowly(&group)) {
-            return least(candidates, load);
+        let starts_slowly = |group: &Group| group.slow_start_left(now).is_some();
+        let mut starting = among.filter(|it| starts_slowly(it)).peekable();
+        if starting.peek().is_none() {
+            return best(&|_| true);
         }
         let mut allowances = self
             .allowances
             .lock()
             .unwrap_or_else(PoisonError::into_inner);
-        let parts = candidates.clone().map(|group| group.parts(now));
-        let whole = parts.sum::<u64>().max(1);
-        for group in candidates.clone().filter(starts_slowly) {
+        let whole = whole().max(1);
+        for group in starting {
             let share = u128::from(group.parts(now)) * u128::from(WHOLE_KEY) / u128::from(whole);
             let allowance = allowances.entry(group.id).or_insert(0);
             // More than one key is kept, but not enough for a burst.
             *allowance = (2 * WHOLE_KEY).min(*allowance + share as u64);
         }
-        let has_one = |group: &Group| {
-            allowances
-                .get(&group.id)
-                .is_some_and(|&had| had >= WHOLE_KEY)
-        };
-        let may_be_chosen = |group: &&Group| !starts_slowly(group) || has_one(group);
-        let allowed = least(candidates.clone().filter(may_be_chosen), &load);
-        let chosen = allowed.or_else(|| least(candidates, &load))?;
+        let has_one = |group: &Group| allowances.get(&group.id) >= Some(&WHOLE_KEY);
+        let chosen = best(&|it| !starts_slowly(it) || has_one(it)).or_else(|| best(&|_| true))?;
         if let Some(allowance) = allowances.get_mut(&chosen.id) {
             *allowance = allowance.saturating_sub(WHOLE_KEY);
         }
-        allowances.retain(|&id, _| groups.get(id).is_some_and(|group| starts_slowly(&group)));
+        allowances.retain(|&id, _| groups.get(id).is_some_and(starts_slowly));
         Some(chosen)
     }
 
     /// The files of a cluster may number the groups differently, so its nodes hash stick ids.
-    fn highest_score<'g>(
-        &self,
-        groups: &Groups,
-        candidates: impl Iterator<Item = &'g Group>,
-        key: KeyRef<'_>,
-        now: Millis,
-    ) -> Option<&'g Group> {
+    fn hashed_id(&self, groups: &Groups) -> impl Fn(GroupId, StickId) -> GroupId {
         let by_stick_id = groups.are_of_cluster() && !self.hashes_numbers.load(Ordering::Relaxed);
-        let key_hash = rendezvous::key_hash(key);
-        let mut highest: Option<(f64, &Group)> = None;
-        for group in candidates {
-            let id = if by_stick_id {
-                group.stick_id.as_number()
+        move |id, stick_id| {
+            if by_stick_id {
+                stick_id.as_number()
             } else {
-                group.id
-            };
-            let score = rendezvous::score(key_hash, id, group.parts(now) as f64);
-            if highest.is_none_or(|(most, _)| score > most) {
-                highest = Some((score, group));
+                id
             }
         }
-        highest.map(|(_, group)| group)
     }
 
     /// Smooth weighted round-robin, as in nginx: each candidate's credit grows by its weight. The
@@ -252,6 +383,43 @@ impl Balancer {
     }
 }
 
+/// The winner of the hash so far.
+struct HighestScore<'g> {
+    key_hash: u64,
+    now: Millis,
+    score: f64,
+    group: Option<&'g Group>,
+}
+
+impl<'g> HighestScore<'g> {
+    fn new(choice: &Choice<'_, '_>) -> HighestScore<'g> {
+        HighestScore {
+            key_hash: rendezvous::key_hash(choice.key),
+            now: choice.now,
+            score: 0.0,
+            group: None,
+        }
+    }
+
+    fn offer(&mut self, id: GroupId, group: &'g Group) {
+        let score = rendezvous::score(self.key_hash, id, group.parts(self.now) as f64);
+        if self.group.is_none() || score > self.score {
+            (self.score, self.group) = (score, Some(group));
+        }
+    }
+}
+
+fn balance_in_file(groups: &Groups, key: KeyRef<'_>) -> Option<Balance> {
+    Some(
+        groups
+            .of_service(key.ip.service())
+            .next()?
+            .settings
+            .service
+            .balance,
+    )
+}
+
 /// The groups that a new client may get. It is one if the choice does not depend on other clients.
 pub(crate) fn possible_groups<'g>(
     policy: Balance,
@@ -282,8 +450,8 @@ pub(crate) fn successor<'g>(
     let doubtful = groups.of_service(from.service).filter(is_doubtful);
     let passed_over = Vec::from_iter(doubtful.chain([from]).map(|it| it.stick_id));
     let (balancer, balance) = (Balancer::default(), from.settings.service.balance);
-    let mut ports = from.targets().keys();
-    ports.find_map(|&port| balancer.choose(balance, groups, port, key, &passed_over, now))
+    let mut ports = from.targets.firsts();
+    ports.find_map(|(port, _)| balancer.choose(balance, groups, port, key, &passed_over, now))
 }
 
 /// Those with room for a connection, or else all.
@@ -302,6 +470,8 @@ pub(super) fn with_room(mut candidates: Vec<&Group>) -> Vec<&Group> {
     candidates
 }
 
+/// The candidate with the least load for its weight. If the first measure is equal the second one decides,
+/// then the lower id.
 fn least<'g>(
     candidates: impl Iterator<Item = &'g Group>,
     load: impl Fn(&Group) -> [u64; 2],

@@ -4,10 +4,13 @@
 //! their first checks, the lowest `backup` rank that has not failed. `balance` chooses among the rest.
 
 use std::cmp::Reverse;
+use std::sync::Arc;
+
+use arc_swap::Guard;
 
 use super::key::{ClientIp, KeyRef};
 use crate::config::{BackupRank, Closeness};
-use crate::groups::{FirstCheck, Group, Groups, Status, StickId};
+use crate::groups::{FirstCheck, Group, Groups, Lineup, Pool, Status, StickId};
 use crate::net::address::Port;
 use crate::util::clock::Millis;
 
@@ -55,6 +58,55 @@ pub(crate) fn candidates_for<'g>(
     last_resort
 }
 
+/// A shortcut to [`candidates_for`]. If any member of this lineup serves the port, was not tried and has not just
+/// failed, such members are the candidates.
+pub(super) fn lineup_for<'g>(
+    groups: &'g Groups,
+    key: KeyRef<'_>,
+    now: Millis,
+) -> Option<(&'g Pool, Guard<Arc<Lineup>>)> {
+    let (service, parts) = (
+        key.ip.service(),
+        groups.has_preferences().then(|| key.parts()),
+    );
+    let pools = groups.pools_of(service)?;
+    let mut listing = parts
+        .iter()
+        .flat_map(|it| pools.listing(it.address.map(ClientIp::ip), it.message))
+        .peekable();
+    while let Some((closeness, pool)) = listing.next() {
+        if listing.peek().is_some_and(|(next, _)| *next == closeness) {
+            return None; // two pools share the client
+        }
+        let lineup = pool.lineup(groups, now, keep_first_choice);
+        if lineup.has_up || groups.service(service).is_some_and(|it| it.strict_clients) {
+            return Some((pool, lineup));
+        }
+    }
+    Some((
+        &pools.for_anybody,
+        pools.for_anybody.lineup(groups, now, keep_first_choice),
+    ))
+}
+
+/// Of groups that are Up and fit alike, keeps the trusted ones with the lowest `backup` rank.
+fn keep_first_choice(up: &mut Vec<&Group>) {
+    let wanted = trusted(up);
+    up.retain(|group| Some(group.health.first_check()) == wanted);
+    let rank = up.iter().map(|group| group.backup_rank()).min();
+    up.retain(|group| Some(group.backup_rank()) == rank);
+}
+
+/// The best fit that any group of the client's service can have.
+fn best_fit(groups: &Groups, key: KeyRef<'_>) -> Fit {
+    let (pools, parts) = (groups.pools_of(key.ip.service()), key.parts());
+    let closest = pools.and_then(|it| {
+        it.listing(parts.address.map(ClientIp::ip), parts.message)
+            .next()
+    });
+    closest.map_or(Fit::ForAnybody, |(it, _)| Fit::Reserved(Reverse(it)))
+}
+
 /// Whether a failed connect to the group is reason enough for a backup. With a check the verdict counts:
 /// one refusal must not start a second writer. And without a check, everybody's `failback` would reset all
 /// connections to find out whether the server is back.
@@ -81,7 +133,7 @@ pub(super) fn up_for<'g>(groups: &'g Groups, port: Port, key: KeyRef<'_>) -> Vec
 pub(super) fn strict_fit(groups: &Groups, port: Port, key: KeyRef<'_>) -> Option<Fit> {
     let service = groups.service(key.ip.service());
     let of_service = groups.of_service(service.filter(|it| it.strict_clients)?.id);
-    let with_port = of_service.filter(|group| group.targets().contains_key(&port));
+    let with_port = of_service.filter(|group| group.targets.like(port).is_some());
     let best = with_port.map(|group| fit(group, key)).min();
     best.filter(|it| *it < Fit::ForAnybody)
 }
@@ -94,7 +146,8 @@ pub(crate) fn is_refused_strictly(
     port: Port,
     key: KeyRef<'_>,
 ) -> bool {
-    strict_fit(groups, port, key).is_some_and(|it| it < fit(group, key))
+    best_fit(groups, key) < fit(group, key)
+        && strict_fit(groups, port, key).is_some_and(|it| it < fit(group, key))
         && up_for(groups, port, key).is_empty()
 }
 
@@ -152,6 +205,7 @@ pub(crate) fn is_outranked(
             && may_work(other)
     };
     groups.has_preferences()
+        && rank(group) > (false, best_fit(groups, key), Some(BackupRank::default()))
         && candidates_for(groups, port, key, &[], now)
             .iter()
             .any(is_better)

@@ -81,10 +81,7 @@ impl GroupCounts {
     }
 
     pub fn subtract(&self, group: StickId, entries: u64) {
-        self.with(group, |counters| {
-            let before = counters.sticks.fetch_sub(entries, Ordering::Relaxed);
-            debug_assert!(before >= entries, "group {group} counted fewer entries");
-        });
+        self.with(group, |counters| counters.remove_sticks(entries));
     }
 
     fn with(&self, group: StickId, change: impl FnOnce(&GroupCounters)) {
@@ -92,12 +89,7 @@ impl GroupCounts {
             return change(&counters);
         }
         let counters = self.registry.counters_of(group);
-        self.known.rcu(|known| {
-            let mut known = HashMap::clone(known);
-            known.retain(|_, counters| counters.strong_count() > 0);
-            known.insert(group, Arc::downgrade(&counters));
-            known
-        });
+        self.known.store(Arc::new(self.registry.all_counters()));
         change(&counters);
     }
 }

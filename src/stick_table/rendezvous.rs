@@ -27,8 +27,18 @@ pub(super) fn key_hash(key: KeyRef<'_>) -> u64 {
 
 /// A group's score for a key with this hash.
 pub(super) fn score(key_hash: u64, group: GroupId, weight: f64) -> f64 {
-    let hash = mix(key_hash ^ mix(u64::from(group.0)));
-    weight / negative_ln(hash)
+    weight / negative_ln(hash_of(key_hash, group))
+}
+
+/// Whether [`score`] may be above `highest`. For most groups this spares the logarithm: `-ln(h)` is at least
+/// `1 - h`, and the margin is far above all rounding errors.
+pub(super) fn may_exceed(key_hash: u64, group: GroupId, weight: f64, highest: f64) -> bool {
+    let rest = f64::from((!hash_of(key_hash, group) >> 32) as u32) / (1u64 << 32) as f64;
+    weight >= highest * (rest - 1e-9)
+}
+
+fn hash_of(key_hash: u64, group: GroupId) -> u64 {
+    mix(key_hash ^ mix(u64::from(group.0)))
 }
 
 /// FNV-1a (Fowler, Noll, Vo), continued from `hash`.

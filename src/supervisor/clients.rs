@@ -258,8 +258,8 @@ fn check_destination(
     if !group.status().is_usable() {
         return Err(format!("{title} is {}: {}", group.status(), group.reason()));
     }
-    let mut ports = group.targets().keys();
-    if ports.any(|&port| is_outranked(&generation.groups, group, port, key.as_ref(), now)) {
+    let mut ports = group.targets.firsts();
+    if ports.any(|(port, _)| is_outranked(&generation.groups, group, port, key.as_ref(), now)) {
         return Err(format!(
             "the client would not stay with {title}: another group suits it better (failback, clients)"
         ));

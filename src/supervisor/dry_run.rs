@@ -205,9 +205,12 @@ fn fate_of_group(group: &Group, new: &Generation) -> Option<Fate> {
 }
 
 fn has_other_server(before: &Group, after: &Group) -> bool {
-    before.targets().iter().any(|(port, old)| {
-        let new = after.targets().get(port);
-        new.is_some_and(|new| new.configured != old.configured && new.endpoint() != old.endpoint())
+    let mut ports = before.targets.firsts().chain(after.targets.firsts());
+    ports.any(|(port, _)| {
+        let both = before.targets.get(port).zip(after.targets.get(port));
+        both.is_some_and(|(old, new)| {
+            new.configured != old.configured && new.endpoint() != old.endpoint()
+        })
     })
 }
 
@@ -242,7 +245,7 @@ fn fate_of_client(
         Some(is_outranked(
             &generation.groups,
             group,
-            *group.targets().keys().next()?,
+            group.targets.firsts().next()?.0,
             key,
             now,
         ))

@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use crate::cluster;
 use crate::config::{ProcessSettings, ServiceId, TargetAddr};
-use crate::net::address::Port;
 use crate::net::resolve::{Resolver, Use};
 
 /// How long the start and a reload wait for the first addresses of host names.
@@ -20,7 +19,7 @@ pub(super) fn host_names(config: &ProcessSettings) -> BTreeSet<String> {
 pub(super) fn uses(config: &ProcessSettings) -> BTreeMap<String, Use> {
     let mut by_service = BTreeMap::<ServiceId, BTreeSet<&str>>::new();
     for group in &config.groups {
-        for (_, target) in Port::with_targets(group) {
+        for target in group.targets.firsts().chain(group.udp_targets.firsts()) {
             if let TargetAddr::Name { host, .. } = target {
                 by_service.entry(group.service.id).or_default().insert(host);
             }

@@ -175,9 +175,9 @@ fn warn_unserved(generation: &Generation) -> Option<String> {
     let mut groups = generation.groups.iter();
     if ports.is_empty() {
         None
-    } else if groups
-        .all(|it| it.status() != Status::Up || !it.targets().keys().any(|&port| it.serves(port)))
-    {
+    } else if groups.all(|it| {
+        it.status() != Status::Up || !it.targets.firsts().any(|(_, it)| it.has_endpoint())
+    }) {
         Some("no group takes new clients any more: they are reset until one does".to_owned())
     } else {
         Some(format!(

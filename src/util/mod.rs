@@ -1,5 +1,6 @@
 //! Small parts that many modules use.
 
+pub(crate) mod bell; // wakes a thread that sleeps while nothing happens
 pub mod bytes; // reads stored and received bytes
 pub mod clock; // the process's monotonic clock
 pub mod event_log; // recent events

@@ -24,6 +24,12 @@ pub trait StateMachine: Send + 'static {
     /// If the bytes are not a valid state. The node then stops.
     fn restore(&mut self, state: &mut dyn Read) -> io::Result<()>;
 
+    /// Whether the state may change as time passes. While it may not and all members answer, the log's time
+    /// stands still, and an idle leader writes nothing.
+    fn needs_time(&self) -> bool {
+        true
+    }
+
     /// This node leads now, and has applied all entries of earlier terms.
     fn became_leader(&mut self, _term: Term) {}
 

@@ -153,8 +153,8 @@ fn group_name(group: &GroupSettings) -> String {
 
 /// Starts a listener for each target of a group.
 fn start_servers(group: &GroupSettings) -> Result<(), DemoError> {
-    for (&port, target) in &group.targets {
-        if let TargetAddr::Socket(address) = *target {
+    for (port, target) in group.targets.iter() {
+        if let TargetAddr::Socket(address) = target {
             let name = group_name(group);
             let server = Server { name, port };
             let name = server.name.clone();

@@ -29,6 +29,8 @@ pub(crate) type HealthStatuses = Box<dyn Fn() -> Option<FailingGroups> + Send>;
 
 /// How long the thread sleeps if nothing wakes it.
 const INTERVAL: Duration = Duration::from_millis(100);
+/// The same while the node is idle, and has no other node to wait for.
+const IDLE_INTERVAL: Duration = Duration::from_millis(500);
 /// How often the peers' addresses are refreshed, and a lost majority is looked for.
 const ADDRESSES_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -37,6 +39,7 @@ const ADDRESSES_INTERVAL: Duration = Duration::from_secs(1);
 pub(in crate::cluster) struct SyncHandle {
     /// This node leads, and has applied everything from earlier terms.
     leads: AtomicBool,
+    is_idle: AtomicBool,
     thread: Mutex<Option<Thread>>,
     differences: ArcSwap<Vec<String>>,
     lost_majority: ArcSwapOption<String>,
@@ -58,6 +61,12 @@ impl SyncHandle {
     pub fn wake(&self) {
         if let Some(thread) = &*self.thread() {
             thread.unpark();
+        }
+    }
+
+    pub fn set_idle(&self, is_idle: bool) {
+        if self.is_idle.swap(is_idle, Ordering::AcqRel) && !is_idle {
+            self.wake();
         }
     }
 
@@ -122,8 +131,29 @@ impl SyncThread {
                 let lost_majority = self.lost_majority().map(Arc::new);
                 self.handle.lost_majority.store(lost_majority);
             }
-            std::thread::park_timeout(INTERVAL);
+            std::thread::park_timeout(if self.may_rest(&status) {
+                IDLE_INTERVAL
+            } else {
+                INTERVAL
+            });
         }
+    }
+
+    /// A leader has to see soon when a fence is passed, and when a member has been silent for too long.
+    fn may_rest(&self, status: &Status) -> bool {
+        let agreed = self.sync.node().replica().peek_agreed();
+        let mut registered = status.members.iter().filter(|it| {
+            agreed
+                .members
+                .get(&it.id)
+                .is_some_and(|it| it.is_registered)
+        });
+        self.handle.is_idle.load(Ordering::Acquire)
+            && agreed.fences.is_empty()
+            && registered.all(|it| {
+                it.silent_ms
+                    .is_some_and(|ms| Duration::from_millis(ms) < IDLE_INTERVAL)
+            })
     }
 
     fn step(&mut self, now: Millis) {

@@ -23,7 +23,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::config::{GroupId, GroupSettings, Presence, ProcessSettings, ServiceId};
 use crate::groups::{GroupRegistry, Status, StickId};
-use crate::net::address::Port;
 use crate::util::state_file::{Disk, KeptFile, RealDisk, set_aside_now, with_suffix};
 
 pub use labels::Label;
@@ -616,13 +615,25 @@ fn groups_of(config: &ProcessSettings) -> Vec<SavedGroup> {
 }
 
 fn targets(group: &GroupSettings) -> BTreeSet<String> {
-    let targets = Port::with_targets(group);
-    let shown = |(port, target): (Port, &crate::config::TargetAddr)| {
-        target
-            .host_for(port.number())
-            .unwrap_or_else(|| target.to_string())
-    };
-    targets.map(shown).collect()
+    let mut shown = BTreeSet::new();
+    for range in group
+        .targets
+        .ranges()
+        .iter()
+        .chain(group.udp_targets.ranges())
+    {
+        let of_port = |port| {
+            range
+                .at(port)
+                .host_for(port)
+                .unwrap_or_else(|| range.at(port).to_string())
+        };
+        match range.host() {
+            Some(host) => shown.extend([host]),
+            None => shown.extend((range.first..=range.last).map(of_port)),
+        }
+    }
+    shown
 }
 
 #[cfg(test)]

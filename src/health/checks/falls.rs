@@ -34,6 +34,7 @@ pub(super) struct LastRuns {
 
 impl CheckedTarget {
     pub(super) fn note_run(&mut self, outcome: &Outcome, started: Millis, now: Millis) {
+        let is_for_clients = self.stands_for(&self.target);
         let last = &mut self.last_runs;
         match outcome {
             Outcome::Passed => {
@@ -44,7 +45,7 @@ impl CheckedTarget {
             }
             Outcome::Failed(why) => {
                 let is_closed = *why == Failure::Refused || why.is_unreachable();
-                let is_for_clients = self.serves.contains(&self.target);
+
                 *last = LastRuns {
                     failed_at: started,
                     is_dead: (is_closed && is_for_clients)

@@ -128,7 +128,7 @@ pub(super) struct CheckedTarget {
     pub key: TargetKey,
     pub target: TargetAddr,
     /// The targets of the portmap that it stands for.
-    pub serves: Vec<TargetAddr>,
+    pub serves: Vec<crate::config::PortRange>,
     pub probe: Arc<Probe>,
     pub streak: Streak,
     pub history: TargetHistory,
@@ -393,7 +393,7 @@ impl Checks {
         let checks = self.checks_of(group).iter();
         let targets = checks.flat_map(|check| &check.targets);
         targets
-            .filter(|target| target.serves.contains(configured))
+            .filter(|target| target.stands_for(configured))
             .map(|target| target.key)
             .collect()
     }
@@ -486,6 +486,12 @@ impl Check {
 }
 
 impl CheckedTarget {
+    fn stands_for(&self, configured: &TargetAddr) -> bool {
+        self.serves
+            .iter()
+            .any(|it| it.port_of(configured).is_some())
+    }
+
     /// Notes what a result shows apart from rise and fall. Returns whether that is new.
     fn observe(&mut self, outcome: &Outcome, started: Millis) -> bool {
         let before = (self.first, self.unreachable_since, self.failed);

@@ -79,6 +79,10 @@ impl StateMachine for Machine {
         Ok(())
     }
 
+    fn needs_time(&self) -> bool {
+        false
+    }
+
     fn became_leader(&mut self, term: Term) {
         self.shared.set_leader_term(Some(term));
     }

@@ -126,7 +126,7 @@ impl<T: Transport> Session<T> {
         let groups = self.generation.groups.of_service(self.config().id);
         let usable = groups.filter(|group| group.status().is_usable() && !group.settings.is_gone());
         let at_host = usable.filter_map(|group| {
-            let addresses = group.targets().get(&self.listened())?.addresses();
+            let addresses = group.targets.get(self.listened())?.addresses();
             let address = addresses.iter().find(|it| it.ip() == server.ip())?;
             Some((address.port() != server.port(), group.id, group.stick_id))
         });

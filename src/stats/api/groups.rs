@@ -27,6 +27,8 @@ use crate::stick_table::KeyParts;
 const TARGETS_PER_PAGE: usize = 8_192;
 /// Most targets that are listed of one group.
 const MAX_TARGETS: usize = 1_000;
+/// Beyond so many targets, metrics count only those that have failed.
+const MAX_TARGETS_IN_METRICS: usize = 10_000;
 /// How long the result of a search for the last sticks is used.
 const EXPIRIES_LIFETIME: Duration = Duration::from_secs(1);
 /// Most slots of the stick table that such a search reads. In a larger table the last stick is assumed
@@ -270,16 +272,22 @@ impl Statistics {
     /// All groups with what metrics show of them.
     pub(in crate::stats) fn group_counts(&self, generation: &Generation) -> Vec<Group> {
         let groups = generation.groups.iter();
+        let mut room = MAX_TARGETS_IN_METRICS;
         let counts = groups.map(|group| {
-            let targets = group.targets().values();
+            let all = group
+                .targets
+                .views()
+                .take(room)
+                .map(|it| (it.configured.to_string(), 0));
+            room = room.saturating_sub(group.targets.count());
+            let used = group
+                .targets
+                .all_used()
+                .map(|(_, it)| it)
+                .filter(|it| it.state.failed_connects() > 0);
             Group {
-                connect_failures: targets
-                    .map(|target| {
-                        (
-                            target.configured.to_string(),
-                            target.state.failed_connects(),
-                        )
-                    })
+                connect_failures: all
+                    .chain(used.map(|it| (it.configured.to_string(), it.state.failed_connects())))
                     .collect(),
                 ..self.counts_of(group)
             }
@@ -294,7 +302,7 @@ impl Statistics {
         Group {
             reason: group.reason(),
             targets: targets(group),
-            targets_left_out: group.targets().len().saturating_sub(MAX_TARGETS) as u64,
+            targets_left_out: group.targets.count().saturating_sub(MAX_TARGETS) as u64,
             ended: ended.map(|(end, count)| (end.to_string(), count)).collect(),
             draining: self.draining(group, generation, &counts),
             healthchecks: self.checks_of(group.id),
@@ -417,14 +425,14 @@ impl Statistics {
 pub(super) struct LastStickExpiries(Option<(Instant, BTreeMap<StickId, Duration>)>);
 
 fn targets(group: &groups::Group) -> Vec<Target> {
-    let targets = group.targets().iter().take(MAX_TARGETS);
+    let targets = group.targets.views().take(MAX_TARGETS);
     targets
-        .map(|(&port, target)| Target {
-            port: port.number(),
-            protocol: if port.is_udp() { "udp" } else { "tcp" }.to_owned(),
-            target: target.configured.to_string(),
-            address: target.endpoint().map(|endpoint| endpoint.to_string()),
-            connect_failures: target.state.failed_connects(),
+        .map(|it| Target {
+            port: it.port.number(),
+            protocol: it.port.protocol().as_str().to_owned(),
+            target: it.configured.to_string(),
+            address: it.endpoint.map(|endpoint| endpoint.to_string()),
+            connect_failures: it.failed_connects,
         })
         .collect()
 }

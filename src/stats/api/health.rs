@@ -319,7 +319,7 @@ fn unresolved_names(generation: &Generation) -> Vec<String> {
         }
     }
     for group in generation.groups.iter() {
-        let targets = group.targets().values();
+        let targets = group.targets.firsts().map(|(_, it)| it);
         let without_address =
             targets.filter(|target| !target.has_endpoint() && !target.is_own_listener());
         for target in without_address {

@@ -126,6 +126,13 @@ impl StateMachine for Machine {
             answers.extend(self.apply_one(entry));
         }
         self.publish_applied();
+        if entries.iter().any(|it| !matches!(it.event, Event::Time)) {
+            self.state.entries.replica.bell.ring();
+        }
+    }
+
+    fn needs_time(&self) -> bool {
+        self.state.needs_time()
     }
 
     fn snapshot(&mut self) -> Box<dyn SnapshotSource> {

@@ -22,11 +22,14 @@ use crate::stick_table::counts::GroupCounts;
 use crate::stick_table::listing::{ListedEntry, Moment, Shard as _, Sharded};
 use crate::stick_table::store::{KeyHasher, SHARDS, StoredEntry, shard_of};
 use crate::stick_table::{ClientIp, Counts, Key, KeyRef, Visits};
+use crate::util::bell::Bell;
 use crate::util::clock::Millis;
 
 /// One node's copy of the table, as far as the log has been applied.
 #[derive(Debug)]
 pub struct Replica {
+    /// Rings when the log or a connection may have work for the node's next tick.
+    pub(crate) bell: Arc<Bell>,
     shards: Box<[CachePadded<Mutex<Shard>>]>,
     pub(super) hasher: KeyHasher,
     pub(super) group_counts: GroupCounts,
@@ -105,6 +108,7 @@ impl Replica {
         let hasher = KeyHasher::default();
         let shard = || CachePadded::new(Mutex::new(Shard::new(hasher.clone())));
         Arc::new(Replica {
+            bell: Arc::default(),
             shards: std::iter::repeat_with(shard).take(SHARDS).collect(),
             group_counts: GroupCounts::new(registry),
             members: std::array::from_fn(|_| AtomicU64::new(0)),

@@ -73,9 +73,9 @@ fn a_failed_target_is_avoided_until_one_client_has_tried_it_with_success() {
         file.fail(1, PORT, error, 100);
         assert_eq!(file.candidates(&[], due - 1), [0]);
         assert_eq!(file.candidates(&[], due), [0, 1]);
-        group.note_try(&group.targets()[&PORT], at(due));
+        group.note_try(group.targets.get(PORT).unwrap(), at(due));
         assert_eq!(file.candidates(&[], due), [0], "one is trying");
-        group.note_success(&group.targets()[&PORT], at(due));
+        group.note_success(group.targets.get(PORT).unwrap(), at(due));
         assert_eq!(file.candidates(&[], due), [0, 1]);
         group.note_failure(PORT, Errno::TIMEDOUT, at(99), at(due));
         assert_eq!(

@@ -106,7 +106,7 @@ impl Cluster {
         let targets = wanted.ports.iter().map(|&port| (port, address(port)));
         Group::configured_by(
             &config,
-            targets.collect(),
+            crate::groups::Targets::of_ports(targets.collect()),
             self.registry.counters_of(StickId(wanted.id)),
             Arc::new(SharedStatus::up()),
         )

@@ -206,7 +206,7 @@ impl Core {
             self.resign();
             return;
         }
-        if idle && has_time && has_majority {
+        if idle && self.keeps_time() && has_time && has_majority {
             self.append(Payload::Time);
         }
         if now >= heartbeat_due {

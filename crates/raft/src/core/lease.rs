@@ -299,12 +299,29 @@ impl Core {
         self.known_time = self.log_time();
     }
 
-    /// Log time only advances while a majority answers.
+    pub(crate) fn set_needs_time(&mut self, needs_time: bool) {
+        self.needs_time = needs_time;
+    }
+
+    /// Time also passes while a member is away: when it returns, it sees by that that the others went on.
+    pub(super) fn keeps_time(&self) -> bool {
+        let RoleState::Leader(leader) = &self.state else {
+            return false;
+        };
+        let mut others = leader.progress.values();
+        self.needs_time
+            || others.any(|it| !it.heard_within(self.settings.election_min_ms, self.now))
+    }
+
+    /// Log time only advances while a majority answers, and while it is written to the log. The next leader
+    /// continues from the last entry, and must not fall far behind the time in this one's leases.
     pub(super) fn advance_log_time(&mut self, elapsed_ms: u64) {
+        let keeps_time = self.keeps_time();
         let has_majority = self.majority_heard_within(self.settings.election_min_ms);
         if let RoleState::Leader(leader) = &mut self.state
             && let Some(time) = &mut leader.time
             && has_majority
+            && keeps_time
         {
             time.0 += elapsed_ms.min(MAX_TIME_STEP_MS);
         }

@@ -82,6 +82,8 @@ pub struct Core {
     matched: Index,
     /// The newest log time received from a leader.
     known_time: LogTime,
+    /// As the state machine has last said.
+    needs_time: bool,
     /// A lease that begins once its commit index is applied.
     lease_pending: Option<LeaseGrant>,
     lease: Option<LeaseGrant>,
@@ -163,6 +165,7 @@ impl Core {
             election_due: start.now,
             matched: Index(0),
             known_time: log.last_time(),
+            needs_time: true,
             lease_pending: None,
             lease: None,
             former_leases_until: NodeTime(0),

@@ -92,6 +92,7 @@ impl Applier {
                 } => WorkerReport::Applied {
                     results: self.apply(&entries, needs_results),
                     upto: self.last.index,
+                    needs_time: self.machine.needs_time() || self.sessions.needs_time(),
                 },
                 ApplierJob::Restore { meta, state } => match self.restore_opened(&meta, &state) {
                     Ok(()) => WorkerReport::Restored(meta.last.index),

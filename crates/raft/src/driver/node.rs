@@ -25,7 +25,7 @@ use super::system::{boot_time, spawn};
 use crate::bootstrap::Bootstrap;
 use crate::core::{PeerProgress, Role};
 use crate::entry::ClientId;
-use crate::ids::{ClusterId, NodeId, NodeTime};
+use crate::ids::{ClusterId, Index, NodeId, NodeTime};
 use crate::lease::LeaseWriter;
 use crate::proposals::ProposalError;
 use crate::proposals::client::{self, Client};
@@ -59,7 +59,7 @@ const LOGGED_GAP_MS: u64 = 1_000;
 /// How often a poll is repeated if signals interrupt it.
 const MAX_POLL_ATTEMPTS: usize = 8;
 
-/// The status is published at most this often, in milliseconds, and no change waits for longer.
+/// The status is published at most this often, in milliseconds.
 const STATUS_MS: u64 = 20;
 
 /// A running node, as its thread sees it.
@@ -103,8 +103,9 @@ pub(super) struct Node<F: Files> {
     pub(super) counters: Counters,
     pub(super) status: Arc<Mutex<Option<Status>>>,
     pub(super) status_at: NodeTime,
-    /// Whether something may have changed since the status was published.
+    /// Whether `progress` has changed since the status was published. Other changes wait for the next turn.
     pub(super) is_status_old: bool,
+    progress: Option<(Role, Option<NodeId>, Index)>,
     pub(super) now: NodeTime,
     stopping: Stopping,
 }
@@ -239,6 +240,7 @@ pub fn start_preloaded<F: Files>(
         status: Arc::default(),
         status_at: NodeTime(0),
         is_status_old: true,
+        progress: None,
         now,
         stopping: Stopping::No,
         config,
@@ -302,7 +304,9 @@ impl<F: Files> Node<F> {
         {
             self.stopping = Stopping::Now;
         }
-        self.is_status_old = true;
+        let core = &self.instance.core;
+        let progress = (core.role(), core.leader(), core.applied_index());
+        self.is_status_old |= self.progress.replace(progress) != Some(progress);
         if self.now >= self.status_at.plus(STATUS_MS) {
             self.end_old_conflicts();
             self.publish_status();

@@ -53,6 +53,7 @@ pub(super) enum WorkerReport {
     Applied {
         upto: Index,
         results: Vec<CommandResult>,
+        needs_time: bool,
     },
     /// The state machine has the state of the snapshot at this index.
     Restored(Index),
@@ -151,7 +152,12 @@ impl<F: Files> Node<F> {
             }
             WorkerReport::WriteFailed(error) => self.disk_failed(error.to_string()),
             WorkerReport::SegmentPrepared(result) => self.segment_prepared(result),
-            WorkerReport::Applied { upto, results } => {
+            WorkerReport::Applied {
+                upto,
+                results,
+                needs_time,
+            } => {
+                core.set_needs_time(needs_time);
                 core.applied(upto);
                 for result in results {
                     self.command_applied(result);

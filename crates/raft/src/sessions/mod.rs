@@ -162,6 +162,11 @@ impl Session {
 }
 
 impl Sessions {
+    /// Whether old sessions should end. A few may stay for ever.
+    pub(crate) fn needs_time(&self) -> bool {
+        self.clients.len() > MAX_CLIENTS / 16
+    }
+
     /// Advances to the time of an entry, and ends old sessions. Call this for each entry of any
     /// kind.
     pub fn advance(&mut self, time: LogTime) {

@@ -317,8 +317,8 @@ impl Session<Udp> {
         let generation = &cx.generation;
         let target = |group: &Group| {
             group
-                .targets()
-                .get(&self.listened())
+                .targets
+                .used(self.listened())
                 .map(|it| &it.state)
                 .cloned()
         };

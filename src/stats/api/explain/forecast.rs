@@ -465,7 +465,10 @@ impl Forecaster<'_> {
 
     /// Returns whether nothing is known against the group's target.
     fn connect(&self, forecast: &mut Forecast, group: &Group, port: Port) -> bool {
-        let Some((failure, target)) = group.failure_at(port).zip(group.targets().get(&port)) else {
+        let Some((failure, target)) = group
+            .failure_at(port)
+            .and_then(|it| Some((it, group.targets.get(port)?)))
+        else {
             return true;
         };
         let end = if failure.is_silence() {

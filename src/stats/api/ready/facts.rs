@@ -86,7 +86,8 @@ pub(super) fn source(service: &Service, groups: &Groups) -> Source {
         let is_unix = target.port().is_none();
         is_unix || target.addresses().iter().any(|&to| sources.leave_out(to))
     };
-    let works_without = |it: &Group| it.transparent || it.targets().values().any(needs_none);
+    let works_without =
+        |it: &Group| it.transparent || it.targets.firsts().any(|(_, it)| needs_none(it));
     if !config.has_ports() || !sources.are_all_gone() {
         Source::Held
     } else if config.freebind || groups.of_service(config.id).any(works_without) {
@@ -105,7 +106,7 @@ fn of_cluster(
     let health = &sources.health;
     let (node, raft) = (cluster.node.stats(), cluster.stick_table.status());
     let groups = generation.groups.iter().map(|group| {
-        let has_addresses = group.targets().values().all(Target::has_endpoint);
+        let has_addresses = group.targets.firsts().all(|(_, it)| it.has_endpoint());
         let unresolved = (!has_addresses).then_some(LOOKUP_LAG);
         GroupFacts {
             id: group.stick_id,

@@ -121,7 +121,7 @@ impl Node {
         runtime: Box<dyn runtime::Runtime>,
     ) -> Arc<Node> {
         let cx = Context::new(identity, replica, registry, lease, policy, runtime);
-        let (cx, records) = (Arc::new(cx), Arc::new(Records::new()));
+        let (records, cx) = (Arc::new(Records::new(&cx.replica.bell)), Arc::new(cx));
         Arc::new_cyclic(|node| {
             let proposer = Arc::new(Proposer::new(&cx, node));
             let reports = Arc::new(Reports::new(&cx, &records, &proposer));

@@ -142,6 +142,7 @@ impl Proposer {
 
     pub fn push(&self, queued: QueuedOp) {
         self.lock().waiting.push_back(queued);
+        self.cx.replica.bell.ring();
     }
 
     /// Takes the next batch, which counts as unanswered from now on. None if nothing waits, or if

@@ -1,12 +1,14 @@
 //! What a node does every [`TICK_MS`]: it follows its phase, repeats lookups, reports connections,
 //! and answers the log's checks for idle entries.
 
+use std::time::Duration;
+
 use tcpffee_raft::ids::{Index, NodeTime};
 
-use super::Node;
 use super::fallback::ClaimProgress;
 use super::proposals::{MAX_UNANSWERED, Sending};
 use super::transitions::TransitionState;
+use super::{Node, Phase};
 use crate::config::NoQuorum;
 
 /// How often [`Node::tick`] is to be called, in milliseconds.
@@ -72,7 +74,7 @@ impl Node {
         }
         let is_stated = cx.registration.is_stated();
         self.claims.claim_some(&mut state.claims);
-        let interval = (agreed.shortest_expiration_ms() / REPORTS_PER_EXPIRATION).max(TICK_MS);
+        let interval = self.report_interval_ms();
         state.was_stated |= is_stated;
         let unreported = self.reports.report_first_uses();
         let is_crowded = unreported >= MAX_UNREPORTED && is_stated && !is_lost;
@@ -85,6 +87,23 @@ impl Node {
             self.reports.answer_idle_check(&mut state.idle_answer);
         }
         self.proposer.propose_queued_up_to(MAX_UNANSWERED);
+    }
+
+    /// How long no tick is needed, unless the replica's bell rings. `None`: there is work, or the lease may end.
+    pub(crate) fn time_to_next_duty(&self, state: &TickState) -> Option<Duration> {
+        let now = self.cx.runtime.boot_time();
+        let is_calm = self.phase() == Phase::Joined
+            && self.cx.registration.is_stated()
+            && self.proposer.lengths() == (0, 0)
+            && self.cx.lease.until(now)?.since(now) > 2 * FIRST_PROBE_MS;
+        let reports = state.reported_at.plus(self.report_interval_ms());
+        let probe = state.lease?.1.plus(FIRST_PROBE_MS);
+        is_calm.then(|| Duration::from_millis(reports.min(probe).since(now).max(TICK_MS)))
+    }
+
+    fn report_interval_ms(&self) -> u64 {
+        (self.cx.replica.peek_agreed().shortest_expiration_ms() / REPORTS_PER_EXPIRATION)
+            .max(TICK_MS)
     }
 
     /// Asks whether a leader answers, if no other proposal does.

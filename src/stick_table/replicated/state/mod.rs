@@ -108,6 +108,14 @@ impl TableState {
         Now { index, time }
     }
 
+    /// Whether anything depends on the passing of the log's time: entries expire, and drains time out.
+    pub fn needs_time(&self) -> bool {
+        let mut groups = self.agreement.groups.values();
+        self.entries.replica.entries() > 0
+            || self.lagging.witness.is_some()
+            || groups.any(|it| it.history.draining_since.is_some())
+    }
+
     /// Applies one command.
     pub fn batch(&mut self, now: Now, batch: Batch) -> BatchResult {
         let Batch { from, boot, ops } = batch;

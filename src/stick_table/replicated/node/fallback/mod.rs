@@ -346,8 +346,10 @@ impl Fallback {
             });
         }
         for (group, sticks) in sticks {
-            let outdated = &self.cx.registry.counters_of(group).outdated_sticks;
-            outdated.store(sticks, Ordering::Relaxed);
+            self.cx
+                .registry
+                .counters_of(group)
+                .set_outdated_sticks(sticks);
         }
     }
 
@@ -380,8 +382,10 @@ impl Fallback {
         if self.ended_clients()(key.ip) || !shard.replaced.insert(key.to_key()) {
             return None;
         }
-        let outdated = &self.cx.registry.counters_of(seen.group).outdated_sticks;
-        outdated.fetch_add(1, Ordering::Relaxed);
+        self.cx
+            .registry
+            .counters_of(seen.group)
+            .add_outdated_stick();
         let is_valid = !seen.removed && seen.expires > self.cx.replica.time();
         is_valid.then_some((seen.group, self.cx.replica.visits(key)?))
     }

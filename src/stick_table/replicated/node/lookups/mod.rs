@@ -141,8 +141,7 @@ impl Lookups {
     /// The log has answered, or will not be asked: the proposed group no longer counts the extra stick.
     fn settle_proposed(&self, proposed: Option<Proposed>) {
         if let Some(Proposed { group, .. }) = proposed {
-            let counters = self.cx.registry.counters_of(group);
-            counters.sticks.fetch_sub(1, Ordering::Relaxed);
+            self.cx.registry.counters_of(group).remove_sticks(1);
         }
     }
 

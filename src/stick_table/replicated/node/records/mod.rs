@@ -18,6 +18,7 @@ use crate::stick_table::index::SlotIndex;
 use crate::stick_table::route::Assignment;
 use crate::stick_table::store::{KeyHasher, SHARDS, shard_of};
 use crate::stick_table::{Client, ClientIp, EntryRef, Key, KeyRef, Ticket, Visits};
+use crate::util::bell::Bell;
 use crate::util::clock::Millis;
 
 use super::lock;
@@ -35,9 +36,12 @@ pub(super) struct Records {
 }
 
 impl Records {
-    pub fn new() -> Records {
+    pub fn new(bell: &Arc<Bell>) -> Records {
         let (hasher, has_news) = (KeyHasher::default(), Arc::<AtomicBool>::default());
-        let shard = |number| Shard::new(number, hasher.clone(), Arc::clone(&has_news));
+        let shard = |number| Shard {
+            bell: Arc::clone(bell),
+            ..Shard::new(number, hasher.clone(), Arc::clone(&has_news))
+        };
         let shards = (0..SHARDS as u32).map(|it| CachePadded::new(Mutex::new(shard(it))));
         Records {
             shards: shards.collect(),
@@ -174,6 +178,7 @@ pub(super) struct Shard {
     pub first_uses: Vec<u32>,
     /// Shared by all shards: some record has become due since the last tick.
     has_news: Arc<AtomicBool>,
+    bell: Arc<Bell>,
     /// Lookups to be sent again.
     pub deferred: Vec<(u32, LookupKind)>,
     /// Keys whose entries in the replica do not count, because the own table has decided about them.
@@ -198,6 +203,7 @@ impl Shard {
             due: Vec::new(),
             first_uses: Vec::new(),
             has_news,
+            bell: Arc::default(),
             deferred: Vec::new(),
             replaced: HashSet::new(),
             removed: HashSet::new(),
@@ -352,6 +358,7 @@ impl Shard {
         // Only the first worker in a tick writes to the shared cache line.
         if !self.has_news.load(Ordering::Relaxed) {
             self.has_news.store(true, Ordering::Relaxed);
+            self.bell.ring();
         }
         if let Some(record) = self.record_mut(slot)
             && !record.is_due
