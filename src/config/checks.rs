@@ -226,8 +226,9 @@ fn unreachable_sockets(entry: &Entry<'_>, config: &ProcessSettings) {
         return;
     }
     let sentence = format!(
-        "{other} cannot reach this node: {} on a loopback address; {}",
+        "{other} cannot reach this node: {} {} on a loopback address; {}",
         local.join(", "),
+        if local.len() == 1 { "is" } else { "are" },
         if local == ["raft_bind_addr"] {
             "set it to an address that the other nodes can reach, such as raft_bind_addr = \"0.0.0.0\""
         } else {

@@ -103,6 +103,13 @@ fn check_settings(path: &str, check: &HealthCheck) -> Vec<Setting> {
 
 fn peer_settings(path: &str, peer: &PeerSettings) -> Vec<Setting> {
     let mut settings = peer.settings(path);
+    for made_up in settings
+        .iter_mut()
+        .filter(|it| it.key.name() == "mac_address" && peer.mac_address.is_of_host())
+    {
+        made_up.value = None;
+        "none".clone_into(&mut made_up.shown);
+    }
     settings.extend(peer.ports.settings(&format!("{path}ports.")));
     settings
 }
@@ -294,7 +301,10 @@ impl Changes {
 
     fn group_model(&mut self, old: Option<&GroupSettings>, new: Option<&GroupSettings>) {
         if let Some((old, new)) = old.zip(new) {
-            self.group(&(new.service.prefix() + "discover"), old, new);
+            let path = new.service.prefix() + "discover";
+            self.group(&path, old, new);
+            self.changed
+                .retain(|it| it.key.strip_suffix(".name") != Some(&path));
         }
     }
 

@@ -107,7 +107,7 @@ impl GroupReader {
             None if source.name.is_some() && !config.servers.is_empty() => {
                 table.missing(
                     "portmap",
-                    "a line such as portmap = \"192.0.2.20\", or the table's name in servers",
+                    "a line such as portmap = \"192.0.2.20\", or the table's name in servers, letter for letter",
                 );
                 Portmap::default()
             }

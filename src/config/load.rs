@@ -175,7 +175,7 @@ fn parse<'t>(text: &'t str, report: &Report<'_>) -> Option<DeTable<'t>> {
         let at = start(error);
         let sentence = match report.line(line).trim_start().starts_with("```") {
             true => "the mark of a code block (```), not TOML; remove the line".to_owned(),
-            false => slips::missing_quotes(text, at)
+            false => slips::correction(text, at)
                 .unwrap_or_else(|| format!("not TOML: {}", error.message())),
         };
         report.error(at..at, "", Fault::Other(sentence));

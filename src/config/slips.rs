@@ -4,8 +4,8 @@ use toml::de::DeValue;
 
 use super::table::Entry;
 
-/// What to write instead, if a syntax error at this place is in an address, a range or a time without quotes.
-pub(super) fn missing_quotes(text: &str, at: usize) -> Option<String> {
+/// What to write instead, if a syntax error at this place is a usual one, such as an address without quotes.
+pub(super) fn correction(text: &str, at: usize) -> Option<String> {
     /// Longer words are no addresses, and may be secrets.
     const MAX_WORD_BYTES: usize = 80;
     let is_part = |it: char| it.is_ascii_alphanumeric() || ".:/-_%*".contains(it);
@@ -24,7 +24,28 @@ pub(super) fn missing_quotes(text: &str, at: usize) -> Option<String> {
         .split_once('-')
         .is_some_and(|(first, last)| first.parse::<u16>().and(last.parse::<u16>()).is_ok());
     let is_time = super::milliseconds(word).is_some() && word.ends_with(char::is_alphabetic);
-    let is_address = word.contains([':', '/']) || word.matches('.').count() > 1;
+    let (key, value) = text[start - line.len()..]
+        .lines()
+        .next()?
+        .split_once('=')
+        .unwrap_or_default();
+    let (key, value) = (key.trim(), value.split('#').next()?.trim());
+    match &*value.to_ascii_lowercase() {
+        "yes" | "on" => return Some(format!("{value} is not TOML: write true")),
+        "no" | "off" => return Some(format!("{value} is not TOML: write false")),
+        list if list.contains(',')
+            && list.split(',').all(|it| it.trim().parse::<u16>().is_ok())
+            && list.len() <= MAX_WORD_BYTES =>
+        {
+            return Some(format!("a list needs brackets: write [{value}]"));
+        }
+        _ => {}
+    }
+    let is_name_key = ["servers", "discover", "portmap", "host"].contains(&key);
+    let is_address = word.contains([':', '/'])
+        || word.matches('.').count() > 1
+        || word.starts_with(char::is_alphabetic) && is_name_key;
+
     let needs_quotes = if is_key {
         word.contains([':', '/'])
     } else {

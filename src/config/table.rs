@@ -329,7 +329,7 @@ impl<'a> Entry<'a> {
                 let time =
                     self.seconds_within(min_ms, max_ms, &format!("{} ({hint})", takes.expected()))?;
                 self.warn(format!(
-                    "this is {} minutes: {hint}, or \"{}s\" to keep it",
+                    "read as {} minutes: {hint}, or \"{}s\" to keep it",
                     time.as_secs() / 60,
                     time.as_secs()
                 ));

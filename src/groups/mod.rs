@@ -466,7 +466,7 @@ impl Group {
         }
         // The cluster's reason repeats those of its nodes, this one's among them.
         if reasons.is_empty() {
-            reasons.push(&*cluster_reason);
+            return crate::util::node_hosts::with_hosts(cluster_reason.to_string());
         }
         reasons.join("; ")
     }

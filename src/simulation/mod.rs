@@ -27,7 +27,7 @@ use std::ops::Range;
 
 use world::World;
 
-/// The seeds that each kind of world runs with by default. `.ci/run` has an optimised build, and runs 200.
+/// The seeds that each kind of world runs with by default. `.ci/run` has an optimised build, and runs 100.
 const SEEDS: u64 = 20;
 
 /// `STICK_SEED=n` runs only that one, `STICK_SEEDS=n` so many, `STICK_FIRST_SEED=n` begins there.

@@ -220,6 +220,7 @@ fn no_node_waits_for_the_claims_of_one_that_is_dead_or_cannot_follow_the_log() {
         let mut world = World::new(0, 3, 0, CALM);
         world.run(1_000);
         world.hosts[2].slow_until = u64::MAX;
+        world.change_version(world.version); // an entry to fall behind by
         while world.hosts[0].replica.roles().claiming.is_empty() {
             assert!(world.now < 1_020_000, "it never announces claims");
             world.step();

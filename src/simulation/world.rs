@@ -266,7 +266,12 @@ impl World {
         if self.log.is_empty() {
             self.change_version(self.version);
         }
-        if self.ready_leader().is_some() {
+        let is_whole = (0..self.hosts.len()).all(|it| self.is_connected(it));
+        if self.ready_leader().is_some_and(|it| {
+            self.hosts[it].state.needs_time()
+                || !is_whole
+                || self.log.last().is_some_and(|it| it.time == 0)
+        }) {
             self.log_time += STEP_MS;
             if self.now >= self.last_entry_at + TIME_ENTRY_MS {
                 self.append(Content::Time);

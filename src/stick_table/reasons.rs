@@ -19,7 +19,7 @@ pub(crate) fn why_no_group(
 ) -> String {
     let mut of_service = groups.of_service(key.ip.service());
     if of_service.clone().next().is_none() {
-        "the service has no server (discover)".to_owned()
+        "the service has no server, since the name in discover has no address".to_owned()
     } else if !groups.has_preferences()
         || !of_service.any(|it| it.status() == Status::Up && it.serves(port))
     {
@@ -30,7 +30,7 @@ pub(crate) fn why_no_group(
     } else if rule.message.is_some() && key.parts().message.is_none() {
         format!("its key ({rule}) is missing, and the groups that are Up take only listed clients")
     } else {
-        "the groups that are Up are reserved for other clients (clients)".to_owned()
+        "the groups that are Up are reserved for other clients".to_owned()
     }
 }
 
@@ -57,7 +57,7 @@ pub(crate) fn exclusions<'g>(
         }
         _ if !group.serves(port) => group.why_unserved(port),
         _ if !fitting.contains(&group.id) => {
-            "is passed over, since another group lists the client more closely".to_owned()
+            "is passed over, since another group is reserved for this client".to_owned()
         }
         _ if Some(group.health.first_check()) != trusted => {
             "has not passed a health check yet".to_owned()

@@ -4,13 +4,15 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use super::names::{keep_only, try_names};
 use super::reload::describe_change;
 use super::{Supervisor, check_plan};
-use crate::config::{self, ProcessSettings};
+use crate::config::{self, Balance, ProcessSettings, ServiceSettings};
 use crate::control::Reply;
 use crate::control::order::Draft;
 use crate::groups::saved_groups::GroupUpdate;
-use crate::groups::{Group, GroupRegistry, SharedStatus, StickId, override_reason};
+use crate::groups::{Group, GroupRegistry, SharedStatus, Status, StickId, override_reason};
+use crate::net::address::Port;
 use crate::proxy::generation::Generation;
 use crate::stick_table::listing::EntryView;
 use crate::stick_table::{Cursor, PageLimits, is_outranked};
@@ -53,6 +55,7 @@ impl Supervisor {
         };
         let old = self.proxy.in_force();
         let diff = config::changes(&old.config, &file.config);
+        let unresolved = try_names(&self.names, &old.config, &file.config);
         let (groups, process) = self.groups_and_process();
         let (config, update) = groups.preview(&process, &file.config);
         let mut reasons = self.reasons_against(&diff, &config);
@@ -69,8 +72,16 @@ impl Supervisor {
             );
         }
         let new = self.trial_generation(&old, config, &update);
+        keep_only(&self.names, &old.config);
         let clients = self.count_clients(&old, &new);
         let mut warnings = clients.warnings();
+        warnings.extend(unresolved.iter().map(|it| format!("{it} does not resolve")));
+        warnings.extend(
+            old.config
+                .services
+                .iter()
+                .filter_map(|it| changing_hash(it, &old, &new)),
+        );
         warnings.extend(old.config.renamed_services(&new.config));
         warnings.extend_from_slice(update.warnings());
         warnings.extend(old.groups.iter().filter_map(ending_order));
@@ -117,15 +128,7 @@ impl Supervisor {
                 SharedStatus::new(it.health.status(), "")
             }))
         };
-        // No new name is looked up. It counts as resolved, to an address of no server (RFC 5737).
-        let known = super::host_names(&old.config);
-        let lookup = |host: &str| {
-            if known.contains(host) {
-                super::addresses_of(&self.names, host)
-            } else {
-                vec![[192, 0, 2, 0].into()]
-            }
-        };
+        let lookup = |host: &str| super::addresses_of(&self.names, host);
         Generation::new(old.number + 1, config, &registry, &health, &lookup)
     }
 
@@ -162,7 +165,7 @@ impl Supervisor {
 
 /// What happens to all clients of a group.
 fn fate_of_group(group: &Group, new: &Generation) -> Option<Fate> {
-    let (before, title) = (&group.settings.service, group.title());
+    let before = &group.settings.service;
     let service = before.title();
     let Some(after) = new.config.service(before.id).filter(|it| it.has_ports()) else {
         return Some(match new.config.moved_port(before) {
@@ -176,14 +179,60 @@ fn fate_of_group(group: &Group, new: &Generation) -> Option<Fate> {
             ),
         });
     };
+    if !is_still_reached(before, after) {
+        return Some((
+            Effect::IsRefused,
+            format!("{service} no longer listens where it did"),
+        ));
+    }
+    let fate = fate_in_service(group, after, new)?;
+    let mut others = new.groups.of_service(before.id);
+    Some(
+        if others.any(|it| it.status() == Status::Up && serves_any(it)) {
+            fate
+        } else {
+            (
+                Effect::IsRefused,
+                format!("no group of {service} would take them"),
+            )
+        },
+    )
+}
+
+fn is_still_reached(before: &ServiceSettings, after: &ServiceSettings) -> bool {
+    let covers_any = |one: &ServiceSettings, other: &ServiceSettings| {
+        other.bind_addrs.iter().any(|&ip| one.covers(ip))
+    };
+    (covers_any(before, after) || covers_any(after, before))
+        && Port::of_service(before).any(|it| after.has_port(it.protocol(), it.number()))
+}
+
+fn serves_any(group: &Group) -> bool {
+    group.targets.firsts().any(|(port, _)| group.serves(port))
+}
+
+/// Clients without sticks cannot be counted, but the hash keeps them on a server too.
+fn changing_hash(service: &ServiceSettings, old: &Generation, new: &Generation) -> Option<String> {
+    let shares = |generation: &Generation| {
+        let up = generation
+            .groups
+            .of_service(service.id)
+            .filter(|it| it.status() == Status::Up);
+        Vec::from_iter(up.map(|it| (it.id, it.share())))
+    };
+    (!service.sticky && service.balance == Balance::Hash && shares(old) != shares(new)).then(|| {
+        format!("the hash would give some clients of {} another server; they have no sticks, and are not counted", service.title())
+    })
+}
+
+/// [`fate_of_group`] if the service stays, and has another group.
+fn fate_in_service(group: &Group, after: &ServiceSettings, new: &Generation) -> Option<Fate> {
+    let (before, title, service) = (&group.settings.service, group.title(), after.title());
     if after.key != before.key || (before.sticky && !after.sticky) {
         return Some((
             Effect::MayMove,
             format!("key or sticky changes in {service}"),
         ));
-    }
-    if group.settings.discovered_ip().is_some() && after.discover != before.discover {
-        return Some((Effect::MayMove, format!("discover changes in {service}")));
     }
     let Some(successor) = new.groups.of_stick(group.stick_id) else {
         let mut others = new.groups.of_service(before.id);
@@ -199,6 +248,12 @@ fn fate_of_group(group: &Group, new: &Generation) -> Option<Fate> {
     };
     if !successor.status().is_usable() {
         return Some((Effect::Moves, format!("{title} becomes Disabled")));
+    }
+    if serves_any(group) && !serves_any(successor) {
+        return Some((
+            Effect::IsRefused,
+            format!("{title} gets a target without an address"),
+        ));
     }
     has_other_server(group, successor)
         .then(|| (Effect::Moves, format!("{title} gets another target")))

@@ -47,22 +47,50 @@ pub(super) fn uses(config: &ProcessSettings) -> BTreeMap<String, Use> {
 /// Starts to look up every host name in a configuration, and waits a moment for the first addresses.
 pub(super) fn look_up_names(names: &Resolver, config: &ProcessSettings) {
     let uses = uses(config);
-    names.set_uses(uses.clone());
-    if uses.is_empty() {
-        return;
-    }
-    for host in uses.keys() {
-        if let Err(error) = names.get(host) {
-            log::error!("cannot look up {host}: {error}");
-        }
-    }
-    for host in names.resolve_first(FIRST_LOOKUP_TIMEOUT) {
+    for host in look_up(names, &uses) {
         if uses.get(&host) == Some(&Use::Changing) {
             log::warn!("{host} is not resolved; it is looked up again every few seconds");
         } else {
             log::warn!("{host} is not resolved; targets with this name are not used until it is");
         }
     }
+}
+
+/// The same for a dry run, which leaves `discover` of the running configuration alone. Returns the names without an
+/// address. [`keep_only`] ends the look-ups.
+pub(super) fn try_names(
+    names: &Resolver,
+    running: &ProcessSettings,
+    new: &ProcessSettings,
+) -> Vec<String> {
+    let mut both = uses(new);
+    both.extend(
+        uses(running)
+            .into_iter()
+            .filter(|(_, it)| *it == Use::Changing),
+    );
+    let (mut unresolved, wanted) = (look_up(names, &both), host_names(new));
+    unresolved.retain(|it| wanted.contains(it));
+    unresolved
+}
+
+/// Ends the look-ups for a file that was not applied.
+pub(super) fn keep_only(names: &Resolver, running: &ProcessSettings) {
+    names.retain(&host_names(running));
+    names.set_uses(uses(running));
+}
+
+fn look_up(names: &Resolver, uses: &BTreeMap<String, Use>) -> Vec<String> {
+    names.set_uses(uses.clone());
+    if uses.is_empty() {
+        return Vec::new();
+    }
+    for host in uses.keys() {
+        if let Err(error) = names.get(host) {
+            log::error!("cannot look up {host}: {error}");
+        }
+    }
+    names.resolve_first(FIRST_LOOKUP_TIMEOUT)
 }
 
 pub(super) fn addresses_of(names: &Resolver, host: &str) -> Vec<IpAddr> {

@@ -1,7 +1,7 @@
 //! A reload applies the changed configuration as a whole, or changes nothing and reports why.
 
 use super::Supervisor;
-use super::names::{host_names, look_up_names, uses};
+use super::names::{host_names, keep_only, look_up_names};
 use super::orders::{describe_after_reload, present_orders};
 use crate::config::{self, Change, Changes, Checked, FileStamp, ProcessSettings};
 use crate::control::Reply;
@@ -61,10 +61,7 @@ impl Supervisor {
                 reply.done(summary, lines);
             }
             Err(reasons) => {
-                // Ends look-ups of names that only the refused file has.
-                let config = &self.proxy.in_force().config;
-                self.names.retain(&host_names(config));
-                self.names.set_uses(uses(config));
+                keep_only(&self.names, &self.proxy.in_force().config);
                 let summary = "reload refused; the running configuration stays as it is";
                 log::error!("{summary}");
                 for reason in &reasons {

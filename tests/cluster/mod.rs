@@ -20,6 +20,7 @@ mod full_table;
 pub mod guides;
 mod harness;
 mod health_votes;
+mod idle;
 mod keepalived;
 mod key_types;
 mod many_entries;

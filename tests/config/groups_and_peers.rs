@@ -329,7 +329,7 @@ fn a_cluster_with_other_hosts_needs_reachable_sockets() {
         )),
         [
             "peers: 192.0.2.9 cannot reach this node: raft_stick_table_logs_bind_socket, \
-          raft_healthchecks_proposals_bind_socket, raft_stick_table_proposals_bind_socket on a \
+          raft_healthchecks_proposals_bind_socket, raft_stick_table_proposals_bind_socket are on a \
           loopback address; use an address that the other nodes can reach"
         ]
     );

@@ -24,6 +24,9 @@ fn a_slip_is_told_what_to_write() {
         ("udp_ports = [53, 6000-6099]", r#"write "6000-6099""#),
         ("udp_ports = 30000-30099", r#"write "30000-30099""#),
         ("deny = [2001:db8::/32]", r#"write "2001:db8::/32""#),
+        ("servers = [node1]", r#"write "node1""#),
+        ("sticky = no", "write false"),
+        ("udp_ports = 80,443", "write [80,443]"),
         ("idle_timeout = 5m", r#"write "5m""#),
         ("[groups.0.portmap]\nudp/53 = 'a:53'", r#"write "udp/53""#),
         (

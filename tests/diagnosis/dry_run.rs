@@ -152,3 +152,39 @@ fn the_health_warns_while_the_file_differs_from_what_runs() {
     scene.command("reload");
     assert_eq!(scene.warnings(), "[]");
 }
+
+#[test]
+fn an_outage_is_not_reported_as_a_move() {
+    let scene = Scene::start(FILE);
+    let first = servers(&scene);
+    for text in [
+        FILE.replace("5280", "5281"),
+        format!("{FILE}disabled = true"),
+        format!("{FILE}drain = true").replace("'$a', '$b', '$c'", "'192.0.2.1'"),
+    ] {
+        preview(&scene, &text, 0, &["0 of 6", "and 6 would be refused"]);
+    }
+    assert_eq!(servers(&scene), first);
+}
+
+#[test]
+fn it_warns_about_a_hash_without_sticks_and_names_swapped_groups() {
+    let hashed = format!("{FILE}sticky = false\nbalance = 'hash'");
+    preview(
+        &Scene::start(&hashed),
+        &hashed.replace(", '$c'", ""),
+        0,
+        &["the hash would give some clients"],
+    );
+    let named = |one, other| {
+        format!(
+            "expiration = 300\nports = 5280\ngroups.{one}.portmap = '$a'\ngroups.{other}.portmap = '$b'"
+        )
+    };
+    preview(
+        &Scene::start(&named("a", "b")),
+        &named("b", "a"),
+        0,
+        &["groups.a has the targets that groups.b had"],
+    );
+}

@@ -367,3 +367,20 @@ fn the_log_filter_changes_while_the_process_runs() {
     scene.ask(1, 5280); // waits for its line
     assert!(!scene.proxy.log.text().contains("configuration read again"));
 }
+
+#[test]
+fn a_family_without_a_listener_and_a_table_of_connected_clients_are_named() {
+    let scene = start(&[A, "stick_table_max_entries = 1"]);
+    let text = explains_key(
+        &scene,
+        "[::1]",
+        &["would be refused", "bind_addr has no IPv6 address"],
+    );
+    assert!(!text.contains("firewall"), "{text}");
+    let _open = scene.open(1, 5280, b"");
+    explains(
+        &scene,
+        2,
+        &["may fail", "no client with a connection gives way"],
+    );
+}

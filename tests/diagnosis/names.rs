@@ -92,6 +92,24 @@ fn the_query_of_a_check_is_shown_nowhere() {
 }
 
 #[test]
+fn the_query_is_masked_in_an_answer_that_repeats_it() {
+    let scene = Scene::start(
+        "expiration = 9\nports = 5280\nservers = '$a'\n\
+        healthchecks = [{ http_target = '/up?a=1&token=sesame', http_expect = 'ready', port = 5289, interval = 0.1, fall = 1 }]",
+    );
+    let _server = crate::support::Backend::start("web", scene.block.backend(0), &[5289], |it| {
+        let answer = b"HTTP/1.1 200 OK\r\nContent-Length: 27\r\n\r\nno /up?a=1&amp;token=sesame";
+        // The check may leave at any time.
+        let _ = std::io::Write::write_all(&mut &*it.stream, answer);
+        crate::support::client::drain(&it.stream);
+    });
+    let shown = || http::get(scene.proxy.statistics(), "/api/v1/healthchecks").text();
+    eventually("the answer is quoted", || {
+        shown().contains("no /up?***&amp;************")
+    });
+}
+
+#[test]
 fn check_warns_about_a_secret_that_everybody_can_read() {
     let mut scene = Scene::start(FILE);
     let path = scene.proxy.state().path("secret");

@@ -207,3 +207,49 @@ fn answers_that_fail_or_are_not_whole_remove_nobody() {
         assert_eq!(scene.ask(0, 5280), "a");
     });
 }
+
+#[test]
+#[ignore = "takes long, needs root"]
+fn many_servers_on_a_wide_range_cost_little() {
+    on_a_host(|names| {
+        let servers = |count| (1..=count).map(|it| Ipv4Addr::new(127, 9, 0, it));
+        list(&names, servers(150));
+        let scene = Scene::start(
+            "expiration = 9\nworkers = 1\nudp_ports = [5060, '10000-14999']\ndiscover = 'app.test'",
+        );
+        list(&names, servers(151));
+        eventually("it is found", || {
+            scene.command("status --all").contains("127.9.0.151")
+        });
+        // One target for each port would be 750,000.
+        let bytes = scene.proxy.resident_bytes();
+        assert!(bytes < 120 << 20, "{bytes} bytes");
+    });
+}
+
+#[test]
+#[ignore = "needs root"]
+fn a_dry_run_looks_up_new_names() {
+    on_a_host(|names| {
+        let file = |line: &str| format!("expiration = 300\nports = 5280\n{line}");
+        let mut scene = Scene::start(&file("servers = '$a'"));
+        list(&names, [scene.block.backend(0)]);
+        scene.ask(0, 5280);
+        for (line, is_refused) in [
+            ("discover = 'app.test'", false),
+            ("discover = 'typo.test'", true),
+            ("servers = 'typo.test'", true),
+        ] {
+            scene
+                .proxy
+                .write_config(&super::settings(&scene.block, &file(line)).text());
+            let said = scene.command("reload --dry-run");
+            assert!(said.contains("; 0 of 1 client"), "{said}");
+            assert_eq!(
+                ["1 would be refused", "typo.test does not resolve"].map(|it| said.contains(it)),
+                [is_refused; 2],
+                "{said}"
+            );
+        }
+    });
+}

@@ -139,3 +139,21 @@ fn parse_address(text: &str) -> Option<SocketAddr> {
     };
     Some(SocketAddr::new(ip, port))
 }
+
+/// How often the threads with this name have gone to sleep.
+pub fn wake_ups(pid: u32, name: &str) -> u64 {
+    let count = |(thread, _)| {
+        let status = fs::read_to_string(format!("/proc/{pid}/task/{thread}/status")).ok()?;
+        status.lines().find_map(|it| {
+            it.strip_prefix("voluntary_ctxt_switches:")?
+                .trim()
+                .parse::<u64>()
+                .ok()
+        })
+    };
+    threads(pid)
+        .into_iter()
+        .filter(|(_, it)| it == name)
+        .filter_map(count)
+        .sum()
+}

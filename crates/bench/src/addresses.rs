@@ -122,6 +122,15 @@ impl Addresses {
             .flat_map(move |host| (first..=last).map(move |port| SocketAddrV4::new(host, port)))
     }
 
+    /// So many servers, apart from those of the groups. Each has one port.
+    pub fn many_servers(&self, count: u32) -> impl Iterator<Item = SocketAddrV4> + use<> {
+        let (first, port) = (
+            u32::from_be_bytes([127, self.network, 100, 0]),
+            self.first_port,
+        );
+        (first..first + count).map(move |ip| SocketAddrV4::new(ip.into(), port))
+    }
+
     /// One client address, spread by `nth`.
     pub fn client(&self, nth: u64) -> Ipv4Addr {
         let nth = u16::try_from(nth % u64::from(CLIENTS)).expect("below CLIENTS");

@@ -146,6 +146,12 @@ pub enum PartName {
     Leader,
     /// Idle connections.
     Held,
+    /// New clients with 10 and with 4,000 servers, beside HAProxy.
+    Servers,
+    /// A discovered address changes beside a large service.
+    Discover,
+    /// Nodes with an empty table.
+    Idle,
 }
 
 /// Options of `cluster-node`: those of the example `node` of tcpffee-raft.

@@ -56,9 +56,23 @@ pub fn haproxy(addresses: &Addresses, workers: u16) -> String {
 
 /// [`haproxy`] with another stick table, and with more sections.
 pub fn haproxy_with(addresses: &Addresses, workers: u16, table: &str, more: &str) -> String {
+    let mut text = haproxy_without_servers(addresses, workers, table, more);
+    for (id, host) in addresses.groups().enumerate() {
+        writeln!(text, "    server group{id} {host}").expect("a string takes all");
+    }
+    text
+}
+
+/// [`haproxy_with`] up to the lines of the servers.
+pub fn haproxy_without_servers(
+    addresses: &Addresses,
+    workers: u16,
+    table: &str,
+    more: &str,
+) -> String {
     let (first, last) = addresses.ports();
     let proxy = addresses.proxy();
-    let mut text = format!(
+    format!(
         "global\n\
          \x20   nbthread {workers}\n\
          \x20   maxconn {MAX_CONNECTIONS}\n\
@@ -77,11 +91,7 @@ pub fn haproxy_with(addresses: &Addresses, workers: u16, table: &str, more: &str
          \x20   balance leastconn\n\
          \x20   stick-table type ip {table}\n\
          \x20   stick on src\n",
-    );
-    for (id, host) in addresses.groups().enumerate() {
-        writeln!(text, "    server group{id} {host}").expect("a string takes all");
-    }
-    text
+    )
 }
 
 /// nginx with a consistent hash of the client address, and one upstream per port.

@@ -175,6 +175,7 @@ struct Totals {
     connections: u64,
     max_connections: u64,
     accepted: u64,
+    ended: std::collections::BTreeMap<String, u64>,
     bytes_in: u64,
     bytes_out: u64,
     udp: Udp,
@@ -312,11 +313,21 @@ impl Node {
             rate.map_or(String::new(), |rate| format!(" ({}/s)", show(rate)))
         };
         let accepted = rate(|totals| totals.accepted, |rate| format!("{rate:.1}"));
+        let refusals = crate::proxy::End::ALL
+            .into_iter()
+            .filter(|it| it.is_refusal());
+        let refused = match refusals
+            .filter_map(|it| totals.ended.get(it.as_str()))
+            .sum::<u64>()
+        {
+            0 => String::new(),
+            count => format!(", {count} refused"),
+        };
         let in_rate = rate(|totals| totals.bytes_in, bytes);
         let out_rate = rate(|totals| totals.bytes_out, bytes);
         [
             format!(
-                "connections  {} of {}, {} accepted{accepted}",
+                "connections  {} of {}, {} accepted{accepted}{refused}",
                 totals.connections, totals.max_connections, totals.accepted,
             ),
             format!(

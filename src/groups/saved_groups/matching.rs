@@ -174,7 +174,7 @@ fn warn_swapped(known: &[(&SavedGroup, &SavedGroup)]) -> Vec<String> {
     let mut names = HashMap::new();
     for (old, new) in kept() {
         if old.targets != new.targets {
-            targets.insert(&old.targets, old.number);
+            targets.insert(&old.targets, table(old));
         }
         if old.name != new.name && old.name.is_some() {
             names.insert(&old.name, old.number);
@@ -185,10 +185,10 @@ fn warn_swapped(known: &[(&SavedGroup, &SavedGroup)]) -> Vec<String> {
             && let Some(other) = targets.get(&new.targets)
         {
             return Some(format!(
-                "{} has the targets that groups.{other} had before: clients belong to the number, so those \
-                 of groups.{} are sent there now",
-                title(new),
-                new.number
+                "{} has the targets that {other} had before: clients belong to the {}, so those \
+                 of {} are sent there now",
+title(new), if new.name_as_id().is_some() { "name" } else { "number" },
+table(new)
             ));
         }
         let other = names.get(&new.name).filter(|_| old.name != new.name)?;
@@ -205,7 +205,23 @@ fn warn_swapped(known: &[(&SavedGroup, &SavedGroup)]) -> Vec<String> {
 /// `groups.1 (birch)`, or with its first target where it has no name.
 fn title(group: &SavedGroup) -> String {
     match group.name.as_ref().or(group.targets.first()) {
-        Some(name) => format!("groups.{} ({name})", group.number),
-        None => format!("groups.{}", group.number),
+        Some(name) if group.name_as_id().is_none() => format!("{} ({name})", table(group)),
+        _ => table(group),
+    }
+}
+
+fn table(group: &SavedGroup) -> String {
+    format!(
+        "groups.{}",
+        group.name_as_id().unwrap_or(&group.number.to_string())
+    )
+}
+
+impl SavedGroup {
+    /// Its name, if its number is only a hash of that.
+    fn name_as_id(&self) -> Option<&String> {
+        self.name
+            .as_ref()
+            .filter(|_| GroupId(self.number).may_be_derived())
     }
 }

@@ -125,9 +125,23 @@ impl HttpProbe {
             None => Outcome::Passed,
             Some(pattern) => Outcome::Failed(Failure::Answer(format!(
                 "the body lacks {pattern}{part}: received {}",
-                quoted_bytes(body)
+                quoted_bytes(&self.without_query(body))
             ))),
         }
+    }
+
+    /// Error pages repeat the request, whose query may have a token. They often escape the `&` between its parts.
+    fn without_query(&self, body: &[u8]) -> Vec<u8> {
+        let query = self.check.target.split_once('?').unwrap_or_default().1;
+        let mut shown = body.to_vec();
+        for part in query.split('&').filter(|it| !it.is_empty()) {
+            let places = body
+                .windows(part.len())
+                .enumerate()
+                .filter(|(_, it)| *it == part.as_bytes());
+            places.for_each(|(at, _)| shown[at..at + part.len()].fill(b'*'));
+        }
+        shown
     }
 
     /// Sends the request. Returns the status of the response, and as much of its body as has come.

@@ -12,17 +12,17 @@ use crate::proxy::generation::Generation;
 use crate::stick_table::{ClientIp, KeyRef, candidates_for, is_outranked};
 use crate::util::clock::Millis;
 
-const PORT: Port = Port::Tcp(21);
+pub(super) const PORT: Port = Port::Tcp(21);
 const CHECKED: &str = "healthchecks = [{}]";
 
 /// Groups 0, 1, … with these keys. Times are in seconds.
-struct File(Generation);
+pub(super) struct File(pub Generation);
 
 impl File {
-    fn new(service: &str, groups: &[&str]) -> File {
+    pub fn new(service: &str, groups: &[&str]) -> File {
         let mut text = format!("ports = [21, '100-199']\nexpiration = 9\n{service}\n");
         for (id, keys) in groups.iter().enumerate() {
-            text += &format!("[groups.{id}]\nportmap = '192.0.2.1{id}'\n{keys}\n");
+            text += &format!("[groups.{id}]\nportmap = '10.0.{id}.1'\n{keys}\n");
         }
         let (registry, up) = (GroupRegistry::new(1), |_| Arc::new(SharedStatus::up()));
         File(Generation::new(1, valid(&text), &registry, &up, &|_| {
@@ -30,11 +30,11 @@ impl File {
         }))
     }
 
-    fn group(&self, id: u32) -> &Group {
+    pub fn group(&self, id: u32) -> &Group {
         self.0.groups.get(GroupId(id)).unwrap()
     }
 
-    fn fail(&self, id: u32, port: Port, error: Errno, second: u64) {
+    pub fn fail(&self, id: u32, port: Port, error: Errno, second: u64) {
         self.group(id)
             .note_failure(port, error, at(second), at(second));
     }
@@ -54,11 +54,11 @@ impl File {
     }
 }
 
-fn at(second: u64) -> Millis {
+pub(super) fn at(second: u64) -> Millis {
     Millis(1_000 * second)
 }
 
-fn client<'k>(address: &str, name: Option<&'k str>) -> KeyRef<'k> {
+pub(super) fn client<'k>(address: &str, name: Option<&'k str>) -> KeyRef<'k> {
     KeyRef {
         ip: ClientIp::new(address.parse::<IpAddr>().unwrap(), 128),
         slice: name.map(str::as_bytes),

@@ -6,6 +6,7 @@ mod balance;
 mod bounds;
 mod candidates;
 mod life;
+mod many_groups;
 mod model;
 mod threads;
 mod unanswered;

@@ -2,9 +2,11 @@
 
 use std::fmt::Write as _;
 
+use crate::addresses::Addresses;
 use crate::config;
 
 use super::node_addresses::{NODES, NodeAddresses};
+use super::proxies::ProxyKind;
 
 /// tcpffee as a node of a cluster.
 pub fn tcpffee(node_addresses: &NodeAddresses, node: usize, stick_seconds: u32) -> String {
@@ -62,4 +64,29 @@ pub fn peer_name(node: usize) -> String {
 /// The MAC address of a tcpffee node, for `TCPFFEE_MAC_ADDRESS`.
 pub fn mac(node: usize) -> String {
     format!("02:00:00:00:00:{:02x}", node + 1)
+}
+
+/// A standalone tcpffee with one worker, and these lines.
+pub fn tcpffee_alone(addresses: &Addresses, lines: &str) -> String {
+    let (proxy, port) = (addresses.proxy(), addresses.statistics_port());
+    format!(
+        "bind_addr = '{proxy}'\nstats_bind_socket = '{proxy}:{port}'\nexpiration = '1h'\nworkers = 1\n{lines}"
+    )
+}
+
+/// One balancer that sends all its ports to so many servers.
+pub fn with_servers(kind: ProxyKind, addresses: &Addresses, count: u32) -> String {
+    let servers = addresses.many_servers(count).enumerate();
+    if kind == ProxyKind::Haproxy {
+        let lines = servers.map(|(id, it)| format!("    server s{id} {it}\n"));
+        return config::haproxy_without_servers(addresses, 1, "size 1m expire 1h", "")
+            + &String::from_iter(lines);
+    }
+    let (first, last) = addresses.ports();
+    let lines =
+        servers.map(|(id, it)| format!("groups.{id}.portmap = {{ '{first}-{last}' = '{it}' }}\n"));
+    tcpffee_alone(
+        addresses,
+        &format!("ports = '{first}-{last}'\n{}", String::from_iter(lines)),
+    )
 }

@@ -6,11 +6,14 @@ mod api; // what a node reports about its Raft group
 mod burst; // part: clients at two nodes, while nodes are killed
 mod clients; // clients that read which server they got
 mod configuration; // of the nodes
+mod discovery; // part: an address changes beside a large service
 mod held_connections; // part: idle connections
 mod huge_table; // part: ten million entries
+mod idle; // part: nodes without clients
 mod known_keys; // part: CPU time per connection
 mod leader; // part: the leader is killed
 mod many_keys; // part: what a large table costs
+mod many_servers; // part: new clients with thousands of servers
 mod new_keys; // part: new keys through connections
 pub mod node; // `cluster-node`: a node without a proxy
 mod node_addresses; // addresses and ports of the nodes
@@ -64,11 +67,14 @@ impl Setup<'_> {
 type Part = fn(&mut Setup<'_>) -> anyhow::Result<()>;
 
 /// In this order. The last one pins this process to a core.
-const PARTS: [(PartName, Part); 8] = [
+const PARTS: [(PartName, Part); 11] = [
     (PartName::Burst, burst::measure),
     (PartName::Agreed, proposals::measure),
     (PartName::New, new_keys::measure),
     (PartName::Many, many_keys::measure),
+    (PartName::Servers, many_servers::measure),
+    (PartName::Discover, discovery::measure),
+    (PartName::Idle, idle::measure),
     (PartName::Huge, huge_table::measure),
     (PartName::Leader, leader::measure),
     (PartName::Held, held_connections::measure),

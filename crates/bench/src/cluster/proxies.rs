@@ -87,9 +87,6 @@ impl Proxies {
 
     /// Starts a node, without waiting for it.
     pub fn spawn(&mut self, node: usize) -> anyhow::Result<()> {
-        let dir = self.directory.path().join(node.to_string());
-        fs::create_dir_all(&dir).with_context(|| format!("create {}", dir.display()))?;
-        let config = dir.join("config");
         let (node_addresses, seconds) = (&self.node_addresses, self.stick_seconds);
         let text = match self.kind {
             ProxyKind::Tcpffee => configuration::tcpffee(node_addresses, node, seconds),
@@ -98,13 +95,37 @@ impl Proxies {
             }
             ProxyKind::Haproxy => configuration::haproxy(node_addresses, node, seconds),
         };
+        self.spawn_with(node, &text, None)
+    }
+
+    /// The same with another configuration. With `hosts`, the node sees that file as `/etc/hosts`.
+    pub fn spawn_with(
+        &mut self,
+        node: usize,
+        text: &str,
+        hosts: Option<&Path>,
+    ) -> anyhow::Result<()> {
+        let dir = self.directory.path().join(node.to_string());
+        fs::create_dir_all(&dir).with_context(|| format!("create {}", dir.display()))?;
+        let config = dir.join("config");
         fs::write(&config, text).with_context(|| format!("write {}", config.display()))?;
         let log = File::options()
             .create(true)
             .append(true)
             .open(self.log_path(node));
         let log = log.context("open a node's log")?;
-        let mut command = Command::new(&self.program);
+        let mut command = Command::new(hosts.map_or(&*self.program, |_| Path::new("unshare")));
+        if let Some(hosts) = hosts {
+            command
+                .args([
+                    "--map-root-user",
+                    "--mount",
+                    "sh",
+                    "-c",
+                    r#"mount --bind "$0" /etc/hosts && exec "$@""#,
+                ])
+                .args([hosts, &self.program]);
+        }
         match self.kind {
             ProxyKind::Tcpffee | ProxyKind::StandaloneTcpffee => {
                 balancer::run_in(&mut command, &dir, &config);
@@ -191,7 +212,7 @@ impl Proxies {
     }
 
     /// The end of the nodes' logs.
-    fn logs(&self) -> String {
+    pub fn logs(&self) -> String {
         const SHOWN_BYTES: usize = 4_000;
         let log = |node| {
             let text = fs::read(self.log_path(node)).unwrap_or_default();

@@ -1,7 +1,7 @@
 //! Servers that send one byte to every client: the number of their group.
 
 use std::mem::MaybeUninit;
-use std::net::TcpListener;
+use std::net::{SocketAddrV4, TcpListener};
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -34,11 +34,14 @@ pub struct Servers {
 impl Servers {
     /// Starts a server for every target.
     pub fn start(addresses: &Addresses) -> anyhow::Result<Servers> {
+        Servers::at(addresses.backends())
+    }
+
+    /// Starts a server at each of these addresses.
+    pub fn at(targets: impl Iterator<Item = SocketAddrV4>) -> anyhow::Result<Servers> {
         let epoll = epoll::create(epoll::CreateFlags::CLOEXEC).context("create an epoll")?;
-        let listeners: Vec<TcpListener> = addresses
-            .backends()
-            .map(addresses::listener)
-            .collect::<Result<_, _>>()?;
+        let listeners: Vec<TcpListener> =
+            targets.map(addresses::listener).collect::<Result<_, _>>()?;
         for (index, listener) in listeners.iter().enumerate() {
             let token = EventData::new_u64(index as u64);
             epoll::add(&epoll, listener, token, EventFlags::IN).context("watch a listener")?;

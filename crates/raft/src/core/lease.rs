@@ -303,13 +303,15 @@ impl Core {
         self.needs_time = needs_time;
     }
 
-    /// Time also passes while a member is away: when it returns, it sees by that that the others went on.
+    /// Time also passes while a member is away: when it returns, that shows it that the others went on.
+    /// And time does not stop at zero, which state machines may use for "never".
     pub(super) fn keeps_time(&self) -> bool {
         let RoleState::Leader(leader) = &self.state else {
             return false;
         };
         let mut others = leader.progress.values();
         self.needs_time
+            || self.log.last_time() == LogTime(0)
             || others.any(|it| !it.heard_within(self.settings.election_min_ms, self.now))
     }
 

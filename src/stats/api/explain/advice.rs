@@ -58,7 +58,7 @@ pub(super) fn about(end: End) -> Option<&'static str> {
             "the log names what this host lacks: descriptors, memory, or an address of bind_source"
         }
         NoGroup => {
-            "start or enable a group that takes this client; if groups are reserved, compare its key with clients"
+            "one group must be able to take this client; `tcpffee status` shows what keeps each out"
         }
         NoTarget => {
             "give the group a target for this port, or move the client with `tcpffee sticks move`"

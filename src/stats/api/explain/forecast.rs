@@ -1,11 +1,10 @@
 //! What a new connection of a client would meet now. It asks the rules that sessions ask, in the same order.
 
-use std::borrow::Cow;
 use std::net::IpAddr;
 
 use super::question::Question;
 use super::{Outcome, advice};
-use crate::config::{Balance, ClientKey, StickTableFull};
+use crate::config::{Balance, StickTableFull};
 use crate::groups::{Group, MAX_QUEUED, Status};
 use crate::net::address::Port;
 use crate::proxy::End;
@@ -15,23 +14,15 @@ use crate::stats::api::Sources;
 use crate::stick_table::listing::EntryView;
 use crate::stick_table::route::StickTable;
 use crate::stick_table::{
-    AddressFilter, ClientIp, Cursor, Key, KeyParts, KeyRef, PageLimits, awaits_first_checks,
-    can_displace, exclusions, is_refused_strictly, leaves_group, possible_groups, why_no_group,
+    AddressFilter, Key, KeyRef, awaits_first_checks, can_displace, candidates_for, exclusions,
+    is_refused_strictly, leaves_group, possible_groups, why_no_group,
 };
 use crate::util::{counted, listed, shell_word};
 
-/// The most keys of one client that are explained.
-const MAX_KEYS: usize = 5;
 /// The most groups that are named in one list.
 const MAX_GROUPS: usize = 5;
 /// The most ports with a forecast of their own.
 const MAX_PORTS: usize = 32;
-/// The search for a message at any address ends here.
-const SEARCH: PageLimits = PageLimits {
-    limit: MAX_KEYS,
-    slice_bytes: usize::MAX,
-    slots: 1 << 20,
-};
 
 #[derive(Debug, Default, PartialEq)]
 pub(super) struct Forecast {
@@ -81,71 +72,11 @@ pub(super) struct Forecaster<'a> {
     pub question: &'a Question<'a>,
 }
 
-/// The client's keys and sticks.
-impl Forecaster<'_> {
-    fn rule(&self) -> Cow<'_, ClientKey> {
-        self.service.config.client_key(self.sources.key_type)
-    }
-
-    /// One key if the question has all parts of it. Otherwise also those of the client's sticks, and those `seen`
-    /// in its connections.
-    pub fn keys<'k>(&self, seen: impl Iterator<Item = &'k Key>) -> Vec<Key> {
-        let (config, rule) = (&self.service.config, self.rule());
-        let (table, now) = (&self.sources.table, self.sources.clock.now());
-        let ip = self
-            .question
-            .address
-            .map(|it| ClientIp::new(it, self.generation.config.key_ipv6_prefix));
-        let mut message = self.question.message.clone();
-        message
-            .iter_mut()
-            .filter(|_| config.key_ignores_case())
-            .for_each(|it| it.make_ascii_lowercase());
-        let message = message.as_deref();
-        let address = ip.filter(|&ip| {
-            self.generation
-                .key_has_address(config.id, &rule, ip, message.is_some())
-        });
-        let asked = KeyParts {
-            service: config.name.as_deref(),
-            address,
-            message,
-        }
-        .to_key();
-        let (sticks, _) = match (ip, message) {
-            (Some(ip), None) if rule.message.is_some() => {
-                table.find_of_address(ip.in_service(config.id), None, SEARCH, now, |_, _| true)
-            }
-            (None, Some(_)) if rule.has_address => {
-                table.find(Cursor::START, SEARCH, now, |key, _| {
-                    key.ip.service() == config.id && key.parts().message == message
-                })
-            }
-            (None, Some(_)) if self.stick(asked.as_ref()).is_none() => (Vec::new(), None),
-            _ => return vec![asked],
-        };
-        let mut keys = Vec::new();
-        for key in seen.cloned().chain(sticks.into_iter().map(|it| it.key)) {
-            if keys.len() < MAX_KEYS && !keys.contains(&key) {
-                keys.push(key);
-            }
-        }
-        if keys.is_empty() { vec![asked] } else { keys }
-    }
-
-    pub fn stick(&self, key: KeyRef<'_>) -> Option<EntryView> {
-        let stick = self.sources.table.stick(key, self.sources.clock.now());
-        stick.filter(|it| {
-            self.service.config.sticky && it.expires_in.is_none_or(|left| !left.is_zero())
-        })
-    }
-}
-
 /// The steps of a connection.
 impl Forecaster<'_> {
     pub fn forecast(&self, keys: &[Key], ports: &[Port]) -> Forecast {
         let mut forecast = Forecast::default();
-        self.accept(&mut forecast);
+        self.accept(&mut forecast, ports);
         if let Some(ip) = self.question.address {
             self.admit(&mut forecast, ip, ports);
         }
@@ -164,15 +95,31 @@ impl Forecaster<'_> {
             }
             let by_ports = self.route_all(key, ports);
             let differ = by_ports.len() > 1;
-            for (of_ports, ports) in by_ports {
+            let indent = if self.rule().message.is_some() {
+                "  "
+            } else {
+                ""
+            };
+            let is_guess = self.rule().message.is_some()
+                && key.parts().message.is_none()
+                && self
+                    .generation
+                    .groups
+                    .of_service(self.service.config.id)
+                    .any(|it| it.settings.is_reserved() && it.status() == Status::Up);
+            for (mut of_ports, ports) in by_ports {
+                if is_guess && of_ports.outcome == Outcome::Refused {
+                    of_ports.outcome = Outcome::Doubtful;
+                    of_ports.advise("the result depends on the client's key; ask for that too");
+                }
                 let prefix = differ.then(|| format!("port {}: ", Port::show(ports)));
-                forecast.append(&prefix.unwrap_or_default(), of_ports);
+                forecast.append(&format!("{indent}{}", prefix.unwrap_or_default()), of_ports);
             }
         }
         forecast
     }
 
-    fn accept(&self, forecast: &mut Forecast) {
+    fn accept(&self, forecast: &mut Forecast, ports: &[Port]) {
         let (proxy, service) = (&self.sources.proxy, self.service);
         if !proxy.is_accepting() {
             forecast.add(Outcome::Refused, "the process is stopping");
@@ -191,9 +138,14 @@ impl Forecaster<'_> {
             .into_iter()
             .chain(of_process.then_some(("max_connections", max)))
         {
+            let (outcome, result) = if ports.iter().all(|it| it.is_udp()) {
+                (Outcome::Refused, "its datagrams are dropped")
+            } else {
+                (Outcome::Waits, "it waits")
+            };
             forecast.add(
-                Outcome::Waits,
-                format!("{key} = {max} is reached, so it waits until a connection ends"),
+                outcome,
+                format!("{key} = {max} is reached, so {result} until a connection ends"),
             );
             forecast.advise(format!("raise {key}"));
         }
@@ -204,7 +156,13 @@ impl Forecaster<'_> {
         let needs_header = service.balancers.contains(ip)
             && !service.optional_balancers.contains(ip)
             && ports.iter().any(|it| !it.is_udp());
-        if needs_header && !service.access.denies(ip) {
+        if !service.has_clients_like((ip, 0).into()) {
+            let family = if ip.is_ipv4() { "IPv4" } else { "IPv6" };
+            forecast.add(
+                Outcome::Refused,
+                format!("bind_addr has no {family} address"),
+            );
+        } else if needs_header && !service.access.denies(ip) {
             forecast.note("accept_proxy_from has this address, so a connection must begin with a PROXY protocol header");
         } else if !service.access.admits(ip) {
             let mut entries = service.config.deny.iter().copied();
@@ -216,11 +174,25 @@ impl Forecaster<'_> {
         } else if let Some((end, limit)) =
             self.sources.proxy.reached_client_limit(&service.config, ip)
         {
-            forecast.warn(
+            self.meet_limit(
+                forecast,
                 Outcome::Refused,
                 end,
                 format!("{} = {limit}", end.explanation()),
             );
+        }
+    }
+
+    /// Only the worker that has a finished UDP session knows whose it is.
+    fn meet_limit(&self, forecast: &mut Forecast, outcome: Outcome, end: End, line: String) {
+        if end != End::ClientRate && self.service.udp_finished() > 0 {
+            forecast.warn(
+                outcome.min(Outcome::Doubtful),
+                end,
+                line + "; a UDP session that has had its answer gives way",
+            );
+        } else {
+            forecast.warn(outcome, end, line);
         }
     }
 
@@ -354,10 +326,20 @@ impl Forecaster<'_> {
                 "the client stays there, since the group has no health check"
             },
         );
-        forecast.advise(format!(
-            "to move the group's clients: `tcpffee disable {}`",
-            shell_word(&group.settings.handle())
-        ));
+        if !candidates_for(
+            groups,
+            port,
+            key,
+            &[group.stick_id],
+            self.sources.clock.now(),
+        )
+        .is_empty()
+        {
+            forecast.advise(format!(
+                "to move the group's clients: `tcpffee disable {}`",
+                shell_word(&group.settings.handle())
+            ));
+        }
     }
 
     fn find_room(&self, forecast: &mut Forecast) {
@@ -374,6 +356,12 @@ impl Forecaster<'_> {
         if settings.full == StickTableFull::Refuse && !can_displace(groups, self.service.config.id)
         {
             forecast.warn(Outcome::Refused, End::TableFull, full);
+        } else if self.sources.proxy.connections() >= table.entries() {
+            forecast.warn(
+                Outcome::Doubtful,
+                End::TableFull,
+                full + ", and no client with a connection gives way",
+            );
         } else {
             forecast.warn(
                 Outcome::Served,
@@ -426,7 +414,26 @@ impl Forecaster<'_> {
         if let Some(first) = possible.first() {
             self.take_slot(forecast, first);
         }
-        if possible.iter().all(|it| it.failure_at(port).is_some()) {
+        if possible
+            .iter()
+            .all(|it| it.health.failed_checks().is_some())
+        {
+            for group in possible.iter().take(MAX_GROUPS) {
+                forecast.add(
+                    Outcome::Doubtful,
+                    format!("{} has failed its last health check", group.title()),
+                );
+            }
+        }
+        let tried = Vec::from_iter(possible.iter().map(|it| it.stick_id));
+        let have_failed = possible.iter().all(|it| it.failure_at(port).is_some());
+        let mut spares = candidates_for(groups, port, key, &tried, now).into_iter();
+        if let Some(spare) = spares.find(|it| have_failed && it.failure_at(port).is_none()) {
+            forecast.note(format!(
+                "the last connect there failed; if this one does too, {} takes the client",
+                spare.title()
+            ));
+        } else if have_failed {
             for group in possible.iter().take(MAX_GROUPS) {
                 self.connect(forecast, group, port);
             }
@@ -459,7 +466,7 @@ impl Forecaster<'_> {
                 group.title(),
                 slots.queued()
             );
-            forecast.warn(outcome, End::GroupFull, line);
+            self.meet_limit(forecast, outcome, End::GroupFull, line);
         }
     }
 

@@ -2,6 +2,7 @@
 
 mod advice; // what to do about a failure
 mod forecast; // what a connection would meet now
+mod keys; // the client's keys and sticks
 mod question; // which client, services and ports are meant
 
 use std::time::Duration;
@@ -139,7 +140,16 @@ impl Statistics {
             |service: &&Service| self.explain_in(&generation, service, &question, &open, &failed);
         let mut services = Vec::from_iter(question.services.iter().map(explain));
         services.sort_by_cached_key(|it| (it.is_unused(), it.service.clone()));
-        if services.iter().all(ServiceExplanation::is_unused) {
+        let leaves_a_stick = |service: &&Service| {
+            service.config.sticky
+                && (question.address.is_none()
+                    || service.config.client_key(self.sources.key_type).has_address)
+        };
+        if question.services.iter().all(leaves_a_stick)
+            && services
+                .iter()
+                .all(|it| it.is_unused() && it.outcome == Outcome::Served)
+        {
             notes.push("no stick, connection or failure of this client is known here; if it has just tried, look for a \
                         firewall or NAT on its way".to_owned());
         }

@@ -59,7 +59,10 @@ impl<'g> Question<'g> {
                 .filter_map(|it| it.name.as_deref()),
         );
         // The log shows a client with its port.
-        let without_port = text.parse::<SocketAddr>().map(|it| it.ip().to_string());
+        let without_port = text
+            .parse::<SocketAddr>()
+            .or_else(|_| format!("{text}:0").parse())
+            .map(|it| it.ip().to_string());
         let key = Key::parse(without_port.as_deref().unwrap_or(text)).ok();
         // A SIP Call-ID has the form of a key, with something else in place of the service.
         let parts = key.as_ref().map(|it| it.as_ref().parts());

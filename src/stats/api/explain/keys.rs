@@ -1,0 +1,76 @@
+//! The keys and sticks of the client that is asked for.
+
+use std::borrow::Cow;
+
+use super::forecast::Forecaster;
+use crate::config::ClientKey;
+use crate::stick_table::listing::EntryView;
+use crate::stick_table::{ClientIp, Cursor, Key, KeyParts, KeyRef, PageLimits};
+
+/// The most keys of one client that are explained.
+const MAX_KEYS: usize = 5;
+/// The search for a message at any address ends here.
+const SEARCH: PageLimits = PageLimits {
+    limit: MAX_KEYS,
+    slice_bytes: usize::MAX,
+    slots: 1 << 20,
+};
+
+impl Forecaster<'_> {
+    pub fn rule(&self) -> Cow<'_, ClientKey> {
+        self.service.config.client_key(self.sources.key_type)
+    }
+
+    /// One key if the question has all parts of it. Otherwise also those of the client's sticks, and those `seen`
+    /// in its connections.
+    pub fn keys<'k>(&self, seen: impl Iterator<Item = &'k Key>) -> Vec<Key> {
+        let (config, rule) = (&self.service.config, self.rule());
+        let (table, now) = (&self.sources.table, self.sources.clock.now());
+        let ip = self
+            .question
+            .address
+            .map(|it| ClientIp::new(it, self.generation.config.key_ipv6_prefix));
+        let mut message = self.question.message.clone();
+        message
+            .iter_mut()
+            .filter(|_| config.key_ignores_case())
+            .for_each(|it| it.make_ascii_lowercase());
+        let message = message.as_deref();
+        let address = ip.filter(|&ip| {
+            self.generation
+                .key_has_address(config.id, &rule, ip, message.is_some())
+        });
+        let asked = KeyParts {
+            service: config.name.as_deref(),
+            address,
+            message,
+        }
+        .to_key();
+        let (sticks, _) = match (ip, message) {
+            (Some(ip), None) if rule.message.is_some() => {
+                table.find_of_address(ip.in_service(config.id), None, SEARCH, now, |_, _| true)
+            }
+            (None, Some(_)) if rule.has_address => {
+                table.find(Cursor::START, SEARCH, now, |key, _| {
+                    key.ip.service() == config.id && key.parts().message == message
+                })
+            }
+            (None, Some(_)) if self.stick(asked.as_ref()).is_none() => (Vec::new(), None),
+            _ => return vec![asked],
+        };
+        let mut keys = Vec::new();
+        for key in seen.cloned().chain(sticks.into_iter().map(|it| it.key)) {
+            if keys.len() < MAX_KEYS && !keys.contains(&key) {
+                keys.push(key);
+            }
+        }
+        if keys.is_empty() { vec![asked] } else { keys }
+    }
+
+    pub fn stick(&self, key: KeyRef<'_>) -> Option<EntryView> {
+        let stick = self.sources.table.stick(key, self.sources.clock.now());
+        stick.filter(|it| {
+            self.service.config.sticky && it.expires_in.is_none_or(|left| !left.is_zero())
+        })
+    }
+}
