@@ -19,9 +19,10 @@ impl<T: Transport> Session<T> {
         let has_waited = || cx.now.since(self.accepted) >= MIN_WAIT;
         // Some protocols have no answers at all.
         let expects_answer = || {
-            self.group_cell
-                .as_ref()
-                .is_some_and(|it| it.bytes_out.get() > 0)
+            let group = self
+                .group()
+                .and_then(|id| self.generation.groups.of_stick(id));
+            group.is_some_and(|it| cx.shared.cells.group(it.id).bytes_out > 0)
                 || (T::IS_UDP && self.config().udp_responses > Some(0))
         };
         let error = || self.attempt.as_ref()?.refused;
