@@ -137,10 +137,11 @@ fn nothing_is_lost_while_saves_run_under_traffic() {
 
     // Known, expired and new keys while saves go on. After that no save can make up for a missing
     // record.
-    let last_visits: Vec<(u32, StickId, Millis)> = (0..500)
+    let last_visits: Vec<(u32, Millis, StickId)> = (0..500)
         .chain(20_000..20_500)
         .chain(5_000_000..5_000_500)
-        .map(|number| (number, process.visit(number), process.clock.now()))
+        // The time comes first: after a stall, an entry must not seem younger than it is.
+        .map(|number| (number, process.clock.now(), process.visit(number)))
         .collect();
     process.saver.set_save_interval(NEVER);
     process.table.apply(long_lived());
@@ -153,7 +154,7 @@ fn nothing_is_lost_while_saves_run_under_traffic() {
     }
     drop(process.saver);
     let found = on_disk();
-    for (number, group, at) in last_visits {
+    for (number, at, group) in last_visits {
         // An entry that had expired by then may be missing.
         if last_save < at + expiration {
             let name = key(number).to_string().into_bytes();
