@@ -107,7 +107,8 @@ impl Watched<'_> {
     fn reaches_first_server(&self) -> bool {
         let reaches = |id| {
             thread::sleep(PAUSE);
-            self.ask(id, 0) == Some(0)
+            // Twice: in step with the other clients, one request would always get the same turn.
+            (0..2).any(|_| self.ask(id, 0) == Some(0))
         };
         thread::scope(|scope| scope.spawn(|| (100..250).any(reaches)).join().unwrap())
     }

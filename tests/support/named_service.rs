@@ -285,6 +285,11 @@ fn names_of(group: &Group) -> Vec<(String, String)> {
     ];
     let by_number = before_number.map(|it| (format!("{it}{full}"), format!("{it}{number}")));
     let others = [
+        // Only groups without a number have these last labels.
+        (
+            format!(",name=\"{table}\",service=\"{SERVICE}\"}}"),
+            "}".to_owned(),
+        ),
         (format!("{full}` received"), format!("{word}` received")),
         (format!("{full} is empty"), format!("{word} is empty")),
         (full, group.label()),
