@@ -69,7 +69,7 @@ pub(super) enum Purpose {
         serial: u64,
         report: Report,
     },
-    /// A client that was served alone, with this group.
+    /// A client that was served alone, as it was when it was claimed.
     Claim(Use),
     /// A [`Submission`].
     Submission(Sender<Outcome>),
