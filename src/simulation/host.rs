@@ -214,6 +214,15 @@ pub struct Host {
     pub kept: BTreeMap<u64, Assignment>,
 }
 
+impl Drop for Host {
+    /// Waiting proposals hold their node, which holds them. Thousands of seeds would fill the memory.
+    fn drop(&mut self) {
+        if let Ok(mut proposals) = self.runtime.proposals.lock() {
+            proposals.clear();
+        }
+    }
+}
+
 impl Host {
     /// A process that starts cold at this time, in the steps of the supervisor.
     pub fn start(machine: Machine, boot: u64, now: u64, answer: Vec<Server>) -> Host {

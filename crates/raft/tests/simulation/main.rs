@@ -12,7 +12,7 @@ mod world;
 use world::Checks;
 use world::coverage::Situation;
 use world::plan::Fault;
-use world::runs::{Runs, quiet_panics};
+use world::runs::Runs;
 use world::trace::Trace;
 
 const SEEDS: u64 = 1_000;
@@ -27,15 +27,13 @@ fn number(name: &str, otherwise: u64) -> u64 {
 #[test]
 #[ignore = "takes long"]
 fn invariants_hold_under_faults() {
-    quiet_panics();
     let runs = Runs::default();
     let (first, count) = (number("RAFT_FIRST_SEED", 0), number("RAFT_SEEDS", SEEDS));
     let began = std::time::Instant::now();
     let summary = match runs.many(first, count) {
         Ok(summary) => summary,
         Err(failure) => {
-            println!("{}", runs.describe(&failure));
-            std::process::exit(1);
+            panic!("{}", runs.describe(&failure))
         }
     };
     let seconds = began.elapsed().as_secs_f64();
@@ -54,10 +52,7 @@ fn invariants_hold_under_faults() {
     // With fewer seeds, some situations do not occur.
     if count >= SEEDS {
         let lacking = summary.coverage.lacking(count);
-        if !lacking.is_empty() {
-            println!("in too few seeds: {lacking:?}");
-            std::process::exit(1);
-        }
+        assert!(lacking.is_empty(), "in too few seeds: {lacking:?}");
     }
 }
 
@@ -66,7 +61,6 @@ const SEEDS_TO_DETECT_LIES: u64 = 50;
 
 #[test]
 fn a_disk_that_does_not_sync_is_detected() {
-    quiet_panics();
     for checks in [Checks::All, Checks::Outcome] {
         let runs = Runs {
             checks,
@@ -75,8 +69,7 @@ fn a_disk_that_does_not_sync_is_detected() {
         };
         match runs.many(0, SEEDS_TO_DETECT_LIES) {
             Ok(_) => {
-                println!("{SEEDS_TO_DETECT_LIES} seeds do not detect disks that lie ({checks:?})");
-                std::process::exit(1);
+                panic!("{SEEDS_TO_DETECT_LIES} seeds do not detect disks that lie ({checks:?})")
             }
             Err(failure) => println!(
                 "{checks:?}: seed {}: {}: {}",
@@ -95,7 +88,6 @@ const MAX_UNANSWERED_MS: u64 = 5_000;
 #[test]
 #[ignore = "takes long"]
 fn clients_get_answers_while_a_minority_of_disks_hangs() {
-    quiet_panics();
     let runs = Runs {
         adapt: |plan| {
             plan.faults = vec![(Fault::HangingDisk, 1500)];
@@ -114,8 +106,7 @@ fn clients_get_answers_while_a_minority_of_disks_hangs() {
             assert!(hung.is_some_and(|seeds| *seeds > HANGING_DISK_SEEDS / 2));
         }
         Err(failure) => {
-            println!("{}", runs.describe(&failure));
-            std::process::exit(1);
+            panic!("{}", runs.describe(&failure))
         }
     }
 }
@@ -123,7 +114,6 @@ fn clients_get_answers_while_a_minority_of_disks_hangs() {
 #[test]
 #[ignore = "takes long"]
 fn a_seed_always_gives_the_same_run() {
-    quiet_panics();
     for seed in 0..20 {
         let runs = Runs::default();
         let first = runs.seed(seed, &Trace::default());
@@ -138,16 +128,14 @@ fn a_seed_always_gives_the_same_run() {
 /// Runs one seed and prints every step: `RAFT_SEED`, or else seed 0.
 #[test]
 fn replay() {
-    quiet_panics();
     let seed = number("RAFT_SEED", 0);
     match Runs::default().seed(seed, &Trace::verbose(true)) {
         Ok(outcome) => println!("seed {seed} holds: digest {:016x}", outcome.digest),
         Err(failure) => {
-            println!(
+            panic!(
                 "seed {seed} fails at step {}: {}\n{}",
                 failure.step, failure.violation.invariant, failure.violation.detail
-            );
-            std::process::exit(1);
+            )
         }
     }
 }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use tcpffee_raft::mutation::{Mutation, set};
 
-use crate::world::runs::{Runs, quiet_panics};
+use crate::world::runs::Runs;
 
 /// The test that finds a fault.
 enum FoundBy {
@@ -93,7 +93,6 @@ const FAULTS: &[(Mutation, FoundBy)] = &[
 
 #[test]
 fn the_simulation_finds_its_faults() {
-    quiet_panics();
     let mut not_found = Vec::new();
     for (mutation, found_by) in FAULTS {
         let Simulation(seeds) = found_by else {
@@ -112,11 +111,7 @@ fn the_simulation_finds_its_faults() {
             ),
         }
     }
-    // Panics are not printed here.
-    if !not_found.is_empty() {
-        println!("not found: {not_found:?}");
-        std::process::exit(1);
-    }
+    assert!(not_found.is_empty(), "not found: {not_found:?}");
 }
 
 #[test]
@@ -144,10 +139,10 @@ fn scenarios_find_all_other_faults() {
                 true => output.contains("1 passed"),
                 false => output.contains("1 failed"),
             };
-            if !ran || run.status.success() != passes {
-                println!("{name} with the fault \"{fault}\": {output}");
-                std::process::exit(1);
-            }
+            assert!(
+                ran && run.status.success() == passes,
+                "{name} with the fault \"{fault}\": {output}"
+            );
         }
         println!("{mutation:?}: {name}");
     }

@@ -1,6 +1,5 @@
 //! Runs one seed, or many on all processors, and describes failures.
 
-use std::cell::RefCell;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -11,10 +10,6 @@ use super::plan::Plan;
 use super::trace::Trace;
 use super::{Checks, World};
 use tcpffee_test_support::rng::Rng;
-
-thread_local! {
-    static PANIC: RefCell<Option<String>> = const { RefCell::new(None) };
-}
 
 /// The result of a seed.
 pub struct Outcome {
@@ -58,13 +53,6 @@ impl Default for Runs {
     }
 }
 
-/// Records panics as failures of a seed, instead of printing them.
-pub fn quiet_panics() {
-    std::panic::set_hook(Box::new(|info| {
-        PANIC.with(|panic| *panic.borrow_mut() = Some(info.to_string()));
-    }));
-}
-
 impl Runs {
     pub fn seed(&self, seed: u64, trace: &Trace) -> Result<Outcome, Failure> {
         let mut rng = Rng::new(seed);
@@ -77,8 +65,9 @@ impl Runs {
             world.run()?;
             Ok(world)
         }));
-        let ran: Result<World, Violation> = ran.unwrap_or_else(|_| {
-            let what = PANIC.with(|panic| panic.borrow_mut().take());
+        let ran: Result<World, Violation> = ran.unwrap_or_else(|panic| {
+            let what = panic.downcast_ref::<&str>().map(ToString::to_string);
+            let what = what.or_else(|| panic.downcast_ref::<String>().cloned());
             Err(Violation {
                 invariant: "there are no panics",
                 detail: what.unwrap_or_default(),
