@@ -221,3 +221,17 @@ fn an_order_that_version_3_has_ended_with_its_group_still_waits_for_it() {
         [Some(Disabled); 2]
     );
 }
+
+#[test]
+fn an_order_reaches_no_other_group_while_a_cluster_forms_from_differently_numbered_files() {
+    for seed in 0..40 {
+        let mut world = World::new(seed, 3, 0, CALM);
+        world.shuffle_files();
+        order(&mut world, 0, X, Disabled, true);
+        world.run(1_000);
+        for server in Server::IN_FILES {
+            let expected = if server == X { Disabled } else { Up };
+            assert_eq!(status(&world, 1, server), Some(expected), "{seed}");
+        }
+    }
+}

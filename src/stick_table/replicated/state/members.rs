@@ -32,12 +32,13 @@ impl TableState {
             let questions = &self.entries.replica.questions;
             questions.pass_on(node, member.boot, boot);
         }
-        if member.config.is_some() && member.boot != boot {
+        let is_first = member.config.is_none();
+        if !is_first && member.boot != boot {
             self.end_registration(now, node);
         }
         let identities = (!self.agreement.orders.is_empty()).then(|| self.agreement.identities());
         if let Some(member) = self.agreement.members.get_mut(&node) {
-            if !takes_over && (member.config.is_none() || member.boot != boot) {
+            if !takes_over && (is_first || member.boot != boot) {
                 // This process has no connections of earlier entries.
                 member.checked = now.index;
                 self.entries.replica.idle_checks.checked(node, now.index);
@@ -52,7 +53,8 @@ impl TableState {
         }
         if let Some((before, stated)) = identities.zip(self.agreement.members[&node].config.clone())
         {
-            self.agreement.move_orders(&before, &stated, now.index);
+            self.agreement
+                .move_orders(&before, &stated, is_first, now.index);
         }
         self.update_agreement(now)
     }

@@ -4,7 +4,7 @@
 //! While files differ, members state one group with several identities, as when it gets another name. All of
 //! them have the same order. An order stays when the last member loses the group.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use tcpffee_raft::ids::Index;
@@ -24,6 +24,17 @@ impl Identities {
     fn of(&self, id: StickId) -> impl Iterator<Item = u64> {
         self.0.range((id, 0)..=(id, u64::MAX)).map(|it| it.1)
     }
+
+    /// The ids of identities that are stated under several. Members that start together with differently
+    /// numbered files do that for a moment. Such an id stands for different groups, which share no order.
+    fn disputed(&self) -> BTreeSet<StickId> {
+        let mut ids = BTreeMap::new();
+        let pairs = self
+            .0
+            .iter()
+            .filter_map(|&(id, identity)| Some([id, ids.insert(identity, id)?]));
+        pairs.flatten().collect()
+    }
 }
 
 impl TableState {
@@ -40,7 +51,11 @@ impl TableState {
         }
         let (by, at) = (sender.node, now.index);
         let stated = self.agreement.identities();
-        let ids = stated.0.iter().filter(|it| it.1 == order.group);
+        let disputed = stated.disputed();
+        let ids = stated
+            .0
+            .iter()
+            .filter(|it| it.1 == order.group && !disputed.contains(&it.0));
         for group in ids.flat_map(|it| stated.of(it.0)).chain([order.group]) {
             let order = GroupOrder { group, ..order };
             self.agreement.keep_order(LoggedOrder { order, by, at });
@@ -91,11 +106,22 @@ impl Agreement {
     }
 
     /// A member has stated another configuration at this index. A group's new identity gets its order, and
-    /// the old one loses it when the last member replaces it.
-    pub(super) fn move_orders(&mut self, before: &Identities, stated: &MemberConfig, at: Index) {
+    /// the old one loses it when the last member replaces it. `is_first`: the member had no configuration.
+    pub(super) fn move_orders(
+        &mut self,
+        before: &Identities,
+        stated: &MemberConfig,
+        is_first: bool,
+        at: Index,
+    ) {
         let after = self.identities();
+        let disputed = after.disputed();
         let mut changes = Vec::new();
         for &(id, new) in after.0.difference(&before.0) {
+            // In a later configuration, groups have exchanged their names.
+            if is_first && disputed.contains(&id) {
+                continue;
+            }
             let old = before.of(id).filter_map(|it| self.orders.get(&it));
             // It may have an order from a node that was cut off.
             let own = self.orders.get(&new).filter(|it| it.order.status.is_some());
