@@ -115,6 +115,21 @@ fn a_stale_entry_does_not_beat_a_live_one_even_if_a_dead_node_held_it() {
 }
 
 #[test]
+fn a_stale_entry_does_not_beat_a_live_one_even_if_the_survivor_had_not_applied_it() {
+    let mut world = pair();
+    world.leader_at(0);
+    world.hosts[1].slow_until = world.now + 500;
+    let before = visit(&mut world, 0, CLIENT);
+    world.run(100);
+    assert_eq!(world.hosts[1].replica.stick(key(CLIENT)), None);
+    world.switch_off(0, ALONE_MS + 1_000);
+    world.run(ALONE_MS);
+    let moved = move_away(&mut world, 1, before);
+    world.run(1_000);
+    assert_joined_with(&mut world, moved);
+}
+
+#[test]
 fn of_two_nodes_that_were_alone_the_one_that_served_the_client_last_wins() {
     for (mover, mover_is_last) in [(0, true), (0, false), (1, true), (1, false)] {
         let mut world = pair();

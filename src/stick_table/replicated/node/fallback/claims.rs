@@ -3,13 +3,13 @@
 //! The log decides each claim (`state/claims.rs`). Until then, new connections of that client wait.
 //! Afterwards the node tells the log which of its old entries have expired meanwhile.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::collections::HashSet;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tcpffee_raft::ids::{Index, LogTime};
 
-use super::{Absence, Contact, Fallback};
+use super::{Absence, Contact, Fallback, lock};
 use crate::groups::StickId;
 use crate::logging::RateLimit;
 use crate::stick_table::listing::ListedEntry;
@@ -46,6 +46,15 @@ pub(in super::super) enum ClaimProgress {
     Expiring(Cursor),
 }
 
+/// What follows from the log's answer to a claim.
+enum AfterClaim {
+    LogAnswers,
+    /// The next pass claims the client again, if the own table still has it.
+    Undecided,
+    /// The log has accepted the claim, but a failed connect has moved the client meanwhile.
+    Correct(Use),
+}
+
 /// Passes the own table on to the log.
 pub(in super::super) struct Claims {
     cx: Arc<Context>,
@@ -53,8 +62,8 @@ pub(in super::super) struct Claims {
     proposer: Arc<Proposer>,
     reports: Arc<Reports>,
     fallback: Arc<Fallback>,
-    /// Claims that wait for the log's answer.
-    claims_out: AtomicUsize,
+    /// Keys whose claims wait for the log's answer. A second claim could lose against the first.
+    claims_out: Mutex<HashSet<Key>>,
 }
 
 impl Claims {
@@ -71,7 +80,7 @@ impl Claims {
             proposer: Arc::clone(proposer),
             reports: Arc::clone(reports),
             fallback: Arc::clone(fallback),
-            claims_out: AtomicUsize::new(0),
+            claims_out: Mutex::default(),
         }
     }
 
@@ -104,7 +113,7 @@ impl Claims {
             ClaimProgress::Claiming(None) if !self.fallback.has_claims() => {
                 ClaimProgress::Expiring(Cursor::START)
             }
-            ClaimProgress::Claiming(None) if self.claims_out.load(Ordering::Acquire) == 0 => {
+            ClaimProgress::Claiming(None) if lock(&self.claims_out).is_empty() => {
                 ClaimProgress::Claiming(Some(Cursor::START))
             }
             ClaimProgress::Expiring(from) => match self.expire_some(from, absence, contact) {
@@ -145,25 +154,37 @@ impl Claims {
     }
 
     fn queue_claim(&self, used: Use, absence: Absence) {
-        let (state, now) = (self.fallback.state(), self.cx.runtime.running_time());
         if used.has_expired {
+            let now = self.cx.runtime.running_time();
             let (_, mut shard) = self.records.lock_shard(used.key.as_ref());
             shard.replaced.remove(&used.key);
             self.fallback.table.remove_stick(used.key.as_ref(), now);
             return;
         }
+        if !lock(&self.claims_out).insert(used.key.clone()) {
+            return;
+        }
+        if self.fallback.had_majority() {
+            let holds_ended = LogTime(absence.log_time_ms + in_ms(HOLDS_END_WITHIN));
+            self.push_claim(used, absence.serial, Some(holds_ended));
+        } else {
+            let unapplied = lock(&self.fallback.unapplied).get(&used.key).copied();
+            self.push_claim(used, unapplied.unwrap_or(absence.serial), None);
+        }
+    }
+
+    /// The key is in `claims_out`. See [`Claim`] for the arguments.
+    fn push_claim(&self, used: Use, first_unseen: u64, majority_since: Option<LogTime>) {
+        let (state, now) = (self.fallback.state(), self.cx.runtime.running_time());
         let is_known = state.crashed_at.is_none_or(|at| used.active_at > at);
-        let had_majority = state.contact.is_some_and(|it| it.had_majority);
-        let holds_ended = LogTime(absence.log_time_ms + in_ms(HOLDS_END_WITHIN));
         let claim = Claim {
             key: used.key.clone(),
             group: used.group,
             visits: used.visits,
             idle_ms: is_known.then(|| in_ms(now.since(used.active_at))),
-            first_unseen: absence.serial,
-            majority_since: had_majority.then_some(holds_ended),
+            first_unseen,
+            majority_since,
         };
-        self.claims_out.fetch_add(1, Ordering::AcqRel);
         self.proposer.push(QueuedOp {
             op: Op::Claim(Box::new(claim)),
             purpose: Purpose::Claim(used),
@@ -173,20 +194,39 @@ impl Claims {
     /// The log has decided a claim at this index. `None`: nobody knows, and the next pass repeats it.
     /// Returns whether the log answers about the key from now on.
     pub fn claim_done(&self, claimed: &Use, answer: Option<(Index, Outcome)>) -> bool {
-        let (key, group) = (&claimed.key, claimed.group);
-        self.claims_out.fetch_sub(1, Ordering::AcqRel);
+        let next = self.take_answer(claimed, answer);
+        if let AfterClaim::Correct(used) = next {
+            // Only a connection on another node contests the new group.
+            self.push_claim(used, u64::MAX, Some(LogTime(u64::MAX)));
+            return false;
+        }
+        lock(&self.claims_out).remove(&claimed.key);
+        matches!(next, AfterClaim::LogAnswers)
+    }
+
+    fn take_answer(&self, claimed: &Use, answer: Option<(Index, Outcome)>) -> AfterClaim {
+        let key = &claimed.key;
         let (index, given) = match answer {
             Some((index, Outcome::Entry(given))) => (index, Some(given)),
             Some((index, Outcome::Done | Outcome::NotUp | Outcome::Full)) => (index, None),
-            Some((_, Outcome::Fenced | Outcome::Stale)) | None => return false,
+            Some((_, Outcome::Fenced | Outcome::Stale)) | None => return AfterClaim::Undecided,
         };
         let (table, now) = (&self.fallback.table, self.cx.runtime.running_time());
         let (ip_hash, mut shard) = self.records.lock_shard(key.as_ref());
         let used = table.use_of(key.as_ref(), now);
-        let Some(used) = used.filter(|used| used.group == group && !self.cx.phase.get().is_alone())
-        else {
-            return false;
+        let Some(used) = used.filter(|_| !self.cx.phase.get().is_alone()) else {
+            return AfterClaim::Undecided;
         };
+        if used.group != claimed.group {
+            // An older entry may be the majority's, which stays.
+            let is_own = |it: &AssignedEntry| it.version == index || !self.fallback.had_majority();
+            return match given {
+                Some(given) if given.group == claimed.group && is_own(&given) => {
+                    AfterClaim::Correct(used)
+                }
+                _ => AfterClaim::Undecided,
+            };
+        }
         shard.claimed_at = shard.claimed_at.max(index);
         let slot = shard.find_or_insert(ip_hash, key.as_ref());
         match &given {
@@ -196,7 +236,7 @@ impl Claims {
         table.remove_stick(key.as_ref(), now);
         shard.replaced.remove(key);
         shard.remove_if_unused(slot);
-        true
+        AfterClaim::LogAnswers
     }
 
     /// Makes the record use the log's entry. It keeps its connections if the group is the same.

@@ -77,6 +77,9 @@ pub(crate) struct Fallback {
     left_at: AtomicU64,
     /// Statuses in the log up to this index are older than those that this node has served by.
     outdated_upto: AtomicU64,
+    /// Clients whose entries were in this node's log when it left, but not applied yet. Each has the serial
+    /// after that entry at the latest: a claim must not take the entry for a newer one.
+    unapplied: Mutex<HashMap<Key, u64>>,
     state: Mutex<State>,
 }
 
@@ -177,6 +180,7 @@ impl Fallback {
             table: Arc::new(Table::new(settings, Arc::clone(&cx.registry)).with_one_policy()),
             left_at: AtomicU64::new(0),
             outdated_upto: AtomicU64::new(0),
+            unapplied: Mutex::default(),
             state: Mutex::default(),
         }
     }
@@ -205,6 +209,10 @@ impl Fallback {
 
     pub(super) fn has_had_contact(&self) -> bool {
         self.state().contact.is_some()
+    }
+
+    fn had_majority(&self) -> bool {
+        self.state().contact.is_some_and(|it| it.had_majority)
     }
 
     /// `None` without a lease.
@@ -256,7 +264,10 @@ impl Fallback {
         self.forget_replaced();
         self.count_lapsed();
         self.replace_known_keys(now);
-        self.copy_unapplied(now);
+        let commands = self.cx.runtime.unapplied_commands();
+        let unapplied = Vec::from_iter(commands.iter().filter_map(|body| Batch::decode(body).ok()));
+        self.note_unapplied(&unapplied);
+        self.copy_unapplied(unapplied, now);
         self.link_records(true, now);
     }
 
@@ -290,6 +301,7 @@ impl Fallback {
 
     /// The log has all clients.
     fn end_absence(&self) {
+        *lock(&self.unapplied) = HashMap::new();
         self.forget_replaced();
         let mut state = lock(&self.state);
         (state.absence, state.crashed_at) = (None, None);
@@ -397,15 +409,27 @@ impl Fallback {
         }
     }
 
+    fn note_unapplied(&self, batches: &[Batch]) {
+        let ops = batches.iter().flat_map(|batch| &batch.ops);
+        let keys = ops.filter_map(|op| match op {
+            Op::Assign { client, .. } | Op::AssignUnanswered { client, .. } => Some(match client {
+                ClientKey::Key(key) => key.clone(),
+                &ClientKey::LatestOf(ip) => Key { ip, slice: None },
+            }),
+            _ => None,
+        });
+        lock(&self.unapplied).extend(keys.zip(self.cx.replica.next_serial() + 1..));
+    }
+
     /// The last entries of this node's log may have been committed without its knowledge, and
     /// another node may have served those clients.
-    fn copy_unapplied(&self, now: Millis) {
+    fn copy_unapplied(&self, batches: Vec<Batch>, now: Millis) {
         if self.absence().is_some_and(|it| it.has_lapsed) {
             return;
         }
-        let batches = self.cx.runtime.unapplied_commands().into_iter();
-        let batches = batches.filter_map(|body| Batch::decode(&body).ok());
-        let of_others = batches.filter(|batch| batch.boot != self.cx.identity.boot);
+        let of_others = batches
+            .into_iter()
+            .filter(|batch| batch.boot != self.cx.identity.boot);
         let mut assigned: HashMap<Key, (StickId, Visits)> = HashMap::new();
         for op in of_others.flat_map(|batch| batch.ops) {
             let (client, group, visits) = match op {
