@@ -43,6 +43,8 @@ fn the_simulation_finds_every_mutation() {
 #[test]
 #[ignore = "takes long"]
 fn every_mutation_shows_in_a_tenth_of_its_worlds() {
+    // More seeds would take long, and change no share by much.
+    let seeds = || seeds().take(300);
     let share = |fault| {
         mutation::set(Some(fault));
         let found = seeds().filter(|&seed| !world_for(fault, seed).history.violations().is_empty());

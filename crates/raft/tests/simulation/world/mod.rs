@@ -83,6 +83,10 @@ pub struct World {
 /// The limit for a run. Only a message storm needs more steps.
 const MAX_STEPS: u64 = 300_000;
 
+/// The same if a connection reorders, which TCP does not. A leader then repeats its whole window for each
+/// entry that was overtaken.
+const MAX_REORDERED_STEPS: u64 = 4 * MAX_STEPS;
+
 /// The limit for a log. Only a message storm creates more entries.
 const MAX_ENTRIES: u64 = 15_000;
 
@@ -207,15 +211,20 @@ impl World {
 
     /// Runs until the cluster has recovered from the faults.
     pub fn run(&mut self) -> Checked {
+        let max_steps = if self.plan.reorder {
+            MAX_REORDERED_STEPS
+        } else {
+            MAX_STEPS
+        };
         while self.recovered_ms.is_none() {
             let Some((at_us, event)) = self.queue.next() else {
                 break;
             };
             self.now_us = at_us;
             ensure(
-                self.trace.steps() < MAX_STEPS,
+                self.trace.steps() < max_steps,
                 "there are no message storms",
-                || format!("{MAX_STEPS} steps in {} ms", at_us / 1000),
+                || format!("{max_steps} steps in {} ms", at_us / 1000),
             )?;
             self.trace.step(at_us, self.mark(&event));
             self.step(event)?;
