@@ -20,6 +20,7 @@ mod orders; // orders while files change
 mod outages; // nodes that serve alone, in random worlds
 mod pair; // two nodes, step by step
 mod planted; // each planted fault is found
+mod races; // a connect ends just when its node leaves or returns
 mod storms; // a majority that works, in random worlds
 mod unanswered; // clients whose servers do not answer
 

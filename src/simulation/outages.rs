@@ -8,10 +8,6 @@ use super::world::{EXPIRATION_MS, World};
 use super::{assert_no_violation, seeds};
 use crate::config::NoQuorum;
 use crate::stick_table::replicated::node::Phase;
-use crate::stick_table::route::{Route, StickTable};
-use crate::stick_table::tests::fixtures::{PORT, key};
-use crate::stick_table::{Client, RouteRequest, Ticket};
-use crate::util::clock::Millis;
 
 /// Until a node without a leader serves alone.
 pub const ALONE_MS: u64 = 3_500;
@@ -238,43 +234,4 @@ fn no_node_waits_for_the_claims_of_one_that_is_dead_or_cannot_follow_the_log() {
         let batches = world.hosts[2].node.stats().counts.batches;
         assert!(batches < 100, "{batches}");
     }
-}
-
-#[test]
-fn a_client_whose_connect_fails_while_it_is_claimed_keeps_its_second_server() {
-    let mut moved = Vec::new();
-    for after_return_ms in (0..400).step_by(10) {
-        let mut world = World::new(0, 3, 0, CALM);
-        world.run(1_000);
-        world.cut(1, FOREVER);
-        world.run(ALONE_MS);
-        let (node, generation) = (world.hosts[1].node.clone(), world.hosts[1].generation());
-        let request = |now| RouteRequest {
-            client: Client::Key(key(1)),
-            port: PORT,
-            groups: &generation.groups,
-            slot_in: None,
-            ticket: Ticket {
-                worker: 0,
-                token: u64::MAX,
-            },
-            now: Millis(now),
-        };
-        let Route::Group(first) = node.route(&request(world.now)) else {
-            panic!("a node that is alone answers at once");
-        };
-        reconnect(&mut world);
-        world.run(after_return_ms);
-        let Route::Group(second) = node.connect_failed(&request(world.now), first, &[first.group])
-        else {
-            break; // the log has answered the claim
-        };
-        moved.push(node.phase());
-        node.established(second.stick, &generation.groups, Millis(world.now))
-            .unwrap();
-        world.run(REJOIN_MS);
-        let server = world.hosts[1].server_of(second.group);
-        assert_eq!(world.visit(0, 1), server, "after {after_return_ms} ms");
-    }
-    assert!(moved.contains(&Phase::Claiming), "{moved:?}");
 }

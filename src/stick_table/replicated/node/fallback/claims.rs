@@ -177,11 +177,21 @@ impl Claims {
     fn push_claim(&self, used: Use, first_unseen: u64, majority_since: Option<LogTime>) {
         let (state, now) = (self.fallback.state(), self.cx.runtime.running_time());
         let is_known = state.crashed_at.is_none_or(|at| used.active_at > at);
+        let mut idle_ms = in_ms(now.since(used.active_at));
+        if self.fallback.uses_entry_of(&used.key) {
+            // A connect may succeed before the log answers. The entry must live until that is reported.
+            let expiration_ms = self
+                .fallback
+                .table
+                .expirations()
+                .ms_of(used.key.ip.service());
+            idle_ms = idle_ms.min(expiration_ms - expiration_ms / 4);
+        }
         let claim = Claim {
             key: used.key.clone(),
             group: used.group,
             visits: used.visits,
-            idle_ms: is_known.then(|| in_ms(now.since(used.active_at))),
+            idle_ms: is_known.then_some(idle_ms),
             first_unseen,
             majority_since,
         };

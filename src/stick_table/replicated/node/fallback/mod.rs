@@ -9,6 +9,7 @@
 mod claims; // gives the own table to the log when a leader answers again
 mod listing; // both tables as one, for statistics
 mod routing; // routes by the own table, and reports connections to it
+mod unapplied; // the last entries of the log, which the replica lacks
 
 use std::collections::{BTreeMap, HashMap};
 use std::ops::ControlFlow;
@@ -26,7 +27,7 @@ use crate::config::{Balance, ProcessSettings, StickTableFull};
 use crate::groups::StickId;
 use crate::stick_table::listing::{Shard as _, Sharded};
 use crate::stick_table::replicated::entry::Entry;
-use crate::stick_table::replicated::ops::{Batch, ClientKey, HASHED_STICK_IDS, Op};
+use crate::stick_table::replicated::ops::HASHED_STICK_IDS;
 use crate::stick_table::standalone::restore::RestoredEntry;
 use crate::stick_table::store::{SLOTS_PER_LOCK, StoredEntry};
 use crate::stick_table::{
@@ -211,6 +212,12 @@ impl Fallback {
         self.state().contact.is_some()
     }
 
+    /// Whether a connection of this node has been given the client's entry.
+    fn uses_entry_of(&self, key: &Key) -> bool {
+        let record = self.records.find(key.as_ref());
+        record.is_some_and(|(shard, slot)| shard.entry(slot).is_some())
+    }
+
     fn had_majority(&self) -> bool {
         self.state().contact.is_some_and(|it| it.had_majority)
     }
@@ -264,10 +271,7 @@ impl Fallback {
         self.forget_replaced();
         self.count_lapsed();
         self.replace_known_keys(now);
-        let commands = self.cx.runtime.unapplied_commands();
-        let unapplied = Vec::from_iter(commands.iter().filter_map(|body| Batch::decode(body).ok()));
-        self.note_unapplied(&unapplied);
-        self.copy_unapplied(unapplied, now);
+        self.read_unapplied(now);
         self.link_records(true, now);
     }
 
@@ -406,62 +410,6 @@ impl Fallback {
         for shard in self.records.shards() {
             let mut shard = lock(shard);
             (shard.replaced, shard.removed) = Default::default();
-        }
-    }
-
-    fn note_unapplied(&self, batches: &[Batch]) {
-        let ops = batches.iter().flat_map(|batch| &batch.ops);
-        let keys = ops.filter_map(|op| match op {
-            Op::Assign { client, .. } | Op::AssignUnanswered { client, .. } => Some(match client {
-                ClientKey::Key(key) => key.clone(),
-                &ClientKey::LatestOf(ip) => Key { ip, slice: None },
-            }),
-            _ => None,
-        });
-        lock(&self.unapplied).extend(keys.zip(self.cx.replica.next_serial() + 1..));
-    }
-
-    /// The last entries of this node's log may have been committed without its knowledge, and
-    /// another node may have served those clients.
-    fn copy_unapplied(&self, batches: Vec<Batch>, now: Millis) {
-        if self.absence().is_some_and(|it| it.has_lapsed) {
-            return;
-        }
-        let of_others = batches
-            .into_iter()
-            .filter(|batch| batch.boot != self.cx.identity.boot);
-        let mut assigned: HashMap<Key, (StickId, Visits)> = HashMap::new();
-        for op in of_others.flat_map(|batch| batch.ops) {
-            let (client, group, visits) = match op {
-                Op::Assign { client, group } => (client, group, Visits::Connected),
-                Op::AssignUnanswered { client, group } => (client, group, Visits::Unanswered),
-                // The log refuses the move of an entry that it has given to this node too.
-                Op::Move { key, to, .. } if self.records.find(key.as_ref()).is_none() => {
-                    assigned.insert(key, (to, Visits::Connected));
-                    continue;
-                }
-                _ => continue,
-            };
-            let key = match client {
-                ClientKey::Key(key) => key,
-                ClientKey::LatestOf(ip) if self.cx.replica.latest_stick(ip).is_some() => continue,
-                ClientKey::LatestOf(ip) => Key { ip, slice: None },
-            };
-            let (seen, agreed) = (
-                self.cx.replica.stick(key.as_ref()),
-                self.cx.replica.peek_agreed(),
-            );
-            let keeps_group = seen.is_some_and(|seen| agreed.is_usable(seen.group));
-            if let Some(group) = group.filter(|_| !keeps_group) {
-                assigned.entry(key).or_insert((group, visits));
-            }
-        }
-        let has_ended = self.ended_clients();
-        assigned.retain(|key, _| !has_ended(key.ip));
-        for (key, (group, visits)) in assigned {
-            let key = key.as_ref();
-            self.replace(&mut self.records.lock_shard(key).1, key);
-            self.table.add_known(key, group, visits, now);
         }
     }
 

@@ -1,0 +1,115 @@
+//! A connect ends just when a node leaves the cluster or returns to it.
+
+use super::odds::CALM;
+use super::outages::{ALONE_MS, FOREVER};
+use super::world::{EXPIRATION_MS, World};
+use crate::stick_table::replicated::node::{Node, Phase};
+use crate::stick_table::route::{Assignment, Route, StickTable};
+use crate::stick_table::tests::fixtures::{PORT, key};
+use crate::stick_table::{Client, RouteRequest, Ticket};
+use crate::util::clock::Millis;
+
+const CLIENT: u32 = 100;
+/// The node that the client connects to.
+const NODE: usize = 1;
+
+fn alone_of_three() -> World {
+    let mut world = World::new(0, 3, 0, CALM);
+    world.run(1_000);
+    world.cut(NODE, FOREVER);
+    world.run(ALONE_MS);
+    world
+}
+
+/// The group that the node gives at once, if it does.
+fn ask(
+    world: &World,
+    question: impl FnOnce(&Node, &RouteRequest<'_>) -> Route,
+) -> Option<Assignment> {
+    let request = RouteRequest {
+        client: Client::Key(key(CLIENT)),
+        port: PORT,
+        groups: &world.hosts[NODE].generation().groups,
+        slot_in: None,
+        ticket: Ticket {
+            worker: 0,
+            token: u64::MAX,
+        },
+        now: Millis(world.now),
+    };
+    match question(&world.hosts[NODE].node, &request) {
+        Route::Group(answer) => Some(answer),
+        Route::Wait | Route::Refuse(_) => None,
+    }
+}
+
+/// The node's phase, if it lets the connection through.
+fn establish(world: &World, answer: Assignment) -> Option<Phase> {
+    let (host, now) = (&world.hosts[NODE], Millis(world.now));
+    let result = host
+        .node
+        .established(answer.stick, &host.generation().groups, now);
+    result.ok().map(|()| host.node.phase())
+}
+
+fn assert_log_keeps(world: &mut World, answer: Assignment) {
+    world.run(2_000);
+    let replica = &world.hosts[0].replica;
+    let stick = replica
+        .stick(key(CLIENT))
+        .filter(|it| it.expires > replica.time());
+    assert_eq!(stick.map(|it| it.group), Some(answer.group));
+}
+
+#[test]
+fn a_client_whose_connect_fails_while_it_is_claimed_keeps_its_second_server() {
+    let mut phases = Vec::new();
+    for after_return_ms in (0..400).step_by(10) {
+        let mut world = alone_of_three();
+        let first = ask(&world, Node::route).unwrap();
+        world.cut(NODE, 0);
+        world.run(after_return_ms);
+        let Some(second) = ask(&world, |node, it| {
+            node.connect_failed(it, first, &[first.group])
+        }) else {
+            break; // the log has answered the claim
+        };
+        phases.push(establish(&world, second).unwrap());
+        assert_log_keeps(&mut world, second);
+    }
+    assert!(phases.contains(&Phase::Claiming), "{phases:?}");
+}
+
+#[test]
+fn a_connect_that_succeeds_during_the_claim_of_an_expiring_stick_renews_it() {
+    let mut phases = Vec::new();
+    for after_return_ms in (0..400).step_by(10) {
+        let mut world = alone_of_three();
+        world.visit(NODE, CLIENT).unwrap();
+        world.run(EXPIRATION_MS - after_return_ms - 5);
+        let answer = ask(&world, Node::route).unwrap();
+        world.cut(NODE, 0);
+        world.run(after_return_ms);
+        if let Some(phase) = establish(&world, answer) {
+            phases.push(phase);
+            assert_log_keeps(&mut world, answer);
+        }
+    }
+    assert!(phases.contains(&Phase::Claiming), "{phases:?}");
+}
+
+#[test]
+fn a_waiting_client_gets_the_second_server_that_a_dead_node_had_just_given_it() {
+    for dead in 0..3 {
+        let mut world = World::new(0, 2, 0, CALM);
+        world.run(1_000);
+        world.leader_at(0);
+        world.hosts[NODE].slow_until = world.now + 500;
+        // The checks have no time to find that.
+        world.dead_until[dead] = u64::MAX;
+        let server = world.visit(0, CLIENT).unwrap();
+        world.dead_until[dead] = 0;
+        world.switch_off(0, FOREVER);
+        assert_eq!(world.visit(NODE, CLIENT), Some(server));
+    }
+}
