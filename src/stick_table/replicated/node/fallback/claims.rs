@@ -52,7 +52,10 @@ enum AfterClaim {
     /// The next pass claims the client again, if the own table still has it.
     Undecided,
     /// The log has accepted the claim, but a failed connect has moved the client meanwhile.
-    Correct(Use),
+    Correct {
+        used: Use,
+        expires: LogTime,
+    },
 }
 
 /// Passes the own table on to the log.
@@ -168,8 +171,8 @@ impl Claims {
             let holds_ended = LogTime(absence.log_time_ms + in_ms(HOLDS_END_WITHIN));
             self.push_claim(used, absence.serial, Some(holds_ended));
         } else {
-            let unapplied = lock(&self.fallback.unapplied).get(&used.key).copied();
-            self.push_claim(used, unapplied.unwrap_or(absence.serial), None);
+            let first_unseen = self.fallback.first_unseen(&used.key, absence);
+            self.push_claim(used, first_unseen, None);
         }
     }
 
@@ -180,11 +183,7 @@ impl Claims {
         let mut idle_ms = in_ms(now.since(used.active_at));
         if self.fallback.uses_entry_of(&used.key) {
             // A connect may succeed before the log answers. The entry must live until that is reported.
-            let expiration_ms = self
-                .fallback
-                .table
-                .expirations()
-                .ms_of(used.key.ip.service());
+            let expiration_ms = self.expiration_ms_of(&used.key);
             idle_ms = idle_ms.min(expiration_ms - expiration_ms / 4);
         }
         let claim = Claim {
@@ -205,13 +204,21 @@ impl Claims {
     /// Returns whether the log answers about the key from now on.
     pub fn claim_done(&self, claimed: &Use, answer: Option<(Index, Outcome)>) -> bool {
         let next = self.take_answer(claimed, answer);
-        if let AfterClaim::Correct(used) = next {
-            // Only a connection on another node contests the new group.
-            self.push_claim(used, u64::MAX, Some(LogTime(u64::MAX)));
+        if let AfterClaim::Correct { used, expires } = next {
+            // Only a use on another node since the first claim contests the new group.
+            let claimed_at = expires.0.saturating_sub(self.expiration_ms_of(&used.key));
+            self.push_claim(used, u64::MAX, Some(LogTime(claimed_at)));
             return false;
         }
         lock(&self.claims_out).remove(&claimed.key);
         matches!(next, AfterClaim::LogAnswers)
+    }
+
+    fn expiration_ms_of(&self, key: &Key) -> u64 {
+        self.cx
+            .replica
+            .peek_agreed()
+            .expiration_ms_of(key.ip.service())
     }
 
     fn take_answer(&self, claimed: &Use, answer: Option<(Index, Outcome)>) -> AfterClaim {
@@ -232,7 +239,10 @@ impl Claims {
             let is_own = |it: &AssignedEntry| it.version == index || !self.fallback.had_majority();
             return match given {
                 Some(given) if given.group == claimed.group && is_own(&given) => {
-                    AfterClaim::Correct(used)
+                    AfterClaim::Correct {
+                        used,
+                        expires: given.expires,
+                    }
                 }
                 _ => AfterClaim::Undecided,
             };

@@ -78,9 +78,8 @@ pub(crate) struct Fallback {
     left_at: AtomicU64,
     /// Statuses in the log up to this index are older than those that this node has served by.
     outdated_upto: AtomicU64,
-    /// Clients whose entries were in this node's log when it left, but not applied yet. Each has the serial
-    /// after that entry at the latest: a claim must not take the entry for a newer one.
-    unapplied: Mutex<HashMap<Key, u64>>,
+    /// Clients whose entries were in this node's log when it left, but not applied yet.
+    unapplied: Mutex<HashMap<Key, unapplied::ExpectedEntry>>,
     state: Mutex<State>,
 }
 

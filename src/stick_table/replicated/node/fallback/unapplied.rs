@@ -3,11 +3,20 @@
 
 use std::collections::{HashMap, HashSet};
 
-use super::{Fallback, lock};
+use super::{Absence, Fallback, lock};
 use crate::groups::StickId;
+use crate::stick_table::replicated::entry::EntryState;
 use crate::stick_table::replicated::ops::{Batch, ClientKey, Op};
 use crate::stick_table::{Key, Visits};
 use crate::util::clock::Millis;
+
+/// What an unapplied operation makes. A claim must not take it for an entry from after the node had left.
+#[derive(Clone, Copy)]
+pub(super) struct ExpectedEntry {
+    group: StickId,
+    /// The entry's own is higher if claims or placements came before it. It counts as newer then.
+    serial: u64,
+}
 
 impl Fallback {
     pub(super) fn read_unapplied(&self, now: Millis) {
@@ -17,16 +26,49 @@ impl Fallback {
         self.copy_unapplied(unapplied, now);
     }
 
+    /// The serial from which on the log's entry of this client is newer than the absence.
+    pub(super) fn first_unseen(&self, key: &Key, absence: Absence) -> u64 {
+        let group = self.cx.replica.stick(key.as_ref()).map(|it| it.group);
+        let expected = lock(&self.unapplied).get(key).copied();
+        // Another leader may have dropped the end of this node's log.
+        let made = expected.filter(|it| Some(it.group) == group);
+        made.map_or(absence.serial, |it| it.serial + 1)
+    }
+
     fn note_unapplied(&self, batches: &[Batch]) {
-        let ops = batches.iter().flat_map(|batch| &batch.ops);
-        let keys = ops.filter_map(|op| match op {
-            Op::Assign { client, .. } | Op::AssignUnanswered { client, .. } => Some(match client {
-                ClientKey::Key(key) => key.clone(),
-                &ClientKey::LatestOf(ip) => Key { ip, slice: None },
-            }),
-            _ => None,
-        });
-        lock(&self.unapplied).extend(keys.zip(self.cx.replica.next_serial() + 1..));
+        let (replica, mut expected) = (&self.cx.replica, HashMap::new());
+        for op in batches.iter().flat_map(|batch| &batch.ops) {
+            let (Op::Assign { client, group } | Op::AssignUnanswered { client, group }) = op else {
+                continue;
+            };
+            let key = self.key_of(client);
+            let is_new = replica
+                .stick(key.as_ref())
+                .is_none_or(|it| it.expires <= replica.time());
+            if let Some(group) = group.filter(|_| is_new) {
+                let serial = replica.next_serial() + expected.len() as u64;
+                expected
+                    .entry(key)
+                    .or_insert(ExpectedEntry { group, serial });
+            }
+        }
+        lock(&self.unapplied).extend(expected);
+    }
+
+    fn key_of(&self, client: &ClientKey) -> Key {
+        match *client {
+            ClientKey::Key(ref key) => key.clone(),
+            ClientKey::LatestOf(ip) => {
+                let latest = self.cx.replica.latest_stick(ip);
+                latest.map_or(Key { ip, slice: None }, |(key, _)| key)
+            }
+        }
+    }
+
+    /// Whether the log has given the client's entry to this node, or to several.
+    fn is_shared(&self, key: &Key) -> bool {
+        self.uses_entry_of(key)
+            || self.cx.replica.state_of(key.as_ref()) == Some(EntryState::Pinned)
     }
 
     /// Puts the clients of other nodes into the own table.
@@ -46,18 +88,14 @@ impl Fallback {
                 Op::AssignUnanswered { client, group } => (client, group, Visits::Unanswered),
                 // The log refuses the move of an entry that it has given to this node too.
                 Op::Move { key, to, .. }
-                    if !is_own && !asked.contains(&key) && !self.uses_entry_of(&key) =>
+                    if !is_own && !asked.contains(&key) && !self.is_shared(&key) =>
                 {
                     assigned.insert(key, (to, Visits::Connected));
                     continue;
                 }
                 _ => continue,
             };
-            let key = match client {
-                ClientKey::Key(key) => key,
-                ClientKey::LatestOf(ip) if self.cx.replica.latest_stick(ip).is_some() => continue,
-                ClientKey::LatestOf(ip) => Key { ip, slice: None },
-            };
+            let key = self.key_of(&client);
             if is_own {
                 asked.insert(key);
                 continue;
@@ -66,7 +104,9 @@ impl Fallback {
                 self.cx.replica.stick(key.as_ref()),
                 self.cx.replica.peek_agreed(),
             );
-            let keeps_group = seen.is_some_and(|seen| agreed.is_usable(seen.group));
+            let keeps_group = seen.is_some_and(|seen| {
+                matches!(client, ClientKey::LatestOf(_)) || agreed.is_usable(seen.group)
+            });
             if let Some(group) = group.filter(|_| !keeps_group) {
                 assigned.entry(key).or_insert((group, visits));
             }
