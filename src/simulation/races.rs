@@ -1,9 +1,12 @@
 //! A connect ends just when a node leaves the cluster or returns to it.
 
+use std::sync::Arc;
+
 use super::odds::CALM;
 use super::outages::{ALONE_MS, FOREVER};
 use super::world::{EXPIRATION_MS, World};
 use crate::stick_table::replicated::node::{Node, Phase};
+use crate::stick_table::replicated::ops::{Batch, Op};
 use crate::stick_table::route::{Assignment, Route, StickTable};
 use crate::stick_table::tests::fixtures::{PORT, key};
 use crate::stick_table::{Client, RouteRequest, Ticket};
@@ -52,6 +55,19 @@ fn establish(world: &World, answer: Assignment) -> Option<Phase> {
     result.ok().map(|()| host.node.phase())
 }
 
+/// Stops when the node has proposed a claim, before that is sent.
+fn run_until_claim(world: &mut World) {
+    let has_claim = (0..1_000).any(|_| {
+        world.step();
+        let proposals = world.hosts[NODE].runtime.proposals.lock().unwrap();
+        proposals
+            .iter()
+            .flat_map(|(body, ..)| Batch::decode(body).unwrap().ops)
+            .any(|op| matches!(op, Op::Claim(_)))
+    });
+    assert!(has_claim, "the node proposes no claim");
+}
+
 fn assert_log_keeps(world: &mut World, answer: Assignment) {
     world.run(2_000);
     let replica = &world.hosts[0].replica;
@@ -78,6 +94,26 @@ fn a_client_whose_connect_fails_while_it_is_claimed_keeps_its_second_server() {
         assert_log_keeps(&mut world, second);
     }
     assert!(phases.contains(&Phase::Claiming), "{phases:?}");
+}
+
+#[test]
+fn a_failed_connect_moves_no_client_that_another_node_has_served_since_the_claim() {
+    let mut world = alone_of_three();
+    let first = ask(&world, Node::route).unwrap();
+    world.cut(NODE, 0);
+    run_until_claim(&mut world);
+    ask(&world, |node, it| {
+        node.connect_failed(it, first, &[first.group])
+    })
+    .unwrap();
+    run_until_claim(&mut world);
+    let runtime = Arc::clone(&world.hosts[NODE].runtime);
+    let delayed = std::mem::take(&mut *runtime.proposals.lock().unwrap());
+    world.run(100);
+    world.visit(0, CLIENT).unwrap();
+    world.run(EXPIRATION_MS / 4);
+    runtime.proposals.lock().unwrap().extend(delayed);
+    assert_log_keeps(&mut world, first);
 }
 
 #[test]
