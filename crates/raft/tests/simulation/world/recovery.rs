@@ -60,7 +60,7 @@ impl World {
             self.cover(Situation::Recovered);
             return Ok(());
         };
-        if after_ms > MAX_RECOVERY_ELECTIONS * self.plan.settings.election_max_ms {
+        if after_ms > self.max_recovery_ms() {
             if self.overwhelmed {
                 self.recovered_ms = Some(0);
                 return Ok(());
@@ -72,6 +72,13 @@ impl World {
         }
         self.later(CHECK_INTERVAL_US, Event::CheckRecovery);
         Ok(())
+    }
+
+    fn max_recovery_ms(&self) -> u64 {
+        let settings = &self.plan.settings;
+        // With so small a window, a wiped node needs a round trip for each entry.
+        let is_slow = settings.max_inflight_bytes <= 500;
+        MAX_RECOVERY_ELECTIONS * settings.election_max_ms * if is_slow { 2 } else { 1 }
     }
 
     /// What is still wrong with the membership.
