@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use super::odds::CALM;
 use super::outages::{ALONE_MS, FOREVER};
-use super::world::{EXPIRATION_MS, World};
+use super::world::{EXPIRATION_MS, World, decoded};
 use crate::stick_table::replicated::node::{Node, Phase};
-use crate::stick_table::replicated::ops::{Batch, Op};
+use crate::stick_table::replicated::ops::Op;
 use crate::stick_table::route::{Assignment, Route, StickTable};
 use crate::stick_table::tests::fixtures::{PORT, key};
 use crate::stick_table::{Client, RouteRequest, Ticket};
@@ -62,7 +62,7 @@ fn run_until_claim(world: &mut World) {
         let proposals = world.hosts[NODE].runtime.proposals.lock().unwrap();
         proposals
             .iter()
-            .flat_map(|(body, ..)| Batch::decode(body).unwrap().ops)
+            .flat_map(|(body, ..)| decoded(body).ops)
             .any(|op| matches!(op, Op::Claim(_)))
     });
     assert!(has_claim, "the node proposes no claim");

@@ -513,6 +513,6 @@ impl World {
     }
 }
 
-fn decoded(body: &Bytes) -> Batch {
+pub(super) fn decoded(body: &Bytes) -> Batch {
     Batch::decode(body).expect("nodes write valid commands")
 }

@@ -115,11 +115,11 @@ impl Agreement {
         at: Index,
     ) {
         let after = self.identities();
-        let disputed = after.disputed();
+        // In a later configuration, groups have exchanged their names.
+        let disputed = is_first.then(|| after.disputed());
         let mut changes = Vec::new();
         for &(id, new) in after.0.difference(&before.0) {
-            // In a later configuration, groups have exchanged their names.
-            if is_first && disputed.contains(&id) {
+            if disputed.as_ref().is_some_and(|it| it.contains(&id)) {
                 continue;
             }
             let old = before.of(id).filter_map(|it| self.orders.get(&it));

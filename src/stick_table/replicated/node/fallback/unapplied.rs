@@ -28,10 +28,10 @@ impl Fallback {
 
     /// The serial from which on the log's entry of this client is newer than the absence.
     pub(super) fn first_unseen(&self, key: &Key, absence: Absence) -> u64 {
-        let group = self.cx.replica.stick(key.as_ref()).map(|it| it.group);
+        let group = || self.cx.replica.stick(key.as_ref()).map(|it| it.group);
         let expected = lock(&self.unapplied).get(key).copied();
         // Another leader may have dropped the end of this node's log.
-        let made = expected.filter(|it| Some(it.group) == group);
+        let made = expected.filter(|it| Some(it.group) == group());
         made.map_or(absence.serial, |it| it.serial + 1)
     }
 
