@@ -36,19 +36,20 @@ impl Statuses {
         }
     }
 
-    /// Call this after a check, an operator or the cluster may have changed a group's status. A new
-    /// status is logged and applied to open connections. If the status stays, that is logged at
+    /// Call this after a check, an operator or the cluster may have changed a group's status. The
+    /// change is logged and applied to open connections. If the status stays, that is logged at
     /// `level`. Never blocks. Must not be called while a generation is being published.
     pub fn report_change(&self, id: GroupId, cause: &str, level: Level) {
         let generation = self.shared.generation.load_full();
         let Some(group) = generation.groups.get(id) else {
             return;
         };
-        if self.update(&mut self.logged(), group, Some(cause), false) {
-            self.enforce();
-        } else {
+        if !self.update(&mut self.logged(), group, Some(cause), false) {
             log::log!(target: TARGET, level, "{} stays {}: {cause}", group.title(), group.status());
         }
+        // Connections depend on the verdict too, which can change while the status stays: a drained
+        // server dies, or a node learns the verdict after the cluster's status.
+        self.enforce();
     }
 
     /// Has every worker apply the groups' statuses to its open connections. Never blocks.
@@ -56,6 +57,13 @@ impl Statuses {
         for worker in &self.shared.workers {
             worker.enforce_statuses();
         }
+    }
+
+    /// The checks have their states from an earlier process. In an upgrade, these may be newer than the
+    /// statuses that came with the connections.
+    pub(crate) fn report_restored_checks(&self) {
+        self.report_all(&self.shared.generation.load());
+        self.enforce();
     }
 
     /// Logs what a new generation changes. Whoever publishes it informs the workers.

@@ -226,6 +226,7 @@ impl<'a> Starting<'a> {
         proxy.resume();
 
         let statuses = proxy.statuses();
+        statuses.report_restored_checks();
         let health = self.checks.start(health::Dependencies {
             names: Arc::clone(&names),
             clock,

@@ -100,6 +100,41 @@ fn every_client_is_served_within_connect_timeout_and_two_seconds_of_the_verdict(
 
 #[test]
 #[ignore = "takes long, needs root"]
+fn a_node_that_learns_the_verdict_after_the_status_lets_its_clients_go() {
+    let nodes = [1, 2, 3];
+    let mut cluster = started(&nodes, |it| it.set("connect_timeout", 1));
+    let late = cluster.follower();
+    let (group, idle) = cluster.open(0, late);
+    assert_eq!(group, 0);
+    // The verdict comes through these ports, and the status through those of the stick table.
+    cluster
+        .network
+        .drop_packets(late, "tcp dport { 2341, 2343 }");
+    power_off(&cluster);
+    cluster.wait_status(&nodes, 0, "Draining");
+    cluster.sleep(PROBING); // further changes of the log would have the connection reviewed too
+    cluster.network.pass_packets(late);
+    assert_eq!(served(&cluster, 0, late), "1");
+    assert_eq!(client::drain(&idle).1, StreamEnd::Reset);
+}
+
+#[test]
+#[ignore = "takes long, needs root"]
+fn clients_leave_a_server_that_has_died_during_a_drain_when_the_drain_ends() {
+    let cluster = started(&[1], |it| it.set("connect_timeout", 1));
+    let (idle, proxy) = (open(&cluster, 0), cluster.node(1).process());
+    assert_eq!(proxy.subcommand(&["drain", "0"]).code, 0);
+    power_off(&cluster);
+    proxy
+        .log
+        .wait("the verdict", |line| line.contains("has failed"));
+    assert_eq!(proxy.subcommand(&["enable", "0"]).code, 0);
+    assert_eq!(served(&cluster, 0, 1), "1");
+    assert_eq!(client::drain(&idle).1, StreamEnd::Reset);
+}
+
+#[test]
+#[ignore = "takes long, needs root"]
 fn a_client_that_waits_keeps_its_connection_and_its_server_through_an_outage() {
     for nodes in [&[1][..], &[1, 2, 3]] {
         let mut cluster = started(nodes, |it| {

@@ -1,6 +1,5 @@
 //! `/api/v1/ready`: which nodes should get the traffic.
 
-use std::process::Command;
 use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
@@ -54,26 +53,14 @@ fn assert_stay_ready(cluster: &TestCluster, nodes: &[usize], time: Duration) {
     }
 }
 
-fn nft(cluster: &TestCluster, node: usize, commands: String) {
-    let nft = move || Command::new("nft").arg(commands).status().unwrap();
-    assert!(cluster.node(node).host().run(nft).success());
-}
-
-fn drop_packets(cluster: &TestCluster, node: usize, which: &str) {
-    let chain = "add table ip cut; add chain ip cut in { type filter hook input priority 0; }";
-    nft(
-        cluster,
-        node,
-        format!("{chain}; add rule ip cut in {which} drop"),
-    );
-}
-
 #[test]
 #[ignore = "takes long, needs root"]
 fn a_node_stays_ready_while_it_looks_for_a_leader_after_an_upgrade() {
     let mut cluster = start(&ALL, "refuse");
     // Only the old process has connections from the other nodes.
-    drop_packets(&cluster, 1, "tcp dport 2341-2344 tcp flags == syn");
+    cluster
+        .network
+        .drop_packets(1, "tcp dport 2341-2344 tcp flags == syn");
     let get = |path| api::get(cluster.node(1).host(), 1, path).map(|answer| answer.0);
     let files = cluster.node(1).process().state();
     std::thread::scope(|scope| {
@@ -82,7 +69,7 @@ fn a_node_stays_ready_while_it_looks_for_a_leader_after_an_upgrade() {
         assert_stay_ready(&cluster, &ALL, Duration::from_secs(1));
         assert_eq!(get("/api/v1/health"), Some(200));
         assert!(!upgrade.is_finished());
-        nft(&cluster, 1, "delete table ip cut".to_owned());
+        cluster.network.pass_packets(1);
         assert_eq!(upgrade.join().unwrap().code, 0);
     });
     assert_eq!(get("/api/v1/groups"), Some(200));
@@ -147,7 +134,7 @@ fn the_traffic_is_not_left_to_a_node_that_could_not_take_its_offer_back() {
     let (leader, follower) = if first_leads { (1, 2) } else { (2, 1) };
     cluster.network.cut_from_server(leader, 0);
     wait_ready(&cluster, &[follower]);
-    drop_packets(&cluster, leader, "tcp dport 2343");
+    cluster.network.drop_packets(leader, "tcp dport 2343");
     wait_ready(&cluster, &[1, 2]);
 }
 
@@ -233,14 +220,16 @@ fn with_refuse_a_node_that_is_silently_cut_off_is_not_ready_once_it_resets_clien
 #[ignore = "takes long, needs root"]
 fn a_node_that_finds_no_leader_after_an_upgrade_does_not_stay_ready() {
     let mut cluster = start(&ALL, "refuse");
-    drop_packets(&cluster, 1, "tcp dport 2341-2344 tcp flags == syn");
+    cluster
+        .network
+        .drop_packets(1, "tcp dport 2341-2344 tcp flags == syn");
     let files = cluster.node(1).process().state();
     std::thread::scope(|scope| {
         let upgrade = scope.spawn(|| proxy::subcommand(files, &["upgrade"]));
         let ready = || api::get(cluster.node(1).host(), 1, "/api/v1/ready");
         eventually("it is not ready", || matches!(ready(), Some((503, _))));
         assert!(!upgrade.is_finished());
-        nft(&cluster, 1, "delete table ip cut".to_owned());
+        cluster.network.pass_packets(1);
         assert_eq!(upgrade.join().unwrap().code, 0);
     });
     wait_ready(&cluster, &ALL);

@@ -119,6 +119,27 @@ fn clients_that_come_while_the_table_is_copied_keep_their_server() {
 }
 
 #[test]
+fn a_verdict_during_the_pause_reaches_the_open_connections() {
+    let mut fleet = Fleet::new(1);
+    let check = "port = 5280\ninterval = 0.2\nfall = 2\nfall_action = 'Disabled'";
+    let settings = fleet.settings.clone().check(0, check);
+    let settings = settings.group_set(0, "on_disabled", "reset");
+    let mut proxy = Proxy::builder(&settings).installed().start();
+    let (_, open) = client::greet(fleet.block.client(0), fleet.listener(PORT)).unwrap();
+    let mut mediator = Mediator::start(&proxy);
+    mediator.hold("Accepted");
+    fleet.backends[0].stop_listening();
+    proxy
+        .log
+        .wait("the verdict", |line| line.contains("Up -> Disabled"));
+    mediator.hold("Released");
+    client::exchange(&open, b"the new process relays").unwrap();
+    mediator.finish();
+    proxy.follow_upgrade();
+    assert_eq!(client::drain(&open).1, client::StreamEnd::Reset);
+}
+
+#[test]
 fn the_latest_slice_of_an_address_still_decides_on_other_ports() {
     let fleet = Fleet::new(2);
     let mut proxy = Proxy::builder(

@@ -1,6 +1,6 @@
 //! Guard: whether a connected session may go on.
 //!
-//! - **Review.** After each change of a configuration or status, `decide::stay` judges every session.
+//! - **Review.** After each change of a configuration, status or verdict, `decide::stay` judges every session.
 //! - **Permit.** In a cluster with `no_quorum = "refuse"`, a session of a group with
 //!   `on_disabled = "reset"` relays only while no node can send its client elsewhere. Without a lease
 //!   it stands still.

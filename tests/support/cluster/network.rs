@@ -11,6 +11,7 @@
 //! this direction only. This needs no packet filter.
 
 use std::net::Ipv4Addr;
+use std::process::Command;
 
 use crate::host::Host;
 
@@ -132,6 +133,22 @@ impl Network {
                 self.cut(from, to);
             }
         }
+    }
+
+    /// A node's firewall drops the incoming packets that match this expression of nft(8).
+    pub fn drop_packets(&self, node: usize, which: &str) {
+        let chain = "add table ip cut; add chain ip cut in { type filter hook input priority 0; }";
+        self.nft(node, format!("{chain}; add rule ip cut in {which} drop"));
+    }
+
+    /// Removes that firewall.
+    pub fn pass_packets(&self, node: usize) {
+        self.nft(node, "delete table ip cut".to_owned());
+    }
+
+    fn nft(&self, node: usize, commands: String) {
+        let nft = move || Command::new("nft").arg(commands).status().unwrap();
+        assert!(self.node(node).run(nft).success());
     }
 
     fn pairs(&self) -> impl Iterator<Item = (usize, usize)> {
