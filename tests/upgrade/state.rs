@@ -140,6 +140,34 @@ fn a_verdict_during_the_pause_reaches_the_open_connections() {
 }
 
 #[test]
+fn with_manual_rise_a_server_that_fails_during_an_upgrade_stays_out() {
+    let mut fleet = Fleet::new(1);
+    let check = "port = 5280\ninterval = 0.2\nfall = 2\nrise = 'manual'";
+    let mut proxy = Proxy::builder(&fleet.settings.clone().check(0, check))
+        .installed()
+        .start();
+    eventually("the check has passed", || {
+        let counts = counters(&proxy);
+        counts
+            .iter()
+            .any(|(name, &count)| name.contains("check_duration") && count > 0.0)
+    });
+    let mut mediator = Mediator::start(&proxy);
+    mediator.hold("Ready");
+    fleet.backends[0].stop_listening();
+    proxy
+        .log
+        .wait("the verdict", |line| line.contains("Up -> Draining"));
+    mediator.finish();
+    proxy.follow_upgrade();
+    eventually("the group has its hold", || {
+        api(&proxy, "groups", "/0/reason")
+            .to_string()
+            .contains("until tcpffee enable")
+    });
+}
+
+#[test]
 fn the_latest_slice_of_an_address_still_decides_on_other_ports() {
     let fleet = Fleet::new(2);
     let mut proxy = Proxy::builder(

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, HashMap};
 
 use serde::{Deserialize, Serialize};
 
+use super::falls::Fall;
 use super::{Check, Checks};
 use crate::groups::{FirstCheck, StickId};
 use crate::health::history::TargetHistory;
@@ -25,6 +26,9 @@ struct HandedCheck {
     id: u64,
     verdict: CheckState,
     votes: String,
+    /// [`Fall::Certain`]: the old process gives no hold while it hands over.
+    #[serde(default)]
+    awaits_hold: bool,
     targets: BTreeMap<String, HandedTarget>,
 }
 
@@ -95,12 +99,15 @@ impl Check {
             id: self.id.0,
             verdict: self.verdict,
             votes: self.votes.clone(),
+            awaits_hold: self.fall == Some(Fall::Certain),
             targets: targets.collect(),
         }
     }
 
     fn take_over(&mut self, mut handed: HandedCheck) {
         (self.verdict, self.votes) = (handed.verdict, handed.votes);
+        self.fall =
+            (handed.awaits_hold && self.definition.rises_manually()).then_some(Fall::Certain);
         for target in &mut self.targets {
             if let Some(handed) = handed.targets.remove(&target.target.to_string()) {
                 target.streak = Streak::restored(handed.state, handed.against, &self.definition);
