@@ -1,15 +1,18 @@
-//! A connect ends just when a node leaves the cluster or returns to it.
+//! A connect or a connection ends just when a node leaves the cluster or returns to it.
 
 use std::sync::Arc;
+
+use tcpffee_raft::proposals::ProposalError;
 
 use super::odds::CALM;
 use super::outages::{ALONE_MS, FOREVER};
 use super::world::{EXPIRATION_MS, World, decoded};
 use crate::stick_table::replicated::node::{Node, Phase};
 use crate::stick_table::replicated::ops::Op;
+use crate::stick_table::replicated::replica::HELD;
 use crate::stick_table::route::{Assignment, Route, StickTable};
 use crate::stick_table::tests::fixtures::{PORT, key};
-use crate::stick_table::{Client, RouteRequest, Ticket};
+use crate::stick_table::{Client, RouteRequest, Silence, Ticket};
 use crate::util::clock::Millis;
 
 const CLIENT: u32 = 100;
@@ -55,17 +58,21 @@ fn establish(world: &World, answer: Assignment) -> Option<Phase> {
     result.ok().map(|()| host.node.phase())
 }
 
-/// Stops when the node has proposed a claim, before that is sent.
 fn run_until_claim(world: &mut World) {
-    let has_claim = (0..1_000).any(|_| {
+    run_until_proposed(world, |op| matches!(op, Op::Claim(_)));
+}
+
+/// Stops when the node has proposed such an operation, before that is sent.
+fn run_until_proposed(world: &mut World, is_wanted: fn(Op) -> bool) {
+    let is_proposed = (0..1_000).any(|_| {
         world.step();
         let proposals = world.hosts[NODE].runtime.proposals.lock().unwrap();
         proposals
             .iter()
             .flat_map(|(body, ..)| decoded(body).ops)
-            .any(|op| matches!(op, Op::Claim(_)))
+            .any(is_wanted)
     });
-    assert!(has_claim, "the node proposes no claim");
+    assert!(is_proposed, "the node does not propose it");
 }
 
 fn assert_log_keeps(world: &mut World, answer: Assignment) {
@@ -147,5 +154,30 @@ fn a_waiting_client_gets_the_second_server_that_a_dead_node_had_just_given_it() 
         world.dead_until[dead] = 0;
         world.switch_off(0, FOREVER);
         assert_eq!(world.visit(NODE, CLIENT), Some(server));
+    }
+}
+
+#[test]
+fn a_release_that_gets_lost_is_repeated_before_the_next_regular_report() {
+    for later_ms in (0..EXPIRATION_MS / 6).step_by(100) {
+        let mut world = World::new(0, 3, 0, CALM);
+        let is_held = |it: &World| it.hosts[0].replica.stick(key(CLIENT)).unwrap().expires == HELD;
+        world.run(1_000);
+        world.visit(NODE, CLIENT).unwrap();
+        world.run(100);
+        let answer = ask(&world, Node::route).unwrap();
+        establish(&world, answer).unwrap();
+        world.run(EXPIRATION_MS / 3 + later_ms);
+        let host = &world.hosts[NODE];
+        host.node
+            .note_silence(answer.stick, Silence::Begins, Millis(world.now));
+        run_until_proposed(&mut world, |op| matches!(op, Op::Release { .. }));
+        let lost = std::mem::take(&mut *world.hosts[NODE].runtime.proposals.lock().unwrap());
+        for (.., done) in lost {
+            done(Err(ProposalError::TimedOut));
+        }
+        assert!(is_held(&world));
+        world.run(250);
+        assert!(!is_held(&world), "{later_ms}");
     }
 }

@@ -4,6 +4,7 @@
 //! in batches, a few times per `expiration`, and repeated until the log acknowledges them.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use tcpffee_raft::ids::{Index, LogTime};
@@ -41,6 +42,7 @@ pub(super) struct Reports {
     cx: Arc<Context>,
     records: Arc<Records>,
     proposer: Arc<Proposer>,
+    has_unknown_holds: AtomicBool,
 }
 
 impl Reports {
@@ -49,6 +51,7 @@ impl Reports {
             cx: Arc::clone(cx),
             records: Arc::clone(records),
             proposer: Arc::clone(proposer),
+            has_unknown_holds: AtomicBool::new(false),
         }
     }
 
@@ -223,6 +226,15 @@ impl Reports {
             entry.sent = entry.acknowledged;
             true
         });
+        if matches!(report, Report::Held | Report::Released(_)) {
+            self.has_unknown_holds.store(true, Ordering::Release);
+        }
+    }
+
+    /// Whether a hold or a release has failed since the last call. That cannot wait for the regular reports: the
+    /// log may hold a client at a dead server.
+    pub fn take_unknown_holds(&self) -> bool {
+        self.has_unknown_holds.swap(false, Ordering::Acquire)
     }
 
     /// Changes the entry that a report was about, if the record still uses it. The record forgets

@@ -20,7 +20,8 @@ pub(super) const MAX_UNREPORTED: usize = 8_192;
 
 /// While no leader answers, an empty proposal is sent this often to find out whether one does.
 const PROBE_MS: u64 = 200;
-/// Deferred lookups are sent again when something agreed on has changed, and this often.
+/// Deferred lookups are sent again when something agreed on has changed, and this often. Failed holds and
+/// releases are repeated at most this often.
 const RETRY_MS: u64 = 100;
 /// A lease that is not renewed for this long is followed by one such proposal. So `no_quorum_after`
 /// begins at once, and not at the end of the lease.
@@ -77,8 +78,10 @@ impl Node {
         let interval = self.report_interval_ms();
         state.was_stated |= is_stated;
         let unreported = self.reports.report_first_uses();
-        let is_crowded = unreported >= MAX_UNREPORTED && is_stated && !is_lost;
-        if state.was_stated && (is_crowded || now.since(state.reported_at) >= interval) {
+        let waited = now.since(state.reported_at);
+        let repeats = || waited >= RETRY_MS && cx.has_lease() && self.reports.take_unknown_holds();
+        let is_urgent = is_stated && !is_lost && (unreported >= MAX_UNREPORTED || repeats());
+        if state.was_stated && (is_urgent || waited >= interval) {
             state.reported_at = now;
             self.reports.report_all();
         }
