@@ -36,6 +36,8 @@ pub struct GroupCounters {
     pub(crate) stick_id: Option<StickId>,
     /// The status that the cluster has agreed on; Up on a standalone node.
     pub cluster_status: SharedStatus,
+    /// The stick table's log says that it fails its checks.
+    fails_in_cluster: AtomicBool,
     /// The weight that the cluster has agreed on; 0: the configured one applies.
     cluster_weight: AtomicU32,
     /// Whether it is a backup for the cluster; applies together with the weight.
@@ -92,6 +94,7 @@ impl GroupCounters {
             is_hold: AtomicBool::new(false),
             stick_id: None,
             cluster_status: SharedStatus::up(),
+            fails_in_cluster: AtomicBool::new(false),
             cluster_weight: AtomicU32::new(0),
             cluster_backup: AtomicBool::new(false),
             cluster_backup_rank: AtomicU8::new(0),
@@ -122,6 +125,15 @@ impl GroupCounters {
     pub fn set_cluster_weight(&self, weight: u32, backup: bool) {
         note_change(self.cluster_backup.swap(backup, Ordering::Relaxed), backup);
         note_change(self.cluster_weight.swap(weight, Ordering::Relaxed), weight);
+    }
+
+    pub(super) fn fails_in_cluster(&self) -> bool {
+        self.fails_in_cluster.load(Ordering::Relaxed)
+    }
+
+    /// Returns whether that is new.
+    pub(crate) fn set_fails_in_cluster(&self, fails: bool) -> bool {
+        self.fails_in_cluster.swap(fails, Ordering::Relaxed) != fails
     }
 
     pub(super) fn cluster_backup_rank(&self) -> BackupRank {

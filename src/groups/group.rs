@@ -111,6 +111,12 @@ impl Group {
         self.health.status() != Status::Up
     }
 
+    /// Whether its sessions have to watch their server: it fails its checks, by the votes or by the stick table's
+    /// log. A node that misses the votes must not hold clients at a dead server for the whole cluster.
+    pub(crate) fn may_be_dead(&self) -> bool {
+        self.fails_checks() || self.counters.fails_in_cluster()
+    }
+
     /// [`Status::is_out_by_checks`], as this node sees it.
     pub(crate) fn is_out_by_checks(&self) -> bool {
         Status::is_out_by_checks(self.health.status(), [self.status_without_hold()])
@@ -133,7 +139,7 @@ impl Group {
     /// If it fails its checks: since when neither they nor a client's connect have reached its host.
     pub(crate) fn unreachable_since(&self) -> Option<Millis> {
         let since = self.health.unreachable_since();
-        let since = since.filter(|_| self.fails_checks())?;
+        let since = since.filter(|_| self.may_be_dead())?;
         Some(since.max(self.counters.reached_at()))
     }
 

@@ -48,7 +48,7 @@ impl Statuses {
             log::log!(target: TARGET, level, "{} stays {}: {cause}", group.title(), group.status());
         }
         // Connections depend on the verdict too, which can change while the status stays: a drained
-        // server dies, or a node learns the verdict after the cluster's status.
+        // server can die.
         self.enforce();
     }
 

@@ -100,21 +100,19 @@ fn every_client_is_served_within_connect_timeout_and_two_seconds_of_the_verdict(
 
 #[test]
 #[ignore = "takes long, needs root"]
-fn a_node_that_learns_the_verdict_after_the_status_lets_its_clients_go() {
+fn a_node_that_does_not_get_the_votes_still_lets_its_clients_go() {
     let nodes = [1, 2, 3];
     let mut cluster = started(&nodes, |it| it.set("connect_timeout", 1));
-    let late = cluster.follower();
-    let (group, idle) = cluster.open(0, late);
+    let node = cluster.follower();
+    let (group, idle) = cluster.open(0, node);
     assert_eq!(group, 0);
-    // The verdict comes through these ports, and the status through those of the stick table.
+    // The votes come through these ports, and the status through those of the stick table.
     cluster
         .network
-        .drop_packets(late, "tcp dport { 2341, 2343 }");
+        .drop_packets(node, "tcp dport { 2341, 2343 }");
     power_off(&cluster);
     cluster.wait_status(&nodes, 0, "Draining");
-    cluster.sleep(PROBING); // further changes of the log would have the connection reviewed too
-    cluster.network.pass_packets(late);
-    assert_eq!(served(&cluster, 0, late), "1");
+    assert_eq!(served(&cluster, 0, node), "1");
     assert_eq!(client::drain(&idle).1, StreamEnd::Reset);
 }
 

@@ -10,6 +10,7 @@ mod statement; // what this node states in the log
 mod statuses; // the statuses that its groups get from the cluster
 pub(super) mod thread; // runs all this in the process
 
+use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -139,7 +140,16 @@ impl Synchronizer {
         if source == Source::Unchanged {
             return;
         }
+        let is_current = matches!(source, Source::Log | Source::LogAtLast);
+        let failing: HashSet<_> = log
+            .agreed
+            .health_statuses
+            .iter()
+            .map(|it| it.group)
+            .collect();
         for group in generation.groups.iter() {
+            let fails = is_current && failing.contains(&group.stick_id);
+            changes.needs_review |= group.counters.set_fails_in_cluster(fails);
             let (status, reason) = if source == Source::Own {
                 group.counters.set_cluster_weight(0, false);
                 (Status::Up, "")

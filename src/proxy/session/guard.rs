@@ -119,7 +119,7 @@ impl<T: Transport> Session<T> {
         let needs_permit = (group.on_disabled == OnDisabled::Reset || may_fail_back)
             && cx.generation.config.no_quorum == NoQuorum::Refuse
             && cx.shared.sticks.cut_off_at().is_some();
-        let needs_probe = group.fails_checks() && T::is_established(self);
+        let needs_probe = group.may_be_dead() && T::is_established(self);
         if may_fail_back {
             cx.review_by(cx.now + FAILBACK_POLL);
         }
@@ -257,7 +257,7 @@ impl<T: Transport> Session<T> {
         };
         let (is_silent, next_look) = judge(&probed, cx.now);
         // The usual keep-alive would count the probes that are unanswered, and give up at once.
-        let goes_on = group.is_some_and(Group::fails_checks) || probed.server.unanswered > 0;
+        let goes_on = group.is_some_and(Group::may_be_dead) || probed.server.unanswered > 0;
         if !goes_on {
             T::set_probing(self, false);
         }

@@ -58,7 +58,7 @@ impl Session<Udp> {
         if client.has_data() {
             client.server.exchange.note_datagram(cx.now);
             self.note_activity(cx, cx.now); // the server gets its whole time to answer
-            if upstream.group.fails_checks() {
+            if upstream.group.may_be_dead() {
                 upstream.target.state.udp.note_session(cx.now);
             }
         }

@@ -219,7 +219,7 @@ impl Session<Udp> {
         }
         let (group, upstream) = (self.group_in_force(cx), self.upstream(&self.generation));
         let history = upstream.map(|it| &it.target.state.udp);
-        let failing = group.filter(|it| it.fails_checks()).map(|group| Failing {
+        let failing = group.filter(|it| it.may_be_dead()).map(|group| Failing {
             checks: group.health.failed_checks(),
             group_answered: group.counters.udp_answer.get(),
             port_answers: self.port_answers(cx, group),
