@@ -100,10 +100,20 @@ fn every_client_is_served_within_connect_timeout_and_two_seconds_of_the_verdict(
 
 #[test]
 #[ignore = "takes long, needs root"]
-fn a_node_that_does_not_get_the_votes_still_lets_its_clients_go() {
+fn a_follower_that_does_not_get_the_votes_still_lets_its_clients_go() {
+    clients_go_without_votes_on(TestCluster::follower);
+}
+
+#[test]
+#[ignore = "takes long, needs root"]
+fn a_leader_that_does_not_get_the_votes_still_lets_its_clients_go() {
+    clients_go_without_votes_on(|cluster| cluster.leader());
+}
+
+fn clients_go_without_votes_on(choose: fn(&mut TestCluster) -> usize) {
     let nodes = [1, 2, 3];
     let mut cluster = started(&nodes, |it| it.set("connect_timeout", 1));
-    let node = cluster.follower();
+    let node = choose(&mut cluster);
     let (group, idle) = cluster.open(0, node);
     assert_eq!(group, 0);
     // The votes come through these ports, and the status through those of the stick table.

@@ -8,6 +8,7 @@
 
 mod statement; // what this node states in the log
 mod statuses; // the statuses that its groups get from the cluster
+mod succession; // when a leader asks another node to lead
 pub(super) mod thread; // runs all this in the process
 
 use std::collections::HashSet;

@@ -7,10 +7,11 @@ use std::time::Duration;
 
 use arc_swap::{ArcSwap, ArcSwapOption};
 use tcpffee_raft::bootstrap::{FormCluster, FormRequest, FormResult};
-use tcpffee_raft::core::Role;
-use tcpffee_raft::driver::{Conflict, Handle, Status, Trouble};
+use tcpffee_raft::core::{PeerProgress, Role};
+use tcpffee_raft::driver::{Conflict, Handle, Status, Trouble, boot_time};
 use tcpffee_raft::ids::{Index, LogTime};
 
+use super::succession::Succession;
 use super::{FailingGroups, Leadership, Synchronizer};
 use crate::cluster::differences::{differences, different_expirations, different_keys};
 use crate::cluster::events::MemberChanges;
@@ -114,12 +115,14 @@ impl SyncThread {
         *self.handle.thread() = Some(std::thread::current());
         let (clock, mut members) = (Clock::start(), MemberChanges::default());
         let (mut compared, mut addresses_at) = (None, None::<Millis>);
+        let mut succession = Succession::default();
         while !self.is_stopping.load(Ordering::Acquire) {
             self.watched.alive();
             let status = self.raft.status();
             self.sync.node().set_rejection(rejection(&status));
             self.step(clock.now());
             self.lead(&status, clock.now());
+            self.resign_without_votes(&mut succession, &status, clock.now());
             self.record_differences(&mut compared);
             for line in members.since_last(&status.voters, &status.learners, &self.names) {
                 let text = format!("stick table: {line}");
@@ -142,18 +145,9 @@ impl SyncThread {
     /// A leader has to see soon when a fence is passed, and when a member has been silent for too long.
     fn may_rest(&self, status: &Status) -> bool {
         let agreed = self.sync.node().replica().peek_agreed();
-        let mut registered = status.members.iter().filter(|it| {
-            agreed
-                .members
-                .get(&it.id)
-                .is_some_and(|it| it.is_registered)
-        });
         self.handle.is_idle.load(Ordering::Acquire)
             && agreed.fences.is_empty()
-            && registered.all(|it| {
-                it.silent_ms
-                    .is_some_and(|ms| Duration::from_millis(ms) < IDLE_INTERVAL)
-            })
+            && registered(status, &agreed).all(answers)
     }
 
     fn step(&mut self, now: Millis) {
@@ -181,6 +175,25 @@ impl SyncThread {
             failing: &self.health_statuses,
         };
         self.sync.lead(leads.then_some(leadership), now);
+    }
+
+    fn resign_without_votes(&self, succession: &mut Succession, status: &Status, now: Millis) {
+        if self.checks_raft.lease().until(boot_time()).is_some() {
+            return succession.note_votes();
+        }
+        let candidates: Vec<_> = registered(status, &self.sync.node().replica().peek_agreed())
+            .filter(|it| answers(it) && it.snapshot_bytes.is_none())
+            .map(|it| it.id)
+            .filter(|id| status.voters.contains(id))
+            .collect();
+        if let Some(successor) = succession.choose(&candidates, now)
+            && self.raft.transfer_leadership(successor).is_ok()
+        {
+            log::warn!(
+                "this node does not get the votes on health checks, so it asks {} to lead the stick table",
+                self.names.name(successor)
+            );
+        }
     }
 
     fn lost_majority(&mut self) -> Option<String> {
@@ -238,6 +251,23 @@ impl SyncThread {
             self.event_log.note(EventKind::Cluster, false, text);
         }
     }
+}
+
+/// The other nodes that serve clients, so no witness. Only a leader knows any.
+fn registered<'a>(status: &'a Status, agreed: &Agreed) -> impl Iterator<Item = &'a PeerProgress> {
+    let members = status.members.iter();
+    members.filter(|it| {
+        agreed
+            .members
+            .get(&it.id)
+            .is_some_and(|it| it.is_registered)
+    })
+}
+
+fn answers(member: &PeerProgress) -> bool {
+    member
+        .silent_ms
+        .is_some_and(|ms| Duration::from_millis(ms) < IDLE_INTERVAL)
 }
 
 /// Why the cluster rejects this node, if it does.
