@@ -195,7 +195,7 @@ impl Operators {
         if !wait_until(OPERATOR_TIMEOUT, || {
             matches!(phase(), Phase::Joined | Phase::Alone | Phase::Refusing)
         }) {
-            return Err(REJOINING);
+            return Err("this node has not joined its cluster yet; `tcpffee status` says why");
         }
         if phase() == Phase::Alone {
             let import = |stick| {
