@@ -182,6 +182,7 @@ impl Cluster {
             names: Arc::clone(&self.names),
             raft: self.stick_table.handle.clone(),
             checks_raft: self.healthchecks.handle.clone(),
+            health_votes: self.health_votes.clone(),
             view,
             statuses,
             health_statuses,

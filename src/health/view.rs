@@ -108,6 +108,12 @@ impl HealthView {
         self.checks.read().statuses()
     }
 
+    /// The same for all nodes to follow. `None` if the fault may be this node's own.
+    pub(crate) fn verdicts_for_cluster(&self) -> Option<Vec<(StickId, Status, String)>> {
+        let checks = self.checks.read();
+        (!checks.may_be_cut_off()).then(|| checks.statuses())
+    }
+
     /// In a cluster: the checks whose verdict this node has contradicted for longer than
     /// `(fall + rise) × interval`, while another live node agrees with the verdict. Checks that only
     /// watch are left out.

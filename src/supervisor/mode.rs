@@ -107,13 +107,8 @@ impl Mode {
             return Ok(());
         };
         let (completer, view) = (proxy.completer(), proxy.view());
-        let (health, checks) = (health.view(), cluster.checks_lease());
-        // Without a lease of the checks' log this node does not know the cluster's present
-        // verdicts.
-        let health_statuses = Box::new(move || {
-            let lease = checks.until(tcpffee_raft::driver::boot_time());
-            lease.map(|_| health.groups_not_up())
-        });
+        let health = health.view();
+        let health_statuses = Box::new(move || health.verdicts_for_cluster());
         cluster.serve_proxy(
             completer,
             view,

@@ -27,6 +27,7 @@ mod many_entries;
 mod max_connections;
 mod membership;
 mod migrating;
+mod missing_votes;
 mod no_quorum;
 mod one_active_server;
 mod pair;

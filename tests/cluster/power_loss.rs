@@ -41,7 +41,7 @@ fn power_off(cluster: &TestCluster) {
 }
 
 /// The group of a client that connects until it is served.
-fn served(cluster: &TestCluster, key: u32, node: usize) -> String {
+pub(super) fn served(cluster: &TestCluster, key: u32, node: usize) -> String {
     let to = (network::address(node), 5280).into();
     eventually_some("the client is served", || {
         let connect = move || client::connect(network::client(key).into(), to);
@@ -96,34 +96,6 @@ fn every_client_is_served_within_connect_timeout_and_two_seconds_of_the_verdict(
             assert_eq!(client::drain(&left_behind).1, StreamEnd::Reset);
         }
     }
-}
-
-#[test]
-#[ignore = "takes long, needs root"]
-fn a_follower_that_does_not_get_the_votes_still_lets_its_clients_go() {
-    clients_go_without_votes_on(TestCluster::follower);
-}
-
-#[test]
-#[ignore = "takes long, needs root"]
-fn a_leader_that_does_not_get_the_votes_still_lets_its_clients_go() {
-    clients_go_without_votes_on(|cluster| cluster.leader());
-}
-
-fn clients_go_without_votes_on(choose: fn(&mut TestCluster) -> usize) {
-    let nodes = [1, 2, 3];
-    let mut cluster = started(&nodes, |it| it.set("connect_timeout", 1));
-    let node = choose(&mut cluster);
-    let (group, idle) = cluster.open(0, node);
-    assert_eq!(group, 0);
-    // The votes come through these ports, and the status through those of the stick table.
-    cluster
-        .network
-        .drop_packets(node, "tcp dport { 2341, 2343 }");
-    power_off(&cluster);
-    cluster.wait_status(&nodes, 0, "Draining");
-    assert_eq!(served(&cluster, 0, node), "1");
-    assert_eq!(client::drain(&idle).1, StreamEnd::Reset);
 }
 
 #[test]

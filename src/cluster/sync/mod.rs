@@ -6,9 +6,9 @@
 //! Nothing here reads a clock or talks to Raft, so simulated clusters run the same code. The decisions are
 //! functions of values: in the files below, and in `orders`, `stick_ids` and `addresses`.
 
+mod missing_votes; // what a node does without the votes on health checks
 mod statement; // what this node states in the log
 mod statuses; // the statuses that its groups get from the cluster
-mod succession; // when a leader asks another node to lead
 pub(super) mod thread; // runs all this in the process
 
 use std::collections::HashSet;

@@ -11,12 +11,13 @@ use tcpffee_raft::core::{PeerProgress, Role};
 use tcpffee_raft::driver::{Conflict, Handle, Status, Trouble, boot_time};
 use tcpffee_raft::ids::{Index, LogTime};
 
-use super::succession::Succession;
+use super::missing_votes::{Facts, Votes};
 use super::{FailingGroups, Leadership, Synchronizer};
 use crate::cluster::differences::{differences, different_expirations, different_keys};
 use crate::cluster::events::MemberChanges;
 use crate::cluster::form_command::lost_majority;
 use crate::cluster::peers::{NodeNames, PeerAddresses};
+use crate::health::votes::SharedVotes;
 use crate::proxy::{Statuses, View};
 use crate::stick_table::replicated::LogView;
 use crate::stick_table::replicated::agreed::Agreed;
@@ -102,6 +103,7 @@ pub(in crate::cluster) struct SyncThread {
     pub raft: Handle,
     /// The health checks' Raft group.
     pub checks_raft: Handle,
+    pub health_votes: SharedVotes,
     pub view: View,
     pub statuses: Arc<Statuses>,
     pub health_statuses: HealthStatuses,
@@ -115,14 +117,14 @@ impl SyncThread {
         *self.handle.thread() = Some(std::thread::current());
         let (clock, mut members) = (Clock::start(), MemberChanges::default());
         let (mut compared, mut addresses_at) = (None, None::<Millis>);
-        let mut succession = Succession::default();
+        let mut votes = Votes::Current;
         while !self.is_stopping.load(Ordering::Acquire) {
             self.watched.alive();
             let status = self.raft.status();
             self.sync.node().set_rejection(rejection(&status));
             self.step(clock.now());
-            self.lead(&status, clock.now());
-            self.resign_without_votes(&mut succession, &status, clock.now());
+            votes = self.watch_votes(votes, &status, clock.now());
+            self.lead(&status, votes, clock.now());
             self.record_differences(&mut compared);
             for line in members.since_last(&status.voters, &status.learners, &self.names) {
                 let text = format!("stick table: {line}");
@@ -160,7 +162,7 @@ impl SyncThread {
         }
     }
 
-    fn lead(&mut self, status: &Status, now: Millis) {
+    fn lead(&mut self, status: &Status, votes: Votes, now: Millis) {
         if self.view.in_force().config.is_witness {
             for raft in [&self.raft, &self.checks_raft] {
                 if raft.status().role == Role::Leader {
@@ -172,27 +174,49 @@ impl SyncThread {
         let leadership = Leadership {
             silent_ms: &|node| status.members.iter().find(|it| it.id == node)?.silent_ms,
             has_passed: &|index| self.raft.fence(index),
-            failing: &self.health_statuses,
+            failing: &|| votes.decide_for_all().then(&self.health_statuses).flatten(),
         };
         self.sync.lead(leads.then_some(leadership), now);
     }
 
-    fn resign_without_votes(&self, succession: &mut Succession, status: &Status, now: Millis) {
-        if self.checks_raft.lease().until(boot_time()).is_some() {
-            return succession.note_votes();
+    fn watch_votes(&self, before: Votes, status: &Status, now: Millis) -> Votes {
+        let config = &self.view.in_force().config;
+        let facts = Facts {
+            has_lease: self.sync.node().has_lease(),
+            leads: status.role == Role::Leader,
+            longest_election: config.raft_election_timeout.1,
+        };
+        let votes = if config.is_witness || self.checks_raft.lease().until(boot_time()).is_some() {
+            Votes::Current
+        } else {
+            before.next(facts, now)
+        };
+        if votes.are_missing() != before.are_missing() {
+            self.health_votes.set_missing(votes.are_missing());
+            if votes.are_missing() {
+                log::warn!(
+                    "this node does not get the votes on health checks, and uses its own results"
+                );
+            } else {
+                log::info!("this node gets the votes on health checks again");
+            }
         }
-        let candidates: Vec<_> = registered(status, &self.sync.node().replica().peek_agreed())
-            .filter(|it| answers(it) && it.snapshot_bytes.is_none())
-            .map(|it| it.id)
-            .filter(|id| status.voters.contains(id))
-            .collect();
-        if let Some(successor) = succession.choose(&candidates, now)
-            && self.raft.transfer_leadership(successor).is_ok()
+        if votes != before && matches!(votes, Votes::Resigned(_)) {
+            self.resign(status);
+        }
+        votes
+    }
+
+    /// Raft's own choice may be a witness, which would hand the leadership back.
+    fn resign(&self, status: &Status) {
+        let successor = registered(status, &self.sync.node().replica().peek_agreed())
+            .filter(|it| answers(it) && status.voters.contains(&it.id))
+            .max_by_key(|it| it.matched);
+        if let Some(successor) = successor
+            && self.raft.transfer_leadership(successor.id).is_ok()
         {
-            log::warn!(
-                "this node does not get the votes on health checks, so it asks {} to lead the stick table",
-                self.names.name(successor)
-            );
+            let name = self.names.name(successor.id);
+            log::info!("{name} may have the votes, so this node asks it to lead the stick table");
         }
     }
 

@@ -139,6 +139,14 @@ impl Checks {
         !self.is_alone || others.any(|(.., other)| own().any(|it| other.passes_beside(it)))
     }
 
+    /// Whether this node decides alone, and no target has passed its last run.
+    pub fn may_be_cut_off(&self) -> bool {
+        let mut last_runs = self.targets().map(|(.., it)| &it.last_runs).peekable();
+        self.is_alone
+            && last_runs.peek().is_some()
+            && last_runs.all(|it| it.passing_since.is_none())
+    }
+
     /// Whether the last run of this check has failed, or another check takes the group out.
     pub fn has_failed(&self, group: GroupId, check: &HealthCheck) -> bool {
         let same = self

@@ -32,6 +32,8 @@ struct Shared {
     /// The term in which this node leads; 0 if it does not.
     leader_term: AtomicU64,
     phase: SharedPhase,
+    /// The node has the stick table's log, but has long been without that of the votes.
+    are_missing: AtomicBool,
     /// See [`SharedVotes::are_outdated`].
     are_outdated: AtomicBool,
     disagreements: Mutex<Disagreements>,
@@ -56,6 +58,7 @@ impl SharedVotes {
             applied: ArcSwapOption::empty(),
             leader_term: AtomicU64::new(0),
             phase,
+            are_missing: AtomicBool::new(false),
             are_outdated: AtomicBool::new(false),
             disagreements: Mutex::default(),
             offer: ArcSwap::default(),
@@ -96,7 +99,12 @@ impl SharedVotes {
 
     /// Whether this node's own checks decide.
     pub(super) fn is_alone(&self) -> bool {
-        self.0.phase.get().decides_alone()
+        self.0.phase.get().decides_alone() || self.0.are_missing.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn set_missing(&self, are_missing: bool) {
+        self.0.are_missing.store(are_missing, Ordering::Release);
+        self.wake();
     }
 
     /// Whether the log would disable a group that this node, being alone, finds well.

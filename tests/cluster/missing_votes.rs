@@ -1,0 +1,98 @@
+//! A firewall keeps the votes on health checks from a node, while its stick table works.
+
+use std::time::Duration;
+
+use super::power_loss::served;
+use crate::support::client::{self, StreamEnd};
+use crate::support::cluster::{ClusterConfig, TestCluster, network};
+
+const PAIR: [usize; 2] = [1, 2];
+const THREE: [usize; 3] = [1, 2, 3];
+
+/// Group 0 gets all clients while it is Up. Clients use port 5280, and checks 5281.
+fn started(nodes: &[usize]) -> TestCluster {
+    let check = "port = 5281\ninterval = 1\nfall = 3\nrise = 1";
+    let config = ClusterConfig::new(nodes, 2)
+        .set("connect_timeout", 1)
+        .group_set(1, "backup", true)
+        .with(|it| it.check(0, check).check(1, check));
+    TestCluster::started_with(config, nodes.len())
+}
+
+fn block_votes(cluster: &TestCluster, node: usize) {
+    cluster
+        .network
+        .drop_packets(node, "tcp dport { 2341, 2343 }");
+}
+
+fn power_off(cluster: &TestCluster, nodes: &[usize]) {
+    for &node in nodes {
+        cluster.network.cut_from_server(node, 0);
+    }
+    cluster.wait_status(nodes, 0, "Draining");
+}
+
+/// The node's own check goes on passing, so the verdict must come from the others.
+fn assert_follows_the_others(cluster: &TestCluster, node: usize) {
+    let (group, idle) = cluster.open(0, node);
+    assert_eq!(group, 0);
+    block_votes(cluster, node);
+    let answers = format!("ip saddr {} tcp sport 5280", network::server(0));
+    cluster.network.drop_packets(node, &answers);
+    power_off(
+        cluster,
+        &Vec::from_iter(THREE.into_iter().filter(|it| *it != node)),
+    );
+    assert_eq!(served(cluster, 0, node), "1");
+    assert_eq!(client::drain(&idle).1, StreamEnd::Reset);
+}
+
+#[test]
+#[ignore = "takes long, needs root"]
+fn a_follower_lets_its_clients_leave_a_server_that_the_others_find_dead() {
+    let mut cluster = started(&THREE);
+    let follower = cluster.follower();
+    assert_follows_the_others(&cluster, follower);
+}
+
+#[test]
+#[ignore = "takes long, needs root"]
+fn a_leader_lets_its_clients_leave_a_server_that_the_others_find_dead() {
+    let cluster = started(&THREE);
+    assert_follows_the_others(&cluster, cluster.leader());
+}
+
+#[test]
+#[ignore = "takes long, needs root"]
+fn a_server_that_is_back_gets_clients_and_later_the_votes_count_again() {
+    let mut cluster = started(&THREE);
+    power_off(&cluster, &THREE);
+    let node = cluster.follower();
+    block_votes(&cluster, node);
+    for node in THREE {
+        cluster.network.heal_to_server(node, 0);
+    }
+    cluster.wait_status(&THREE, 0, "Up");
+    assert_eq!(served(&cluster, 0, node), "0");
+
+    power_off(&cluster, &[node]);
+    cluster.network.pass_packets(node);
+    cluster.wait_status(&THREE, 0, "Up");
+}
+
+#[test]
+#[ignore = "takes long, needs root"]
+fn a_pair_leaves_a_dead_server_but_not_one_that_only_a_cut_off_leader_misses() {
+    let cluster = started(&PAIR);
+    let (group, _idle) = cluster.open(0, 1);
+    assert_eq!(group, 0);
+    block_votes(&cluster, 1);
+    power_off(&cluster, &PAIR);
+    assert_eq!(served(&cluster, 0, 2), "1");
+
+    let leader = cluster.leader();
+    cluster.network.cut_from_server(leader, 1);
+    cluster.wait_status(&[leader], 1, "Draining");
+    cluster.sleep(Duration::from_secs(1)); // for the log
+    assert_eq!(served(&cluster, 1, 3 - leader), "1");
+}
