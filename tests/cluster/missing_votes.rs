@@ -8,10 +8,12 @@ use crate::support::cluster::{ClusterConfig, TestCluster, network};
 
 const PAIR: [usize; 2] = [1, 2];
 const THREE: [usize; 3] = [1, 2, 3];
+const DRAINS: &str = "rise = 1";
+const DISABLES: &str = "rise = 1\nfall_action = 'Disabled'";
 
 /// Group 0 gets all clients while it is Up. Clients use port 5280, and checks 5281.
-fn started(nodes: &[usize]) -> TestCluster {
-    let check = "port = 5281\ninterval = 1\nfall = 3\nrise = 1";
+fn started(nodes: &[usize], rules: &str) -> TestCluster {
+    let check = &format!("port = 5281\ninterval = 1\nfall = 3\n{rules}");
     let config = ClusterConfig::new(nodes, 2)
         .set("connect_timeout", 1)
         .group_set(1, "backup", true)
@@ -50,7 +52,7 @@ fn assert_follows_the_others(cluster: &TestCluster, node: usize) {
 #[test]
 #[ignore = "takes long, needs root"]
 fn a_follower_lets_its_clients_leave_a_server_that_the_others_find_dead() {
-    let mut cluster = started(&THREE);
+    let mut cluster = started(&THREE, DRAINS);
     let follower = cluster.follower();
     assert_follows_the_others(&cluster, follower);
 }
@@ -58,14 +60,14 @@ fn a_follower_lets_its_clients_leave_a_server_that_the_others_find_dead() {
 #[test]
 #[ignore = "takes long, needs root"]
 fn a_leader_lets_its_clients_leave_a_server_that_the_others_find_dead() {
-    let cluster = started(&THREE);
+    let cluster = started(&THREE, DRAINS);
     assert_follows_the_others(&cluster, cluster.leader());
 }
 
 #[test]
 #[ignore = "takes long, needs root"]
 fn a_server_that_is_back_gets_clients_and_later_the_votes_count_again() {
-    let mut cluster = started(&THREE);
+    let mut cluster = started(&THREE, DRAINS);
     power_off(&cluster, &THREE);
     let node = cluster.follower();
     block_votes(&cluster, node);
@@ -83,7 +85,7 @@ fn a_server_that_is_back_gets_clients_and_later_the_votes_count_again() {
 #[test]
 #[ignore = "takes long, needs root"]
 fn a_pair_leaves_a_dead_server_but_not_one_that_only_a_cut_off_leader_misses() {
-    let cluster = started(&PAIR);
+    let cluster = started(&PAIR, DRAINS);
     let (group, _idle) = cluster.open(0, 1);
     assert_eq!(group, 0);
     block_votes(&cluster, 1);
@@ -95,4 +97,51 @@ fn a_pair_leaves_a_dead_server_but_not_one_that_only_a_cut_off_leader_misses() {
     cluster.wait_status(&[leader], 1, "Draining");
     cluster.sleep(Duration::from_secs(1)); // for the log
     assert_eq!(served(&cluster, 1, 3 - leader), "1");
+}
+
+#[test]
+#[ignore = "takes long, needs root"]
+fn one_node_cannot_disable_or_hold_a_server() {
+    for rules in [DISABLES, "rise = 'manual'"] {
+        let mut cluster = started(&THREE, rules);
+        let node = cluster.follower();
+        block_votes(&cluster, node);
+        let log = &cluster.node(node).process().log;
+        log.wait("the warning", |it| it.contains("does not get the votes"));
+        cluster.network.cut_from_server(node, 0);
+        log.wait("the failure", |it| it.contains("has failed 3 times"));
+        cluster.sleep(Duration::from_secs(2)); // for a hold
+        cluster.wait_status(&THREE, 0, "Up");
+    }
+}
+
+#[test]
+#[ignore = "takes long, needs root"]
+fn old_votes_disable_no_server_when_the_firewall_opens() {
+    let mut cluster = started(&PAIR, DISABLES);
+    for node in PAIR {
+        cluster.network.cut_from_server(node, 0);
+    }
+    cluster.wait_status(&PAIR, 0, "Disabled");
+    for node in PAIR {
+        block_votes(&cluster, node);
+        cluster.network.heal_to_server(node, 0);
+    }
+    cluster.wait_status(&PAIR, 0, "Up");
+    assert_eq!(served(&cluster, 0, 1), "0");
+    // The log of the votes is back before the nodes can propose new ones.
+    for node in PAIR {
+        cluster.network.pass_packets(node);
+        cluster.network.drop_packets(node, "tcp dport 2343");
+    }
+    cluster.sleep(Duration::from_secs(4));
+    for node in PAIR {
+        cluster.network.pass_packets(node);
+    }
+    cluster.wait_healthy(&PAIR);
+    for node in PAIR {
+        let log = &cluster.node(node).process().log;
+        log.wait("the votes", |it| it.contains("gets the votes"));
+        assert_eq!(log.text().matches("-> Disabled").count(), 1);
+    }
 }

@@ -1,7 +1,7 @@
 //! What a node does that has the stick table's log, but does not get the votes on health checks. A firewall
 //! can cause that.
 //!
-//! Old verdicts would keep clients at a dead server, and away from one that is back. So its own checks decide.
+//! Old verdicts would keep clients at a dead server, and away from one that is back. So its own results count.
 //! The leader writes its verdicts into the log for all nodes, so it first resigns: another node may have the
 //! votes. If it is soon the leader again, it stays.
 
@@ -13,6 +13,8 @@ use crate::util::clock::Millis;
 const MARGIN: Duration = Duration::from_secs(4);
 /// A successor that leads for so many of those waits is taken to have the votes.
 const SETTLED_WAITS: u32 = 4;
+/// The other nodes have this long to replace their old votes.
+const RENEWED_WITHIN: Duration = Duration::from_secs(30);
 
 /// A node without a lease of the votes' log, at one moment.
 #[derive(Clone, Copy, Debug)]
@@ -33,9 +35,21 @@ pub(super) enum Votes {
     Resigned(Millis),
     /// They are missing, and this node leads all the same.
     Replaced,
+    /// They are back since then, but would disable a group that this node finds well.
+    Outdated(Millis),
 }
 
 impl Votes {
+    /// The next state of a node that has them.
+    pub fn with_lease(self, are_outdated: bool, now: Millis) -> Votes {
+        match self {
+            _ if !(self.are_missing() && are_outdated) => Votes::Current,
+            Votes::Outdated(since) if now.since(since) >= RENEWED_WITHIN => Votes::Current,
+            Votes::Outdated(_) => self,
+            _ => Votes::Outdated(now),
+        }
+    }
+
     /// The next state of a node that does not have them.
     pub fn next(self, facts: Facts, now: Millis) -> Votes {
         use Votes::*;
@@ -49,11 +63,12 @@ impl Votes {
             Resigned(at) if facts.leads && now.since(at) >= elections => Replaced,
             Resigned(at) if now.since(at) >= SETTLED_WAITS * wait => Missing,
             Replaced if !facts.leads => Missing,
+            Outdated(_) => Missing,
             _ => self,
         }
     }
 
-    /// Whether this node's own checks decide.
+    /// Whether this node's own results count.
     pub fn are_missing(self) -> bool {
         !matches!(self, Votes::Current | Votes::Awaited(_))
     }
@@ -88,6 +103,15 @@ mod tests {
     #[test]
     fn votes_are_not_missing_while_the_node_is_cut_off_or_an_election_may_run() {
         assert_eq!(changes(|at| at > 100, |_| false), [(124, Missing)]);
+    }
+
+    #[test]
+    fn votes_that_are_back_count_when_they_are_renewed_or_have_had_time_for_that() {
+        let back = Replaced.with_lease(true, Millis(0));
+        assert!(back.with_lease(true, Millis(29_000)).are_missing());
+        assert_eq!(back.with_lease(true, Millis(30_000)), Current);
+        assert_eq!(back.with_lease(false, Millis(1)), Current);
+        assert_eq!(Current.with_lease(true, Millis(0)), Current);
     }
 
     #[test]

@@ -187,7 +187,7 @@ impl SyncThread {
             longest_election: config.raft_election_timeout.1,
         };
         let votes = if config.is_witness || self.checks_raft.lease().until(boot_time()).is_some() {
-            Votes::Current
+            before.with_lease(self.health_votes.are_outdated(), now)
         } else {
             before.next(facts, now)
         };
@@ -195,7 +195,7 @@ impl SyncThread {
             self.health_votes.set_missing(votes.are_missing());
             if votes.are_missing() {
                 log::warn!(
-                    "this node does not get the votes on health checks, and uses its own results"
+                    "this node does not get the votes on health checks; its own results can drain a group, but not disable or hold one"
                 );
             } else {
                 log::info!("this node gets the votes on health checks again");

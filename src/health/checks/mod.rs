@@ -12,6 +12,7 @@
 mod falls; // what the supervisor needs to act on a verdict
 mod first_results; // a server is not trusted before it has passed once
 mod handover; // their state at an upgrade
+mod own_verdicts; // when a node of a cluster goes by its own results
 mod reload; // the checks of a new configuration, with the state of those before
 mod shared; // locks for changing and for reading
 #[cfg(test)]
@@ -66,6 +67,8 @@ pub(super) struct Checks {
     follows_votes: bool,
     /// It is a node of a cluster, and decides without the others.
     is_alone: bool,
+    /// Its own results stand in for votes that it does not get.
+    replaces_votes: bool,
     pub cluster_ids: ClusterIds,
     /// Of all checks since the start, removed ones included.
     pub durations: Durations,
@@ -177,51 +180,6 @@ pub(super) enum SaveMode {
 }
 
 impl Checks {
-    /// From now on the cluster's votes give the verdicts. Until there are any, the present ones
-    /// stay.
-    pub fn follow_votes(&mut self) {
-        self.follows_votes = true;
-        if std::mem::take(&mut self.is_alone) {
-            self.forget_doubtful_falls();
-        }
-    }
-
-    /// From now on this node's own results give the verdicts. Returns those that changed.
-    pub fn decide_alone(&mut self) -> Vec<StateChange> {
-        let mut changes = Vec::new();
-        if !std::mem::take(&mut self.follows_votes) {
-            return changes;
-        }
-        self.is_alone = true;
-        for (&id, group) in &mut self.groups {
-            for check in &mut group.checks {
-                let state = check.state();
-                check.votes.clear();
-                if check.set_verdict(state, true) {
-                    let (title, word) = (check.definition.title(), state.as_str());
-                    changes.push(StateChange {
-                        group: id,
-                        state,
-                        reason: format!("health check {title} is {word} on this node"),
-                    });
-                }
-            }
-            group.update_status();
-        }
-        changes
-    }
-
-    /// Whether these votes would disable a group by a check that passes here.
-    pub fn would_be_disabled(&self, votes: &VoteState) -> bool {
-        self.groups.iter().any(|(&id, group)| {
-            group.checks.iter().any(|check| {
-                check.definition.fall_action == FallAction::Disabled
-                    && check.state() == CheckState::Passing
-                    && votes.verdict(self.cluster_ids.key(id, check)) == Some(CheckState::Failing)
-            })
-        })
-    }
-
     /// Counts a result of a target. Returns the change if the target's state changed. A target that
     /// a reload has removed is ignored.
     pub fn note(

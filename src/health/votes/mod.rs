@@ -11,7 +11,7 @@
 //! more than half of the live nodes that have the check. A thread on each node proposes what the
 //! log lacks, until it has it, and applies new verdicts to the node's checks. Without a leader the
 //! last verdicts stay, until the node serves alone or gives up waiting (`cluster/sync/missing_votes.rs`).
-//! Then its own checks decide.
+//! Then its own results count (`checks/own_verdicts.rs`).
 //!
 //! The cluster starts the Raft group with [`machine`] and [`VERSION`], and passes [`HealthVotes`]
 //! to the health checks in [`Dependencies`](super::Dependencies).

@@ -99,7 +99,11 @@ impl SharedVotes {
 
     /// Whether this node's own checks decide.
     pub(super) fn is_alone(&self) -> bool {
-        self.0.phase.get().decides_alone() || self.0.are_missing.load(Ordering::Acquire)
+        self.0.phase.get().decides_alone()
+    }
+
+    pub(super) fn are_missing(&self) -> bool {
+        self.0.are_missing.load(Ordering::Acquire)
     }
 
     pub(crate) fn set_missing(&self, are_missing: bool) {

@@ -14,7 +14,7 @@ use tcpffee_raft::lease::LeaseReader;
 use tcpffee_raft::transport::LinkState;
 
 use crate::health::Dependencies;
-use crate::health::checks::{OnChange, SharedChecks};
+use crate::health::checks::{Checks, OnChange, SharedChecks, StateChange};
 use crate::util::clock::Clock;
 use crate::util::liveness::Liveness;
 use crate::util::watched_loops::WatchedLoop;
@@ -139,7 +139,9 @@ impl Voter {
                 default(TICK) => {}
             }
             if self.shared.is_alone() {
-                self.decide_alone();
+                self.decide_here(Checks::decide_alone);
+            } else if self.shared.are_missing() {
+                self.decide_here(|checks| checks.replace_votes(&self.shared.state()));
             } else {
                 self.apply_verdicts();
             }
@@ -148,9 +150,9 @@ impl Voter {
         }
     }
 
-    fn decide_alone(&self) {
+    fn decide_here(&self, decide: impl FnOnce(&mut Checks) -> Vec<StateChange>) {
         let writer = self.checks.write();
-        let changes = writer.checks().decide_alone();
+        let changes = decide(&mut writer.checks());
         for change in changes {
             change.report(&self.on_change);
         }
