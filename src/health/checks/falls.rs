@@ -134,7 +134,7 @@ impl Checks {
     /// Whether the group's failure is not that of this node's network: other nodes have voted on it, or
     /// another server has passed meanwhile.
     pub fn is_certain(&self, group: GroupId) -> bool {
-        if self.replaces_votes {
+        if self.replaces_votes() {
             return false; // the other nodes may know better
         }
         let own = || self.checks_of(group).iter().flat_map(|it| &it.targets);

@@ -67,8 +67,6 @@ pub(super) struct Checks {
     follows_votes: bool,
     /// It is a node of a cluster, and decides without the others.
     is_alone: bool,
-    /// Its own results stand in for votes that it does not get.
-    replaces_votes: bool,
     pub cluster_ids: ClusterIds,
     /// Of all checks since the start, removed ones included.
     pub durations: Durations,

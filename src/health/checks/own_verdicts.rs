@@ -9,7 +9,7 @@ impl Checks {
     /// From now on the cluster's votes give the verdicts. Until there are any, the present ones
     /// stay.
     pub fn follow_votes(&mut self) {
-        (self.follows_votes, self.replaces_votes) = (true, false);
+        self.follows_votes = true;
         if std::mem::take(&mut self.is_alone) {
             self.forget_doubtful_falls();
         }
@@ -20,7 +20,7 @@ impl Checks {
         if !self.follows_votes {
             return Vec::new();
         }
-        (self.follows_votes, self.replaces_votes) = (false, false);
+        self.follows_votes = false;
         self.take_own_results(|_, _| true)
     }
 
@@ -29,7 +29,7 @@ impl Checks {
     /// They may reach all nodes, so they must not harm a client that is being served. They can drain a group or
     /// bring it back, but not disable or hold one that the votes have left in.
     pub fn replace_votes(&mut self, last: &VoteState) -> Vec<StateChange> {
-        (self.follows_votes, self.replaces_votes) = (true, true);
+        self.follows_votes = true;
         self.take_own_results(|key, check| {
             let is_severe = check.definition.fall_action == FallAction::Disabled
                 || check.definition.rises_manually();
@@ -37,6 +37,11 @@ impl Checks {
                 || check.state() == CheckState::Passing
                 || last.verdict(key) == Some(CheckState::Failing)
         })
+    }
+
+    /// Whether this node's own results stand in for votes that it does not get.
+    pub(super) fn replaces_votes(&self) -> bool {
+        self.follows_votes && self.is_alone
     }
 
     fn take_own_results(&mut self, counts: impl Fn(CheckKey, &Check) -> bool) -> Vec<StateChange> {

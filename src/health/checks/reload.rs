@@ -31,7 +31,6 @@ impl Checks {
             last_key: self.last_key,
             follows_votes: self.follows_votes,
             is_alone: self.is_alone,
-            replaces_votes: self.replaces_votes,
             cluster_ids: plan.cluster_ids.clone(),
             durations: self.durations.clone(),
             ..Checks::default()
