@@ -1,7 +1,9 @@
-//! All nodes use the same address of a host name, as its addresses may belong to several servers.
+//! Makes all nodes use the same address of a server's host name, because the addresses of one name
+//! may belong to different servers.
 //!
-//! A node changes to another address at once if the one in use fails or leaves the name. It then
-//! proposes the new one, and the others follow. Of two proposals, the first in the log wins.
+//! A node switches to another address at once if the current address fails or disappears from DNS.
+//! The node then proposes the new address in the Raft log, and the other nodes adopt it. If two
+//! proposals compete, the first in the log wins.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -17,11 +19,13 @@ use crate::stick_table::replicated::{LogView, MAX_NAMES};
 use crate::util::clock::Millis;
 use crate::util::stable_hash;
 
-/// A node that has left an address twice within this time does not return to it for as long. Nodes
-/// that reach different addresses would send each other to the wrong one all the time.
+/// If a node has switched away from an address twice within this time, the node avoids that address
+/// for this time. Otherwise two nodes that can reach different addresses would keep switching each
+/// other back and forth.
 const AVOID_FOR: Duration = Duration::from_secs(60);
 
-/// What the sync thread remembers.
+/// Keeps this node's choice of address for each server host name equal to the choice in the Raft
+/// log.
 #[derive(Default)]
 pub(super) struct AddressSync {
     names: BTreeMap<(StickId, String), (GroupName, Choice)>,
@@ -29,32 +33,35 @@ pub(super) struct AddressSync {
     sending: Sending,
 }
 
-/// How a node stands with its cluster.
+/// The state of this node's contact with the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Contact {
-    /// It has the log as it is now.
+    /// This node has a lease, so its copy of the Raft log is up to date.
     Current,
-    /// It waits for a leader.
+    /// This node is waiting for a leader.
     Waiting,
-    /// It is one of a pair and serves alone, so its clients are at its own address.
+    /// This node is one of a pair and serves without a leader. Clients use the server address that
+    /// this node has chosen, so this choice is proposed later.
     Survivor,
-    /// It serves alone, and a majority may serve without it.
+    /// This node serves without a leader, while a majority of the other nodes may be serving too.
     Minority,
 }
 
-/// This node's choice among the addresses of one name.
+/// This node's choice among the addresses of one server host name.
 #[derive(Debug, Default)]
 struct Choice {
-    /// The address in use at the last look.
+    /// The address that was in use at the last call of `decide`.
     address: Option<IpAddr>,
-    /// That address is to be proposed, unless the log has changed after this index.
+    /// Set while this node's address still has to be proposed. The proposal is dropped if the Raft
+    /// log has changed the address after this index.
     unsent_since: Option<Index>,
-    /// It has been proposed. Nodes whose lookups have nothing in common must not go on for ever.
+    /// Whether this node has made a proposal since it last adopted the cluster's address. This
+    /// stops endless proposals between nodes whose DNS results have no address in common.
     was_proposed: bool,
     left: Option<Left>,
 }
 
-/// The address that this node has last left by itself.
+/// The last server address that this node has switched away from because the address failed.
 #[derive(Clone, Copy, Debug)]
 struct Left {
     address: IpAddr,
@@ -69,7 +76,8 @@ enum Action {
 }
 
 impl AddressSync {
-    /// `is_current`: the node has a lease, and the stick ids of the log.
+    /// Adopts the server addresses from the Raft log, and proposes this node's own changes.
+    /// `is_current` means that this node has a lease and uses the same stick ids as the log.
     pub fn sync(
         &mut self,
         node: &Node,
@@ -82,7 +90,8 @@ impl AddressSync {
             return;
         }
         let roles = &log.roles;
-        // One more look as a node that is alone, in case it has only just read its log.
+        // Treat a leaderless node as leaderless for one more call after it becomes current. The
+        // node may only just have read its Raft log.
         let was_current = std::mem::replace(&mut self.was_current, is_current);
         let is_alone = node.phase().decides_alone() && !(is_current && was_current);
         let contact = match (is_alone, is_current) {
@@ -100,7 +109,8 @@ impl AddressSync {
                 let host = stable_hash(host);
                 (GroupName { group, host }, Choice::default())
             });
-            // A removed group may still have connections.
+            // Skip groups that the Raft log does not have. The registry keeps a removed group while
+            // the group has connections.
             if roles.labels.contains_key(&group) {
                 let logged = roles.addresses.get(name).copied();
                 let action = choice.decide(&addresses.order(), logged, contact, now);
@@ -124,7 +134,9 @@ impl Action {
 }
 
 impl Choice {
-    /// `order`: the name's addresses on this node, the one in use first.
+    /// Decides whether to propose this node's address, adopt the `logged` address, or do nothing
+    /// (`None`). `order` lists the addresses of the host name on this node, with the address in use
+    /// first.
     fn decide(
         &mut self,
         order: &[IpAddr],
@@ -196,7 +208,7 @@ mod tests {
     const A: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(192, 0, 2, 1));
     const B: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(192, 0, 2, 2));
 
-    /// Two nodes and their log.
+    /// A model of two nodes that share one Raft log.
     struct Pair {
         nodes: [(Choice, Vec<IpAddr>, Contact); 2],
         logged: Option<Logged<IpAddr>>,
@@ -216,7 +228,8 @@ mod tests {
             pair
         }
 
-        /// Both nodes look at the same log, ten times. Returns their addresses.
+        /// Lets both nodes react to the log for ten rounds. Returns the address that each node then
+        /// uses.
         fn settle(&mut self) -> [IpAddr; 2] {
             for _ in 0..10 {
                 let logged = self.logged;
@@ -271,7 +284,7 @@ mod tests {
         for (contact, winner) in [(Contact::Survivor, B), (Contact::Minority, A)] {
             let mut pair = Pair::new([&[A, B], &[A, B]]);
             pair.nodes[0].2 = contact;
-            // It has restarted since the address failed.
+            // Node 1 has restarted since address A failed, so it has a fresh `Choice`.
             pair.nodes[1] = (Choice::default(), vec![B, A], contact);
             assert_eq!(pair.settle(), [A, B]);
             (pair.nodes[0].2, pair.nodes[1].2) = (Contact::Current, Contact::Current);

@@ -1,32 +1,40 @@
-//! Which address of a peer's name this node connects to. A peer may listen on only one of them, or a
-//! firewall may let only one through.
+//! Chooses which address of a peer's host name this node connects to. The peer may listen on only
+//! one of its addresses, or a firewall may block the other addresses.
 //!
-//! A name may be out of date: a pod gets a new address at each start, and name servers cache the old one.
-//! So a peer that cannot be reached is also tried at the address from which it has connected.
+//! DNS may be out of date: a pod gets a new address at each start, and name servers cache the old
+//! address. So an unreachable peer is also tried at the source address of its own connection to
+//! this node.
 
 use std::net::IpAddr;
 use std::time::Duration;
 
 use crate::util::clock::Millis;
 
-/// How long an address is tried. That is enough for a handshake with one lost packet.
+/// How long an address of a peer is tried before the next one. This allows for a handshake with one
+/// lost packet.
 const TRIED_FOR: Duration = Duration::from_secs(2);
-/// The same for the address that has worked last: its peer is most likely just restarting.
+/// How long the peer's last working address is retried before the next address. The time is long
+/// because the peer is most likely just restarting.
 const TRUSTED_FOR: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Default)]
 pub(super) struct Dialled {
-    /// The address, and when it was chosen or last had a connection.
+    /// The peer address that is being tried or used, and the time when it was chosen or last had a
+    /// connection.
     current: Option<(IpAddr, Millis)>,
     has_worked: Option<IpAddr>,
-    /// The peer has connected from this address, which its name does not have.
+    /// The source address of the peer's connection to this node, if the peer's host name does not
+    /// resolve to that address.
     unlisted: Option<IpAddr>,
 }
 
 impl Dialled {
-    /// There is no connection to the peer. `source` is the address of its own connection to this node.
+    /// Records `source`, the address from which the peer has connected to this node. If `source` is
+    /// new and not among the resolved `ips`, it is tried next. Call this only while this node
+    /// cannot connect to the peer.
     pub fn note_source(&mut self, source: Option<IpAddr>, ips: &[IpAddr], now: Millis) {
-        // All nodes of one machine connect from the same loopback address.
+        // Ignore a loopback source, because all nodes on one machine connect from the same loopback
+        // address.
         let unlisted = source.filter(|it| !ips.contains(it) && !it.is_loopback());
         if let Some(ip) = unlisted.filter(|&it| Some(it) != self.unlisted) {
             (self.current, self.has_worked) = (Some((ip, now)), None);
@@ -34,7 +42,9 @@ impl Dialled {
         self.unlisted = unlisted;
     }
 
-    /// The address to use now. `connected` is the one that has a connection.
+    /// Returns the peer address to connect to now, or `None` if the peer has no address. `ips` are
+    /// the addresses of its host name. `connected` is the address to which a connection is open, if
+    /// any.
     pub fn choose(
         &mut self,
         ips: &[IpAddr],
@@ -72,7 +82,9 @@ mod tests {
         IpAddr::from([192, 0, 2, letter as u8])
     }
 
-    /// The address chosen in each second. `works` has the one that takes connections then, or a dash.
+    /// Calls `choose` once per simulated second, and returns the chosen addresses, one letter each.
+    /// `listed` has the addresses of the host name. `works` has, for each second, the address that
+    /// accepts connections, or a dash for none.
     fn chosen(dialled: &mut Dialled, from: u64, listed: &str, works: &str) -> String {
         let ips: Vec<IpAddr> = listed.chars().map(ip).collect();
         let choose = |(works, second): (char, u64)| {

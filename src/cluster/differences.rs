@@ -1,4 +1,5 @@
-//! Where this node's configuration differs from what the cluster has agreed on.
+//! Lists the differences between this node's configuration and the settings that the cluster has
+//! agreed on.
 
 use std::fmt;
 use std::sync::Arc;
@@ -12,10 +13,12 @@ use crate::stick_table::replicated::agreed::Agreed;
 use crate::stick_table::replicated::ops::{MemberConfig, MemberGroup};
 use crate::stick_table::replicated::{AgreedGroup, Roles};
 
-/// The most differences that are listed. The others are counted.
+/// The maximum number of configuration differences that are listed. Further differences are only
+/// counted.
 const MAX_DIFFERENCES: usize = 100;
 
-/// The differences, a line for each. `number` gives the text to show for a stick id.
+/// Returns one line of text for each difference between this node's configuration and the `agreed`
+/// settings. `number` converts a group's stick id to the text that operators see.
 pub(super) fn differences(
     agreed: &Agreed,
     names: &NodeNames,
@@ -32,7 +35,8 @@ pub(super) fn differences(
                 "group {} is missing from this node's file but present on other nodes",
                 number(id)
             )),
-            // While a cluster forms, no setting of a group has a majority.
+            // Do not compare the group's settings while only one member is known: the cluster is
+            // still forming, so no value has a majority.
             Some(_) if agreed.members.len() == 1 => {}
             Some(own) => lines.extend(different_group_settings(&number(id), own, group)),
             None => {}
@@ -57,7 +61,8 @@ pub(super) fn differences(
     lines
 }
 
-/// The named services whose own `expiration` is not the one in force.
+/// Returns one line of text for each named service whose `expiration` in this node's file differs
+/// from the agreed value.
 pub(super) fn different_expirations(agreed: &Agreed, config: &ProcessSettings) -> Vec<String> {
     let (own, agreed) = (Expirations::from(config), agreed.expirations());
     let differs = |service: &&Arc<ServiceSettings>| {
@@ -79,7 +84,8 @@ pub(super) fn different_expirations(agreed: &Agreed, config: &ProcessSettings) -
         .collect()
 }
 
-/// The named services whose clients would have other keys on another node.
+/// Returns one line of text for each named service for which another node derives client keys
+/// differently from this node.
 pub(super) fn different_keys(
     roles: &Roles,
     config: &ProcessSettings,

@@ -1,4 +1,5 @@
-//! What happens in the cluster, in the event log that statistics show.
+//! Records cluster events, such as elections and membership changes, in the event log that the
+//! statistics show.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -12,14 +13,16 @@ use super::peers::NodeNames;
 use super::raft_group::{RaftGroup, set_standalone_table_aside};
 use crate::util::event_log::{EventKind, EventLog};
 
-/// Records the events of one Raft group. Raft itself writes its log lines.
+/// Records the events of one Raft group in the event log. It writes no log lines, because the Raft
+/// crate does that.
 pub(super) struct EventRecorder {
     pub group: RaftGroup,
     pub event_log: Arc<EventLog>,
     pub names: Arc<NodeNames>,
-    /// Counts the leaders that this node has seen.
+    /// The number of times that this node has seen a new leader.
     pub leader_changes: Arc<AtomicU64>,
-    /// The saved table from before this node joined a cluster: useless once it has.
+    /// The file of the stick table that this node saved while it was standalone. The file is set
+    /// aside when the node joins a cluster.
     pub standalone_path: PathBuf,
 }
 
@@ -37,13 +40,15 @@ impl EventRecorder {
         }
     }
 
-    /// The event in words, and whether it needs attention.
+    /// Returns whether `event` is a warning, and its text. Returns `None` if the event is not
+    /// recorded.
     fn describe(&self, event: &NodeEvent) -> Option<(bool, String)> {
         let name = |node: &NodeId| self.names.name(*node);
         Some(match event {
-            // The next event names the leader.
+            // Skip role changes, because the `Leader` event that follows names the leader.
             NodeEvent::Role { .. } => return None,
-            // [`MemberChanges`] describes these.
+            // Skip membership changes of the stick table's Raft group, because `MemberChanges`
+            // reports them in more detail.
             NodeEvent::Membership(_) if self.group == RaftGroup::StickTable => return None,
             NodeEvent::Membership(index) => {
                 (false, format!("the membership changed at index {index}"))
@@ -67,15 +72,17 @@ impl EventRecorder {
     }
 }
 
-/// Finds out which members have joined, left, or changed their vote.
+/// Detects which cluster members have joined, left, or changed between voter and learner.
 #[derive(Debug, Default)]
 pub(super) struct MemberChanges {
-    /// The members at the last call, and whether each votes.
+    /// The members at the last call of `since_last`. The value is `true` for a voter and `false`
+    /// for a learner.
     known: Option<BTreeMap<NodeId, bool>>,
 }
 
 impl MemberChanges {
-    /// The changes since the last call, a line for each.
+    /// Returns one line of text for each membership change since the last call. The first call
+    /// lists all members.
     pub fn since_last(
         &mut self,
         voters: &[NodeId],
@@ -85,7 +92,7 @@ impl MemberChanges {
         let voters = voters.iter().map(|&id| (id, true));
         let learners = learners.iter().map(|&id| (id, false));
         let now: BTreeMap<NodeId, bool> = voters.chain(learners).collect();
-        // A node without a cluster has no members.
+        // Ignore an empty member list, which only means that this node is not in a cluster yet.
         if self.known.as_ref() == Some(&now) || now.is_empty() {
             return Vec::new();
         }
@@ -186,7 +193,8 @@ mod tests {
                 format!("{this} left the cluster")
             ]
         );
-        // A node that starts again has no members for a while: that says nothing about the others.
+        // A restarting node has an empty member list for a while. This must not be reported as
+        // members leaving.
         assert!(changes(&[], &[]).is_empty() && changes(&[2, 3], &[]).is_empty());
     }
 }

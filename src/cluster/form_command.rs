@@ -9,18 +9,20 @@ use tcpffee_raft::transport::LinkState;
 
 use crate::control::Reply;
 
-/// One Raft group of this process.
+/// One Raft group on which `tcpffee cluster form` acts.
 pub struct FormTarget<'a> {
-    /// Its name in messages.
+    /// The Raft group's name, for messages.
     pub name: &'static str,
-    /// This node in the group.
+    /// This node's member of the Raft group.
     pub raft: &'a mut dyn FormCluster,
-    /// The hosts of its peers, which people know better than MAC addresses.
+    /// The host of each peer. Messages show hosts beside the node ids, because ids are hard to
+    /// recognise.
     pub hosts: Vec<(NodeId, String)>,
 }
 
-/// Shows for each Raft group what forming a new cluster would do, and what would be lost. With
-/// `yes`, does it. A standalone node has no Raft groups.
+/// Carries out `tcpffee cluster form`. Replies with a plan for each Raft group, including the data
+/// that would be lost. If `yes` is set, also forms the new cluster. `groups` is empty on a
+/// standalone node, and the command then fails.
 pub fn form(groups: &mut [FormTarget<'_>], yes: bool, reply: Reply) {
     if groups.is_empty() {
         let text = "this node runs alone (it has no [[peers]]): there is no cluster to form";
@@ -86,7 +88,7 @@ impl FormTarget<'_> {
         }
     }
 
-    /// A line of the plan, indented, with hosts beside the nodes' ids.
+    /// Indents one line of the plan, and adds each node's host beside its id.
     fn with_hosts(&self, line: &str) -> String {
         let mut line = crate::util::node_hosts::with_hosts(format!("  {line}"));
         for (id, host) in &self.hosts {
@@ -97,8 +99,9 @@ impl FormTarget<'_> {
     }
 }
 
-/// The voters that will never vote again, if the others are no majority: then only this command helps. Each
-/// comes with the reason.
+/// Returns the voters that are lost for good, each with the reason, if the remaining voters are not
+/// a majority. Only `tcpffee cluster form` can repair such a cluster. Otherwise returns an empty
+/// list.
 pub(super) fn lost_majority(status: &Status, plan: &FormPlan) -> Vec<(NodeId, &'static str)> {
     let is_connected = |id: NodeId| {
         let peer = status.peers.iter().find(|it| it.id == id);
@@ -113,7 +116,8 @@ pub(super) fn lost_majority(status: &Status, plan: &FormPlan) -> Vec<(NodeId, &'
         Some(_) => None,
     };
     let lost: Vec<_> = status.voters.iter().filter_map(why_lost).collect();
-    // While a cluster forms, some voters have no log yet.
+    // Report nothing before the log has an entry after the first: while a cluster forms, it is
+    // normal that some voters have no log.
     let has_worked = status.last.index > GENESIS;
     if has_worked && 2 * lost.len() >= status.voters.len() {
         lost
@@ -148,7 +152,8 @@ mod tests {
         }
     }
 
-    /// Node 1 of three. It is connected with node 2, both are empty, and node 3 is missing.
+    /// Returns the bootstrap state of node 1 of three. Node 1 is connected to node 2, both have
+    /// empty stores, and node 3 is missing.
     fn two_of_three() -> Bootstrap {
         let start = Start {
             id: NodeId(1),
@@ -247,7 +252,7 @@ mod tests {
         let mut sticks = two_of_three();
         let mut groups = [group("stick table", &mut sticks)];
         answer(&mut groups, true);
-        // The first command is still being carried out.
+        // A second `cluster form --yes` fails, because the first is still in progress.
         let answer = answer(&mut groups, true);
         assert_eq!((answer.kind, answer.exit), (ResponseKind::Failed, 1));
         let text = answer.lines.join("\n");

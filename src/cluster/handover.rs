@@ -1,8 +1,8 @@
-//! The node during an upgrade.
+//! Prepares a node of a cluster for an upgrade to a new process.
 //!
-//! Only one process can have the node's logs and ports. So Raft stops in the old process and starts
-//! in the new one, after the connections have moved. For the other nodes this is a quick restart of
-//! a follower.
+//! Only one process can use the node's Raft logs and ports. So Raft stops in the old process and
+//! starts in the new process, after the connections have moved. The other nodes see this as a quick
+//! restart of a follower.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -20,19 +20,22 @@ use crate::stick_table::replicated::node::NodeCounts;
 use crate::util::histogram::Buckets;
 use crate::util::wait_until;
 
-/// How long an upgrade waits for another leader, and for this node's leases.
+/// How long an upgrade waits for another node to become leader, and then again for this node's
+/// leases.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// What a node has counted.
+/// The cluster statistics that the old process passes to the new process in an upgrade.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct ClusterCounts {
     node: NodeCounts,
     latency: Buckets,
-    /// Of the stick table, and of the health checks.
+    /// The number of leader changes in each Raft group: first the stick table's, then the health
+    /// checks'.
     leader_changes: [u64; 2],
 }
 
-/// What the new process must have in its configuration, or it could not work with the other nodes.
+/// What the configuration of the new process in an upgrade must contain, so that the process can
+/// work with the other nodes.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Requirements {
     members: BTreeSet<String>,
@@ -40,10 +43,11 @@ pub struct Requirements {
 }
 
 impl Requirements {
-    /// Checks the configuration of the new process.
+    /// Checks that the configuration of the new process meets these requirements.
     ///
     /// # Errors
-    /// What differs, and what to do.
+    /// The shared settings differ, or a member is missing from `[[peers]]`. The text includes
+    /// advice for the operator.
     pub(crate) fn are_met_by(
         &self,
         config: &ProcessSettings,
@@ -70,7 +74,8 @@ impl Requirements {
 }
 
 impl Cluster {
-    /// For the new process.
+    /// Returns the members and shared settings that the new process of an upgrade must have in its
+    /// configuration.
     pub fn requirements(&self) -> Requirements {
         let statuses = [&self.stick_table, &self.healthchecks].map(|it| it.status());
         let members = statuses
@@ -82,10 +87,11 @@ impl Cluster {
         }
     }
 
-    /// Moves leadership to another node, if there is one.
+    /// Prepares for an upgrade: hands leadership to another node, if possible, and waits until this
+    /// node has its leases.
     ///
     /// # Errors
-    /// Why a new process could not serve clients as this one does.
+    /// A Raft group has a fault, or no leader responds. A new process could then not serve clients.
     pub fn prepare_upgrade(&self) -> Result<(), String> {
         let members = [&self.stick_table, &self.healthchecks];
         for member in members {
@@ -98,7 +104,8 @@ impl Cluster {
         }
         let led = members.into_iter().filter(|it| it.handle.step_down());
         let led: Vec<_> = led.collect();
-        // If this fails, the stop of Raft tries again.
+        // Wait for a new leader, but ignore a timeout: Raft tries to hand leadership over again
+        // when it stops.
         wait_until(SETTLE_TIMEOUT, || {
             led.iter()
                 .all(|it| it.status().leader.is_some_and(|id| id != self.own))
@@ -113,7 +120,8 @@ impl Cluster {
         self.stick_table.handle.accept_side_streams(handler);
     }
 
-    /// Waits until this node answers clients. Returns whether it does.
+    /// Waits until this node can serve clients, either with leases of both Raft groups or without a
+    /// leader. Returns `false` if `timeout` passes first.
     pub fn await_leases(&self, timeout: Duration) -> bool {
         let checks = self.checks_lease();
         wait_until(timeout, || {
@@ -124,7 +132,8 @@ impl Cluster {
 }
 
 impl ClusterView {
-    /// The other members, and where they take side streams, in the order of `[[peers]]`.
+    /// Returns the other nodes in the order of `[[peers]]`, each with the address at which it
+    /// accepts side streams (non-Raft connections, used for evacuations).
     pub(crate) fn other_nodes<'a>(
         &self,
         config: &'a ProcessSettings,
@@ -146,12 +155,13 @@ impl ClusterView {
             .any(|it| matches!(it.state, LinkState::Connected { .. }))
     }
 
-    /// Whether this node answers clients by the cluster's table.
+    /// Returns whether this node is ready to route clients by the replicated stick table, rather
+    /// than by its local fallback table.
     pub(crate) fn has_agreed_table(&self) -> bool {
         !self.node.phase().decides_alone() && self.node.is_settled()
     }
 
-    /// The counts so far.
+    /// Returns this node's cluster statistics, for passing to the new process in an upgrade.
     pub fn counts(&self) -> ClusterCounts {
         let stats = self.node.stats();
         ClusterCounts {
@@ -161,12 +171,12 @@ impl ClusterView {
         }
     }
 
-    /// Continues the counts of the old process.
+    /// Adds the statistics of the old process of an upgrade to this process's counters.
     pub fn continue_counts(&self, before: &ClusterCounts) {
         self.node.continue_counts(&before.node, &before.latency);
         let members = [&self.stick_table, &self.healthchecks];
         for (member, count) in members.into_iter().zip(before.leader_changes) {
-            // This process counts the present leader once more.
+            // Subtract one, because both the old and the new process count the current leader.
             member
                 .leader_changes
                 .fetch_add(count.saturating_sub(1), Ordering::Relaxed);

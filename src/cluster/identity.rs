@@ -1,5 +1,5 @@
-//! Which of the configured peers this node is: the one with a MAC address of this host, or with the
-//! one in `TCPFFEE_MAC_ADDRESS`.
+//! Finds this node among the configured peers. This node is the peer whose `mac_address` belongs to
+//! this host, or equals `TCPFFEE_MAC_ADDRESS`.
 
 use tcpffee_raft::ids::NodeId;
 
@@ -8,13 +8,14 @@ use crate::config::{MacAddress, PeerSettings, interface_macs};
 /// The MAC addresses by which this node is found among the peers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LocalMacs {
-    /// `TCPFFEE_MAC_ADDRESS`, instead of all others.
+    /// The address in `TCPFFEE_MAC_ADDRESS`, which overrides the addresses of the network
+    /// interfaces.
     Variable(MacAddress),
-    /// Those of this host's network interfaces, in ascending order, each once.
+    /// The MAC addresses of this host's network interfaces, sorted and without duplicates.
     Interfaces(Vec<MacAddress>),
 }
 
-/// Why it is unclear which peer this node is.
+/// The reason why this node cannot find its own entry in `[[peers]]`.
 #[derive(Debug, thiserror::Error)]
 pub enum NodeIdError {
     /// The network interfaces cannot be listed.
@@ -23,44 +24,48 @@ pub enum NodeIdError {
          set TCPFFEE_MAC_ADDRESS to the mac_address of this node's entry"
     )]
     Unlisted(#[from] mac_address::MacAddressError),
-    /// No peer has one of this node's addresses.
+    /// No entry in `[[peers]]` has one of this node's MAC addresses.
     #[error(
         "none of the [[peers]] is this node: {}, but the peers have {}; correct mac_address in this \
          node's entry, or set TCPFFEE_MAC_ADDRESS to it",
         found(.own), listed(.peers)
     )]
     NoPeer {
-        /// This node's addresses.
+        /// This node's MAC addresses.
         own: LocalMacs,
-        /// The peers' addresses.
+        /// The MAC addresses of all configured peers.
         peers: Vec<MacAddress>,
     },
-    /// No peer without `mac_address` has this host's name or one of its addresses.
+    /// Among the peers without `mac_address`, no `host` matches this machine's host name or one of
+    /// its IP addresses.
     #[error(
         "none of the [[peers]] is this node: its host name is {hostname}, and none of {} leads to one \
          of its addresses{}; correct host in this node's entry, or give it a mac_address",
         .hosts.join(", "), if *.may_come { " so far" } else { "" }
     )]
     NoHost {
-        /// This host's name.
+        /// This machine's host name.
         hostname: String,
-        /// The peers' hosts.
+        /// The `host` of each peer that has no `mac_address`.
         hosts: Vec<String>,
-        /// A name may still come to lead here.
+        /// Whether a peer's host name may resolve to this machine later, so that a retry is
+        /// worthwhile.
         may_come: bool,
     },
-    /// A name leads here, but the Raft log is that of another peer.
+    /// One peer's host name resolves to this machine, but the Raft log on this machine belongs to
+    /// another peer.
     #[error(
         "{found} leads to this host, but its Raft folder is that of {stored}; either the names are \
          outdated, or the folder is a copy and has to be moved away"
     )]
     OtherStored {
-        /// The host that leads here.
+        /// The `host` of the peer whose name resolves to this machine.
         found: String,
-        /// The host of the peer that has written the log.
+        /// The `host` of the peer that wrote the Raft log on this machine.
         stored: String,
     },
-    /// Several peers without `mac_address` lead here.
+    /// The `host` of several peers without `mac_address` matches this machine. The list has these
+    /// hosts.
     #[error(
         "more than one of the [[peers]] is this node: {}; set raft_bind_addr to the address of the \
          right one",
@@ -74,15 +79,16 @@ pub enum NodeIdError {
         listed(.peers), found(.own)
     )]
     SeveralPeers {
-        /// This node's addresses.
+        /// This node's MAC addresses.
         own: LocalMacs,
-        /// Those that several peers have.
+        /// The MAC addresses of the peers that match this node.
         peers: Vec<MacAddress>,
     },
 }
 
 impl LocalMacs {
-    /// The address from the environment or, without one, those of the interfaces.
+    /// Returns `variable` (the value of `TCPFFEE_MAC_ADDRESS`) if it is set, and otherwise the MAC
+    /// addresses of the network interfaces.
     ///
     /// # Errors
     /// The interfaces cannot be listed.
@@ -104,10 +110,10 @@ impl LocalMacs {
 #[cfg(not(test))]
 pub use crate::released::cluster::own_peer;
 
-/// The peer that this node is.
+/// Returns this node's own entry in `peers`: the entry with one of the `own` MAC addresses.
 ///
 /// # Errors
-/// No peer has one of the addresses, or several have.
+/// No entry matches, or several entries match.
 pub(crate) fn find_own<'p>(
     peers: &'p [PeerSettings],
     own: &LocalMacs,
@@ -128,7 +134,8 @@ pub(crate) fn find_own<'p>(
     }
 }
 
-/// The node's id in the cluster: the 48 bits of its MAC address.
+/// Converts a node's MAC address to its id in the cluster. The id consists of the 48 bits of the
+/// address.
 pub fn node_id(mac: MacAddress) -> NodeId {
     let [a, b, c, d, e, f] = mac.0;
     NodeId(u64::from_be_bytes([0, 0, a, b, c, d, e, f]))

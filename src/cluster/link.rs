@@ -1,5 +1,5 @@
-//! What the supervisor, which changes this node's groups, shares with the sync thread, which compares them
-//! with the log.
+//! State that two threads share: the supervisor, which changes this node's groups, and the sync
+//! thread, which compares the groups with the Raft log.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -17,7 +17,8 @@ use crate::stick_table::replicated::ops::{Discovered, ORDERS, Op, SERVICES};
 pub(crate) struct GroupLink {
     pub node: Arc<Node>,
     orders: Mutex<Orders>,
-    /// The stick ids come from the log, and are not just the numbers in the file.
+    /// Whether the groups' stick ids were taken from the Raft log. Until then, the ids are just the
+    /// group numbers from the configuration file.
     has_confirmed_ids: AtomicBool,
     due: (Sender<()>, Receiver<()>),
     needs_ids: AtomicBool,
@@ -38,28 +39,32 @@ impl GroupLink {
         self.node.replica().view()
     }
 
-    /// Whether an order given now gets into the log.
+    /// Returns whether a drain, disable or enable order can be written to the Raft log now. This
+    /// needs a lease, and members whose versions support orders.
     pub fn can_log_orders(&self) -> bool {
         self.node.has_lease() && self.log().version >= ORDERS
     }
 
-    /// While this is locked, the log changes no order of this node.
+    /// Locks this node's record of orders. While the lock is held, the sync thread applies no order
+    /// from the Raft log to this node's groups.
     pub fn orders(&self) -> MutexGuard<'_, Orders> {
         self.orders.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// `None` while an order or a reload is under way.
+    /// Locks this node's record of orders without blocking. Returns `None` while the supervisor
+    /// holds the lock for an order or a reload.
     pub(super) fn try_orders(&self) -> Option<MutexGuard<'_, Orders>> {
         self.orders.try_lock().ok()
     }
 
-    /// Gets a message when the supervisor has orders to save, or stick ids to take.
+    /// Returns a channel that gets a message when the supervisor should save changed orders, or
+    /// take new stick ids from the Raft log.
     pub fn due(&self) -> Receiver<()> {
         self.due.1.clone()
     }
 
     pub(super) fn wake_supervisor(&self) {
-        // If the channel is full, the supervisor is about to look anyway.
+        // Ignore a full channel, because a wake-up is then already pending.
         let _ = self.due.0.try_send(());
     }
 
@@ -68,17 +73,20 @@ impl GroupLink {
         self.wake_supervisor();
     }
 
-    /// Whether the groups have needed other stick ids since the last call, or their first ones from the log.
+    /// Returns whether the sync thread has requested, since the last call, that the groups take
+    /// their stick ids from the Raft log. Clears the request.
     pub fn take_need_for_ids(&self) -> bool {
         self.needs_ids.swap(false, Ordering::AcqRel)
     }
 
-    /// The groups in the log, if all nodes can state them.
+    /// Returns the groups that the Raft log has, with their stick ids. Returns `None` while some
+    /// member's version is too old to exchange stick ids.
     pub fn known_groups(&self) -> Option<KnownGroups> {
         stick_ids::known_groups(&self.log(), self.node.identity().node)
     }
 
-    /// The groups of `before` have the stick ids of `after` from now on.
+    /// Updates the node's fallback stick table after groups got new stick ids. `before` and `after`
+    /// list the same groups, with the old and the new ids.
     pub fn change_ids(&self, before: &Groups, after: &Groups) {
         let ids = before.iter().zip(after.iter());
         let ids = ids.map(|(before, after)| (before.stick_id, after.stick_id));
@@ -86,7 +94,7 @@ impl GroupLink {
         self.node.fallback().change_ids(&changed.collect());
     }
 
-    /// The groups in force have stick ids from the log.
+    /// Records that the current groups have taken their stick ids from the Raft log.
     pub fn confirm_ids(&self) {
         self.has_confirmed_ids.store(true, Ordering::Release);
     }
@@ -95,7 +103,8 @@ impl GroupLink {
         self.has_confirmed_ids.load(Ordering::Acquire)
     }
 
-    /// What the other running nodes have discovered. A node that is alone has only its own answers.
+    /// Returns the server addresses that the other running nodes have found through `discover`.
+    /// Returns an empty list while this node works without a leader.
     pub fn discovered_by_others(&self) -> Vec<Discovered> {
         let (roles, own) = (self.node.replica().roles(), self.node.identity().node);
         let is_alone = self.node.phase().decides_alone();
@@ -108,14 +117,16 @@ impl GroupLink {
             .collect()
     }
 
-    /// Whether the log has discovered addresses of this node, or cannot tell yet.
+    /// Returns whether the Raft log lists server addresses that this node has found through
+    /// `discover`. Also returns `true` if the log has no record of this node yet.
     pub fn has_discovered(&self) -> bool {
         let roles = self.node.replica().roles();
         let own = roles.discovered.get(&self.node.identity().node);
         own.is_none_or(|it| !it.is_empty())
     }
 
-    /// The operation that states what this node has discovered, if the log lacks that.
+    /// Returns the operation that writes `found`, this node's discovered server addresses, to the
+    /// Raft log. Returns `None` if the log already has them or cannot accept them yet.
     pub fn unstated_discovery(&self, found: Vec<Discovered>) -> Option<Op> {
         let log = self.log();
         let logged = log.roles.discovered.get(&self.node.identity().node)?;

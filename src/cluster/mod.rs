@@ -12,24 +12,24 @@
 //! health ──▶ votes ──▶ Raft "health checks"
 //! ```
 
-mod addresses; // all nodes use the same address of a host name
-mod dialling; // which address of a peer's name is tried
-mod differences; // where this node's configuration differs from the cluster's
-mod events; // what happens in the cluster, for people
-mod form_command; // `tcpffee cluster form`
-mod handover; // the node during an upgrade
-pub mod identity; // which of the configured peers this node is
-mod link; // what the supervisor and the sync thread share
-mod orders; // operators' orders, which all nodes follow
-mod own_host; // the same for peers without a MAC address
-pub(crate) mod own_table; // saves what this node serves alone
-mod peers; // names and addresses of the peers
-pub(crate) mod raft_group; // how each Raft group is started
-mod runtime; // connects the stick table's node to Raft and the proxy
-mod start; // starts the node
-mod stick_ids; // all nodes know a group by the same id, whatever its number
-pub(crate) mod sync; // keeps the configuration, the log and the groups' statuses in line
-mod ticker; // has the node do what is due, and sleeps while it is idle
+mod addresses; // makes all nodes use the same address of a server's host name
+mod dialling; // chooses which address of a peer's host name to connect to
+mod differences; // lists differences between this node's settings and the cluster's
+mod events; // records elections and membership changes in the event log
+mod form_command; // the command `tcpffee cluster form`
+mod handover; // prepares the node for an upgrade to a new process
+pub mod identity; // finds this node among the configured peers by MAC address
+mod link; // state that the supervisor and the sync thread share
+mod orders; // shares drain, disable and enable orders through the Raft log
+mod own_host; // finds this node among the peers that have no `mac_address`
+pub(crate) mod own_table; // saves the sticks that this node uses without a leader
+mod peers; // host names and addresses of the peers
+pub(crate) mod raft_group; // configures and starts each of the two Raft groups
+mod runtime; // connects the replicated stick table to Raft and the proxy
+mod start; // starts this node of the cluster
+mod stick_ids; // gives a group the same id on all nodes, even if its number differs
+pub(crate) mod sync; // keeps this node's groups and the Raft log consistent with each other
+mod ticker; // the thread that runs the stick table's periodic work
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -81,12 +81,13 @@ pub use crate::released::cluster::{Parts, find_by_host, hosts_by_id, names_to_re
 /// How long an operator's command waits until the cluster has applied it.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// This process as a node of its cluster.
+/// This process as a node of a cluster. Owns both Raft groups, the replicated stick table and their
+/// threads.
 pub struct Cluster {
     own: NodeId,
     macs: LocalMacs,
     key_type: KeyType,
-    /// What must be the same on all nodes, by the configuration in force.
+    /// The settings that must be equal on all nodes, taken from the current configuration.
     shared_settings: SharedSettings,
     node: Arc<Node>,
     own_table: OwnTable,
@@ -107,7 +108,7 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// The stick table, for the proxy.
+    /// Returns the replicated stick table, in which the proxy looks up clients.
     pub fn node(&self) -> Arc<Node> {
         Arc::clone(&self.node)
     }
@@ -121,12 +122,13 @@ impl Cluster {
         self.sync.wake();
     }
 
-    /// This node's id.
+    /// Returns this node's id in the cluster.
     pub fn id(&self) -> NodeId {
         self.own
     }
 
-    /// For statistics.
+    /// Returns a handle through which other threads, such as the statistics server, inspect this
+    /// node.
     pub fn view(&self) -> ClusterView {
         ClusterView {
             unresolved: Arc::clone(&self.addresses.unresolved),
@@ -139,18 +141,20 @@ impl Cluster {
         }
     }
 
-    /// The lease of the health checks' log: while it lasts, this node has its current state.
+    /// Returns a reader of this node's lease in the Raft group "health checks". While the lease is
+    /// valid, this node's copy of the health votes is up to date.
     pub fn checks_lease(&self) -> LeaseReader {
         self.healthchecks.handle.lease()
     }
 
-    /// The votes about health checks.
+    /// Returns the handle through which the health checker casts this node's votes and reads the
+    /// cluster's verdicts.
     pub fn health_votes(&self) -> HealthVotes {
         HealthVotes::new(self.health_votes.clone(), self.healthchecks.handle.clone())
     }
 
-    /// The proxy runs: answers the connections that wait, and applies to its groups what the
-    /// cluster agrees on.
+    /// Connects the running proxy to the cluster. Delivers the lookup results that connections are
+    /// waiting for, and starts the ticker thread and the sync thread.
     ///
     /// # Errors
     /// A thread cannot be started.
@@ -165,7 +169,8 @@ impl Cluster {
         self.runtime
             .attach_proxy(completer, view.clone(), is_upgrade);
         let (node, is_stopping) = (Arc::clone(&self.node), Arc::clone(&self.is_stopping));
-        // Both threads turn several times a second: the watchdog need not wake them.
+        // Register both threads without a wake-up callback, because each runs its loop several
+        // times a second anyway.
         let watched = self.watched_loops.register("sticks", |_| ());
         let (proxy, sync) = (view.clone(), Arc::clone(&self.sync));
         self.spawn("sticks", move || {
@@ -199,10 +204,10 @@ impl Cluster {
         Ok(())
     }
 
-    /// Checks a new configuration before it is applied.
+    /// Checks that this running node can take over a new configuration.
     ///
     /// # Errors
-    /// Why it cannot be applied.
+    /// The configuration gives this node another id or none, or `peer_secret_file` is unusable.
     pub(crate) fn check_reload(&self, new: &ProcessSettings) -> Result<(), String> {
         let peer = find_own(&new.peers, &self.macs).map_err(|error| error.to_string())?;
         let id = node_id(peer.mac_address);
@@ -218,7 +223,7 @@ impl Cluster {
         }
     }
 
-    /// Applies a new configuration.
+    /// Applies a new configuration to the stick table and to both Raft groups.
     pub(crate) fn reload(&mut self, new: &ProcessSettings) {
         self.names.reload(new);
         self.node.set_policy(policy(new));
@@ -227,7 +232,8 @@ impl Cluster {
         let shared_settings = raft_group::shared_settings(new, self.key_type);
         for RaftMember { group, handle, .. } in members {
             handle.set_statement(raft_group::statement(*group, &new.peers));
-            // This closes all connections between nodes.
+            // Set the shared settings only if they differ, because setting them closes all
+            // connections between nodes.
             if self.shared_settings != shared_settings {
                 handle.set_shared_settings(shared_settings.clone());
             }
@@ -245,14 +251,15 @@ impl Cluster {
         self.sync.wake();
     }
 
-    /// Call this after a peer's host name may have got another address.
+    /// Passes the peers' current addresses to Raft. Call this when a peer's host name may resolve
+    /// to another address.
     pub(crate) fn follow_names(&self, config: &ProcessSettings) {
         self.addresses.refresh(config);
         self.sync.wake();
     }
 
-    /// Waits a moment until the cluster has applied this node's configuration and operator
-    /// commands.
+    /// Waits until the cluster has applied this node's configuration and orders, for at most
+    /// `APPLY_TIMEOUT`. Does not wait while this node serves without a leader.
     pub(crate) fn await_applied(&self, generation: &Generation) {
         self.sync.wake();
         let clock = Clock::start();
@@ -265,25 +272,26 @@ impl Cluster {
         }
     }
 
-    /// Whether the table has an entry for the key that is not being removed.
+    /// Returns whether the stick table has a stick for `key` that is not being removed.
     pub fn has_entry(&self, key: &Key) -> bool {
         self.node.fallback().has_entry(key.as_ref())
     }
 
-    /// Removes an entry for an operator, and waits for the result.
+    /// Removes the stick of `key` on an operator's command, and waits for the result.
     ///
     /// # Errors
-    /// Why the entry may still be there.
+    /// The stick may still exist. The text gives the reason.
     pub fn remove_entry(&self, key: Key) -> Result<(), String> {
         self.node.remove(key)
     }
 
-    /// Returns when what this node has served alone is safe on the disk.
+    /// Saves the sticks that this node has used without a leader, and blocks until they are on
+    /// disk.
     pub(crate) fn save_own_table(&self) -> Result<(), String> {
         self.own_table.save_now()
     }
 
-    /// Calls `act` with both Raft groups, for [`form`].
+    /// Calls `act` with both Raft groups, in the shape that [`form`] takes.
     pub(crate) fn with_form_targets<T>(
         &mut self,
         config: &ProcessSettings,
@@ -297,14 +305,16 @@ impl Cluster {
         }))
     }
 
-    /// Stops this node: reports its connections a last time, and hands leadership over.
+    /// Stops this node. Reports its open connections to the cluster a last time, and hands
+    /// leadership to another node.
     pub fn stop(self) {
         drop(self.watched_drivers);
         self.node.report_last();
         self.is_stopping.store(true, Ordering::Release);
         self.node.replica().bell.ring();
         self.sync.wake();
-        // At the same time: a leader first waits until another node has taken over.
+        // Stop both Raft groups in parallel, because a leader's stop blocks until another node has
+        // taken over.
         let healthchecks = self.healthchecks.handle.clone();
         let stopping = threads::spawn("raft-stop", move || healthchecks.stop());
         self.stick_table.handle.stop();
@@ -312,46 +322,48 @@ impl Cluster {
             self.healthchecks.handle.stop();
         }
         for thread in self.threads.into_iter().chain(stopping) {
-            // A thread that panicked has ended the process.
+            // Ignore the result: a panic in the thread would already have ended the process.
             let _ = thread.join();
         }
         self.own_table.stop();
     }
 }
 
-/// A node of a cluster, as statistics show it.
+/// A handle through which other threads, such as the statistics server, inspect this node of the
+/// cluster.
 pub struct ClusterView {
     unresolved: Arc<ArcSwap<BTreeSet<NodeId>>>,
     own: NodeId,
-    /// This node's part of the stick table.
+    /// This node's copy of the replicated stick table.
     pub node: Arc<Node>,
-    /// The stick table's Raft group.
+    /// This node's member of the Raft group that replicates the stick table.
     pub stick_table: RaftMember,
-    /// The health checks' Raft group.
+    /// This node's member of the Raft group that replicates the health votes.
     pub healthchecks: RaftMember,
     sync: Arc<SyncHandle>,
     names: Arc<NodeNames>,
 }
 
 impl ClusterView {
-    /// What messages call a node.
+    /// Returns the name of `node` for use in messages: its id with its host.
     pub(crate) fn name(&self, node: NodeId) -> String {
         self.names.name(node)
     }
 
-    /// The nodes that have connections, each as `2 on NODE`.
+    /// Returns a text such as `2 on NODE` for each node that reports open connections in `answers`.
     pub(crate) fn busy_nodes(&self, answers: &Answers) -> Vec<String> {
         let busy = answers.connections.iter().filter(|(_, count)| **count > 0);
         busy.map(|(&node, count)| format!("{count} on {}", self.name(node)))
             .collect()
     }
 
-    /// Why only `tcpffee cluster form` helps, if that is so.
+    /// Returns an explanation if the cluster has lost its majority for good, so that an operator
+    /// must run `tcpffee cluster form`.
     pub(crate) fn lost_majority(&self) -> Option<String> {
         self.sync.lost_majority().map(|it| it.to_string())
     }
 
-    /// The peers whose names have never had an address.
+    /// Returns the names of the peers whose host names have never resolved to an address.
     pub(crate) fn unresolved_peers(&self) -> Vec<String> {
         self.unresolved
             .load()
@@ -360,18 +372,19 @@ impl ClusterView {
             .collect()
     }
 
-    /// As [`Cluster::checks_lease`]. The lease in a Raft status may be outdated.
+    /// Returns a reader of this node's lease in the Raft group "health checks". Prefer this to the
+    /// lease in a Raft `Status`, which may be outdated.
     pub(crate) fn checks_lease(&self) -> LeaseReader {
         self.healthchecks.handle.lease()
     }
 
-    /// This node's id.
+    /// Returns this node's id in the cluster, as text.
     pub fn id(&self) -> String {
         self.own.to_string()
     }
 
-    /// Where this node's configuration differs from what the cluster has agreed on, a line for each
-    /// difference.
+    /// Returns one line of text for each difference between this node's configuration and the
+    /// settings that the cluster has agreed on.
     pub fn differences(&self) -> Arc<Vec<String>> {
         self.sync.differences()
     }
@@ -380,7 +393,7 @@ impl ClusterView {
 pub(crate) fn policy(config: &ProcessSettings) -> Policy {
     Policy {
         balance: config.top_level().balance,
-        // A witness has no clients to serve alone.
+        // A witness only votes and has no clients, so it never serves without a leader.
         no_quorum: if config.is_witness {
             NoQuorum::Refuse
         } else {

@@ -1,8 +1,10 @@
-//! `drain`, `disable` and `enable` in a cluster: any node gives them, and the log holds them.
+//! Shares `drain`, `disable` and `enable` orders in a cluster. An operator can give an order on any
+//! node, and the Raft log stores it.
 //!
-//! An order applies at once on the node that gets it, and is *unsent* until the log has it. Otherwise a
-//! node only copies the log's orders, to have them when it is alone. An order belongs to the identity of a
-//! group, and stays in the log when a file loses the group.
+//! An order applies at once on the node that receives it, and is *unsent* until the log has it.
+//! Each node also keeps a copy of the log's orders, for times without a leader. An order refers to
+//! a group's *identity*, a hash that does not depend on the group's number. The order stays in the
+//! log when the group is removed from a configuration file.
 
 use std::collections::BTreeMap;
 
@@ -15,14 +17,16 @@ use crate::stick_table::replicated::ops::{
     APPLIED_ORDERS, FAILOVERS, GroupOrder, LoggedOrder, NO_GROUP, ORDERS, Op,
 };
 
-/// One group of this node, with its order here.
+/// One group of this node, with the drain or disable order that currently applies to the group on
+/// this node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct OwnOrder {
     pub stick_id: StickId,
     pub order: GroupOrder,
-    /// The status by the file.
+    /// The status that the configuration file gives the group.
     pub configured: Status,
-    /// `enable` overrides this node's file. That is this node's matter.
+    /// Whether an `enable` order overrides the status in this node's configuration file. The
+    /// override is local to this node.
     pub is_enabled: bool,
 }
 
@@ -42,7 +46,9 @@ impl OwnOrder {
         }
     }
 
-    /// The group with an order of the log. Only one that `is_news` overrides the file, as a reload ends that.
+    /// Returns this group's state after applying the `logged` order from the Raft log. An `enable`
+    /// overrides the configuration file only if it `is_news` (has just appeared in the log),
+    /// because a reload ends such an override.
     fn following(self, logged: GroupOrder, is_news: bool) -> OwnOrder {
         let overrides =
             is_news && logged.status == Some(Status::Up) && self.configured != Status::Up;
@@ -55,35 +61,41 @@ impl OwnOrder {
     }
 }
 
-/// What a node has to do about orders.
+/// The actions that bring this node's drain and disable orders in line with the Raft log.
 #[derive(Debug, Default)]
 pub(super) struct OrderSteps {
     pub ops: Vec<Op>,
-    /// Groups that get another order, each with the log's status for it.
+    /// The groups whose order changes on this node. Each comes with the status that the Raft log
+    /// orders, or `None` if the order has ended.
     pub changes: Vec<(OwnOrder, Option<Status>)>,
-    /// The saved groups may be outdated.
+    /// Whether the supervisor should save the groups' orders to disk again.
     pub needs_saving: bool,
 }
 
-/// What this node still has to tell the log about orders. All maps go by the identities of groups.
+/// Tracks the drain, disable and enable orders that this node must still send to the Raft log, and
+/// the orders that it has taken from the log. The `u64` keys are group identities.
 #[derive(Debug, Default)]
 pub(crate) struct Orders {
     unsent: BTreeMap<u64, Unsent>,
-    /// [`IdentityChanges::brought_along`]. Only a log of an earlier version has to be told.
+    /// The lasting orders of groups that were renamed or added again
+    /// ([`IdentityChanges::brought_along`]). They are sent only while the log's version is below
+    /// `APPLIED_ORDERS`.
     brought_along: Vec<(u64, Option<Status>)>,
-    /// The log's orders as last followed; `None` until this process has had a lease.
+    /// The Raft log's orders as this node last applied them. `None` until this process has had a
+    /// lease.
     followed: Option<BTreeMap<u64, LoggedOrder>>,
-    /// No member ends a lasting order when its file loses the group, as earlier versions do.
+    /// Whether the Raft log keeps the lasting order of a group that is removed from a configuration
+    /// file. Nodes of earlier versions end such an order.
     log_keeps_removed: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
 struct Unsent {
     order: GroupOrder,
-    /// The stick id, if an operator has given the order. Otherwise this node has derived it from the log, and
-    /// any newer order there counts more.
+    /// The group's stick id, if an operator gave the order. `None` if this node derived the order
+    /// itself; any newer order in the Raft log then takes precedence.
     number: Option<StickId>,
-    /// The index of the last order for the group that this node knew.
+    /// The log index of the group's latest order that this node had seen when it queued this order.
     seen: Index,
 }
 
@@ -99,19 +111,22 @@ impl Unsent {
 }
 
 impl Orders {
-    /// An operator has given an order.
+    /// Queues an operator's order for the Raft log. `own` is the group with the order already
+    /// applied on this node.
     pub fn give(&mut self, own: OwnOrder, is_enable: bool) {
         let mut order = own.order;
         order.status = is_enable.then_some(Status::Up).or(order.status);
         self.send(order, own.stick_id);
     }
 
-    /// Sends an order that an earlier process could not send.
+    /// Queues a saved lasting order for the Raft log, such as an order that an earlier process
+    /// could not send. A `lasting` of `None` ends the group's order.
     pub fn give_saved(&mut self, group: u64, lasting: Option<Status>) {
         self.send(GroupOrder::lasting(group, lasting), NO_GROUP);
     }
 
-    /// `enable` for a group that this node's file lacks. Returns whether the log has an order to end.
+    /// Carries out `enable` for a group that is not in this node's configuration file. Returns
+    /// whether the group had a drain or disable order to end.
     pub fn end_removed(&mut self, group: u64, log: &LogView) -> bool {
         let order = self.latest(group, &log.roles.orders);
         let keeps_out = order.is_some_and(GroupOrder::keeps_out);
@@ -121,7 +136,8 @@ impl Orders {
         keeps_out
     }
 
-    /// Ends the plain orders that this node knows, of the groups that `ends` picks.
+    /// Ends the plain orders (orders given without `--keep`) of each group whose identity `ends`
+    /// accepts. This covers both unsent orders and orders in the Raft log.
     pub fn end_plain(&mut self, log: &LogView, ends: impl Fn(u64) -> bool) {
         let is_ending = |order: GroupOrder| order.is_plain() && ends(order.group);
         for unsent in self.unsent.values_mut().filter(|it| is_ending(it.order)) {
@@ -135,7 +151,8 @@ impl Orders {
         }
     }
 
-    /// This node's groups have changed.
+    /// Updates the queued orders after this node's groups have changed. An operator's unsent order
+    /// moves to the new identity of a renamed group.
     pub fn follow_groups(&mut self, changes: &IdentityChanges) {
         let mut moved = Vec::new();
         for &(old, group) in &changes.renamed {
@@ -160,7 +177,9 @@ impl Orders {
         }
     }
 
-    /// The lasting order to save for a group that has left the file, where `saved` is that so far.
+    /// Returns the lasting order to save for a group that was removed from the configuration file.
+    /// `saved` is the order that is on disk now. If the Raft log should have that order but lacks
+    /// it, the order is queued for the log.
     pub fn of_removed(&mut self, group: u64, saved: Option<Status>) -> Option<Status> {
         if let Some(unsent) = self.unsent.get(&group) {
             return unsent.order.lasting;
@@ -177,20 +196,22 @@ impl Orders {
         saved
     }
 
-    /// Whether the log lacks an order that an operator has given this node.
+    /// Returns whether an operator has given this node an order for `group` that is not in the Raft
+    /// log yet.
     pub fn is_unsent(&self, group: u64) -> bool {
         self.unsent
             .get(&group)
             .is_some_and(|it| it.number.is_some())
     }
 
-    /// Whether the log has all that this node has been told.
+    /// Returns whether all orders that this node has queued are in the Raft log.
     pub fn are_sent(&self) -> bool {
         self.unsent.is_empty()
     }
 
-    /// Sends what the log lacks, and follows it otherwise. The node must have a lease. `is_cold`: no
-    /// process has handed its orders over.
+    /// Compares the orders of this node's `groups` with the Raft log. Returns the operations to
+    /// propose, and the log's orders to apply locally. The node must have a lease. `is_cold` means
+    /// that this process did not start through an upgrade.
     pub(super) fn decide(
         &mut self,
         groups: &[OwnOrder],
@@ -200,8 +221,8 @@ impl Orders {
     ) -> OrderSteps {
         let (logged, unsent_before) = (&log.roles.orders, self.unsent.len());
         if log.version < ORDERS {
-            // Until all nodes know orders, each one has only its own. But an older order in the log
-            // must not win then.
+            // Some member is too old for shared orders, so orders stay local. Keep an order queued
+            // only if the log has an older order for the group, which must be replaced later.
             self.unsent.retain(|group, _| logged.contains_key(group));
             self.brought_along
                 .retain(|(group, _)| logged.contains_key(group));
@@ -211,7 +232,8 @@ impl Orders {
             };
         }
         if log.version < FAILOVERS {
-            // Older nodes take a hold for an order of `--keep`.
+            // Clear the hold mark, because older nodes cannot tell a health check's hold from a
+            // `--keep` order.
             self.unsent
                 .values_mut()
                 .for_each(|it| it.order.is_hold = false);
@@ -231,7 +253,8 @@ impl Orders {
             }
         }
         let member = log.agreed.members.get(&own);
-        // The log moves the order of a renamed group when it learns of that.
+        // Skip a group until the log has its current identity. Only then has the log moved a
+        // renamed group's order to that identity.
         let is_stated = |group: &&OwnOrder| {
             let stated = member.and_then(|it| it.config.group(group.stick_id)?.identity);
             log.version < APPLIED_ORDERS || stated == Some(group.order.group)
@@ -251,7 +274,8 @@ impl Orders {
         }
     }
 
-    /// The change that the log has for one group, if any.
+    /// Returns the group with the Raft log's order applied, and the status that the log orders.
+    /// Returns `None` if nothing changes, or if an operator's order for the group is still unsent.
     fn follow(
         &mut self,
         group: OwnOrder,
@@ -259,7 +283,8 @@ impl Orders {
     ) -> Option<(OwnOrder, Option<Status>)> {
         let identity = group.order.group;
         let Some(order) = self.latest(identity, logged) else {
-            // From a standalone node, or from beside nodes that knew no orders.
+            // The log has no order for this group, so queue the local order. That order dates from
+            // a time when this node was standalone, or when its peers were too old to share orders.
             if group.order.keeps_out() {
                 self.derive(group.order, logged);
             }
@@ -271,14 +296,15 @@ impl Orders {
         (new != group && !self.is_unsent(identity)).then_some((new, order.status))
     }
 
-    /// Sends an order of an operator.
+    /// Queues an operator's order for the Raft log, replacing any queued order for the same group.
     fn send(&mut self, order: GroupOrder, number: StickId) {
         let logged = self.followed.as_ref().and_then(|it| it.get(&order.group));
         self.unsent
             .insert(order.group, Unsent::new(order, Some(number), logged));
     }
 
-    /// Sends an order that follows from these orders of the log, unless one of an operator is on its way.
+    /// Queues an order that this node has derived itself, based on the `logged` orders. Does
+    /// nothing if an operator's order for the group is already queued.
     fn derive(&mut self, order: GroupOrder, logged: &BTreeMap<u64, LoggedOrder>) {
         if !self.is_unsent(order.group) {
             let unsent = Unsent::new(order, None, logged.get(&order.group));
@@ -286,7 +312,8 @@ impl Orders {
         }
     }
 
-    /// The order that the log has for a group, or is about to get.
+    /// Returns the newest order for `group`: this node's queued order if there is one, otherwise
+    /// the order in the Raft log.
     fn latest(&self, group: u64, logged: &BTreeMap<u64, LoggedOrder>) -> Option<GroupOrder> {
         let unsent = self.unsent.get(&group).map(|it| it.order);
         unsent.or(logged.get(&group).map(|it| it.order))

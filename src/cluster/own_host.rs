@@ -1,5 +1,6 @@
-//! Finds this node among the peers that have no `mac_address`: by its addresses and its host name, else
-//! by its stored identity.
+//! Finds this node among the peers that have no `mac_address`. It compares each peer's `host` with
+//! this machine's IP addresses and host name. If that fails, it uses the node id in the stored Raft
+//! log.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -14,28 +15,32 @@ use super::raft_group::RaftGroup;
 use crate::config::{Environment, MacAddress, PeerSettings, ProcessSettings};
 use crate::net::resolve::{Resolver, Use};
 
-/// How long the first look-ups may take.
+/// How long to wait for the first DNS lookups of the peers' host names.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Between two searches.
+/// The pause between two attempts to find this node among the peers.
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// What this node knows of itself.
+/// The facts about this machine that identify it among the peers.
 #[derive(Debug, Default)]
 struct Own {
     hostname: String,
     addresses: Vec<IpAddr>,
-    /// Where its Raft sockets listen.
+    /// The IP addresses that this node's Raft sockets are configured to listen on.
     bound: Vec<IpAddr>,
-    /// The node that its Raft log belongs to.
+    /// The id of the node that wrote the Raft log on this machine, if there is a log.
     stored: Option<NodeId>,
 }
 
-/// The id of this node, if it has to find itself by `host`. While a name may still come to lead here,
-/// `wait` gets the reason and the pause, and returns whether to go on.
+/// Finds this node's id by matching the peers' `host` against this machine. Returns `None` if the
+/// node is identified by MAC address instead.
+///
+/// If a later DNS result could still give a match, calls `wait` with the error and the time to
+/// pause. The search is repeated if `wait` returns `true`.
 ///
 /// # Errors
-/// It is unclear which peer this node is.
+/// No peer matches this machine, several peers match, or the stored Raft log belongs to another
+/// peer.
 pub(crate) fn own_id_by_host(
     config: &ProcessSettings,
     environment: &Environment,
@@ -44,7 +49,8 @@ pub(crate) fn own_id_by_host(
     if !goes_by_host(config, environment) {
         return Ok(None);
     }
-    // An address to listen on counts for more than a similar host name, but needs the look-ups.
+    // Try without DNS first, but only if Raft listens on wildcard addresses. A specific listen
+    // address outranks a matching host name, and comparing it needs DNS.
     let own = Own::find(config);
     if own.bound.iter().all(IpAddr::is_unspecified)
         && let Ok(id) = choose(&config.peers, &own, &|_| Vec::new())
@@ -75,7 +81,8 @@ pub(crate) fn own_id_by_host(
     }
 }
 
-/// The same without look-ups; `None` if they would be needed.
+/// Finds this node's id by the peers' `host`, without DNS lookups. If lookups would be needed,
+/// returns the id in the stored Raft log, or `None` if no peer has that id.
 pub(super) fn guess_by_host(
     config: &ProcessSettings,
     environment: &Environment,
@@ -92,7 +99,8 @@ pub(super) fn guess_by_host(
     }
 }
 
-/// Whether some peer has no `mac_address`, and no other one is this node.
+/// Returns whether this node must find its entry in `[[peers]]` by `host`. That is the case if some
+/// peer has no `mac_address`, and no MAC address identifies this node.
 pub(super) fn goes_by_host(config: &ProcessSettings, environment: &Environment) -> bool {
     let has_mac = |macs| {
         !matches!(
@@ -122,8 +130,8 @@ fn choose(
     let is_stored = |peer: &PeerSettings| Some(node_id(peer.mac_address)) == own.stored;
     let is_own_name =
         |peer: &PeerSettings| is_name(peer) && is_same_name(&peer.host, &own.hostname);
-    // For a while, the name of another container may lead to this one's address. So the host name comes
-    // before that.
+    // Try these rules in order. A matching host name ranks above a name that resolves to this
+    // machine, because DNS may briefly map another container's name to this container's address.
     let rules: [&dyn Fn(&PeerSettings) -> bool; 5] = [
         &|peer| is_in(peer, &own.bound),
         &|peer| !is_name(peer) && is_in(peer, &own.addresses),
@@ -164,7 +172,8 @@ fn choose(
     Err(NodeIdError::SeveralHosts(several))
 }
 
-/// Whether two names are the same, or one is the other with a domain.
+/// Returns whether two host names are equal, or one is the other with a domain appended. Case is
+/// ignored.
 fn is_same_name(one: &str, other: &str) -> bool {
     let [one, other] =
         [one, other].map(|it| format!("{}.", it.trim_end_matches('.').to_ascii_lowercase()));
@@ -199,7 +208,8 @@ impl Own {
 
 fn stored_id(environment: &Environment) -> Option<NodeId> {
     let folder = environment.raft_path.join(RaftGroup::StickTable.folder());
-    // No node has this id, so the error names the right one.
+    // Inspect the store with an id that no node has. The resulting error contains the id of the
+    // store's real owner.
     match store::inspect(&folder, NodeId(u64::MAX)) {
         Err(StoreError::ForeignNode { found, .. }) => Some(found),
         _ => None,
@@ -229,12 +239,13 @@ mod tests {
             ("b", vec![3], None, Some(2)),
             ("other", vec![9], None, Some(3)),
             ("other", vec![7], Some(1), Some(1)),
-            // Its name leads elsewhere: it may be a copy of that node.
+            // The store belongs to a peer whose name resolves to another machine, so the store may
+            // be a copy.
             ("other", vec![7], Some(0), None),
             ("10", vec![1, 3], None, None),
-            // Another machine has a similar name.
+            // The peer `a.x` has a similar host name, but the match with a literal IP address wins.
             ("a", vec![9], None, Some(3)),
-            // It has the former address of another node.
+            // The name of peer 2 resolves to this machine, but the store belongs to peer 0.
             ("other", vec![3], Some(0), None),
         ] {
             let own = Own {

@@ -1,5 +1,8 @@
-//! The files of the table that a node serves from while it is alone. They are in the folder `alone`
-//! of `TCPFFEE_RAFT_PATH`: a standalone node's save and journals, and where the log stood.
+//! Saves a node's *own table*: the fallback stick table that the node uses while it has no leader.
+//!
+//! The files are in the folder `alone` of `TCPFFEE_RAFT_PATH`. The table has the format of a
+//! standalone node's save and journals. The file `absence` records the state of the Raft log at the
+//! time when the node began to serve without a leader.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -19,25 +22,27 @@ use crate::util::clock::Clock;
 use crate::util::state_file::{Disk, KeptFile, RealDisk};
 use crate::util::{counted, threads};
 
-/// Two save the table, and one the absence.
+/// The number of threads that [`OwnTable`] starts: two save the table, and one writes the
+/// [`AbsenceFile`].
 pub(super) const THREADS: usize = 3;
 
 const ABSENCE_VERSION: u32 = 1;
 const MAX_ABSENCE_BYTES: u64 = 4096;
-/// Between attempts to write the absence.
+/// The pause after a failed write of the [`AbsenceFile`], before the next attempt.
 const RETRY: Duration = Duration::from_millis(250);
 
-/// Saves the own table of a node.
+/// Keeps on disk the fallback stick table that this node uses while it has no leader.
 pub(super) struct OwnTable {
     node: Arc<Node>,
     saver: TableSaver,
-    /// The thread stops when this is dropped.
+    /// Dropping this sender stops the thread that writes the [`AbsenceFile`].
     stop: Sender<()>,
     thread: JoinHandle<()>,
 }
 
 impl OwnTable {
-    /// Reads the files into the node, and keeps them up to date.
+    /// Loads the saved fallback stick table into `node`, and starts the threads that keep its files
+    /// up to date.
     pub fn start(
         node: &Arc<Node>,
         parts: &NodeParts<'_>,
@@ -89,10 +94,10 @@ impl OwnTable {
             .set_save_interval(config.stick_table_save_interval);
     }
 
-    /// Writes the last save.
+    /// Stops the saving threads, after a final save of the fallback stick table.
     pub fn stop(self) {
         drop(self.stop);
-        // A thread that panicked has ended the process.
+        // Ignore the result: a panic in the thread would already have ended the process.
         let _ = self.thread.join();
         if let Err(error) = self.saver.stop() {
             log::error!("{error}");
@@ -100,7 +105,8 @@ impl OwnTable {
     }
 }
 
-/// Checks that the files can be read. Another process may be using them.
+/// Checks that the saved fallback stick table can be read. This is safe while another process uses
+/// the files.
 pub(super) fn check(config: &ProcessSettings, environment: &Environment) -> Result<(), StartError> {
     let (path, shape) = files(config, environment);
     save::inspect(&path, shape)?;
@@ -112,7 +118,8 @@ fn files(config: &ProcessSettings, environment: &Environment) -> (PathBuf, KeySh
     (environment.raft_path.join("alone/stick_table"), shape)
 }
 
-/// Keeps [`Fallback::absence`](crate::stick_table::replicated::node::Fallback::absence) on the disk.
+/// The file that stores a node's [`Absence`]: the state of the Raft log at the time when the node
+/// began to serve without a leader.
 pub(crate) struct AbsenceFile {
     file: KeptFile,
     written: Option<Absence>,
@@ -126,7 +133,8 @@ struct AbsenceContent {
 }
 
 impl AbsenceFile {
-    /// The file beside the save of the own table.
+    /// Creates a handle for the file `absence` in the folder of `table_path`, which is the saved
+    /// fallback stick table.
     pub fn new(table_path: &Path, disk: Arc<dyn Disk>) -> AbsenceFile {
         AbsenceFile {
             file: KeptFile::new(table_path.with_file_name("absence"), disk),
@@ -134,8 +142,9 @@ impl AbsenceFile {
         }
     }
 
-    /// Gives a node what the last process has served alone. Without this file the clients are still served
-    /// and claimed, but lose against newer entries of the log.
+    /// Loads into `node` the sticks (`entries`) that the previous process used without a leader. If
+    /// the `absence` file is missing, the sticks are still used and later submitted to the cluster,
+    /// but newer sticks in the Raft log take precedence.
     pub fn restore(&mut self, node: &Node, mut entries: Vec<RestoredEntry>, was_clean: bool) {
         let path = self.file.path().display();
         match self.read() {
@@ -165,8 +174,8 @@ impl AbsenceFile {
         }
     }
 
-    /// Writes the node's absence if it has changed, or could not be written before. Returns whether the file
-    /// is up to date.
+    /// Writes the node's current [`Absence`] to the file if the value has changed or the last write
+    /// failed. Returns whether the file is up to date.
     pub fn follow(&mut self, node: &Node) -> bool {
         let (version, absence) = (ABSENCE_VERSION, node.fallback().absence());
         if std::mem::replace(&mut self.written, absence) == absence {

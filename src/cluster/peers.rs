@@ -17,10 +17,11 @@ use crate::net::resolve::Resolver;
 use crate::util::clock::Clock;
 use crate::util::node_hosts;
 
-/// Used for a peer whose name does not resolve. Connecting to it fails at once.
+/// The placeholder address for a peer whose host name does not resolve. Connecting to this address
+/// fails at once.
 const UNKNOWN_ADDRESS: IpAddr = IpAddr::V4(Ipv4Addr::BROADCAST);
 
-/// The hosts of these peers by node.
+/// Returns the configured `host` of each peer, by node id.
 pub(crate) fn peer_hosts(peers: &[PeerSettings]) -> BTreeMap<NodeId, String> {
     let peers = peers.iter();
     peers
@@ -28,7 +29,7 @@ pub(crate) fn peer_hosts(peers: &[PeerSettings]) -> BTreeMap<NodeId, String> {
         .collect()
 }
 
-/// What logs and messages call the nodes. Reading never blocks.
+/// Turns node ids into names for log lines and messages. Reading never blocks.
 #[derive(Debug)]
 pub(super) struct NodeNames {
     own: NodeId,
@@ -45,7 +46,7 @@ impl NodeNames {
         names
     }
 
-    /// Takes the hosts from a new configuration.
+    /// Replaces the peers' hosts with those of a new configuration.
     pub fn reload(&self, config: &ProcessSettings) {
         self.hosts.store(peer_hosts(&config.peers).into());
         for peer in config.peers.iter().filter(|it| it.mac_address.is_of_host()) {
@@ -53,12 +54,11 @@ impl NodeNames {
         }
     }
 
-    /// This node.
     pub fn own(&self) -> NodeId {
         self.own
     }
 
-    /// A node with its host, or `this node`.
+    /// Returns the name of `node` for messages: its id with its host, or `this node` with its id.
     pub fn name(&self, node: NodeId) -> String {
         node_hosts::with_hosts(match self.hosts.load().get(&node) {
             _ if node == self.own => format!("this node ({node})"),
@@ -67,7 +67,7 @@ impl NodeNames {
         })
     }
 
-    /// Node 1 (this one) on a.example, node 2 on b.example.
+    /// Returns names for tests: node 1 (this node) is on a.example, and node 2 is on b.example.
     #[cfg(test)]
     pub fn example() -> NodeNames {
         let hosts = [(1, "a.example"), (2, "b.example")];
@@ -79,14 +79,15 @@ impl NodeNames {
     }
 }
 
-/// The peers' host names, which have to be resolved.
+/// Returns the peers' hosts that need a DNS lookup, which excludes literal IP addresses.
 pub(crate) fn peer_names(config: &ProcessSettings) -> BTreeSet<String> {
     let peers = config.peers.iter();
     let names = peers.filter(|peer| literal_address(&peer.host).is_none());
     names.map(|peer| peer.host.clone()).collect()
 }
 
-/// The addresses of all peers for one Raft group. `choose` picks one of the addresses of a peer's name.
+/// Returns the socket addresses of all peers in one Raft group. `choose` picks one of the IP
+/// addresses that a peer's host resolves to.
 pub(super) fn addresses(
     group: RaftGroup,
     config: &ProcessSettings,
@@ -110,7 +111,8 @@ pub(super) fn addresses(
 /// Checks that this node does not listen on loopback addresses while a peer is on another host.
 ///
 /// # Errors
-/// The settings with loopback addresses, and the peer.
+/// [`StartError::Unreachable`], which names the settings with loopback addresses and one remote
+/// peer.
 pub(super) fn check_reachable(
     config: &ProcessSettings,
     names: &Resolver,
@@ -134,8 +136,8 @@ pub(super) fn check_reachable(
     }
 }
 
-/// The addresses of a peer. Those of the family that this node listens on come first, as the peers most
-/// likely listen on the same.
+/// Returns the IP addresses of a peer. Addresses in the same family as this node's `own` socket
+/// come first, because the peer most likely listens on that family too.
 fn ips_of(peer: &PeerSettings, own: SocketAddr, names: &Resolver) -> Vec<IpAddr> {
     let of_name = || {
         names
@@ -148,7 +150,7 @@ fn ips_of(peer: &PeerSettings, own: SocketAddr, names: &Resolver) -> Vec<IpAddr>
     ips
 }
 
-/// The address if the host is one, in brackets or not.
+/// Parses `host` as an IP address, with or without brackets. Returns `None` for a host name.
 pub(super) fn literal_address(host: &str) -> Option<IpAddr> {
     let inner = host
         .strip_prefix('[')
@@ -156,15 +158,16 @@ pub(super) fn literal_address(host: &str) -> Option<IpAddr> {
     inner.unwrap_or(host).parse().ok()
 }
 
-/// Keeps the peers' addresses in the Raft groups up to date.
+/// Keeps the peers' addresses in both Raft groups up to date.
 ///
-/// A peer that was removed from the configuration keeps its address while it is a member of the
-/// cluster: the shorter list of one node must not cut anybody off.
+/// A peer that was removed from this node's configuration keeps its address while it is still a
+/// member of the cluster. Otherwise an edit of one node's `[[peers]]` would cut a member off.
 pub(super) struct PeerAddresses {
     names: Arc<Resolver>,
     clock: Clock,
     groups: [(RaftMember, Mutex<KnownAddresses>); 2],
-    /// The peers whose names have no address. They may be reached where they have connected from.
+    /// The peers whose host names resolve to no address. Such a peer may still be reachable at the
+    /// source address of its connection to this node.
     pub unresolved: Arc<ArcSwap<BTreeSet<NodeId>>>,
 }
 
@@ -172,7 +175,7 @@ pub(super) struct PeerAddresses {
 struct KnownAddresses {
     /// The last address of every peer that this process has had in its configuration.
     all: BTreeMap<NodeId, PeerAddress>,
-    /// What the Raft group has.
+    /// The list of peer addresses that was last passed to the Raft group.
     current: Vec<PeerAddress>,
     dialled: BTreeMap<NodeId, Dialled>,
 }
@@ -187,7 +190,8 @@ impl PeerAddresses {
         }
     }
 
-    /// Resolves the peers of a configuration again.
+    /// Chooses an address for each peer in `config` from the latest DNS results, and passes any
+    /// changes to both Raft groups.
     pub fn refresh(&self, config: &ProcessSettings) {
         let mut unresolved = BTreeSet::new();
         for (member, known) in &self.groups {

@@ -1,4 +1,5 @@
-//! The two Raft groups of a node, and what each is started with.
+//! Configures and starts the two Raft groups of a node: one for the stick table, and one for health
+//! checks.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -34,22 +35,24 @@ use crate::util::clock::in_ms;
 use crate::util::state_file;
 use crate::util::watched_loops::{WatchedLoop, WatchedLoops};
 
-/// The leader of an idle log writes the time into it this often in an `expiration`.
+/// How many time entries the leader writes to an otherwise idle Raft log during the shortest
+/// `expiration`. Time entries advance the clock by which sticks expire.
 const TIME_ENTRIES_PER_EXPIRATION: u32 = 20;
-/// And at least this often.
+/// The upper limit for the interval at which the leader writes the time to an otherwise idle Raft
+/// log.
 const MAX_TIME_ENTRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Which Raft group.
+/// One of the two Raft groups that every node runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum RaftGroup {
-    /// Which key belongs to which server group.
+    /// Replicates which client sticks to which group of servers.
     StickTable,
-    /// Which health checks fail.
+    /// Replicates the nodes' votes on which health checks fail.
     HealthChecks,
 }
 
 impl RaftGroup {
-    /// Its name in logs and messages.
+    /// Returns the Raft group's name for log lines and messages.
     pub fn name(self) -> &'static str {
         match self {
             RaftGroup::StickTable => "stick table",
@@ -57,7 +60,7 @@ impl RaftGroup {
         }
     }
 
-    /// Its folder below `TCPFFEE_RAFT_PATH`.
+    /// Returns the name of the Raft group's folder in `TCPFFEE_RAFT_PATH`.
     pub fn folder(self) -> &'static str {
         match self {
             RaftGroup::StickTable => "stick_table",
@@ -65,7 +68,7 @@ impl RaftGroup {
         }
     }
 
-    /// The newest version of its commands that this node understands.
+    /// Returns the newest version of the Raft group's log commands that this node can read.
     fn command_version(self) -> u16 {
         match self {
             RaftGroup::StickTable => ops::VERSION,
@@ -73,7 +76,8 @@ impl RaftGroup {
         }
     }
 
-    /// Where this node listens: for messages of Raft, and for proposals.
+    /// Returns this node's two listen addresses for the Raft group: one for Raft messages, and one
+    /// for proposals.
     pub fn sockets(self, config: &ProcessSettings) -> (SocketAddr, SocketAddr) {
         let sockets = &config.raft_sockets;
         match self {
@@ -82,7 +86,8 @@ impl RaftGroup {
         }
     }
 
-    /// The same ports of a peer, if they differ from this node's.
+    /// Returns the ports of `peer` for Raft messages and for proposals. `None` means that the peer
+    /// uses the same port as this node.
     pub fn ports(self, peer: &PeerSettings) -> (Option<u16>, Option<u16>) {
         let ports = &peer.ports;
         match self {
@@ -92,7 +97,8 @@ impl RaftGroup {
     }
 }
 
-/// Adds the setting to change if a socket cannot be opened.
+/// Converts Raft's start error. If a socket could not be opened, the result also names the setting
+/// that has the socket's address.
 pub(super) fn name_setting(
     error: driver::StartError,
     config: &ProcessSettings,
@@ -107,7 +113,7 @@ pub(super) fn name_setting(
     error.into()
 }
 
-/// This node in one Raft group. Clones are the same.
+/// A handle to this node's member of one Raft group. Clones refer to the same member.
 #[derive(Clone)]
 pub struct RaftMember {
     pub(super) group: RaftGroup,
@@ -132,17 +138,18 @@ impl RaftMember {
         })
     }
 
-    /// Its status now.
+    /// Returns the member's current Raft status.
     pub fn status(&self) -> Status {
         self.handle.status()
     }
 
-    /// How many leaders this node has seen, one after the other, since its start.
+    /// Returns how many times this node has seen a new leader in this Raft group since the node
+    /// started.
     pub fn leader_changes(&self) -> u64 {
         self.leader_changes.load(Ordering::Relaxed)
     }
 
-    /// Has the watchdog watch the driver's thread.
+    /// Registers this Raft group's driver thread with the watchdog.
     pub(super) fn watch(&self, watched_loops: &WatchedLoops) -> WatchedLoop {
         let handle = self.handle.clone();
         let name = format!("raft {}", self.group.name());
@@ -152,7 +159,7 @@ impl RaftMember {
     }
 }
 
-/// The configuration of one Raft group.
+/// Builds the Raft driver's configuration for one Raft group from this node's settings.
 pub(super) fn driver_config(
     group: RaftGroup,
     config: &ProcessSettings,
@@ -182,7 +189,7 @@ pub(super) fn driver_config(
     }
 }
 
-/// The lease of one Raft group, not granted yet.
+/// Creates this node's lease for one Raft group. The lease is invalid until a leader grants it.
 pub(super) fn lease(group: RaftGroup, config: &ProcessSettings) -> LeaseWriter {
     LeaseWriter::new(settings(group, config).hit_lease_ms)
 }
@@ -196,7 +203,8 @@ fn settings(group: RaftGroup, config: &ProcessSettings) -> Settings {
     };
     let (shortest, longest) = config.raft_election_timeout;
     Settings {
-        // Leases need them this often. The configuration's check warns about longer intervals.
+        // Cap the heartbeat interval, because heartbeats renew the leases. The configuration check
+        // warns if `raft_heartbeat` exceeds the cap.
         heartbeat_ms: in_ms(config.raft_heartbeat).min(MAX_HEARTBEAT_MS),
         election_min_ms: in_ms(shortest),
         election_max_ms: in_ms(longest),
@@ -205,8 +213,11 @@ fn settings(group: RaftGroup, config: &ProcessSettings) -> Settings {
     }
 }
 
-/// The `expiration` that this node states. Nodes of earlier versions give the stick of a file that has only
-/// `"everybody"` no other lifetime than this, and expect the same value from this node.
+/// Returns the top-level `expiration` that this node reports to the cluster.
+///
+/// If the file only uses `key = "everybody"`, this is the lifetime of that single stick instead of
+/// the configured value. Nodes of earlier versions apply the reported value to that stick, and
+/// expect all nodes to report the same value.
 pub(crate) fn stated_expiration(config: &ProcessSettings) -> Duration {
     if config.is_for_everybody {
         KeyRef::without_address(None)
@@ -218,7 +229,8 @@ pub(crate) fn stated_expiration(config: &ProcessSettings) -> Duration {
     }
 }
 
-/// The same with those of the named services.
+/// Returns all expirations that this node reports to the cluster: the top-level value, and the
+/// values of the named services.
 pub(super) fn stated_expirations(config: &ProcessSettings) -> Expirations {
     Expirations {
         default_ms: in_ms(stated_expiration(config)),
@@ -226,7 +238,8 @@ pub(super) fn stated_expirations(config: &ProcessSettings) -> Expirations {
     }
 }
 
-/// What this node states to the leader of a Raft group.
+/// Returns what this node reports to the leader of a Raft group: the ids of its configured peers,
+/// and the newest command version that it can read.
 pub(super) fn statement(group: RaftGroup, peers: &[PeerSettings]) -> Statement {
     let mut ids: Vec<NodeId> = peers.iter().map(|peer| node_id(peer.mac_address)).collect();
     ids.sort_unstable();
@@ -236,9 +249,11 @@ pub(super) fn statement(group: RaftGroup, peers: &[PeerSettings]) -> Statement {
     }
 }
 
-/// What must be the same on all nodes, or they would make different keys of one client.
+/// Returns the settings that determine a client's key, as text and as a hash. They must be equal on
+/// all nodes, or one client would get different keys.
 pub(super) fn shared_settings(config: &ProcessSettings, key_type: KeyType) -> SharedSettings {
-    // Named services are compared through the log.
+    // Use only the top-level service. The key settings of named services are compared through the
+    // Raft log.
     let (shape, top_level) = (KeyShape::of(config, key_type), config.top_level());
     let list = |networks: &[IpNetwork]| {
         let mut networks: Vec<String> = networks
@@ -252,7 +267,8 @@ pub(super) fn shared_settings(config: &ProcessSettings, key_type: KeyType) -> Sh
     if let Some(optional) = list(&top_level.accept_proxy_optional_from) {
         from += &format!(", optional from {optional}");
     }
-    // Part of the protocol: nodes compare the hash, so another wording would separate versions.
+    // Do not reword this text. Nodes compare its hash, so nodes with different wordings would
+    // reject each other.
     let text = format!("keys by {shape}; PROXY protocol accepted from {from}");
     let hash = Sha256::digest(text.as_bytes());
     SharedSettings {
@@ -261,34 +277,35 @@ pub(super) fn shared_settings(config: &ProcessSettings, key_type: KeyType) -> Sh
     }
 }
 
-/// Why the shared secrets cannot be used.
+/// The reason why the secrets in `peer_secret_file` cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum SecretFileError {
-    /// The file cannot be read.
+    /// `peer_secret_file` cannot be read.
     #[error("peer_secret_file: cannot read {}: {source}", path.display())]
     Unreadable {
-        /// The file.
+        /// The path in `peer_secret_file`.
         path: PathBuf,
-        /// The system's error.
+        /// The error from reading the file.
         #[source]
         source: io::Error,
     },
-    /// Its content is no secret.
+    /// `peer_secret_file` does not contain one or two valid secrets.
     #[error(
         "peer_secret_file: {}: {source}; expected a line with the secret, or two lines while it is \
          being changed",
         path.display()
     )]
     Unusable {
-        /// The file.
+        /// The path in `peer_secret_file`.
         path: PathBuf,
-        /// What is wrong.
+        /// The fault in the file's content.
         #[source]
         source: SecretError,
     },
 }
 
-/// The secrets from `peer_secret_file`, one per line. The first one is used for new connections.
+/// Reads the secrets from `peer_secret_file`, one per line. The first secret is used for new
+/// connections to peers.
 pub(crate) fn secrets(config: &ProcessSettings) -> Result<Secrets, SecretFileError> {
     let Some(path) = &config.peer_secret_file else {
         return Ok(Secrets::none());
@@ -308,13 +325,15 @@ pub(crate) fn secrets(config: &ProcessSettings) -> Result<Secrets, SecretFileErr
     })
 }
 
-/// Identifies this process of the node.
+/// Returns a random number from the operating system, for use as the id of a process or of an
+/// evacuation.
 pub(crate) fn random_number() -> io::Result<u64> {
     let ClusterId(number) = ClusterId::draw().map_err(io::Error::other)?;
-    Ok(number as u64) // half of it is random enough
+    Ok(number as u64) // 64 of the 128 random bits are enough
 }
 
-/// The saved table of a standalone node, from which a cluster may begin.
+/// Converts the saved sticks of a formerly standalone node into an initial state for a new cluster.
+/// Returns `None` if there are no sticks.
 pub(super) fn seed(entries: Vec<RestoredEntry>, config: &ProcessSettings) -> Option<Seed> {
     if entries.is_empty() {
         return None;
@@ -327,7 +346,8 @@ pub(super) fn seed(entries: Vec<RestoredEntry>, config: &ProcessSettings) -> Opt
     })
 }
 
-/// Renames the saved table of a standalone node, so that no later start uses it.
+/// Renames the stick table that this node saved while it was standalone, so that no later start
+/// loads it.
 pub(super) fn set_standalone_table_aside(path: &Path) {
     if !path.exists() {
         return;

@@ -1,4 +1,5 @@
-//! Connects the stick table's node to Raft, the proxy and the event log.
+//! Implements the replicated stick table's `Runtime` for the real process. It connects the table to
+//! Raft, the proxy and the event log.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
@@ -31,7 +32,7 @@ pub(super) struct NodeRuntime {
     has_started_cold: AtomicBool,
     event_log: Arc<EventLog>,
     proxy: OnceLock<(Completer, View)>,
-    /// Answers from before the proxy was attached.
+    /// Lookup results that were ready before the proxy was attached. `attach_proxy` delivers them.
     early: Mutex<Vec<(Ticket, Route)>>,
 }
 
@@ -54,24 +55,26 @@ impl NodeRuntime {
         }
     }
 
-    /// Raft has started.
+    /// Stores the stick table's Raft handle and the health votes. Call this once Raft has started.
     pub fn attach_raft(&self, raft: Handle, votes: SharedVotes) {
         self.raft.get_or_init(|| (raft, votes));
     }
 
-    /// Gets a message when the absence of the node may have changed.
+    /// Returns a channel that gets a message whenever the node may have begun or ended serving
+    /// without a leader.
     pub fn absence_changes(&self) -> Receiver<()> {
         self.absence_changes.1.clone()
     }
 
-    /// From now on the proxy gets the answers.
+    /// Delivers the buffered lookup results to the proxy, and sends all later results to the proxy
+    /// directly.
     pub fn attach_proxy(&self, completer: Completer, view: View, is_upgrade: bool) {
         self.has_started_cold.store(!is_upgrade, Ordering::Release);
         let mut early = self.early.lock().unwrap_or_else(PoisonError::into_inner);
         for (ticket, route) in early.drain(..) {
             completer.deliver(ticket, route);
         }
-        // A process has one proxy.
+        // Ignore the result: a process attaches only one proxy, so `set` cannot fail.
         let _ = self.proxy.set((completer, view));
     }
 }
@@ -139,7 +142,8 @@ impl Runtime for Arc<NodeRuntime> {
         if let Some((_, votes)) = self.raft.get() {
             votes.wake();
         }
-        // If the channel is full, the saver is about to look anyway.
+        // Wake the thread that writes the `AbsenceFile`. If the channel is full, a wake-up is
+        // already pending.
         let _ = self.absence_changes.0.try_send(());
     }
 
@@ -158,7 +162,8 @@ impl Runtime for Arc<NodeRuntime> {
     }
 }
 
-/// Whether a leader is known that can hear this node. Any other cannot bring it up to date.
+/// Returns whether there is a leader, and this node is that leader or has a connection to it. A
+/// leader that this node cannot send to cannot bring the node up to date.
 fn reaches_leader(status: &Status) -> bool {
     status.leader.is_some_and(|leader| {
         let peer = status.peers.iter().find(|it| it.id == leader);

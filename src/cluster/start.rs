@@ -1,5 +1,6 @@
-//! Starts a node of a cluster, in two steps. The first touches neither the logs nor the ports of
-//! Raft, which the old process of an upgrade still uses.
+//! Starts a node of a cluster in two steps: [`PreparedCluster::prepare`], then
+//! [`PreparedCluster::join`]. The first step opens neither Raft's logs nor its ports, because the
+//! old process of an upgrade still uses them.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -34,20 +35,20 @@ use crate::util::watched_loops::WatchedLoops;
 
 const GROUPS: [RaftGroup; 2] = [RaftGroup::StickTable, RaftGroup::HealthChecks];
 
-/// The threads of a node: those of Raft and of the own table, `sticks`, `cluster-sync` and
-/// `health-votes`.
+/// The number of threads that a cluster node adds to the process. It covers both Raft groups, the
+/// saving of the fallback stick table, and the threads `sticks`, `cluster-sync` and `health-votes`.
 pub(crate) const THREADS: usize = GROUPS.len() * driver::THREADS + own_table::THREADS + 3;
 
-/// The descriptors of a node. Each Raft group has an event loop, two listeners, some files, and up to
-/// four connections with each peer.
+/// Returns how many file descriptors a cluster node needs for Raft. Each Raft group has an event
+/// loop, two listeners, some files, and up to four connections with each peer.
 pub(crate) fn descriptors(config: &ProcessSettings) -> usize {
     GROUPS.len() * (10 + 4 * config.peers.len().saturating_sub(1))
 }
 
-/// Why a node of a cluster does not start.
+/// The reason why a node of a cluster cannot start.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    /// It is unclear which of the peers it is.
+    /// This node cannot find its own entry in `[[peers]]`.
     #[error(transparent)]
     Identity(#[from] NodeIdError),
     /// The peers are on other hosts, but this node listens on loopback addresses.
@@ -56,30 +57,31 @@ pub enum StartError {
          loopback addresses: {sockets}. Set them to an address that the peers can reach"
     )]
     Unreachable {
-        /// The settings.
+        /// The names of the settings that have loopback addresses.
         sockets: String,
-        /// One of the other hosts.
+        /// The `host` of one peer that is on another machine.
         host: String,
     },
-    /// The shared secret cannot be read.
+    /// `peer_secret_file` cannot be read, or has no valid secret.
     #[error(transparent)]
     Secret(#[from] SecretFileError),
-    /// A socket for Raft cannot be opened.
+    /// A socket for Raft cannot be opened. The string names the setting that has the socket's
+    /// address.
     #[error("{0}; set another {1}")]
     Listen(driver::StartError, &'static str),
-    /// A Raft group does not start.
+    /// One of the two Raft groups cannot start.
     #[error(transparent)]
     Raft(#[from] driver::StartError),
-    /// What the node has served alone cannot be read.
+    /// The saved sticks that this node used while it had no leader cannot be read.
     #[error(transparent)]
     Load(#[from] save::LoadError),
-    /// What it serves alone cannot be saved.
+    /// The saver for the sticks that this node uses without a leader cannot start.
     #[error(transparent)]
     Save(#[from] save::StartError),
     /// A thread cannot be started.
     #[error("cannot start the cluster's threads: {0}")]
     Thread(#[source] std::io::Error),
-    /// The system has no random numbers.
+    /// The operating system did not supply a random number.
     #[error("cannot get a random number from the system: {0}")]
     Random(#[source] std::io::Error),
 }
@@ -93,7 +95,8 @@ fn identify(
     Ok((macs, own))
 }
 
-/// Checks that this node could open the stores of Raft. Another process may be using them.
+/// Checks that this node could open both Raft stores and its fallback stick table. This is safe
+/// while another process uses the files.
 pub(crate) fn check_stores(
     config: &ProcessSettings,
     environment: &Environment,
@@ -112,34 +115,34 @@ pub(crate) fn check_stores(
     own_table::check(config, environment)
 }
 
-/// What is wrong with this node's identity, stores and secret. Nothing is changed.
+/// Returns the errors that a start would meet in this node's identity, its Raft stores and
+/// `peer_secret_file`. Changes nothing.
 pub(crate) fn start_errors(config: &ProcessSettings, environment: &Environment) -> Vec<StartError> {
     let stores = check_stores(config, environment).err();
     let secret = raft_group::secrets(config).err().map(StartError::from);
     stores.into_iter().chain(secret).collect()
 }
 
-/// What a node of a cluster needs.
+/// The inputs for starting a node of a cluster.
 pub(crate) struct NodeParts<'a> {
-    /// The configuration.
     pub config: &'a ProcessSettings,
-    /// The environment.
     pub environment: &'a Environment,
-    /// The groups' counters.
+    /// Holds the counters of each group, which outlive reloads.
     pub registry: Arc<GroupRegistry>,
     /// Resolves the peers' host names.
     pub names: Arc<Resolver>,
-    /// Records elections, members and conflicts.
+    /// The event log in which elections, membership changes and conflicts are recorded.
     pub event_log: Arc<EventLog>,
-    /// The saved stick table, if this node was standalone before.
+    /// The sticks that this node saved while it was standalone, if it ever was.
     pub standalone_entries: Vec<RestoredEntry>,
-    /// The file of that table.
+    /// The file in which a standalone node saves its stick table.
     pub standalone_path: PathBuf,
-    /// Watches the threads.
+    /// The watchdog's list of event loops, to which the cluster adds its threads.
     pub watched_loops: WatchedLoops,
 }
 
-/// A node before its Raft groups start. Connections that ask it for a group wait.
+/// A cluster node whose Raft groups have not started yet. Connections that look up a client in its
+/// stick table have to wait.
 pub struct PreparedCluster {
     own: NodeId,
     macs: LocalMacs,
@@ -153,10 +156,11 @@ pub struct PreparedCluster {
 }
 
 impl PreparedCluster {
-    /// Checks all that can be checked without starting Raft.
+    /// Creates the node without starting Raft. Checks the node's identity, its secret and its
+    /// listen addresses.
     ///
     /// # Errors
-    /// Why the node cannot start.
+    /// One of the checks fails, or the system supplies no random number.
     pub(crate) fn prepare(parts: &NodeParts<'_>) -> Result<PreparedCluster, StartError> {
         let config = parts.config;
         let (macs, own) = identify(config, parts.environment)?;
@@ -193,8 +197,8 @@ impl PreparedCluster {
         })
     }
 
-    /// Reads the stick table while the old process of an upgrade still answers clients. What is not
-    /// read at the deadline is waited for at the start.
+    /// Loads the replicated stick table from disk in a thread, while the old process of an upgrade
+    /// still serves clients. Returns at `deadline` at the latest; `join` then waits for the rest.
     pub(crate) fn load_table(&mut self, environment: &Environment, deadline: Instant) {
         let (own, group) = (self.own, RaftGroup::StickTable);
         let folder = environment.raft_path.join(group.folder());
@@ -203,13 +207,14 @@ impl PreparedCluster {
         let load = move || {
             let _ending = ending;
             let mut read = || Preloaded::read(group.name(), &folder, own, make_machine());
-            // A snapshot may replace files while they are read.
+            // Retry once, because the old process may replace files with a new snapshot during the
+            // read.
             let loaded = read().or_else(|_| read());
             loaded
                 .inspect_err(|error| log::info!("{error}; reading it after the hand-over"))
                 .ok()
         };
-        // Without the thread, the start reads the table.
+        // Ignore a failure to spawn the thread: `join` then reads the table itself.
         self.loading = std::thread::Builder::new()
             .name("load-table".to_owned())
             .spawn(load)
@@ -217,7 +222,7 @@ impl PreparedCluster {
         let _ = ended.recv_deadline(deadline);
     }
 
-    /// The stick table, for the proxy.
+    /// Returns the replicated stick table, in which the proxy looks up clients.
     pub fn node(&self) -> Arc<Node> {
         Arc::clone(&self.node)
     }
@@ -226,16 +231,16 @@ impl PreparedCluster {
         Arc::clone(&self.link)
     }
 
-    /// This node's id.
+    /// Returns this node's id in the cluster.
     pub fn id(&self) -> NodeId {
         self.own
     }
 
-    /// Starts both Raft groups. This node joins or forms the cluster in the background. Connections
-    /// wait until [`Cluster::serve_proxy`].
+    /// Starts both Raft groups. This node then joins or forms the cluster in the background. Client
+    /// connections wait until [`Cluster::serve_proxy`] is called.
     ///
     /// # Errors
-    /// Why the node cannot start. Nothing is left running.
+    /// The fallback stick table or a Raft group cannot start. Nothing is left running.
     pub(crate) fn join(self, parts: NodeParts<'_>) -> Result<Cluster, StartError> {
         let PreparedCluster {
             own,
@@ -280,7 +285,8 @@ impl PreparedCluster {
             raft_group::seed(parts.standalone_entries, config),
         )?;
         if stick_table.status().cluster.is_some() {
-            // The cluster's table is newer than one from before.
+            // This node already belongs to a cluster, so its table from standalone times is
+            // outdated.
             raft_group::set_standalone_table_aside(&parts.standalone_path);
         }
         let health_votes = SharedVotes::in_phase(own, node.shared_phase());
@@ -318,7 +324,8 @@ impl PreparedCluster {
     }
 }
 
-/// Each machine empties the node's copy of the table, and writes to it.
+/// Returns a factory for the stick table's Raft state machine. Each new state machine clears this
+/// node's replica of the table, and then applies the log to it.
 fn table_machines(node: &Node, sync: &Arc<SyncHandle>) -> MakeMachine {
     let (replica, own, sync) = (
         Arc::clone(node.replica()),

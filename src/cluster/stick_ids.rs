@@ -1,8 +1,11 @@
-//! All nodes know a group by the same stick id, whatever number their files give it.
+//! Gives a group the same stick id on all nodes, even if their configuration files number the group
+//! differently.
 //!
-//! A node states its groups only under the ids that the log has for them
-//! ([`KnownGroups::ids_for`]). If it has others, as a new node does after the groups were
-//! renumbered, the supervisor changes them first. It then states the label of each id.
+//! The Raft log has a *label* for each stick id: the group's number, and hashes of its name and
+//! targets. A node reports its groups only under the ids that match these labels
+//! ([`KnownGroups::ids_for`]). If the node uses other ids, as a new node does after groups were
+//! renumbered, the supervisor changes the ids first. The node then writes the label of each id to
+//! the log.
 
 use std::cmp::Reverse;
 use std::sync::Arc;
@@ -15,12 +18,14 @@ use crate::groups::{Groups, StickId};
 use crate::stick_table::replicated::ops::{LABELS, Op};
 use crate::stick_table::replicated::{Labels, LogView, Roles};
 
-/// Whether the log has labels, or takes them. It takes none while a new member's version is unknown.
+/// Returns whether the Raft log accepts group labels or already has some. Both are tested, because
+/// the log accepts no labels while a new member's version is unknown.
 pub(super) fn uses_labels(log: &LogView) -> bool {
     log.version >= LABELS || !log.roles.labels.is_empty()
 }
 
-/// The groups in the log. `None` until all members could state labels: numbers are the ids then.
+/// Returns the groups in the Raft log, with their stick ids and labels. Returns `None` until all
+/// members support labels; until then, a group's number is its stick id.
 pub(super) fn known_groups(log: &LogView, own: NodeId) -> Option<KnownGroups> {
     if !uses_labels(log) {
         return None;
@@ -35,25 +40,29 @@ pub(super) fn known_groups(log: &LogView, own: NodeId) -> Option<KnownGroups> {
     })
 }
 
-/// The number to show for a stick id: that in this node's file, or else in another node's.
+/// Returns the group number to show to operators for a stick id. The number comes from this node's
+/// configuration file, or from another node's file if this node lacks the group.
 pub(crate) fn shown_number(groups: &Groups, roles: &Roles, id: StickId) -> GroupId {
     let own = groups.of_stick(id);
     own.map_or_else(|| roles.number_of(id), |group| group.id)
 }
 
-/// This node's labels, and how they compare with the log's.
+/// The label (number, name and targets) of each of this node's groups, and the result of comparing
+/// these labels with the Raft log.
 #[derive(Default)]
 pub(super) struct OwnLabels {
     own: Vec<(StickId, Label)>,
-    /// The log's labels when they last gave these ids.
+    /// The Raft log's labels at the last comparison, if that comparison confirmed this node's stick
+    /// ids.
     compared: Option<Labels>,
-    /// The log has had these labels. Another node may have replaced them since, with those of its
-    /// file, and must not be contradicted for ever.
+    /// Whether this node's labels have been in the Raft log. They are then not sent again if
+    /// another node replaces them, or the two nodes would overwrite each other for ever.
     is_stated: bool,
 }
 
 impl OwnLabels {
-    /// Takes the stick ids and labels of the groups in force.
+    /// Stores the stick ids and labels of the current groups. If they have changed, the comparison
+    /// with the Raft log starts afresh.
     pub fn set(&mut self, own: Vec<(StickId, Label)>) {
         if self.own != own {
             *self = OwnLabels {
@@ -63,8 +72,9 @@ impl OwnLabels {
         }
     }
 
-    /// Whether the groups have the stick ids of the log. `are_confirmed`: the ids come from a log, and
-    /// are not just the numbers in the file.
+    /// Returns whether this node's groups use the stick ids that the Raft log assigns to them.
+    /// `are_confirmed` means that the ids were taken from the log, and are not just the numbers in
+    /// the configuration file.
     pub fn are_agreed(&mut self, log: &LogView, own: NodeId, are_confirmed: bool) -> bool {
         let logged = &log.roles.labels;
         if self
@@ -84,7 +94,8 @@ impl OwnLabels {
         are_agreed
     }
 
-    /// The operation that states the labels, if the log lacks them.
+    /// Returns the operation that writes this node's group labels to the Raft log. Returns `None`
+    /// if the log already has the labels or cannot accept them yet.
     pub fn unstated(&mut self, version: u16) -> Option<Op> {
         let logged = self.compared.as_ref().filter(|_| version >= LABELS)?;
         let is_logged = |(id, label): &(StickId, Label)| {

@@ -1,4 +1,5 @@
-//! The thread that has the node do what is due. While nothing happens, it and the sync thread sleep longer.
+//! The thread that runs the replicated stick table's periodic work (`Node::tick`). While the node
+//! is idle, this thread and the sync thread sleep longer.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -9,7 +10,8 @@ use crate::proxy::View;
 use crate::stick_table::replicated::node::{Node, TICK_MS, TickState};
 use crate::util::watched_loops::WatchedLoop;
 
-/// After so long without a client, a command in the log or a change of the groups, the node is idle.
+/// The node is considered idle after this time without a client, a command in the Raft log, or a
+/// change of the groups.
 const IDLE_AFTER: Duration = Duration::from_secs(1);
 
 pub(super) fn run(
@@ -33,7 +35,8 @@ pub(super) fn run(
         sync.set_idle(rest.is_some());
         match rest {
             Some(rest) => bell.wait(rest),
-            // The work of a whole tick is done at once, so that it shares one proposal.
+            // While busy, sleep for a whole tick without waking early, so that the work of one tick
+            // is batched into one proposal.
             None => std::thread::sleep(Duration::from_millis(TICK_MS)),
         }
     }

@@ -1,46 +1,55 @@
-//! What a node does that has the stick table's log, but does not get the votes on health checks. A firewall
-//! can cause that.
+//! The fallback for a node that receives the stick table's Raft log, but not the health votes,
+//! which have their own Raft group. A firewall can cause this.
 //!
-//! Old verdicts would keep clients at a dead server, and away from one that is back. So its own results count.
-//! The leader writes its verdicts into the log for all nodes, so it first resigns: another node may have the
-//! votes. If it is soon the leader again, it stays.
+//! Old health verdicts would keep clients at a dead server, or away from a server that has
+//! recovered. So the node uses its own check results instead. The stick table's leader writes its
+//! verdicts to the log for all nodes, so a leader without votes first resigns: another node may
+//! have the votes. If the node is soon elected again, it remains leader.
 
 use std::time::Duration;
 
 use crate::util::clock::Millis;
 
-/// Votes count as missing after two elections and this time.
+/// Health votes are considered missing after twice the longest election timeout plus this margin.
 const MARGIN: Duration = Duration::from_secs(4);
-/// A successor that leads for so many of those waits is taken to have the votes.
+/// After resigning, a node waits this many times the timeout for missing votes. If it is not
+/// elected again within that time, it assumes that its successor has the health votes.
 const SETTLED_WAITS: u32 = 4;
-/// The other nodes have this long to replace their old votes.
+/// How long the other nodes get to replace their outdated health votes, once this node receives
+/// votes again.
 const RENEWED_WITHIN: Duration = Duration::from_secs(30);
 
-/// A node without a lease of the votes' log, at one moment.
+/// The inputs of [`Votes::next`]: the current situation of a node that receives no health votes.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Facts {
-    /// Of the stick table's log. Without it, `no_quorum` says what the node does.
+    /// Whether this node has a lease in the stick table's Raft group. Without that lease,
+    /// `no_quorum` determines the node's behaviour.
     pub has_lease: bool,
     pub leads: bool,
     pub longest_election: Duration,
 }
 
+/// Whether this node receives the cluster's health votes, and which fallback applies if it does
+/// not.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Votes {
     Current,
-    /// Since then. The last verdicts stay.
+    /// Health votes have not arrived since this time. The last verdicts still apply.
     Awaited(Millis),
     Missing,
-    /// They are missing, and this node has resigned then.
+    /// Health votes are missing, and this node resigned as leader of the stick table at this time.
     Resigned(Millis),
-    /// They are missing, and this node leads all the same.
+    /// Health votes are missing, but this node leads the stick table despite resigning. Its own
+    /// check results replace the votes for all nodes.
     Replaced,
-    /// They are back since then, but would disable a group that this node finds well.
+    /// Health votes have been arriving again since this time, but they would disable a group that
+    /// passes this node's checks. The node still uses its own results.
     Outdated(Millis),
 }
 
 impl Votes {
-    /// The next state of a node that has them.
+    /// Returns the next state while health votes arrive. `are_outdated` means that the votes would
+    /// disable a group that passes this node's checks.
     pub fn with_lease(self, are_outdated: bool, now: Millis) -> Votes {
         match self {
             _ if !(self.are_missing() && are_outdated) => Votes::Current,
@@ -50,7 +59,7 @@ impl Votes {
         }
     }
 
-    /// The next state of a node that does not have them.
+    /// Returns the next state while no health votes arrive.
     pub fn next(self, facts: Facts, now: Millis) -> Votes {
         use Votes::*;
         let elections = 2 * facts.longest_election;
@@ -68,12 +77,13 @@ impl Votes {
         }
     }
 
-    /// Whether this node's own results count.
+    /// Returns whether this node uses its own health check results instead of the cluster's votes.
     pub fn are_missing(self) -> bool {
         !matches!(self, Votes::Current | Votes::Awaited(_))
     }
 
-    /// Whether this node may write its verdicts into the log.
+    /// Returns whether this node, as leader, may write its health verdicts to the stick table's
+    /// Raft log.
     pub fn decide_for_all(self) -> bool {
         matches!(self, Votes::Current | Votes::Replaced)
     }
@@ -84,7 +94,8 @@ mod tests {
     use super::Votes::*;
     use super::*;
 
-    /// The new states within 1,000 s, each with its second. Elections take up to 10 s.
+    /// Simulates 1,000 s without health votes, with an election timeout of 10 s. Returns each new
+    /// state in which the node uses its own results, with the second at which the state began.
     fn changes(has_lease: fn(u64) -> bool, leads: fn(u64) -> bool) -> Vec<(u64, Votes)> {
         let mut votes = Current;
         let changes = (0..1_000).filter_map(|at| {

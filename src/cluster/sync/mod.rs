@@ -1,15 +1,17 @@
-//! Keeps this node and the cluster in line.
+//! Keeps this node's groups and the stick table's Raft log consistent with each other.
 //!
-//! It states this node's configuration in the stick table's log, applies what the cluster has
-//! agreed on to the groups of this node, and does the leader's duties while this node leads.
+//! The [`Synchronizer`] writes this node's configuration to the log, and applies the cluster's
+//! decisions to this node's groups. On the leader it also proposes the operations that only the
+//! leader makes.
 //!
-//! Nothing here reads a clock or talks to Raft, so simulated clusters run the same code. The decisions are
-//! functions of values: in the files below, and in `orders`, `stick_ids` and `addresses`.
+//! The `Synchronizer` reads no clock and does not call Raft, so simulated clusters run the same
+//! code. Its decisions are made in the submodules, and in the cluster's modules `orders`,
+//! `stick_ids` and `addresses`.
 
-mod missing_votes; // what a node does without the votes on health checks
-mod statement; // what this node states in the log
-mod statuses; // the statuses that its groups get from the cluster
-pub(super) mod thread; // runs all this in the process
+mod missing_votes; // the fallback for a node that does not receive the health votes
+mod statement; // builds the operations that report this node's configuration
+mod statuses; // derives each group's status from the Raft log
+pub(super) mod thread; // the thread that runs the `Synchronizer` in the real process
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -33,34 +35,39 @@ use crate::util::clock::Millis;
 use crate::util::liveness::Liveness;
 use statuses::{Progress, Source};
 
-/// A new leader waits this long before it puts the health statuses into the log, until it has the
-/// current ones.
+/// How long a new leader waits before it writes health statuses to the Raft log. The wait lets the
+/// leader receive the current health verdicts.
 const HEALTH_DELAY: Duration = Duration::from_secs(1);
 
-/// The reason in the log when the cluster has a group Up again.
+/// The reason that is logged when the cluster sets a group to Up again.
 const UP_REASON: &str = "it is Up on all nodes";
-/// The same when only the cluster has kept it out, and this node is alone now.
+/// The reason that is logged when a group loses the status that the cluster gave it, because this
+/// node now works without a leader.
 const ALONE_REASON: &str = "this node decides alone";
 
-/// The status of every group that the health checks do not find Up, with the reason.
+/// The groups that are not Up according to their health checks, each with its status and the
+/// reason.
 pub(crate) type FailingGroups = Vec<(StickId, Status, String)>;
 
-/// What the proxy has to learn after a step.
+/// The changes from one [`Synchronizer::step`] that must be passed on to the proxy.
 #[derive(Debug, Default)]
 pub(crate) struct Changes {
-    /// Groups whose status may have changed, with the cause, and the level to log it at if it has not.
+    /// The groups whose status may have changed. Each comes with the cause, and with the log level
+    /// to use if the status turns out to be unchanged.
     pub groups: Vec<(GroupId, String, Level)>,
-    /// The workers are to review their connections.
+    /// Whether the workers must check their open connections against the groups' statuses again.
     pub needs_review: bool,
 }
 
-/// What a node knows while it leads, and has applied everything from earlier terms.
+/// The information that [`Synchronizer::lead`] needs. It is supplied only while this node is the
+/// leader and has applied all entries of earlier terms.
 pub(crate) struct Leadership<'a> {
-    /// Milliseconds since Raft last heard a node; `None`: never.
+    /// Returns the milliseconds since the leader last received a message from a node, or `None` if
+    /// it never did.
     pub silent_ms: &'a dyn Fn(NodeId) -> Option<u64>,
-    /// Whether every node has applied this index, or has no lease any more.
+    /// Returns whether every node has either applied the given log index or lost its lease.
     pub has_passed: &'a dyn Fn(Index) -> bool,
-    /// `None` while this is not known.
+    /// Returns the groups that fail their health checks, or `None` while the results are unknown.
     pub failing: &'a dyn Fn() -> Option<FailingGroups>,
 }
 
@@ -68,14 +75,16 @@ pub(crate) struct Synchronizer {
     link: Arc<GroupLink>,
     registry: Arc<GroupRegistry>,
     is_upgrade: bool,
-    /// The number of the generation that `labels` has.
+    /// The number of the configuration generation from which `labels` was built.
     generation: u64,
     labels: OwnLabels,
     addresses: AddressSync,
-    /// Until then, the replica may lack the stick ids of the groups.
+    /// Whether this process has ever had a lease. Before its first lease, its replica may lack the
+    /// groups' stick ids.
     has_had_lease: bool,
     progress: Progress,
-    /// The last change, and the last time cut off, after which open connections were reviewed.
+    /// The log index, and the time when this node was last cut off from the cluster, as of the last
+    /// review of open connections. A change of either value triggers another review.
     reviewed: (Index, Option<Millis>),
     orders: Sending,
     config: Sending,
@@ -112,12 +121,14 @@ impl Synchronizer {
         &self.link.node
     }
 
-    /// Whether the log has had the configuration of this process. Everything before that is old.
+    /// Returns whether this process has seen its own configuration in the Raft log. Until then, the
+    /// process may still be replaying outdated entries.
     pub fn has_caught_up(&self) -> bool {
         self.progress == Progress::CaughtUp
     }
 
-    /// Applies the log to this node's groups, and states what the log lacks.
+    /// Applies the Raft log to this node's groups, and proposes the parts of this node's state that
+    /// the log lacks. Returns the changes that the proxy must act on.
     pub fn step(&mut self, in_force: &dyn Fn() -> Arc<Generation>, now: Millis) -> Changes {
         let (log, generation) = (self.link.log(), in_force());
         let mut changes = Changes::default();
@@ -175,8 +186,9 @@ impl Synchronizer {
             let cause = match source {
                 Source::Own if differs => ALONE_REASON,
                 Source::Log | Source::LogAtLast if differs || source == Source::LogAtLast => {
-                    // The agreed status decides about connections, even if the group's own status
-                    // here is worse and has not changed.
+                    // Review open connections even if the group's effective status stays the same
+                    // because its local status is worse. Open connections depend on the cluster's
+                    // status.
                     changes.needs_review = true;
                     if reason.is_empty() { UP_REASON } else { reason }
                 }
@@ -188,7 +200,9 @@ impl Synchronizer {
         }
     }
 
-    /// Whether statuses may have changed and changed back since the last review of the connections.
+    /// Returns whether open connections need a review because the agreed state has changed, or this
+    /// node was cut off, since the last review. A group may have been disabled and enabled again in
+    /// between.
     fn has_missed_changes(&mut self, log: &LogView) -> bool {
         let node = &self.link.node;
         let now = (log.agreed.index, node.cut_off_at());
@@ -196,7 +210,8 @@ impl Synchronizer {
         can_judge && std::mem::replace(&mut self.reviewed, now) != now
     }
 
-    /// Makes sure that the log has this node's addresses, orders and configuration.
+    /// Proposes this node's server addresses, orders and configuration if the Raft log lacks them.
+    /// Also applies the log's addresses and orders on this node.
     fn state(
         &mut self,
         log: &LogView,
@@ -207,15 +222,19 @@ impl Synchronizer {
         let link = Arc::clone(&self.link);
         let (node, own, has_lease) = (&link.node, link.node.identity(), link.node.has_lease());
         self.has_had_lease |= has_lease;
-        // An upgrade continues with the ids of a process that has had a lease.
+        // After an upgrade, the stick ids can be trusted at once: they come from the old process,
+        // which had a lease.
         let may_state = self.has_had_lease || self.is_upgrade;
-        // Locked first, so that the generation is the one that the orders belong to.
+        // Lock the orders before reading the configuration generation, so that no reload can come
+        // between the two.
         let mut orders = link.try_orders();
         let generation = in_force();
-        // A node that starts alone takes the ids of its stored log.
+        // Check the stick ids even without a lease if the node has a stored table. A node that
+        // starts without a leader takes the ids from its stored Raft log.
         let are_agreed = (may_state || node.has_table()) && self.has_agreed_ids(log, &generation);
         let has_ids = are_agreed && may_state;
-        // Before the node is registered, and serves its first client.
+        // Sync the server addresses first, before this node registers in the log and serves its
+        // first client.
         let is_current = has_ids && has_lease;
         self.addresses
             .sync(node, log, &self.registry, is_current, now);
@@ -237,7 +256,9 @@ impl Synchronizer {
                 link.wake_supervisor();
             }
         }
-        // Beside earlier versions a node states its orders too. One may have ended while it was away.
+        // Beside nodes of earlier versions, the reported configuration includes this node's orders.
+        // Delay the report until the orders are in sync, because an order may have ended while this
+        // node was away.
         let has_order = |group: &Group| group.status_override.get().is_some();
         let has_current_orders = has_lease && orders.is_some();
         if log.version >= APPLIED_ORDERS
@@ -253,7 +274,8 @@ impl Synchronizer {
         self.service_keys.send(node, Vec::from_iter(keys));
     }
 
-    /// Whether the groups have the stick ids of the log. If not, the supervisor is told.
+    /// Returns whether this node's groups use the stick ids from the Raft log. If not, wakes the
+    /// supervisor to change the ids.
     fn has_agreed_ids(&mut self, log: &LogView, generation: &Generation) -> bool {
         if std::mem::replace(&mut self.generation, generation.number) != generation.number {
             self.labels.set(generation.labels().collect());
@@ -266,7 +288,8 @@ impl Synchronizer {
         are_agreed
     }
 
-    /// Does the leader's duties, if this node leads.
+    /// Proposes the operations that only the leader makes, such as health statuses and the handling
+    /// of silent members. `leadership` is `None` if this node is not the leader.
     pub fn lead(&mut self, leadership: Option<Leadership<'_>>, now: Millis) {
         let Some(leadership) = leadership else {
             self.leading = None;
@@ -284,11 +307,13 @@ impl Synchronizer {
         if !leading.duties.is_free() {
             return;
         }
-        // Neither a witness is registered, nor a node whose stick ids may be wrong.
+        // Write health statuses only if this node is registered in the log. This excludes a
+        // witness, and a node whose stick ids may be wrong.
         let has_checks = agreed.registration_of(node.identity()).is_some();
         let is_current = has_checks && now.since(leading.since) >= HEALTH_DELAY;
         let failing = is_current.then(leadership.failing).flatten();
-        // Each question waits for the driver: only the newest and the oldest change are asked about.
+        // Find a fence (a change that all nodes must have applied) that has been passed. Test only
+        // the newest and the oldest fence, because each test blocks on the Raft driver.
         let fences = [agreed.fences.last(), agreed.fences.first()];
         let mut fences = fences.into_iter().flatten().copied();
         let passed = fences.find(|&index| (leadership.has_passed)(index));
@@ -304,7 +329,9 @@ impl Synchronizer {
     }
 }
 
-/// Gives a group an order of the log. `ordered` is its status there. Returns what to report.
+/// Applies an order from the Raft log to one of this node's groups. `ordered` is the status that
+/// the log orders, or `None` if the order has ended. Returns the entry for [`Changes::groups`], or
+/// `None` if the group does not exist.
 fn set_order(
     generation: &Generation,
     new: OwnOrder,
@@ -324,8 +351,8 @@ fn set_order(
     Some((group.id, reason.to_owned(), Level::Info))
 }
 
-/// Whether the log has this node's orders and configuration, and the groups have the status that the
-/// cluster has agreed on.
+/// Returns whether the Raft log has this node's orders and configuration, and every group has the
+/// status that the cluster has agreed on.
 pub(crate) fn is_applied(link: &GroupLink, generation: &Generation) -> bool {
     let are_sent = link.orders().are_sent();
     let log = link.log();

@@ -1,4 +1,5 @@
-//! What a node states in the log about itself. Each function compares the log with what is true here.
+//! Builds the operations with which a node reports its own settings to the Raft log. An operation
+//! is returned only if the log's record differs from the node's settings.
 
 use crate::cluster::raft_group::stated_expirations;
 use crate::config::ServiceId;
@@ -10,7 +11,8 @@ use crate::stick_table::replicated::ops::{
     APPLIED_ORDERS, MemberConfig, MemberGroup, ORDERS, Op, SERVICES, SHARES,
 };
 
-/// The configuration. Stating it registers the process.
+/// Returns the operation that writes this node's configuration to the Raft log, or `None` if the
+/// log already has it. The operation also registers this process with the cluster.
 pub(super) fn config(log: &LogView, own: Identity, generation: &Generation) -> Option<Op> {
     let wanted = member_config(generation, log.version);
     let member = log.agreed.registration_of(own);
@@ -19,7 +21,8 @@ pub(super) fn config(log: &LogView, own: Identity, generation: &Generation) -> O
         .then_some(Op::SetConfig(wanted))
 }
 
-/// That the node is a witness, if the log can know that.
+/// Returns the operation that marks this node as a witness in the Raft log. The list is empty if
+/// the log already has the mark, or if its version is too old.
 pub(super) fn witness(log: &LogView, own: Identity) -> Vec<Op> {
     let is_due = log.version >= ORDERS && !log.roles.witnesses.contains(&own.node);
     Vec::from_iter(is_due.then_some(Op::Witness))

@@ -1,29 +1,33 @@
-//! Which status the cluster gives each group of this node.
+//! Derives the status of each of this node's groups from the state that the cluster has agreed on.
 
 use crate::groups::{Group, Status};
 use crate::stick_table::replicated::agreed::Agreed;
 use crate::stick_table::replicated::node::Phase;
 
-/// How far a process has come through the log. Each start goes through it again.
+/// How far this process has caught up with the Raft log, which is replayed at every start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Progress {
-    /// It has no connections yet, so old statuses do no harm.
+    /// The process is replaying the log and has no connections yet, so applying outdated group
+    /// statuses does no harm.
     Reading,
-    /// It may have connections, which an old status could reset.
+    /// The process is replaying the log but may already have connections, which an outdated group
+    /// status could reset.
     Serving,
-    /// The log has had the configuration of this process.
+    /// The process has seen its own configuration in the log, so the log's group statuses are
+    /// current.
     CaughtUp,
 }
 
-/// Where the groups get their status from.
+/// The source from which this node takes its groups' statuses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Source {
-    /// This node's own file, orders and checks.
+    /// Use only this node's own configuration file, orders and health checks.
     Own,
     Unchanged,
-    /// The log, but its changes are no news.
+    /// Use the Raft log, but do not report changes, because old entries are being replayed.
     OldLog,
-    /// The log, which has only now become current.
+    /// Use the Raft log, with which this process has only just caught up. Report the status of
+    /// every group.
     LogAtLast,
     Log,
 }
@@ -49,15 +53,16 @@ impl Progress {
     }
 }
 
-/// A group's status in the cluster, with the reason if it is not Up.
+/// Returns the status that the cluster gives `group`, and the reason. The reason is empty if the
+/// status is Up.
 pub(super) fn agreed_status<'a>(agreed: &'a Agreed, group: &Group) -> (Status, &'a str) {
     let id = group.stick_id;
     match agreed.groups.get(&id) {
         Some(known) if known.takes_new => (Status::Up, ""),
-        // Without sticks, a group need not wait until all nodes have it.
+        // A group of a service without sticks is Up even if other nodes do not have the group yet.
         _ if !group.settings.service.sticky && !agreed.is_kept_out(id) => (Status::Up, ""),
         Some(known) => (known.status.max(Status::Draining), &known.reason),
-        // The cluster has not agreed on anything yet.
+        // Treat the group as Up while the cluster has not agreed on any group yet.
         None if agreed.groups.is_empty() => (Status::Up, ""),
         None => (Status::Draining, "the cluster has not agreed on it yet"),
     }

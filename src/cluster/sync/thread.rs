@@ -1,4 +1,5 @@
-//! The sync thread: runs the [`Synchronizer`] with Raft and the proxy, and logs what operators should know.
+//! The sync thread. It runs the [`Synchronizer`] with the real Raft groups and the proxy, and logs
+//! cluster problems for operators.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -26,20 +27,24 @@ use crate::util::clock::{Clock, Millis};
 use crate::util::event_log::{EventKind, EventLog};
 use crate::util::watched_loops::WatchedLoop;
 
-/// The groups that fail their health checks. None while this is not known.
+/// A function that returns the groups that fail their health checks, or `None` while the results
+/// are unknown.
 pub(crate) type HealthStatuses = Box<dyn Fn() -> Option<FailingGroups> + Send>;
 
-/// How long the thread sleeps if nothing wakes it.
+/// How long the sync thread sleeps between rounds, unless it is woken.
 const INTERVAL: Duration = Duration::from_millis(100);
-/// The same while the node is idle, and has no other node to wait for.
+/// How long the sync thread sleeps between rounds while this node is idle and is not waiting for
+/// another node.
 const IDLE_INTERVAL: Duration = Duration::from_millis(500);
-/// How often the peers' addresses are refreshed, and a lost majority is looked for.
+/// How often the sync thread refreshes the peers' addresses and checks whether the cluster has lost
+/// its majority.
 const ADDRESSES_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Wakes the thread, and has its results.
+/// Lets other threads wake the sync thread and read its findings.
 #[derive(Debug, Default)]
 pub(in crate::cluster) struct SyncHandle {
-    /// This node leads, and has applied everything from earlier terms.
+    /// Whether this node leads the stick table's Raft group and has applied all entries of earlier
+    /// terms.
     leads: AtomicBool,
     is_idle: AtomicBool,
     thread: Mutex<Option<Thread>>,
@@ -48,18 +53,19 @@ pub(in crate::cluster) struct SyncHandle {
 }
 
 impl SyncHandle {
-    /// Where this node's configuration differs from what the cluster has agreed on, a line for each
-    /// difference.
+    /// Returns one line of text for each difference between this node's configuration and the
+    /// settings that the cluster has agreed on.
     pub fn differences(&self) -> Arc<Vec<String>> {
         self.differences.load_full()
     }
 
-    /// Why the cluster cannot get a leader again by itself, if that is so.
+    /// Returns an explanation if the cluster has lost its majority for good, and so cannot elect a
+    /// leader.
     pub fn lost_majority(&self) -> Option<Arc<String>> {
         self.lost_majority.load_full()
     }
 
-    /// Makes the thread check for work now.
+    /// Wakes the sync thread, so that it checks for work now.
     pub fn wake(&self) {
         if let Some(thread) = &*self.thread() {
             thread.unpark();
@@ -144,7 +150,9 @@ impl SyncThread {
         }
     }
 
-    /// A leader has to see soon when a fence is passed, and when a member has been silent for too long.
+    /// Returns whether the sync thread may sleep for the longer `IDLE_INTERVAL`. It may not while
+    /// the node is busy, a member is silent, or a change is waiting to be applied by all nodes (a
+    /// fence).
     fn may_rest(&self, status: &Status) -> bool {
         let agreed = self.sync.node().replica().peek_agreed();
         self.handle.is_idle.load(Ordering::Acquire)
@@ -207,7 +215,8 @@ impl SyncThread {
         votes
     }
 
-    /// Raft's own choice may be a witness, which would hand the leadership back.
+    /// Transfers leadership of the stick table to the most up-to-date voter that responds and
+    /// serves clients. Raft's own choice could be a witness, which would hand leadership back.
     fn resign(&self, status: &Status) {
         let successor = registered(status, &self.sync.node().replica().peek_agreed())
             .filter(|it| answers(it) && status.voters.contains(&it.id))
@@ -242,8 +251,8 @@ impl SyncThread {
         ))
     }
 
-    /// Logs new differences between this node's configuration and the cluster's. `compared` is the log as
-    /// it was at the last look.
+    /// Logs new differences between this node's configuration and the cluster's. `compared` holds
+    /// the state of the Raft log at the previous call, so that an unchanged state is skipped.
     fn record_differences(&self, compared: &mut Option<LogView>) {
         let (node, log) = (self.sync.node(), self.sync.link.log());
         let is_known = compared.as_ref().is_some_and(|it| {
@@ -256,7 +265,8 @@ impl SyncThread {
             (compared.insert(log), self.view.in_force());
         let number = |id| {
             let own = generation.groups.of_stick(id);
-            // The log has no names, and an id that follows from one tells nobody anything.
+            // Do not show a group number that was derived from a name: such a number means nothing
+            // to an operator, and the log does not have the name.
             let number = Some(roles.number_of(id)).filter(|it| !it.may_be_derived());
             own.map(|it| it.settings.handle())
                 .or(number.map(|it| it.to_string()))
@@ -277,7 +287,8 @@ impl SyncThread {
     }
 }
 
-/// The other nodes that serve clients, so no witness. Only a leader knows any.
+/// Returns the other members that are registered to serve clients, which excludes witnesses. Only
+/// the leader tracks members, so a follower gets none.
 fn registered<'a>(status: &'a Status, agreed: &Agreed) -> impl Iterator<Item = &'a PeerProgress> {
     let members = status.members.iter();
     members.filter(|it| {
@@ -294,7 +305,7 @@ fn answers(member: &PeerProgress) -> bool {
         .is_some_and(|ms| Duration::from_millis(ms) < IDLE_INTERVAL)
 }
 
-/// Why the cluster rejects this node, if it does.
+/// Returns the reason why the cluster rejects this node, or `None` if the node is accepted.
 fn rejection(status: &Status) -> Option<String> {
     if let Some(trouble @ (Trouble::Removed | Trouble::Halted { .. })) = &status.trouble {
         return Some(trouble.to_string());
