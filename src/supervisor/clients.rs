@@ -1,4 +1,4 @@
-//! Carries out the orders about single clients: `tcpffee sticks remove`, `sticks move` and
+//! Carries out the commands that affect single clients: `tcpffee sticks remove`, `sticks move` and
 //! `connections close`.
 
 use super::Supervisor;
@@ -88,7 +88,8 @@ impl Supervisor {
         Ok(Report { text, lines })
     }
 
-    /// The key that the group's service would make of the client that an operator names.
+    /// Parses `text`, a client as an operator has typed it, into the key that the service of
+    /// `group` uses for that client. Fails if no client of the service can have such a key.
     pub(super) fn key_in(
         &self,
         generation: &Generation,
@@ -146,8 +147,9 @@ impl Supervisor {
         .to_key())
     }
 
-    /// Refuses an unknown key if another one of its address is probably meant, or would lose the ports that
-    /// follow the address's latest key.
+    /// Checks a `key` that has no stick yet, and fails if its IP address has sticks under other
+    /// keys. The operator probably meant one of those keys. A new key would also take over the
+    /// ports that are routed by the address's latest key.
     fn check_other_keys(&self, group: &Group, key: &Key) -> Result<(), String> {
         let service = &group.settings.service;
         let parts = key.as_ref().parts();
@@ -188,7 +190,8 @@ impl Supervisor {
             elsewhere: Some((key.clone(), group)),
             ..Selection::default()
         };
-        // No connection may begin between the count and the change.
+        // Pause the proxy, so that no connection can start between counting the client's
+        // connections and moving its stick.
         self.proxy.pause();
         let open = Answers::of_one_node(self.proxy.count_paused(&selection, false));
         let result = if open.total() > 0 && !close {
@@ -204,7 +207,8 @@ impl Supervisor {
         result
     }
 
-    /// ` (2 on NODE, 1 on NODE)`, if several nodes were asked.
+    /// Returns a suffix for messages that lists connections by node, such as
+    /// ` (2 on NODE, 1 on NODE)`. The suffix is empty unless `answers` covers several nodes.
     fn on_nodes(&self, answers: &Answers) -> String {
         let Some(cluster) = self
             .mode
@@ -216,7 +220,8 @@ impl Supervisor {
         format!(" ({})", cluster.view().busy_nodes(answers).join(", "))
     }
 
-    /// Which nodes may not have followed a move.
+    /// Returns warnings about cluster nodes that may not have applied the move of a stick: nodes
+    /// that did not reply, or all nodes if this node has no leader.
     pub(super) fn doubts(&self, answers: &Answers) -> Vec<String> {
         let Some(cluster) = self.mode.cluster().map(|it| it.view()) else {
             return Vec::new();
@@ -236,7 +241,8 @@ impl Supervisor {
         answers.silent.keys().map(doubt).collect()
     }
 
-    /// Returns a warning if a change of this node's own table may not outlast a crash.
+    /// Saves the stick table to disk now, unless the cluster's Raft log stores the sticks. Returns
+    /// a warning if saving fails.
     pub(super) fn save_sticks(&self) -> Option<String> {
         let saved = match &self.mode {
             Mode::Standalone { saver, .. } => saver.save_now(),
@@ -252,7 +258,8 @@ impl Supervisor {
     }
 }
 
-/// Refuses a group that the client would leave at its next connection.
+/// Checks that the client `key` would stay in `group` after a move. Fails if the group is disabled,
+/// or if the client's next connection would go to a preferred group.
 pub(super) fn check_destination(
     generation: &Generation,
     group: &Group,
@@ -287,10 +294,11 @@ fn title_of(generation: &Generation, stick_id: StickId) -> String {
     }
 }
 
-/// Removes an entry from the stick table. `remove` returns the removed entry, if there was one.
+/// Removes the stick whose key is `text`, and describes the result. `remove` does the removal, and
+/// returns the removed stick if there was one.
 ///
 /// # Errors
-/// When the text is not a key, there is no such entry, or it cannot be removed.
+/// `text` is not a valid key, the key has no stick, or `remove` fails.
 fn remove_stick(
     generation: &Generation,
     text: &str,
@@ -316,7 +324,9 @@ fn remove_stick(
     })
 }
 
-/// What happens to the open connections of a removed entry: see [`EntryView::connections`].
+/// Returns a line that tells the operator that a removed stick's open connections continue, or
+/// `None` if there are none. In a cluster, `count` is a number of nodes rather than connections
+/// ([`EntryView::connections`]).
 fn remaining_connections(count: u32, is_clustered: bool) -> Option<String> {
     match (count, is_clustered) {
         (0, _) => None,

@@ -1,4 +1,5 @@
-//! `tcpffee reload --dry-run`: what a reload would change, and what that means for the clients. It changes nothing.
+//! `tcpffee reload --dry-run`: reports which settings a reload would change, and how many clients
+//! would be affected. It changes nothing.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -19,7 +20,8 @@ use crate::stick_table::{Cursor, PageLimits, is_outranked};
 use crate::util::clock::Millis;
 use crate::util::counted;
 
-/// The count of clients ends after this time.
+/// The time limit for scanning the stick table in a dry run. After it, the report covers only the
+/// clients counted so far.
 const COUNT_TIMEOUT: Duration = Duration::from_secs(10);
 const PAGE: PageLimits = PageLimits {
     limit: 1_000,
@@ -27,16 +29,16 @@ const PAGE: PageLimits = PageLimits {
     slots: 1 << 16,
 };
 
-/// What a reload does to a client.
+/// The effect that a reload would have on a client with a stick.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Effect {
     Moves,
-    /// It gets a group anew, which may be the same server.
+    /// The client would be balanced again like a new client, and might get the same server.
     MayMove,
     IsRefused,
 }
 
-/// With its reason.
+/// The effect of a reload on a client, with the reason to show to the operator.
 type Fate = (Effect, String);
 
 #[derive(Default)]
@@ -110,7 +112,8 @@ impl Supervisor {
         }
     }
 
-    /// The groups after the reload, with copies of their present health. It shares nothing with those in force.
+    /// Builds the configuration generation that a reload would produce. Its groups get copies of
+    /// their current health status, and share no state with the running groups.
     fn trial_generation(
         &self,
         old: &Generation,
@@ -163,7 +166,8 @@ impl Supervisor {
     }
 }
 
-/// What happens to all clients of a group.
+/// Returns the effect that the `new` configuration would have on all clients of `group`, or `None`
+/// if the group as a whole is unaffected.
 fn fate_of_group(group: &Group, new: &Generation) -> Option<Fate> {
     let before = &group.settings.service;
     let service = before.title();
@@ -211,7 +215,8 @@ fn serves_any(group: &Group) -> bool {
     group.targets.firsts().any(|(port, _)| group.serves(port))
 }
 
-/// Clients without sticks cannot be counted, but the hash keeps them on a server too.
+/// Returns a warning if a reload changes the active groups or their weights in a service with
+/// `balance = "hash"` and no sticks. Such clients would change servers too, but cannot be counted.
 fn changing_hash(service: &ServiceSettings, old: &Generation, new: &Generation) -> Option<String> {
     let shares = |generation: &Generation| {
         let up = generation
@@ -225,7 +230,8 @@ fn changing_hash(service: &ServiceSettings, old: &Generation, new: &Generation) 
     })
 }
 
-/// [`fate_of_group`] if the service stays, and has another group.
+/// Returns the effect of a reload on all clients of `group`, assuming that the group's service
+/// still exists (as `after`) and can take clients. Returns `None` if the group is unaffected.
 fn fate_in_service(group: &Group, after: &ServiceSettings, new: &Generation) -> Option<Fate> {
     let (before, title, service) = (&group.settings.service, group.title(), after.title());
     if after.key != before.key || (before.sticky && !after.sticky) {
@@ -269,7 +275,8 @@ fn has_other_server(before: &Group, after: &Group) -> bool {
     })
 }
 
-/// What happens to one client whose group stays.
+/// Returns the effect of a reload on one client whose group is unaffected as a whole. Returns
+/// `None` if the client keeps its server.
 fn fate_of_client(
     stick: &EntryView,
     old: &Generation,

@@ -1,4 +1,5 @@
-//! Connections move to another node, or come from one. [`crate::evacuation`] does the work.
+//! The supervisor's part in moving connections to another node, and in receiving them.
+//! [`crate::evacuation`] implements the move itself.
 
 use std::time::{Duration, Instant};
 
@@ -7,13 +8,15 @@ use crate::control::Reply;
 use crate::evacuation::{OfferedMove, Report};
 use crate::util::event_log::EventKind;
 
-/// Longer than all steps of a move together, which have their own limits.
+/// The time that the watchdog and systemd allow for an evacuation. It exceeds the sum of the
+/// timeouts of the move's steps.
 const MOVE_TIMEOUT: Duration = Duration::from_secs(150);
-/// Between two questions to a node that is on its way.
+/// The interval at which an evacuation polls another node that is not ready to receive the
+/// connections yet.
 const WAIT_POLL: Duration = Duration::from_millis(200);
 
 impl Supervisor {
-    /// `tcpffee evacuate`.
+    /// Carries out `tcpffee evacuate`, and sends the result to `reply`.
     pub(super) fn evacuate(&mut self, to: Option<&str>, dry_run: bool, reply: Reply) {
         if self.proxy.in_force().config.movable_addresses.is_empty() {
             return reply.failed(
@@ -32,7 +35,8 @@ impl Supervisor {
         }
     }
 
-    /// The first step of a stop. If the connections cannot move, they get their time as usual.
+    /// Moves this node's connections to another node, as the first step of a stop. Connections that
+    /// cannot move get `shutdown_grace` as usual.
     pub(super) fn evacuate_before_stop(&mut self, reply: &Reply, may_wait: impl Fn() -> bool) {
         if !self.evacuation.has_addresses() {
             return self.evacuation.stay_on_standby();
@@ -45,17 +49,21 @@ impl Supervisor {
             .for_each(|line| reply.progress(line));
     }
 
-    /// Acts on addresses that have left, or are about to.
+    /// Reacts to movable addresses that have arrived or left, and evacuates if another node reaches
+    /// more servers than this node.
     pub(super) fn follow_addresses(&mut self) {
         self.evacuation.follow_addresses(&self.proxy);
         if let Some(host) = self.evacuation.better_node() {
             log::info!("evacuating to {host}, which reaches more servers");
-            let _ = self.leave(Some(&host), false, &Reply::to_nobody(), || false); // the log has the result
+            // Ignore the result, because `leave` has already logged it.
+            let _ = self.leave(Some(&host), false, &Reply::to_nobody(), || false);
             self.evacuation.give_up_traffic();
         }
     }
 
-    /// First waits for a node that is on its way, as long as `may_wait`.
+    /// Moves this node's connections to another node, and logs the result. If the other node is not
+    /// ready yet, first waits for it as long as `may_wait` returns `true`. `is_last` means that
+    /// this process is stopping.
     fn leave(
         &mut self,
         to: Option<&str>,

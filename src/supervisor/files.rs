@@ -1,7 +1,7 @@
-//! Whether the files that the process writes can be used.
+//! Checks that the files which the process writes can be used.
 //!
-//! Before the start, [`check_distinct`] and [`check_owner`] refuse paths that would damage other
-//! files. After a failed start, [`find_unwritable`] lists everything that this user cannot write.
+//! Before the start, [`check_distinct`] and [`check_owner`] reject paths that would damage other
+//! files. After a failed start, [`find_unwritable`] lists the files that this user cannot write.
 
 use std::io;
 use std::os::unix::fs::MetadataExt;
@@ -16,25 +16,27 @@ use crate::groups::saved_groups;
 use crate::util::counted;
 use crate::util::state_file::{self, lock_file_path, new_path};
 
-/// Two paths lead to the same file.
+/// The error that two of tcpffee's paths refer to the same file.
 #[derive(Debug, thiserror::Error)]
 #[error(
     "{one} and {other} are the same file, {}: give one of them another path",
     path.display()
 )]
 pub struct PathsCollide {
-    /// The first of them.
+    /// The name of the first colliding path, such as `TCPFFEE_PID_PATH`.
     pub one: &'static str,
-    /// The second of them.
+    /// The name of the second colliding path.
     pub other: &'static str,
-    /// Their path.
+    /// The file that both paths refer to, with symbolic links resolved.
     pub path: PathBuf,
 }
 
-/// Checks that the configuration file and all files of the environment differ.
+/// Checks that the configuration file, the PID file, the control socket and the state files all
+/// have different paths.
 ///
 /// # Errors
-/// The first two that are the same file, also through links.
+/// Two paths refer to the same file, possibly through symbolic links. The error names the first
+/// such pair.
 pub fn check_distinct(environment: &Environment, config_path: &Path) -> Result<(), PathsCollide> {
     let pid_path = environment.pid_path();
     let files = [
@@ -84,8 +86,8 @@ pub fn check_distinct(environment: &Environment, config_path: &Path) -> Result<(
     Ok(())
 }
 
-/// The state belongs to another user, such as the service's, who could not read files that root
-/// creates.
+/// The error that tcpffee runs as root, but its state directory belongs to another user, such as
+/// the service's user. That user could not read the files that root creates.
 #[derive(Debug, thiserror::Error)]
 #[error(
     "{} belongs to another user (id {owner}), who could not read files that this process creates as \
@@ -94,16 +96,16 @@ pub fn check_distinct(environment: &Environment, config_path: &Path) -> Result<(
     directory.display()
 )]
 pub struct ForeignState {
-    /// The directory.
+    /// The state directory that belongs to another user.
     pub directory: PathBuf,
-    /// Its owner.
+    /// The user id of the directory's owner.
     pub owner: u32,
 }
 
-/// Checks that root does not write into the state of a service that runs as another user.
+/// Checks that root does not write into the state directory of a service that runs as another user.
 ///
 /// # Errors
-/// The first directory that belongs to another user, if this process runs as root.
+/// This process runs as root, and a state directory belongs to another user.
 pub fn check_owner(environment: &Environment) -> Result<(), ForeignState> {
     if !rustix::process::geteuid().is_root() {
         return Ok(());
@@ -121,14 +123,15 @@ pub fn check_owner(environment: &Environment) -> Result<(), ForeignState> {
                     owner: found.uid(),
                 });
             }
-            // Other faults are reported when the directory is used.
+            // Ignore a directory that cannot be inspected. That error is reported later, when the
+            // directory is used.
             Ok(_) | Err(_) => {}
         }
     }
     Ok(())
 }
 
-/// Files that this user cannot write, each with the reason.
+/// The error that this user cannot write some of the files that tcpffee needs.
 #[derive(Debug, thiserror::Error)]
 #[error(
     "{} that tcpffee must write cannot be written by this user (id {}); `--state DIR` keeps all of them \
@@ -137,25 +140,28 @@ pub fn check_owner(environment: &Environment) -> Result<(), ForeignState> {
     rustix::process::geteuid().as_raw()
 )]
 pub struct Unwritable {
-    /// `/run/tcpffee.pid (TCPFFEE_PID_PATH): Permission denied in /run`.
+    /// One line for each file, such as `/run/tcpffee.pid (TCPFFEE_PID_PATH): Permission denied in
+    /// /run`.
     pub files: Vec<String>,
 }
 
-/// Finds every file of the environment that this process cannot write, as far as this can be told
-/// without writing. Only nodes of a cluster (`has_peers`) write logs.
+/// Lists the PID and state files that this process cannot write, judging by permissions alone.
+/// Returns `None` if all are writable. The Raft folder is checked only if `has_peers` is set.
 pub fn find_unwritable(environment: &Environment, has_peers: bool) -> Option<Unwritable> {
     let files = unwritable(environment, has_peers, Some(Folder::MustExist));
     (!files.is_empty()).then_some(Unwritable { files })
 }
 
-/// The lines of [`Unwritable`]. Without `pid_folder`, the PID file is left out.
+/// Returns one line for each PID or state file that this process cannot write. If `pid_folder` is
+/// `None`, the PID file is not checked.
 pub(super) fn unwritable(
     environment: &Environment,
     has_peers: bool,
     pid_folder: Option<Folder>,
 ) -> Vec<String> {
     let (pid, raft) = (environment.pid_path(), &environment.raft_path);
-    // The PID file is opened through a link, and no folder is created at its other end.
+    // If the PID path is a symbolic link, check its target. The target's folder must exist, because
+    // the start does not create it.
     let linked = pid
         .read_link()
         .map(|to| state_file::directory(pid).join(to));
@@ -186,18 +192,18 @@ pub(super) fn unwritable(
     files.into_iter().filter_map(describe).collect()
 }
 
-/// What the start does if the folder of a file is missing.
+/// How the start handles a missing folder for one of its files.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Folder {
-    /// It fails.
+    /// The start fails if the folder is missing.
     MustExist,
-    /// It creates the folder.
+    /// The start creates the file's folder.
     IsCreated,
-    /// The path is itself a folder, which it creates.
+    /// The path names a folder rather than a file, and the start creates that folder.
     IsThePath,
 }
 
-/// Why a file, or the lock beside it, cannot be written.
+/// Returns the reason why `path` or its lock file cannot be written, or `None` if both can.
 fn fault(path: &Path, folder: Folder) -> Option<String> {
     for file in [path, &lock_file_path(path)] {
         if folder != Folder::IsThePath && file.is_dir() {
@@ -230,12 +236,13 @@ fn fault(path: &Path, folder: Folder) -> Option<String> {
     }
 }
 
-/// Checks the access rights of this process.
+/// Checks that this process's effective user has the `wanted` access to `path`.
 fn access(path: &Path, wanted: Access) -> Result<(), Errno> {
     rustix::fs::accessat(rustix::fs::CWD, path, wanted, AtFlags::EACCESS)
 }
 
-/// The path with links resolved, as far as it exists.
+/// Returns `path` as an absolute path with symbolic links resolved. If the file does not exist,
+/// only its folder is resolved.
 fn real_path(path: &Path) -> PathBuf {
     if let Ok(real) = path.canonicalize() {
         return real;

@@ -1,7 +1,9 @@
-//! Changes the groups in force: by a reload, by `discover`, by an order, or because the cluster knows them
-//! under other ids. It keeps the saved groups and the cluster in line with each change.
+//! Applies every change to the running groups: reloads, `discover` results, drain and disable
+//! orders, and new stick ids from the cluster. Each change is also saved to disk and passed to the
+//! cluster.
 //!
-//! The proxy and the health checks are behind [`Process`], so simulated clusters run the same code.
+//! The proxy and the health checks are reached through the [`Process`] trait, so simulated clusters
+//! run the same code.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -21,33 +23,39 @@ use crate::stick_table::replicated::ops::Discovered;
 use crate::stick_table::route::StickTable;
 use crate::util::clock::Millis;
 
-/// Why a process gets a new generation.
+/// The reason why the process switches to a new configuration generation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Cause {
-    /// Another file. Plain orders end.
+    /// The configuration file has changed. Drain, disable and enable orders end, unless they were
+    /// given with `--keep`.
     Reload,
-    /// The same file with other discovered groups.
+    /// The file is unchanged, but `discover` has added, changed or removed groups.
     Discovery,
-    /// The same groups with other stick ids.
+    /// The groups are unchanged, but take other stick ids from the cluster.
     StickIds,
 }
 
-/// The parts of a process that use the groups.
+/// The [`GroupManager`]'s interface to the proxy, the health checks and DNS. The simulation has its
+/// own implementation.
 pub(crate) trait Process {
     fn in_force(&self) -> Arc<Generation>;
-    /// Puts a new generation into force. Only a reload can fail, and changes nothing then.
+    /// Switches the process to a new configuration generation. This can fail only for
+    /// [`Cause::Reload`], and then changes nothing.
     fn publish(
         &mut self,
         cause: Cause,
         config: ProcessSettings,
         groups: &GroupUpdate,
     ) -> Result<(), String>;
-    /// As [`Statuses::report_change`](crate::proxy::Statuses::report_change).
+    /// Logs a possible change of a group's status, and applies it to open connections. See
+    /// [`Statuses::report_change`](crate::proxy::Statuses::report_change).
     fn report_change(&self, group: GroupId, cause: &str, level: Level);
-    /// What a name of `discover` lists. `None` while there are no answers.
+    /// Returns the addresses to which the `discover` name `host` resolves, or `None` while DNS
+    /// gives no answer.
     fn listing(&self, host: &str) -> Option<Vec<IpAddr>>;
 
-    /// Whether a group whose address is no longer listed has just failed a check or a client.
+    /// Returns whether a discovered group, whose address has left DNS, has recently failed a health
+    /// check or a client's connect.
     fn has_failed(&self, group: &Group) -> bool;
     fn now(&self) -> Millis;
 }
@@ -56,13 +64,15 @@ pub(crate) struct GroupManager {
     saved: SavedGroups,
     discovery: Discovery,
     registry: Arc<GroupRegistry>,
-    /// `None` on a standalone node.
+    /// The state shared with the cluster's sync thread. `None` on a standalone node.
     cluster: Option<Arc<GroupLink>>,
     stating_discovery: Sending,
 }
 
 impl GroupManager {
-    /// Continues with the groups of the last process. `generation` has `groups`.
+    /// Creates the manager at the start of the process, and saves the initial `groups`. In a
+    /// cluster, queues the orders that the previous process could not send to the Raft log.
+    /// `generation` must already contain `groups`.
     pub fn start(
         (saved, groups): (SavedGroups, GroupUpdate),
         discovery: Discovery,
@@ -88,7 +98,8 @@ impl GroupManager {
                 link.confirm_ids();
             }
             let mut unsent = BTreeMap::from_iter(manager.saved.unsent());
-            // After an upgrade the groups have their plain orders too.
+            // Take each unsent order from the running group if there is one. After an upgrade, the
+            // group also has the orders given without `--keep`, which are not on disk.
             for (group, identity) in generation.identified_groups() {
                 if unsent.remove(&identity).is_some() {
                     orders.give(OwnOrder::of(group, identity), false);
@@ -105,9 +116,11 @@ impl GroupManager {
         &self.saved
     }
 
-    /// Whether [`GroupManager::discover`] and [`GroupManager::save_addresses`] may have work at any time.
+    /// Returns whether [`GroupManager::discover`] and [`GroupManager::save_addresses`] must be
+    /// called periodically.
     pub fn needs_polling(&self, config: &ProcessSettings) -> bool {
-        // The log may have what this node discovered under an earlier file.
+        // Poll even without `discover` if the Raft log still lists addresses that this node
+        // discovered under an earlier configuration.
         let cluster = self.cluster.as_ref().filter(|_| !config.is_witness);
         is_discovering(config)
             || cluster.is_some_and(|it| it.has_discovered())
@@ -115,7 +128,8 @@ impl GroupManager {
             || self.saved.is_unsaved()
     }
 
-    /// Gives the health page the warnings of `discover`, and those `of_names`. New ones are logged.
+    /// Publishes the current warnings about `discover` and about host names (`of_names`) on the
+    /// health page. Logs each warning that is new.
     pub fn publish_warnings(
         &self,
         config: &ProcessSettings,
@@ -130,14 +144,16 @@ impl GroupManager {
         }
     }
 
-    /// Saves the addresses in use, and whatever could not be saved before.
+    /// Saves which address of each server host name is in use, and retries any earlier failed save
+    /// of the groups.
     pub fn save_addresses(&mut self) {
         self.saved.save_addresses(&self.registry);
         self.saved.retry();
     }
 
-    /// Applies another file; `None` if it says the same as before. In a cluster, the plain orders end on all
-    /// nodes. Those of groups that this file removes stay, as other nodes may still have those groups.
+    /// Applies a reloaded configuration; `new` is `None` if the file is unchanged. In a cluster,
+    /// orders given without `--keep` end on all nodes. The orders of groups that this reload
+    /// removes are kept, because other nodes may still have those groups.
     pub fn reload(
         &mut self,
         process: &mut dyn Process,
@@ -146,7 +162,8 @@ impl GroupManager {
         let link = self.cluster.clone();
         let mut orders = link.as_ref().map(|it| it.orders());
         let old = process.in_force();
-        // The new generation begins with the saved orders.
+        // Save the current orders first, because the new generation takes its lasting orders from
+        // the saved groups.
         self.save_orders_of(&old, orders.as_deref_mut());
         let groups = if let Some(new) = new {
             let mut discovery = self.discovery.clone();
@@ -170,8 +187,8 @@ impl GroupManager {
         Ok(renumbering)
     }
 
-    /// Applies what lookups and other nodes have found since the last call. Returns whether the groups have
-    /// changed.
+    /// Updates the discovered groups from the latest DNS results and from the other nodes'
+    /// findings. Returns whether the groups have changed.
     pub fn discover(&mut self, process: &mut dyn Process) -> bool {
         let before = process.in_force();
         let mut discovery = self.discovery.clone();
@@ -184,7 +201,8 @@ impl GroupManager {
             if let Ok(groups) =
                 self.publish(process, Cause::Discovery, discovery.expand(&before.config))
             {
-                // A later server at the address of a forgotten one is another server.
+                // End the temporary orders of removed groups, so that a new server at the same
+                // address does not inherit them.
                 if let Some((link, orders)) = link.as_ref().zip(orders.as_mut()) {
                     let removed = &groups.identities().removed;
                     orders.end_plain(&link.log(), |group| removed.contains(&group));
@@ -208,7 +226,8 @@ impl GroupManager {
         has_changed
     }
 
-    /// Does what the cluster has asked for by [`GroupLink::due`].
+    /// Handles a wake-up from [`GroupLink::due`]. Saves the orders that came from the cluster, and
+    /// gives the groups the Raft log's stick ids if the sync thread has requested that.
     pub fn follow_cluster(&mut self, process: &mut dyn Process) {
         let Some(link) = self.cluster.clone() else {
             return;
@@ -241,11 +260,12 @@ impl GroupManager {
         self.save(groups, Some(&mut orders));
     }
 
-    /// Sets a group's status until the next reload; with `keep` until `tcpffee enable`.
-    /// `wait_for_cluster` waits a moment until the cluster has applied it.
+    /// Carries out `drain`, `disable` or `enable` for the group named `wanted`. The status lasts
+    /// until the next reload, or with `keep` until `tcpffee enable`. `wait_for_cluster` must wait
+    /// briefly for the cluster to apply the order.
     ///
     /// # Errors
-    /// When `wanted` does not name one group, or a lasting order cannot be saved.
+    /// `wanted` does not name exactly one group, or a `--keep` order cannot be saved.
     pub fn set_status(
         &mut self,
         process: &dyn Process,
@@ -278,8 +298,8 @@ impl GroupManager {
         Ok(given.report(&generation, group))
     }
 
-    /// Keeps a group out until `tcpffee enable`, as a check with `rise = "manual"` has failed. Such a hold is
-    /// a lasting order, so it is saved and reaches the other nodes in the same way.
+    /// Keeps a group at `status` until `tcpffee enable`, because a check with `rise = "manual"` has
+    /// failed. This hold is saved and sent to the other nodes like an order with `--keep`.
     pub fn hold(&mut self, process: &dyn Process, id: GroupId, status: Status) {
         let (link, generation) = (self.cluster.clone(), process.in_force());
         let mut orders = link.as_ref().map(|it| it.orders());
@@ -303,7 +323,8 @@ impl GroupManager {
         self.send_order(&generation, group, orders.as_deref_mut(), false);
     }
 
-    /// In a cluster: passes the group's order on to the log.
+    /// Queues the group's current order for the Raft log, and saves it as unsent. Does nothing on a
+    /// standalone node, where `orders` is `None`.
     fn send_order(
         &mut self,
         generation: &Generation,
@@ -319,7 +340,8 @@ impl GroupManager {
         self.save_orders_of(generation, Some(orders));
     }
 
-    /// `enable` for a group that is not configured here. `None`: there is no order for such a group.
+    /// Carries out `enable` for a group that is not in this node's configuration. Returns `None` if
+    /// no order is stored for a group named `wanted`.
     fn end_order_of_removed(
         &mut self,
         generation: &Generation,
@@ -345,7 +367,8 @@ impl GroupManager {
         Some(orders::report_removed(wanted, saved?))
     }
 
-    /// What a reload would put into force.
+    /// Returns the configuration, including discovered groups, and the group changes that a reload
+    /// to `new` would produce. Changes nothing.
     pub fn preview(
         &self,
         process: &dyn Process,
@@ -358,7 +381,8 @@ impl GroupManager {
         (config, groups)
     }
 
-    /// Finds the present groups, and those of the cluster, in another configuration.
+    /// Matches the groups in `config` with the current groups and the cluster's groups, so that
+    /// each group keeps its stick id.
     fn update_for(&self, config: &ProcessSettings) -> GroupUpdate {
         let mut groups = self.saved.update_for(config);
         if self.saved.has_cluster_ids()
@@ -369,7 +393,8 @@ impl GroupManager {
         groups
     }
 
-    /// Puts another configuration into force.
+    /// Switches the process to `config`. On failure, the groups' registry is restored and nothing
+    /// changes.
     fn publish(
         &self,
         process: &mut dyn Process,
@@ -386,7 +411,8 @@ impl GroupManager {
         Ok(groups)
     }
 
-    /// Records groups that are in force now.
+    /// Saves the groups of a newly applied configuration. In a cluster, also updates the queued
+    /// `orders` for renamed groups.
     fn save(&mut self, groups: GroupUpdate, orders: Option<&mut Orders>) -> Renumbering {
         if let Some(orders) = orders {
             orders.follow_groups(groups.identities());
@@ -394,7 +420,8 @@ impl GroupManager {
         self.saved.save(groups)
     }
 
-    /// In a cluster: saves the orders that came from other nodes, and which of this node's the log lacks.
+    /// Saves each group's lasting order, including orders from other nodes, and whether the order
+    /// still has to be sent to the Raft log. Does nothing on a standalone node.
     fn save_orders_of(&mut self, generation: &Generation, orders: Option<&mut Orders>) {
         let Some(orders) = orders else { return };
         self.saved.save_orders(
@@ -414,7 +441,8 @@ impl GroupManager {
         );
     }
 
-    /// Returns whether the groups have changed.
+    /// Updates `discovery` from the latest DNS results and from the other nodes' findings. Returns
+    /// whether the discovered groups have changed.
     fn update_discovery(
         &self,
         discovery: &mut Discovery,
@@ -445,7 +473,8 @@ impl GroupManager {
     }
 }
 
-/// Gives a starting process its groups: those of the last one, and those of the first answers.
+/// Adds the discovered groups to `config` at the start of the process. They come from the previous
+/// process's saved groups and from the first DNS results.
 pub(crate) fn discover_at_start(
     config: &mut ProcessSettings,
     saved: &SavedGroups,
@@ -460,7 +489,7 @@ pub(crate) fn discover_at_start(
         is_in_use: &|_| true,
         now,
     };
-    // Twice, as nothing leaves at the look that finds something new.
+    // Update twice, because an update that adds an address never lets another address leave.
     discovery.update(config, &sight);
     discovery.update(config, &sight);
     *config = discovery.expand(config);
@@ -471,7 +500,7 @@ fn is_discovering(config: &ProcessSettings) -> bool {
     config.services.iter().any(|it| it.discover.is_some())
 }
 
-/// The discovered groups, by their addresses.
+/// Returns the groups that `discover` has created, keyed by service and IP address.
 fn discovered<'g>(groups: &'g Groups) -> BTreeMap<Server, &'g Group> {
     let with_server =
         |group: &'g Group| Some(((group.service, group.settings.discovered_ip()?), group));

@@ -1,29 +1,29 @@
-//! The life of the process: start, reload, upgrade, stop.
+//! Controls the life cycle of the process: start, reload, upgrade and stop.
 //!
-//! `Supervisor::launch` starts all parts in order. Then one thread waits for
-//! orders from operators and signals, and carries them out one at a time,
-//! until it stops the process.
+//! `Supervisor::launch` starts all parts in order. The supervisor's thread then waits for orders,
+//! which come from operators' commands and from signals. It carries them out one at a time, until
+//! an order ends the process.
 
-mod clients; // sticks remove, sticks move, connections close
+mod clients; // the commands `sticks remove`, `sticks move` and `connections close`
 
-mod dry_run; // what a reload would do
-mod evacuate; // connections move to another node, or come from one
-pub mod files; // the files that the process writes
-pub(crate) mod groups; // changes the groups in force
-mod import; // sticks import
-mod mode; // standalone node or member of a cluster
-mod names; // the host names of a configuration
-mod orders; // drain, disable, enable
-pub(crate) mod preflight; // what a start on this host would find
-mod process; // the proxy and the checks, for those changes
+mod dry_run; // `reload --dry-run`: predicts the effects of a reload
+mod evacuate; // moves connections to another node, or receives them from one
+pub mod files; // checks the paths of the files that the process writes
+pub(crate) mod groups; // applies reloads, discovery results and orders to the groups
+mod import; // the command `sticks import`
+mod mode; // the differences between a standalone node and a cluster member
+mod names; // starts the DNS lookups that a configuration needs
+mod orders; // the commands `drain`, `disable` and `enable`
+pub(crate) mod preflight; // `tcpffee check`: finds problems that would prevent a start
+mod process; // gives the group manager access to the proxy and the health checks
 mod reload; // applies a changed configuration
-pub mod signals; // signals become orders
-mod start; // a cold start, and the start of an upgrade's new process
-mod starting; // the steps that both share
-mod stop; // lets connections end, then saves the state
+pub mod signals; // turns Unix signals into stop and reload orders
+mod start; // the sequence of a cold start, and of the start after an upgrade
+mod starting; // the individual steps of starting the process
+mod stop; // lets open connections end, then saves the state
 pub mod systemd; // reports to the service manager, and feeds its watchdog
-pub mod upgrade; // hands everything over to the installed program
-mod verdicts; // what follows a verdict of the health checks without a client
+pub mod upgrade; // hands the running process's state over to a newly installed binary
+mod verdicts; // acts on health check results without waiting for a client
 
 use std::net::TcpListener;
 use std::ops::ControlFlow;
@@ -65,22 +65,22 @@ pub use start::StartError;
 #[cfg(not(test))]
 pub use crate::released::supervisor::Start;
 
-/// The longest time that one order may take before the watchdog considers the supervisor stuck. A
-/// reload waits 3 s for host names, a group's order 2 s for the cluster, the change of a stick up to 40
-/// s, and forming a cluster 5 s for each Raft group.
+/// The longest time that one order may take before the watchdog considers the supervisor stuck. It
+/// covers the known waits: 3 s for DNS in a reload, 2 s for the cluster to apply a drain or
+/// disable, up to 40 s to change a stick, and 5 s per Raft group to form a cluster.
 const ORDER_TIMEOUT: Duration = Duration::from_secs(60);
-/// How often to look whether the workers have changed to another address of a host name, and what
-/// has been discovered or found by checks. A failed write of a small file is repeated as often.
+/// How often the supervisor polls for changed server addresses, `discover` results and health
+/// verdicts. Failed writes of small state files are retried at the same interval.
 const ADDRESS_POLL: Duration = Duration::from_millis(250);
 
-/// A running tcpffee.
+/// Owns all parts of a running tcpffee process, and carries out operators' orders.
 pub struct Supervisor {
     proxy: Proxy,
     health: Health,
     mode: Mode,
     evacuation: Evacuation,
     clock: Clock,
-    /// Held until the state is saved.
+    /// The lock on the stick table's files. It is held until the table has been saved at the stop.
     path_lock: PathLock,
     names: Arc<Resolver>,
     /// Receives a message when the address of a host name has changed.
@@ -89,31 +89,35 @@ pub struct Supervisor {
     everybody: verdicts::Everybody,
     event_log: Arc<EventLog>,
     statistics: Arc<Statistics>,
-    /// Serves until the end of the stop.
+    /// The HTTP server for statistics. It keeps serving while the process stops, until the state is
+    /// saved.
     statistics_server: stats::Server,
     environment: Environment,
     config_path: Option<PathBuf>,
     service_manager: ServiceManager,
-    /// For the new process of an upgrade.
+    /// The statistics server's listening socket, kept so that an upgrade can pass it to the new
+    /// process.
     statistics_listener: TcpListener,
     program: Option<Program>,
     control: ControlSocket,
     pid_file: PidFile,
     watched: WatchedLoop,
-    /// Wakes the loop for the watchdog's probes.
+    /// Receives a message when the watchdog probes the supervisor, which wakes the supervisor's
+    /// loop.
     wakeups: Receiver<()>,
-    /// Runs until the end of the stop.
+    /// The thread that feeds systemd's watchdog. It keeps running while the process stops, until
+    /// the state is saved.
     watchdog: Watchdog,
 }
 
-/// Why the supervisor takes no more orders.
+/// The reason why the supervisor's loop ends: a stop, or an upgrade that has been committed.
 enum Ending {
     Stop(Reply),
     Upgrade(Committed, Reply),
 }
 
 impl Supervisor {
-    /// Carries out orders until one ends the process. Returns the exit code.
+    /// Carries out orders until a stop or an upgrade ends the process. Returns the exit code.
     pub(crate) fn serve(mut self, orders: Receiver<PendingOrder>) -> u8 {
         let cluster_due = self.mode.cluster().map_or_else(never, |it| it.link().due());
         let offered_moves = self.evacuation.offers();
@@ -156,7 +160,7 @@ impl Supervisor {
         }
     }
 
-    /// Carries out one order.
+    /// Carries out one order and sends its reply. Returns `Break` if the order ends the process.
     fn carry_out(&mut self, PendingOrder { order, reply }: PendingOrder) -> ControlFlow<Ending> {
         let is_witness = self.proxy.in_force().config.is_witness;
         let result = match &order {
@@ -213,7 +217,9 @@ impl Supervisor {
     }
 
     fn set_status(&mut self, group: &str, status: Status, keep: bool) -> Result<Report, String> {
-        self.follow_verdicts(); // a hold that is due must not come after `enable`
+        // Apply pending holds from `rise = "manual"` checks first, so that no such hold can undo
+        // this `enable`.
+        self.follow_verdicts();
         let process = RunningProcess {
             proxy: &mut self.proxy,
             health: &self.health,
@@ -226,7 +232,8 @@ impl Supervisor {
             .set_status(&process, (group, status, keep), wait_for_cluster)
     }
 
-    /// Connects to the new addresses of host names.
+    /// Passes the latest DNS results to the health checks, the proxy's targets and the cluster's
+    /// peers.
     fn refresh_targets(&mut self) {
         self.health.follow_names();
         let names = Arc::clone(&self.names);
@@ -236,7 +243,7 @@ impl Supervisor {
     }
 }
 
-/// The health checks of a configuration.
+/// Builds the plan of health checks for `config`, with the stick ids from `groups`.
 fn check_plan(config: &ProcessSettings, groups: &GroupUpdate) -> Plan {
     let plan = Plan::from(config).with_standalone_ids(&groups.standalone_ids());
     plan.with_cluster_ids(groups.cluster_ids())

@@ -1,4 +1,5 @@
-//! A standalone node or a member of a cluster, and everything that differs between the two.
+//! Hides the differences between a standalone node and a member of a cluster from the rest of the
+//! supervisor.
 
 use std::sync::Arc;
 
@@ -15,18 +16,19 @@ use crate::stick_table::{Key, Table, TableReader};
 use crate::supervisor::StartError;
 use crate::util::clock::{Clock, Millis};
 
-/// Who assigns clients to groups.
+/// The running stick table of this process, which is either local or replicated in a cluster.
 pub(super) enum Mode {
-    /// This node's own stick table.
+    /// This node has no peers. It uses a local stick table, which it saves to disk.
     Standalone {
         table: Arc<Table>,
         saver: TableSaver,
     },
-    /// The cluster.
+    /// This node is a member of a cluster, and uses the replicated stick table.
     Clustered(Box<Cluster>),
 }
 
-/// A stick table that uses no file and no port yet.
+/// A [`Mode`] before its start: the stick table exists, but no state file or Raft port is in use
+/// yet.
 pub(super) enum PreparedMode {
     Standalone(Arc<Table>),
     Clustered(Box<PreparedCluster>),
@@ -51,7 +53,7 @@ impl PreparedMode {
         }
     }
 
-    /// The table of a standalone node.
+    /// Returns the local stick table of a standalone node, or `None` in a cluster.
     pub fn table(&self) -> Option<&Table> {
         match self {
             PreparedMode::Standalone(table) => Some(table),
@@ -66,7 +68,7 @@ impl PreparedMode {
         }
     }
 
-    /// The id of a cluster's node.
+    /// Returns this node's id in the cluster, or `None` on a standalone node.
     pub fn node(&self) -> Option<String> {
         match self {
             PreparedMode::Standalone(_) => None,
@@ -74,7 +76,7 @@ impl PreparedMode {
         }
     }
 
-    /// Begins to save the stick table, or joins the cluster of the configuration.
+    /// Starts saving the stick table on a standalone node, or starts Raft on a member of a cluster.
     pub fn start(self, parts: cluster::NodeParts<'_>, clock: Clock) -> Result<Mode, StartError> {
         let table = match self {
             PreparedMode::Standalone(table) => table,
@@ -96,7 +98,8 @@ impl PreparedMode {
 }
 
 impl Mode {
-    /// Lets the cluster work with the running proxy.
+    /// Connects the cluster to the running proxy and the health checks. Does nothing on a
+    /// standalone node.
     pub fn attach(
         &mut self,
         proxy: &Proxy,
@@ -119,7 +122,7 @@ impl Mode {
         Ok(())
     }
 
-    /// The table of a standalone node.
+    /// Returns the local stick table of a standalone node, or `None` in a cluster.
     pub fn table(&self) -> Option<&Table> {
         match self {
             Mode::Standalone { table, .. } => Some(table),
@@ -148,7 +151,8 @@ impl Mode {
         }
     }
 
-    /// The node in the log line at the end of the start.
+    /// Returns how the "ready" log line names this node: by its host name if standalone, otherwise
+    /// by its id and the size of the cluster.
     pub fn node_name(&self, config: &ProcessSettings) -> String {
         match self {
             Mode::Standalone { .. } => {
@@ -163,7 +167,7 @@ impl Mode {
         }
     }
 
-    /// Removes an entry from the stick table. Returns it, if there was one.
+    /// Removes the stick of `key`. Returns the removed stick, or `None` if there was none.
     pub fn remove_stick(&self, key: Key, now: Millis) -> Result<Option<EntryView>, String> {
         match self {
             Mode::Standalone { table, .. } => Ok(table.remove_stick(key.as_ref(), now)),
@@ -177,7 +181,8 @@ impl Mode {
         }
     }
 
-    /// Waits a moment until the cluster has applied an operator's order.
+    /// Waits briefly until the cluster has applied this node's drain, disable and enable orders.
+    /// Does nothing on a standalone node.
     pub fn wait_until_applied(&self, generation: &Generation) {
         if let Mode::Clustered(cluster) = self {
             cluster.await_applied(generation);
@@ -196,7 +201,7 @@ impl Mode {
         }
     }
 
-    /// `tcpffee cluster form`.
+    /// Carries out `tcpffee cluster form`, and sends the result to `reply`.
     pub fn form_cluster(&mut self, config: &ProcessSettings, yes: bool, reply: Reply) {
         match self {
             Mode::Standalone { .. } => cluster::form(&mut [], yes, reply),
@@ -206,7 +211,8 @@ impl Mode {
         }
     }
 
-    /// Checks whether a reload can change the peers like this.
+    /// Checks that a reload can go from the `[[peers]]` of `old` to those of `new`. Switching
+    /// between standalone and clustered needs a restart.
     pub fn check_config(&self, old: &ProcessSettings, new: &ProcessSettings) -> Result<(), String> {
         match (self, new.peers.is_empty()) {
             (Mode::Standalone { .. }, true) => Ok(()),
@@ -226,7 +232,8 @@ impl Mode {
         }
     }
 
-    /// Applies a configuration that is in force now.
+    /// Passes the settings of a reloaded configuration to the stick table and its saver, or to the
+    /// cluster.
     pub fn apply_config(&mut self, new: &ProcessSettings) {
         match self {
             Mode::Standalone { table, saver } => {
@@ -237,7 +244,8 @@ impl Mode {
         }
     }
 
-    /// Leaves files and ports to the new process of an upgrade.
+    /// Stops saving the stick table or stops Raft, so that the new process of an upgrade can use
+    /// the state files and Raft's ports.
     pub fn hand_over(self) {
         match self {
             Mode::Standalone { saver, .. } => saver.hand_over(),
@@ -245,7 +253,8 @@ impl Mode {
         }
     }
 
-    /// Saves the stick table, or hands over the leadership of the cluster.
+    /// Saves the stick table a last time on a standalone node. In a cluster, stops Raft and hands
+    /// leadership to another node.
     pub fn stop(self) -> Result<(), save::StopError> {
         match self {
             Mode::Standalone { saver, .. } => saver.stop(),

@@ -1,4 +1,5 @@
-//! The host names of a configuration: targets, `discover` and peers.
+//! Manages the DNS lookups for the host names in a configuration: targets, `discover` names and
+//! peers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -15,7 +16,8 @@ pub(super) fn host_names(config: &ProcessSettings) -> BTreeSet<String> {
     uses(config).into_keys().collect()
 }
 
-/// A name that several services use is looked up for the one with the fewest names.
+/// Returns every host name in `config` with the purpose of its lookup. A target name that several
+/// services share is assigned to the service with the fewest names.
 pub(super) fn uses(config: &ProcessSettings) -> BTreeMap<String, Use> {
     let mut by_service = BTreeMap::<ServiceId, BTreeSet<&str>>::new();
     for group in &config.groups {
@@ -44,7 +46,8 @@ pub(super) fn uses(config: &ProcessSettings) -> BTreeMap<String, Use> {
     uses
 }
 
-/// Starts to look up every host name in a configuration, and waits a moment for the first addresses.
+/// Starts looking up every host name in `config`, and waits up to `FIRST_LOOKUP_TIMEOUT` for the
+/// first results. Logs a warning for each unresolved name.
 pub(super) fn look_up_names(names: &Resolver, config: &ProcessSettings) {
     let uses = uses(config);
     for host in look_up(names, &uses) {
@@ -56,8 +59,9 @@ pub(super) fn look_up_names(names: &Resolver, config: &ProcessSettings) {
     }
 }
 
-/// The same for a dry run, which leaves `discover` of the running configuration alone. Returns the names without an
-/// address. [`keep_only`] ends the look-ups.
+/// Looks up the host names of the `new` configuration for a dry run, without disturbing `discover`
+/// in the `running` configuration. Returns the names that do not resolve. Call [`keep_only`]
+/// afterwards to end the extra lookups.
 pub(super) fn try_names(
     names: &Resolver,
     running: &ProcessSettings,
@@ -74,7 +78,8 @@ pub(super) fn try_names(
     unresolved
 }
 
-/// Ends the look-ups for a file that was not applied.
+/// Stops looking up all host names that the `running` configuration does not use. Call this after a
+/// dry run or a refused reload.
 pub(super) fn keep_only(names: &Resolver, running: &ProcessSettings) {
     names.retain(&host_names(running));
     names.set_uses(uses(running));

@@ -1,9 +1,10 @@
-//! Carries out the orders about groups: `tcpffee drain`, `disable` and `enable`.
+//! Carries out the commands that set a group's status: `tcpffee drain`, `disable` and `enable`.
 //!
-//! An ordered status is kept beside the configured one
-//! ([`StatusOverride`](crate::groups::StatusOverride)) and is treated like one from a health check:
-//! it is logged, and `on_disabled` and `drain_timeout` apply. The next successful reload ends it,
-//! unless it was ordered with `--keep`; then it is in the [`SavedGroups`].
+//! The ordered status is stored beside the configured status
+//! ([`StatusOverride`](crate::groups::StatusOverride)). It acts like a status from a health check:
+//! the change is logged, and `on_disabled` and `drain_timeout` apply. The next successful reload
+//! ends the order. An order given with `--keep` is *lasting*: it is stored in [`SavedGroups`], and
+//! survives reloads and restarts.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -17,7 +18,7 @@ use crate::groups::{Group, Groups, HOLD_REASON, Status, override_reason};
 use crate::proxy::Proxy;
 use crate::proxy::generation::Generation;
 
-/// The command that gives a group this status.
+/// Returns the name of the `tcpffee` command that sets a group to `status`.
 fn command(status: Status) -> &'static str {
     match status {
         Status::Up => "enable",
@@ -26,16 +27,17 @@ fn command(status: Status) -> &'static str {
     }
 }
 
-/// The response to a successful order.
+/// The reply that the operator gets for a successful command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Report {
-    /// What has changed, in one sentence.
+    /// One sentence that describes what has changed.
     pub text: String,
-    /// Warnings, and how long the order applies.
+    /// Further lines for the operator, such as warnings and how long the order lasts.
     pub lines: Vec<String>,
 }
 
-/// An order that applies on this node.
+/// A drain, disable or enable order that has been applied on this node, but not yet reported to the
+/// operator.
 pub struct Given {
     status: Status,
     lasting: Option<Status>,
@@ -45,7 +47,8 @@ pub struct Given {
 }
 
 impl Given {
-    /// Call it once the cluster has applied the order.
+    /// Builds the reply to the operator. Call this after the cluster has applied the order, so that
+    /// the reply shows the resulting status.
     pub fn report(mut self, generation: &Generation, group: &Group) -> Report {
         let has_changed = self.is_new || group.status() != self.status_before;
         let text = describe_change(group, self.status_before, has_changed);
@@ -58,12 +61,14 @@ impl Given {
     }
 }
 
-/// Sets a group's status until the next reload; with `keep` until `tcpffee enable`.
+/// Sets a group's status on this node. The status lasts until the next reload, or with `keep` until
+/// `tcpffee enable`.
 ///
-/// `is_logged`: the log of a cluster is about to get the order, so the saved one is only a copy.
+/// `is_logged` means that the cluster's Raft log will store the order, so a failure to save the
+/// local copy is ignored.
 ///
 /// # Errors
-/// When a lasting order cannot be saved.
+/// An order with `keep` cannot be saved.
 pub fn give(
     process: &dyn Process,
     saved_groups: &mut SavedGroups,
@@ -95,7 +100,8 @@ pub fn give(
         ));
     }
     group.counters.set_lasting_order(lasting, is_hold);
-    // `enable` only overrides the configuration if that keeps the group out.
+    // Store an override for `enable` only if the configuration drains or disables the group.
+    // Otherwise just clear the override.
     let ordered = match status {
         Status::Up if group.configured() == Status::Up => None,
         status => Some(status),
@@ -116,7 +122,8 @@ pub fn give(
     })
 }
 
-/// The response to `enable` for a group that is not configured any more.
+/// Builds the reply to `enable` for a group that is no longer configured. `saved` is the result of
+/// saving the end of the group's order.
 pub fn report_removed(wanted: &str, saved: io::Result<()>) -> Result<Report, String> {
     saved.map_err(|error| format!("the order for group {wanted} cannot be ended: {error}"))?;
     Ok(Report {
@@ -138,7 +145,8 @@ fn describe_change(group: &Group, before: Status, has_changed: bool) -> String {
     }
 }
 
-/// Why the group has another status than ordered, and whether clients are refused now.
+/// Returns warnings for the reply to an order. They explain why the group's status differs from the
+/// `ordered` status, and report ports on which no group takes new clients.
 fn warnings(generation: &Generation, group: &Group, ordered: Status) -> Vec<String> {
     let mut lines = Vec::new();
     let intended = group.intended_status();
@@ -168,7 +176,7 @@ fn warnings(generation: &Generation, group: &Group, ordered: Status) -> Vec<Stri
     lines
 }
 
-/// The warning if there are ports for which no group takes new clients.
+/// Returns a warning if there are ports on which no group takes new clients.
 fn warn_unserved(generation: &Generation) -> Option<String> {
     let ports =
         Vec::from_iter(generation.unserved().into_iter().map(|(ports, _)| ports)).join("; ");
@@ -186,7 +194,8 @@ fn warn_unserved(generation: &Generation) -> Option<String> {
     }
 }
 
-/// How long the order applies.
+/// Returns a line that tells the operator how long the group's current order lasts, or `None` if
+/// the group has no order.
 fn duration(group: &Group, lasting: Option<Status>) -> Option<String> {
     let ordered = group.status_override.get()?;
     let id = group.settings.handle();
@@ -211,7 +220,8 @@ fn duration(group: &Group, lasting: Option<Status>) -> Option<String> {
     })
 }
 
-/// An order about a group that applied before a reload.
+/// A group's drain, disable or enable order as it was before a reload, kept to report what the
+/// reload did to it.
 #[derive(Debug)]
 pub struct PreviousOrder {
     id: GroupId,
@@ -220,7 +230,7 @@ pub struct PreviousOrder {
     is_lasting: bool,
 }
 
-/// The orders that apply now.
+/// Returns the current order of every group that has one, for comparison after a reload.
 pub fn present_orders(groups: &Groups, saved_groups: &SavedGroups) -> Vec<PreviousOrder> {
     let orders = groups.iter().filter_map(|group| {
         let status = group.status_override.get()?;
@@ -234,7 +244,8 @@ pub fn present_orders(groups: &Groups, saved_groups: &SavedGroups) -> Vec<Previo
     orders.collect()
 }
 
-/// Replaces every order by the lasting one, or ends it, after a reload that changed nothing else.
+/// Resets each group's order to its saved `--keep` order, or ends the order if there is none. This
+/// is for a reload of an unchanged file, which builds no new groups.
 pub fn keep_lasting(process: &dyn Process, saved_groups: &SavedGroups) {
     for group in process.in_force().groups.iter() {
         let lasting = saved_groups.order(group.id);
@@ -255,8 +266,8 @@ pub fn keep_lasting(process: &dyn Process, saved_groups: &SavedGroups) {
     }
 }
 
-/// Describes what a reload has done to each order: whether it has ended, and how to repeat it.
-/// `numbers` maps the old ids of groups to the new ones.
+/// Returns one line for each of the `previous` orders, which tells whether the reload has ended the
+/// order and how to repeat it. `numbers` maps the old group ids to the new ids.
 pub fn describe_after_reload(
     previous: &[PreviousOrder],
     numbers: &BTreeMap<GroupId, GroupId>,

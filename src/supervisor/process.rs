@@ -1,4 +1,5 @@
-//! The proxy and the health checks of this process, for the [`GroupManager`].
+//! Implements [`Process`] for the real proxy and health checks, and calls the [`GroupManager`] from
+//! the supervisor's loop.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -69,7 +70,8 @@ impl Process for RunningProcess<'_> {
 
     fn has_failed(&self, group: &Group) -> bool {
         group.settings.watch_check().is_some_and(|it| {
-            // The break may have been over before the look-up.
+            // Also accept a client's recent failed connect, because the outage may have ended
+            // before DNS showed the change.
             self.health.has_failed(group.id, &it)
                 || group.has_had_break((it.protocol, it.port), 2 * DISCOVERY_INTERVAL, self.now())
         })
@@ -91,16 +93,19 @@ impl Supervisor {
         (&mut self.groups, process)
     }
 
-    /// Saves what the cluster has changed, and takes its stick ids if the groups need them.
+    /// Saves the orders that came from the cluster, and gives the groups the cluster's stick ids if
+    /// their ids differ.
     pub(super) fn follow_cluster(&mut self) {
-        // A disk that hangs is no reason for the watchdog to end the connections.
+        // Exempt this work from the watchdog. A hanging disk must not get the process killed, with
+        // all its connections.
         let _busy = self.watched.busy(Duration::MAX);
         let (groups, mut process) = self.groups_and_process();
         groups.follow_cluster(&mut process);
         self.mode.wake_cluster();
     }
 
-    /// Keeps the groups of `discover` and the saved groups up to date.
+    /// Applies new `discover` results, publishes DNS warnings, and saves the server addresses in
+    /// use.
     pub(super) fn poll_groups(&mut self) {
         let (before, busy) = (self.proxy.in_force(), self.watched.busy(ORDER_TIMEOUT));
         let (groups, mut process) = self.groups_and_process();

@@ -1,4 +1,5 @@
-//! A reload applies the changed configuration as a whole, or changes nothing and reports why.
+//! Reloads the configuration. A reload either applies the whole new file, or changes nothing and
+//! reports why.
 
 use super::Supervisor;
 use super::names::{host_names, keep_only, look_up_names};
@@ -13,14 +14,14 @@ use crate::util::event_log::EventKind;
 
 /// The result of a successful reload.
 struct Reloaded {
-    /// What has changed in the configuration.
+    /// One line for each setting that the reload has changed.
     changes: Vec<String>,
     renumbering: Renumbering,
 }
 
 impl Supervisor {
-    /// Reads and applies the configuration file. The result goes to the log, the service manager,
-    /// the statistics and the client.
+    /// Reads and applies the configuration file. The result is logged, and sent to the service
+    /// manager, the statistics and `reply`.
     pub(super) fn reload(&mut self, reply: Reply) {
         self.service_manager.reloading();
         let orders = present_orders(&self.proxy.in_force().groups, self.groups.saved());
@@ -56,7 +57,8 @@ impl Supervisor {
                 let lines: Vec<String> =
                     changes.into_iter().chain(warnings).chain(orders).collect();
                 self.note_reload(false, &summary, &lines);
-                // Before the reply, so that `systemctl reload` returns with the new status.
+                // Notify systemd before replying, so that the new status is set when
+                // `systemctl reload` returns.
                 self.service_manager.ready(&summary);
                 reply.done(summary, lines);
             }
@@ -84,7 +86,8 @@ impl Supervisor {
         self.event_log.note(EventKind::Reload, is_refused, text);
     }
 
-    /// Reads the file, or a draft in its place.
+    /// Reads and validates the configuration file, or `draft` instead if it is given. The error has
+    /// one line for each problem.
     pub(super) fn read_config(&self, draft: Option<&Draft>) -> Result<Checked, Vec<String>> {
         let read = match (&self.config_path, draft) {
             (None, _) => {
@@ -100,7 +103,8 @@ impl Supervisor {
         read.map_err(|problems| problems.iter().map(ToString::to_string).collect())
     }
 
-    /// Why this process cannot change to a configuration that is valid.
+    /// Returns the reasons why this running process cannot switch to the valid configuration `new`,
+    /// such as settings that need a restart. The list is empty if a reload is possible.
     pub(super) fn reasons_against(&self, diff: &Changes, new: &ProcessSettings) -> Vec<String> {
         if diff.needs_restart.is_empty() {
             return Vec::from_iter(
@@ -115,10 +119,11 @@ impl Supervisor {
             .collect()
     }
 
-    /// Reads and applies the file, or returns every reason against it.
+    /// Reads and applies the configuration file. On failure, returns all reasons why the file was
+    /// refused.
     fn try_reload(&mut self) -> Result<Reloaded, Vec<String>> {
         let loaded = self.read_config(None)?;
-        // Warnings about the environment were logged at the start.
+        // Skip warnings about environment variables, because they were already logged at the start.
         for warning in &loaded.warnings {
             if !self.environment.warnings.contains(warning) {
                 log::warn!("{warning}");
@@ -148,7 +153,8 @@ impl Supervisor {
         renumbering
             .warnings
             .extend(old.config.renamed_services(&new));
-        // Also if nothing else has changed: the file with the peers' secret may have.
+        // Apply the configuration even if it is unchanged, because the content of
+        // `peer_secret_file` may have changed.
         let new = &self.proxy.in_force().config;
         self.mode.apply_config(new);
         self.names.retain(&host_names(new));
@@ -159,7 +165,8 @@ impl Supervisor {
     }
 }
 
-/// Describes a change, with its consequence for a node of a cluster.
+/// Returns the text for one changed setting. In a cluster, adds a warning if the setting must be
+/// equal on all nodes.
 pub(super) fn describe_change(change: &Change, config: &ProcessSettings) -> String {
     let is_shared = ["accept_proxy_from", "accept_proxy_optional_from"].contains(&&*change.key);
     match is_shared && !config.peers.is_empty() {

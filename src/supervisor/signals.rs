@@ -1,8 +1,8 @@
-//! Signals become orders: SIGINT and SIGTERM stop the process, SIGUSR1 and SIGHUP reload its
-//! configuration.
+//! Turns signals into orders for the supervisor: SIGINT and SIGTERM stop the process, and SIGUSR1
+//! and SIGHUP reload the configuration.
 //!
-//! SIGPIPE is ignored in every Rust program. If a signal arrives while the same one is being
-//! delivered, the kernel delivers it once more afterwards.
+//! SIGPIPE is ignored, as in every Rust program. A signal that arrives while its own handler is
+//! running is not lost: the kernel delivers it afterwards.
 
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
@@ -18,27 +18,29 @@ use crate::control::order::{Order, PendingOrder};
 #[cfg(not(test))]
 pub use crate::released::supervisor::listen;
 
-/// How long the process may take to end after a second signal to stop.
+/// How long the process may take to exit after a second SIGINT or SIGTERM, before it is forced to
+/// exit.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Signals to stop so far.
+/// The number of SIGINT and SIGTERM signals received so far.
 static STOP_SIGNALS: AtomicU32 = AtomicU32::new(0);
 
-/// A signal could not be caught.
+/// The error that a signal handler could not be installed.
 #[derive(Debug, thiserror::Error)]
 pub enum SignalError {
-    /// SIGINT.
+    /// The handler for SIGINT could not be installed.
     #[error("cannot catch SIGINT: {0}")]
     Interrupt(#[from] ctrlc::Error),
-    /// One of the others.
+    /// The handlers for SIGTERM, SIGUSR1 and SIGHUP, or their thread, could not be set up.
     #[error("cannot catch SIGTERM, SIGUSR1 and SIGHUP: {0}")]
     Others(#[from] io::Error),
 }
 
-/// Catches signals from now on. Call it once.
+/// Installs the signal handlers, which send stop and reload orders to `orders`. Call this only
+/// once.
 ///
 /// # Errors
-/// When the system refuses a handler or a thread.
+/// A handler cannot be installed, or its thread cannot be started.
 pub(crate) fn send_as_orders(orders: Sender<PendingOrder>) -> Result<(), SignalError> {
     let interrupts = orders.clone();
     ctrlc::set_handler(move || send_stop(&interrupts, "SIGINT"))?;
@@ -61,8 +63,8 @@ pub(crate) fn send_as_orders(orders: Sender<PendingOrder>) -> Result<(), SignalE
     Ok(())
 }
 
-/// After the second signal the supervisor ends the process at once. If it is stuck in a system
-/// call, a thread does so.
+/// Sends a stop order to the supervisor. The second stop signal also starts a thread that forces an
+/// exit after `EXIT_TIMEOUT`, in case the supervisor is stuck in a system call.
 fn send_stop(orders: &Sender<PendingOrder>, signal: &str) {
     if STOP_SIGNALS.fetch_add(1, Ordering::SeqCst) == 1 {
         let last_resort = thread::Builder::new()
@@ -79,7 +81,8 @@ fn send_stop(orders: &Sender<PendingOrder>, signal: &str) {
     send(orders, signal, Order::Stop);
 }
 
-/// Waits while the queue is full; meanwhile the kernel keeps further signals pending.
+/// Logs a signal, and sends its `order` to the supervisor. Blocks while the queue is full; the
+/// kernel keeps further signals pending meanwhile.
 fn send(orders: &Sender<PendingOrder>, signal: &str, order: Order) {
     log::info!("{signal} received");
     if orders.send(PendingOrder::from_signal(order)).is_err() {

@@ -1,7 +1,8 @@
 //! Starts all parts of the process, in the order of their dependencies.
 //!
-//! A cold start reads the saved state and opens the ports. The new process of an upgrade gets
-//! both from the old one, and may use the state files only after that one has released them.
+//! A cold start reads the saved state and opens the ports. In an upgrade, the new process receives
+//! the state and the ports from the old process. It may use the state files only after the old
+//! process has released them.
 
 use std::io;
 use std::path::PathBuf;
@@ -29,76 +30,80 @@ use crate::util::event_log::EventKind;
 use crate::util::state_file::{LockError, lock_path};
 use crate::{cluster, health, stats};
 
-/// How often an upgrade looks for other work while it waits for the cluster.
+/// The interval at which the new process of an upgrade handles the cluster's requests while it
+/// waits to rejoin the cluster.
 const REJOIN_POLL: Duration = Duration::from_millis(10);
 
-/// What the process is started with.
+/// The inputs for starting the process.
 pub(crate) struct Launch {
-    /// The configuration, as read.
+    /// The configuration as read from the file, without discovered groups.
     pub config: ProcessSettings,
-    /// The environment that it was read with.
+    /// The settings from the `TCPFFEE_*` environment variables.
     pub environment: Environment,
-    /// The file for reloads; `None`: the configuration is built in and cannot be reloaded.
+    /// The file that a reload reads. `None` if the configuration is built in and cannot be
+    /// reloaded.
     pub config_path: Option<PathBuf>,
-    /// That of the file just before it was read.
+    /// The configuration file's stamp, taken just before the file was read. It reveals later edits
+    /// of the file.
     pub config_stamp: Option<crate::config::FileStamp>,
-    /// Gets reports about the start, the stop and every reload.
+    /// The connection to systemd, which is notified of the start, the stop and every reload.
     pub service_manager: ServiceManager,
-    /// The supervisor's queue, for the control socket.
+    /// The sending end of the supervisor's order queue, for use by the control socket.
     pub orders: Sender<PendingOrder>,
-    /// What an upgrade starts; `None`: this process cannot be upgraded.
+    /// The executable that an upgrade starts. `None` if this process cannot be upgraded.
     pub program: Option<Program>,
 }
 
-/// The process could not start.
+/// The reason why the process could not start.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    /// The PID file.
+    /// The PID file cannot be acquired.
     #[error(transparent)]
     PidFile(#[from] PidFileError),
-    /// The control socket.
+    /// The control socket cannot be opened.
     #[error(transparent)]
     Control(#[from] ControlError),
-    /// The state of the old process of an upgrade.
+    /// In an upgrade, this process cannot take over from the old process.
     #[error(transparent)]
     TakeOver(#[from] TakeOverError),
-    /// Listeners, workers or descriptors.
+    /// The proxy cannot open its listeners or start its workers, or has too few file descriptors.
     #[error(transparent)]
     Proxy(#[from] proxy::ApplyError),
     /// Another process uses the stick table's files, or they cannot be locked.
     #[error(transparent)]
     Lock(#[from] LockError),
-    /// The stick table cannot be read.
+    /// The saved stick table cannot be read.
     #[error(transparent)]
     Load(#[from] save::LoadError),
-    /// The file with lasting orders cannot be read.
+    /// The saved groups file, which holds the orders given with `--keep`, cannot be read.
     #[error(transparent)]
     SavedGroups(#[from] saved_groups::LoadError),
-    /// The health checks.
+    /// The health checks cannot start.
     #[error(transparent)]
     Health(#[from] health::StartError),
-    /// The stick table cannot be saved.
+    /// The saver of the stick table cannot start.
     #[error(transparent)]
     TableSaver(#[from] save::StartError),
-    /// The statistics server's socket.
+    /// The statistics server cannot listen on its address.
     #[error(transparent)]
     Statistics(#[from] stats::ListenError),
-    /// The node of a cluster.
+    /// This process cannot start as a node of its cluster.
     #[error(transparent)]
     Cluster(#[from] cluster::StartError),
-    /// The system refused an event loop or a thread for the statistics server.
+    /// The statistics server's event loop or one of its threads cannot be created.
     #[error("cannot start the statistics server: {0}")]
     StatisticsThread(#[source] io::Error),
-    /// The system refused a thread for the watchdog.
+    /// The thread that feeds systemd's watchdog cannot be started.
     #[error("cannot start the thread that feeds the service manager's watchdog: {0}")]
     Watchdog(#[source] io::Error),
 }
 
 impl Supervisor {
-    /// Restores the saved state, opens the listeners, and begins to serve clients.
+    /// Restores the saved state, opens the listeners, and begins to serve clients. In an upgrade,
+    /// takes the state and the listeners from the `old` process instead.
     ///
     /// # Errors
-    /// When a part cannot start. Those that have started are stopped again.
+    /// One part of the process cannot start. The parts that have already started are stopped again.
     pub(crate) fn launch(
         start: Launch,
         old: Option<&mut OldProcess>,
@@ -143,7 +148,7 @@ impl Supervisor {
     fn take_over(mut start: Launch, old: &mut OldProcess) -> Result<Supervisor, StartError> {
         let (config, environment) = (&mut start.config, &start.environment);
 
-        // Everything that may fail, while the old process can still continue.
+        // First do every step that can fail, while the old process can still carry on.
         let mut pid_file = old.pid_file(environment.pid_path())?;
         let control = ControlSocket::listen_beside(&pid_file, start.orders.clone())?;
         let saved_groups = SavedGroups::read(&environment.stick_table_save_path);
@@ -161,12 +166,13 @@ impl Supervisor {
         let listening = starting.listen(inherited, statistics_listener)?;
         let mut reserve = old.reserve(config)?;
 
-        // The commit.
+        // Commit the upgrade: take over the connections and the PID file.
         let (table, parts) = (starting.mode.table(), &starting.parts);
         old.take_connections(&listening.proxy, table, &parts.event_log)?;
         pid_file.take_over();
 
-        // The parts that only one process can run at a time.
+        // Wait for the old process to release its files and ports, then start the parts that need
+        // them exclusively.
         let (checks, counted) = old.await_release().unzip();
         reserve.release_descriptors();
         starting.become_main_process()?;
@@ -190,8 +196,9 @@ impl Supervisor {
         Ok(supervisor)
     }
 
-    /// Waits a moment for the node to answer clients. The last node of a cluster to be upgraded needs
-    /// its stick ids for that.
+    /// Waits up to `REJOIN_POLL` for this node to be able to serve clients, and returns whether it
+    /// is. Also takes new stick ids from the cluster, which the last node to be upgraded needs
+    /// before it can serve.
     fn has_rejoined(&mut self) -> bool {
         self.watched.alive();
         let due = self.mode.cluster().map(|it| it.link().due());
@@ -214,13 +221,14 @@ impl Supervisor {
     }
 }
 
-/// The number of workers after a cold start.
+/// Returns the number of worker threads for a cold start: the `workers` setting, or else the number
+/// of CPUs.
 pub(super) fn workers(config: &ProcessSettings) -> usize {
     let cpus = || std::thread::available_parallelism().map_or(1, usize::from);
     config.workers.unwrap_or_else(cpus)
 }
 
-/// The log line at the end of the start.
+/// Returns the "ready" line that is logged when the start is complete.
 fn ready_line(generation: &Generation, workers: usize, mode: &Mode) -> String {
     let config = &generation.config;
     let (version, node) = (env!("CARGO_PKG_VERSION"), mode.node_name(config));

@@ -1,4 +1,5 @@
-//! The steps of a start. `start.rs` puts them in order, for a cold start and for an upgrade.
+//! The individual steps of starting the process. `start.rs` calls them in the right sequence for a
+//! cold start and for an upgrade.
 
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
@@ -29,7 +30,8 @@ use crate::util::clock::Clock;
 use crate::util::state_file::PathLock;
 use crate::util::watched_loops::WatchedLoops;
 
-/// The resolver, and its messages that a name has other addresses.
+/// The DNS resolver, and the channel on which it signals that the addresses of a host name have
+/// changed.
 pub(super) struct Names {
     pub resolver: Arc<Resolver>,
     changed: Receiver<()>,
@@ -39,7 +41,8 @@ impl Names {
     pub fn new(config: &ProcessSettings, saved: &SavedGroups) -> Names {
         let (change, changed) = bounded(1);
         let resolver = Arc::new(Resolver::new(Box::new(move |_| {
-            // If the channel is full, the supervisor is about to look at all names anyway.
+            // Wake the supervisor. If the channel is full, a wake-up is already pending, and it
+            // covers all names.
             let _ = change.try_send(());
         })));
         resolver.set_uses(super::names::uses(config));
@@ -52,14 +55,15 @@ impl Names {
         Names { resolver, changed }
     }
 
-    /// Gives the configuration the groups of `discover`.
+    /// Adds the groups that `discover` finds to `config`, using the `saved` groups and the first
+    /// DNS results.
     pub fn discover(&self, config: &mut ProcessSettings, saved: &SavedGroups) -> Discovery {
         let lookup = |host: &str| self.resolver.listing(host);
         discover_at_start(config, saved, &lookup, Clock::start().now())
     }
 }
 
-/// The parts of a process that does not serve yet.
+/// The parts of a process that is starting and does not serve clients yet.
 pub(super) struct Starting<'a> {
     pub mode: PreparedMode,
     pub parts: cluster::NodeParts<'a>,
@@ -72,11 +76,13 @@ pub(super) struct Starting<'a> {
     groups: GroupUpdate,
     discovery: Discovery,
     checks: health::Prepared,
-    /// Only an upgrade starts it before the other parts.
+    /// The watchdog thread, if it already runs. Only an upgrade starts the watchdog before the
+    /// other parts.
     watchdog: Option<Watchdog>,
 }
 
-/// The parts that have listeners. They have their threads too, but their clients still wait.
+/// The proxy and the statistics server during the start. Their listeners are open and their threads
+/// exist, but they do not serve clients yet.
 pub(super) struct Listening {
     pub proxy: Proxy,
     failed_targets: Receiver<Arc<TargetState>>,
@@ -85,7 +91,8 @@ pub(super) struct Listening {
 }
 
 impl<'a> Starting<'a> {
-    /// Prepares groups, stick table and health checks. It writes no file and opens no port.
+    /// Prepares the groups, the stick table and the health checks. Writes no file and opens no
+    /// port.
     pub fn new(
         start: &'a Launch,
         workers: usize,
@@ -122,8 +129,9 @@ impl<'a> Starting<'a> {
         })
     }
 
-    /// Restores where clients went: the addresses in use, and the saved stick table. That becomes a
-    /// standalone node's table, or the start of a new cluster's.
+    /// Loads the saved stick table, and the saved choice of address for each server host name. A
+    /// standalone node uses the sticks directly; a cluster node keeps them as the initial state for
+    /// a new cluster.
     pub fn restore_sticks(&mut self) -> Result<(), StartError> {
         let parts = &mut self.parts;
         self.groups.restore_addresses(&parts.registry);
@@ -144,13 +152,15 @@ impl<'a> Starting<'a> {
         Ok(())
     }
 
-    /// Continues with the states of health checks that were `handed` over, or else saved.
+    /// Restores the states of the health checks, from `handed` in an upgrade, or else from their
+    /// saved file.
     pub fn restore_checks(&mut self, handed: Option<HandedChecks>) -> Result<(), StartError> {
         let path = &self.start.environment.healthcheck_save_path;
         Ok(self.checks.restore(path, handed)?)
     }
 
-    /// Starts the workers and the statistics server, and opens the ports that are not `inherited`.
+    /// Creates the workers and the statistics server, and opens the listeners that were not
+    /// `inherited` from the old process of an upgrade.
     pub fn listen(
         &self,
         inherited: InheritedListeners,
@@ -192,16 +202,19 @@ impl<'a> Starting<'a> {
         })
     }
 
-    /// Takes the old process's place with the service manager, whose watchdog is running already.
+    /// Makes the new process of an upgrade report to systemd as the main process. Starts feeding
+    /// systemd's watchdog at once, because its timer is already running.
     pub fn become_main_process(&mut self) -> Result<(), StartError> {
         self.start.service_manager.set_main(true);
         self.watchdog = Some(start_watchdog(self.start, &self.parts.watched_loops)?);
         Ok(())
     }
 
-    /// Starts saves or Raft, and the health checks, and serves clients.
+    /// Starts the remaining parts (the stick table's saver or Raft, and the health checks), and
+    /// begins to serve clients.
     ///
-    /// In an upgrade this must not fail: `upgrade/reserve.rs` gets all that it needs in advance.
+    /// In an upgrade this step must not fail, so `upgrade/reserve.rs` acquires its threads and
+    /// descriptors in advance.
     pub fn run(
         self,
         listening: Listening,
@@ -301,7 +314,7 @@ fn start_watchdog(start: &Launch, watched_loops: &WatchedLoops) -> Result<Watchd
     Watchdog::start(&start.service_manager, watched_loops).map_err(StartError::Watchdog)
 }
 
-/// The directory for short-lived files: that of the PID file.
+/// Returns the directory for temporary files, which is the directory of the PID file.
 fn run_directory(environment: &Environment) -> PathBuf {
     let directory = environment.pid_path().parent().map(Path::to_owned);
     directory.unwrap_or_else(std::env::temp_dir)

@@ -15,21 +15,24 @@ use crate::proxy::End;
 use crate::util::counted;
 use crate::util::event_log::EventKind;
 
-/// How often to check whether all connections have ended.
+/// How often a stopping process checks whether all connections have ended.
 const POLL: Duration = Duration::from_millis(20);
-/// How often to look for connections whose address has gone. They would never end by themselves.
+/// How often a stopping process cuts the connections whose local address has left this machine.
+/// Such connections would never end by themselves.
 const ADDRESS_POLL: Duration = Duration::from_secs(1);
-/// How long the last responses of the control socket may take.
+/// How long a stopping process waits for the control socket to send its last responses.
 const LAST_RESPONSES_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long workers may take to close connections that are cut.
+/// How long a stopping process waits for the workers to close the connections that it has cut.
 const CUT_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Supervisor {
-    /// Refuses new clients, gives open connections `shutdown_grace`, and saves the state. Returns
-    /// the exit code.
+    /// Stops the process: refuses new clients, gives open connections `shutdown_grace` to end, and
+    /// saves the state. Returns the exit code.
     pub(super) fn stop(mut self, reply: Reply, orders: Receiver<PendingOrder>) -> u8 {
         let grace = self.proxy.in_force().config.shutdown_grace;
-        self.evacuate_before_stop(&reply, || orders.is_empty()); // a second signal ends the wait
+        // A further order, such as a second signal, ends the wait for a node that can take the
+        // connections.
+        self.evacuate_before_stop(&reply, || orders.is_empty());
         self.proxy.stop_accepting();
         let open = counted(self.proxy.connections() as u64, "open connection");
         let text = format!(
@@ -43,10 +46,12 @@ impl Supervisor {
         let mut replies = vec![reply];
         let unreachable = Arc::new(AtomicU64::new(0));
         let all_ended = self.await_connections(grace, &orders, &mut replies, &unreachable);
-        // This loop has ended; each of the following steps has a time limit of its own.
+        // Exempt the supervisor from the watchdog, because its loop has ended. Each remaining step
+        // has its own time limit.
         let _busy = self.watched.busy(Duration::MAX);
         let progress = self.service_manager.extend_timeout(STEP_TIMEOUT);
-        // UDP sessions have ended with this reason too, but were not cut.
+        // Note the current count, so that UDP sessions are not reported as cut. They have already
+        // ended with the same reason.
         let cut_before = self.proxy.view().ended(End::Shutdown);
         if !all_ended {
             progress.step("stopping: cutting connections");
@@ -90,16 +95,19 @@ impl Supervisor {
         for reply in replies {
             reply.done_with_exit(exit, text.clone(), Vec::new());
         }
-        // Drops the orders that came too late; their clients get an error.
+        // Drop the orders that came too late, so that their senders get an error.
         drop(orders);
         self.control.close(LAST_RESPONSES_TIMEOUT);
         self.pid_file.release();
         exit
     }
 
-    /// Waits until all connections have ended. False: `grace` has passed, or a second signal came.
-    /// Further `tcpffee stop` commands wait too: their replies are added to `replies`.
-    /// `unreachable` counts the connections that are cut because their address has gone.
+    /// Waits until all connections have ended. Returns `false` if `grace` runs out or a second stop
+    /// signal arrives first.
+    ///
+    /// The replies of further `tcpffee stop` commands are added to `replies`, to be sent at the
+    /// end. `unreachable` counts the connections that are cut because their local address has left
+    /// this machine.
     fn await_connections(
         &self,
         grace: Duration,

@@ -1,5 +1,6 @@
-//! What follows a verdict of the health checks even if no client connects: a group with `rise = "manual"` gets
-//! its hold, and everybody gets another group.
+//! Acts on health check results without waiting for a client to connect. A group that fails a check
+//! with `rise = "manual"` is held out of service. The single stick of a `key = "everybody"` service
+//! is moved off a failed group.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -13,17 +14,20 @@ use crate::stick_table::replicated::node::Sending;
 use crate::stick_table::{Key, KeyParts, successor};
 use crate::util::event_log::EventKind;
 
-/// What the supervisor remembers about the services with `key = "everybody"`.
+/// The failover state of the services with `key = "everybody"`, in which all clients share one
+/// stick.
 #[derive(Debug, Default)]
 pub(super) struct Everybody {
-    /// Their groups at the last look.
+    /// The group of each such service's stick at the last poll, kept so that a change can be
+    /// logged.
     groups: HashMap<ServiceId, StickId>,
-    /// In a cluster: their moves on the way to the log.
+    /// In a cluster, tracks the failover operations that have been proposed to the Raft log.
     moves: Sending,
 }
 
 impl Supervisor {
-    /// Whether [`Supervisor::follow_verdicts`] may have work at any time.
+    /// Returns whether the configuration needs [`Supervisor::follow_verdicts`] to be called
+    /// periodically.
     pub(super) fn has_verdicts_to_follow(&self) -> bool {
         let has_some = |group: &GroupSettings| {
             group.healthchecks.iter().any(|it| it.rises_manually())
@@ -41,7 +45,8 @@ impl Supervisor {
         if !self.has_verdicts_to_follow() {
             return;
         }
-        // A disk that hangs is no reason for the watchdog to end the connections.
+        // Exempt this work from the watchdog. A hanging disk must not get the process killed, with
+        // all its connections.
         let _busy = self.watched.busy(Duration::MAX);
         let process = RunningProcess {
             proxy: &mut self.proxy,
@@ -54,7 +59,9 @@ impl Supervisor {
         self.move_everybody();
     }
 
-    /// Otherwise a former primary that returns on a quiet night would get everybody again.
+    /// Moves the stick of each `key = "everybody"` service off a failed group, without waiting for
+    /// a client. Otherwise a primary that fails and recovers while no client connects would get all
+    /// clients again.
     fn move_everybody(&mut self) {
         let (generation, now) = (self.proxy.in_force(), self.clock.now());
         let mut ops = Vec::new();
@@ -108,7 +115,8 @@ impl Supervisor {
         Some((key, groups.of_stick(stick.group)?))
     }
 
-    /// Logs that everybody has this group, if that is new.
+    /// Logs a failover if the stick of a `key = "everybody"` service has moved to `group` since the
+    /// last call.
     fn log_move(&mut self, groups: &Groups, group: &Group) {
         let before = self.everybody.groups.insert(group.service, group.stick_id);
         if let Some(before) = before
@@ -125,7 +133,8 @@ impl Supervisor {
         }
     }
 
-    /// Whether checks have disabled the group, or have found its server dead.
+    /// Returns whether a stick must leave `group` because health checks have disabled the group or
+    /// found its server dead.
     fn is_stranded_at(&self, group: &Group) -> bool {
         let is_out = if group.status().is_usable() {
             group.is_out_by_checks() && self.health.finds_dead(group.id)

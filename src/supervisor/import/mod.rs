@@ -1,6 +1,6 @@
 //! Carries out the steps of `tcpffee sticks import`.
 
-mod servers; // finds the groups for another balancer's servers
+mod servers; // matches another load balancer's servers to this node's groups
 
 use std::cmp::Reverse;
 use std::collections::HashMap;
@@ -50,7 +50,8 @@ impl Supervisor {
         }
     }
 
-    /// The key and the group of each line. `None` for a discovered server that has gone, which is no mistake.
+    /// Converts each imported line to a key and a group. An item is `Ok(None)` if the line names a
+    /// server that `discover` no longer finds, which is not an error.
     fn resolve<'g>(
         &self,
         generation: &'g Generation,
@@ -89,7 +90,8 @@ impl Supervisor {
             } else {
                 groups_before.push(table.stick(key.as_ref(), now).map(|it| it.group));
                 let seconds = line.seconds.filter(|_| !key.ip.has_endless_stick());
-                // An export rounds up.
+                // Allow one extra second before warning, because `sticks export` rounds the
+                // remaining time up.
                 if seconds > Some(group.settings.service.expiration.as_secs() + 1) {
                     is_shortened = true;
                 }
@@ -160,7 +162,8 @@ impl Supervisor {
     }
 }
 
-/// Whether this is an address in a service with `discover`.
+/// Returns whether the group name `group` is an IP address in a service with `discover`, and so
+/// could name a discovered server.
 fn may_be_discovered(generation: &Generation, group: &str) -> bool {
     let (service, name) = group
         .split_once('/')

@@ -1,4 +1,5 @@
-//! Finds the service and the groups that have another balancer's servers as their targets.
+//! For `tcpffee sticks import`: matches the servers of another load balancer, such as HAProxy, to a
+//! service and its groups by their targets.
 
 use crate::config::{ClientKey, KeyType, MAX_SLICE_END, MessagePart, ServiceSettings};
 use crate::control::import::{ForeignServer, KeyForm, Matches};
@@ -6,17 +7,19 @@ use crate::groups::Group;
 use crate::proxy::generation::Generation;
 use crate::util::listed;
 
-/// Names that an error message lists at most.
+/// The maximum number of names that an error message lists.
 const MAX_LISTED: usize = 10;
 
-/// How well a group on the server's machine fits. Earlier fields count first.
+/// How well a group matches an imported server on the same machine. Values compare field by field,
+/// so a matching port outranks a matching name.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Fit {
     has_port: bool,
     has_name: bool,
 }
 
-/// `wanted`: the value of `--service`. Without it, the service with the most of these servers is chosen.
+/// Finds the groups that match each of the imported `servers`, within one service. `wanted` is the
+/// value of `--service`; without it, the service that matches the most servers is chosen.
 pub(super) fn find_groups(
     generation: &Generation,
     servers: &[Vec<ForeignServer>],
@@ -65,7 +68,7 @@ pub(super) fn find_groups(
     }
 }
 
-/// All items with the highest score.
+/// Returns all items that share the highest score.
 fn best<S: Ord + Copy, T>(items: impl Iterator<Item = (S, T)>) -> Vec<(S, T)> {
     let mut items = Vec::from_iter(items);
     let highest = items.iter().map(|(score, _)| *score).max();

@@ -1,11 +1,12 @@
-//! What a start on this host would find, for `tcpffee check`.
+//! Finds the problems that a start on this host would run into, for `tcpffee check`.
 //!
-//! Each step of the start is tried as far as it changes nothing: ports are bound but never listen, and
-//! files are read but never created. The service may be running meanwhile, and may have other rights
-//! than the user who checks. Neither is a reason for a warning.
+//! Each step of the start is tried as far as possible without side effects: ports are bound but
+//! never listened on, and files are read but never created. The tcpffee service may be running
+//! meanwhile, and may have other permissions than the user who runs the check. Neither fact causes
+//! a warning.
 
-mod ports; // listeners that could not be opened
-mod service; // who would start tcpffee, and whether it runs
+mod ports; // finds the listeners that a start could not open
+mod service; // finds out whether tcpffee runs, and as which user
 
 use std::collections::BTreeSet;
 use std::error::Error;
@@ -29,7 +30,7 @@ use crate::util::state_file::{self, LockError, lock_file_path};
 use crate::{cluster, evacuation, health, proxy, stats};
 use service::Service;
 
-/// All that stands in the way of a start, a line each.
+/// Returns one line for each problem that would affect a start with this configuration.
 pub(crate) fn problems(
     config: &ProcessSettings,
     config_path: &Path,
@@ -85,7 +86,8 @@ pub(crate) fn problems(
                 !config.peers.is_empty(),
                 pid_folder,
             ));
-            // A draft elsewhere gets its permissions when it is installed.
+            // Check read access only for the installed configuration file. A draft at another path
+            // gets its permissions when it is installed.
             if config_path == environment.config_path && config_path.is_file() {
                 lines.extend(line(config::read_file(config_path, environment)));
             }
@@ -99,7 +101,9 @@ fn line<T>(result: Result<T, impl ToString>) -> Option<String> {
     result.err().map(|error| error.to_string())
 }
 
-/// Files that the start could not read, or whose content it would refuse.
+/// Returns one line for each file that the start could not read, or whose content it would reject.
+/// Permission errors are reported only if this thread has the service's access rights
+/// (`has_its_rights`).
 fn unusable_files(
     config: &ProcessSettings,
     environment: &Environment,
@@ -125,7 +129,8 @@ fn unusable_files(
     errors.iter().map(ToString::to_string).collect()
 }
 
-/// Files with a secret that every user of this host can read.
+/// Returns a warning for each TLS key file or `peer_secret_file` that all users of this host can
+/// read.
 fn open_secrets(config: &ProcessSettings) -> BTreeSet<String> {
     let groups = config
         .groups
@@ -148,7 +153,8 @@ fn open_secrets(config: &ProcessSettings) -> BTreeSet<String> {
         .collect()
 }
 
-/// Files whose disk has no free block or inode. The disk is that of the nearest folder that exists.
+/// Returns a warning if the disk of the PID file or of the state has no free block or inode. For a
+/// path that does not exist yet, the nearest existing parent folder is checked.
 fn full_disks(config: &ProcessSettings, environment: &Environment) -> Vec<String> {
     let state = if config.peers.is_empty() {
         &environment.stick_table_save_path
@@ -158,7 +164,7 @@ fn full_disks(config: &ProcessSettings, environment: &Environment) -> Vec<String
     let line = |path: &Path| {
         let absolute = std::path::absolute(path).ok()?;
         let disk = absolute.ancestors().find_map(|it| statvfs(it).ok())?;
-        // A file system without a limit reports a total of zero.
+        // Ignore a total of zero, which is what a file system without a limit reports.
         let is_full =
             (disk.f_blocks > 0 && disk.f_bavail == 0) || (disk.f_files > 0 && disk.f_favail == 0);
         is_full.then(|| format!("the disk of {} is full", path.display()))
@@ -173,7 +179,8 @@ fn is_denied(error: &(dyn Error + 'static)) -> bool {
         .any(|cause| cause.kind() == ErrorKind::PermissionDenied)
 }
 
-/// `None`: the service manager provides it.
+/// Returns how the start would handle a missing folder for the PID file. Returns `None` if the
+/// service manager provides that folder.
 fn pid_folder(environment: &Environment, state: &StateDir, service: &Service) -> Option<Folder> {
     let folder = state_file::directory(environment.pid_path());
     if !service.is_started_from_here() {
@@ -185,7 +192,8 @@ fn pid_folder(environment: &Environment, state: &StateDir, service: &Service) ->
     }
 }
 
-/// Looks into proc_locks(5). Trying the lock could make a start fail at that moment.
+/// Checks that no process has locked the state file at `path`. Reads proc_locks(5) instead of
+/// trying the lock, which could make a simultaneous start fail.
 fn check_unlocked(path: &Path) -> Result<(), LockError> {
     let lock = lock_file_path(path);
     let (Ok(file), Ok(locks)) = (fs::metadata(&lock), fs::read_to_string("/proc/locks")) else {

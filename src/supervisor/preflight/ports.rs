@@ -1,5 +1,5 @@
-//! Listeners that a start could not open. A port of the running service is no problem: it is free after
-//! a stop.
+//! Finds the listeners that a start could not open. Ports that the running tcpffee service holds
+//! are not reported, because they are free after it stops.
 
 use std::cell::LazyCell;
 use std::collections::{BTreeMap, HashMap};
@@ -47,7 +47,8 @@ pub(super) fn problems(config: &ProcessSettings, service: &Service) -> Vec<Strin
     lines
 }
 
-/// One line for all ports of an address that have the same error.
+/// Turns bind errors into lines of text. All ports of one IP address that have the same error share
+/// one line.
 fn summarize(
     failed: impl Iterator<Item = (SocketAddr, io::Error)>,
     explain: fn(SocketAddr, io::Error) -> ListenError,
@@ -69,7 +70,7 @@ fn summarize(
     kinds.into_values().map(line).collect()
 }
 
-/// This network's TCP listeners or UDP sockets, from proc_pid_net(5).
+/// The TCP listeners or the UDP sockets in this network namespace, read from proc_pid_net(5).
 struct BoundPorts<'a> {
     by_port: HashMap<u16, Vec<BoundSocket>>,
     service: &'a Service,
@@ -99,7 +100,8 @@ impl<'a> BoundPorts<'a> {
             ["", "6"].map(|family| File::open(format!("/proc/self/net/{protocol}{family}")));
         for table in tables.into_iter().flatten() {
             let lines = BufReader::new(table).lines().skip(1).map_while(Result::ok);
-            // Listeners come first; a million connections may follow.
+            // Stop at the first socket that is not a listener. The kernel lists TCP listeners
+            // first, and a million connections may follow.
             for socket in lines.map_while(socket) {
                 by_port
                     .entry(socket.address.port())
@@ -110,16 +112,19 @@ impl<'a> BoundPorts<'a> {
         BoundPorts { by_port, service }
     }
 
-    /// The error that a start would get, if this process has got `error`.
+    /// Converts the `error` from this process's trial bind into the error that a real start would
+    /// get. Returns `None` if a start would probably succeed.
     fn at_start(&self, address: SocketAddr, error: io::Error) -> Option<io::Error> {
         let sockets = self.by_port.get(&address.port()).into_iter().flatten();
         let mut sockets = sockets.filter(|it| overlap(it.address, address));
-        // The tables do not show whether an IPv6 socket takes IPv4 too.
+        // Compare only sockets of the same address family, because /proc does not show whether an
+        // IPv6 socket also accepts IPv4.
         let is_taken = sockets
             .clone()
             .any(|it| !it.is_of_service && it.address.is_ipv4() == address.is_ipv4());
         match error.kind() {
-            // The service's own outgoing connections may have the port too.
+            // Report the port only if all sockets listed on it belong to other programs. If none is
+            // listed, an outgoing connection of the service may be using the port.
             ErrorKind::AddrInUse if self.service.is_running() && !is_taken => {
                 let has_any = sockets.clone().next().is_some();
                 (has_any && sockets.all(|it| !it.is_of_service)).then_some(error)

@@ -1,4 +1,5 @@
-//! The process that a check is about: whether it runs, and with which rights.
+//! The tcpffee service that `tcpffee check` examines: whether the service is running, and which
+//! user and capabilities it has.
 
 use std::collections::HashSet;
 use std::io::{self, ErrorKind};
@@ -16,11 +17,14 @@ use crate::proxy;
 use crate::util::state_file;
 
 pub(super) enum Service {
-    /// Its id is unknown to users who may not read the PID file.
+    /// The service is running as `user`. `pid` is `None` if it is unknown, as when this user may
+    /// not read the PID file.
     Running { user: u32, pid: Option<u32> },
-    /// A service manager would start it. The user is the owner of its state, if there is any.
+    /// The service is not running, and a service manager would start it. `user` is the owner of the
+    /// state directory, if that exists.
     Managed { user: Option<u32> },
-    /// This command was told where its files are, so `run` would be started in the same way.
+    /// The service is not running, and this command was given its own file paths. `tcpffee run`
+    /// would presumably be started in the same way as this command.
     FromHere,
 }
 
@@ -53,7 +57,8 @@ impl Service {
         matches!(self, Service::FromHere)
     }
 
-    /// Adds what only the running process has, such as from a drop-in of its unit.
+    /// Adds to `environment` the MAC address and the key type of the running service. These
+    /// variables may be set only for the service, such as in a drop-in of its unit.
     pub fn complete(&self, mut environment: Environment) -> Environment {
         let text = self
             .in_proc("environ")
@@ -71,19 +76,21 @@ impl Service {
         environment
     }
 
-    /// Whether it is known to lack every capability that this process lacks.
+    /// Returns whether the service certainly has no capability that this process lacks. A
+    /// permission error of this process would then affect the service too.
     pub fn has_our_capabilities(&self) -> bool {
         let has_none = |set: String| u64::from_str_radix(set.trim(), 16) == Ok(0);
         self.is_started_from_here() || self.value("status", "CapEff:").is_some_and(has_none)
     }
 
-    /// Whether it has CAP_NET_ADMIN, if it runs.
+    /// Returns whether the running service has CAP_NET_ADMIN, or `None` if that cannot be
+    /// determined.
     pub fn has_net_admin(&self) -> Option<bool> {
         let set = u64::from_str_radix(self.value("status", "CapEff:")?.trim(), 16).ok()?;
         Some(CapabilitySet::from_bits_retain(set).contains(CapabilitySet::NET_ADMIN))
     }
 
-    /// The descriptors that it may open, if that is known.
+    /// Returns how many file descriptors the service may open, or `None` if the limit is unknown.
     pub fn descriptor_limit(&self) -> Option<usize> {
         if self.is_started_from_here() {
             return Some(proxy::raise_limit());
@@ -92,8 +99,9 @@ impl Service {
         limits.split_whitespace().nth(1)?.parse().ok()
     }
 
-    /// Tells by user and inode whether a socket is the running service's. If its descriptors are hidden
-    /// from this process, all sockets of its user count.
+    /// Returns a function that tells from a socket's owner and inode whether the socket belongs to
+    /// the running service. If this process may not read the service's descriptors, every socket of
+    /// the service's user matches.
     pub fn socket_test(&self) -> impl Fn(u32, &str) -> bool {
         let descriptors = self.descriptors();
         move |owner, inode| match &descriptors {
@@ -108,8 +116,9 @@ impl Service {
         (!open.is_empty()).then_some(open)
     }
 
-    /// Calls `find` with the unit's access to files if possible, and tells it whether it has that.
-    /// For root, one thread becomes the unit's user.
+    /// Calls `find` with the service's file access rights if possible. The argument tells `find`
+    /// whether it has those rights. If this process is root, `find` runs in a thread that switches
+    /// to the service's user.
     pub fn as_its_user(&self, find: impl Fn(bool) -> Vec<String> + Sync) -> Vec<String> {
         let own = geteuid();
         let user = match *self {
@@ -133,7 +142,8 @@ impl Service {
         )
     }
 
-    /// Those that it has now, and those that its user would get at the next start.
+    /// Returns the Unix groups that the running service has, plus those that `user` would get at
+    /// the next start.
     fn groups(&self, user: u32) -> Vec<Gid> {
         let listed = Command::new("id").args(["-G", &user.to_string()]).output();
         let listed = listed.ok().and_then(|it| String::from_utf8(it.stdout).ok());
@@ -160,7 +170,7 @@ impl Service {
     }
 }
 
-/// For the calling thread only.
+/// Switches the calling thread, but no other thread, to this user and these Unix groups.
 fn become_user(user: u32, groups: &[Gid]) -> io::Result<()> {
     let (user, &group) = (
         Uid::from_raw(user),

@@ -1,4 +1,5 @@
-//! What systemd, or another service manager that sets `NOTIFY_SOCKET`, learns about the process.
+//! Reports the state of the process to systemd, or to another service manager that sets
+//! `NOTIFY_SOCKET`.
 //!
 //! ```text
 //! starting ──READY──▶ running ──RELOADING──▶ reloading ──READY──▶ running ──STOPPING──▶ stopping
@@ -6,13 +7,13 @@
 //! ```
 //!
 //! - [`ServiceManager`] sends the state and a status line.
-//! - [`TimeoutExtension`] asks for more time during long steps of the start and the stop.
-//! - [`Watchdog`](watchdog::Watchdog) reports that all event loops run.
+//! - [`TimeoutExtension`] extends systemd's timeout during long steps of the start and the stop.
+//! - [`Watchdog`](watchdog::Watchdog) reports that all event loops are running.
 //!
-//! Without a service manager, every call returns at once. A message that cannot be sent is logged
-//! once, and nothing else happens.
+//! Without a service manager, every call returns at once. The first message that cannot be sent is
+//! logged; failures have no other effect.
 
-mod notify; // the protocol
+mod notify; // builds and sends sd_notify(3) datagrams
 pub mod watchdog;
 
 use std::ffi::OsString;
@@ -26,16 +27,16 @@ use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded};
 
 use notify::{Message, NotifySocket};
 
-/// How long the service manager waits after each request for more time. Several are sent within
-/// this time, so that one may be late.
+/// The extra time that each `EXTEND_TIMEOUT_USEC` message requests from the service manager.
+/// Several messages are sent within this time, so one late message does no harm.
 pub const EXTENSION: Duration = Duration::from_secs(15);
-/// The interval of these requests.
+/// The interval between two `EXTEND_TIMEOUT_USEC` messages to the service manager.
 pub const EXTEND_EVERY: Duration = Duration::from_secs(1);
-/// The limit for one step of the start or the stop. Reading or writing a table of many millions of
-/// sticks takes less; a step that takes longer is stuck.
+/// The time limit for one step of the start or the stop; a step that takes longer is considered
+/// stuck. Even reading or writing many millions of sticks takes less.
 pub const STEP_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// The connection to the service manager, if there is one. Clones share it.
+/// The connection to the service manager (systemd), if there is one. Clones share the connection.
 #[derive(Clone, Default)]
 pub struct ServiceManager {
     connection: Option<Arc<Connection>>,
@@ -44,18 +45,18 @@ pub struct ServiceManager {
 struct Connection {
     socket: NotifySocket,
     status: Mutex<Status>,
-    /// Whether a failed message has been logged.
+    /// Ensures that only the first failure to send a message is logged.
     warned: Once,
-    /// Another process is the main process of the service: nothing is sent.
+    /// Set while another process is the service's main process. No messages are sent then.
     is_silent: AtomicBool,
     watchdog_timeout: Option<Duration>,
 }
 
-/// What `systemctl status` shows.
+/// The parts of the status line that `systemctl status` shows.
 #[derive(Default)]
 struct Status {
     text: String,
-    /// Which loops are stuck; empty: none.
+    /// A text that names the stuck event loops. Empty if no loop is stuck.
     stuck: String,
 }
 
@@ -64,19 +65,21 @@ impl Status {
         match (self.text.as_str(), self.stuck.as_str()) {
             (text, "") => text.to_owned(),
             ("", stuck) => stuck.to_owned(),
-            // In front, as long statuses are cut at the end.
+            // Put the stuck loops first, because a long status line is truncated at its end.
             (text, stuck) => format!("{stuck}; {text}"),
         }
     }
 }
 
 impl ServiceManager {
-    /// The service manager that the environment of this process names, if any.
+    /// Connects to the service manager that this process's `NOTIFY_SOCKET` names. If the variable
+    /// is unset, the result sends nothing.
     pub fn from_process() -> ServiceManager {
         ServiceManager::from_vars(|name| std::env::var_os(name), std::process::id())
     }
 
-    /// The same for any environment and process id. An invalid `NOTIFY_SOCKET` is logged.
+    /// Connects to the service manager, reading environment variables through `vars`. `pid` is
+    /// compared with `WATCHDOG_PID`. An invalid `NOTIFY_SOCKET` is logged and ignored.
     pub fn from_vars(vars: impl Fn(&str) -> Option<OsString>, pid: u32) -> ServiceManager {
         let vars = |name: &str| vars(name).filter(|value| !value.is_empty());
         let Some(address) = vars("NOTIFY_SOCKET") else {
@@ -102,63 +105,67 @@ impl ServiceManager {
         }
     }
 
-    /// How long the service manager waits for [`ServiceManager::feed_watchdog`]; `None`: there is
-    /// no watchdog.
+    /// Returns the time within which the service manager expects each
+    /// [`ServiceManager::feed_watchdog`], or `None` if the watchdog is off.
     pub fn watchdog_timeout(&self) -> Option<Duration> {
         self.connection.as_ref()?.watchdog_timeout
     }
 
-    /// Sets the status line.
+    /// Sets the status line that `systemctl status` shows.
     pub fn status(&self, text: &str) {
         self.send(Some(text), |message| message);
     }
 
-    /// The start is complete, or a reload has ended, successful or not.
+    /// Reports that the start is complete, or that a reload has ended, successfully or not. `text`
+    /// is the new status line.
     pub fn ready(&self, text: &str) {
         self.send(Some(text), Message::ready);
     }
 
-    /// A reload begins; [`ServiceManager::ready`] ends it.
+    /// Reports that a reload has begun. Call [`ServiceManager::ready`] when the reload ends.
     pub fn reloading(&self) {
         self.send(Some("reloading the configuration"), Message::reloading);
     }
 
-    /// The process begins to stop.
+    /// Reports that the process has begun to stop. `text` is the new status line.
     pub fn stopping(&self, text: &str) {
         self.send(Some(text), Message::stopping);
     }
 
-    /// The start or the stop makes progress, and may take another [`EXTENSION`].
+    /// Sets the status line during the start or the stop, and extends the service manager's timeout
+    /// by [`EXTENSION`].
     pub fn progress(&self, text: &str) {
         self.send(Some(text), |message| message.extend_timeout(EXTENSION));
     }
 
-    /// Another process is the main process of the service from now on.
+    /// Reports that `pid` is now the service's main process, and stops sending messages from this
+    /// process.
     pub fn hand_over(&self, pid: u32) {
         self.send(None, |message| message.main_pid(pid).watchdog());
         self.set_main(false);
     }
 
-    /// Only the main process of the service may send messages.
+    /// Sets whether this process is the service's main process. Messages are sent only while it is.
     pub fn set_main(&self, is_main: bool) {
         if let Some(connection) = &self.connection {
             connection.is_silent.store(!is_main, Ordering::SeqCst);
         }
     }
 
-    /// The process could not start.
+    /// Shows in the status line that the process could not start, with the `error`.
     pub fn failed(&self, error: &dyn fmt::Display) {
         if self.is_connected() {
             self.status(&format!("cannot start: {error}"));
         }
     }
 
-    /// All event loops run.
+    /// Sends `WATCHDOG=1`. Call this only if all event loops are running.
     pub fn feed_watchdog(&self) {
         self.send(None, Message::watchdog);
     }
 
-    /// Shows in front of the status which loops are stuck; an empty text: none.
+    /// Shows `stuck`, a text that names the stuck event loops, at the start of the status line. An
+    /// empty text removes the notice.
     pub fn set_stuck(&self, stuck: String) {
         if let Some(connection) = &self.connection {
             connection.status().stuck = stuck;
@@ -166,7 +173,8 @@ impl ServiceManager {
         }
     }
 
-    /// Keeps asking for more time until the result is dropped, but at most `limit` for each step.
+    /// Keeps extending the service manager's timeout until the returned guard is dropped. Each
+    /// [`TimeoutExtension::step`] is extended for at most `limit`.
     pub fn extend_timeout(&self, limit: Duration) -> TimeoutExtension {
         let thread = match self.is_connected() {
             true => spawn_extension(self.clone(), limit),
@@ -190,7 +198,8 @@ impl ServiceManager {
 }
 
 impl Connection {
-    /// Sends under the lock of the status, so that the last status set is also the last one sent.
+    /// Sends one message to the service manager; `text` replaces the status text. The status stays
+    /// locked during the send, so that the last status set is also the last status sent.
     fn send(&self, text: Option<&str>, add: impl FnOnce(Message) -> Message, with_status: bool) {
         if self.is_silent.load(Ordering::SeqCst) {
             return;
@@ -229,7 +238,8 @@ impl fmt::Debug for ServiceManager {
     }
 }
 
-/// `WATCHDOG_USEC`, if it is meant for this process.
+/// Returns the watchdog timeout from `WATCHDOG_USEC`. Returns `None` if there is none, or if
+/// `WATCHDOG_PID` names another process than `pid`.
 fn watchdog_timeout(vars: impl Fn(&str) -> Option<OsString>, pid: u32) -> Option<Duration> {
     let number = |name: &str| vars(name)?.to_str()?.parse::<u64>().ok();
     if vars("WATCHDOG_PID").is_some() && number("WATCHDOG_PID") != Some(u64::from(pid)) {
@@ -239,8 +249,9 @@ fn watchdog_timeout(vars: impl Fn(&str) -> Option<OsString>, pid: u32) -> Option
     timeout.map(Duration::from_micros)
 }
 
-/// Keeps the service manager waiting during work that cannot report its own progress. A step that
-/// exceeds its limit gets no more time: the service manager ends a stuck process.
+/// A guard that keeps extending the service manager's timeout during work that cannot report its
+/// own progress. A step that exceeds its limit gets no more extensions, so the service manager
+/// kills a stuck process.
 #[derive(Debug)]
 pub struct TimeoutExtension {
     service_manager: ServiceManager,
@@ -248,11 +259,11 @@ pub struct TimeoutExtension {
 }
 
 impl TimeoutExtension {
-    /// The next step begins; `text` is the new status.
+    /// Begins the next step: restarts the time limit, and shows `text` as the status line.
     pub fn step(&self, text: &str) {
         self.service_manager.progress(text);
         if let Some((steps, _)) = &self.thread {
-            // If the channel is full, the thread is about to restart its time already.
+            // Restart the step's time limit. If the channel is full, a restart is already pending.
             let _ = steps.try_send(());
         }
     }
@@ -262,7 +273,7 @@ impl Drop for TimeoutExtension {
     fn drop(&mut self) {
         if let Some((steps, thread)) = self.thread.take() {
             drop(steps);
-            // A panic would have ended the process.
+            // Ignore the result: a panic in the thread would already have ended the process.
             let _ = thread.join();
         }
     }

@@ -12,13 +12,13 @@ use rustix::time::{ClockId, clock_gettime};
 
 use crate::util::bytes::truncated;
 
-/// Longer statuses are cut.
+/// The maximum length of the status line for the service manager. Longer texts are truncated.
 pub const MAX_STATUS_BYTES: usize = 1024;
 
-/// How long a message may wait while the service manager's queue is full.
+/// How long sending a message may block while the service manager's queue is full.
 const SEND_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// One datagram.
+/// The text of one sd_notify(3) datagram, with one `NAME=value` assignment per line.
 #[derive(Debug, Default)]
 pub(super) struct Message(String);
 
@@ -27,7 +27,8 @@ impl Message {
         self.assign("READY", "1")
     }
 
-    /// With the time, by which the service manager tells this reload from a later one.
+    /// Adds `RELOADING=1` and the current monotonic time, by which the service manager
+    /// distinguishes this reload from others.
     pub fn reloading(self) -> Message {
         let now = clock_gettime(ClockId::Monotonic);
         let usec = now.tv_sec * 1_000_000 + now.tv_nsec / 1_000;
@@ -51,7 +52,8 @@ impl Message {
         self.assign("EXTEND_TIMEOUT_USEC", &by.as_micros().to_string())
     }
 
-    /// Always one line, as a second one would be another assignment.
+    /// Adds `STATUS=text`. Control characters become spaces, because a newline would start another
+    /// assignment.
     pub fn status(self, text: &str) -> Message {
         let line: String = truncated(text, MAX_STATUS_BYTES)
             .chars()
@@ -61,7 +63,7 @@ impl Message {
     }
 
     fn assign(mut self, name: &str, value: &str) -> Message {
-        // Writing to a string does not fail.
+        // Ignore the result: writing to a `String` cannot fail.
         let _ = writeln!(self.0, "{name}={value}");
         self
     }
@@ -80,8 +82,8 @@ pub(super) struct NotifySocket {
 }
 
 impl NotifySocket {
-    /// Takes an address as in `NOTIFY_SOCKET`: an absolute path, or `@` and an abstract name.
-    /// Whether anybody listens there shows with the first message.
+    /// Creates a socket for sending to `address`, the value of `NOTIFY_SOCKET`: an absolute path,
+    /// or `@` and an abstract name. A missing receiver is noticed only at the first send.
     pub fn open(address: &OsStr) -> io::Result<NotifySocket> {
         let shown = address.to_owned();
         let address = match address.as_bytes() {
@@ -101,7 +103,7 @@ impl NotifySocket {
         })
     }
 
-    /// Sends one datagram; waits at most [`SEND_TIMEOUT`].
+    /// Sends one datagram to the service manager, blocking for at most [`SEND_TIMEOUT`].
     pub fn send(&self, bytes: &[u8]) -> io::Result<()> {
         loop {
             match self.socket.send_to_addr(bytes, &self.address) {

@@ -1,4 +1,4 @@
-//! The datagrams as the service manager receives them.
+//! Tests of the sd_notify datagrams that the service manager receives.
 
 use std::io::ErrorKind;
 use std::os::linux::net::SocketAddrExt;
@@ -140,7 +140,7 @@ fn a_socket_that_nobody_reads_does_not_block_the_process() {
     let failed = (0..100_000).find_map(|_| socket.send(b"STATUS=x\n").err());
     assert_eq!(failed.unwrap().kind(), ErrorKind::WouldBlock);
     drop(manager);
-    // The socket is gone: sending fails at once, and the process continues.
+    // With the receiving socket closed, sending fails at once, and the process continues.
     assert!(socket.send(b"STATUS=x\n").is_err());
     service_manager(&[("NOTIFY_SOCKET", &address)]).ready("nobody listens");
 }
@@ -182,7 +182,7 @@ fn more_time_is_asked_for_while_work_goes_on_and_no_longer() {
     drop(extension);
     manager.set_nonblocking(true).unwrap();
     while manager.recv(&mut [0; 64]).is_ok() {}
-    // The thread has ended.
+    // The extension thread has exited, so it no longer holds a reference to the connection.
     assert_eq!(Arc::strong_count(service.connection.as_ref().unwrap()), 1);
 }
 

@@ -1,4 +1,5 @@
-//! Systemd's watchdog: the service manager ends the process if an event loop is stuck.
+//! Feeds systemd's watchdog, so that the service manager kills the process if an event loop is
+//! stuck.
 //!
 //! ```text
 //! service manager ◀─WATCHDOG=1─ watchdog ──probe──▶ each loop: worker, supervisor, statistics, …
@@ -6,9 +7,9 @@
 //!                                   └──── alive() ────┘
 //! ```
 //!
-//! A thread probes all [`WatchedLoops`] four times within `WatchdogSec=`. It feeds the watchdog
-//! only when every loop has answered. A stuck loop is named in the log and in the status before the
-//! service manager acts. Without a watchdog there is no thread, and no loop is probed.
+//! A thread probes all [`WatchedLoops`] four times per `WatchdogSec=`. It feeds the watchdog only
+//! if every loop has responded. A stuck loop is named in the log and in the status line before the
+//! service manager acts. If the watchdog is off, there is no thread and no loop is probed.
 
 use std::io;
 use std::thread::JoinHandle;
@@ -21,24 +22,26 @@ use crate::util::clock::Clock;
 use crate::util::threads;
 use crate::util::watched_loops::WatchedLoops;
 
-/// Rounds of probes within the watchdog's timeout.
+/// How many times the event loops are probed within the watchdog's timeout.
 const ROUNDS: u32 = 4;
-/// Checks per round while a loop is stuck, so that one that recovers is noticed before the timeout.
+/// How many times per probe interval the event loops are checked while one is stuck. Frequent
+/// checks notice a recovery before the watchdog's timeout.
 const CHECKS_WHILE_STUCK: u32 = 8;
-/// The shortest interval of these checks.
+/// The minimum interval between two checks of a stuck event loop.
 const MIN_CHECK_INTERVAL: Duration = Duration::from_millis(5);
 
-/// The watchdog's thread; it ends when this is dropped.
+/// Owns the thread that feeds systemd's watchdog. Dropping this value ends the thread.
 #[derive(Debug)]
 pub struct Watchdog {
     thread: Option<(Sender<()>, JoinHandle<()>)>,
 }
 
 impl Watchdog {
-    /// Starts the thread if the service manager has a watchdog for this process.
+    /// Starts the thread that feeds the watchdog, if the service manager has enabled a watchdog for
+    /// this process.
     ///
     /// # Errors
-    /// When the system cannot start a thread.
+    /// The thread cannot be started.
     pub fn start(
         service_manager: &ServiceManager,
         watched_loops: &WatchedLoops,
@@ -60,7 +63,7 @@ impl Drop for Watchdog {
     fn drop(&mut self) {
         if let Some((stop, thread)) = self.thread.take() {
             drop(stop);
-            // A panic would have ended the process.
+            // Ignore the result: a panic in the thread would already have ended the process.
             let _ = thread.join();
         }
     }
@@ -83,7 +86,8 @@ fn watch(
             Ok(()) | Err(RecvTimeoutError::Disconnected) => return,
         }
         let unresponsive = watched_loops.unresponsive();
-        // After a pause of the whole process, its loops get a moment to answer.
+        // If the whole process was just paused, postpone the check so that the loops have time to
+        // respond.
         if !unresponsive.is_empty() && clock.recent_pause(timeout / ROUNDS).is_some() {
             rounds.postpone(Instant::now());
             continue;
@@ -119,8 +123,9 @@ fn report(service_manager: &ServiceManager, check: &Check, timeout: Duration) {
     }
 }
 
-/// Decides when to check the loops, and compares each check with the one before. A round begins
-/// with a probe and ends when all loops have answered, but not before its time.
+/// Schedules the watchdog's checks of the event loops, and compares each result with the previous
+/// one. A round begins with a probe. It ends when `interval` has passed and all loops have
+/// responded.
 #[derive(Debug)]
 struct Rounds {
     interval: Duration,
@@ -129,19 +134,19 @@ struct Rounds {
     stuck: Vec<String>,
 }
 
-/// The result of a check.
+/// The result of checking which event loops have responded to the last probe.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Check {
-    /// Loops that were not stuck at the check before.
+    /// The loops that are stuck now, but were not at the previous check.
     newly_stuck: Vec<String>,
-    /// Loops that are not stuck any more, with the time since they were probed.
+    /// The loops that have recovered since the previous check, each with the time since the probe.
     recovered: Vec<(String, Duration)>,
-    /// Every stuck loop; empty: the next round begins.
+    /// All loops that are stuck now. If there are none, the next round of probes begins.
     all_stuck: Vec<String>,
 }
 
 impl Rounds {
-    /// The first round begins now.
+    /// Creates the schedule for a watchdog with this `timeout`. The first round begins at `now`.
     fn new(timeout: Duration, now: Instant) -> Rounds {
         let interval = timeout / ROUNDS;
         Rounds {
@@ -152,12 +157,12 @@ impl Rounds {
         }
     }
 
-    /// The time until the next check.
+    /// Returns the time until the next check of the event loops is due.
     fn wait(&self, now: Instant) -> Duration {
         self.next_check.saturating_duration_since(now)
     }
 
-    /// Checks again soon, without a result now.
+    /// Skips the current check of the event loops, and schedules another check shortly.
     fn postpone(&mut self, now: Instant) {
         self.next_check = now + self.short_interval();
     }
@@ -166,7 +171,8 @@ impl Rounds {
         (self.interval / CHECKS_WHILE_STUCK).max(MIN_CHECK_INTERVAL)
     }
 
-    /// Takes the loops that have not answered by now.
+    /// Records which loops are `unresponsive` at `now`, and schedules the next check. Returns the
+    /// stuck loops, and the changes since the previous check.
     fn check(&mut self, now: Instant, unresponsive: Vec<String>) -> Check {
         let since_probe = now.saturating_duration_since(self.probed_at);
         let is_new = |name: &&String| !self.stuck.contains(name);

@@ -1,4 +1,5 @@
-//! `tcpffee upgrade`: the running process starts the installed program and hands everything over.
+//! `tcpffee upgrade`: the running process starts the installed executable, and hands its listeners,
+//! connections and state over to the new process.
 //!
 //! ```text
 //! old process                                   new process
@@ -14,18 +15,18 @@
 //!   exits                               ◀── Started
 //! ```
 //!
-//! Before `Commit` the new process touches no socket and no state file, so the old one can always
-//! continue. After it the old one never relays again. docs/ARCHITECTURE.md lists what a crash at
-//! each step leaves behind.
+//! Before `Commit`, the new process uses no socket and writes no state file, so the old process can
+//! always continue. After `Commit`, the old process never relays again. docs/ARCHITECTURE.md lists
+//! the effect of a crash at each step.
 //!
-//! The names of all fields and variants in these messages are a released format. A field that is
-//! added needs a default; unknown fields are ignored. Any other change needs a new `FORMAT`.
+//! The names of all fields and variants in these messages are part of a released format. A new
+//! field needs a default, and unknown fields are ignored. Any other change needs a new `FORMAT`.
 
-mod new; // the new process
-mod old; // the old process
-mod parents; // whether the service would end with the old process
-mod program; // starts the installed program
-mod reserve; // threads, descriptors and memory for the time after the commit
+mod new; // the steps of the new process, which takes over
+mod old; // the steps of the old process, which hands over
+mod parents; // detects a parent process that would not tolerate an upgrade
+mod program; // starts the installed executable as the new process
+mod reserve; // reserves threads, descriptors and memory before the commit
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -45,53 +46,58 @@ pub use new::{OldProcess, TakeOverError};
 pub(super) use old::Committed;
 pub use program::{CHANNEL_VARIABLE, Program};
 
-/// The version of the messages that this build sends. It reads all up to this one. In version 2, UDP
-/// sockets collect ICMP errors, which would fill their buffers if the new process did not read them.
+/// The version of the upgrade messages that this build sends. The build also reads all earlier
+/// versions.
+///
+/// Since version 2, the UDP sockets that are handed over queue ICMP errors. A process that supports
+/// only version 1 would not read those errors, and they would fill the sockets' buffers.
 const FORMAT: u32 = 2;
 const VERSION: &str = env!("CARGO_PKG_VERSION");
-/// How long a process waits for the next message of the other one.
+/// How long each process of an upgrade waits for the other process's next message.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
-/// The same for `Ready` in a cluster, since format 2: the new process reads the stick table first.
+/// How long the old process waits for `Ready` in a cluster, since format 2. The time is longer
+/// because the new process first loads the stick table from disk.
 const LOADING_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long the kernel may take to end a process, with all its sockets.
+/// How long to wait for the kernel to finish ending the other process, including closing all its
+/// sockets.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The messages of the old process.
+/// A message from the old process to the new process during an upgrade.
 #[derive(Debug, Serialize, Deserialize)]
 pub enum FromOld {
-    /// What the new process must know before anything else.
+    /// The first message, which describes the old process.
     Process(Process),
-    /// Some listeners.
+    /// A batch of listening sockets.
     Listeners(HandedListeners),
-    /// Some entries of a standalone node's stick table.
+    /// A batch of sticks from a standalone node's stick table.
     Sticks(ByteRange),
-    /// All listeners and entries were sent.
+    /// All listeners and sticks have been sent.
     Copied,
     /// The old process has stopped relaying.
     Paused {
-        /// The entries that have changed since they were sent.
+        /// The sticks that have changed since they were sent in `Sticks` messages.
         sticks: ByteRange,
-        /// Groups, counters and limits.
+        /// The proxy's shared state: groups, counters and limits.
         proxy: HandedProxy,
-        /// The newest events.
+        /// The contents of the old process's event log.
         events: HandedEvents,
     },
-    /// Some sessions.
+    /// A batch of open sessions, with their sockets.
     Sessions(HandedSessions),
-    /// All sessions were sent.
+    /// All sessions have been sent.
     Complete,
-    /// The connections belong to the new process.
+    /// The connections now belong to the new process. The old process never relays again.
     Commit,
-    /// The state files and the ports of Raft are free.
+    /// The old process has released the state files and Raft's ports.
     Released {
-        /// The health checks.
+        /// The final states of the health checks.
         checks: HandedChecks,
-        /// The remaining statistics.
+        /// The statistics that were not part of the `Paused` message.
         statistics: Box<HandedStatistics>,
     },
 }
 
-/// The old process as a whole.
+/// The description of the old process, which it sends as its first message in an upgrade.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Process {
     format: u32,
@@ -102,58 +108,61 @@ pub struct Process {
     open_descriptors: usize,
     fixed_settings: FixedSettings,
     cluster: Option<crate::cluster::Requirements>,
-    /// The host names that have an address.
+    /// The host names that the old process has resolved to an address.
     resolved: BTreeSet<String>,
-    /// Their addresses. Older versions send none.
+    /// The addresses of each resolved host name. Older versions do not send this field.
     #[serde(default)]
     addresses: BTreeMap<String, Vec<IpAddr>>,
     pid_file: Descriptor,
     statistics_listener: Descriptor,
 }
 
-/// The messages of the new process.
+/// A message from the new process to the old process during an upgrade.
 #[derive(Debug, Serialize, Deserialize)]
 pub enum FromNew {
-    /// The first message, the same in every format.
+    /// The first message of an upgrade. It is the same in every format version.
     Hello {
-        /// Its version.
+        /// The tcpffee version of the new process.
         version: String,
-        /// Its id.
+        /// The process id of the new process.
         pid: u32,
-        /// The formats that it reads.
+        /// The versions of the upgrade messages that the new process can read.
         formats: Vec<u32>,
     },
-    /// It has done all that it can do while the old process relays.
+    /// The new process has finished its preparations, so the old process can pause and send its
+    /// sessions.
     Ready,
-    /// It has all sessions.
+    /// The new process has rebuilt all sessions, and waits for `Commit`.
     Accepted,
-    /// It relays.
+    /// The new process is relaying the connections.
     Running {
-        /// Since when, in milliseconds after the machine's boot.
+        /// The time at which relaying resumed, in milliseconds since the machine booted.
         since_ms: u64,
     },
-    /// All its parts run.
+    /// All parts of the new process are running, so the old process can exit.
     Started,
-    /// It gives up, in place of any other message.
+    /// The new process has abandoned the upgrade. This message can replace any other message.
     Failed(Failure),
 }
 
-/// Why an upgrade has failed.
+/// The reasons why an upgrade has failed.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Failure {
-    /// The reasons, a line each.
+    /// One line of text for each reason.
     pub reasons: Vec<String>,
-    /// Trying again will not help.
+    /// Whether only a restart can install the new version, so that retrying the upgrade is useless.
     pub needs_restart: bool,
 }
 
-/// The settings that must be the same in both processes, by name.
+/// The settings that an upgrade cannot change, as a map from name to value. Both processes must
+/// have the same values.
 type FixedSettings = BTreeMap<String, String>;
 
-/// One of them, which the first version with upgrades does not have.
+/// The key of `movable_addresses` in [`FixedSettings`]. The first version that supports upgrades
+/// does not send this key.
 const MOVABLE_ADDRESSES: &str = "movable_addresses";
 
-/// The same text for any order.
+/// Formats `addresses` in sorted order, so that equal sets give equal texts.
 fn listed(addresses: &[IpAddr]) -> String {
     format!("{:?}", Vec::from_iter(BTreeSet::from_iter(addresses)))
 }
@@ -174,7 +183,8 @@ fn fixed_settings(
         (MOVABLE_ADDRESSES, listed(&config.movable_addresses)),
     ];
     if node.is_some() {
-        // They are opened after the commit, when a port that is taken would end all connections.
+        // Forbid changes to Raft's sockets. They are opened after the commit, when a failure to
+        // bind would end all connections.
         let raft = &config.raft_sockets;
         let sockets = [
             raft.healthchecks_logs,

@@ -1,5 +1,5 @@
-//! The new process of an upgrade. `Supervisor::launch` calls
-//! these steps in the place of opening ports and reading saved state.
+//! The steps of an upgrade in the new process. `Supervisor::launch` calls them instead of opening
+//! ports and reading the saved state.
 
 use std::fs::{self, File};
 use std::io;
@@ -33,51 +33,57 @@ use crate::util::event_log::EventLog;
 use crate::util::state_file::lock_file_path;
 use crate::util::threads;
 
-/// How long to wait for the old process before the commit. It may have to wait for its cluster.
+/// How long the new process waits for each message of the old process before the commit. The old
+/// process may itself be waiting for its cluster.
 const PREPARE_TIMEOUT: Duration = Duration::from_secs(30);
-/// How much longer than a start to wait for names whose addresses an older version has not sent. The
-/// second name server is asked after 5 s, and the old process gives up after 10 s.
+/// The extra wait for host names that an older version has resolved but sent no addresses for. The
+/// resolver tries the second name server after 5 s, and the old process times out after 10 s.
 const SLOW_LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
-/// The Raft stores are checked until this long after the greeting. Large ones, or a slow disk, must not
-/// make every upgrade time out.
+/// The deadline for checking the Raft stores, measured from the first exchange with the old
+/// process. The upgrade then continues unchecked, so that large stores or a slow disk cannot make
+/// every upgrade time out.
 const STORES_TIMEOUT: Duration = Duration::from_secs(4);
-/// Enough time to open listeners and start threads.
+/// The time that the new process sets aside for opening listeners and starting threads, after
+/// loading the stick table and before `Ready` is due.
 const AFTER_LOADING: Duration = Duration::from_secs(4);
-/// How long a node may take to find its leader and apply the log.
+/// How long an upgraded node may take to find the leader and apply the Raft log.
 const REJOIN_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Why the new process cannot take over.
+/// The reason why the new process of an upgrade cannot take over from the old process.
 #[derive(Debug, thiserror::Error)]
 pub enum TakeOverError {
-    /// The old process is gone, or what it has sent cannot be used.
+    /// The old process has ended, or has sent data that cannot be used.
     #[error("cannot take over from the running process: {0}")]
     Channel(#[from] io::Error),
-    /// Settings differ that only a restart can change.
+    /// The new configuration changes settings that only a restart can change. The string lists
+    /// them.
     #[error("only a restart can change {0}")]
     NeedsRestart(String),
-    /// Clients would lose a server that the old process can still reach.
+    /// This host name does not resolve in the new process, although the old process has an address
+    /// for it. Clients would lose that server.
     #[error("{0} cannot be looked up now; try again when the name server answers")]
     Unresolved(String),
-    /// The node would lose its cluster.
+    /// The new process could not rejoin the cluster. The string is the reason.
     #[error("{0}")]
     Cluster(String),
-    /// The start would fail after the commit.
+    /// This path cannot be written, so the new process would fail after it had taken the
+    /// connections.
     #[error("cannot write {0}: {1}; the new process could not start")]
     Unwritable(PathBuf, io::Error),
-    /// The connections would not fit.
+    /// The new process's limit on file descriptors is too low for the old process's connections.
     #[error(
         "the running process has {open} descriptors open, but the new one may open only {limit}; \
          raise the limit (`ulimit -n`, LimitNOFILE=)"
     )]
     Descriptors {
-        /// Of the old process.
+        /// The number of file descriptors that the old process has open.
         open: usize,
-        /// Of this process.
+        /// The new process's limit on file descriptors.
         limit: usize,
     },
 }
 
-/// The process that this one replaces.
+/// The new process's connection to the old process that it replaces in an upgrade.
 #[derive(Debug)]
 pub struct OldProcess {
     channel: Channel,
@@ -85,20 +91,22 @@ pub struct OldProcess {
     about: Process,
     attached: Incoming,
     greeted: Instant,
-    /// This process, until the commit.
+    /// Makes this new process the OOM killer's first choice until the upgrade is committed.
     oom_victim: Option<OomVictim>,
 }
 
 impl OldProcess {
-    /// Whether this process was started by `tcpffee upgrade`.
+    /// Returns whether this process was started by `tcpffee upgrade`, and so has an old process to
+    /// take over from.
     pub fn exists() -> bool {
         std::env::var_os(CHANNEL_VARIABLE).is_some()
     }
 
-    /// Greets the old process. Call it before the clock is started.
+    /// Sends `Hello` to the old process, and receives its description. Call this before
+    /// `Clock::start`, because it aligns this process's clock with the old process's.
     ///
     /// # Errors
-    /// It has ended, or sends a format that this version does not read.
+    /// The old process has ended, or uses a message format that this version cannot read.
     pub fn greet() -> Result<OldProcess, TakeOverError> {
         let oom_victim = OomVictim::volunteer();
         let channel = Channel::from(UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?));
@@ -131,9 +139,9 @@ impl OldProcess {
         })
     }
 
-    /// Tells the old process why this one gives up.
+    /// Sends the old process the reasons why this process cannot complete the upgrade.
     pub fn report(&self, failure: Failure) {
-        // If it has ended, only the log has the reasons.
+        // Ignore a send error. If the old process has ended, the reasons appear only in the log.
         let _ = self.channel.send(&FromNew::Failed(failure));
     }
 
@@ -155,7 +163,8 @@ impl OldProcess {
         ))
     }
 
-    /// Continues with the addresses that the old process has, and looks up the other host names.
+    /// Gives the resolver the addresses that the old process has, and looks up the remaining host
+    /// names. Fails if a name that the old process had resolved has no address.
     pub(in crate::supervisor) fn look_up_names(
         &self,
         names: &Resolver,
@@ -177,7 +186,8 @@ impl OldProcess {
         missing().map_or(Ok(()), |host| Err(TakeOverError::Unresolved(host.clone())))
     }
 
-    /// Checks that this process can serve all clients of the old one.
+    /// Checks that this process can serve all clients of the old process. It needs the same fixed
+    /// settings, usable state files, and enough file descriptors.
     pub(in crate::supervisor) fn check(
         &self,
         config: &ProcessSettings,
@@ -206,8 +216,8 @@ impl OldProcess {
         if open > limit {
             return Err(TakeOverError::Descriptors { open, limit });
         }
-        // Each time the kernel enlarges the table of descriptors, it waits for milliseconds. One
-        // high descriptor has it do so now, and not during the pause.
+        // Open one high-numbered descriptor, so that the kernel grows the descriptor table now and
+        // not while connections are paused. Each growth blocks for milliseconds.
         let highest = i32::try_from((open * 2).min(limit - 1)).unwrap_or(0);
         let _ = rustix::io::fcntl_dupfd_cloexec(io::stdin(), highest);
         Ok(())
@@ -232,8 +242,8 @@ impl OldProcess {
         checked.map_err(|error| TakeOverError::Cluster(error.to_string()))
     }
 
-    /// Receives the stick table of a standalone node. Returns the listeners of the proxy and of the
-    /// statistics.
+    /// Receives the listeners and, on a standalone node, the stick table from the old process.
+    /// Returns the proxy's listeners and the statistics server's listener.
     pub(in crate::supervisor) fn receive_copy(
         &mut self,
         table: Option<&Table>,
@@ -256,7 +266,8 @@ impl OldProcess {
         Ok((listeners, statistics.into()))
     }
 
-    /// Until then a cluster's table may be read, and the old process still waits for `Ready`.
+    /// Returns the deadline for loading a cluster's stick table. It leaves enough time to send
+    /// `Ready` before the old process times out.
     pub(in crate::supervisor) fn deadline_for_loading(&self) -> Instant {
         let patience = if self.about.format == 1 {
             ANSWER_TIMEOUT
@@ -266,7 +277,8 @@ impl OldProcess {
         self.greeted + patience - AFTER_LOADING
     }
 
-    /// Gets what the rest of the start needs.
+    /// Reserves the threads and descriptors that this process needs after the commit, and tests
+    /// that there is enough memory.
     pub(in crate::supervisor) fn reserve(
         &self,
         config: &ProcessSettings,
@@ -274,7 +286,8 @@ impl OldProcess {
         Ok(Reserve::take(config, self.about.pid)?)
     }
 
-    /// Receives the connections, and has the paused proxy relay them.
+    /// Receives the sessions from the old process, waits for the commit, and then lets `proxy`
+    /// relay them.
     pub(in crate::supervisor) fn take_connections(
         &mut self,
         proxy: &Proxy,
@@ -314,7 +327,8 @@ impl OldProcess {
             victim.withdraw();
         }
         proxy.resume();
-        // From here on this process goes on, whatever happens to the old one.
+        // Ignore a send error: from now on this process continues, whatever happens to the old
+        // process.
         let _ = self.channel.send(&FromNew::Running {
             since_ms: boot_time().0,
         });
@@ -326,14 +340,15 @@ impl OldProcess {
         match accepted.and_then(|()| self.channel.receive()) {
             Ok((FromOld::Commit, _)) => Ok(()),
             Ok(_) => Err(out_of_order()),
-            // It has not relayed since the copy was made: it would have ended this process first.
+            // Take over without `Commit` if the old process has died. The copied sessions are still
+            // current, because the old process kills this process before it resumes relaying.
             Err(error) if is_closed(&error) && self.process.ends_within(EXIT_TIMEOUT) => Ok(()),
             Err(error) => Err(error.into()),
         }
     }
 
-    /// Waits until the old process has released its files and ports; one that hangs is ended.
-    /// Returns its last state, if it has sent it.
+    /// Waits until the old process has released its files and ports, and returns its final health
+    /// states and statistics. If the old process crashes or hangs, kills it and returns `None`.
     pub(in crate::supervisor) fn await_release(
         &self,
     ) -> Option<(HandedChecks, Box<HandedStatistics>)> {
@@ -352,8 +367,9 @@ impl OldProcess {
         None
     }
 
-    /// Waits until the node answers clients again. If it does not, the command fails, so that nobody
-    /// goes on to the next node; this process keeps its connections, and keeps trying.
+    /// Waits until this node has rejoined the cluster. After `REJOIN_TIMEOUT`, makes
+    /// `tcpffee upgrade` fail, so that the operator does not go on to upgrade the next node. This
+    /// process still keeps its connections, and keeps trying to rejoin.
     pub(in crate::supervisor) fn await_cluster(&self, mut has_rejoined: impl FnMut() -> bool) {
         let deadline = Instant::now() + REJOIN_TIMEOUT;
         while !has_rejoined() {
@@ -365,16 +381,18 @@ impl OldProcess {
         }
     }
 
-    /// Tells the old process that the upgrade is complete.
+    /// Sends `Started` to the old process, which completes the upgrade.
     pub(in crate::supervisor) fn dismiss(&self) {
-        // It may have ended.
+        // Ignore a send error, because the old process may already have ended.
         let _ = self.channel.send(&FromNew::Started);
     }
 }
 
-/// Tries the writes that the rest of the start cannot do without.
+/// Checks that the stick table's lock file and, in a cluster, the Raft folder can be written. The
+/// new process needs both after the commit.
 fn check_writable(environment: &Environment, is_clustered: bool) -> Result<(), TakeOverError> {
-    /// More than Raft writes at its start.
+    /// The size of the trial file in the Raft folder. It exceeds the amount that Raft writes when
+    /// it starts.
     const PROBE_BYTES: usize = 1 << 20;
     let lock = lock_file_path(&environment.stick_table_save_path);
     let opened = File::options()

@@ -1,4 +1,4 @@
-//! The old process of an upgrade.
+//! The steps of an upgrade in the old process, which hands its connections over to the new process.
 
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
@@ -29,15 +29,17 @@ use crate::supervisor::{Ending, Supervisor, addresses_of, host_names};
 use crate::util::counted;
 use crate::util::event_log::EventKind;
 
-/// How long the new process may be silent while connections stand still.
+/// How long the old process waits for the new process while the connections are paused.
 const PAUSED_TIMEOUT: Duration = Duration::from_secs(3);
-/// How long it may take to start its other parts. A cluster's logs may be large.
+/// How long the new process may take to start its remaining parts after the commit. It may have to
+/// read large Raft logs.
 const START_TIMEOUT: Duration = Duration::from_secs(40);
-/// How long clients of the old control socket may take to send their orders.
+/// How long the old process waits, after an upgrade, for clients that are still connected to its
+/// control socket to send their commands.
 const LAST_ORDERS_TIMEOUT: Duration = Duration::from_secs(5);
 const LAST_ORDERS_POLL: Duration = Duration::from_millis(5);
 
-/// An upgrade whose new process has the connections.
+/// An upgrade that has passed its commit, so the new process owns the connections.
 pub(in crate::supervisor) struct Committed {
     channel: Arc<Channel>,
     new: OtherProcess,
@@ -74,9 +76,10 @@ impl From<io::Error> for Failure {
     }
 }
 
-/// Until the commit.
+/// The old process's steps of an upgrade up to the commit.
 impl Supervisor {
-    /// Hands the connections to a new process. If that fails, this one continues and replies.
+    /// Starts a new process, and hands the connections over to it. Returns `Break` once the upgrade
+    /// is committed. On failure, sends the reasons to `reply`, and this process keeps running.
     pub(in crate::supervisor) fn upgrade(&self, reply: Reply) -> ControlFlow<Ending> {
         let failure = match self.try_upgrade() {
             Ok(committed) => return ControlFlow::Break(Ending::Upgrade(committed, reply)),
@@ -114,7 +117,8 @@ impl Supervisor {
         self.hand_over_to(Arc::new(channel)).inspect_err(|_| {
             if let Some(started) = started {
                 started.signal(Signal::KILL);
-                // The next try needs its threads, memory and ports.
+                // Wait for the killed process to exit, because the next upgrade attempt needs its
+                // threads, memory and ports.
                 started.ends_within(EXIT_TIMEOUT);
             }
         })
@@ -136,10 +140,12 @@ impl Supervisor {
                  {formats:?}, not {FORMAT}"
             )));
         }
-        // Not the started process, if the program is a script.
+        // Use the PID from `Hello`. It differs from the PID of the started process if the
+        // executable is a wrapper script.
         let new = OtherProcess::find(pid)?;
         let (connections, paused_at_ms) = self.transfer(&channel).inspect_err(|_| {
-            // In this order: its copy of the sessions is outdated as soon as this process relays.
+            // Kill the new process before resuming. Its copy of the sessions becomes outdated as
+            // soon as this process relays again.
             new.signal(Signal::KILL);
             self.proxy.resume();
         })?;
@@ -152,7 +158,8 @@ impl Supervisor {
         })
     }
 
-    /// Returns the number of connections, and since when they stand still.
+    /// Sends all state to the new process, and commits the upgrade. Returns the number of
+    /// connections, and the time at which they were paused, in ms since boot.
     fn transfer(&self, channel: &Arc<Channel>) -> Result<(usize, u64), Failure> {
         if self.mode.cluster().is_some() {
             channel.set_timeout(LOADING_TIMEOUT)?;
@@ -173,7 +180,8 @@ impl Supervisor {
         Ok((self.proxy.connections(), paused_at_ms))
     }
 
-    /// Sends all that can be sent while connections go on.
+    /// Sends the new process the state that can be copied while the proxy is still relaying: this
+    /// process's description, the listeners, and a standalone node's sticks.
     fn send_copy(&self, channel: &Channel) -> io::Result<()> {
         let generation = self.proxy.in_force();
         let (config, workers) = (&generation.config, self.proxy.workers());
@@ -211,7 +219,8 @@ impl Supervisor {
         channel.send(&FromOld::Copied)
     }
 
-    /// Sends the rest, while the proxy is paused.
+    /// Sends the new process the changed sticks, the counters, the events and all sessions. The
+    /// proxy must be paused.
     fn send_sessions(&self, channel: &Arc<Channel>) -> io::Result<()> {
         let changes = self.mode.table().map(|table| table.take_changes());
         let mut attached = Outgoing::default();
@@ -229,9 +238,10 @@ impl Supervisor {
     }
 }
 
-/// After the commit.
+/// The old process's steps of an upgrade after the commit.
 impl Supervisor {
-    /// Stops all parts, so that the new process can start its own. Returns the exit code.
+    /// Stops all parts of the old process after an upgrade's commit, so that the new process can
+    /// start its own. Returns the exit code.
     pub(in crate::supervisor) fn retire(
         mut self,
         upgrade: Committed,
@@ -247,7 +257,8 @@ impl Supervisor {
         } = upgrade;
 
         let shutdown_grace = self.proxy.in_force().config.shutdown_grace;
-        // At once: a socket that the new process closes stays open while this one has a copy.
+        // Close this process's copies of the sockets first. A socket that the new process closes
+        // stays open as long as a copy exists here.
         self.proxy.quit();
         self.service_manager.hand_over(new.pid);
         OomVictim::volunteer();
@@ -294,7 +305,8 @@ impl Supervisor {
     }
 }
 
-/// Returns since when the new process relays.
+/// Sends `released` to the new process, and waits until that process has fully started. Returns the
+/// time at which it began to relay, in ms since boot.
 fn await_start(channel: &Channel, released: &FromOld) -> Result<u64, Failure> {
     channel.set_timeout(START_TIMEOUT)?;
     match (
@@ -306,8 +318,8 @@ fn await_start(channel: &Channel, released: &FromOld) -> Result<u64, Failure> {
     }
 }
 
-/// Stays until the new process has stopped. While systemd stops a service, it accepts no other main
-/// process, and kills the new one as soon as this one ends.
+/// Keeps the old process alive until the new process has stopped. While systemd stops a service, it
+/// accepts no new main process, and would kill the new process as soon as the old one exits.
 fn await_stop(new: &OtherProcess, service_manager: &ServiceManager, shutdown_grace: Duration) {
     let limit = shutdown_grace + STEP_TIMEOUT;
     service_manager.set_main(true);
@@ -315,8 +327,8 @@ fn await_stop(new: &OtherProcess, service_manager: &ServiceManager, shutdown_gra
     new.ends_within(limit);
 }
 
-/// Passes signals and commands that came during the upgrade on to the new process. Returns whether a
-/// signal stops it.
+/// Forwards to the new process the signals and commands that arrived during the upgrade. Returns
+/// whether a stop signal was among them.
 fn forward_orders(
     orders: &Receiver<PendingOrder>,
     control: &ControlSocket,
@@ -357,7 +369,9 @@ fn forward_orders(
     is_stopping
 }
 
-/// The answer to what was sent. A new process that gives up stops reading, but leaves its reasons.
+/// Receives the new process's reply after a send whose result is `sent`. Reads even if the send
+/// found the channel closed, because a failing new process sends its reasons before it stops
+/// reading.
 fn answer_to(sent: io::Result<()>, channel: &Channel) -> Result<FromNew, Failure> {
     match sent {
         Err(error) if !is_closed(&error) => Err(error.into()),

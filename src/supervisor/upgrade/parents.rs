@@ -1,32 +1,37 @@
-//! Finds a parent that takes the end of this process for the end of the service. After an upgrade it
-//! would stop the container, kill the new process, or start a second one.
+//! Detects a parent process that treats the exit of this process as the end of the service. After
+//! an upgrade, such a parent would stop the container, kill the new process, or start a second
+//! tcpffee.
 //!
-//! The usual supervisors are recognised by name, and all others by what they do: they started tcpffee
-//! last, and wait. A script or `sudo` only passes the end on, so its own parent decides.
+//! Common process supervisors are recognised by name. Other parents are recognised by behaviour:
+//! tcpffee is the last child that they started, and they wait for it. A shell script or `sudo` just
+//! exits with its child, so the wrapper's own parent is examined instead.
 
 use std::path::PathBuf;
 use std::{env, fs};
 
 use super::program::CHANNEL_VARIABLE;
 
-/// They wait for each of their children. Variants count too: `tini-static`, `supervise-daemon`.
+/// The names of process supervisors that wait for each of their children. Names with a suffix match
+/// too, such as `tini-static` and `supervise-daemon`.
 const SUPERVISORS: &str = "tini docker-init podman-init dumb-init catatonit conmon containerd-shim runsv \
                            s6-supervise supervise supervisord circusd dinit procd perpd PM2";
-/// They end with their child, and do nothing else about it.
+/// The names of wrapper programs that simply exit when their child exits.
 const WRAPPERS: &str =
     "sh ash bash dash ksh mksh zsh fish busybox sudo doas su runuser time nsenter unshare";
-/// They adopt orphans, which may look like children that they wait for.
+/// The names of init systems. They adopt orphaned processes, so being the parent does not mean that
+/// they wait for tcpffee.
 const INIT_SYSTEMS: &str = "init systemd openrc-init runit";
-/// More wrappers around each other are not followed.
+/// The maximum number of nested wrapper processes that the search for a waiting parent follows.
 const MAX_WRAPPERS: usize = 16;
 
-/// Why no other process can take this one's place.
+/// Returns the reason why this process cannot be replaced by an upgrade, or `None` if it can.
 pub(super) fn why_irreplaceable() -> Option<String> {
     if std::process::id() == 1 {
         return Some("tcpffee is process 1 of a container, which would end with it".to_owned());
     }
     if env::var_os(CHANNEL_VARIABLE).is_some() {
-        return None; // an earlier upgrade has made it an orphan
+        // This process came from an earlier upgrade, so it is an orphan and no parent waits for it.
+        return None;
     }
     let parent = waiting_parent()?;
     Some(format!(
@@ -52,7 +57,7 @@ fn waiting_parent() -> Option<String> {
     None
 }
 
-/// A process, as proc_pid_stat(5) shows it.
+/// Information about one process, read from proc_pid_stat(5).
 struct Process {
     pid: u64,
     name: String,
@@ -61,7 +66,7 @@ struct Process {
     session: u64,
     has_terminal: bool,
     started: u64,
-    /// It catches or blocks SIGCHLD.
+    /// Whether the process catches or blocks SIGCHLD.
     watches_children: bool,
 }
 
@@ -97,7 +102,8 @@ impl Process {
         if self.has_command_of(child) {
             return true;
         }
-        // A shell with a prompt gives each command a process group.
+        // Detect an interactive shell: it has a terminal, and puts each command in a separate
+        // process group.
         let is_prompt = self.has_terminal && self.group != child.group;
         if is_prompt || child.session != self.session || self.is_one_of(INIT_SYSTEMS) {
             return false;
@@ -105,7 +111,8 @@ impl Process {
         self.watches_children || self.file("wchan") == "do_wait"
     }
 
-    /// By its name, or that of its interpreter.
+    /// Returns whether this process's name, or the name of its executable (such as an interpreter),
+    /// is in the space-separated `names`.
     fn is_one_of(&self, names: &str) -> bool {
         let command = self.command();
         let program = command.first().map_or("", |path| file_name(path));
@@ -117,7 +124,8 @@ impl Process {
         })
     }
 
-    /// Whether systemd has started it, and cannot be told of another main process.
+    /// Returns whether systemd started this process as the main process of a unit without
+    /// `NOTIFY_SOCKET`. Such a unit cannot switch to another main process.
     fn is_fixed_main_process(&self) -> bool {
         env::var("SYSTEMD_EXEC_PID") == Ok(self.pid.to_string())
             && env::var_os("NOTIFY_SOCKET").is_none()
@@ -129,7 +137,8 @@ impl Process {
             .contains(&format!("\nTracerPid:\t{}\n", self.pid))
     }
 
-    /// Whether it has started nothing after `child`, except for a reader of the child's log.
+    /// Returns whether `child` is the newest child of this process, ignoring later children that
+    /// read `child`'s output through a pipe.
     fn started_last(&self, child: &Process) -> bool {
         let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
         let all = entries.filter_map(|entry| Process::read(entry.file_name().to_str()?));
@@ -142,7 +151,8 @@ impl Process {
             })
     }
 
-    /// Whether its arguments end with the child's command, as in `timeout 60 tcpffee run`.
+    /// Returns whether this process's arguments end with the command line of `child`, as in
+    /// `timeout 60 tcpffee run`.
     fn has_command_of(&self, child: &Process) -> bool {
         let (own, command) = (self.command(), child.command());
         let mut pairs = own.iter().rev().zip(command.iter().rev());
@@ -159,7 +169,8 @@ impl Process {
         target.to_str()?.starts_with("pipe:").then_some(target)
     }
 
-    /// Empty if this user may not read it.
+    /// Returns the content of the file `name` in this process's /proc folder, or an empty string if
+    /// it cannot be read.
     fn file(&self, name: &str) -> String {
         fs::read_to_string(format!("/proc/{}/{name}", self.pid)).unwrap_or_default()
     }

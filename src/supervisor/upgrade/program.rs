@@ -1,4 +1,4 @@
-//! Starts the installed program as the new process of an upgrade.
+//! Starts the installed executable as the new process of an upgrade.
 
 use std::env;
 use std::io::{self, Read};
@@ -16,16 +16,19 @@ use rustix::process::{Pid, PidfdFlags, Signal, getpid, pidfd_open, pidfd_send_si
 
 use crate::net::channel::Channel;
 
-/// Set for the new process: its standard input is the channel to the old one.
+/// The environment variable that marks the new process of an upgrade. If it is set, standard input
+/// is the channel to the old process.
 pub const CHANNEL_VARIABLE: &str = "_TCPFFEE_UPGRADE";
 
-/// The path by which this process was started.
+/// The path of the executable by which this process was started. An upgrade starts the same path
+/// again.
 #[derive(Clone, Debug)]
 pub struct Program(PathBuf);
 
 impl Program {
-    /// Call it at the start, before the file is replaced. Links are not resolved, as an
-    /// installation may change where they lead.
+    /// Finds the path by which this process was started. Call this at the start, before the
+    /// executable can be replaced. Symbolic links are kept unresolved, because an installation may
+    /// point them to a new version.
     pub fn of_this_process() -> Program {
         let name = PathBuf::from(env::args_os().next().unwrap_or_default());
         let Ok(running) = env::current_exe() else {
@@ -47,10 +50,12 @@ impl Program {
         &self.0
     }
 
-    /// Starts it with this process's arguments and environment.
+    /// Starts the executable with this process's arguments and environment. Returns the channel to
+    /// the new process, and a handle to that process unless it has already exited.
     ///
-    /// It is started through a child that ends at once, so that its parent is the service manager.
-    /// At a stop, systemd does not wait for a main process that was not its child when it was named.
+    /// An intermediate child forks the new process and exits at once, so that the service manager
+    /// becomes the parent. At a stop, systemd does not wait for a main process that was not its
+    /// child when `MAINPID` named it.
     pub(super) fn start(&self) -> io::Result<(Channel, Option<OtherProcess>)> {
         let (ours, theirs) = UnixStream::pair()?;
         let (mut pid_reader, pid_writer) = io::pipe()?;
@@ -60,8 +65,8 @@ impl Program {
             .env(CHANNEL_VARIABLE, "1")
             .env_remove("WATCHDOG_PID")
             .stdin(OwnedFd::from(theirs));
-        // SAFETY: between fork and exec, in a process with one thread, this makes only the system
-        // calls fork, write and _exit.
+        // SAFETY: The closure runs between fork and exec, in a process with one thread. It makes
+        // only the async-signal-safe system calls fork, write and _exit.
         unsafe {
             command.pre_exec(move || match libc::fork() {
                 -1 => Err(io::Error::last_os_error()),
@@ -73,7 +78,7 @@ impl Program {
             });
         }
         command.spawn()?.wait()?;
-        drop(command); // with the other ends of channel and pipe
+        drop(command); // closes this process's copies of the child's channel and pipe ends
         let mut pid = [0; 4];
         pid_reader.read_exact(&mut pid)?;
         Ok((
@@ -83,7 +88,8 @@ impl Program {
     }
 }
 
-/// The other process of an upgrade. Its id cannot be mistaken for that of a later one.
+/// A handle to the other process of an upgrade. It uses a pidfd, so it never refers to a later
+/// process that reuses the PID.
 #[derive(Debug)]
 pub(super) struct OtherProcess {
     pub pid: u32,
@@ -91,10 +97,11 @@ pub(super) struct OtherProcess {
 }
 
 impl OtherProcess {
-    /// Why this system can never watch or end another process: its kernel is old, or a filter of system
-    /// calls forbids it.
+    /// Returns the reason why pidfds cannot be used to watch and signal another process, such as an
+    /// old kernel or a system call filter. Returns `None` if they work, or if the failure is
+    /// temporary.
     pub fn why_unsupported() -> Option<String> {
-        // A running process ignores SIGCONT.
+        // Test by sending SIGCONT to this process, which has no effect on a running process.
         let tried = pidfd_open(getpid(), PidfdFlags::empty())
             .and_then(|own| pidfd_send_signal(own, Signal::CONT));
         match tried {
@@ -112,11 +119,11 @@ impl OtherProcess {
     }
 
     pub fn signal(&self, signal: Signal) {
-        // It fails if the process has ended.
+        // Ignore the error, which means that the process has already ended.
         let _ = pidfd_send_signal(&self.pidfd, signal);
     }
 
-    /// Waits for its end. Returns false if it is still there after `timeout`.
+    /// Waits for the process to exit. Returns `false` if it is still running after `timeout`.
     pub fn ends_within(&self, timeout: Duration) -> bool {
         let timeout = Timespec::try_from(timeout).ok();
         let mut watched = [PollFd::new(&self.pidfd, PollFlags::IN)];

@@ -1,4 +1,5 @@
-//! What the new process needs after the commit. It gets all of it before, when a failure is harmless.
+//! Reserves the resources that the new process of an upgrade needs after the commit. They are
+//! acquired before the commit, when a failure is still harmless.
 
 use std::os::fd::{AsFd, OwnedFd};
 use std::{fs, io};
@@ -7,17 +8,20 @@ use crate::cluster;
 use crate::config::ProcessSettings;
 use crate::util::threads::{self, Reservation};
 
-/// The watchdog, and the scheduler of the health checks.
+/// The number of threads that every node starts after an upgrade's commit: the watchdog, and the
+/// scheduler of the health checks.
 const COMMON_THREADS: usize = 2;
-/// The two that save the stick table.
+/// The number of threads that a standalone node starts to save its stick table.
 const STANDALONE_THREADS: usize = 2;
-/// Two locks, a journal, a save with its folder, a health check, and a client each for the control
-/// socket and the statistics.
+/// The number of file descriptors that every node needs after an upgrade's commit. They are for two
+/// locks, a journal, a saved table and its folder, a health check, and one client each of the
+/// control socket and the statistics server.
 const COMMON_DESCRIPTORS: usize = 8;
 
 const OOM_SCORE: &str = "/proc/self/oom_score_adj";
 
-/// Threads and descriptors for the parts that start after the commit.
+/// The threads and file descriptors that are reserved for the parts that start after an upgrade's
+/// commit.
 pub(in crate::supervisor) struct Reserve {
     _threads: Reservation,
     descriptors: Vec<OwnedFd>,
@@ -39,14 +43,16 @@ impl Reserve {
         })
     }
 
-    /// Makes room for the files and sockets of those parts.
+    /// Closes the placeholder descriptors, so that the parts that start after the commit can open
+    /// their files and sockets.
     pub fn release_descriptors(&mut self) {
         self.descriptors.clear();
     }
 }
 
-/// A node of a cluster reads its stick table after the commit. So this process grows to the size of
-/// the old one for a moment: if that is too much, it fails or is killed now.
+/// Tests that there is enough memory, by briefly growing this process to the size of the old
+/// process. A cluster node may still have to load its stick table after the commit, so it is better
+/// to fail or be killed now.
 fn try_memory_of(old_pid: u32) -> io::Result<()> {
     let old = allocated_bytes(&old_pid.to_string()).unwrap_or(0);
     let bytes = old.saturating_sub(allocated_bytes("self").unwrap_or(0));
@@ -70,8 +76,8 @@ fn allocated_bytes(process: &str) -> Option<usize> {
     Some(kib * 1024)
 }
 
-/// Makes this process the one that the kernel kills if memory runs out. That is for the process
-/// without the connections: the new one until the commit, and the old one after it.
+/// Marks this process as the OOM killer's first choice. During an upgrade, the process without the
+/// connections is marked: the new process until the commit, and the old process after it.
 #[derive(Debug)]
 pub(super) struct OomVictim {
     score_before: String,
@@ -92,7 +98,8 @@ impl OomVictim {
         raised.ok()
     }
 
-    /// Going back to the inherited score needs no privilege, even if it is negative.
+    /// Restores this process's original OOM score. That needs no privilege, even if the score is
+    /// negative.
     pub fn withdraw(self) {
         if let Err(error) = fs::write(OOM_SCORE, &self.score_before) {
             log::warn!("cannot restore {OOM_SCORE}: {error}");

@@ -1,4 +1,4 @@
-//! Probes and answers, without a service manager.
+//! Tests of the watchdog's probes and the event loops' responses, without a service manager.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -32,7 +32,7 @@ fn a_stuck_loop_is_reported_once_and_again_when_it_recovers() {
     let check = rounds.check(now, names(&["a", "b"]));
     assert!(!check.all_stuck.is_empty());
     assert_eq!(check.newly_stuck, names(&["a", "b"]));
-    // From now on more often.
+    // While loops are stuck, the checks come more often.
     assert!(rounds.wait(now) < ROUND / 4);
     now += rounds.wait(now);
     let check = rounds.check(now, names(&["a", "b"]));
@@ -106,7 +106,7 @@ fn a_busy_loop_need_not_answer_within_its_limit() {
     assert_eq!(watched_loops.unresponsive(), ["loop"]);
     let _over = watched.busy(Duration::ZERO);
     while watched_loops.unresponsive().is_empty() {
-        std::thread::yield_now(); // the millisecond that began passes
+        std::thread::yield_now(); // wait until the zero time limit has passed
     }
 }
 
