@@ -1,7 +1,9 @@
-//! Stops the TCP and UDP packets of some addresses, by XFRM policies with `action block` (ip-xfrm(8)).
+//! Blocks the TCP and UDP packets of given IP addresses, using XFRM policies with `action block`
+//! (ip-xfrm(8)).
 //!
-//! Nothing else makes a socket stand still: it goes on sending in repair mode, and without its address.
-//! Policies outlive their process, so each has a lifetime, and is renewed while it is needed.
+//! Only a block freezes a socket: a socket keeps sending in repair mode, and even after its address
+//! is removed. XFRM policies outlive the process that made them, so each policy has a lifetime, and
+//! is renewed while it is needed.
 
 use std::io;
 use std::net::IpAddr;
@@ -20,22 +22,26 @@ use rustix::net::netlink::XFRM;
 
 use super::netlink::Netlink;
 
-/// After a crash of the receiving node, its block has to last until the address has left again. The
-/// kernel would reset all connections.
+/// How long a blocking policy lasts without renewal. If the receiving node's process crashes, its
+/// block must last until the address has left that node again. Otherwise its kernel would reset all
+/// the connections.
 const LIFETIME: Duration = Duration::from_secs(6);
 const RENEWAL: Duration = Duration::from_secs(1);
 
-/// Packets to the addresses. Forwarding them would send redirects.
+/// The XFRM directions for packets sent to a blocked address. Forwarding is blocked too, because
+/// forwarding these packets would cause ICMP redirects.
 pub const INBOUND: &[u8] = &[XFRM_POLICY_IN, XFRM_POLICY_FWD];
 pub const OUTBOUND: &[u8] = &[XFRM_POLICY_OUT];
 
-/// Packets are blocked until this is dropped.
+/// A guard that blocks the packets of some IP addresses until it is dropped.
 #[derive(Debug)]
 pub struct Block {
     addresses: Vec<IpAddr>,
-    /// When the policies were last renewed in time.
+    /// The time of the last renewal of the XFRM policies. It is no longer updated once a renewal
+    /// has come too late.
     renewed: Arc<Mutex<Instant>>,
-    /// Dropping the sender ends the thread, which removes the policies.
+    /// The thread that renews the XFRM policies. Dropping the sender makes the thread remove the
+    /// policies and exit.
     renewer: Option<(Sender<()>, JoinHandle<()>)>,
 }
 
@@ -66,7 +72,7 @@ impl Policies {
         Policies(all)
     }
 
-    /// Adds them, or starts their lifetime anew.
+    /// Adds the XFRM policies to the kernel, or restarts their lifetime if they already exist.
     fn set(&self) -> io::Result<()> {
         self.0.iter().try_for_each(|&(selector, direction)| {
             let mut message = ModifyMessage::default();
@@ -80,7 +86,7 @@ impl Policies {
         })
     }
 
-    /// Returns whether there were any.
+    /// Removes the XFRM policies from the kernel. Returns whether any of them existed.
     fn remove(&self) -> bool {
         let removed = self
             .0
@@ -130,13 +136,15 @@ impl Block {
         Ok(block)
     }
 
-    /// Whether it has never lapsed, as it does while the process is paused.
+    /// Returns whether packets have been blocked without a gap. The block can expire if the process
+    /// is suspended and cannot renew it.
     pub fn has_held(&self) -> bool {
         is_recent(*self.renewed.lock().unwrap_or_else(PoisonError::into_inner))
     }
 }
 
-/// The kernel counts lifetimes in whole seconds.
+/// Returns whether policies that were set at `renewed` are certainly still in force. Allows a
+/// margin of 1 s, because the kernel measures lifetimes in whole seconds.
 fn is_recent(renewed: Instant) -> bool {
     renewed.elapsed() + Duration::from_secs(1) < LIFETIME
 }
@@ -145,13 +153,14 @@ impl Drop for Block {
     fn drop(&mut self) {
         if let Some((end, thread)) = self.renewer.take() {
             drop(end);
-            // A thread that panicked has ended the process.
+            // Ignore the result: a panic in the thread would already have ended the process.
             let _ = thread.join();
         }
     }
 }
 
-/// One block of inbound packets for all threads that need it: the kernel has each policy only once.
+/// Shares one [`Block`] of inbound packets among all threads that need it, because the kernel
+/// stores each XFRM policy only once.
 #[derive(Debug, Default)]
 pub struct InboundBlock(Mutex<Weak<Block>>);
 
@@ -180,17 +189,21 @@ impl InboundBlock {
     }
 }
 
-/// Removes the block of a process that has crashed while it was leaving. That of one that was receiving
-/// runs out by itself: it protects connections that are still open on the other node.
+/// Removes the packet block that a process left behind by crashing while it gave its connections
+/// away.
+///
+/// The block of a process that was receiving connections is left to expire, because it protects
+/// connections that are still open on the other node.
 pub fn remove_leftovers(addresses: &[IpAddr]) {
     if Policies::new(addresses, OUTBOUND).remove() {
         Policies::new(addresses, INBOUND).remove();
     }
 }
 
-/// Checks that this process could block packets. Nothing is changed.
+/// Checks that this process has the capability and the kernel support to block packets. Changes
+/// nothing.
 pub(crate) fn check_rights() -> io::Result<()> {
-    // No policy has this selector, without a family.
+    // Probe by deleting a policy that cannot exist, because its selector has no address family.
     match remove(Selector::default(), XFRM_POLICY_IN) {
         Err(error) if !matches!(error.raw_os_error(), Some(libc::ENOENT | libc::EINVAL)) => {
             Err(explain(error))

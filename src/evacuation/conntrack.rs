@@ -1,7 +1,9 @@
-//! Tells this machine's stateful firewall about the connections that come, before their packets do.
+//! Adds arriving connections to this machine's connection tracking (conntrack), before their
+//! packets arrive.
 //!
-//! Otherwise it takes them for unknown ones, and may answer with a reset. Or it remembers them from an earlier
-//! stay, and drops their packets as out of window.
+//! Otherwise a stateful firewall treats the connections as unknown, and may reply with a reset. Or
+//! the firewall still has entries from an earlier time on this machine, and drops the packets as
+//! out of window.
 
 use std::io;
 use std::net::SocketAddr;
@@ -17,20 +19,25 @@ use rustix::net::netlink::NETFILTER;
 use super::netlink::Netlink;
 use crate::proxy::ArrivingFlow;
 
-/// Longer than a move. The first packet sets the usual time.
+/// The initial timeout of a new conntrack entry, which must outlast a move. The first packet
+/// replaces it with the kernel's usual timeout.
 const TIMEOUT_SECONDS: u32 = 120;
-/// linux/netfilter/nf_conntrack_tcp.h. The flags are those of a connection that the kernel picks up in the
-/// middle: it may have SACK, and its windows are not checked.
+/// The conntrack state of an established TCP connection, from linux/netfilter/nf_conntrack_tcp.h.
 const ESTABLISHED: u8 = 3;
+/// The conntrack flags of a TCP connection that the kernel picks up midway: SACK is permitted, and
+/// windows are not checked. From linux/netfilter/nf_conntrack_tcp.h.
 const PICKED_UP: u8 = 0x02 | 0x08;
-/// linux/netfilter/nfnetlink_conntrack.h. The library can read these attributes, but not make them.
+/// The ids of the netlink attributes for the TCP flags of the original and the reply direction,
+/// from linux/netfilter/nfnetlink_conntrack.h. The netlink crate can parse these attributes, but
+/// cannot build them.
 const ORIGINAL_FLAGS: u16 = 4;
 const REPLY_FLAGS: u16 = 5;
 
 pub struct Conntrack(Netlink);
 
 impl Conntrack {
-    /// `None` if this machine tracks no connections, not even those between the nodes.
+    /// Opens a netlink socket to the kernel's connection tracking. Returns `None` if this machine
+    /// tracks no connections at all, not even those between the nodes.
     pub fn open() -> io::Result<Option<Conntrack>> {
         let count = std::fs::read_to_string("/proc/sys/net/netfilter/nf_conntrack_count");
         if !count.is_ok_and(|it| it.trim() != "0") {
@@ -62,7 +69,8 @@ impl Conntrack {
             Attribute::CtaTimeout(TIMEOUT_SECONDS),
         ];
         if !flow.is_udp {
-            let flags = |kind| ProtoInfoTCP::Other(DefaultNla::new(kind, vec![PICKED_UP; 2])); // the flags and their mask
+            // The attribute has two bytes: the flags, and their mask.
+            let flags = |kind| ProtoInfoTCP::Other(DefaultNla::new(kind, vec![PICKED_UP; 2]));
             let tcp = vec![
                 ProtoInfoTCP::State(ESTABLISHED),
                 flags(ORIGINAL_FLAGS),

@@ -1,4 +1,5 @@
-//! Whether a move would work now. Nothing is touched. Each node tells its own [`Condition`].
+//! Predicts whether moving the connections to another node would succeed now, without changing
+//! anything. Each node reports its own [`Condition`].
 
 use std::io::{self, ErrorKind};
 use std::net::IpAddr;
@@ -18,37 +19,41 @@ use crate::net::channel::is_closed;
 use crate::proxy::Proxy;
 use crate::util::counted;
 
-/// keepalived's script has to pass twice before it lets a node take an address.
+/// How long a node must have been ready before it can receive a move. keepalived's check script has
+/// to pass twice before keepalived lets the node take an address.
 const READY_FOR: Duration = Duration::from_secs(3);
-/// How long a move waits for a node that is joining, and for one whose machine runs without tcpffee.
+/// How long an evacuation waits for a node that is still joining the cluster or becoming ready.
 const JOINS_WITHIN: Duration = Duration::from_secs(30);
+/// How long an evacuation waits for a node whose machine is up, but whose tcpffee is stopping or
+/// not running.
 const STARTS_WITHIN: Duration = Duration::from_secs(5);
 
 const STOPPING: &str = "it is stopping";
 pub(super) const CANNOT_STAND_ASIDE: &str =
     "it has movable addresses of its own, and cannot stand aside";
 
-/// How far a node is prepared for a move.
+/// A node's report on whether it could take part in an evacuation now.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Condition {
-    /// The movable addresses that it has.
+    /// The movable addresses that the reporting node currently has.
     pub held: Vec<IpAddr>,
-    /// What an operator has to mend.
+    /// An obstacle to a move that an operator has to fix.
     fault: Option<String>,
-    /// What will probably pass by itself.
+    /// An obstacle to a move that will probably disappear by itself.
     delay: Option<String>,
 }
 
 pub(crate) struct Forecast {
     own: Condition,
-    /// The first choice first.
+    /// The other nodes, each with its reported condition, sorted with the preferred receiver first.
     pub(super) others: Vec<(Peer, io::Result<Condition>)>,
 }
 
 impl Shared {
-    /// This node's own, as the receiver of `offer` if there is one. `is_thorough`: also with the faults that need
-    /// not stop a move. That can take a second.
+    /// Returns this node's condition for an evacuation. If `offer` is given, the node is judged as
+    /// the receiver of that offer. `is_thorough` also looks for faults that need not stop a move,
+    /// which can take a second.
     pub(super) fn condition(&self, offer: Option<&Offer>, is_thorough: bool) -> Condition {
         let check = || {
             offer
@@ -80,7 +85,8 @@ impl Shared {
         }
     }
 
-    /// Asks all nodes about a move of so many sessions.
+    /// Asks all other nodes whether they could receive `sessions` sessions. Returns their replies
+    /// together with this node's own condition.
     pub(super) fn forecast(&self, sessions: usize, is_thorough: bool) -> Forecast {
         let own = self.condition(None, is_thorough);
         let question = FromLeaving::Ask {
@@ -95,13 +101,15 @@ impl Shared {
             match link.answer(ANSWER_TIMEOUT) {
                 Ok(FromOther::Condition(condition)) => Ok(condition),
                 Ok(_) => Err(out_of_order()),
-                // Its version does not know the question. Only an offer can tell.
+                // The peer closed the link because its version does not support `Ask`. Assume no
+                // obstacle; only a real offer can reveal one.
                 Err(error) if is_closed(&error) => Ok(Condition::default()),
                 Err(error) => Err(error),
             }
         };
         let mut others = with_each(self.peers(), ask);
-        // One with addresses of its own cannot stand aside for another receiver.
+        // Prefer a peer that has movable addresses itself, because such a peer cannot go on standby
+        // while another peer receives.
         others.sort_by_key(|(_, it)| !it.as_ref().is_ok_and(|it| !it.held.is_empty()));
         Forecast { own, others }
     }
@@ -123,7 +131,8 @@ impl Forecast {
             .filter(move |(peer, _)| peer.is_candidate(to))
     }
 
-    /// The node that would get the connections, or what stands in the way.
+    /// Returns the node that would receive the connections, or the reasons why a move would fail.
+    /// `to` is the value of `--to`.
     pub(super) fn receiver<'a>(&'a self, to: Option<&'a str>) -> Result<&'a Peer, Vec<String>> {
         let mut reasons = Vec::from_iter(self.own.obstacle().map(|it| format!("this node: {it}")));
         let obstacle = |answer: &io::Result<Condition>| {
@@ -160,7 +169,8 @@ impl Forecast {
         }
     }
 
-    /// If a node is on its way: how long it is worth waiting for, and what is still missing.
+    /// Returns how long to wait, and the current obstacles, if a move is impossible now but may
+    /// soon be possible. Returns `None` if no wait is needed or waiting would not help.
     pub fn delay(&self, to: Option<&str>) -> Option<(Duration, String)> {
         let reasons = self
             .receiver(to)
@@ -176,7 +186,8 @@ impl Forecast {
         Some((limits.max()?, reasons.join("; ")))
     }
 
-    /// What will not pass by itself. Nodes that are away have a warning already.
+    /// Returns the obstacles to a move that an operator has to fix, on any node. Unreachable nodes
+    /// are left out, because another warning covers them.
     pub(super) fn faults(&self) -> Vec<String> {
         let of_others = self
             .proxies(None)
@@ -203,7 +214,8 @@ impl Forecast {
                 .map(|(peer, _)| &*peer.host),
         );
         let then = match shared.proxy.in_force().config.no_quorum {
-            NoQuorum::Assign if members == 2 => return None, // a pair is made for that
+            // No warning: a pair of nodes is designed to run on with one node.
+            NoQuorum::Assign if members == 2 => return None,
             NoQuorum::Assign => "each node then serves alone",
             NoQuorum::Refuse => "clients are then refused",
         };
@@ -219,12 +231,14 @@ impl Forecast {
 }
 
 impl Evacuation {
-    /// For a move that is about to begin.
+    /// Collects the condition of all nodes for a move that is about to begin. Skips the slow
+    /// checks.
     pub fn forecast(&self) -> Forecast {
         self.shared.forecast(0, false)
     }
 
-    /// `tcpffee evacuate --dry-run`.
+    /// Carries out `tcpffee evacuate --dry-run`: reports what a move would do. Returns `Err` if the
+    /// move would fail.
     pub fn dry_run(&self, proxy: &Proxy, to: Option<&str>) -> Result<Report, Report> {
         let (shared, fails) = (&*self.shared, |reasons| {
             ("a move would fail".to_owned(), reasons)

@@ -1,4 +1,4 @@
-//! The node that the connections leave.
+//! The steps of an evacuation on the leaving node, which gives its connections to another node.
 
 use std::io::{self, ErrorKind};
 use std::net::IpAddr;
@@ -20,38 +20,43 @@ use crate::proxy::{Departure, Proxy};
 use crate::util::counted;
 use crate::util::wait_until;
 
-/// How long to wait for a leader.
+/// How long an evacuation waits for the cluster to have a leader.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
-/// After a failed move, the next node is tried only within this time from the beginning.
+/// After a failed move, another receiver is tried only if less than this time has passed since the
+/// first attempt began.
 const ATTEMPTS_TIMEOUT: Duration = Duration::from_secs(25);
-/// How long handshakes may take to end. The kernel repeats an unanswered SYN-ACK after 1 and 3 s.
+/// How long a move waits for clients' TCP handshakes to complete. The kernel repeats an unanswered
+/// SYN-ACK after 1 and 3 s.
 const HANDSHAKES_TIMEOUT: Duration = Duration::from_millis(3_700);
-/// The wait for them if the kernel does not list them.
+/// The fixed wait for clients' TCP handshakes, used if the kernel cannot list the handshakes in
+/// progress.
 const HANDSHAKES_GUESS: Duration = Duration::from_millis(300);
-/// The longest pause for sending the sessions.
+/// The time limit for sending all sessions to the receiving node. The proxy is paused meanwhile.
 const COPY_TIMEOUT: Duration = Duration::from_secs(20);
-/// How long keepalived may take to give up the address here.
+/// How long keepalived may take to remove the moving address from this node.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long the other node may take to get it after that. With `advert_int 1` and a lost advertisement
-/// that is 3.6 s.
+/// How long the receiving node may take to get the address after this node has released it. With
+/// `advert_int 1` and one lost advertisement, keepalived needs 3.6 s.
 const TAKE_OVER_TIMEOUT: Duration = Duration::from_secs(4);
-/// After a failure: how long the address may take to come back, and how long it has to stay. keepalived
-/// may not have acted on the standby yet.
+/// After a failed move, how long this node waits for the address to come back.
 const RETURN_TIMEOUT: Duration = Duration::from_secs(15);
+/// After a failed move, how long the address must stay on this node before the sessions resume.
+/// keepalived may not have reacted to the standby file yet, and may still remove the address.
 const RETURN_SETTLES: Duration = Duration::from_millis(300);
 const ABORT_POLL: Duration = Duration::from_millis(20);
 
-/// If the other node refuses more than so many sessions, and more than it takes, the fault is not theirs.
+/// A move is abandoned if the receiving node refuses more than this number of sessions and also
+/// more than half of all. The fault then lies with that node, not with single sessions.
 const FEW_REFUSED: usize = 10;
 
 pub(super) const NOTHING_TO_MOVE: &str =
     "this node does not have the movable addresses; nothing has to move";
 const STILL_OPEN: &str = "could not move, and still open here";
 
-/// For the operator: a summary, and details.
+/// The result of an evacuation for the operator: a summary line, and lines with details.
 pub(crate) type Report = (String, Vec<String>);
 
-/// One attempt to leave.
+/// The state of one attempt to move this node's connections to another node.
 struct Leaving<'a> {
     shared: &'a Shared,
     proxy: &'a Proxy,
@@ -59,9 +64,10 @@ struct Leaving<'a> {
     id: u64,
     /// The movable addresses that this node has.
     moving: Vec<IpAddr>,
-    /// The nodes that are on standby for it.
+    /// The links to the other nodes that are on standby for this move, so that they do not take the
+    /// addresses.
     aside: Vec<Link>,
-    /// While the proxy is paused.
+    /// The packet blocks of the moving addresses, held while the proxy is paused.
     blocks: Vec<Arc<Block>>,
     departure: Departure,
 }
@@ -73,28 +79,32 @@ struct Receiver {
     workers: usize,
 }
 
-/// How a move has ended for the sessions.
+/// What has happened to the sessions at the end of a move.
 enum Outcome<'a> {
-    /// With the time for which they stood still.
+    /// The receiving node has the sessions. The fields are the guard that keeps this node on
+    /// standby, and the time for which the sessions were paused.
     Moved(Option<Hold<'a>>, Duration),
     Stay(String),
-    /// The other node may have them, and this one does not have their address.
+    /// This node has lost the address, and cannot find out whether the receiving node has the
+    /// sessions. The string is the reason.
     Unknown(String),
 }
 
-/// A move that has not succeeded.
+/// The way in which a move to another node has failed.
 enum Failure {
-    /// The sessions go on here, so another node can be tried.
+    /// The sessions continue on this node, so another receiver can be tried. The string is the
+    /// reason.
     Stayed(String),
     Lost(Report),
 }
 
 impl Evacuation {
-    /// Moves the addresses and their connections to another node: the first that can take them, or the
-    /// one named `to`. `is_last`: the node stays on standby afterwards.
+    /// Moves the movable addresses and their connections to the node named `to`, or else to the
+    /// first node that accepts them. If `is_last` is set, this node is stopping, and stays on
+    /// standby afterwards.
     ///
     /// # Errors
-    /// Why they have not moved, and what has become of them.
+    /// The move has failed. The report gives the reasons, and what has happened to the connections.
     pub fn leave(
         &self,
         proxy: &Proxy,
@@ -119,7 +129,7 @@ impl Evacuation {
             ));
         }
         let mut peers = Vec::from_iter(forecast.others.iter().map(|(peer, _)| peer.clone()));
-        // If there is a choice, it is worth a closer look.
+        // If several nodes could receive, run the thorough checks and try the best node first.
         if peers.iter().filter(|it| it.is_candidate(to)).count() > 1
             && let Ok(best) = self.shared.forecast(0, true).receiver(to)
         {
@@ -145,7 +155,7 @@ impl Evacuation {
     }
 }
 
-/// Before any connection is touched.
+/// The preparation of a move, before any connection is affected.
 impl<'a> Leaving<'a> {
     fn new(shared: &'a Shared, proxy: &'a Proxy) -> Result<Leaving<'a>, String> {
         check_rights().map_err(|error| error.to_string())?;
@@ -168,8 +178,8 @@ impl<'a> Leaving<'a> {
         })
     }
 
-    /// Finds the receiver, and has all other nodes stand aside. Adds to `reasons` what stands in the
-    /// way.
+    /// Finds a receiver among `candidates`, and puts all other peers on standby. Adds each obstacle
+    /// to `reasons`. Returns `None` if the move cannot go ahead.
     fn agree<'p>(
         &mut self,
         peers: &[Peer],
@@ -225,7 +235,8 @@ impl<'a> Leaving<'a> {
     }
 }
 
-/// Whether a node cannot be reached at all. One that has stopped is on standby anyway.
+/// Returns whether `error` means that a node is unreachable or stopped. A move can ignore such a
+/// node: a stopped node is on standby anyway.
 pub(super) fn is_away(error: &io::Error) -> bool {
     use ErrorKind::{ConnectionRefused, HostUnreachable, NetworkUnreachable, TimedOut};
     matches!(
@@ -234,7 +245,7 @@ pub(super) fn is_away(error: &io::Error) -> bool {
     )
 }
 
-/// The move.
+/// The steps that pause the sessions and transfer them to the receiving node.
 impl<'a> Leaving<'a> {
     fn move_to(mut self, mut receiver: Receiver, is_last: bool) -> Result<Report, Failure> {
         let (proxy, host) = (self.proxy, receiver.peer.host.clone());
@@ -270,7 +281,7 @@ impl<'a> Leaving<'a> {
                 )))
             }
         };
-        // It cannot fail.
+        // Ignore the result: allowing handshakes again cannot fail.
         let _ = proxy.hold_back_handshakes(false);
         proxy.resume();
         if !matches!(result, Err(Failure::Stayed(_))) {
@@ -279,7 +290,8 @@ impl<'a> Leaving<'a> {
         result
     }
 
-    /// Lets no new handshake begin, and waits for those under way: they cannot move.
+    /// Blocks new TCP handshakes, and waits for the handshakes in progress to complete, because a
+    /// half-open connection cannot be moved.
     fn end_handshakes(&self) -> io::Result<()> {
         self.proxy.hold_back_handshakes(true)?;
         wait_until(HANDSHAKES_TIMEOUT, || {
@@ -291,12 +303,14 @@ impl<'a> Leaving<'a> {
         Ok(())
     }
 
-    /// Stops the sessions, and copies them. At the end this node is on standby.
+    /// Blocks the packets of the moving addresses, and sends the sessions to the receiver. On
+    /// success, this node is on standby until the returned guard is dropped.
     fn send_sessions(&mut self, receiver: &mut Receiver, is_last: bool) -> io::Result<Hold<'a>> {
         let (shared, link) = (self.shared, &mut receiver.link);
         let deadline = Instant::now() + COPY_TIMEOUT;
         self.blocks.push(shared.block.hold(&self.moving)?);
-        // Its new connects would fail if packets could not leave.
+        // Plan the departure before blocking outbound packets. Planning starts new connects, which
+        // would fail under the block.
         self.departure = self.proxy.plan_departure(&self.moving)?;
         self.blocks
             .push(Arc::new(Block::start(&self.moving, OUTBOUND)?));
@@ -356,7 +370,8 @@ impl<'a> Leaving<'a> {
         self.abort(&receiver.peer, reason, paused_at)
     }
 
-    /// Asks the receiver not to commit, and waits until the address is back.
+    /// Asks the receiver not to commit the move, and waits until the address is back on this node.
+    /// Returns `Moved` if the receiver has already committed.
     fn abort(&mut self, peer: &Peer, reason: String, paused_at: Instant) -> Outcome<'a> {
         let deadline = Instant::now() + RETURN_TIMEOUT;
         let mut is_aborted = false;
@@ -383,7 +398,8 @@ impl<'a> Leaving<'a> {
         }
     }
 
-    /// Returns the link if the receiver stands aside, and `None` if it has committed.
+    /// Sends `Abort` to the receiver on a new link. Returns the link if the receiver has abandoned
+    /// the move, and `None` if it has already committed.
     fn ask_to_abort(&self, peer: &Peer) -> io::Result<Option<Link>> {
         let mut link = Link::connect(peer.address, &self.secrets, &self.shared.addresses)?;
         link.send(&FromLeaving::Abort(self.id))?;
@@ -394,10 +410,12 @@ impl<'a> Leaving<'a> {
         }
     }
 
-    /// Closes the sessions that have lost their address.
+    /// Closes this node's sessions on the addresses that have moved away, and lifts the packet
+    /// blocks.
     fn close(&mut self, departure: &Departure) {
         self.proxy.close_moved(departure);
-        // While the address is here, the kernel would answer their packets with resets.
+        // Keep the packet blocks until the address is gone. Until then, the kernel would reply to
+        // packets of the closed sessions with resets.
         wait_until(RELEASE_TIMEOUT, || held_of(&self.moving).is_empty());
         self.blocks.clear();
         self.proxy.reset_stranded(departure);
@@ -407,7 +425,8 @@ impl<'a> Leaving<'a> {
 impl Drop for Leaving<'_> {
     fn drop(&mut self) {
         for link in &mut self.aside {
-            // A node that does not get it ends its standby by itself.
+            // Ignore a failure: a node that does not receive `Done` ends its standby after a
+            // timeout.
             let _ = link.send(&FromLeaving::Done);
         }
     }

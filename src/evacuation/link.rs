@@ -1,4 +1,5 @@
-//! The connection between two nodes during a move: frames as in an upgrade, on a side stream of Raft.
+//! The connection between two nodes during an evacuation. It is a side stream (a non-Raft
+//! connection to a Raft port), and uses the same framing as an upgrade.
 
 use std::io::{self, ErrorKind};
 use std::net::{IpAddr, SocketAddr, TcpStream};
@@ -17,20 +18,22 @@ use crate::net::bind_source::source_besides;
 use crate::net::channel::{invalid, is_closed, read_frame, write_frame};
 use crate::util::clock::with_times_shifted;
 
-/// Long enough for one lost SYN.
+/// The timeout for connecting to another node. It allows for one lost SYN.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(1_500);
-/// How long a node waits for the other one's next step.
+/// How long a node waits for the other node's next message during an evacuation.
 pub const ANSWER_TIMEOUT: Duration = Duration::from_secs(4);
 
 #[derive(Debug)]
 pub struct Link {
     stream: SideStream,
-    /// How far the other node's clock is behind.
+    /// How many milliseconds the other node's clock is behind this node's. Timestamps in received
+    /// messages are shifted by this amount.
     pub behind_ms: i64,
 }
 
 impl Link {
-    /// Connects from an address that is none of the `movable` ones.
+    /// Connects to another node, trying each of the `secrets`. The source address is not one of the
+    /// `movable` addresses, so the link survives the move.
     pub fn connect(to: SocketAddr, secrets: &Secrets, movable: &[IpAddr]) -> io::Result<Link> {
         let mut result = Err(ErrorKind::PermissionDenied.into());
         for key in secrets.keys() {
@@ -58,7 +61,7 @@ impl Link {
         }
     }
 
-    /// The address of the other node.
+    /// Returns the other node's IP address as text, for messages.
     pub fn peer(&self) -> String {
         let address = self.stream.socket().peer_addr();
         address.map_or_else(
@@ -75,13 +78,14 @@ impl Link {
         write_frame(&mut self.stream, message, bytes)
     }
 
-    /// The next message, which has to begin within `timeout`. After an error the link is useless.
+    /// Receives the next message and its attached bytes. The message must begin within `timeout`.
+    /// After an error, the link cannot be used again.
     pub fn receive<T: DeserializeOwned>(&mut self, timeout: Duration) -> io::Result<(T, Vec<u8>)> {
         self.stream.socket().set_read_timeout(Some(timeout))?;
         with_times_shifted(self.behind_ms, || read_frame(&mut self.stream))
     }
 
-    /// The other node's answer. If it has failed, its reason is the error.
+    /// Receives the other node's reply. A `Failed` reply is returned as an error with its reason.
     pub fn answer(&mut self, timeout: Duration) -> io::Result<FromOther> {
         match self.receive(timeout)?.0 {
             FromOther::Failed(reason) => Err(io::Error::other(reason)),
@@ -89,14 +93,16 @@ impl Link {
         }
     }
 
-    /// Waits for new bytes, or for the end of the link. Returns false at the timeout.
+    /// Waits until the link has data to read or is closed. Returns `false` if `timeout` passes
+    /// first.
     pub fn has_news(&self, timeout: Duration) -> bool {
         let mut polled = [PollFd::new(self.stream.socket(), PollFlags::IN)];
         poll(&mut polled, Timespec::try_from(timeout).ok().as_ref()).is_ok_and(|ready| ready > 0)
     }
 }
 
-/// With keep-alive probes: a node that stands aside has to notice that the other one has lost power.
+/// Sets the timeouts of a link's socket, and enables keep-alive probes. With the probes, a node on
+/// standby notices if the leaving node loses power.
 fn prepared(socket: TcpStream) -> io::Result<TcpStream> {
     socket.set_nodelay(true)?;
     socket.set_read_timeout(Some(ANSWER_TIMEOUT))?;
@@ -112,7 +118,7 @@ pub fn out_of_order() -> io::Error {
     invalid("it has sent a message out of order")
 }
 
-/// An error of a link, in words about the other node.
+/// Describes a link error for the operator. In the text, "it" is the other node.
 pub fn explain(error: &io::Error) -> String {
     let is_plain = error.get_ref().is_none();
     let text = match error.kind() {

@@ -1,4 +1,5 @@
-//! `tcpffee evacuate`: open connections follow their virtual IP to another node.
+//! `tcpffee evacuate`: moves open connections to another node, together with their virtual IP
+//! address.
 //!
 //! ```text
 //! leaving node                                   receiving node          other nodes
@@ -13,25 +14,28 @@
 //!   Done ──────────────────────────────────────────────────────────▶     off standby
 //! ```
 //!
-//! The receiving node alone decides, once ([`Decisions`]): it commits when it has all sessions and the
-//! address, unless an `Abort` came first. Until the leaving node goes on standby, no commit is possible,
-//! and it can simply go on. After that it goes on only if the other node has answered its `Abort`, or
-//! keepalived has given it the address back; never because time has passed.
+//! A node *on standby* signals keepalived that it must not have the address. Only the receiving
+//! node decides the outcome, and it decides once ([`Decisions`]). It commits when it has all
+//! sessions and the address, unless an `Abort` came first.
 //!
-//! The messages are JSON, with sessions as in an upgrade. A field that is added needs a default. A node closes the
-//! link at a message that it does not know. Any other change needs a new `FORMAT`.
+//! No commit is possible until the leaving node goes on standby, so until then that node can simply
+//! resume. Afterwards it resumes only if the receiving node has confirmed its `Abort`, or
+//! keepalived has returned the address. A timeout alone never makes it resume.
+//!
+//! The messages are JSON, and sessions are encoded as in an upgrade. A new field needs a default. A
+//! node closes the link if it receives an unknown message. Any other change needs a new `FORMAT`.
 
-mod block; // stops the packets of the addresses
-mod conntrack; // tells the firewall about arriving connections
-mod forecast; // whether a move would work now
-mod leave; // the leaving node
-mod link; // the connection between two nodes
-mod netlink; // requests to the kernel
-mod notices; // for the pages `health` and `ready`
-mod receive; // the receiving node, and those that stand aside
-mod routes; // whether servers answer the addresses
-mod standby; // the file that keepalived tracks
-mod watch; // between moves
+mod block; // blocks the packets of the addresses during a move
+mod conntrack; // adds arriving connections to the firewall's connection tracking
+mod forecast; // predicts whether a move would succeed now
+mod leave; // the steps of the node that gives its connections away
+mod link; // the TCP connection between two nodes during a move
+mod netlink; // sends netlink requests to the kernel
+mod notices; // state shared with the HTTP pages `health` and `ready`
+mod receive; // the steps of the receiving node and of the uninvolved nodes
+mod routes; // tests whether servers reply to the movable addresses
+mod standby; // writes the standby file that keepalived tracks
+mod watch; // monitors the addresses and the peers between moves
 
 use std::collections::VecDeque;
 use std::io;
@@ -58,81 +62,91 @@ pub(crate) use receive::OfferedMove;
 use standby::Standby;
 use watch::Watch;
 
-/// The version of the messages.
+/// The version of the messages that nodes exchange in an evacuation.
 const FORMAT: u32 = 1;
 
-/// The messages of the leaving node. The first four open a link.
+/// A message from the node that gives its connections away. A link begins with `Offer`, `Ask`,
+/// `StandAside` or `Abort`.
 #[derive(Debug, Serialize, Deserialize)]
 enum FromLeaving {
     Offer(Offer),
-    /// Would you take this offer?
+    /// Asks whether the other node would accept this offer, without starting a move. The reply is a
+    /// `Condition`.
     Ask {
         offer: Offer,
         is_thorough: bool,
     },
-    /// Do not take the addresses until `Done`.
+    /// Requests that the other node does not take the movable addresses until it receives `Done`.
     StandAside,
-    /// Do not commit the move with this id, and leave the addresses to this node until `Done`.
+    /// Requests that the receiving node does not commit the move with this id, and does not take
+    /// the addresses until it receives `Done`.
     Abort(u64),
     Sessions(MovedSessions),
     Complete(HandedRates),
     Done,
 }
 
+/// The leaving node's description of the addresses and connections that it proposes to move.
 #[derive(Debug, Serialize, Deserialize)]
 struct Offer {
     format: u32,
     id: u64,
-    /// The time by the leaving node's clock.
+    /// The current time on the leaving node's clock. The receiver uses it to convert the sessions'
+    /// timestamps.
     now: Millis,
-    /// Those that move.
+    /// The virtual IP addresses that move to the receiving node.
     addresses: Vec<IpAddr>,
-    /// Where clients reach those addresses: by TCP, and by UDP.
+    /// The socket addresses on the moving IP addresses at which the leaving node accepts clients:
+    /// first for TCP, then for UDP.
     listeners: [Vec<SocketAddr>; 2],
     sessions: usize,
-    /// The leaving node knows `AcceptedExcept`.
+    /// Whether the leaving node's version supports the reply `AcceptedExcept`.
     #[serde(default)]
     knows_exceptions: bool,
 }
 
-/// The messages of the other nodes.
+/// A reply to the leaving node, from the receiving node or from an uninvolved node.
 #[derive(Debug, Serialize, Deserialize)]
 enum FromOther {
     Ready {
         workers: usize,
     },
-    /// It is on standby, and has not committed.
+    /// The sender will not take the addresses, and has not committed the move.
     Aside,
     Accepted,
-    /// See [`crate::proxy::Arrival::refused`].
+    /// The receiving node has rebuilt all sessions except the listed ones. Each item is a session's
+    /// position in the transfer, and the reason.
     AcceptedExcept(Vec<(usize, String)>),
     Condition(forecast::Condition),
     Running,
-    /// In place of any other message.
+    /// The request has failed for this reason. This reply can replace any other reply.
     Failed(String),
 }
 
-/// A node's part in evacuations, its own and those of others.
+/// Handles evacuations on this node: both moving its own connections away, and receiving those of
+/// other nodes.
 pub(crate) struct Evacuation {
     shared: Arc<Shared>,
     offers: Receiver<OfferedMove>,
-    /// If this node can have movable addresses.
+    /// Monitors the movable addresses between moves. `None` on a witness, and if
+    /// `movable_addresses` is empty.
     watch: Option<Watch>,
 }
 
-/// What the supervisor shares with the threads that answer other nodes.
+/// The evacuation state that the supervisor shares with the threads that reply to other nodes.
 struct Shared {
     addresses: Vec<IpAddr>,
     is_witness: bool,
     standby: Standby,
     block: InboundBlock,
     decisions: Decisions,
-    /// The addresses of the last offer that this node has taken up; at first, all.
+    /// The addresses of the last move that this node agreed to receive. Initially, all movable
+    /// addresses.
     coming: Mutex<Vec<IpAddr>>,
     proxy: View,
     cluster: Option<ClusterView>,
     notices: Arc<Notices>,
-    /// To the supervisor.
+    /// Passes moves that other nodes offer to the supervisor thread.
     offers: Sender<OfferedMove>,
 }
 
@@ -145,7 +159,8 @@ struct Peer {
 }
 
 impl Peer {
-    /// Whether it may get the connections, if the operator has asked for `to`.
+    /// Returns whether this peer may receive the connections. If the operator gave `--to`, only the
+    /// peer named `to` may; otherwise every peer except a witness may.
     fn is_candidate(&self, to: Option<&str>) -> bool {
         to.map_or(!self.is_witness, |name| {
             self.host.eq_ignore_ascii_case(name)
@@ -154,7 +169,8 @@ impl Peer {
     }
 }
 
-/// Talks to these hosts at the same time.
+/// Calls `talk` for all `hosts` in parallel, each in its own thread. Returns each host with its
+/// result.
 fn with_each<H: Sync, T: Send>(
     hosts: Vec<H>,
     talk: impl Fn(&H) -> io::Result<T> + Sync,
@@ -173,7 +189,7 @@ fn with_each<H: Sync, T: Send>(
     hosts.into_iter().zip(answers).collect()
 }
 
-/// Those of the addresses that this machine has.
+/// Returns those `addresses` that are currently assigned to an interface of this machine.
 fn held_of(addresses: &[IpAddr]) -> Vec<IpAddr> {
     let own = sys::interface_addresses().unwrap_or_default();
     addresses
@@ -184,8 +200,9 @@ fn held_of(addresses: &[IpAddr]) -> Vec<IpAddr> {
 }
 
 impl Evacuation {
-    /// Lets this node have the addresses, and answers other nodes from now on. `paths`: the PID file and the
-    /// stick table.
+    /// Writes the standby file for keepalived, and starts replying to evacuation requests from
+    /// other nodes. `paths` are the PID file and the stick table's file, beside which the
+    /// evacuation's own files are placed.
     pub fn start(
         proxy: View,
         paths: [&Path; 2],
@@ -231,22 +248,25 @@ impl Evacuation {
         }
     }
 
-    /// Gets the moves that other nodes offer, for [`Evacuation::receive`].
+    /// Returns the channel on which moves offered by other nodes arrive. Pass each move to
+    /// [`Evacuation::receive`].
     pub fn offers(&self) -> Receiver<OfferedMove> {
         self.offers.clone()
     }
 
-    /// Whether this node has any of the addresses.
+    /// Returns whether any movable address is currently assigned to this machine.
     pub fn has_addresses(&self) -> bool {
         !self.shared.held().is_empty()
     }
 
-    /// While it is, no other node leaves the traffic to this one.
+    /// Sets whether this node is about to evacuate. While the flag is set, other nodes do not rely
+    /// on this node to take their traffic.
     pub fn set_leaving(&self, is_leaving: bool) {
         self.shared.notices.state().is_leaving = is_leaving;
     }
 
-    /// This process ends, so the node must not have the addresses any more.
+    /// Signals keepalived that this node must not have the movable addresses until the next start.
+    /// Call this when the process is stopping.
     pub fn stay_on_standby(&self) {
         self.shared.standby.stay();
     }
@@ -269,7 +289,7 @@ impl Shared {
             .collect()
     }
 
-    /// Checks the value of `--to`.
+    /// Checks that `to`, the value of `--to`, names another node in `[[peers]]`.
     fn check_name(&self, to: Option<&str>) -> Result<(), Vec<String>> {
         let peers = self.peers();
         let Some(name) = to.filter(|_| !peers.iter().any(|it| it.is_candidate(to))) else {
@@ -310,14 +330,15 @@ impl Shared {
     }
 }
 
-/// For the latest moves to this node, whether they were committed.
+/// Records, for the latest moves to this node, each move's id and whether the move was committed.
 #[derive(Debug, Default)]
 struct Decisions(Mutex<VecDeque<(u64, bool)>>);
 
 impl Decisions {
     const KEPT: usize = 16;
 
-    /// Decides, unless that was done before. Returns whether the move is committed.
+    /// Records `commits` as the outcome of the move `id`, unless the move already has an outcome.
+    /// Returns whether the move is committed.
     fn decide(&self, id: u64, commits: bool) -> bool {
         let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(&(_, before)) = all.iter().find(|it| it.0 == id) {

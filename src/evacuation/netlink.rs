@@ -1,4 +1,4 @@
-//! Requests to the kernel (netlink(7)).
+//! Sends netlink(7) requests to the kernel.
 
 use std::io;
 use std::net::IpAddr;
@@ -17,7 +17,7 @@ use rustix::net::{
 
 use crate::net::channel::invalid;
 
-/// The kernel fills at most this much for one read.
+/// The size of the netlink buffer. The kernel returns at most this many bytes in one read.
 const BUFFER_BYTES: usize = 32 * 1024;
 
 pub struct Netlink {
@@ -39,7 +39,8 @@ impl Netlink {
         })
     }
 
-    /// Sends a request that is acknowledged or dumps a table, and returns the answers.
+    /// Sends a netlink request, and returns the kernel's replies. `flags` must include `NLM_F_ACK`
+    /// or `NLM_F_DUMP`.
     pub fn request<T>(&mut self, flags: u16, request: T) -> io::Result<Vec<T>>
     where
         T: NetlinkSerializable + NetlinkDeserializable,
@@ -54,7 +55,8 @@ impl Netlink {
         rustix::net::send(&socket, &buffer[..message.buffer_len()], SendFlags::empty())?;
         let mut answers = Vec::new();
         loop {
-            // The kernel has answered during the call before.
+            // Read without blocking: the kernel has already queued its reply during the preceding
+            // `send` or `recv`.
             let (length, _) = rustix::net::recv(&socket, &mut buffer[..], RecvFlags::DONTWAIT)?;
             let mut rest = &buffer[..length];
             while !rest.is_empty() {
@@ -73,7 +75,7 @@ impl Netlink {
     }
 }
 
-/// Whether a client's handshake with one of these addresses is under way.
+/// Returns whether a client's TCP handshake with one of these local addresses is in progress.
 pub fn has_handshakes(addresses: &[IpAddr]) -> io::Result<bool> {
     for (family, socket_id) in [
         (AF_INET, SocketId::new_v4()),

@@ -1,9 +1,10 @@
-//! What evacuations and the pages `health` and `ready` tell each other.
+//! State that the evacuation code shares with the HTTP pages `/api/v1/health` and `/api/v1/ready`.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-/// How long a node stays ready so that it can evacuate first.
+/// How long `/api/v1/ready` keeps reporting this node as ready after a better node has appeared.
+/// This leaves time to move the connections before keepalived moves the address.
 const READY_WHILE_LEAVING: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Default)]
@@ -12,16 +13,19 @@ pub(crate) struct Notices(Mutex<State>);
 #[derive(Debug, Default)]
 pub(super) struct State {
     pub warnings: Vec<String>,
-    /// The last answer of the page `ready`: since when it is 200, or why it is not.
+    /// The last result of `/api/v1/ready`: either the time since when this node has been ready, or
+    /// the reason why it is not ready.
     pub ready: Option<Result<Instant, String>>,
-    /// A warning while the node stands aside after its start.
+    /// The warning to show while this node, restarted after an evacuation, stays on standby until
+    /// it reaches a peer.
     pub returning: Option<String>,
     pub is_leaving: bool,
     pub has_addresses: bool,
     pub better_node: Option<BetterNode>,
 }
 
-/// A node that would serve better.
+/// Another node that is better able to serve clients than this node, so this node should evacuate
+/// to it.
 #[derive(Debug)]
 pub(super) struct BetterNode {
     pub host: String,
@@ -48,8 +52,9 @@ impl Notices {
         self.state().is_leaving
     }
 
-    /// Notes which node would serve better, if any. Returns whether this one has to stay ready until it has
-    /// evacuated: keepalived would take its addresses.
+    /// Records the host of a node that can serve clients `better` than this node, if any. Returns
+    /// whether this node must keep reporting ready until it has evacuated. Otherwise keepalived
+    /// would move the addresses without their connections.
     pub fn must_leave_for(&self, better: Option<String>) -> bool {
         let mut state = self.state();
         let Some(host) =
@@ -66,7 +71,8 @@ impl Notices {
         !node.was_tried && node.since.elapsed() < READY_WHILE_LEAVING
     }
 
-    /// Notes an answer of the page `ready`.
+    /// Records a result of `/api/v1/ready`. `reasons` lists why this node is not ready, and is
+    /// empty if the node is ready.
     pub fn note_ready(&self, reasons: &[String]) {
         let ready = &mut self.state().ready;
         *ready = Some(match (ready.take(), reasons.first()) {

@@ -1,4 +1,5 @@
-//! The node that gets the connections, and those that stand aside meanwhile.
+//! The steps of an evacuation on the node that receives the connections, and on the other nodes,
+//! which go on standby meanwhile.
 
 use std::io;
 use std::net::IpAddr;
@@ -16,31 +17,37 @@ use crate::proxy::{Arrival, HandedRates, Proxy};
 use crate::util::clock::Clock;
 use crate::util::{counted, wait_until};
 
-/// The most links at a time. Any host that reaches the ports of Raft can begin one.
+/// The maximum number of simultaneous incoming evacuation links. The limit is needed because any
+/// host that reaches Raft's ports can open a link.
 const MAX_LINKS: usize = 16;
-/// How long an offer waits for the supervisor, and then for the stick table.
+/// How long an offered move waits for the supervisor to be free, and then again for the stick table
+/// to be ready.
 const BUSY_TIMEOUT: Duration = Duration::from_millis(1_500);
-/// Until the first sessions: the leaving node asks the other nodes, and ends its handshakes.
+/// How long the receiving node waits for each batch of sessions. Before the first batch, the
+/// leaving node must put the other nodes on standby and let TCP handshakes complete.
 const SESSIONS_TIMEOUT: Duration = Duration::from_secs(12);
-/// How long the sockets wait for the address. The leaving node gives up earlier.
+/// How long the receiving node waits for keepalived to assign the address, once it has rebuilt the
+/// sockets. The leaving node's own timeouts are shorter.
 const ADDRESS_TIMEOUT: Duration = Duration::from_secs(8);
-/// How long a node that cannot stand aside still waits for it after an `Abort`.
+/// After an `Abort`, how long the receiving node still waits for the moving address. This applies
+/// only if the node has other movable addresses, and so cannot go on standby.
 const LATE_ADDRESS: Duration = Duration::from_secs(3);
-/// The longest time on standby for another node.
+/// The longest time for which this node stays on standby for another node's move.
 const ASIDE_TIMEOUT: Duration = Duration::from_secs(60);
-/// If the leaving node is lost, the receiving one has so long to get the address.
+/// How long an uninvolved node stays on standby after losing its link to the leaving node. This
+/// gives the receiving node time to get the address.
 const ASIDE_AFTER_LOSS: Duration = Duration::from_secs(2);
-/// How long the end of a move may take to become known here.
+/// How long a new offer waits for this node's standby from a previous move to end.
 const ASIDE_ENDS: Duration = Duration::from_millis(300);
 
-/// An offer that waits for the supervisor.
+/// A move that another node has offered, and that the supervisor has yet to handle.
 #[derive(Debug)]
 pub(crate) struct OfferedMove {
     link: Link,
     offer: Offer,
 }
 
-/// Answers each link on a thread of its own.
+/// Returns the handler for incoming evacuation links. It serves each link in a thread of its own.
 pub(super) fn handler(shared: Weak<Shared>) -> SideStreamHandler {
     let links = Arc::new(());
     Box::new(move |socket, secrets| {
@@ -57,7 +64,8 @@ pub(super) fn handler(shared: Weak<Shared>) -> SideStreamHandler {
                 log::debug!("a link for moving connections has ended: {error}");
             }
         };
-        // Without a thread the link is closed, and the other node reports that.
+        // Ignore a failure to spawn the thread: the link is then closed, and the other node reports
+        // the error.
         let _ = std::thread::Builder::new()
             .name("evacuation".to_owned())
             .spawn(answer);
@@ -74,7 +82,8 @@ impl Shared {
             FromLeaving::StandAside if self.is_witness => link.send(&FromOther::Aside),
             _ if self.is_witness => link.send(&failed("it is a witness")),
             _ if self.addresses.is_empty() => link.send(&failed("it has no movable_addresses")),
-            // It may just have stood aside for a move that has failed.
+            // Wait briefly before refusing the offer, because this node may still be on standby for
+            // a move that has just failed.
             FromLeaving::Offer(_) if !wait_until(ASIDE_ENDS, || !self.standby.is_on()) => {
                 link.send(&failed("it is stopping, or stands aside for another move"))
             }
@@ -100,10 +109,13 @@ impl Shared {
             }
             FromLeaving::StandAside => self.stand_aside(link, ASIDE_AFTER_LOSS),
             FromLeaving::Abort(id) => {
-                // If the address comes here late, its packets must not be answered with resets.
+                // Block inbound packets. If the address still arrives here, the kernel must not
+                // reply to its packets with resets.
                 let coming = self.coming().clone();
                 let block = self.block.hold(&coming)?;
-                // The standby would take this node's own addresses too. So a late address would stay here.
+                // A node with other movable addresses cannot go on standby, because it would lose
+                // those too. An address that arrives late would stay here, so give the move more
+                // time to commit.
                 let has_others = self.held().iter().any(|it| !coming.contains(it));
                 wait_until(LATE_ADDRESS, || {
                     !has_others || self.decisions.is_decided(id)
@@ -126,7 +138,8 @@ impl Shared {
         self.coming.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Stays on standby until the other node is done, or for `after_loss` after it is gone.
+    /// Keeps this node on standby until the leaving node sends `Done`. If the link fails instead,
+    /// the standby lasts for another `after_loss`.
     fn stand_aside(&self, mut link: Link, after_loss: Duration) -> io::Result<()> {
         let _hold = match self.standby.hold() {
             Ok(hold) => hold,
@@ -141,7 +154,8 @@ impl Shared {
 }
 
 impl Evacuation {
-    /// Takes the connections of another node. Returns what to log.
+    /// Takes over the connections that another node has offered. Returns the line to log, for
+    /// success or for failure.
     pub fn receive(
         &self,
         OfferedMove { mut link, offer }: OfferedMove,
@@ -150,7 +164,8 @@ impl Evacuation {
         let from = link.peer();
         match self.take_connections(&mut link, &offer, proxy) {
             Ok(count) => {
-                // If the link is broken, the other node asks again.
+                // Ignore a send error: the leaving node then learns the outcome through an `Abort`
+                // on a new link.
                 let _ = link.send(&FromOther::Running);
                 Ok(format!(
                     "took over {} from {from}",
@@ -193,7 +208,8 @@ impl Evacuation {
             }
             link.send(&FromOther::Accepted)?;
         }
-        // The link is not needed for this: if the other node dies now, its connections are saved.
+        // Wait for the address without using the link. If the leaving node dies now, its
+        // connections still continue here.
         wait_until(ADDRESS_TIMEOUT, || {
             has_arrived() || shared.decisions.is_decided(offer.id)
         });
@@ -212,7 +228,8 @@ impl Evacuation {
 }
 
 impl Shared {
-    /// Checks that this node could serve the connections. The error is for the other node's operator.
+    /// Checks that this node could serve the offered connections. The error text is shown on the
+    /// leaving node, so "it" in the text is this node.
     pub(super) fn check(&self, offer: &Offer) -> Result<(), String> {
         let config = &self.proxy.in_force().config;
         if self.is_witness {
@@ -264,7 +281,8 @@ impl Shared {
 
 fn receive_sessions(link: &mut Link) -> io::Result<(Arrival, HandedRates)> {
     let mut arrival = Arrival::default();
-    // Most firewalls pick the connections up without it.
+    // Continue with a warning if conntrack is unavailable, because most firewalls pick up
+    // established connections by themselves.
     let mut conntrack = Conntrack::open()
         .inspect_err(|error| log::warn!("{error}"))
         .unwrap_or_default();

@@ -1,6 +1,8 @@
-//! Tries whether servers answer the movable addresses, for `net::movable_source`.
+//! Tests whether servers reply to connections from the movable addresses. `net::movable_source`
+//! uses the results to choose source addresses.
 //!
-//! A server notices a trial, so it gets one only if it is used to health checks, or if there is a doubt.
+//! A server sees each test connection (a *trial*). So a server is tested only if it gets health
+//! checks anyway, or if there is reason to doubt the route.
 
 use std::collections::{BTreeMap, HashMap};
 use std::io::{self, ErrorKind};
@@ -16,26 +18,27 @@ use crate::net::sys;
 use crate::util::clock::Clock;
 use crate::util::counted;
 
-/// Long enough for one lost SYN.
+/// The timeout of a test connection to a server. It allows for one lost SYN.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(1_200);
-/// Between two trials of one server.
+/// The minimum time between two tests of the route to one server.
 const PAUSE: Duration = Duration::from_secs(15);
-/// The most servers in one round.
+/// The maximum number of servers that are tested in one round.
 const AT_ONCE: usize = 32;
 
-/// When each server was last tried.
+/// Tests the routes from the movable addresses to the servers, and records when each server was
+/// last tested.
 #[derive(Debug, Default)]
 pub(super) struct Trials(HashMap<IpAddr, Instant>);
 
 #[derive(Clone, Copy)]
 struct Server {
-    /// With one of its ports.
+    /// The server's IP address, with one of the ports that it serves.
     address: SocketAddr,
     has_checks: bool,
     fails_clients: bool,
 }
 
-/// What a connect has got, the worst first.
+/// The result of a test connection to a server. The variants are ordered from worst to best.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Answer {
     None,
@@ -43,7 +46,8 @@ enum Answer {
     Connection,
 }
 
-/// The servers that clients of the `held` addresses can get.
+/// Returns the servers on other machines to which clients of the `held` movable addresses can be
+/// sent.
 fn servers(shared: &Shared, held: &[IpAddr]) -> BTreeMap<IpAddr, Server> {
     let (generation, mut servers) = (shared.proxy.in_force(), BTreeMap::new());
     let groups = generation.groups.iter();
@@ -75,7 +79,8 @@ fn servers(shared: &Shared, held: &[IpAddr]) -> BTreeMap<IpAddr, Server> {
     servers
 }
 
-/// That of the address from which the server gets its connections, if that is a movable one.
+/// Returns where the movable source address for connections to `server` lies, relative to the
+/// server. Returns `None` if no movable address can be used as the source.
 fn place(shared: &Shared, server: &Server) -> Option<Place> {
     let chosen = shared.proxy.movable_sources().choose(
         shared.addresses.iter().copied(),
@@ -85,7 +90,7 @@ fn place(shared: &Shared, server: &Server) -> Option<Place> {
     chosen.map(|it| it.1)
 }
 
-/// Names the servers whose connections cannot move, or may break then.
+/// Returns warnings about servers whose connections cannot be moved, or may hang after a move.
 pub(super) fn warnings(shared: &Shared) -> Vec<String> {
     let servers = servers(shared, &shared.held());
     let with = |wanted| {
@@ -138,14 +143,15 @@ impl Trials {
     }
 }
 
-/// Whether the server treats this address as well as the node's own. A refusal of both counts, so this also works
-/// for servers of UDP. `None` if it answers neither, or a move is in the way.
+/// Tests whether `server` replies to the movable address `from` as well as it does to this node's
+/// fixed address. A refusal of both connects is a success, so the test also works for UDP servers.
+/// Returns `None` if the server replies to neither, or if a move interferes.
 fn trial(shared: &Shared, from: IpAddr, server: SocketAddr) -> Option<bool> {
     let is_undisturbed =
         || !shared.block.is_on() && shared.held().contains(&from) && !is_gone(from);
     if !is_undisturbed() {
         return None;
-    } // a new IPv6 address cannot be bound at once
+    } // `is_gone` also covers a new IPv6 address, which cannot be bound yet
 
     let first = connect(Some(from), server);
     if first == Answer::Connection {
@@ -155,7 +161,8 @@ fn trial(shared: &Shared, from: IpAddr, server: SocketAddr) -> Option<bool> {
     if first >= usual || !is_undisturbed() {
         return (first >= usual && first != Answer::None).then_some(true);
     }
-    // The server may just have come back.
+    // Try the movable address once more, because the server may have come up between the first two
+    // connects.
     Some(connect(Some(from), server) >= usual).filter(|_| is_undisturbed())
 }
 

@@ -1,4 +1,5 @@
-//! The file that keepalived tracks: 1 while this node must not have the addresses, otherwise 0.
+//! Writes the standby file that keepalived tracks. The file contains 1 while this node must not
+//! have the movable addresses, and otherwise 0.
 
 use std::fs::{File, Permissions};
 use std::io::{self, Write};
@@ -12,9 +13,10 @@ use rustix::fs::inotify;
 
 use crate::util::state_file::{self, with_suffix};
 
-/// After a boot, a switch port may forward nothing for up to 50 s (spanning tree).
+/// How long a node that starts after an evacuation stays on standby if it reaches no peer. After a
+/// boot, a switch port may forward nothing for up to 50 s (spanning tree).
 const RETURN_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long keepalived may take to read the file.
+/// How long `Standby::check` waits for keepalived to read the standby file.
 const READ_TIMEOUT: Timespec = Timespec {
     tv_sec: 1,
     tv_nsec: 0,
@@ -24,20 +26,26 @@ const READ_TIMEOUT: Timespec = Timespec {
 pub struct Standby {
     path: PathBuf,
     is_used: bool,
-    /// How many reasons there are.
+    /// The number of current reasons to be on standby. The node is on standby while this is above
+    /// 0.
     holds: Mutex<usize>,
-    /// An empty file that exists from an evacuation until this node has returned, or has an address again.
+    /// The path of an empty marker file. The file exists from an evacuation until this node has
+    /// restarted and reached a peer, or has a movable address again.
     has_left: PathBuf,
-    /// It has started with that file, and has heard no peer yet. It would take the address from one that it cannot hear.
+    /// The deadline of the standby after a restart. Set if the `has_left` file existed at the start
+    /// and no peer has been reached yet. Without this standby, keepalived would take the address
+    /// from a peer that it cannot reach yet.
     returns_until: Mutex<Option<Instant>>,
 }
 
-/// The node is on standby at least until this is dropped.
+/// A guard that keeps this node on standby, so that keepalived gives it no movable address, at
+/// least until the guard is dropped.
 #[derive(Debug)]
 pub struct Hold<'a>(&'a Standby);
 
 impl Standby {
-    /// Ends what an earlier process has left, even if the file is not used any more.
+    /// Writes the initial content of the standby file. A file left by an earlier process is reset
+    /// even if `is_used` is false. `is_for_good` keeps the node on standby permanently.
     pub fn start(
         [pid_path, table_path]: [&Path; 2],
         is_used: bool,
@@ -80,7 +88,7 @@ impl Standby {
         Ok(Hold(self))
     }
 
-    /// On standby until the next start.
+    /// Puts this node on standby until the next start of tcpffee.
     pub fn stay(&self) {
         let mut holds = self.holds();
         *holds += 1;
@@ -89,7 +97,8 @@ impl Standby {
         }
     }
 
-    /// Checks that the file can be written, and that somebody then reads it.
+    /// Checks that the standby file can be written, and that another process, presumably
+    /// keepalived, then reads it.
     pub fn check(&self) -> io::Result<()> {
         let holds = self.holds();
         let reads = inotify::init(inotify::CreateFlags::CLOEXEC).and_then(|it| {
@@ -112,7 +121,8 @@ impl Standby {
         self.holds.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// In place and without truncating, so that keepalived never reads an empty file.
+    /// Writes 1 or 0 to the standby file. Overwrites in place without truncating first, so that
+    /// keepalived never reads an empty file.
     fn write(&self, is_on: bool) -> io::Result<()> {
         let write = || {
             let mut file = File::options()
@@ -122,11 +132,13 @@ impl Standby {
                 .open(&self.path)?;
             file.write_all(if is_on { b"1\n" } else { b"0\n" })?;
             file.set_len(2)?;
-            // It fails if the file belongs to another user. That user has chosen its mode.
+            // Ignore a failure, which means that the file belongs to another user who has chosen
+            // its mode.
             let _ = file.set_permissions(Permissions::from_mode(0o644));
             Ok(())
         };
-        // keepalived's `init_file` makes one that belongs to root.
+        // Replace the file if it is not writable. This happens when keepalived's `init_file` has
+        // created the file as root.
         let written = write().or_else(|error: io::Error| match error.kind() {
             io::ErrorKind::PermissionDenied => std::fs::remove_file(&self.path)
                 .map_err(|_| error)
@@ -148,7 +160,8 @@ impl Standby {
     }
 }
 
-/// The return after an evacuation.
+/// After an evacuation and a restart, these methods keep the node on standby until it reaches a
+/// peer.
 impl Standby {
     pub fn note_leaving(&self) {
         if let Err(error) = state_file::replace(&self.has_left, &[]) {
@@ -160,7 +173,7 @@ impl Standby {
     }
 
     pub fn forget_leaving(&self) {
-        let _ = std::fs::remove_file(&self.has_left); // mostly there is none
+        let _ = std::fs::remove_file(&self.has_left); // usually the file does not exist
     }
 
     pub fn follow_return(&self, hears_a_peer: impl FnOnce() -> bool) {

@@ -1,4 +1,5 @@
-//! What happens between moves: a thread looks for trouble, and the supervisor follows the addresses.
+//! Monitoring between evacuations. A thread looks for obstacles to a future move, and the
+//! supervisor reacts when movable addresses arrive or leave.
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
@@ -12,18 +13,22 @@ use super::routes::{self, Trials};
 use super::{Evacuation, Shared};
 use crate::proxy::Proxy;
 
-/// Between two rounds of the thread.
+/// The pause between two rounds of the thread that looks for obstacles to a move.
 const INTERVAL: Duration = Duration::from_secs(5);
-/// An address may come back within this time, and its quiet connections then go on.
+/// How long sessions are kept after their address has left this node without an evacuation. If the
+/// address returns in that time, idle connections continue.
 const RETURNS_WITHIN: Duration = Duration::from_secs(5);
 
 pub(super) struct Watch {
-    /// Begins a round at once. Dropping it ends the thread.
+    /// Sending a message makes the monitoring thread begin a round at once. Dropping the sender
+    /// ends the thread.
     wake: Sender<()>,
-    /// From each round: the addresses that other nodes have.
+    /// Receives, after each round of the monitoring thread, the movable addresses that other nodes
+    /// have.
     elsewhere: Receiver<Vec<IpAddr>>,
     held: Vec<IpAddr>,
-    /// Those that may still have sessions here.
+    /// The movable addresses that this node has lost but may still have sessions on, each with the
+    /// time of the loss.
     lost_at: BTreeMap<IpAddr, Instant>,
 }
 
@@ -35,7 +40,8 @@ impl Watch {
         if let Err(error) = thread.spawn(move || look_for_trouble(&weak, &woken, &found)) {
             log::error!("cannot watch whether connections could move: {error}");
         }
-        // The process before an upgrade may have lost any of them.
+        // Treat all addresses as just lost, because the old process of an upgrade may have lost any
+        // of them.
         let lost_at = shared
             .addresses
             .iter()
@@ -57,10 +63,12 @@ fn look_for_trouble(shared: &Weak<Shared>, woken: &Receiver<()>, found: &Sender<
         let forecast = shared.forecast(0, true);
         let answers = || forecast.others.iter().map(|(_, answer)| answer.as_ref());
         if answers().any(|it| it.is_err_and(|it| it.kind() == ErrorKind::ConnectionRefused)) {
-            shared.standby.end_return(); // a refusal shows that the network works
+            // A refused connect proves that the network works, so the standby after a restart can
+            // end.
+            shared.standby.end_return();
         }
         let _ = found.try_send(answers().flatten().flat_map(|it| it.held.clone()).collect());
-        // The addresses may have moved meanwhile.
+        // Discard this round's findings if the addresses have changed or a move is in progress.
         if woken.is_empty() && !shared.block.is_on() {
             let findings = forecast
                 .faults()
@@ -68,7 +76,8 @@ fn look_for_trouble(shared: &Weak<Shared>, woken: &Receiver<()>, found: &Sender<
                 .chain(routes::warnings(&shared));
             let warnings = Vec::from_iter(findings.map(|it| format!("evacuation: {it}")));
             let before = std::mem::replace(&mut shared.notices.state().warnings, warnings.clone());
-            // Only what lasts is logged: keepalived may start a moment later.
+            // Log a warning only if it appears in two rounds in a row, because keepalived may start
+            // slightly later than tcpffee.
             let lasting = Vec::from_iter(warnings.into_iter().filter(|it| before.contains(it)));
             lasting
                 .iter()
@@ -88,7 +97,8 @@ impl Evacuation {
         self.watch.is_some()
     }
 
-    /// Acts on addresses that have come or gone without a move.
+    /// Reacts to movable addresses that have arrived or left. Resets the connections of an address
+    /// that has gone to another node without an evacuation.
     pub fn follow_addresses(&mut self, proxy: &Proxy) {
         let (shared, Some(watch)) = (&self.shared, &mut self.watch) else {
             return;
@@ -126,7 +136,9 @@ impl Evacuation {
         }
     }
 
-    /// The host of a node that would serve better. This one stays ready until [`Evacuation::give_up_traffic`].
+    /// Returns the host of a node that can serve clients better than this node, if an evacuation to
+    /// it has not been tried yet. This node keeps reporting ready until
+    /// [`Evacuation::give_up_traffic`] is called.
     pub fn better_node(&self) -> Option<String> {
         let state = self.shared.notices.state();
         state
