@@ -1,5 +1,5 @@
-//! Clients of a simulated cluster: they connect, wait, retry, stay and leave, as the proxy handles
-//! them.
+//! The clients of a simulated cluster, and a model of how the proxy handles their connections:
+//! lookup, connect, retry, relay and close.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,34 +14,37 @@ use crate::stick_table::tests::fixtures::{OTHER_PORT, PORT, key};
 use crate::stick_table::{Client, Permit, RouteRequest, Standing, Ticket};
 use crate::util::clock::Millis;
 
-/// As in the proxy.
+/// How often a connection may look up its group again because its stick changed during the connect.
+/// The real proxy has the same limit.
 const MAX_REROUTES: u8 = 4;
-/// How long a connection waits for an answer.
+/// How long a simulated connection waits for the result of its stick table lookup before it is
+/// refused.
 const WAIT_MS: u64 = 8_000;
-/// How often a session without an answer tells the table so.
+/// How often a simulated UDP session reports to the stick table that its server has not replied.
 const NOTE_EVERY_MS: u64 = 250;
 
-/// The keys of new clients begin here.
+/// The first key for short-lived new clients. The regular clients, which connect throughout a run,
+/// have lower keys.
 pub const FIRST_NEW_KEY: u32 = 10_000;
 
-/// A connection without a server yet.
+/// A simulated client connection that is not yet established to a server.
 #[derive(Clone)]
 pub struct Attempt {
     key: u32,
-    /// Where it connects to.
+    /// The server to which the attempt is currently connecting.
     server: Server,
-    /// Groups that it failed to reach.
+    /// The groups to which this connection has already failed to connect.
     tried: Vec<StickId>,
     reroutes: u8,
     sending: Option<Sending>,
 }
 
-/// What a UDP session does.
+/// The scripted behaviour of a simulated UDP session.
 #[derive(Clone, Copy)]
 struct Sending {
-    /// It has no answer until then.
+    /// The simulated time in ms until which the server does not reply.
     until: u64,
-    /// It gets an answer then; otherwise it ends.
+    /// Whether the server replies at the time `until`. If not, the session ends at that time.
     is_answered: bool,
 }
 
@@ -52,7 +55,7 @@ impl Attempt {
 }
 
 pub enum Connection {
-    /// For an answer of the log.
+    /// The connection waits for the Raft log to assign it a group, at most until the time `until`.
     Waiting { attempt: Attempt, until: u64 },
     Connecting {
         attempt: Attempt,
@@ -71,7 +74,7 @@ pub enum Connection {
 }
 
 impl Connection {
-    /// When its next step is due.
+    /// Returns the simulated time in ms at which the connection's next step is due.
     fn until(&self) -> u64 {
         match self {
             Connection::Waiting { until, .. }
@@ -93,7 +96,8 @@ fn ask<'a>(attempt: &Attempt, token: u64, groups: &'a Groups, now: Millis) -> Ro
 }
 
 impl World {
-    /// Bursts of connections of one key to different nodes.
+    /// Starts this step's client connections: those of clients that are due to return, and by
+    /// chance a burst from one client to random nodes.
     pub(super) fn arrivals(&mut self) {
         while let Some(&(at, key)) = self.returns.first()
             && at <= self.now
@@ -107,7 +111,7 @@ impl World {
         if self.rng.percent(self.odds.new_percent) {
             return self.plan_new_client();
         }
-        // Now and then the same key again.
+        // Pick a random key, but in 20 % of the bursts reuse the previous key.
         if !self.rng.percent(20) {
             self.last_key = self.rng.below(u64::from(self.keys)) as u32;
         }
@@ -116,7 +120,8 @@ impl World {
         }
     }
 
-    /// A client comes a few times. Races are at its first connection, and at the end of its entry.
+    /// Schedules a few connections of a new client. They cluster around the first connection and
+    /// around the expiry of the stick, where races occur.
     fn plan_new_client(&mut self) {
         self.new_key += 1;
         let mut at = self.now;
@@ -132,7 +137,8 @@ impl World {
         }
     }
 
-    /// From now on clients come to this node only. Their connections to the others break.
+    /// Moves the virtual IP to the node `to`. New clients connect only to that node, and
+    /// connections on the other nodes are closed.
     pub fn move_address(&mut self, to: usize) {
         self.traffic = Some(to);
         for number in (0..self.hosts.len()).filter(|&it| it != to) {
@@ -151,7 +157,7 @@ impl World {
         }
     }
 
-    /// New clients that have come will not come again.
+    /// Cancels all scheduled return visits of new clients.
     pub fn forget_clients(&mut self) {
         self.returns.clear();
     }
@@ -166,7 +172,8 @@ impl World {
         }
     }
 
-    /// A node accepts a connection, or by chance begins a session.
+    /// Starts a client's TCP connection on a node, or a UDP session with the probability
+    /// `Odds::udp_percent`.
     pub fn arrive(&mut self, host: usize, key: u32) {
         if self.odds.udp_percent > 0 && self.rng.percent(self.odds.udp_percent) {
             let (lasts_ms, is_answered) = (self.rng.gap(1_000), self.rng.percent(20));
@@ -176,17 +183,20 @@ impl World {
         }
     }
 
-    /// The proxy's clock on a node.
+    /// Returns the time on the proxy's clock of a node. That clock leaves out the pauses of the
+    /// process.
     fn clock(&self, host: usize) -> Millis {
         Millis(self.now - self.hosts[host].paused_ms)
     }
 
-    /// Connects a client and closes again. Returns its server, if it was served.
+    /// Makes one short connection of the client `key` to a node. Returns the client's server, or
+    /// `None` if the client was not served.
     pub fn visit(&mut self, host: usize, key: u32) -> Option<Server> {
         self.connect_for(host, key, 0)
     }
 
-    /// Connects a client until [`World::close_all`].
+    /// Opens a connection of the client `key` that lasts until [`World::close_all`]. Returns the
+    /// client's server.
     pub fn open(&mut self, host: usize, key: u32) -> Server {
         let server = self.connect_for(host, key, u64::MAX);
         server.expect("the client is served")
@@ -216,7 +226,8 @@ impl World {
         }
     }
 
-    /// A node begins a session that has no answer for so long. Then it is answered, or it ends.
+    /// Starts a UDP session on a node. The server does not reply for `lasts_ms`; it then replies if
+    /// `is_answered` is set, and otherwise the session ends.
     pub fn send(&mut self, host: usize, key: u32, lasts_ms: u64, is_answered: bool) {
         let until = self.now + lasts_ms;
         self.begin(host, key, Some(Sending { until, is_answered }));
@@ -235,7 +246,8 @@ impl World {
         self.route(host, token, attempt);
     }
 
-    /// Handles answers of the log, and every connection whose next step is due.
+    /// On each running node, delivers the finished stick table lookups, and advances every
+    /// connection whose next step is due.
     pub(super) fn connections(&mut self) {
         for number in 0..self.hosts.len() {
             if !self.is_up(number) {
@@ -255,7 +267,8 @@ impl World {
         }
     }
 
-    /// Every open connection moves bytes if it has a permit. One whose entry is lost is reset.
+    /// Models one step of relaying. Records the flow of every open connection whose stick is
+    /// confirmed valid, and ends every connection whose stick was lost or moved.
     pub(super) fn relay(&mut self) {
         let mut flows = BTreeMap::new();
         for number in 0..self.hosts.len() {
@@ -334,7 +347,8 @@ impl World {
         self.hosts[number].connections.insert(token, waiting);
     }
 
-    /// A connection ends without a group.
+    /// Records that a connection was refused, and releases any stick that the connection still
+    /// kept.
     fn refused(&mut self, number: usize, token: u64) {
         let now = self.clock(number);
         self.history.refused += 1;
@@ -349,11 +363,12 @@ impl World {
         let mut takes = self.rng.gap(20);
         let host = &mut self.hosts[number];
         match host.kept.remove(&token) {
-            // Not earlier: with no connection left, the node would give up the entry it was just
-            // given.
+            // Release the previous assignment only now that the new one has arrived. With no
+            // connection left in between, the node would have dropped the new stick.
             Some(before) => host.node.abandoned(before.stick, now),
             None if self.rng.percent(self.odds.queues_percent) => {
-                // Often until about the end of its entry, and the client comes again soon after.
+                // Let the connection wait for a slot, often until about the time when its stick
+                // expires. A new client also returns soon after that.
                 let (least, most) = *self.rng.pick(&[
                     (10, 2 * EXPIRATION_MS),
                     (EXPIRATION_MS, EXPIRATION_MS * 4 / 3),
@@ -368,7 +383,7 @@ impl World {
             None => {}
         }
         let Some(server) = self.hosts[number].server_of(answer.group) else {
-            // This node's file lacks the group.
+            // Refuse the connection, because this node's configuration lacks the group.
             self.hosts[number].queued.remove(&token);
             self.hosts[number].node.abandoned(answer.stick, now);
             return self.refused(number, token);
@@ -395,7 +410,8 @@ impl World {
             Connection::Waiting { .. } => self.refused(number, token),
             Connection::Open { answer, visit, .. } => {
                 host.node.closed(answer.stick, now);
-                // The cluster knows of no activity on a node after it was cut off.
+                // If the node is cut off, record that moment as the end, because the cluster has
+                // seen none of the node's activity since.
                 self.history
                     .ended(visit, host.machine.cut_since.unwrap_or(self.now));
             }
@@ -429,7 +445,7 @@ impl World {
         }
     }
 
-    /// The server has taken the datagrams of a session, and has not answered.
+    /// Advances a UDP session whose datagrams have reached the server without getting a reply.
     fn deliver(&mut self, number: usize, token: u64, attempt: Attempt, answer: Assignment) {
         let now = self.clock(number);
         let host = &mut self.hosts[number];
@@ -475,7 +491,8 @@ impl World {
         host.node.connect_failed(&ask, answer, &attempt.tried)
     }
 
-    /// The connection has a slot now, or another group has one.
+    /// Ends a connection's wait for a slot. The connection gets a slot in its own group, or by
+    /// chance tries another group.
     fn leave_queue(&mut self, number: usize, token: u64, mut attempt: Attempt, answer: Assignment) {
         let now = self.clock(number);
         let node = Arc::clone(&self.hosts[number].node);
@@ -499,7 +516,7 @@ impl World {
             self.hosts[number].connections.insert(token, connecting);
             self.next_step(number, token);
         } else {
-            // It keeps its slot, and asks again.
+            // The stick has changed during the wait. Keep the slot, and look the client up again.
             self.hosts[number].kept.insert(token, answer);
             self.route(number, token, attempt);
         }
@@ -529,7 +546,8 @@ impl World {
             began: self.now,
             ended: None,
         });
-        // Mostly short; now and then long enough to be held, or longer than an entry lives.
+        // Make most connections short. Some last long enough for the node to report them as open,
+        // or longer than `expiration`.
         let lasts = if self.rng.percent(self.odds.long_percent) {
             let longest = *self.rng.pick(&[1_000, 9_000]);
             self.rng.between(500, longest)

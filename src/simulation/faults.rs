@@ -1,5 +1,5 @@
-//! What happens to the nodes, leaders, servers and disks of a simulated cluster, by chance or because a test
-//! says so.
+//! Faults of the nodes, leaders, servers and disks in a simulated cluster. They occur at random, or
+//! when a test calls for them.
 
 use super::clients::Connection;
 use super::files::Server;
@@ -8,13 +8,15 @@ use super::world::{LEASE_LIMIT_MS, World};
 use crate::stick_table::tests::fixtures::key;
 use crate::util::clock::LONGEST_STEP;
 
-/// How much of a pause the clock of running time counts.
+/// How much of a process pause still advances the process's clock of running time. The clock leaves
+/// out the rest of the pause.
 const COUNTED_OF_PAUSE_MS: u64 = LONGEST_STEP.as_millis() as u64;
-/// No leader is paused earlier, so that nodes are never without one for `no_quorum_after`.
+/// No node is paused until the leader has been in office for this time. This keeps the nodes from
+/// being without a leader for as long as `no_quorum_after`.
 const LEADS_AT_LEAST_MS: u64 = 4_000;
 
 impl World {
-    /// Cuts a node off for so long.
+    /// Disconnects a node from the other nodes for `lasts_ms`. A value of 0 reconnects the node.
     pub fn cut(&mut self, host: usize, lasts_ms: u64) {
         self.history.note(
             self.now,
@@ -23,7 +25,8 @@ impl World {
         self.hosts[host].machine.cut_until = self.now + lasts_ms;
     }
 
-    /// A machine loses power for so long. It keeps its log and its other files.
+    /// Cuts the power of a node's machine for `lasts_ms`. The node keeps its Raft log and its other
+    /// files.
     pub fn switch_off(&mut self, number: usize, lasts_ms: u64) {
         let (until, old) = (self.now + lasts_ms, &mut self.hosts[number]);
         self.history
@@ -39,7 +42,8 @@ impl World {
         if self.follows_files && !machine.disk.is_full() && self.rng.percent(50) {
             machine.file = self.operator.file;
         }
-        // What is on its way to the old process is lost. What it has proposed may still be applied.
+        // Start a process with a new boot id, so that replies to the old process are dropped. The
+        // old process's proposals may still be applied.
         self.next_boot += 1;
         self.hosts[number] =
             Host::start(machine, self.next_boot, until, self.operator.listed.clone());
@@ -50,7 +54,8 @@ impl World {
         }
     }
 
-    /// While its disk is full, a node saves nothing and takes no part in the cluster.
+    /// Fills or frees a node's disk. While the disk is full, the node saves nothing and is
+    /// disconnected from the cluster.
     pub fn fill_disk(&mut self, host: usize, is_full: bool) {
         self.history.note(
             self.now,
@@ -60,7 +65,8 @@ impl World {
         self.hosts[host].machine.disk.set_full(is_full);
     }
 
-    /// Each node gets its groups under other numbers, and keeps that file.
+    /// Reloads each node with its groups randomly renumbered. The nodes keep these different files,
+    /// unless the operator edits files in this run.
     pub fn shuffle_files(&mut self) {
         self.follows_files = self.odds.edit > 0;
         for host in 0..self.hosts.len() {
@@ -70,7 +76,7 @@ impl World {
         }
     }
 
-    /// The server of a known key refuses new connections from now on.
+    /// Makes the server of the known client `number` refuse new connections from now on.
     pub fn lose_server_of(&mut self, number: u32) {
         let seen = self.hosts[0]
             .replica
@@ -82,7 +88,7 @@ impl World {
         self.dead_until[usize::from(server.0)] = u64::MAX;
     }
 
-    /// Whether a server refuses new connections.
+    /// Returns whether `server` currently refuses new connections.
     pub(super) fn is_dead(&self, server: Server) -> bool {
         self.now < self.dead_until[usize::from(server.0)]
     }
@@ -99,13 +105,13 @@ impl World {
         self.elect();
     }
 
-    /// From now on there is no leader.
+    /// Removes the leader, and prevents elections until [`World::regain_leader`].
     pub fn lose_leader(&mut self) {
         self.leader = None;
         self.no_leader_until = u64::MAX;
     }
 
-    /// A leader is elected again.
+    /// Allows a leader to be elected again after [`World::lose_leader`].
     pub fn regain_leader(&mut self) {
         self.no_leader_until = 0;
     }
@@ -144,7 +150,8 @@ impl World {
         let has_majority = connected.count() > self.hosts.len() / 2;
         let is_lost = |&leader: &usize| !self.is_connected(leader) || !has_majority;
         if self.leader.as_ref().is_some_and(is_lost) {
-            // The others notice, and elect another one.
+            // The leader is cut off or has no majority. The other nodes elect a new leader after a
+            // delay.
             self.leader = None;
             self.no_leader_until = self.now + self.rng.between(300, 1_200);
         }
@@ -162,13 +169,15 @@ impl World {
             self.leads_since = self.now;
             for host in &mut self.hosts {
                 host.machine.heard_at = self.now;
-                // A new leader counts every lease from its own election.
+                // A new leader must assume that every node's lease was renewed just before the
+                // election.
                 host.machine.lease_until = self.now + LEASE_LIMIT_MS;
             }
         }
     }
 
-    /// The process stands still for a while, unless the leader has only just been elected.
+    /// Pauses a node's process for a random time. Does nothing if there is no leader, or the leader
+    /// has only just been elected.
     fn pause(&mut self, number: usize) {
         if self.leader.is_none() || self.now < self.leads_since + LEADS_AT_LEAST_MS {
             return;
@@ -178,7 +187,8 @@ impl World {
         self.history.lost(number, self.now, until);
     }
 
-    /// Ends a pause that is over. What arrived in the meantime is still unread.
+    /// Resumes a node's process if its pause is over. Clients that connected during the pause are
+    /// accepted at once, before the node has read its other input.
     fn wake(&mut self, number: usize) {
         let host = &mut self.hosts[number];
         let Some((since, _)) = host.paused.filter(|&(_, until)| self.now >= until) else {

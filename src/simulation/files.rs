@@ -14,7 +14,8 @@ use crate::config::{NoQuorum, ProcessSettings, valid};
 use crate::groups::{Group, Status};
 use crate::util::state_file::Disk;
 
-/// A machine behind the cluster. Clients must stay with it, whatever its group is called.
+/// A simulated backend server. A client must stay with its server, even if the server's group is
+/// renamed or renumbered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Server(pub u8);
 
@@ -37,13 +38,13 @@ impl Server {
     }
 }
 
-/// A group in a file.
+/// One group as listed in a simulated configuration file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Listed {
     pub server: Server,
     pub status: Status,
     pub is_renamed: bool,
-    /// The file lacks it now.
+    /// Whether the group is currently left out of the configuration file.
     pub is_removed: bool,
 }
 
@@ -57,7 +58,7 @@ impl Listed {
     }
 }
 
-/// The groups of a file, in the order of their numbers.
+/// A simulated configuration file: its three groups, in the order of their numbers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct File(pub [Listed; 3]);
 
@@ -78,7 +79,7 @@ impl File {
         found.expect("files have this server")
     }
 
-    /// The same with a change to one group.
+    /// Returns this configuration file with `change` applied to the group of `server`.
     pub fn with(mut self, server: Server, change: impl FnOnce(&mut Listed)) -> File {
         change(self.group(server));
         self
@@ -122,7 +123,8 @@ impl File {
     }
 }
 
-/// While it is full, files can only be read and removed.
+/// A disk in memory. While the disk is marked as full, files can be read and removed, but not
+/// written.
 #[derive(Debug, Default)]
 pub struct MemoryDisk {
     files: Mutex<HashMap<PathBuf, Vec<u8>>>,

@@ -1,35 +1,37 @@
-//! Which server each connection got, and whether the stick table kept its promise: one key, one
-//! server.
+//! Records which server each simulated connection got, and checks the stick table's promise that a
+//! client stays with one server.
 
 use std::collections::BTreeMap;
 
 use super::files::Server;
 use super::world::{EXPIRATION_MS, STEP_MS};
 
-/// Within this time the log knows of an activity: reports are sent six times per expiration, and
-/// may be delayed.
+/// The time within which a client's activity certainly reaches the Raft log. Nodes report six times
+/// per `expiration`, and a report may be delayed.
 const REPORTED_WITHIN_MS: u64 = EXPIRATION_MS / 6 + 600;
 
-/// Within this time the log knows that a node has enabled a group again, even if the node was cut
-/// off.
+/// The time within which the Raft log certainly records that a node has enabled a group again, even
+/// if the node was cut off.
 const ENABLED_WITHIN_MS: u64 = 15_000;
 
-/// A connection that was established.
+/// The record of one established connection from a client to a server.
 #[derive(Clone, Debug)]
 pub struct Visit {
     pub key: u32,
     pub server: Server,
     pub node: usize,
     pub began: u64,
-    /// When it ended or its node was cut off, whichever is earlier.
+    /// The time when the connection ended or its node was cut off, whichever is earlier. `None`
+    /// while the connection is open.
     pub ended: Option<u64>,
 }
 
-/// A key that was sent to two groups.
+/// A broken promise that the simulation has found, usually a client that was sent to two servers.
 #[derive(Clone, Debug)]
 pub struct Violation {
     pub key: u32,
-    /// When the second connection was established.
+    /// The simulated time in ms of the violation, such as when the connection to the second server
+    /// was established.
     pub at: u64,
     pub text: String,
 }
@@ -37,24 +39,29 @@ pub struct Violation {
 #[derive(Debug, Default)]
 pub struct History {
     visits: Vec<Visit>,
-    /// When any node had a server disabled, or lacked it: from, to.
+    /// For each server, the periods (from, to) in which at least one node had the server disabled
+    /// or not configured.
     disabled: BTreeMap<Server, Vec<(u64, u64)>>,
-    /// When a node was cut off or down: node, from, to.
+    /// The periods in which a node was cut off, paused or down, as (node, from, to).
     losses: Vec<(usize, u64, u64)>,
-    /// The first violation of another kind than two visits.
+    /// The first violation that was recorded directly, rather than found later by comparing a
+    /// client's connections.
     failure: Option<Violation>,
-    /// What has happened to nodes and files.
+    /// Faults, reloads and orders with their times, for printing when a test fails.
     events: Vec<(u64, String)>,
-    /// Connections that a node has served alone.
+    /// The number of connections that a node served while it had no leader.
     pub visits_alone: usize,
-    /// Steps of open connections with a permit, and without one.
+    /// The number of simulation steps in which an open connection was permitted to relay data,
+    /// summed over all connections.
     pub flowing_steps: u64,
+    /// The number of simulation steps in which an open connection had to pause because its stick
+    /// could not be confirmed.
     pub halted_steps: u64,
     pub refused: u64,
-    /// Connections that gave up because their entry kept changing.
+    /// The number of connections that gave up because their stick kept changing.
     pub unsettled: u64,
-    /// Entries without connections may be evicted or get another group: only the connections that a
-    /// client has open at the same time must be in one group.
+    /// Whether only a client's simultaneous connections must use one server. Set for runs in which
+    /// sticks without connections may be evicted or moved.
     only_open_ones_count: bool,
 }
 
@@ -70,13 +77,14 @@ impl History {
         self.events.push((at, event));
     }
 
-    /// What has happened until then, a line each.
+    /// Returns the recorded events up to the time `until`, one per line.
     pub fn events(&self, until: u64) -> String {
         let events = self.events.iter().filter(|(at, _)| *at <= until);
         events.map(|(at, text)| format!("{at} {text}\n")).collect()
     }
 
-    /// Notes a violation that is about no single client.
+    /// Records a violation that does not concern a single client. Only the first such violation is
+    /// kept.
     pub fn fail(&mut self, at: u64, text: String) {
         let (key, text) = (u32::MAX, format!("at {at}: {text}"));
         self.failure.get_or_insert(Violation { key, at, text });
@@ -92,7 +100,7 @@ impl History {
         visit.ended = Some(at.max(visit.began));
     }
 
-    /// Some node has the server disabled now, or lacks it.
+    /// Records that, at the time `at`, some node has `server` disabled or not configured.
     pub fn disabled(&mut self, server: Server, at: u64) {
         let times = self.disabled.entry(server).or_default();
         match times.last_mut() {
@@ -101,12 +109,14 @@ impl History {
         }
     }
 
-    /// The node is cut off or down: what it has not reported yet may be lost.
+    /// Records a period in which a node is cut off, paused or down. Client activity that the node
+    /// has not reported yet may be lost.
     pub fn lost(&mut self, node: usize, from: u64, to: u64) {
         self.losses.push((node, from, to));
     }
 
-    /// Bytes of a client flow through these nodes to these groups. Nothing excuses two groups.
+    /// Records that one client's bytes flow through two (node, server) pairs at once. Different
+    /// servers are always a violation.
     pub fn flowed(&mut self, key: u32, flows: [(usize, Server); 2], at: u64) {
         self.flowing_steps += 1;
         if flows[0].1 != flows[1].1 {
@@ -119,7 +129,8 @@ impl History {
         self.visits.len()
     }
 
-    /// Visits of one key to another group while the entry of an earlier visit was certainly valid.
+    /// Returns all violations. These include every connection that reached another server while the
+    /// client's earlier stick was certainly valid.
     pub fn violations(&self) -> Vec<Violation> {
         let mut by_key: BTreeMap<u32, Vec<&Visit>> = BTreeMap::new();
         for visit in &self.visits {
@@ -145,8 +156,8 @@ impl History {
         found
     }
 
-    /// Until when the entry of a visit is certainly valid. Reports may have been lost, but half of
-    /// the entry's time was left when the node answered by it.
+    /// Returns the time until which the stick of `visit` is certainly valid. Even if the node's
+    /// reports were lost, the stick had half of `expiration` left when the node used it.
     fn valid_until(&self, visit: &Visit) -> u64 {
         let ended = match visit.ended {
             Some(ended) => ended,
@@ -157,7 +168,8 @@ impl History {
             node == visit.node && from <= ended + REPORTED_WITHIN_MS && visit.began <= to
         });
         if self.only_open_ones_count {
-            // The cluster does not know the connections of a node that is cut off or down.
+            // Treat the connection as ended when its node was cut off or went down, because the
+            // cluster then loses track of it.
             let lost = losses.map(|&(_, from, _)| from).min();
             return lost.map_or(ended, |lost| lost.min(ended));
         }
@@ -171,7 +183,8 @@ impl History {
         }
     }
 
-    /// Whether the group may have been unusable at some time between two moments.
+    /// Returns whether `server` may have been disabled or missing on some node at any time between
+    /// `from` and `to`.
     fn may_be_unusable(&self, server: Server, from: u64, to: u64) -> bool {
         let mut times = self.disabled.get(&server).into_iter().flatten();
         times.any(|&(since, until)| since <= to && until + ENABLED_WITHIN_MS >= from)

@@ -1,4 +1,4 @@
-//! One machine of a simulated cluster, and the process on it.
+//! One machine of a simulated cluster, and the tcpffee process that runs on it.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::IpAddr;
@@ -35,11 +35,13 @@ use crate::util::clock::Millis;
 
 const TABLE_PATH: &str = "/state/stick_table";
 
-/// What a node sees and sends.
+/// The `Runtime` of a simulated node. It supplies simulated time, and collects the node's proposals
+/// and lookup results.
 pub struct TestRuntime {
     boot_time: AtomicU64,
     running_time: AtomicU64,
-    /// Commands with their versions and deadlines.
+    /// The commands that the node has proposed, each with its version, its deadline and its reply
+    /// callback.
     pub proposals: Mutex<VecDeque<(Bytes, u16, u64, ReplyCallback)>>,
     pub completed: Mutex<VecDeque<(Ticket, Route)>>,
     pub unapplied: Mutex<Vec<Bytes>>,
@@ -50,7 +52,8 @@ pub struct TestRuntime {
 }
 
 impl TestRuntime {
-    /// `paused` is the length of all pauses before.
+    /// Sets the node's clocks to the time `now`. The clock of running time leaves out `paused`, the
+    /// total ms for which the process was paused.
     pub fn set_time(&self, now: u64, paused: u64) {
         self.boot_time.store(now, Ordering::Relaxed);
         self.running_time.store(now - paused, Ordering::Relaxed);
@@ -103,11 +106,11 @@ impl Runtime for Arc<TestRuntime> {
     }
 }
 
-/// Builds generations as the proxy does.
+/// A stand-in for the proxy. It only builds and publishes configuration generations.
 pub struct TestProxy {
     runtime: Arc<TestRuntime>,
     registry: Arc<GroupRegistry>,
-    /// The last answer for the name of `discover`.
+    /// The servers in this node's latest DNS result for the `discover` name.
     pub answer: Vec<Server>,
 }
 
@@ -152,20 +155,20 @@ fn generation(number: u64, config: ProcessSettings, registry: &GroupRegistry) ->
     Generation::new(number, config, registry, &all_up, &|_| Vec::new())
 }
 
-/// What outlasts a process, apart from its log.
+/// The state of a simulated node that survives a restart of its process, except for the Raft log.
 #[derive(Clone)]
 pub struct Machine {
     pub id: NodeId,
     pub is_witness: bool,
-    /// What its files say, apart from the groups.
+    /// The parameters from which the node's configuration is generated, except for its groups.
     pub odds: Odds,
     pub file: File,
     pub disk: Arc<MemoryDisk>,
-    /// The own table as last saved.
+    /// The last saved contents of the fallback stick table, which the node uses without a leader.
     pub served_alone: Vec<RestoredEntry>,
-    /// When the leader last heard it.
+    /// The simulated time at which the leader last had contact with this node.
     pub heard_at: u64,
-    /// When its lease has certainly run out, as the leader counts.
+    /// The simulated time after which the leader can be sure that this node's lease has expired.
     pub lease_until: u64,
     pub cut_until: u64,
     pub cut_since: Option<u64>,
@@ -181,7 +184,7 @@ impl Machine {
 
 pub struct Host {
     pub machine: Machine,
-    /// Its process.
+    /// The id of the node's current process. Each restart gets a new id.
     pub boot: u64,
     pub runtime: Arc<TestRuntime>,
     pub node: Arc<Node>,
@@ -192,30 +195,34 @@ pub struct Host {
     pub link: Arc<GroupLink>,
     pub proxy: TestProxy,
     sync: Synchronizer,
-    /// The last change of what is agreed on that has woken the synchronizer.
+    /// The log index of the agreed state at the synchronizer's last run. A different index triggers
+    /// another run.
     synced: Index,
     manager: GroupManager,
     absence: AbsenceFile,
-    /// How far it has applied the log.
+    /// The index of the last Raft log entry that this node has applied.
     pub applied: u64,
     pub down_until: u64,
     pub slow_until: u64,
-    /// The process stands still: since when, and until when.
+    /// The start and end time of the pause, if the process is paused.
     pub paused: Option<(u64, u64)>,
-    /// The time that its clock of running time has left out.
+    /// The total ms of process pauses that the node's clock of running time has left out.
     pub paused_ms: u64,
-    /// Keys of clients that connect during a pause.
+    /// The keys of the clients that have connected while the process is paused. They are accepted
+    /// when the pause ends.
     pub accept_queue: Vec<u32>,
-    /// By the token of each connection.
+    /// The node's client connections, by token.
     pub connections: BTreeMap<u64, Connection>,
-    /// Connections that wait for a slot in the group that they were given.
+    /// The tokens of the connections that wait for a slot in their assigned group.
     pub queued: BTreeSet<u64>,
-    /// Answers that have become outdated, kept until the next one arrives.
+    /// Outdated group assignments, by connection token. A connection keeps its old assignment until
+    /// its new lookup has finished.
     pub kept: BTreeMap<u64, Assignment>,
 }
 
 impl Drop for Host {
-    /// Waiting proposals hold their node, which holds them. Thousands of seeds would fill the memory.
+    /// Breaks the reference cycle between the node and its pending proposals. Otherwise a run with
+    /// thousands of seeds would exhaust the memory.
     fn drop(&mut self) {
         if let Ok(mut proposals) = self.runtime.proposals.lock() {
             proposals.clear();
@@ -224,7 +231,8 @@ impl Drop for Host {
 }
 
 impl Host {
-    /// A process that starts cold at this time, in the steps of the supervisor.
+    /// Starts a new process on `machine` at the time `now`, with the same steps as the real
+    /// supervisor. `answer` is the DNS result for the `discover` name.
     pub fn start(machine: Machine, boot: u64, now: u64, answer: Vec<Server>) -> Host {
         let (mut config, path) = (machine.settings(), Path::new(TABLE_PATH));
         let saved = SavedGroups::load_from(path, machine.disk.clone()).unwrap();
@@ -305,12 +313,12 @@ impl Host {
         self.proxy.in_force()
     }
 
-    /// `None` if this node's configuration lacks the group.
+    /// Returns the server of `group`, or `None` if this node's configuration lacks the group.
     pub fn server_of(&self, group: StickId) -> Option<Server> {
         self.generation().groups.of_stick(group).map(Server::of)
     }
 
-    /// Looks at the group of a server, if this node has one.
+    /// Calls `look` with the group of `server`. Returns `None` if this node has no such group.
     pub fn with_group<T>(&self, server: Server, look: impl FnOnce(&Group) -> T) -> Option<T> {
         let generation = self.generation();
         generation
@@ -329,7 +337,7 @@ impl Host {
         self.runtime.phase_changed();
     }
 
-    /// `tcpffee drain`, `disable` or `enable`.
+    /// Carries out `tcpffee drain`, `disable` or `enable` on this node, depending on `status`.
     pub fn order(&mut self, group: &str, status: Status, keep: bool) -> Result<(), String> {
         self.runtime.phase_changed();
         let given = self
@@ -338,7 +346,8 @@ impl Host {
         given.map(drop)
     }
 
-    /// What the saver of the own table does all the time, unless the disk is full.
+    /// Saves the node's fallback stick table to the simulated machine, unless the disk is full. The
+    /// real process does this continuously.
     pub fn save_own_table(&mut self) {
         if self.machine.disk.is_full() {
             return;
@@ -357,7 +366,8 @@ impl Host {
         self.machine.served_alone = saved.collect();
     }
 
-    /// What its threads do at this time, besides serving connections. `is_dead` tells what the checks find.
+    /// Does the work of the node's background threads for the time `now`. `is_dead` supplies the
+    /// health check result for each server.
     pub fn run_threads(
         &mut self,
         now: u64,

@@ -1,37 +1,40 @@
-//! Whole clusters in one thread: no client is sent to two servers, and operators' orders hold, whatever
-//! happens to nodes, leaders, files and disks.
+//! Simulates whole clusters in one thread. The tests check that no client is sent to two servers
+//! and that operators' orders stay in effect, despite faults of nodes, leaders, files and disks.
 //!
-//! The nodes are the product's: stick table, phases, synchronizer, group manager and their files. The log,
-//! the proxy, the servers and the disks are models. One seed decides everything that happens by chance.
-//! What Raft itself guarantees is taken as given here; the Raft crate simulates it.
+//! Each node runs the real code for the stick table, the phases, the synchronizer, the group
+//! manager and their files. The Raft log, the proxy, the servers and the disks are models. One seed
+//! determines every random event. Raft's own guarantees are assumed here; the Raft crate has its
+//! own simulation.
 
-mod clients; // what clients do
-mod faults; // what happens to nodes and leaders
-mod files; // configuration files, and a disk in memory
-mod history; // what clients got, and whether it was right
-mod host; // one node
-pub(crate) mod mutation; // faults planted on purpose
-pub(crate) mod odds; // kinds of worlds
-mod operator; // reloads and orders, and whether they hold
-pub(crate) mod world; // the cluster: log, leader, time
+mod clients; // simulated clients and their connections
+mod faults; // crashes, pauses and other faults of nodes and leaders
+mod files; // generated configuration files, and a disk in memory
+mod history; // records which group each client got, and checks the record
+mod host; // one simulated node
+pub(crate) mod mutation; // switches that plant bugs in the real code on purpose
+pub(crate) mod odds; // the parameters of each kind of simulated cluster
+mod operator; // simulated reloads and orders, and the check of their effect
+pub(crate) mod world; // the simulated cluster: Raft log, leader and time
 
-// The tests.
-mod orders; // orders while files change
-mod outages; // nodes that serve alone, in random worlds
-mod pair; // two nodes, step by step
-mod planted; // each planted fault is found
-mod races; // a connect ends just when its node leaves or returns
-mod storms; // a majority that works, in random worlds
-mod unanswered; // clients whose servers do not answer
+// The following modules contain the tests.
+mod orders; // orders stay in effect while configuration files change
+mod outages; // random runs in which nodes serve without a leader
+mod pair; // scripted scenarios with two nodes
+mod planted; // the simulation detects each planted bug
+mod races; // a connect completes just as its node loses or regains the cluster
+mod storms; // random faults while a majority of the nodes keeps working
+mod unanswered; // clients whose servers do not accept the connection
 
 use std::ops::Range;
 
 use world::World;
 
-/// The seeds that each kind of world runs with by default. `.ci/run` has an optimised build, and runs 100.
+/// The default number of seeds for each kind of simulated cluster. `.ci/run` uses an optimised
+/// build, and runs 100.
 const SEEDS: u64 = 20;
 
-/// `STICK_SEED=n` runs only that one, `STICK_SEEDS=n` so many, `STICK_FIRST_SEED=n` begins there.
+/// Returns the range of seeds to run. `STICK_SEED=n` selects only seed n. `STICK_SEEDS=n` sets the
+/// number of seeds, and `STICK_FIRST_SEED=n` sets the first seed.
 fn seeds() -> Range<u64> {
     let number = |name| std::env::var(name).ok().and_then(|text| text.parse().ok());
     if let Some(seed) = number("STICK_SEED") {

@@ -1,47 +1,55 @@
-//! Faults injected on purpose, to show that the simulation finds them.
+//! Bugs that can be switched on in the real code, to prove that the simulation detects them.
 
 use std::cell::Cell;
 
-/// A fault, named after what the node then does.
+/// A deliberately planted bug. Each variant is named after the node's wrong behaviour.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mutation {
-    /// Answers from its replica with or without a lease.
+    /// The node routes clients by its replica of the stick table even without a lease.
     HitsWithoutLease,
-    /// Answers by entries that another node may still move.
+    /// The node routes clients by provisional sticks, which the creating node may still move to
+    /// another group.
     HitsProvisional,
-    /// Answers by an entry that it is moving.
+    /// The node routes a client by a stick that the node is moving to another group.
     HitsWhileMoving,
-    /// Relays data without a last check of the entry.
+    /// The node starts relaying without checking the stick again after the connect.
     BeginsUnchecked,
-    /// Treats an entry that was held when it was given as one that never expires.
+    /// The node assumes that a stick never expires if open connections kept it alive at the time of
+    /// the lookup.
     TrustsOldHolds,
-    /// Assigns groups without asking the log.
+    /// The node assigns groups to new clients without going through the Raft log.
     SkipsTheLog,
-    /// Takes a pause of its own process for silence of the others.
+    /// The node mistakes a pause of its own process for a time in which the other nodes were
+    /// silent.
     CountsPauses,
-    /// Answers that entries are idle without looking for connections.
+    /// The node reports sticks as idle without checking for open connections.
     ChecksNothing,
-    /// Answers that entries are idle although sessions without an answer use them.
+    /// The node reports sticks as idle although UDP sessions without a server reply still use them.
     ForgetsSenders,
-    /// Never reports open connections.
+    /// The node never reports its open connections, so their sticks can expire.
     HoldsNothing,
-    /// Goes on relaying open connections without a lease.
+    /// The node keeps relaying open connections after losing its lease.
     RelaysWithoutLease,
-    /// Goes on relaying open connections whose entries were replaced.
+    /// The node keeps relaying open connections whose sticks were replaced.
     RelaysByLostEntries,
-    /// Ends the order of a group that leaves its file.
+    /// The node ends a group's drain or disable order when the group is removed from its
+    /// configuration file.
     EndsOrdersOfRemoved,
-    /// After a cold start with an own table, serves before it has what another node has served alone.
+    /// After a restart with a saved fallback table, the node serves clients before the other nodes
+    /// have submitted the sticks that they made without a leader.
     ServesBeforeClaims,
-    /// Hashes the number that its file gives a group.
+    /// The node chooses groups by a hash of their numbers in its own file, instead of their stick
+    /// ids.
     HashesNumbers,
-    /// Never repeats a failed write, and drops its own table if the absence was not saved.
+    /// The node never retries a failed file write, and discards its fallback stick table if the
+    /// `absence` file is missing.
     ForgetsFailedWrites,
 }
 
 impl Mutation {
-    /// All but [`Mutation::ForgetsSenders`], which breaks no promise that the history checks. A flood in
-    /// `unanswered` finds that one.
+    /// The planted bugs that random simulation runs must detect. [`Mutation::ForgetsSenders`] is
+    /// left out, because it breaks no promise that the history checks; a flood test in `unanswered`
+    /// detects that bug.
     pub const IN_RANDOM_WORLDS: [Mutation; 15] = [
         Mutation::HitsWithoutLease,
         Mutation::HitsProvisional,
@@ -65,12 +73,13 @@ thread_local! {
     static ON: Cell<Option<Mutation>> = const { Cell::new(None) };
 }
 
-/// Whether a mutation is on in this thread.
+/// Returns whether the planted bug `mutation` is switched on in this thread.
 pub fn is_on(mutation: Mutation) -> bool {
     ON.get() == Some(mutation)
 }
 
-/// Switches a mutation on in this thread, or the one that was on off.
+/// Switches a planted bug on in this thread, replacing any other. `None` switches the current bug
+/// off.
 pub fn set(mutation: Option<Mutation>) {
     ON.set(mutation);
 }

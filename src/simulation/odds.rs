@@ -1,52 +1,61 @@
-//! What happens by chance in a world.
+//! The probabilities of faults and of client behaviour in a simulated cluster.
 
 use tcpffee_test_support::rng::Rng;
 
 use crate::config::NoQuorum;
 
-/// Numbers without a unit are millionths per step.
+/// The parameters of one simulated cluster. The `u32` fields are probabilities per simulation step,
+/// in millionths.
 #[derive(Clone, Copy, Debug)]
 pub struct Odds {
-    /// What nodes do without a leader.
+    /// The `no_quorum` setting of all nodes.
     pub no_quorum: NoQuorum,
-    /// `no_quorum_after`, in seconds.
+    /// The `no_quorum_after` setting of all nodes, in seconds.
     pub no_quorum_after: u64,
-    /// The last node is a witness.
+    /// Whether the node with the highest number is a witness.
     pub has_witness: bool,
-    /// A process stands still for a while.
+    /// The probability that a node's process is paused for a while, in millionths per step.
     pub pause: u32,
     pub cut: u32,
     pub kill: u32,
     pub no_leader: u32,
     pub slow: u32,
-    /// A server refuses new connections for a while, which the health checks notice. Its open
-    /// connections continue.
+    /// The probability that a server refuses new connections for a while, in millionths per step.
+    /// Health checks detect this, and open connections continue.
     pub dies: u32,
-    /// The files get another status for a group.
+    /// The probability that the operator changes a group's status in the configuration, in
+    /// millionths per step.
     pub status: u32,
-    /// The files number the groups differently, rename one, lose one or get it back.
+    /// The probability that the operator renumbers, renames, removes or restores groups in the
+    /// configuration, in millionths per step.
     pub edit: u32,
-    /// An operator drains, disables or enables a group.
+    /// The probability that the operator gives a drain, disable or enable order, in millionths per
+    /// step.
     pub order: u32,
-    /// The name of `discover` gets other addresses. 0: the files have no `discover`.
+    /// The probability that the `discover` name resolves to other addresses, in millionths per
+    /// step. With 0, the configuration has no `discover`.
     pub discover: u32,
     pub connect_fails_percent: u64,
-    /// Clients that leave before their target is connected.
+    /// The percentage of clients that disconnect before the proxy has connected to their server.
     pub leaves_percent: u64,
     pub lost_answer_percent: u64,
-    /// Clients that wait for a slot in their group, some for longer than an entry lives.
+    /// The percentage of connections that must wait for a slot in their group. Some wait for longer
+    /// than `expiration`.
     pub queues_percent: u64,
-    /// Clients that send datagrams. Most of those get no answer.
+    /// The percentage of clients that use UDP. Most of these clients get no reply from their
+    /// server.
     pub udp_percent: u64,
-    /// Connections that last for seconds.
+    /// The percentage of connections that stay open for long, from 0.5 s to 9 s.
     pub long_percent: u64,
-    /// Arrivals of a client that is new. It comes back a few times: at once, or about when its entry expires.
+    /// The percentage of arrivals that are new clients. A new client returns a few times, either at
+    /// once or around the expiry of its stick.
     pub new_percent: u64,
-    /// The longest way of a command to the leader, and of its answer.
+    /// The maximum network delay of a command to the leader, and also of the leader's reply.
     pub delay_ms: u64,
-    /// How many entries the table has room for, others are evicted. 0: for all.
+    /// The capacity of the stick table, beyond which sticks are evicted. 0 means no eviction.
     pub room: u64,
-    /// Groups have `on_disabled = "reset"`: open connections relay only with a permit.
+    /// Whether to model `on_disabled = "reset"`: an open connection relays data only while its
+    /// stick is confirmed valid.
     pub resets: bool,
 }
 
@@ -82,7 +91,7 @@ pub const CALM: Odds = Odds {
 };
 
 impl Odds {
-    /// Nothing goes wrong by chance, and nothing is changed.
+    /// Returns these parameters with all random faults and operator actions switched off.
     pub const fn without_faults(self) -> Odds {
         Odds {
             pause: 0,
@@ -103,11 +112,13 @@ impl Odds {
         }
     }
 
-    /// The same faults with other clients and another network. Some races need an extreme, such as a slow
-    /// network and servers that often refuse, so each world has its own mix.
+    /// Returns these parameters with a random mix of client behaviour and network delay. Some races
+    /// appear only in extremes, such as a slow network with servers that often refuse, so each run
+    /// gets its own mix.
     pub fn varied(self, rng: &mut Rng) -> Odds {
         Odds {
-            // Without another status, nothing excuses another server.
+            // Switch status changes off in half of the runs. In those runs, no disabled group can
+            // justify a client's change of server.
             status: *rng.pick(&[0, self.status]),
             connect_fails_percent: *rng.pick(&[8, 8, 40]),
             queues_percent: *rng.pick(&[0, 15, 50]),

@@ -1,5 +1,6 @@
-//! The operator of a simulated cluster: changes the files, reloads one node after the other, and gives orders.
-//! The orders are also kept here, to check that they hold.
+//! The operator of a simulated cluster, who edits the configuration, reloads the nodes one by one,
+//! and gives drain, disable and enable orders. The orders are also recorded here, to check that the
+//! nodes obey them.
 
 use std::collections::BTreeMap;
 
@@ -9,24 +10,25 @@ use crate::groups::{Group, Status};
 use crate::stick_table::replicated::node::Phase;
 use crate::stick_table::replicated::ops::APPLIED_ORDERS;
 
-/// Within this time every node with a lease has what the log has.
+/// The time within which every node with a lease has applied a new entry of the Raft log.
 const FOLLOWED_WITHIN_MS: u64 = HIT_LEASE_MS + 500;
 
 pub struct Operator {
-    /// What all files are to say.
+    /// The configuration file that the operator is rolling out to all nodes.
     pub file: File,
-    /// The addresses of the name of `discover`.
+    /// The servers to which the `discover` name currently resolves.
     pub listed: Vec<Server>,
     orders: BTreeMap<Server, Order>,
 }
 
-/// The last order for a server.
+/// The operator's record of the last drain, disable or enable order for one server.
 #[derive(Clone, Copy, Debug, Default)]
 struct Order {
     lasting: Option<Status>,
-    /// A plain order may apply in its place.
+    /// Whether the last order was given without `--keep`, and so may currently override the
+    /// `lasting` order.
     is_covered: bool,
-    /// The node that has got it, until the log has it.
+    /// The node on which the order was given. `None` once the Raft log has the order.
     unsent_on: Option<usize>,
     logged_at: u64,
 }
@@ -48,7 +50,7 @@ impl Operator {
         }
     }
 
-    /// Whether some other server than this one takes new clients for certain.
+    /// Returns whether a server other than `server` certainly accepts new clients.
     fn can_spare(&self, server: Server) -> bool {
         let others = self.file.0.iter().filter(|it| it.server != server);
         let mut up = others.filter(|it| it.status == Status::Up && !it.is_removed);
@@ -61,7 +63,7 @@ impl Operator {
 }
 
 impl World {
-    /// What the operator does in one step.
+    /// Performs the operator's random actions for one simulation step: edits, reloads and orders.
     pub(super) fn operate(&mut self) {
         self.edit_files();
         if self.rng.chance_ppm(self.odds.discover) {
@@ -98,7 +100,8 @@ impl World {
         }
         let server = *self.rng.pick(&Server::IN_FILES);
         let can_spare = self.operator.can_spare(server);
-        // One change of a group reaches all nodes before the next. Its order may miss a name otherwise.
+        // Rename or remove a group only after its previous change has reached all nodes. Otherwise
+        // the group's order might not follow the new name.
         let wanted = *self.operator.file.group(server);
         let has_it = |host: usize| {
             let mut file = self.hosts[host].machine.file;
@@ -143,7 +146,8 @@ impl World {
             .get(&server)
             .copied()
             .unwrap_or_default();
-        // The orders for one server must have a known sequence.
+        // Give a new order only after all nodes have the server's previous order, so that the
+        // sequence of the orders is certain.
         let is_settled = last.unsent_on.is_none() && self.now > last.logged_at + FOLLOWED_WITHIN_MS;
         let machine = &self.hosts[host].machine;
         if !self.is_up(host) || machine.is_witness || machine.disk.is_full() || !is_settled {
@@ -154,7 +158,8 @@ impl World {
             1 | 2 if self.operator.can_spare(server) => Status::Disabled,
             _ => Status::Up,
         };
-        // A plain order carries the lasting one that its node knows.
+        // Always use `--keep` on a node that is behind. An order without `--keep` carries the
+        // node's copy of the lasting order, which may be outdated.
         let keep = !self.is_current(host) || self.rng.percent(70);
         let result = self.order(host, server, status, keep);
         if let Err(error) = result
@@ -169,7 +174,8 @@ impl World {
         }
     }
 
-    /// Gives an order on a node, by the name that the group has there, or had last.
+    /// Gives a drain, disable or enable order for `server` on the node `host`. The group is
+    /// addressed by its name on that node, or by its last name if the node lacks the group.
     pub fn order(
         &mut self,
         host: usize,
@@ -193,7 +199,7 @@ impl World {
         Ok(())
     }
 
-    /// Whether a node has what the log has had for a while.
+    /// Returns whether a node has fully joined the cluster and serves clients by the Raft log.
     fn is_current(&self, host: usize) -> bool {
         let host = &self.hosts[host];
         host.node.phase() == Phase::Joined && host.node.is_settled()
@@ -210,7 +216,8 @@ impl World {
         }
     }
 
-    /// A connection is established: no node of the cluster may use a server that is disabled for good.
+    /// Records a violation if a node has just connected to a server that a lasting order disables,
+    /// although the node should have that order by now.
     pub(super) fn check_use(&mut self, host: usize, server: Server) {
         let order = self
             .operator
@@ -228,7 +235,7 @@ impl World {
         }
     }
 
-    /// Notes the servers that some node may not give to their clients now.
+    /// Records in the history each server that at least one node cannot use now.
     pub(super) fn note_unusable(&mut self) {
         let proxies = self.hosts.iter().filter(|it| !it.machine.is_witness);
         let mut usable_on = [0; 5];
@@ -237,7 +244,8 @@ impl World {
                 .generation()
                 .groups
                 .iter()
-                // Clients leave an address 30 s after it has left its name.
+                // Treat a discovered address that has left DNS as unusable, because its clients are
+                // moved 30 s later.
                 .filter(|it| it.intended_status().is_usable() && !it.settings.is_gone())
             {
                 usable_on[usize::from(Server::of(group).0)] += 1;
@@ -250,8 +258,9 @@ impl World {
         }
     }
 
-    /// After a calm: puts all groups back into the files, and reloads. Then all nodes must have them under
-    /// the same stick ids, with the lasting orders and no others.
+    /// Restores all groups to the configuration and reloads every node. Then checks that all nodes
+    /// have the same stick ids, and exactly the operator's lasting orders. Call this after
+    /// [`World::calm`].
     pub fn check_groups(&mut self) {
         self.operator
             .file

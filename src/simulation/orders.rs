@@ -1,4 +1,4 @@
-//! Operators' orders while files change, step by step.
+//! Scripted tests of drain, disable and enable orders while the nodes' configuration files change.
 
 use super::files::{File, Server};
 use super::odds::{CALM, Odds};
@@ -41,7 +41,8 @@ fn status(world: &World, host: usize, server: Server) -> Option<Status> {
     world.hosts[host].with_group(server, |it| it.status())
 }
 
-/// A client of X with an open connection, so that it keeps its entry.
+/// Returns the key of a client that sticks to the server `X`. The client's connection stays open,
+/// so its stick does not expire.
 fn client_of_x(world: &mut World) -> u32 {
     (CLIENT..).find(|&key| world.open(0, key) == X).unwrap()
 }
@@ -98,7 +99,7 @@ fn a_reload_of_a_node_that_is_cut_off_ends_no_newer_order() {
 fn the_order_of_a_removed_group_waits_for_it_until_any_node_ends_it() {
     for is_enabled in [false, true] {
         let mut world = started(2);
-        // Node 1 never saves this order.
+        // Remove the group from node 1 first, so that node 1 never saves the order that follows.
         reload(&mut world, &[1], without_x());
         order(&mut world, 0, X, Draining, true);
         reload(&mut world, &[0], without_x());

@@ -1,5 +1,6 @@
-//! Nodes that serve alone: machines fail, power is cut, the network divides and disks fill, one after the
-//! other in a random sequence. Nothing excuses another server here but an order or a file.
+//! Random tests of nodes that serve without a leader. Machines fail, power is cut, the network is
+//! partitioned and disks fill up, in a random sequence. A client may change its server only because
+//! of an order or a configuration change.
 
 use tcpffee_test_support::rng::Rng;
 
@@ -9,17 +10,20 @@ use super::{assert_no_violation, seeds};
 use crate::config::NoQuorum;
 use crate::stick_table::replicated::node::Phase;
 
-/// Until a node without a leader serves alone.
+/// The time to wait until a node that has lost its leader serves clients on its own.
 pub const ALONE_MS: u64 = 3_500;
-/// Until a node that has returned has joined, and all claims are decided.
+/// The time to wait until a reconnected node has rejoined, and the cluster has merged the sticks
+/// made without a leader.
 const REJOIN_MS: u64 = 2_500;
 pub const FOREVER: u64 = 1 << 40;
 
-/// A pair or three nodes after some outages, behind one virtual address unless an outage says otherwise.
+/// Runs a cluster of two or three nodes through three random outages, and returns it. Clients use
+/// one virtual IP, except during some of the outages.
 pub fn after_outages(seed: u64) -> World {
     let mut rng = Rng::new(seed);
     let odds = Odds {
-        // With less than `expiration`, clients are still known when a node serves again.
+        // Mostly choose a value below `expiration`, so that sticks are still valid when a node
+        // starts to serve without a leader.
         no_quorum_after: *rng.pick(&[1, 1, 3]),
         connect_fails_percent: *rng.pick(&[8, 30]),
         leaves_percent: 8,
@@ -61,7 +65,8 @@ fn reconnect(world: &mut World) {
     }
 }
 
-/// The survivor gets the address, and may crash too.
+/// Takes out all nodes but one. The surviving node gets the virtual IP, and may crash and restart
+/// too.
 fn lose_all_but_one(world: &mut World) {
     let (survivor, lasts) = (world.some_host(), world.rng.between(500, 12_000));
     for lost in others(world, survivor) {
@@ -80,8 +85,8 @@ fn lose_all_but_one(world: &mut World) {
     world.run(6_000);
 }
 
-/// All nodes lose power, perhaps while they are alone. They return one after the other or at once, and each
-/// gets clients from its start.
+/// Cuts the power of all nodes, in most runs while they have no leader. The nodes restart together
+/// or one node first, and each gets clients as soon as it starts.
 fn cut_power(world: &mut World) {
     let (active, first) = (world.traffic.unwrap_or(0), world.some_host());
     if world.rng.percent(70) {
@@ -90,7 +95,8 @@ fn cut_power(world: &mut World) {
         }
         world.run(ALONE_MS + 1_000);
     }
-    // A node cannot keep clients that only a machine without power knows.
+    // If another node than the active one restarts first, let the sticks expire beforehand. That
+    // node cannot honour sticks that are stored only on a machine without power.
     let off_ms = if first == active {
         300
     } else {
@@ -110,8 +116,8 @@ fn cut_power(world: &mut World) {
     world.run(off_ms + later_ms + 1_000);
 }
 
-/// No node reaches another, and new clients come to all. They get the same servers as long as all nodes have
-/// the same ones to choose from.
+/// Isolates every node from the others, and sends new clients to all nodes. The nodes must choose
+/// the same server for a client, because they have the same servers to choose from.
 fn divide(world: &mut World) {
     let (odds, keys) = (world.odds, std::mem::take(&mut world.keys));
     world.odds = odds.without_faults();
@@ -133,7 +139,8 @@ fn divide(world: &mut World) {
     (world.odds, world.follows_files) = (odds, true);
 }
 
-/// A node is left alone while its disk is full. It restarts some time after there is room again.
+/// Fills one node's disk and switches the other nodes off. Later frees the disk, and restarts the
+/// surviving node some time after that.
 fn fill_disk(world: &mut World) {
     let survivor = world.some_host();
     let (full_ms, later_ms) = (
@@ -220,7 +227,8 @@ fn no_node_waits_for_the_claims_of_one_that_is_dead_or_cannot_follow_the_log() {
         let mut world = World::new(0, 3, 0, CALM);
         world.run(1_000);
         world.hosts[2].slow_until = u64::MAX;
-        world.change_version(world.version); // an entry to fall behind by
+        // appends a log entry, so that the slow node falls behind
+        world.change_version(world.version);
         while world.hosts[0].replica.roles().claiming.is_empty() {
             assert!(world.now < 1_020_000, "it never announces claims");
             world.step();

@@ -1,4 +1,4 @@
-//! Two nodes behind one virtual address, step by step.
+//! Scripted tests of two nodes behind one virtual IP.
 
 use std::sync::atomic::Ordering;
 
@@ -11,11 +11,12 @@ use crate::stick_table::tests::fixtures::key;
 use crate::stick_table::{Cursor, PageLimits};
 use crate::util::clock::Millis;
 
-/// Until a node that has returned has joined, and all claims are decided.
+/// The time to wait until a reconnected node has rejoined, and the cluster has merged the sticks
+/// made without a leader.
 const REJOIN_MS: u64 = 1_000;
 const CLIENT: u32 = 100;
 
-/// No client comes by itself.
+/// Returns a running cluster of two nodes, without faults and without random clients.
 fn pair() -> World {
     let mut world = World::new(0, 2, 0, CALM);
     world.run(1_000);
@@ -29,12 +30,13 @@ fn split() -> World {
     world
 }
 
-/// The group that one connection of the client gets.
+/// Makes one short connection of `client` to a node, and returns the server that the client got.
 fn visit(world: &mut World, host: usize, client: u32) -> Server {
     world.visit(host, client).expect("the client is served")
 }
 
-/// The client's group on a node, as statistics show it.
+/// Returns the server in the client's stick on a node, as the statistics would show it. Returns
+/// `None` if the node has no such stick.
 fn shown(world: &World, host: usize, client: u32) -> Option<Server> {
     let entry = world.hosts[host]
         .node
@@ -43,7 +45,8 @@ fn shown(world: &World, host: usize, client: u32) -> Option<Server> {
     world.hosts[host].server_of(entry?.group)
 }
 
-/// Makes a node that is alone give the client another group than `from`.
+/// Makes a node without a leader move `CLIENT` to another server, by briefly disabling the server
+/// `from`. Returns the new server.
 fn move_away(world: &mut World, host: usize, from: Server) -> Server {
     world.follows_files = false;
     world.reload(
@@ -217,7 +220,8 @@ fn entries_expire_on_a_node_that_is_alone_and_stay_expired() {
     assert_eq!(shown(&world, 1, CLIENT), None, "in the log");
 }
 
-/// The number of entries of node 0. Its pages, its total and its groups have to agree on it.
+/// Returns the number of sticks on node 0. Asserts that the paged listing, the total and the
+/// groups' counters all give this number.
 fn listed(world: &World) -> u64 {
     let host = &world.hosts[0];
     let limits = PageLimits {
@@ -290,14 +294,16 @@ fn a_log_with_members_of_version_2_takes_the_new_clients_of_an_absence() {
 #[test]
 fn a_datagram_that_passes_while_its_client_is_claimed_renews_the_stick() {
     let mut refused = 0;
-    // One of these sessions ends between the claim and the log's answer.
+    // Try many timings, so that one session ends after the rejoining node has submitted the stick,
+    // but before the Raft log replies.
     for after_return_ms in (0..400).step_by(10) {
         let mut world = split();
         world.send(1, CLIENT, 1_000, false);
         world.run(1_000 - after_return_ms);
         world.cut(1, 0);
         world.run(after_return_ms + EXPIRATION_MS - 20);
-        // The last of the five datagrams is refused if the node is just registering again.
+        // Skip a run in which the last of the five datagrams was refused. This happens if the node
+        // is just registering with the cluster again.
         if world.history.visits() < 5 {
             refused += 1;
             continue;

@@ -1,4 +1,4 @@
-//! Each planted fault is found by the worlds of the other tests, from any block of seeds.
+//! Checks that the random simulation runs detect each planted bug, whichever seeds they start from.
 
 use super::mutation::{self, Mutation};
 use super::outages::after_outages;
@@ -6,9 +6,10 @@ use super::storms::{CHANGES, CROWDED, PAUSES, SWITCHES, after_storm};
 use super::world::World;
 use super::{odds::STORMY, seeds};
 
-/// Each fault shows within so many seeds.
+/// The number of consecutive seeds within which each planted bug must be detected.
 const BLOCK: u64 = 100;
-/// Blocks of seeds far apart, from the first one of this run.
+/// The number of blocks of seeds that are tested. The blocks are far apart, and the first begins at
+/// this run's first seed.
 const BLOCKS: u64 = 3;
 
 fn world_for(fault: Mutation, seed: u64) -> World {
@@ -39,11 +40,12 @@ fn the_simulation_finds_every_mutation() {
     }
 }
 
-/// Prints in how many worlds each fault shows. With a tenth, a block misses it once in 37,000 times.
+/// Checks that each planted bug is detected in at least 10 % of its runs. At that rate, a block of
+/// 100 seeds misses a bug only once in 37,000 times.
 #[test]
 #[ignore = "takes long"]
 fn every_mutation_shows_in_a_tenth_of_its_worlds() {
-    // More seeds would take long, and change no share by much.
+    // Use at most 300 seeds, because more would take long and hardly change the percentages.
     let seeds = || seeds().take(300);
     let share = |fault| {
         mutation::set(Some(fault));

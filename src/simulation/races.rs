@@ -1,4 +1,5 @@
-//! A connect or a connection ends just when a node leaves the cluster or returns to it.
+//! Tests of races in which a connect or a connection ends just as its node loses or regains contact
+//! with the cluster.
 
 use std::sync::Arc;
 
@@ -16,7 +17,7 @@ use crate::stick_table::{Client, RouteRequest, Silence, Ticket};
 use crate::util::clock::Millis;
 
 const CLIENT: u32 = 100;
-/// The node that the client connects to.
+/// The index of the node that `CLIENT` connects to.
 const NODE: usize = 1;
 
 fn alone_of_three() -> World {
@@ -27,7 +28,8 @@ fn alone_of_three() -> World {
     world
 }
 
-/// The group that the node gives at once, if it does.
+/// Calls `question` with a route request of `CLIENT` on `NODE`. Returns the assigned group, or
+/// `None` if the node waits or refuses.
 fn ask(
     world: &World,
     question: impl FnOnce(&Node, &RouteRequest<'_>) -> Route,
@@ -49,7 +51,8 @@ fn ask(
     }
 }
 
-/// The node's phase, if it lets the connection through.
+/// Reports a successful connect to `NODE`. Returns the node's phase, or `None` if the node rejects
+/// the connection.
 fn establish(world: &World, answer: Assignment) -> Option<Phase> {
     let (host, now) = (&world.hosts[NODE], Millis(world.now));
     let result = host
@@ -62,7 +65,8 @@ fn run_until_claim(world: &mut World) {
     run_until_proposed(world, |op| matches!(op, Op::Claim(_)));
 }
 
-/// Stops when the node has proposed such an operation, before that is sent.
+/// Runs the simulation until `NODE` has proposed an operation that `is_wanted` accepts. Stops
+/// before the proposal is sent to the leader.
 fn run_until_proposed(world: &mut World, is_wanted: fn(Op) -> bool) {
     let is_proposed = (0..1_000).any(|_| {
         world.step();
@@ -95,7 +99,9 @@ fn a_client_whose_connect_fails_while_it_is_claimed_keeps_its_second_server() {
         let Some(second) = ask(&world, |node, it| {
             node.connect_failed(it, first, &[first.group])
         }) else {
-            break; // the log has answered the claim
+            // The Raft log has already decided on the client's stick, so later timings have no
+            // race.
+            break;
         };
         phases.push(establish(&world, second).unwrap());
         assert_log_keeps(&mut world, second);
@@ -148,7 +154,8 @@ fn a_waiting_client_gets_the_second_server_that_a_dead_node_had_just_given_it() 
         world.run(1_000);
         world.leader_at(0);
         world.hosts[NODE].slow_until = world.now + 500;
-        // The checks have no time to find that.
+        // Let one server refuse for just this connection, too briefly for the health checks to
+        // notice.
         world.dead_until[dead] = u64::MAX;
         let server = world.visit(0, CLIENT).unwrap();
         world.dead_until[dead] = 0;

@@ -1,4 +1,5 @@
-//! Random worlds in which a majority works most of the time: no key is sent to two servers.
+//! Random tests in which a majority of the nodes works most of the time. They check that no client
+//! is sent to two servers.
 
 use tcpffee_test_support::rng::Rng;
 
@@ -8,10 +9,11 @@ use super::{assert_no_violation, seeds};
 use crate::config::NoQuorum;
 use crate::stick_table::replicated::ops::Op;
 
-/// How long each world lasts, in its own milliseconds.
+/// The duration of each random run, in simulated milliseconds.
 const LASTS_MS: u64 = 40_000;
 
-/// No node is without a leader for long, so `assign` does not excuse a second group.
+/// Parameters with process pauses as the only node fault. No node is without a leader for long, so
+/// a client must keep its group even with `no_quorum = "assign"`.
 pub const PAUSES: Odds = Odds {
     no_quorum: NoQuorum::Assign,
     pause: 400,
@@ -22,7 +24,7 @@ pub const PAUSES: Odds = Odds {
     ..STORMY
 };
 
-/// Entries are evicted, and servers die.
+/// Parameters with a small stick table, so that sticks are evicted, and with servers that die.
 pub const CROWDED: Odds = Odds {
     room: 8,
     dies: 200,
@@ -30,7 +32,8 @@ pub const CROWDED: Odds = Odds {
     ..STORMY
 };
 
-/// Groups are often disabled and enabled again, and servers die, among all other faults.
+/// Parameters with frequent disabling and enabling of groups, and with servers that die, in
+/// addition to the node faults.
 pub const SWITCHES: Odds = Odds {
     resets: true,
     status: 3_000,
@@ -39,7 +42,8 @@ pub const SWITCHES: Odds = Odds {
     ..STORMY
 };
 
-/// Files are edited and differ for a while, operators give orders, and `discover` finds other addresses.
+/// Parameters with configuration edits that reach the nodes at different times, with operators'
+/// orders, and with changing `discover` results.
 pub const CHANGES: Odds = Odds {
     edit: 1_500,
     order: 3_000,
@@ -47,7 +51,8 @@ pub const CHANGES: Odds = Odds {
     ..STORMY
 };
 
-/// A world after its time, with all faults over.
+/// Runs a cluster of three or five nodes with random faults for `LASTS_MS`, lets it recover, and
+/// returns it.
 pub fn after_storm(seed: u64, odds: Odds) -> World {
     let mut rng = Rng::new(seed);
     let mut world = World::new(seed, *rng.pick(&[3, 3, 5]), 12, odds.varied(&mut rng));
@@ -147,7 +152,8 @@ fn without_faults_no_connection_waits_for_its_permit() {
     assert_eq!(world.history.halted_steps, 0);
 }
 
-/// No key goes to two groups, and most connections are served.
+/// Runs all seeds with these parameters. Asserts that no client is sent to two servers, and that
+/// most connections are served.
 fn assert_kept(odds: Odds) {
     let (mut visits, mut refused, mut unsettled) = (0, 0, 0);
     for seed in seeds() {
@@ -176,7 +182,8 @@ fn a_client_s_return_is_reported_once_per_node_and_not_at_all_without_a_leader()
     let mut world = World::new(0, 3, 1, CALM);
     world.run(1_000);
     assert!(world.visit(0, CLIENT).is_some());
-    world.run(1_200); // a pause, after which it counts as returning
+    // Stay away long enough for the client's next connection to be reported as a return.
+    world.run(1_200);
     world.lose_leader();
     let returns = |world: &mut World, node| {
         let before = world.history.visits();
@@ -189,7 +196,7 @@ fn a_client_s_return_is_reported_once_per_node_and_not_at_all_without_a_leader()
         let returns = ops.iter().filter(|op| matches!(op, Op::Returned { .. }));
         returns.count()
     };
-    // The lease still holds.
+    // Right after the loss of the leader, node 0 still has its lease.
     assert_eq!(returns(&mut world, 0), 1);
     world.run(5_000);
     assert_eq!(returns(&mut world, 0), 1);
@@ -225,7 +232,8 @@ fn a_node_soon_keeps_nothing_but_the_entry_of_a_new_client() {
         kept += world.hosts[0].node.stats().records;
         world.run(1_000);
     }
-    // A connection that is open at a tick needs a second report.
+    // Allow a few remaining records: a connection that happens to be open at a tick needs a second
+    // report, so its record lasts longer.
     assert!(kept <= 7, "{kept} of 20");
 }
 

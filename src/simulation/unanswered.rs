@@ -1,4 +1,4 @@
-//! Sessions whose servers do not answer, on three nodes.
+//! Tests of UDP sessions whose servers do not reply, in a cluster of three nodes.
 
 use super::mutation::{self, Mutation};
 use super::odds::{CALM, Odds};
@@ -9,10 +9,11 @@ use crate::stick_table::tests::fixtures::key;
 
 const SENDER: u32 = 100;
 const CLIENT: u32 = 101;
-/// The first forged address.
+/// The first key of the forged source addresses that `flood` uses.
 const FORGED: u32 = 1_000;
 
-/// Only client 0 comes by itself. `room`: see [`Odds::room`].
+/// Returns a running cluster of three nodes, in which only client 0 makes random connections.
+/// `room` is the stick table's capacity ([`Odds::room`]).
 fn started(room: u64) -> World {
     let mut world = World::new(0, 3, 1, Odds { room, ..CALM });
     world.run(1_000);
@@ -27,7 +28,7 @@ fn is_unanswered(world: &World, number: u32) -> bool {
     world.hosts[2].replica.is_unanswered(key(number))
 }
 
-/// Each node gets 300 forged addresses a second.
+/// Sends each node datagrams from 300 forged source addresses per second, for `lasts_ms`.
 fn flood(world: &mut World, lasts_ms: u32) {
     for number in 0..lasts_ms / 10 {
         for nth in 0..9 {
@@ -56,7 +57,8 @@ fn a_sender_s_entry_outlasts_its_session_by_an_expiration_on_all_nodes() {
 fn the_first_answer_is_reported_at_once_and_is_one_visit() {
     let mut world = started(0);
     for (client, pause_ms) in [(SENDER, 300), (CLIENT, EXPIRATION_MS * 2 / 3)] {
-        // After the longer pause the node has to ask the log.
+        // After the longer of the two pauses, too little of `expiration` is left for a local
+        // lookup, so the node goes through the Raft log.
         world.send(0, client, 0, false);
         world.run(pause_ms);
         assert!(is_unanswered(&world, client));
@@ -78,7 +80,8 @@ fn while_a_member_reads_only_version_2_a_sender_s_entry_stays_provisional() {
     assert_eq!(entry(&world, SENDER), None);
 }
 
-/// Whether the entry of a sender lasts through a flood. That of an answered client has to.
+/// Returns whether the stick of a UDP client without replies survives a flood of forged addresses.
+/// Also asserts that the stick of a TCP client survives.
 fn sender_outlasts_a_flood() -> bool {
     let mut world = started(8);
     world.send(0, SENDER, 60_000, false);

@@ -1,5 +1,6 @@
-//! The log of a simulated cluster, which commits what reaches its leader, and the passing of time. Leases
-//! and fences are as in the product.
+//! The simulated cluster (a *world*): its time, its leader and a model of the Raft log. The model
+//! commits every command that reaches the leader. Leases, and the wait until all nodes have applied
+//! a change, follow the real rules.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -24,20 +25,21 @@ use crate::groups::Status;
 use crate::stick_table::replicated::ops::{Batch, Op, VERSION};
 use crate::stick_table::tests::fixtures::ip;
 
-/// How long an entry outlives its last activity, in milliseconds.
+/// The `expiration` setting of the simulated nodes: how long a stick lives after its last activity.
 pub const EXPIRATION_MS: u64 = 3_000;
 pub const HIT_LEASE_MS: u64 = 1_500;
-/// The longest that a lease may last by another node's clock.
+/// The longest time that a lease can last when measured on another node's clock, allowing for clock
+/// drift.
 pub const LEASE_LIMIT_MS: u64 = HIT_LEASE_MS + HIT_LEASE_MS / 32 + 1;
 const HEARTBEAT_MS: u64 = 50;
 const TIME_ENTRY_MS: u64 = 150;
-/// One step of the world.
+/// The simulated time that passes in one [`World::step`].
 pub const STEP_MS: u64 = 5;
 
 struct LogEntry {
-    /// When the leader appended it.
+    /// The simulated time in ms at which the leader appended the entry.
     at: u64,
-    /// The log's time.
+    /// The entry's timestamp on the Raft log's own clock, by which sticks expire.
     time: u64,
     content: Content,
 }
@@ -48,14 +50,14 @@ enum Content {
     Command(Bytes, u16),
 }
 
-/// Who gets the answer to a command.
+/// The process that proposed a command, and its callback for the result.
 struct Proposer {
     host: usize,
     boot: u64,
     done: ReplyCallback,
 }
 
-/// A command on its way to the leader.
+/// A proposed command that has not reached the leader yet.
 struct Command {
     at: u64,
     body: Bytes,
@@ -64,7 +66,7 @@ struct Command {
     from: Proposer,
 }
 
-/// An answer on its way back.
+/// The result of a command, on its way from the leader to the proposing node.
 struct Answered {
     at: u64,
     result: Result<Bytes, ProposalError>,
@@ -78,25 +80,29 @@ pub struct World {
     pub odds: Odds,
     pub hosts: Vec<Host>,
     pub operator: Operator,
-    /// Each node is reloaded with the operator's file, sooner or later.
+    /// Whether each node is eventually reloaded with the operator's current configuration file.
     pub follows_files: bool,
-    /// How likely that is in one step, in millionths.
+    /// The probability that a node with an outdated configuration file is reloaded, in millionths
+    /// per step.
     pub reload_odds: u32,
-    /// The newest version that all members understand. After the first step: [`World::change_version`].
+    /// The newest log command version that all members support. After the first step, change it
+    /// only through [`World::change_version`].
     pub version: u16,
-    /// The only node that clients come to by themselves; `None`: all.
+    /// The node that gets all random clients, like the holder of a virtual IP. With `None`, they go
+    /// to all nodes.
     pub traffic: Option<usize>,
-    /// The number of clients that come all the time. 0: no client comes by itself.
+    /// The number of regular clients, which connect at random throughout the run. With 0, there are
+    /// no random clients at all.
     pub keys: u32,
-    /// The key of the last arrival.
+    /// The key of the regular client that connected most recently.
     pub(super) last_key: u32,
-    /// The key of the last new client.
+    /// The key that was given to the most recent new client.
     pub(super) new_key: u32,
-    /// When new clients come again: the time, and the key.
+    /// The scheduled connections of new clients, as (time, key).
     pub(super) returns: BTreeSet<(u64, u32)>,
     pub(super) next_token: u64,
     pub(super) next_boot: u64,
-    /// Until when each server refuses new connections.
+    /// For each server, the simulated time until which it refuses new connections.
     pub(super) dead_until: [u64; 5],
     pub(super) leader: Option<usize>,
     pub(super) leads_since: u64,
@@ -106,7 +112,7 @@ pub struct World {
     last_entry_at: u64,
     commands: Vec<Command>,
     answers: Vec<Answered>,
-    /// By the index of each command in the log.
+    /// The proposers that still wait for a result, by the log index of their command.
     proposers: BTreeMap<u64, Proposer>,
 }
 
@@ -163,13 +169,14 @@ impl World {
         self.rng.below(self.hosts.len() as u64) as usize
     }
 
-    /// All members understand this version from now on.
+    /// Sets the log command version that all members support, and appends the new membership to the
+    /// log.
     pub fn change_version(&mut self, version: u16) {
         self.version = version;
         self.append(Content::Members(self.membership()));
     }
 
-    /// Lets time pass by one step.
+    /// Advances the simulation by one step of `STEP_MS`.
     pub fn step(&mut self) {
         self.now += STEP_MS;
         self.faults();
@@ -188,33 +195,33 @@ impl World {
         self.arrivals();
     }
 
-    /// Lets so much time pass.
+    /// Advances the simulation by `ms` milliseconds.
     pub fn run(&mut self, ms: u64) {
         for _ in 0..ms / STEP_MS {
             self.step();
         }
     }
 
-    /// Ends all faults, and runs until every node is back.
+    /// Stops injecting faults, and runs the simulation for 10 s so that the nodes recover.
     pub fn calm(&mut self) {
         self.odds = self.odds.without_faults();
         self.run(10_000);
     }
 
-    /// Operations that were proposed and have not reached a leader.
+    /// Returns the operations that nodes have proposed but that have not reached a leader yet.
     pub fn undelivered(&self) -> Vec<Op> {
         let batches = self.commands.iter().map(|command| decoded(&command.body));
         batches.flat_map(|batch| batch.ops).collect()
     }
 
-    /// How many entries were evicted, and how many were assigned another group.
+    /// Returns how many sticks were evicted, and how many were moved to another group.
     pub fn changes(&self) -> (u64, u64) {
         let counts = self.hosts[0].replica.counts();
         (counts.evictions, counts.reassignments)
     }
 
-    /// What the log says about a key, and about nodes, up to a moment: shows how a violation came
-    /// about.
+    /// Returns, as text, the log's operations about the client `key` and about nodes and orders, up
+    /// to the time `until`. This helps to explain a violation.
     pub fn log_of(&self, key: u32, until: u64) -> String {
         let client = format!("{:?},", ip(key));
         let mut lines = String::new();
@@ -247,7 +254,7 @@ impl World {
         lines
     }
 
-    /// Whether its process runs.
+    /// Returns whether a node's process is running: neither switched off nor paused.
     pub(super) fn is_up(&self, host: usize) -> bool {
         self.now >= self.hosts[host].down_until && self.hosts[host].paused.is_none()
     }
@@ -257,7 +264,8 @@ impl World {
         self.is_up(host) && self.now >= machine.cut_until && !machine.disk.is_full()
     }
 
-    /// The leader, once it has applied the entries of earlier terms.
+    /// Returns the leader if it has led for over 100 ms. The delay models the time to apply the
+    /// entries of earlier terms.
     fn ready_leader(&self) -> Option<usize> {
         self.leader.filter(|_| self.now > self.leads_since + 100)
     }
@@ -279,7 +287,7 @@ impl World {
         }
     }
 
-    /// Appends an entry, and returns its index.
+    /// Appends an entry to the log, and returns its index.
     fn append(&mut self, content: Content) -> u64 {
         self.last_entry_at = self.now;
         self.log.push(LogEntry {
@@ -290,7 +298,8 @@ impl World {
         self.log.len() as u64
     }
 
-    /// Commands reach the leader, or do not.
+    /// Collects the nodes' new proposals, and appends those that reach the leader to the log. The
+    /// other proposals stay in transit or time out.
     fn deliver_commands(&mut self) {
         for (number, host) in self.hosts.iter().enumerate() {
             let mut proposals = host.runtime.proposals.lock().unwrap();
@@ -315,8 +324,8 @@ impl World {
             let has_ended = command.from.boot != from.boot;
             let is_paused = from.paused.is_some();
             if is_paused && command.at.is_multiple_of(2) {
-                // Of the last commands before a pause, some have left the process and some have
-                // not.
+                // Hold back about half of a paused node's commands, as if they had not left the
+                // process before the pause.
                 self.commands.push(command);
             } else if self.now >= command.deadline && !is_paused {
                 if !has_ended {
@@ -345,7 +354,7 @@ impl World {
             }
             let host = &mut self.hosts[number];
             host.machine.heard_at = self.now;
-            // The stamp has been to the node and back.
+            // Backdate the lease's timestamp by a round trip between the node and the leader.
             let stamp = self.now - self.rng.below(40);
             host.machine.lease_until = host.machine.lease_until.max(self.now + LEASE_LIMIT_MS);
             if host.applied >= commit {
@@ -361,9 +370,11 @@ impl World {
     fn apply(&mut self) {
         for number in 0..self.hosts.len() {
             let is_slow = self.now < self.hosts[number].slow_until;
-            // Followers often learn after the answer that a command is committed.
+            // Delay followers in most steps, so that they often apply a command only after its
+            // proposer has the result.
             let is_late = self.leader != Some(number) && self.rng.percent(70);
-            // Without a majority, no node learns what is committed.
+            // Apply nothing while there is no majority, because no node can then learn which
+            // entries are committed.
             let is_stuck = self.leader.is_none()
                 && (0..self.hosts.len())
                     .filter(|&it| self.is_connected(it))
@@ -440,7 +451,8 @@ impl World {
     }
 
     fn deliver_answers(&mut self) {
-        // A new leader does not have the answers of entries from before its time.
+        // Time out the proposals whose results were lost in a change of leader. A new leader has no
+        // results for entries that it applied as a follower.
         if let Some(leader) = self.ready_leader() {
             let applied = self.proposers.range(..=self.hosts[leader].applied);
             let late = applied.filter(|(_, to)| self.hosts[to.host].paused.is_none());
@@ -465,7 +477,7 @@ impl World {
         }
     }
 
-    /// What the threads of the nodes do besides serving connections.
+    /// Runs one step of the background threads on every running node.
     fn tick_nodes(&mut self) {
         let (now, passed, dead_until) = (self.now, self.applied_everywhere(), self.dead_until);
         let is_dead = |server: Server| now < dead_until[usize::from(server.0)];
@@ -500,7 +512,8 @@ impl World {
         }
     }
 
-    /// How far every node has applied the log, apart from those whose lease has run out.
+    /// Returns the highest log index that all nodes have applied, ignoring nodes whose lease has
+    /// expired.
     fn applied_everywhere(&self) -> u64 {
         if self.leader.is_none() || self.now <= self.leads_since + LEASE_LIMIT_MS {
             return 0;
