@@ -1,58 +1,58 @@
-//! Reads stored and received bytes.
+//! Decodes and encodes the binary formats of files and network messages.
 //!
-//! Numbers are little-endian; some are LEB128 varints. A length is compared with its limit and with
-//! the bytes that are left before anything is allocated for it. Writers use [`BufMut`], and the
-//! functions here for what it lacks.
+//! Numbers are little-endian or LEB128 varints. Before memory is allocated for a length, the length
+//! is checked against its limit and against the remaining bytes. For encoding, use [`BufMut`] and
+//! the `put_` functions in this module.
 
 use bytes::BufMut;
 
-/// Why bytes could not be decoded.
+/// The reason why bytes could not be decoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Malformed {
-    /// The bytes end too early.
+    /// The input ends before the value is complete.
     #[error("the bytes end too early")]
     Truncated,
-    /// A tag with no known meaning.
+    /// A tag byte has this value, which the format does not define.
     #[error("unknown kind {0}")]
     UnknownKind(u8),
-    /// A format version that this build does not read.
+    /// The data has this format version, which this build cannot read.
     #[error("unknown version {0}")]
     UnknownVersion(u16),
-    /// A length or count above its limit.
+    /// A length or count has this value, which exceeds its limit.
     #[error("length {0} is above the limit")]
     TooLong(u64),
-    /// A number above its limit.
+    /// A number is outside its allowed range.
     #[error("a number is above its limit")]
     OutOfRange,
-    /// Items out of order, duplicated, or in conflict with each other.
+    /// Items are out of order, duplicated, or in conflict with each other.
     #[error("parts are out of order or contradict each other")]
     Disorder,
-    /// A text that is not UTF-8.
+    /// A string is not valid UTF-8.
     #[error("a text is not UTF-8")]
     Text,
-    /// Bytes are left after the end.
+    /// This many bytes remain after the end of the decoded data.
     #[error("{0} bytes too many")]
     Trailing(usize),
 }
 
 type Result<T> = std::result::Result<T, Malformed>;
 
-/// The bytes that are still to be read.
+/// A cursor that decodes values from the front of a byte slice.
 #[derive(Clone, Copy, Debug)]
 pub struct Reader<'a>(&'a [u8]);
 
 impl<'a> Reader<'a> {
-    /// Starts at the first of `bytes`.
+    /// Creates a reader at the start of `bytes`.
     pub fn new(bytes: &'a [u8]) -> Reader<'a> {
         Reader(bytes)
     }
 
-    /// Whether everything has been read.
+    /// Returns whether all bytes have been read.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// Fails if bytes are left.
+    /// Checks that all bytes have been read, and fails with [`Malformed::Trailing`] otherwise.
     pub fn finish(self) -> Result<()> {
         match self.0.len() {
             0 => Ok(()),
@@ -60,41 +60,41 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// The next `count` bytes.
+    /// Reads the next `count` bytes as a slice.
     pub fn take(&mut self, count: usize) -> Result<&'a [u8]> {
         let (taken, rest) = self.0.split_at_checked(count).ok_or(Malformed::Truncated)?;
         self.0 = rest;
         Ok(taken)
     }
 
-    /// The next `N` bytes.
+    /// Reads the next `N` bytes as an array.
     pub fn array<const N: usize>(&mut self) -> Result<[u8; N]> {
         let (taken, rest) = self.0.split_first_chunk().ok_or(Malformed::Truncated)?;
         self.0 = rest;
         Ok(*taken)
     }
 
-    /// One byte.
+    /// Reads one byte.
     pub fn u8(&mut self) -> Result<u8> {
         self.array().map(u8::from_le_bytes)
     }
 
-    /// Two bytes.
+    /// Reads a little-endian `u16`.
     pub fn u16(&mut self) -> Result<u16> {
         self.array().map(u16::from_le_bytes)
     }
 
-    /// Four bytes.
+    /// Reads a little-endian `u32`.
     pub fn u32(&mut self) -> Result<u32> {
         self.array().map(u32::from_le_bytes)
     }
 
-    /// Eight bytes.
+    /// Reads a little-endian `u64`.
     pub fn u64(&mut self) -> Result<u64> {
         self.array().map(u64::from_le_bytes)
     }
 
-    /// A number in groups of seven bits, the lowest first (LEB128).
+    /// Reads a LEB128 varint, which has seven bits per byte, lowest bits first.
     pub fn varint(&mut self) -> Result<u64> {
         let mut number = 0;
         for shift in (0..u64::BITS).step_by(7) {
@@ -111,12 +111,12 @@ impl<'a> Reader<'a> {
         Err(Malformed::OutOfRange)
     }
 
-    /// A varint that fits 32 bits.
+    /// Reads a LEB128 varint, and fails if it does not fit in a `u32`.
     pub fn varint32(&mut self) -> Result<u32> {
         u32::try_from(self.varint()?).map_err(|_| Malformed::OutOfRange)
     }
 
-    /// A byte that is 0 or 1.
+    /// Reads one byte as a `bool`, and fails unless the byte is 0 or 1.
     pub fn flag(&mut self) -> Result<bool> {
         match self.u8()? {
             0 => Ok(false),
@@ -125,24 +125,26 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// A flag, followed by a value if it is set.
+    /// Reads an optional value: a flag byte, followed by the value if the flag is 1.
     pub fn option<T>(&mut self, value: impl FnOnce(&mut Self) -> Result<T>) -> Result<Option<T>> {
         self.flag()?.then(|| value(self)).transpose()
     }
 
-    /// A count in four bytes of items that take at least `item_bytes` each, at most `limit`.
+    /// Reads the number of items in a list, stored as a `u32`. Fails if the number exceeds `limit`,
+    /// or if the remaining bytes cannot hold that many items of `item_bytes` each.
     pub fn count(&mut self, limit: usize, item_bytes: usize) -> Result<usize> {
         let count = self.u32()?;
         self.checked_count(count.into(), limit, item_bytes)
     }
 
-    /// A count as a varint of items that take at least one byte each, at most `limit`.
+    /// Reads the number of items in a list, stored as a varint. Fails if the number exceeds `limit`
+    /// or the number of remaining bytes.
     pub fn varint_count(&mut self, limit: usize) -> Result<usize> {
         let count = self.varint()?;
         self.checked_count(count, limit, 1)
     }
 
-    /// A text of at most `limit` bytes, after its length as a varint.
+    /// Reads a UTF-8 string of at most `limit` bytes, which is preceded by its length as a varint.
     pub fn text(&mut self, limit: usize) -> Result<String> {
         let length = self.varint_count(limit)?;
         let text = std::str::from_utf8(self.take(length)?);
@@ -153,7 +155,7 @@ impl<'a> Reader<'a> {
         if count > limit as u64 {
             return Err(Malformed::TooLong(count));
         }
-        let count = count as usize; // at most `limit`
+        let count = count as usize; // cannot overflow, as `count` is at most `limit`
         match count.saturating_mul(item_bytes) > self.0.len() {
             true => Err(Malformed::Truncated),
             false => Ok(count),
@@ -161,7 +163,7 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// Writes what [`Reader::varint`] reads.
+/// Writes `number` as a LEB128 varint, for [`Reader::varint`] to read.
 pub fn put_varint(out: &mut impl BufMut, mut number: u64) {
     while number >= 0x80 {
         out.put_u8(number as u8 | 0x80);
@@ -170,7 +172,7 @@ pub fn put_varint(out: &mut impl BufMut, mut number: u64) {
     out.put_u8(number as u8);
 }
 
-/// Writes what [`Reader::option`] reads.
+/// Writes a flag byte, and then the value if there is one, for [`Reader::option`] to read.
 pub fn put_option<T>(out: &mut Vec<u8>, value: Option<T>, put: impl FnOnce(&mut Vec<u8>, T)) {
     out.put_u8(value.is_some().into());
     if let Some(value) = value {
@@ -178,18 +180,20 @@ pub fn put_option<T>(out: &mut Vec<u8>, value: Option<T>, put: impl FnOnce(&mut 
     }
 }
 
-/// Writes bytes after their length as a varint.
+/// Writes the length of `bytes` as a varint, followed by the bytes.
 pub fn put_bytes(out: &mut impl BufMut, bytes: &[u8]) {
     put_varint(out, bytes.len() as u64);
     out.put_slice(bytes);
 }
 
-/// Writes what [`Reader::text`] reads, cut to `limit` bytes.
+/// Writes `text`, truncated to `limit` bytes and preceded by its length, for [`Reader::text`] to
+/// read.
 pub fn put_text(out: &mut impl BufMut, text: &str, limit: usize) {
     put_bytes(out, truncated(text, limit).as_bytes());
 }
 
-/// The first `limit` bytes of a text, or fewer so that it ends with a whole character.
+/// Returns the longest prefix of `text` that has at most `limit` bytes and ends at a character
+/// boundary.
 pub fn truncated(text: &str, limit: usize) -> &str {
     let mut end = limit.min(text.len());
     while !text.is_char_boundary(end) {
@@ -198,7 +202,7 @@ pub fn truncated(text: &str, limit: usize) -> &str {
     &text[..end]
 }
 
-/// The value of a hexadecimal digit.
+/// Returns the value of an ASCII hexadecimal digit, or `None` for any other byte.
 pub fn hex_digit(digit: u8) -> Option<u8> {
     let value = char::from(digit).to_digit(16)?;
     u8::try_from(value).ok()

@@ -1,12 +1,13 @@
-//! The process's clock: monotonic milliseconds during which this process ran.
+//! The process's clock, which counts the monotonic milliseconds during which this process was
+//! running.
 //!
-//! Everything that expires is counted in [`Millis`], so that tests can pass in any time, and a
-//! change of the wall clock never shortens a stick entry.
+//! Every expiry is measured in [`Millis`]. So tests can supply any time, and a change of the wall
+//! clock never shortens a stick's life.
 //!
-//! A process can be paused: a virtual machine is migrated, a container is frozen, an operator sends
-//! SIGSTOP. Data that peers sent meanwhile waits to be read, so this time must not count as their
-//! silence. A thread, the ticker, notes the time every `TICK`. If it comes more than
-//! [`LONGEST_STEP`] late, the process was paused, and the rest of the gap is left out:
+//! A process can be paused: a virtual machine is migrated, a container is frozen, or an operator
+//! sends SIGSTOP. Data that peers sent meanwhile is merely unread, so the pause must not cause
+//! timeouts. A thread, the ticker, records the time every `TICK`. If more than [`LONGEST_STEP`]
+//! passes between two ticks, the process was paused, and the clock leaves out the rest of the gap:
 //!
 //! ```text
 //! real time  ──●──●──●──●───────── paused ─────────●──●──●──▶     ● the ticker
@@ -23,23 +24,25 @@ use std::time::Duration;
 
 use rustix::time::{ClockId, clock_gettime};
 
-/// The ticker's interval.
+/// The interval at which the clock's ticker thread records that the process is running.
 const TICK: Duration = Duration::from_millis(100);
 
-/// How far the clock advances without the ticker: the most that it counts of a pause. On a busy
-/// machine the ticker can be late by a few ticks.
+/// How far the clock advances after the last run of its ticker thread. A longer gap is treated as a
+/// pause of the process, and left out. The value allows for a ticker that is a few ticks late on a
+/// busy machine.
 pub const LONGEST_STEP: Duration = Duration::from_millis(400);
 
-/// Pauses of at least this length are logged.
+/// A pause of the process is logged if it lasts at least this long.
 const LOGGED_PAUSE: Duration = Duration::from_secs(1);
 
-/// A point in the process's time, in milliseconds. Zero is long before the start of the process, so
-/// that restored entries can have a time before it.
+/// A point in time on the process's [`Clock`], in milliseconds. Zero lies long before the start of
+/// the process, so that restored sticks can have times before the start.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, serde::Serialize)]
 pub struct Millis(pub u64);
 
 thread_local! {
-    /// See [`with_times_shifted`].
+    /// The offset that is added to every [`Millis`] deserialised on this thread.
+    /// [`with_times_shifted`] sets it.
     static SHIFT_MS: Cell<i64> = const { Cell::new(0) };
 }
 
@@ -49,8 +52,8 @@ impl<'de> serde::Deserialize<'de> for Millis {
     }
 }
 
-/// Reads a message from a machine whose clock is so far behind: each [`Millis`] in it, however deep,
-/// becomes a time of this process.
+/// Calls `read`, and adds `by_ms` to every [`Millis`] that is deserialised during the call. This
+/// converts the times in a message from a machine whose clock is `by_ms` behind.
 pub(crate) fn with_times_shifted<T>(by_ms: i64, read: impl FnOnce() -> T) -> T {
     let before = SHIFT_MS.replace(by_ms);
     let result = read();
@@ -58,11 +61,11 @@ pub(crate) fn with_times_shifted<T>(by_ms: i64, read: impl FnOnce() -> T) -> T {
     result
 }
 
-/// How long before the machine's boot [`Millis`] zero is: about 34 years.
+/// The offset from [`Millis`] zero to the machine's boot: about 34 years.
 const EPOCH_OFFSET_MS: u64 = 1 << 40;
 
 impl Millis {
-    /// Milliseconds from `earlier` to `self`, zero if `earlier` is later.
+    /// Returns the time from `earlier` to `self`, or zero if `earlier` is later.
     pub fn since(self, earlier: Millis) -> Duration {
         Duration::from_millis(self.0.saturating_sub(earlier.0))
     }
@@ -82,21 +85,23 @@ impl Sub<Duration> for Millis {
     }
 }
 
-/// A time during which this process did not run.
+/// A period during which this process did not run, such as after SIGSTOP.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Pause {
-    /// When the process continued.
+    /// The time at which the process resumed.
     pub ended: Millis,
-    /// How long it was paused.
+    /// The length of the pause in real time.
     pub length: Duration,
 }
 
-/// The process's clock. All clocks of a process agree, on all threads.
+/// A handle to the process's monotonic clock, which leaves out pauses of the process. All handles
+/// show the same time, on all threads.
 #[derive(Clone, Copy, Debug)]
 pub struct Clock(());
 
 impl Clock {
-    /// The clock. The first call starts the ticker.
+    /// Returns a handle to the clock. The first call starts the thread that detects pauses of the
+    /// process.
     pub fn start() -> Clock {
         static TICKER: Once = Once::new();
         TICKER.call_once(|| {
@@ -111,33 +116,35 @@ impl Clock {
         Clock(())
     }
 
-    /// The time that this clock has left out, for [`Clock::continue_after`].
+    /// Returns the total ms of process pauses that the clock has left out. An upgrade passes this
+    /// value to [`Clock::continue_after`].
     pub fn left_out_ms(&self) -> u64 {
         RUNNING.left_out_ms.load(Ordering::Acquire)
     }
 
-    /// Makes this process's clock agree with that of another process on this machine, so that both
-    /// mean the same by a [`Millis`]. Call it before [`Clock::start`].
+    /// Aligns this process's clock with that of another process on this machine, so that their
+    /// [`Millis`] values are comparable. `left_out_ms` is the other process's
+    /// [`Clock::left_out_ms`]. Call this before [`Clock::start`].
     pub fn continue_after(left_out_ms: u64) {
         RUNNING.left_out_ms.store(left_out_ms, Ordering::Release);
     }
 
-    /// How long this process has run, from a point before its start.
+    /// Returns the current time, which advances only while this process runs.
     ///
-    /// - Pauses are left out, except for the first [`LONGEST_STEP`]. Use this clock for every
-    ///   timeout of a client, a server, a check or a name server. Even so, read pending input
-    ///   before you call a peer silent.
-    /// - It never goes backwards. A call takes no lock and makes no system call.
-    /// - While the process runs, it is as fast as real time. After a wait, check the clock again:
-    ///   if the process was paused meanwhile, the deadline is not reached yet.
-    /// - For uptimes, dates and leases use [`std::time::Instant`], [`std::time::SystemTime`] or the
-    ///   boot time.
+    /// - Pauses of the process are left out, except for their first [`LONGEST_STEP`]. Use this
+    ///   clock for every timeout of a client, a server, a check or a name server. Even so, read
+    ///   pending input before you treat a peer as timed out.
+    /// - The time never goes backwards. A call takes no lock and makes no system call.
+    /// - While the process runs, the clock is as fast as real time. After a wait, read the clock
+    ///   again: if the process was paused meanwhile, the deadline has not been reached yet.
+    /// - For uptimes, dates and leases, use [`std::time::Instant`], [`std::time::SystemTime`] or
+    ///   the boot time instead.
     pub fn now(&self) -> Millis {
         Millis(EPOCH_OFFSET_MS + RUNNING.now_ms(monotonic_ms))
     }
 
-    /// The last pause, if it ended less than `within` ago. Known at once after the pause, before
-    /// the ticker runs.
+    /// Returns the process's last pause if it ended less than `within` ago. A pause is reported
+    /// immediately, even before the clock's ticker thread has run again.
     pub fn recent_pause(&self, within: Duration) -> Option<Pause> {
         let now = self.now();
         let (ended_ms, length) = RUNNING.last_pause(monotonic_ms)?;
@@ -146,7 +153,8 @@ impl Clock {
     }
 }
 
-/// The ticker's thread; it ends with the process.
+/// The body of the ticker thread, which detects and logs pauses of the process. It runs until the
+/// process exits.
 fn tick() {
     loop {
         let pause = RUNNING.tick(monotonic_ms());
@@ -163,19 +171,21 @@ fn tick() {
 
 static RUNNING: RunningTime = RunningTime::new();
 
-/// Converts monotonic time to running time. Only the ticker writes it.
+/// Converts monotonic time to running time, which leaves out pauses of the process. Only the ticker
+/// thread changes the fields after the start.
 struct RunningTime {
-    /// Monotonic time that was left out.
+    /// The total monotonic time that was left out because the process was paused.
     left_out_ms: AtomicU64,
-    /// The latest running time that may be returned before the next tick.
+    /// The highest running time that the clock may return until the ticker runs again.
     horizon_ms: AtomicU64,
-    /// The running time at the end of the last pause, and its length. Zero: there was none.
+    /// The running time at which the last pause of the process ended.
     paused_at_ms: AtomicU64,
+    /// The length of the last pause of the process, or zero if there has been none.
     paused_for_ms: AtomicU64,
 }
 
 impl RunningTime {
-    /// Before the first tick nothing is left out.
+    /// Creates the initial state, in which no time is left out until the first tick.
     const fn new() -> RunningTime {
         RunningTime {
             left_out_ms: AtomicU64::new(0),
@@ -185,23 +195,25 @@ impl RunningTime {
         }
     }
 
-    /// The running time when `monotonic_ms` is called.
+    /// Returns the current running time in ms. `monotonic_ms` reads the monotonic clock.
     fn now_ms(&self, monotonic_ms: impl FnOnce() -> u64) -> u64 {
-        // In the reverse order of the ticker's writes: a thread that reads the old horizon with the
-        // new `left_out` returns the old horizon, from which the clock continues.
+        // Load the two values in the reverse order of the ticker's stores. A thread that sees the
+        // old horizon with the new `left_out` then returns the old horizon, so the clock never goes
+        // backwards.
         let horizon = self.horizon_ms.load(Ordering::Acquire);
         let left_out = self.left_out_ms.load(Ordering::Acquire);
         monotonic_ms().saturating_sub(left_out).min(horizon)
     }
 
-    /// The last pause: the running time at its end, and its length.
+    /// Returns the running time at the end of the process's last pause, and the pause's length.
+    /// Returns `None` if there has been no pause.
     fn last_pause(&self, monotonic_ms: impl FnOnce() -> u64) -> Option<(u64, Duration)> {
         let horizon = self.horizon_ms.load(Ordering::Acquire);
         let left_out = self.left_out_ms.load(Ordering::Acquire);
         let beyond = monotonic_ms().saturating_sub(left_out);
         let beyond = beyond.saturating_sub(horizon);
         if beyond > 0 {
-            // It has just ended, before the ticker ran.
+            // A pause has just ended, and the ticker has not recorded it yet.
             let length = Duration::from_millis(beyond) + LONGEST_STEP;
             return Some((horizon, length));
         }
@@ -214,7 +226,8 @@ impl RunningTime {
         }
     }
 
-    /// Notes that the process runs. Returns how long it was paused since the last tick.
+    /// Records that the process is running at `monotonic_ms`. Returns the length of the pause since
+    /// the last tick, or zero if there was none.
     fn tick(&self, monotonic_ms: u64) -> Duration {
         let left_out = self.left_out_ms.load(Ordering::Relaxed);
         let horizon = self.horizon_ms.load(Ordering::Relaxed);
@@ -241,7 +254,7 @@ fn monotonic_ms() -> u64 {
     seconds * 1_000 + nanoseconds / 1_000_000
 }
 
-/// A duration in milliseconds.
+/// Converts a duration to whole milliseconds, saturating at `u64::MAX`.
 pub fn in_ms(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
@@ -269,7 +282,7 @@ mod tests {
     fn a_pause_counts_for_the_longest_step_whoever_wakes_first() {
         let time = RunningTime::new();
         time.tick(10_000);
-        // Another thread reads before the ticker has noticed.
+        // Read the clock after a pause of 60 s, before the ticker has noticed the pause.
         assert_eq!(time.now_ms(|| 70_000), 10_000 + STEP);
         let seen = time.last_pause(|| 70_000);
         assert_eq!(seen, Some((10_000 + STEP, Duration::from_millis(60_000))));
@@ -298,7 +311,7 @@ mod tests {
             scope.spawn(reader);
             scope.spawn(reader);
             for round in 0..200_000_u64 {
-                // Every third step is a pause.
+                // Make every third step long enough to be a pause.
                 let step = if round % 3 == 0 { 3 * STEP } else { STEP / 4 };
                 let now = real.fetch_add(step, Ordering::SeqCst) + step;
                 time.tick(now);

@@ -1,5 +1,6 @@
-//! The newest events of this process: status changes, reloads, operators' commands, elections.
-//! `/api/v1/events` and the dashboard show them. The log has the same events, and more.
+//! Keeps the most recent events of this process in memory: status changes, reloads, operators'
+//! commands and elections. `/api/v1/events` and the dashboard show them. The regular log also has
+//! these events, among other lines.
 
 use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -13,33 +14,33 @@ use utoipa::ToSchema;
 
 use super::bytes::truncated;
 
-/// Most events that are kept; then the oldest is dropped.
+/// The maximum number of events in the event log. A further event displaces the oldest.
 pub const MAX_EVENTS: usize = 256;
-/// The longest text, in bytes.
+/// The maximum length of an event's text, in bytes. Longer texts are truncated.
 const MAX_TEXT_BYTES: usize = 1_024;
 
-/// A time that is shown in RFC 3339, in UTC and to the millisecond.
+/// A wall-clock time that is displayed in RFC 3339 format, in UTC and with millisecond precision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Timestamp(pub SystemTime);
 
-/// An event.
+/// An event in this process, such as a status change, a reload or an election.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[cfg_attr(test, derive(ToSchema))]
 pub struct Event {
-    /// Its number. The first event since the start has number 1.
+    /// The event's sequence number. The first event since the start has number 1.
     pub number: u64,
-    /// When it happened.
+    /// The time of the event.
     #[cfg_attr(test, schema(value_type = String, format = DateTime))]
     pub time: Timestamp,
-    /// What it is about.
+    /// The category of the event.
     pub kind: EventKind,
-    /// Whether it needs attention.
+    /// Whether the event needs an operator's attention.
     pub is_warning: bool,
-    /// What happened.
+    /// A description of the event.
     pub text: String,
 }
 
-/// What an event is about.
+/// The category of an event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, serde::Deserialize)]
 #[cfg_attr(test, derive(ToSchema))]
 #[serde(rename_all = "lowercase")]
@@ -48,15 +49,15 @@ pub enum EventKind {
     Status,
     /// The configuration was reloaded, or the reload was refused.
     Reload,
-    /// An operator's command.
+    /// An operator gave a command.
     Operator,
-    /// The process: start, stop, problems.
+    /// The process started, stopped or had a problem.
     Process,
-    /// The cluster: elections, nodes that join or leave, conflicts.
+    /// The cluster had an election or a conflict, or a node joined or left.
     Cluster,
 }
 
-/// The newest [`MAX_EVENTS`] events.
+/// An in-memory log of the most recent [`MAX_EVENTS`] events.
 #[derive(Debug, Default)]
 pub struct EventLog {
     events: Mutex<Events>,
@@ -64,12 +65,12 @@ pub struct EventLog {
 
 #[derive(Debug, Default)]
 struct Events {
-    /// Oldest first.
+    /// The retained events, oldest first.
     kept: VecDeque<Event>,
     last_number: u64,
 }
 
-/// The events as the new process of an upgrade gets them.
+/// The contents of the event log, in the form in which an upgrade passes them to the new process.
 #[derive(Debug, Serialize, serde::Deserialize)]
 pub struct HandedEvents(Vec<(u64, SystemTime, EventKind, bool, String)>);
 
@@ -95,7 +96,8 @@ impl EventLog {
         events.kept.push_back(event);
     }
 
-    /// At most `limit` events, newest first; only those with a smaller number than `before`.
+    /// Returns up to `limit` events, newest first. If `before` is given, only events with a smaller
+    /// number are returned.
     pub fn newest(&self, limit: usize, before: Option<u64>) -> Vec<Event> {
         let events = self.events();
         let is_wanted = |event: &&Event| before.is_none_or(|before| event.number < before);
@@ -103,7 +105,7 @@ impl EventLog {
         wanted.take(limit).cloned().collect()
     }
 
-    /// All events that are kept.
+    /// Returns a copy of all retained events, for the new process of an upgrade.
     pub fn hand_over(&self) -> HandedEvents {
         let fields = |it: &Event| {
             (
@@ -117,7 +119,7 @@ impl EventLog {
         HandedEvents(self.events().kept.iter().map(fields).collect())
     }
 
-    /// Replaces all events by those of the old process.
+    /// Replaces all events with those from the old process of an upgrade.
     pub fn take_over(&self, HandedEvents(handed): HandedEvents) {
         let surplus = handed.len().saturating_sub(MAX_EVENTS);
         let event = |(number, time, kind, is_warning, text)| Event {
@@ -132,7 +134,7 @@ impl EventLog {
         *self.events() = Events { kept, last_number };
     }
 
-    /// How many events were dropped.
+    /// Returns how many old events have been dropped because the event log was full.
     pub fn dropped(&self) -> u64 {
         let events = self.events();
         events.last_number - events.kept.len() as u64

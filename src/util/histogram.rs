@@ -1,8 +1,8 @@
-//! Durations, counted in buckets with fixed bounds.
+//! A histogram of durations, with fixed bucket bounds.
 
 use std::time::Duration;
 
-/// How many durations are in each bucket, and their sum.
+/// A histogram of durations: the number of durations in each bucket, and the sum of all durations.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Histogram {
     bounds_us: &'static [u64],
@@ -10,17 +10,18 @@ pub struct Histogram {
     sum_us: u64,
 }
 
-/// The contents of a histogram, without its bounds.
+/// A histogram's counts and sum without its bucket bounds, for serialisation.
 #[derive(Debug, serde::Serialize, serde::Deserialize)]
 pub struct Buckets {
-    /// The count of each bucket.
+    /// The number of durations in each bucket.
     pub counts: Vec<u64>,
-    /// The sum of the durations.
+    /// The sum of all recorded durations, in microseconds.
     pub sum_us: u64,
 }
 
 impl Histogram {
-    /// An empty histogram. Its buckets end at these ascending bounds; one more has longer durations.
+    /// Creates an empty histogram. `bounds_us` are the buckets' ascending upper bounds, in
+    /// microseconds. One extra bucket takes all longer durations.
     pub fn new(bounds_us: &'static [u64]) -> Histogram {
         Histogram {
             bounds_us,
@@ -29,14 +30,14 @@ impl Histogram {
         }
     }
 
-    /// Adds a duration.
+    /// Records one duration.
     pub fn note(&mut self, took: Duration) {
         let us = in_us(took);
         self.counts[bucket(self.bounds_us, us)] += 1;
         self.sum_us = self.sum_us.saturating_add(us);
     }
 
-    /// Adds one count for each bucket, and the sum of the durations.
+    /// Adds `counts` to the buckets, in order, and adds `sum_us` to the sum of the durations.
     pub fn add(&mut self, counts: impl IntoIterator<Item = u64>, sum_us: u64) {
         for (count, more) in self.counts.iter_mut().zip(counts) {
             *count += more;
@@ -44,12 +45,12 @@ impl Histogram {
         self.sum_us = self.sum_us.saturating_add(sum_us);
     }
 
-    /// Adds another histogram with the same bounds.
+    /// Adds the contents of another histogram, which must have the same bounds.
     pub fn merge(&mut self, other: &Histogram) {
         self.add(other.counts.iter().copied(), other.sum_us);
     }
 
-    /// Its contents.
+    /// Returns a copy of the bucket counts and of the sum.
     pub fn buckets(&self) -> Buckets {
         Buckets {
             counts: self.counts.to_vec(),
@@ -57,19 +58,19 @@ impl Histogram {
         }
     }
 
-    /// The number of durations.
+    /// Returns the number of recorded durations.
     pub fn count(&self) -> u64 {
         self.counts.iter().sum()
     }
 
-    /// Their sum.
+    /// Returns the sum of all recorded durations, in seconds.
     pub fn sum_seconds(&self) -> f64 {
         self.sum_us as f64 / 1e6
     }
 
-    /// The duration in seconds that this part of them (0 to 1) does not exceed; `None` if there are none.
-    /// Like Prometheus, it assumes that durations are spread evenly within a bucket, and returns the
-    /// highest bound for longer ones.
+    /// Estimates the quantile `part` (0 to 1) of the recorded durations, in seconds. Returns `None`
+    /// if the histogram is empty. Like Prometheus, it interpolates linearly within a bucket, and
+    /// never returns more than the highest bound.
     pub fn quantile(&self, part: f64) -> Option<f64> {
         let count = self.count();
         if count == 0 {
@@ -87,7 +88,7 @@ impl Histogram {
         Some(lower)
     }
 
-    /// For each bound, in seconds, how many durations do not exceed it.
+    /// Returns each bucket's upper bound in seconds, with the number of durations up to that bound.
     pub fn cumulative(&self) -> impl Iterator<Item = (f64, u64)> {
         let mut sum = 0;
         self.bounds_us
@@ -100,13 +101,14 @@ impl Histogram {
     }
 }
 
-/// The bucket of a duration: the first whose bound it does not exceed, or the last one.
+/// Returns the index of the bucket for a duration of `us` microseconds. That is the first bucket
+/// whose bound is at least `us`, or else the extra bucket at the end.
 pub fn bucket(bounds_us: &[u64], us: u64) -> usize {
     let fits = bounds_us.iter().position(|&bound| us <= bound);
     fits.unwrap_or(bounds_us.len())
 }
 
-/// A duration in whole microseconds.
+/// Converts a duration to whole microseconds, saturating at `u64::MAX`.
 pub fn in_us(duration: Duration) -> u64 {
     u64::try_from(duration.as_micros()).unwrap_or(u64::MAX)
 }

@@ -1,8 +1,9 @@
-//! How long ago the leader of a Raft group last heard from each node.
+//! Tracks each node's *silence*: the time since the leader of a Raft group last received a message
+//! from that node.
 //!
-//! Raft measures silence by a clock that continues while this process is paused. After a pause
-//! every node seems to have been silent, although what they sent is only unread. So silence grows
-//! here only by the time in which this process ran, and is never longer than Raft says.
+//! Raft measures silence with a clock that keeps running while this process is paused. After a
+//! pause, every node appears silent although its messages are merely unread. So here the silence
+//! grows only while this process runs, and never exceeds Raft's value.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,7 +13,8 @@ use tcpffee_raft::ids::NodeId;
 
 use crate::util::clock::Millis;
 
-/// The silence of each node, while this node leads. A new leader begins with a new one.
+/// Tracks how long each node has been silent, while this node is the leader. Create a new value
+/// each time this node becomes leader.
 #[derive(Debug, Default)]
 pub struct Liveness {
     updated_at: Option<Millis>,
@@ -21,14 +23,15 @@ pub struct Liveness {
 
 #[derive(Clone, Copy, Debug, Default)]
 struct Silence {
-    /// Without pauses of this process.
+    /// The time since the node's last message, excluding pauses of this process.
     running: Duration,
-    /// By Raft; `None`: never heard.
+    /// The time since the node's last message as Raft measures it, including pauses. `None` if this
+    /// leader has never had a message from the node.
     by_raft: Option<Duration>,
 }
 
 impl Liveness {
-    /// Takes the silence of these nodes from Raft.
+    /// Updates how long each of `nodes` has been silent, using the Raft `status`.
     pub fn update<'a>(
         &mut self,
         now: Millis,
@@ -42,8 +45,9 @@ impl Liveness {
         self.advance(now, nodes.into_iter().map(silent_ms));
     }
 
-    /// The same with milliseconds. `None`: this leader has never heard the node. The previous one
-    /// may have, so its silence begins with the first update.
+    /// Updates how long each node has been silent, given Raft's value in ms. `None` means that this
+    /// leader has never had a message from the node. The previous leader may have had one, so that
+    /// node's silence starts at the first update.
     pub(crate) fn advance(
         &mut self,
         now: Millis,
@@ -62,12 +66,14 @@ impl Liveness {
         self.nodes = silence.collect();
     }
 
-    /// How long ago this leader last heard from a node.
+    /// Returns the time since this leader's last message from `node`, excluding pauses of this
+    /// process.
     pub fn silence(&self, node: NodeId) -> Duration {
         self.nodes.get(&node).copied().unwrap_or_default().running
     }
 
-    /// Whether this leader has heard from a node within this time, pauses included.
+    /// Returns whether this leader has had a message from `node` within the last `within` of real
+    /// time, including pauses of this process.
     pub fn has_heard(&self, node: NodeId, within: Duration) -> bool {
         let by_raft = self.nodes.get(&node).and_then(|silence| silence.by_raft);
         by_raft.is_some_and(|silence| silence < within)
@@ -91,7 +97,7 @@ mod tests {
         assert_eq!(silence_ms(&mut liveness, 1_000, Some(20)), 0);
         assert_eq!(silence_ms(&mut liveness, 1_100, Some(120)), 100);
         assert_eq!(silence_ms(&mut liveness, 4_100, Some(3_120)), 3_100);
-        // It is heard again.
+        // A new message from the node resets its silence.
         assert_eq!(silence_ms(&mut liveness, 4_200, Some(30)), 30);
     }
 
@@ -99,7 +105,8 @@ mod tests {
     fn a_pause_of_the_leader_does_not_count_as_silence() {
         let mut liveness = Liveness::default();
         silence_ms(&mut liveness, 1_000, Some(20));
-        // The process was paused for a minute, and its clock stood still.
+        // The process was paused for a minute: Raft's value grew by 60 s, but the process's clock
+        // by only 400 ms.
         assert_eq!(silence_ms(&mut liveness, 1_400, Some(60_020)), 400);
         assert_eq!(silence_ms(&mut liveness, 1_500, Some(60_120)), 500);
     }

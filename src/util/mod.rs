@@ -1,20 +1,21 @@
-//! Small parts that many modules use.
+//! Small utilities that many modules use.
 
-pub(crate) mod bell; // wakes a thread that sleeps while nothing happens
-pub mod bytes; // reads stored and received bytes
+pub(crate) mod bell; // a wake-up signal for an idle background thread
+pub mod bytes; // decodes and encodes binary file and wire formats
 pub mod clock; // the process's monotonic clock
-pub mod event_log; // recent events
-pub mod histogram; // durations counted in fixed buckets
-pub mod liveness; // how long ago a leader last heard from each node
-pub(crate) mod node_hosts; // hosts in place of made-up ids of nodes
+pub mod event_log; // keeps the most recent events for the API and the dashboard
+pub mod histogram; // counts durations in buckets with fixed bounds
+pub mod liveness; // tracks how long each node has been silent towards the Raft leader
+pub(crate) mod node_hosts; // replaces generated node ids with host names in messages
 pub mod split_mix; // a hash that is the same in every version and on every node
-pub mod state_file; // files that keep state: locked, replaced whole
-pub(crate) mod threads; // starts threads, also in advance
-pub mod watched_loops; // event loops that the watchdog probes
+pub mod state_file; // locks state files, and replaces them atomically
+pub(crate) mod threads; // spawns threads, and can reserve them in advance
+pub mod watched_loops; // lets the watchdog detect stuck event loops
 
 use std::time::{Duration, Instant};
 
-/// `1 connection`, `2 connections`.
+/// Formats a count with its noun in the singular or plural, such as `1 connection` or
+/// `2 connections`.
 pub fn counted(count: u64, noun: &str) -> String {
     match count {
         1 => format!("1 {noun}"),
@@ -22,14 +23,14 @@ pub fn counted(count: u64, noun: &str) -> String {
     }
 }
 
-/// The same number for a text on all nodes and in all versions.
+/// Returns a hash of `text` that is the same on all nodes and in all versions of tcpffee.
 pub(crate) fn stable_hash(text: &str) -> u64 {
     let bytes = <sha2::Sha256 as sha2::Digest>::digest(text).into_iter();
     let bytes = bytes.take(size_of::<u64>());
     bytes.fold(0, |hash, byte| hash << 8 | u64::from(byte))
 }
 
-/// Looks at a condition every 2 ms until it holds. Returns false at the timeout.
+/// Polls `condition` every 2 ms until it is true. Returns `false` if `timeout` passes first.
 pub(crate) fn wait_until(timeout: Duration, condition: impl Fn() -> bool) -> bool {
     let deadline = Instant::now() + timeout;
     while !condition() {
@@ -41,7 +42,7 @@ pub(crate) fn wait_until(timeout: Duration, condition: impl Fn() -> bool) -> boo
     true
 }
 
-/// `a, b, and 7 more`.
+/// Joins the first `most` items with commas, and counts the rest, as in `a, b, and 7 more`.
 pub(crate) fn listed(items: impl IntoIterator<Item: ToString>, most: usize) -> String {
     let mut items = items.into_iter();
     let mut texts = Vec::from_iter(items.by_ref().take(most).map(|it| it.to_string()));
@@ -53,7 +54,7 @@ pub(crate) fn listed(items: impl IntoIterator<Item: ToString>, most: usize) -> S
     texts.join(", ")
 }
 
-/// A text as one word for a shell.
+/// Quotes `text` if necessary, so that a shell reads it as one word.
 pub(crate) fn shell_word(text: &str) -> String {
     if text
         .chars()

@@ -1,12 +1,13 @@
-//! The hosts of nodes without `mac_address`. Their ids are made up, and mean nothing to people. Raft knows only
-//! ids, so they are replaced in a message before it is shown.
+//! Replaces node ids with host names in messages, for peers without `mac_address`. The ids of such
+//! peers are generated and mean nothing to an operator, but Raft's messages contain only ids.
 
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
 use arc_swap::ArcSwap;
 
-/// By id. An id follows from its host, so an entry never changes. Removed peers stay: Raft still names them.
+/// The host of each generated node id. An entry never changes, because the id is derived from the
+/// host. Removed peers keep their entries, because Raft's messages may still mention them.
 static HOSTS: LazyLock<ArcSwap<BTreeMap<String, String>>> = LazyLock::new(ArcSwap::default);
 
 pub(crate) fn add(id: &str, host: &str) {

@@ -1,7 +1,8 @@
 //! A hash that is the same in every version and on every node.
 
-/// One step of SplitMix64 (Steele, Lea, Flood 2014). It must never change: it assigns source
-/// addresses to clients, and nodes without a leader choose the same group for a key by it.
+/// Hashes `value` with one step of SplitMix64 (Steele, Lea, Flood 2014). The result must never
+/// change between versions: it selects a client's source address, and lets nodes without a leader
+/// choose the same group for a client.
 pub fn mix(value: u64) -> u64 {
     let mut z = value.wrapping_add(0x9e37_79b9_7f4a_7c15);
     z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -13,7 +14,7 @@ pub fn mix(value: u64) -> u64 {
 mod tests {
     use super::*;
 
-    /// The first outputs for these seeds, as published.
+    /// Compares `mix` with the published first outputs of SplitMix64 for two seeds.
     #[test]
     fn mix_is_split_mix_64() {
         assert_eq!(mix(0), 0xe220_a839_7b1d_cdaf);

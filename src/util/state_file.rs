@@ -1,4 +1,5 @@
-//! Files that keep state: one process uses them at a time, and they are replaced as a whole.
+//! Helpers for state files. Only one process uses a state file at a time, and the file is always
+//! replaced as a whole.
 //!
 //! | file | contents |
 //! | --- | --- |
@@ -19,23 +20,25 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use rustix::fs::{FlockOperation, flock};
 
-/// Names to try for a file that is set aside.
+/// How many file names `set_aside` tries before it gives up.
 const MAX_SET_ASIDE_NAMES: u32 = 1000;
 
-/// The path with a suffix added to its file name.
+/// Returns `path` with `suffix` appended to its file name.
 pub fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
     let mut name = OsString::from(path);
     name.push(suffix);
     PathBuf::from(name)
 }
 
-/// Renames a file that cannot be read, so that it is kept but not in the way. Returns its new name.
+/// Renames a state file to `<path>.set-aside-<unix seconds>`, so that it is kept but no longer
+/// used. Returns the new path.
 pub fn set_aside_now(path: &Path) -> io::Result<PathBuf> {
     let since_1970 = SystemTime::now().duration_since(UNIX_EPOCH);
     set_aside(path, since_1970.unwrap_or_default().as_secs())
 }
 
-/// The same, with a given time in the new name.
+/// Renames a state file to `<path>.set-aside-<unix_secs>`, adding a counter if that name is taken.
+/// Returns the new path.
 pub fn set_aside(path: &Path, unix_secs: u64) -> io::Result<PathBuf> {
     for attempt in 0..MAX_SET_ASIDE_NAMES {
         let aside = match attempt {
@@ -50,17 +53,17 @@ pub fn set_aside(path: &Path, unix_secs: u64) -> io::Result<PathBuf> {
     Err(io::Error::other("all names for it are taken"))
 }
 
-/// The path of the state being written.
+/// Returns `<path>.new`, the temporary file to which a new version of the state is written.
 pub fn new_path(path: &Path) -> PathBuf {
     with_suffix(path, ".new")
 }
 
-/// The path of the lock file.
+/// Returns `<path>.lock`, the lock file for the state file at `path`.
 pub fn lock_file_path(path: &Path) -> PathBuf {
     with_suffix(path, ".lock")
 }
 
-/// The folder of the state.
+/// Returns the folder that contains `path`, or `.` for a bare file name.
 pub fn directory(path: &Path) -> &Path {
     match path.parent() {
         Some(parent) if !parent.as_os_str().is_empty() => parent,
@@ -68,17 +71,17 @@ pub fn directory(path: &Path) -> &Path {
     }
 }
 
-/// Makes the folder if it is missing.
+/// Creates the folder that contains `path`, if the folder is missing.
 pub fn make_directory(path: &Path) -> io::Result<()> {
     fs::create_dir_all(directory(path))
 }
 
-/// Writes renamed and deleted names to disk.
+/// Syncs the folder that contains `path`, so that renames and deletions in it survive a crash.
 pub fn sync_directory(path: &Path) -> io::Result<()> {
     File::open(directory(path))?.sync_all()
 }
 
-/// Creates the file for a new state, beside the present one.
+/// Creates or truncates `<path>.new`, to which a new version of the state can be written.
 pub fn create_new(path: &Path) -> io::Result<File> {
     OpenOptions::new()
         .write(true)
@@ -88,15 +91,15 @@ pub fn create_new(path: &Path) -> io::Result<File> {
         .open(new_path(path))
 }
 
-/// Replaces the state by the new one once that is on disk. After a crash at any moment, either the
-/// old or the new state is there, complete.
+/// Syncs `new`, the file from [`create_new`], and renames it to `path`. After a crash at any
+/// moment, `path` has either the complete old state or the complete new state.
 pub fn replace_by_new(path: &Path, new: &File) -> io::Result<()> {
     new.sync_all()?;
     fs::rename(new_path(path), path)?;
     sync_directory(path)
 }
 
-/// Replaces the whole state.
+/// Atomically replaces the content of the state file at `path` with `bytes`, and syncs it to disk.
 pub fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
     make_directory(path)?;
     let mut new = create_new(path)?;
@@ -104,11 +107,11 @@ pub fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
     replace_by_new(path, &new)
 }
 
-/// Where small state files are. Simulations have one in memory.
+/// The storage for small state files. The simulation implements it in memory.
 pub(crate) trait Disk: Debug + Send + Sync + RefUnwindSafe {
-    /// The first `most` bytes of a file.
+    /// Reads at most the first `most` bytes of a file.
     fn read(&self, path: &Path, most: u64) -> io::Result<Vec<u8>>;
-    /// Replaces a file, or with `None` removes it.
+    /// Replaces the file's content with `bytes`, or removes the file if `bytes` is `None`.
     fn write(&self, path: &Path, bytes: Option<&[u8]>) -> io::Result<()>;
 }
 
@@ -131,13 +134,15 @@ impl Disk for RealDisk {
     }
 }
 
-/// A small state file that remembers a failed write, as on a full disk, so that its owner can repeat it.
+/// A small state file that keeps the content of a failed write, such as on a full disk, so that the
+/// write can be retried.
 #[derive(Debug)]
 pub(crate) struct KeptFile {
     path: PathBuf,
     disk: Arc<dyn Disk>,
     is_unsaved: bool,
-    /// What the last write was about.
+    /// The content to write at the next retry, while `is_unsaved` is set. `None` then means that
+    /// the file is to be removed.
     wanted: Option<Vec<u8>>,
 }
 
@@ -159,7 +164,8 @@ impl KeptFile {
         self.disk.read(&self.path, most)
     }
 
-    /// Replaces the file, or with `None` removes it.
+    /// Replaces the file's content with `bytes`, or removes the file if `bytes` is `None`. After a
+    /// failure, [`KeptFile::retry`] repeats the write.
     pub fn write(&mut self, bytes: Option<Vec<u8>>) -> io::Result<()> {
         let result = self.disk.write(&self.path, bytes.as_deref());
         if self.is_unsaved && result.is_ok() {
@@ -170,55 +176,57 @@ impl KeptFile {
         result
     }
 
-    /// Whether the last write has failed.
+    /// Returns whether the last write failed, so that the file on disk is outdated.
     pub fn is_unsaved(&self) -> bool {
         self.is_unsaved
     }
 
-    /// Repeats the last write, if it has failed.
+    /// Repeats the last write if that write failed.
     pub fn retry(&mut self) {
         if self.is_unsaved && !mutated!(ForgetsFailedWrites) {
             let wanted = self.wanted.take();
-            // The first failure was logged.
+            // Ignore another failure, because the first failure has already been logged.
             let _ = self.write(wanted);
         }
     }
 }
 
-/// The lock of a state path, released at drop or when the process ends.
+/// An exclusive lock on a state file. The lock is released when this value is dropped or the
+/// process ends.
 #[derive(Debug)]
 pub struct PathLock {
     _file: File,
 }
 
-/// A state path could not be locked.
+/// The reason why a state file could not be locked.
 #[derive(Debug, thiserror::Error)]
 pub enum LockError {
-    /// Another process uses it.
+    /// Another process holds the lock on the state file.
     #[error(
         "{} is in use by {holder}, which has locked {}: stop that instance first, or start this one with \
          another path",
         path.display(), lock.display()
     )]
     InUse {
-        /// The state path.
+        /// The path of the state file.
         path: PathBuf,
-        /// Its lock file.
+        /// The path of the lock file.
         lock: PathBuf,
-        /// The process that uses it, as far as known.
+        /// A description of the lock's holder: `process <pid>`, or `another process` if the PID is
+        /// unknown.
         holder: String,
     },
-    /// The folder is missing and cannot be created.
+    /// The state file's folder is missing and cannot be created.
     #[error(
         "cannot create the folder {} for the state in {}: {source}; create it, writable for this user",
         folder.display(), path.display()
     )]
     Folder {
-        /// The state path.
+        /// The path of the state file.
         path: PathBuf,
-        /// The folder.
+        /// The folder that could not be created.
         folder: PathBuf,
-        /// The error.
+        /// The error from creating the folder.
         source: io::Error,
     },
     /// The lock file cannot be opened or locked.
@@ -227,15 +235,16 @@ pub enum LockError {
         lock.display()
     )]
     Unlockable {
-        /// The lock file.
+        /// The path of the lock file.
         lock: PathBuf,
-        /// The error.
+        /// The error from opening or locking the file.
         source: io::Error,
     },
 }
 
-/// Locks `<path>.lock`, so that no second process uses the same state. Makes the folder if it is
-/// missing. The kernel releases the lock when the process ends in any way; the file stays.
+/// Locks `<path>.lock`, so that no second process uses the same state file. Creates the folder if
+/// it is missing. The kernel releases the lock however the process ends; the lock file itself
+/// stays.
 pub fn lock_path(path: &Path) -> Result<PathLock, LockError> {
     make_directory(path).map_err(|source| LockError::Folder {
         path: path.to_owned(),
@@ -266,7 +275,8 @@ pub fn lock_path(path: &Path) -> Result<PathLock, LockError> {
         }
         Err(error) => return Err(unlockable(error.into())),
     }
-    // The id is only for people; the lock works without it, such as on a full disk.
+    // Write this process's PID for error messages. Ignore a failure, such as on a full disk,
+    // because the lock works without the PID.
     let _ = file
         .set_len(0)
         .and_then(|()| writeln!(file, "{}", std::process::id()));

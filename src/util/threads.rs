@@ -1,7 +1,8 @@
-//! Starts threads, also in advance.
+//! Spawns threads, and can reserve them in advance.
 //!
-//! The new process of an upgrade can start some parts only after it has taken the connections. It
-//! must not fail then, so it [reserves](reserve) their threads before, and [`spawn`] uses those.
+//! The new process of an upgrade can start some parts only after it has taken over the connections,
+//! when it must no longer fail. So it [reserves](reserve) the threads of those parts beforehand,
+//! and [`spawn`] uses the reserved threads.
 
 use std::ffi::CString;
 use std::io;
@@ -13,12 +14,13 @@ use std::time::{Duration, Instant};
 use crossbeam_channel::{Sender, bounded};
 use rustix::thread::{Pid, gettid, set_name};
 
-/// How long the kernel may take to remove a thread that has ended.
+/// How long `check_room` waits for the kernel to remove threads that have exited.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(1);
 
 type Job = Box<dyn FnOnce() + Send>;
 
-/// A thread that waits for its job. Without one, it ends when this is dropped.
+/// A reserved thread that waits for a job. If this value is dropped before a job is sent, the
+/// thread exits.
 struct Spare {
     id: Pid,
     job: Sender<Job>,
@@ -26,7 +28,8 @@ struct Spare {
 }
 
 impl Spare {
-    /// The result waits until the thread runs.
+    /// Spawns a spare thread. Returns a function that waits until the thread is running, and then
+    /// returns the `Spare`.
     fn start() -> io::Result<impl FnOnce() -> io::Result<Spare>> {
         let (job, next_job) = bounded::<Job>(1);
         let (started, id) = bounded(1);
@@ -44,7 +47,8 @@ impl Spare {
 }
 
 fn start_spares(count: usize) -> io::Result<Vec<Spare>> {
-    // All at once: on a busy machine each waits long for a processor.
+    // Spawn all threads before waiting for any of them, because on a busy machine each thread waits
+    // long for a CPU.
     let starting: io::Result<Vec<_>> = (0..count).map(|_| Spare::start()).collect();
     let started = starting.and_then(|all| all.into_iter().map(|wait| wait()).collect());
     started.map_err(|error| {
@@ -60,7 +64,7 @@ fn reserved() -> MutexGuard<'static, Vec<Spare>> {
     RESERVED.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Dropping it ends the reserved threads that were not needed.
+/// A guard for reserved threads. Dropping it ends the reserved threads that were not used.
 pub(crate) struct Reservation(());
 
 impl Drop for Reservation {
@@ -69,21 +73,24 @@ impl Drop for Reservation {
     }
 }
 
-/// Makes sure that the next `count` calls of [`spawn`] succeed.
+/// Starts `count` spare threads, so that the next `count` calls of [`spawn`] cannot fail for lack
+/// of a thread.
 pub(crate) fn reserve(count: usize) -> io::Result<Reservation> {
     let spares = start_spares(count)?;
     reserved().extend(spares);
     Ok(Reservation(()))
 }
 
-/// Checks that `count` more threads can start now. For a library that panics if they cannot.
+/// Checks that `count` more threads can be started now. Call this before using a library that
+/// panics if it cannot start its threads.
 pub(crate) fn check_room(count: usize) -> io::Result<()> {
     let spares = start_spares(count)?.into_iter();
     let ending: Vec<_> = spares.map(|spare| (spare.id, spare.thread)).collect();
     let deadline = Instant::now() + EXIT_TIMEOUT;
     for (id, thread) in ending {
         let _ = thread.join();
-        // It counts for the limits a moment longer.
+        // Wait until the thread has left /proc. For a moment after the join, it still uses up part
+        // of the thread limits.
         let entry = format!("/proc/self/task/{}", id.as_raw_nonzero());
         while Path::new(&entry).exists() && Instant::now() < deadline {
             std::thread::sleep(Duration::from_micros(100));
@@ -92,7 +99,7 @@ pub(crate) fn check_room(count: usize) -> io::Result<()> {
     Ok(())
 }
 
-/// Runs `body` on a reserved thread, or else on a new one.
+/// Runs `body` on a reserved thread if there is one, and otherwise on a new thread.
 pub(crate) fn spawn(
     name: &str,
     body: impl FnOnce() + Send + 'static,
@@ -101,7 +108,7 @@ pub(crate) fn spawn(
         return Builder::new().name(name.to_owned()).spawn(body);
     };
     let name = CString::new(name)?;
-    // Cannot fail: the thread waits for this.
+    // Ignore the result: the send cannot fail, because the spare thread is waiting for this job.
     let _ = spare.job.send(Box::new(move || {
         let _ = set_name(&name);
         body();

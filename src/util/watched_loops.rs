@@ -1,7 +1,7 @@
-//! The event loops that must keep running, for systemd's watchdog.
+//! Keeps track of the event loops that must keep running, for systemd's watchdog.
 //!
-//! The watchdog's thread probes every loop: it sets a flag and wakes the loop, and the loop clears
-//! the flag at its next turn. A loop that does not is stuck.
+//! The watchdog's thread probes each loop by setting a flag and waking the loop. The loop clears
+//! the flag in its next iteration. A loop that leaves the flag set is considered stuck.
 
 use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -12,28 +12,32 @@ use crossbeam_channel::{Receiver, bounded};
 
 use crate::util::clock::{Clock, Millis};
 
-/// Wakes a loop for one turn. A loop that cannot reach its [`WatchedLoop`] answers the [`Probe`].
+/// A callback that wakes an event loop for one iteration. A loop without access to its
+/// [`WatchedLoop`] responds through the given [`Probe`] instead.
 type Wake = Box<dyn Fn(Probe) + Send + Sync>;
 
-/// All loops that must keep running. Clones share one list.
+/// The list of event loops that the watchdog probes. Clones share the same list.
 #[derive(Clone, Debug, Default)]
 pub struct WatchedLoops {
     loops: Arc<Mutex<Vec<Arc<LoopState>>>>,
 }
 
-/// Held by a loop while it runs. A dropped one is not probed any more.
+/// An event loop's registration with the watchdog. The loop keeps this value while it runs; after
+/// the drop, the loop is no longer probed.
 #[derive(Debug)]
 pub struct WatchedLoop {
     state: Arc<LoopState>,
 }
 
-/// A probe that can be answered from another place than the loop itself.
+/// A handle for responding to the watchdog's probe, for a loop that has no access to its
+/// [`WatchedLoop`].
 #[derive(Debug)]
 pub struct Probe {
     state: Arc<LoopState>,
 }
 
-/// Excuses a loop from answering probes, until it is dropped or its time limit has passed.
+/// A guard that exempts an event loop from the watchdog's probes, until the guard is dropped or its
+/// time limit passes.
 #[derive(Debug)]
 pub struct Busy {
     state: Arc<LoopState>,
@@ -43,15 +47,17 @@ struct LoopState {
     name: String,
     wake: Wake,
     clock: Clock,
-    /// A probe was sent and is not answered yet.
+    /// Whether the watchdog has sent a probe to which the loop has not responded yet.
     is_probed: AtomicBool,
     has_ended: AtomicBool,
-    /// In [`Millis`]; zero: not busy.
+    /// The time, as [`Millis`], until which the loop is exempt from probes. Zero if the loop is not
+    /// exempt.
     busy_until_ms: AtomicU64,
 }
 
 impl WatchedLoops {
-    /// Adds a loop; logs call it `name`. `wake` makes it turn soon, and must not block.
+    /// Registers an event loop under `name`, which appears in log lines. `wake` must make the loop
+    /// run an iteration soon, and must not block.
     pub fn register(
         &self,
         name: impl Into<String>,
@@ -69,18 +75,18 @@ impl WatchedLoops {
         WatchedLoop { state }
     }
 
-    /// Adds a loop that waits for channels. It must also wait for the returned one, whose messages
-    /// only wake it.
+    /// Registers an event loop that blocks on channels. The loop must also select on the returned
+    /// channel, through which each probe wakes it.
     pub fn register_channel(&self, name: impl Into<String>) -> (WatchedLoop, Receiver<()>) {
         let (sender, wakeups) = bounded(1);
         let wake = move |_| {
-            // If the channel is full, the loop is being woken already.
+            // Wake the loop. If the channel is full, a wake-up is already pending.
             let _ = sender.try_send(());
         };
         (self.register(name, wake), wakeups)
     }
 
-    /// Probes every loop.
+    /// Marks every registered loop as probed, and wakes the loop so that it can respond.
     pub fn probe(&self) {
         for state in self.running() {
             state.is_probed.store(true, Ordering::Relaxed);
@@ -91,14 +97,16 @@ impl WatchedLoops {
         }
     }
 
-    /// The names of the loops that have not answered the last probe and are not busy.
+    /// Returns the names of the loops that have not responded to the last probe, except loops that
+    /// hold a [`Busy`] guard.
     pub fn unresponsive(&self) -> Vec<String> {
         let mut running = self.running();
         running.retain(|state| !state.is_busy() && state.is_probed.load(Ordering::Relaxed));
         running.iter().map(|state| state.name.clone()).collect()
     }
 
-    /// A copy, so that loops are woken without the lock.
+    /// Removes the loops that have ended, and returns a copy of the list, so that loops can be
+    /// woken without holding the lock.
     fn running(&self) -> Vec<Arc<LoopState>> {
         let mut loops = self.lock();
         loops.retain(|state| !state.has_ended.load(Ordering::Relaxed));
@@ -111,13 +119,14 @@ impl WatchedLoops {
 }
 
 impl WatchedLoop {
-    /// Answers a probe, if there is one. To be called at every turn; costs one relaxed load.
+    /// Responds to the watchdog's pending probe, if any. Call this in every iteration of the loop;
+    /// it usually costs one relaxed load.
     pub fn alive(&self) {
         self.state.answer();
     }
 
-    /// The loop does something that takes long, at most `limit`. It answers when the result is
-    /// dropped.
+    /// Exempts the loop from the watchdog's probes during long work, for at most `limit`. Dropping
+    /// the returned guard ends the exemption, and responds to any pending probe.
     pub fn busy(&self, limit: Duration) -> Busy {
         let Millis(until) = self.state.clock.now() + limit;
         self.state.busy_until_ms.store(until, Ordering::Relaxed);
@@ -134,7 +143,7 @@ impl Drop for WatchedLoop {
 }
 
 impl Probe {
-    /// The loop has turned.
+    /// Responds to the probe. Call this when the loop has run an iteration.
     pub fn answer(&self) {
         self.state.answer();
     }
@@ -142,7 +151,8 @@ impl Probe {
 
 impl Drop for Busy {
     fn drop(&mut self) {
-        // In this order, so that the watchdog never finds the loop neither busy nor answering.
+        // Respond to the probe before ending the exemption, or the watchdog could see the loop as
+        // stuck in between.
         self.state.answer();
         self.state.busy_until_ms.store(0, Ordering::Release);
     }
