@@ -1,8 +1,9 @@
-//! Accept: a worker's listeners, and the start of a session.
+//! A worker's TCP listeners, which accept clients and start their sessions.
 //!
-//! Each listener gets a budget per turn. Accepting pauses if this host runs out of descriptors or
-//! memory. A port that is no longer configured closes without losing a client: the listener refuses
-//! new handshakes, accepts all queued clients, and closes a second later.
+//! Each listener accepts a limited number of clients per turn of the event loop. Accepting pauses
+//! if this host runs out of descriptors or memory. A port that is no longer configured closes
+//! without losing a client: its listener ignores new handshakes, accepts all queued clients, and
+//! closes a second later.
 
 use std::collections::{HashSet, VecDeque};
 use std::io;
@@ -34,39 +35,42 @@ use super::worker::arena::Subject;
 use super::worker::{Context, Ready, Sessions};
 use crate::config::Protocol;
 
-/// Connections accepted from one listener in one turn.
+/// The maximum number of connections accepted from one listener in one turn of the event loop.
 const TURN_ACCEPTS: usize = 64;
-/// Listeners that are opened, changed or closed in one turn: about a millisecond of work.
+/// The maximum number of listeners that a worker opens, changes or closes in one turn of the event
+/// loop. This is about a millisecond of work.
 pub const LISTENERS_PER_TURN: usize = 32;
 /// How long accepting pauses when descriptors or memory run out.
 const PAUSE: Duration = Duration::from_millis(100);
-/// How long a closing listener waits for handshakes under way.
+/// How long a closing listener stays open, so that handshakes in progress can finish.
 const CLOSE_DELAY: Duration = Duration::from_secs(1);
 
 static PAUSED: RateLimit = RateLimit::new();
 static AT_MAX: [RateLimit; 2] = [const { RateLimit::new() }; 2];
 static ACCEPT_FAILED: RateLimit = RateLimit::new();
 
-/// The listeners of one worker.
+/// The TCP listeners of one worker.
 #[derive(Debug, Default)]
 pub struct Listeners {
     list: Vec<Option<Listener>>,
-    /// Empty places in `list`.
+    /// The indexes of the empty entries in `list`, which can be reused.
     free: Vec<u32>,
-    /// What is left to do of the last `WorkerTask` (`worker/inbox.rs`).
+    /// The pending work on single listeners that remains from the last `WorkerTask`.
     tasks: VecDeque<ListenerTask>,
-    /// Closing listeners without queued clients, the first to close in front.
+    /// The indexes of the closing listeners whose accept queue is empty, ordered by closing time.
     closing: VecDeque<u32>,
-    /// Some clients are left in the backlog, and no event will report them: there was no room.
+    /// Whether a limit or a pause has left clients in a listener's backlog. No further event will
+    /// report these clients.
     has_left_queued: bool,
-    /// Nothing is accepted before this time.
+    /// Accepting is paused until this time, because descriptors or memory ran out.
     paused_until: Option<Millis>,
-    /// When the clients that are left in the backlog are tried again, even if no connection ends.
+    /// When to try again to accept the clients that were left in a backlog, even if no connection
+    /// has ended.
     retry_at: Option<Millis>,
 }
 
-/// The part of a `WorkerTask` for a single listener. There may be thousands, so only a few are handled
-/// per turn, and open connections do not wait.
+/// The part of a `WorkerTask` that concerns a single listener. There may be thousands of listeners,
+/// so the worker handles only a few per turn of its event loop, to avoid delaying open connections.
 #[derive(Debug)]
 enum ListenerTask {
     Add(SocketAddr, OwnedFd, ListenOptions),
@@ -79,17 +83,18 @@ struct Listener {
     socket: OwnedFd,
     address: SocketAddr,
     options: ListenOptions,
-    /// Clients may be queued.
+    /// Whether clients may be waiting in the accept queue.
     is_readable: bool,
-    /// It is in the worker's ready list.
+    /// Whether the listener is in the worker's ready list, which gives it another turn to accept.
     is_ready: bool,
     early: EarlyData,
-    /// When it may close; `None`: it stays open.
+    /// The earliest time at which the listener may close, or `None` if it is not closing.
     closes_at: Option<Millis>,
-    /// It is in [`Listeners::closing`].
+    /// Whether the listener is in the list [`Listeners::closing`].
     is_closing: bool,
-    /// The latest generation with this port. Clients that are still queued when the port closes are
-    /// routed by it: the groups of the next one have no targets for the port.
+    /// The service and the latest configuration that still had this port. Clients that are still
+    /// queued when the port closes are routed by this configuration, because the newer one has no
+    /// targets for the port.
     generation: Rc<ServiceView>,
 }
 
@@ -104,7 +109,8 @@ impl Listener {
     }
 }
 
-/// The service of a listener. After a change of `bind_addr`, a closing one still belongs to the top level.
+/// Returns the service that listens at `address`. A closing listener whose address a reload has
+/// removed from `bind_addr` still belongs to the top-level service, if that service has the port.
 fn service_of(generation: &LocalGeneration, address: SocketAddr) -> Option<&Rc<ServiceView>> {
     generation.view_at(Protocol::Tcp, address).or_else(|| {
         let top_level = generation.top_level_view();
@@ -117,7 +123,7 @@ fn service_of(generation: &LocalGeneration, address: SocketAddr) -> Option<&Rc<S
 }
 
 impl Listeners {
-    /// When there is something to do without an event.
+    /// Returns the next time at which a listener is due to close or accepting is due to resume.
     pub fn next_moment(&self) -> Option<Millis> {
         let first = self.closing.front();
         let first = first.and_then(|&index| self.list[index as usize].as_ref());
@@ -129,7 +135,8 @@ impl Listeners {
             .min()
     }
 
-    /// Copies of `count` listeners, from the one at `from` on.
+    /// Duplicates the sockets of up to `count` listeners for an upgrade, skipping the first `from`
+    /// listeners.
     pub fn copy(&self, from: usize, count: usize) -> io::Result<Vec<Listening<OwnedFd>>> {
         let some = self.list.iter().flatten().skip(from).take(count);
         some.map(|listener| {
@@ -147,7 +154,7 @@ impl Listeners {
     }
 }
 
-/// Accepting.
+/// Methods that accept clients.
 impl Listeners {
     pub fn event(&mut self, sessions: &mut Sessions, cx: &mut Context, index: u32) {
         if let Some(listener) = self.get_mut(index) {
@@ -156,7 +163,7 @@ impl Listeners {
         }
     }
 
-    /// A listener on the ready list gets its turn.
+    /// Accepts more clients from a listener that the worker has taken from its ready list.
     pub fn take_turn(&mut self, sessions: &mut Sessions, cx: &mut Context, index: u32) {
         if let Some(listener) = self.get_mut(index) {
             listener.is_ready = false;
@@ -178,11 +185,13 @@ impl Listeners {
         }
     }
 
-    /// Accepts within the budget of one turn. Returns whether the budget was used up, so that there
-    /// may be more clients.
+    /// Accepts up to `TURN_ACCEPTS` clients from one listener. Returns true if that limit was
+    /// reached, so more clients may be waiting.
     fn accept_some(&mut self, sessions: &mut Sessions, cx: &mut Context, index: u32) -> bool {
-        // An accept that finds nobody costs as much as any other: the kernel makes the socket first.
-        // Clients that come after this count bring a new event, which a closing listener cannot await.
+        // Accept only as many clients as are queued now. An accept on an empty queue is as
+        // expensive as a successful one, because the kernel creates the socket first. Later clients
+        // cause a new event. A closing listener cannot wait for that event, so it accepts until
+        // EAGAIN.
         let listener = self.get_mut(index).filter(|it| it.closes_at.is_none());
         let queued = listener.map_or(0, |it| sys::queued_connections(&it.socket));
         let Some(view) = self.get_mut(index).map(|it| it.view(cx)) else {
@@ -209,7 +218,8 @@ impl Listeners {
         true
     }
 
-    /// Starts the session of one client, which is counted among `max_connections` already.
+    /// Accepts one client and starts its session. The caller must have counted the connection
+    /// towards `max_connections`; the count is undone if the accept fails.
     fn accept_one(
         &mut self,
         sessions: &mut Sessions,
@@ -242,8 +252,8 @@ impl Listeners {
         Ok(())
     }
 
-    /// Accepts all clients that wait for a movable address, also beyond `max_connections`: a listener's
-    /// queue cannot move.
+    /// Accepts all clients queued at `movable_addresses`, even beyond `max_connections`. An
+    /// evacuation can move connections to another machine, but not a listener's accept queue.
     pub fn accept_movable(&mut self, sessions: &mut Sessions, cx: &mut Context) -> io::Result<()> {
         for index in 0..self.list.len() as u32 {
             let Some(listener) = self.get_mut(index).filter(|it| it.may_be_movable(cx)) else {
@@ -261,7 +271,8 @@ impl Listeners {
         Ok(())
     }
 
-    /// Has the listeners of movable addresses ignore new handshakes, or take them again.
+    /// Makes the listeners of `movable_addresses` drop new SYNs if `holds_back` is true, and accept
+    /// them again if it is false.
     pub fn hold_back_handshakes(&self, cx: &Context, holds_back: bool) -> io::Result<()> {
         let open = self
             .list
@@ -272,13 +283,14 @@ impl Listeners {
             if holds_back {
                 return listener::drop_syns(&it.socket);
             }
-            // It fails only if there is no filter.
+            // Ignore the result: detaching fails only if no filter is attached.
             let _ = socket2::SockRef::from(&it.socket).detach_filter();
             Ok(())
         })
     }
 
-    /// Returns whether the next accept may succeed.
+    /// Handles an error from accept(2). Returns whether the caller should try to accept the next
+    /// client.
     fn accept_failed(&mut self, cx: &Context, index: u32, error: Errno) -> bool {
         match error {
             Errno::AGAIN => {
@@ -305,8 +317,8 @@ impl Listeners {
                 }
                 false
             }
-            // The client is gone, or the network reports an error of its own (accept(2) lists them).
-            // Nothing is wrong with the listener.
+            // Keep accepting, because the listener itself is fine. Either the client is gone, or
+            // this is one of the network errors that accept(2) passes on.
             _ => {
                 if let Some(left_out) = ACCEPT_FAILED.admit(cx.now) {
                     log::debug!("a client left before it was accepted: {error}{left_out}");
@@ -319,7 +331,8 @@ impl Listeners {
     fn leave_queued(&mut self, cx: &Context, service: &Service, full: Full) {
         self.has_left_queued = true;
         if full == Full::Process && cx.generation.config.has_several_services() {
-            // A larger service may have connections to give up by then.
+            // Retry soon: by then, connections of a larger service may have waited for a server
+            // long enough to be evicted.
             self.retry_at
                 .get_or_insert(cx.now + shares::SEARCH_INTERVAL);
         }
@@ -332,7 +345,8 @@ impl Listeners {
         }
     }
 
-    /// There may be room again: every listener with queued clients gets a turn.
+    /// Puts every listener with queued clients on the ready list, because there may be room for new
+    /// connections again.
     pub fn resume_accepting(&mut self, cx: &mut Context) {
         if self.paused_until.is_some() || !std::mem::take(&mut self.has_left_queued) {
             return;
@@ -346,14 +360,14 @@ impl Listeners {
     }
 }
 
-/// Opening, changing and closing listeners.
+/// Methods that open, change and close listeners.
 impl Listeners {
     pub fn add_later(&mut self, sockets: Vec<(SocketAddr, OwnedFd)>, options: ListenOptions) {
         let add = |(address, socket)| ListenerTask::Add(address, socket, options);
         self.tasks.extend(sockets.into_iter().map(add));
     }
 
-    /// Applies a new generation to the listeners that stay.
+    /// Applies the current configuration to all listeners that are not closing.
     pub fn apply_generation(&mut self, cx: &Context) {
         let generation = &cx.generation;
         let options = ListenOptions::of(&generation.config);
@@ -382,7 +396,7 @@ impl Listeners {
         }
     }
 
-    /// Does one of the listeners' tasks. Returns false if there is none.
+    /// Opens, updates or starts to close one listener. Returns false if no such task is pending.
     pub fn do_task(&mut self, cx: &Context) -> bool {
         match self.tasks.pop_front() {
             Some(ListenerTask::Add(address, socket, options)) => {
@@ -412,13 +426,14 @@ impl Listeners {
         registry
             .register(&mut SourceFd(&fd), token, Interest::READABLE)
             .unwrap_or_else(|error| panic!("watching the listener of {address}: {error}"));
-        // A later reload may have removed the port already. The listener is then about to be closed.
+        // Fall back to the top-level service if a later reload has already removed the port. The
+        // listener will then be closed soon.
         let service = service_of(&cx.generation, address);
         self.list[index as usize] = Some(Listener {
             socket,
             address,
             options,
-            is_readable: false, // clients that are queued already are reported now
+            is_readable: false, // registering the socket reports clients that are already queued
             is_ready: false,
             early: EarlyData::new(),
             closes_at: None,
@@ -453,7 +468,7 @@ impl Listeners {
         }
     }
 
-    /// Ends pauses, and closes listeners that are due.
+    /// Resumes accepting if a pause is over, and closes the listeners whose closing time has come.
     pub fn tend(&mut self, sessions: &mut Sessions, cx: &mut Context) {
         if self.retry_at.take_if(|at| *at <= cx.now).is_some() {
             self.resume_accepting(cx);
@@ -474,14 +489,15 @@ impl Listeners {
             }
             self.closing.pop_front();
             match listener.is_readable {
-                // It comes back to this list when its queue is empty.
+                // The listener rejoins `closing` when its accept queue is empty.
                 true => listener.is_closing = false,
                 false => self.close(sessions, cx, index),
             }
         }
     }
 
-    /// Closes a listener, after a last look at its queue.
+    /// Accepts the last queued clients of a listener and closes it. If more clients may be waiting,
+    /// the listener stays open and closes later.
     fn close(&mut self, sessions: &mut Sessions, cx: &mut Context, index: u32) {
         let has_more = self.accept_some(sessions, cx, index) || self.paused_until.is_some();
         let Some(listener) = self.get_mut(index) else {

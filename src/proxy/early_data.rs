@@ -1,5 +1,6 @@
-//! Learns whether the clients of a port send first. Reading right after accept then saves a wake-up,
-//! and a segment towards the target. If the server sends first, it would only cost a system call.
+//! Learns whether the clients of a port send data before the server does. If they do, reading right
+//! after accept saves a wake-up, and a segment towards the target. If the server sends first, that
+//! read would waste a system call.
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct EarlyData {
@@ -11,7 +12,7 @@ impl EarlyData {
     const TRIES_ONE_IN: u8 = 32;
     const LIMIT: i8 = 16;
 
-    /// Expects data until it has learnt otherwise.
+    /// Creates a predictor that starts by assuming that clients send first.
     pub(super) fn new() -> EarlyData {
         EarlyData {
             score: Self::LIMIT,
@@ -19,7 +20,8 @@ impl EarlyData {
         }
     }
 
-    /// Whether to try a read now.
+    /// Returns whether to read from a newly accepted client at once. If clients seldom send first,
+    /// only every `TRIES_ONE_IN`th call returns true.
     pub(super) fn is_expected(&mut self) -> bool {
         if self.score >= 0 {
             return true;

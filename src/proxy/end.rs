@@ -1,4 +1,4 @@
-//! Why a connection ended: one list for the log (`end=`), the metrics and the API.
+//! The reasons why a connection ends. The log (`end=`), the metrics and the API all use this list.
 
 use crate::stick_table::Refusal;
 
@@ -12,17 +12,18 @@ macro_rules! reasons {
         }
 
         impl End {
-            /// Every reason, in the order of their counters.
+            /// All reasons, in the order in which arrays of counters store them.
             pub const ALL: [End; [$($name),*].len()] = [$(End::$reason),*];
 
-            /// Its name in the log, the metrics and the API.
+            /// Returns the reason's name as it appears in the log, the metrics and the API.
             pub fn as_str(self) -> &'static str {
                 match self {
                     $(End::$reason => $name,)*
                 }
             }
 
-            /// What happened, for the log line of a connection that is reset.
+            /// Returns a sentence that explains the reason, for the log line of a connection that
+            /// is reset.
             pub fn explanation(self) -> &'static str {
                 match self {
                     $(End::$reason => $explanation,)*
@@ -83,7 +84,8 @@ reasons! {
 }
 
 impl End {
-    /// Whether the connection never reached a server, though its client stayed.
+    /// Returns whether this reason means that the connection was refused or failed before it
+    /// reached a server. A client that left by itself is not a refusal.
     pub(crate) fn is_refusal(self) -> bool {
         (End::ProxyHeaderInvalid as u8..=End::QueueFull as u8).contains(&(self as u8))
     }

@@ -1,8 +1,9 @@
-//! The last failed connections of each client, in bounded memory.
+//! Remembers the last failed connections of each client, in bounded memory.
 //!
-//! A client's source, which is its IPv4 address or its IPv6 subnet, chooses one of many short lists. A failure
-//! that repeats is counted, not added. A client or source that has its share of a list replaces its own oldest
-//! entry, so it cannot push out the others.
+//! The entries are spread over many short lists by a hash of the client's source (its IPv4 address
+//! or IPv6 subnet). A repeated failure increments a count instead of adding an entry. A client or
+//! source that has reached its limit in a list replaces its own oldest entry, so it cannot evict
+//! the entries of other clients.
 
 use std::hash::BuildHasher;
 use std::net::SocketAddr;
@@ -20,10 +21,11 @@ const LISTS: usize = 256;
 const MAX_IN_LIST: usize = 64;
 const MAX_OF_SOURCE: usize = 32;
 const MAX_OF_CLIENT: usize = 8;
-/// So much is kept of the message in a key.
+/// The maximum number of bytes stored of the key part that comes from the client's first message.
 const MAX_MESSAGE_BYTES: usize = 128;
 
-/// A connection or UDP session that has failed, and earlier ones that have failed in the same way.
+/// A record of a failed connection or UDP session. `count` includes earlier sessions of the same
+/// client that failed in the same way.
 #[derive(Clone, Debug)]
 pub(crate) struct FailedSession {
     pub time: SystemTime,
@@ -31,7 +33,7 @@ pub(crate) struct FailedSession {
     pub client: SocketAddr,
     pub key: Key,
     pub port: Port,
-    /// The group's label.
+    /// The label of the group that the session was last assigned to, if any.
     pub group: Option<String>,
     pub target: Option<Endpoint>,
     pub end: End,
@@ -39,7 +41,7 @@ pub(crate) struct FailedSession {
 }
 
 impl FailedSession {
-    /// The key to keep for a client.
+    /// Builds the key to store in a record, with its message part cut to `MAX_MESSAGE_BYTES`.
     pub(super) fn short_key(parts: KeyParts<'_>) -> Key {
         let message = parts.message.map(shortened);
         KeyParts { message, ..parts }.to_key()
@@ -72,7 +74,8 @@ fn shortened(message: &[u8]) -> &[u8] {
 }
 
 pub(crate) struct FailedSessions {
-    /// Each has its oldest entry first.
+    /// The records, spread over lists by a hash of the client's address. Each list is ordered
+    /// oldest first.
     lists: Box<[Mutex<Vec<FailedSession>>]>,
     hasher: RandomState,
 }
@@ -103,7 +106,7 @@ impl FailedSessions {
         list.push(new);
     }
 
-    /// The newest first.
+    /// Returns the records that match `is_wanted`, newest first.
     pub fn find(&self, is_wanted: impl Fn(&FailedSession) -> bool) -> Vec<FailedSession> {
         let mut found = Vec::new();
         for list in &self.lists {
@@ -115,7 +118,8 @@ impl FailedSessions {
     }
 }
 
-/// The place of the first entry that counts, if there are `limit` of them.
+/// Returns the index of the oldest entry that matches `counts`, if at least `limit` entries match.
+/// Returns `None` if fewer match.
 fn oldest_at_limit(
     list: &[FailedSession],
     limit: usize,
@@ -155,7 +159,8 @@ mod tests {
         let kept = FailedSessions::default();
         (0..1_000).for_each(|it| kept.add(failed(Ipv4Addr::from(it), 1, b"quiet")));
         for round in 0..5_000_u16 {
-            // A port scan from the address of a quiet client, and one with ever new keys and addresses.
+            // Add two kinds of noise: a port scan from the address of a quiet client, and a client
+            // that uses a new key and IPv6 address each time.
             kept.add(failed(Ipv4Addr::from(7), round, b"scan"));
             kept.add(failed(
                 Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, round),

@@ -1,4 +1,5 @@
-//! A generation: one configuration with its services and groups, which never changes.
+//! A generation is one immutable version of the configuration, with its services and groups. Each
+//! reload creates a new generation.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -20,31 +21,36 @@ use crate::stick_table::ClientIp;
 
 use super::service::Service;
 
-/// One configuration in force. A connection keeps the generation by which it was routed.
+/// One immutable version of the configuration, with its services and groups. A connection keeps the
+/// generation that routed it, even after a reload.
 #[derive(Debug)]
 pub(crate) struct Generation {
-    /// Counts the generations since the start, from 1.
+    /// The sequence number of this generation. The configuration at process start has number 1.
     pub number: u64,
-    /// The configuration file.
+    /// The settings from the configuration file.
     pub config: ProcessSettings,
     /// The groups, with the addresses of their targets.
     pub groups: Groups,
-    /// In the order of `config.services`.
+    /// The services, in the same order as `config.services`.
     pub services: Vec<Arc<Service>>,
-    /// [`ProcessSettings::service_keys`], which a cluster compares several times a second.
+    /// The cached result of [`ProcessSettings::service_keys`], because a cluster needs it several
+    /// times a second.
     pub service_keys: Vec<(ServiceId, u64)>,
-    /// The label and the identity of each group. Only a cluster needs them.
+    /// For each group, its label and the identity hash that its drain and disable orders are stored
+    /// under. They are computed on first use, because only a cluster needs them.
     labels: OnceLock<Vec<(Label, u64)>>,
 }
 
-/// Returns the addresses of a host name, the preferred one first; none while it is not resolved.
+/// A function that returns the addresses of a host name, the preferred address first. The list is
+/// empty if the name is not resolved yet.
 pub type Lookup<'a> = &'a dyn Fn(&str) -> Vec<IpAddr>;
 
-/// Returns the status that the health checks give a group, and will update.
+/// A function that returns a group's health status, as a shared value that the health checks keep
+/// updating.
 pub type HealthOf<'a> = &'a dyn Fn(GroupId) -> Arc<SharedStatus>;
 
 impl Generation {
-    /// Builds the services, the groups and their targets.
+    /// Builds the services, groups and targets of a configuration.
     pub fn new(
         number: u64,
         config: ProcessSettings,
@@ -95,7 +101,8 @@ impl Generation {
         }
     }
 
-    /// A generation with the same groups, which keep their health and their operators' orders.
+    /// Builds a new generation for the same groups. The groups keep their health status and their
+    /// drain and disable orders.
     pub fn rebuilt(
         &self,
         number: u64,
@@ -121,13 +128,15 @@ impl Generation {
         self.groups.iter().zip(labels)
     }
 
-    /// What the nodes of a cluster know each group by.
+    /// Returns each group's stick id and label. The nodes of a cluster match their groups by these
+    /// labels.
     pub fn labels(&self) -> impl Iterator<Item = (StickId, Label)> {
         self.described_groups()
             .map(|(group, it)| (group.stick_id, it.0))
     }
 
-    /// Each group with the identity that its orders belong to in a cluster.
+    /// Returns each group with the identity hash under which a cluster stores the group's drain and
+    /// disable orders.
     pub fn identified_groups(&self) -> impl Iterator<Item = (&Group, u64)> {
         self.described_groups().map(|(group, it)| (group, it.1))
     }
@@ -136,8 +145,11 @@ impl Generation {
         Some(&self.services[self.index_of(id)?])
     }
 
-    /// Whether a client's address is part of its key. It is if the message is missing. And a client whose
-    /// network has its own groups must not share an entry with others.
+    /// Returns whether a client's address is part of its key. Even if `rule` leaves the address
+    /// out, it is included in two cases:
+    /// - The key needs a part of the first message, and the client did not send that part.
+    /// - The client's network has reserved groups, so the client must not share a stick with
+    ///   clients of other networks.
     pub fn key_has_address(
         &self,
         service: ServiceId,
@@ -156,8 +168,8 @@ impl Generation {
             .ok()
     }
 
-    /// For each service, the ports for which no group that is Up has a target, and their number:
-    /// `21, udp/53`, `5432 of service db`.
+    /// Lists the listened ports for which no Up group has a target. For each affected service,
+    /// returns the ports as text (`21, udp/53` or `5432 of service db`) and the number of ports.
     pub fn unserved(&self) -> Vec<(String, usize)> {
         let of_service = |service: &Arc<ServiceSettings>| {
             let ports = self
@@ -169,8 +181,10 @@ impl Generation {
         self.config.services.iter().filter_map(of_service).collect()
     }
 
-    /// Probable mistakes: targets that are this proxy's own listeners, targets that cannot see any
-    /// client's address although they should, and targets without a source in `bind_source`.
+    /// Returns warnings about probable configuration mistakes:
+    /// - targets that are this proxy's own listeners;
+    /// - `transparent` targets of an IP family that no client can have;
+    /// - targets for whose IP family `bind_source` has no address.
     pub fn warnings(&self) -> Vec<String> {
         let mut warnings = Vec::new();
         for group in self.groups.iter() {
@@ -203,7 +217,8 @@ impl Generation {
     }
 }
 
-/// One sentence for all ports of a group that have the same problem.
+/// Returns warnings about the targets of a group that can never be used. Ports with the same
+/// problem share one warning.
 fn unusable_targets(service: &Service, group: &Group) -> impl Iterator<Item = String> {
     let problem_of = |target: &Target| {
         let (config, addresses) = (&service.config, target.addresses());
@@ -263,7 +278,8 @@ fn addresses_of(target: &TargetAddr, lookup: Lookup<'_>) -> Vec<SocketAddr> {
     }
 }
 
-/// Divides a range with these addresses where its targets begin or cease to be this proxy's own listeners.
+/// Splits a port range so that, in each part, either all ports or no ports lead to this proxy's own
+/// listeners. `addresses` are the addresses of the range's target host.
 fn split_at_listeners(
     range: PortRange,
     addresses: &[SocketAddr],
@@ -285,7 +301,8 @@ fn split_at_listeners(
         .collect()
 }
 
-/// `of_host`: the addresses of the target's host, with any port.
+/// Builds a target, leaving out addresses that are this proxy's own listeners. `of_host` has the
+/// addresses of the target's host; their ports are ignored.
 fn target(state: Arc<TargetState>, of_host: &[SocketAddr], own: &OwnListeners) -> Target {
     if let TargetAddr::Unix(path) = state.configured.clone() {
         return Target::unix(state, path);
@@ -301,12 +318,12 @@ fn target(state: Arc<TargetState>, of_host: &[SocketAddr], own: &OwnListeners) -
     Target::new(state, &addresses)
 }
 
-/// A generation as one worker has it. It is held by `Rc`s, whose counts are on no cache line of another
-/// worker.
+/// One worker's handle to a [`Generation`]. Sessions clone the worker's `Rc`s instead of the shared
+/// `Arc`, so that workers do not contend for the cache line of a reference count.
 #[derive(Debug)]
 pub(crate) struct LocalGeneration {
     pub shared: Arc<Generation>,
-    /// In the order of [`Generation::services`].
+    /// A view of each service, in the order of [`Generation::services`].
     views: Vec<Rc<ServiceView>>,
 }
 
@@ -325,7 +342,7 @@ impl LocalGeneration {
         &self.views[0]
     }
 
-    /// The view of the service that listens at an address.
+    /// Returns the view of the service that listens at `address`, if there is one.
     pub fn view_at(&self, protocol: Protocol, address: SocketAddr) -> Option<&Rc<ServiceView>> {
         self.view_of(self.config.service_at(protocol, address)?.id)
     }
@@ -338,8 +355,8 @@ impl std::ops::Deref for LocalGeneration {
     }
 }
 
-/// A generation together with one service, as the listeners and sessions of that service hold it. So
-/// they have their service's settings even after a reload has removed it.
+/// One service together with the [`Generation`] that it belongs to. Listeners and sessions hold a
+/// view, so they keep their service's settings even after a reload has removed the service.
 #[derive(Debug)]
 pub(crate) struct ServiceView {
     generation: Arc<Generation>,

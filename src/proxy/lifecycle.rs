@@ -1,9 +1,9 @@
-//! The proxy as the rest of the program has it: start, reload, stop.
+//! Starts, reloads and stops the proxy. This is its interface to the rest of the program.
 //!
-//! A configuration comes into force as a generation. First everything that may fail is tried, and
-//! new ports are opened. Then the generation is published by one pointer swap, and the workers are
-//! told to apply it. The start is no exception: it replaces a configuration without groups,
-//! which has no ports either, or those of the old process of an upgrade.
+//! A configuration is applied in two phases. First, everything that can fail is checked, and new
+//! ports are opened. Then the new `Generation` is published by one pointer swap, and the workers
+//! apply it. The start works like a reload: it replaces a placeholder configuration without groups.
+//! The placeholder has no ports, except those inherited from the old process in an upgrade.
 
 use std::collections::HashSet;
 use std::io;
@@ -46,48 +46,51 @@ use super::udp::UdpSessions;
 use super::worker::Worker;
 use super::worker::inbox::{Message, WorkerHandle, WorkerTask};
 
-/// How long a reload waits for closing listeners if it needs their descriptors: a second for
-/// handshakes under way, and some time to close thousands.
+/// How long a reload waits for closing listeners if it needs their descriptors. This allows a
+/// second for handshakes in progress, plus the time to close thousands of sockets.
 const CLOSE_PATIENCE: Duration = Duration::from_secs(5);
-/// Between two looks at them.
+/// How often a reload that waits for closing listeners checks whether they have closed.
 const CLOSE_POLL: Duration = Duration::from_millis(10);
 
 /// What the proxy needs besides its configuration.
 pub(crate) struct ProxyParts {
-    /// Number of workers.
+    /// The number of worker threads.
     pub workers: usize,
-    /// What makes a key.
+    /// The kind of key that identifies a client, for services that do not set their own `key`.
     pub key_type: KeyType,
-    /// The stick table.
+    /// The stick table, which chooses the group of each client.
     pub sticks: Arc<dyn StickTable>,
-    /// Counters of the groups, made for `workers`.
+    /// The groups' counters and other state that outlives reloads. It must have been created for
+    /// `workers` workers.
     pub registry: Arc<GroupRegistry>,
-    /// The process's clock.
     pub clock: Clock,
-    /// Gets the targets that did not accept a connection ([`TargetState::note_failed_connect`]).
+    /// The channel on which workers report targets that did not accept a connection
+    /// ([`TargetState::note_failed_connect`]).
     pub failed_targets: Sender<Arc<TargetState>>,
-    /// Descriptors that the process may open ([`raise_limit`](super::raise_limit)).
+    /// The maximum number of file descriptors that the process may open
+    /// ([`raise_limit`](super::raise_limit)).
     pub descriptor_limit: usize,
-    /// Those of them that belong to the statistics server.
+    /// The number of file descriptors that are reserved for the statistics server.
     pub statistics_descriptors: usize,
-    /// Gets the changes of the groups' statuses.
+    /// The event log in which changes of the groups' statuses are recorded.
     pub event_log: Arc<EventLog>,
-    /// Watches the workers' loops.
+    /// The watchdog's registry, to which each worker's event loop is added.
     pub watched_loops: WatchedLoops,
-    /// The listeners that are open already.
+    /// The listening sockets inherited from the old process in an upgrade. Empty at a normal start.
     pub inherited: InheritedListeners,
 }
 
 /// What the proxy needs from the health checks.
 #[derive(Clone, Copy)]
 pub struct Health<'a> {
-    /// Their result for each group.
+    /// A function that returns the health status of a group.
     pub of: HealthOf<'a>,
-    /// Descriptors that they may have open at once.
+    /// The maximum number of file descriptors that the health checks have open at once.
     pub descriptors: usize,
 }
 
-/// A configuration cannot be applied. At a reload the one before stays in force.
+/// The reason why a configuration cannot be applied. If a reload fails, the previous configuration
+/// stays in force.
 #[derive(Debug, thiserror::Error)]
 pub enum ApplyError {
     /// An address of `bind_source` cannot be used.
@@ -96,29 +99,29 @@ pub enum ApplyError {
     /// A port cannot be opened.
     #[error(transparent)]
     Listen(#[from] ListenError),
-    /// Transparent proxying is not allowed.
+    /// The configuration needs transparent sockets, and this process cannot create them.
     #[error(transparent)]
     Transparent(#[from] TransparentError),
-    /// The listeners would take every port for outgoing connections.
+    /// The listeners would occupy all local ports that the kernel uses for outgoing connections.
     #[error(
         "{key}: they are all of net.ipv4.ip_local_port_range ({first}-{last}), which would leave no \
          port for outgoing connections to the servers; widen that range, or listen on fewer ports"
     )]
     NoOutgoingPort {
-        /// `ports` or `udp_ports`.
+        /// The setting that lists the ports: `ports` or `udp_ports`.
         key: &'static str,
-        /// The first port of the range.
+        /// The first port of `net.ipv4.ip_local_port_range`.
         first: u16,
-        /// The last one.
+        /// The last port of `net.ipv4.ip_local_port_range`.
         last: u16,
     },
-    /// The listeners would take all descriptors.
+    /// The listeners would leave no file descriptors for connections.
     #[error(
         "{0}: none is left for connections; raise the limit (`ulimit -n`, LimitNOFILE=) and \
          restart, or listen on fewer ports"
     )]
     Descriptors(DescriptorBudget),
-    /// The system has no descriptor or thread for a worker.
+    /// A worker cannot start, because the system has no file descriptor or thread left.
     #[error("cannot start the workers: {0}")]
     Workers(#[from] io::Error),
 }
@@ -129,19 +132,21 @@ pub struct Proxy {
     statuses: Arc<Statuses>,
     threads: Vec<JoinHandle<()>>,
     descriptors: Descriptors,
-    /// The TCP listeners, as in [`ProcessSettings::listeners`].
+    /// The address of each open TCP listener and whether it is IPv6-only, as
+    /// [`ProcessSettings::listeners`] returns them.
     listening: Vec<(SocketAddr, bool)>,
     pub(super) udp_ports: UdpPorts,
 }
 
-/// Delivers late answers of the stick table to the connections that wait for them.
+/// Delivers the stick table's asynchronous routing results to the connections that wait for them.
 #[derive(Clone)]
 pub struct Completer {
     shared: Arc<Shared>,
 }
 
 impl Completer {
-    /// Delivers the answer to the connection that the ticket names. Never blocks.
+    /// Sends a routing result to the worker of the connection that `ticket` identifies. Never
+    /// blocks.
     pub(crate) fn deliver(&self, ticket: Ticket, route: Route) {
         if let Some(worker) = self.shared.workers.get(ticket.worker as usize) {
             worker.send(Message::Route(ticket, route));
@@ -150,10 +155,11 @@ impl Completer {
 }
 
 impl Proxy {
-    /// Starts the workers, and opens every port. Clients wait until [`Proxy::resume`].
+    /// Starts the workers in a paused state, and opens every port. Clients wait in the backlog
+    /// until [`Proxy::resume`] is called.
     ///
     /// # Errors
-    /// The configuration cannot be applied. Nothing is left running.
+    /// Fails if the configuration cannot be applied. The workers are stopped again in that case.
     pub(crate) fn open(
         config: ProcessSettings,
         parts: ProxyParts,
@@ -255,10 +261,11 @@ impl Proxy {
         Ok(())
     }
 
-    /// Applies a new configuration. Open connections are reset only if it says so.
+    /// Applies a new configuration. Open connections are reset only if a setting such as
+    /// `on_disabled` requires it.
     ///
     /// # Errors
-    /// The configuration cannot be applied; the one in force stays.
+    /// Fails if the configuration cannot be applied. The current configuration then stays in force.
     pub(crate) fn apply(
         &mut self,
         config: ProcessSettings,
@@ -276,7 +283,8 @@ impl Proxy {
         let closes_first =
             !self.await_room(&budget, sockets) && !closing.is_empty() && !opening.is_empty();
         if closes_first {
-            // There are not enough descriptors for old and new listeners at the same time.
+            // There are too few descriptors for the old and the new listeners together. Check that
+            // the new ports can be bound, then close the old listeners first.
             listener::open(&opening, &config, 0, &own)?;
             self.close_listeners(&closing);
             self.await_room(&budget, sockets);
@@ -295,7 +303,8 @@ impl Proxy {
         self.shared.connections.set_max(max_connections);
         self.shared.buffered.set_max(max_buffered);
         if !closes_first {
-            self.close_listeners(&closing); // before new ones of the same address are added
+            // Close old listeners first, because a new listener may have the same address.
+            self.close_listeners(&closing);
         }
         self.add_listeners(opened, options);
         self.listening = after;
@@ -303,7 +312,8 @@ impl Proxy {
         Ok(())
     }
 
-    /// Whether [`Proxy::apply`] would succeed. New ports are bound for a moment, and take no client.
+    /// Checks whether [`Proxy::apply`] would succeed. New ports are bound briefly, but accept no
+    /// client. `checks` is the number of descriptors that the health checks need.
     pub(crate) fn try_config(
         &self,
         config: &ProcessSettings,
@@ -316,7 +326,8 @@ impl Proxy {
         Ok(())
     }
 
-    /// All that may stand in the way of a configuration, except for its ports. `checks`: their descriptors.
+    /// Checks everything that could prevent a configuration from being applied, except binding its
+    /// ports. `checks` is the number of descriptors that the health checks need.
     fn check_limits(
         &self,
         config: &ProcessSettings,
@@ -339,7 +350,8 @@ impl Proxy {
         let workers = self.shared.workers.len();
         let budget = usable_budget(self.descriptors, config, workers, checks)?;
         for service in &config.services {
-            // An address that is lost since an earlier reload must not block this one.
+            // Test only a changed `bind_source`. If this host has lost an address that is already
+            // configured, the reload must still succeed.
             let mut before = old.config.services.iter();
             if before.all(|it| it.bind_source != service.bind_source) {
                 SourceAddresses::new(config, service).probe(service.freebind)?;
@@ -348,7 +360,7 @@ impl Proxy {
         Ok(budget)
     }
 
-    /// The TCP listeners, closing ones included.
+    /// Returns the addresses of this proxy's TCP listeners, including listeners that are closing.
     fn own_listeners(&self) -> Vec<SocketAddr> {
         [
             missing_in(&self.listening, &[]),
@@ -357,7 +369,8 @@ impl Proxy {
         .concat()
     }
 
-    /// Applies the same configuration again, with new addresses of its host names.
+    /// Applies the current configuration again, with the addresses that its host names now resolve
+    /// to.
     pub fn refresh_targets(&mut self, lookup: Lookup<'_>) {
         let old = self.in_force();
         let generation = old.rebuilt(
@@ -369,7 +382,8 @@ impl Proxy {
         self.publish(&old, generation);
     }
 
-    /// Applies the same configuration with other discovered groups. Operators' orders stay.
+    /// Applies a configuration that differs from the current one only in its discovered groups.
+    /// Drain and disable orders stay in effect.
     pub(crate) fn change_groups(
         &mut self,
         config: ProcessSettings,
@@ -382,7 +396,8 @@ impl Proxy {
         self.publish(&old, generation);
     }
 
-    /// Puts a generation into force, and has the workers apply it.
+    /// Makes `generation` the current configuration, and notifies the workers so that they apply
+    /// it.
     fn publish(&self, old: &Generation, generation: Generation) {
         let registry = &self.shared.registry;
         registry.end_draining(|id| generation.groups.of_stick(id).is_none());
@@ -405,8 +420,8 @@ impl Proxy {
         }
     }
 
-    /// Waits until closing listeners have left enough descriptors for new ones. Returns false if
-    /// there will not be enough.
+    /// Waits until closing listeners have freed enough descriptors for `sockets` new listening
+    /// sockets. Returns false if there are still too few when all have closed, or after a timeout.
     fn await_room(&self, budget: &DescriptorBudget, sockets: usize) -> bool {
         let room = || budget.room_for_listeners(self.connections());
         self.await_closing(|| {
@@ -414,7 +429,8 @@ impl Proxy {
         })
     }
 
-    /// Waits while listeners are closing, until `is_enough`. Returns false if it will not be.
+    /// Waits until `is_enough` returns true. Returns false if it is still false when no listener is
+    /// closing any more, or after `CLOSE_PATIENCE`.
     pub(super) fn await_closing(&self, is_enough: impl Fn() -> bool) -> bool {
         let deadline = Instant::now() + CLOSE_PATIENCE;
         let listeners = &self.shared.listeners;
@@ -430,7 +446,8 @@ impl Proxy {
         }
     }
 
-    /// Opens ports again that were closed for new ones, which cannot be opened.
+    /// Reopens ports that a reload closed to free descriptors, after the reload has failed to open
+    /// its new ports.
     fn reopen(&self, addresses: &[SocketAddr], config: &ProcessSettings) {
         let own = self.shared.listeners.closing();
         match listener::open(addresses, config, self.shared.workers.len(), &own) {
@@ -442,7 +459,7 @@ impl Proxy {
         }
     }
 
-    /// Gives each worker its sockets.
+    /// Distributes newly opened listening sockets: each worker gets one socket per address.
     fn add_listeners(&self, opened: BoundSockets, options: ListenOptions) {
         let workers = &self.shared.workers;
         let mut shares: Vec<Vec<_>> = workers.iter().map(|_| Vec::new()).collect();
@@ -459,20 +476,22 @@ impl Proxy {
         }
     }
 
-    /// Has every worker close its listeners of these addresses.
+    /// Makes every worker close its listeners at these addresses.
     fn close_listeners(&self, addresses: &[SocketAddr]) {
         if addresses.is_empty() {
             return;
         }
         let addresses: Arc<HashSet<SocketAddr>> = Arc::new(addresses.iter().copied().collect());
         for worker in &self.shared.workers {
-            // Before the task: the next reload must not take them for another program's.
+            // Mark the addresses as closing before the worker gets the task. Otherwise the next
+            // reload could mistake these listeners for another program's.
             self.shared.listeners.start_closing(&addresses);
             worker.assign(WorkerTask::CloseListeners(Arc::clone(&addresses)));
         }
     }
 
-    /// Has the workers receive from these UDP ports. All others close when their sessions have ended.
+    /// Makes the workers receive from these UDP ports. Every other UDP port closes when its last
+    /// session has ended.
     pub(super) fn set_udp_ports(&self, ports: Vec<Arc<UdpPort>>) {
         self.udp_ports.keep_only(&ports);
         let ports: Arc<[_]> = ports.into();
@@ -488,7 +507,8 @@ impl Proxy {
         self.set_udp_ports(Vec::new());
     }
 
-    /// Resets all connections, for good.
+    /// Resets all connections with the reason `end`, during shutdown. From then on, freed slots are
+    /// no longer passed to waiting connections.
     pub fn cut_all(&self, end: End) {
         self.shared.is_resetting_all.store(true, Ordering::SeqCst);
         for worker in &self.shared.workers {
@@ -496,59 +516,63 @@ impl Proxy {
         }
     }
 
-    /// Resets the connections at addresses that this host has lost, such as a virtual IP, and
-    /// adds their number to `count`.
+    /// Resets the connections to local addresses that this host no longer has, such as a virtual
+    /// IP. The workers add the number of these connections to `count`.
     pub(crate) fn cut_unreachable(&self, count: &Arc<AtomicU64>) {
         for worker in &self.shared.workers {
             worker.assign(WorkerTask::ResetUnreachable(Arc::clone(count)));
         }
     }
 
-    /// Ends the workers and waits for them.
+    /// Stops the worker threads and waits until they have exited.
     pub fn quit(mut self) {
         for worker in &self.shared.workers {
             worker.assign(WorkerTask::Quit);
         }
         for thread in self.threads.drain(..) {
-            // A worker that panicked has ended the process already.
+            // Ignore the result: a panic in a worker ends the whole process.
             let _ = thread.join();
         }
     }
 
-    /// The generation in force.
+    /// Returns the current configuration with its groups.
     pub(crate) fn in_force(&self) -> Arc<Generation> {
         self.shared.generation.load_full()
     }
 
-    /// Open connections.
+    /// Returns the number of open TCP connections and UDP sessions.
     pub fn connections(&self) -> usize {
         self.shared.connections.open()
     }
 
-    /// Whether every listener is closed and every connection has ended.
+    /// Returns whether all TCP listeners are closed and all connections have ended.
     pub fn is_quiet(&self) -> bool {
         self.shared.listeners.open() == 0 && self.connections() == 0
     }
 
-    /// For health checks and operators, which change the groups' statuses.
+    /// Returns the handle through which health checks and operator commands report changes of a
+    /// group's status.
     pub fn statuses(&self) -> Arc<Statuses> {
         Arc::clone(&self.statuses)
     }
 
-    /// For a stick table that answers late.
+    /// Returns the handle through which a cluster's stick table delivers asynchronous routing
+    /// results.
     pub fn completer(&self) -> Completer {
         Completer {
             shared: Arc::clone(&self.shared),
         }
     }
 
-    /// For statistics.
+    /// Returns a handle through which the statistics read the proxy's counters.
     pub fn view(&self) -> View {
         View::new(Arc::clone(&self.shared))
     }
 }
 
-/// The listeners that another list lacks. Whether an IPv6 socket accepts IPv4 too cannot be changed after bind(2).
+/// Returns the addresses of the listeners that are in `list` but not in `other`. The `bool` is the
+/// IPv6-only flag. Wildcard listeners that differ in this flag are different, because it cannot be
+/// changed after bind(2).
 fn missing_in(list: &[(SocketAddr, bool)], other: &[(SocketAddr, bool)]) -> Vec<SocketAddr> {
     let key = |&(at, v6only): &(SocketAddr, bool)| (at, v6only && at.ip().is_unspecified());
     let other: HashSet<_> = other.iter().map(key).collect();
@@ -571,7 +595,9 @@ fn usable_budget(
     Ok(budget)
 }
 
-/// Checks that a process with this `limit` would have descriptors left for connections.
+/// Checks that a process limited to `limit` file descriptors would have some left for connections.
+/// `statistics` and `checks` are the descriptors that the statistics server and the health checks
+/// need.
 pub(crate) fn check_descriptors(
     config: &ProcessSettings,
     workers: usize,
@@ -579,7 +605,9 @@ pub(crate) fn check_descriptors(
     statistics: usize,
     checks: usize,
 ) -> Result<(), ApplyError> {
-    let own = 12; // standard streams, signals, PID file, locks, control and statistics sockets
+    // Estimate the descriptors that the process opens for itself: standard streams, signals, PID
+    // file, locks, and the control and statistics sockets.
+    let own = 12;
     let descriptors = Descriptors {
         limit,
         statistics,

@@ -1,8 +1,8 @@
-//! The proxy: accepts connections, connects them to servers, and relays.
+//! The proxy accepts connections from clients, connects them to servers, and relays their data.
 //!
-//! Each worker is a thread with its own listeners, its own sessions and an event loop, which
-//! dispatches every event (`worker`). A connection stays with the worker that accepted it. Its
-//! `session` is in one `State` at a time, and each step after `accept` has its file there:
+//! Each worker is a thread with its own listeners, its own sessions and an event loop (`worker`). A
+//! connection stays with the worker that accepted it. Its session is in one `State` at a time. Each
+//! step after `accept` has a file in the `session` module:
 //!
 //! ```text
 //! accept → admit → route → slots → connect → relay → close
@@ -10,44 +10,45 @@
 //!                    └──── failover
 //! ```
 //!
-//! 1. `accept`: a listener has a new client.
-//! 2. `admit`: who is it (PROXY protocol), and is it allowed to connect?
+//! 1. `accept`: a listener accepts a new client.
+//! 2. `admit`: reads the PROXY protocol header, if any, and checks that the client may connect.
 //! 3. `route`: the stick table chooses the group by the client's key.
-//! 4. `slots`: `connect` first takes a slot of the group here. If all `max_connections` are in use,
+//! 4. `slots`: the session takes a slot of the group. If the group has reached `max_connections`,
 //!    the session waits.
-//! 5. `connect`: the group's target for the port is connected. If that fails, `failover` decides on
-//!    another address, another group, or another try.
-//! 6. `relay`: bytes flow both ways, as long as `guard` allows it.
-//! 7. `close`: everything is given back, and counted and logged with its reason ([`End`]).
+//! 5. `connect`: connects to the group's target for the port. If that fails, `failover` chooses
+//!    another address, another group, or a retry.
+//! 6. `relay`: moves bytes in both directions, as long as `guard` allows it.
+//! 7. `close`: releases the session's resources, and counts and logs the reason ([`End`]).
 //!
-//! Most sessions get as far as `connect` within one event. There they wait for the server's
-//! handshake, unless the server is on this host.
+//! Most sessions reach `connect` while their first event is handled. There they wait for the
+//! server's handshake, unless the server is on this host.
 //!
-//! A UDP session takes the same way, with `udp` in place of `accept` and `session::udp` of `relay`.
+//! A UDP session takes the same steps, but `udp` replaces `accept`, and `session::udp` replaces
+//! `relay`.
 
-mod worker; // the event loop: where to start reading
+mod worker; // the event loop; start reading here
 
 mod accept; // TCP listeners
-mod early_data; // whether the clients of a port send first
-mod session; // a connection or UDP session, and its steps
-mod udp; // UDP listeners, and room for their sessions
+mod early_data; // learns whether the clients of a port send before the server does
+mod session; // one TCP connection or UDP session, and its steps from admit to close
+mod udp; // UDP listeners, and eviction of UDP sessions at a limit
 
-mod decide; // the rules of failover, without sockets
+mod decide; // the rules for retries and failover, as functions without I/O
 mod end; // the reasons for the end of a connection
 mod upstream; // the target of a session and its addresses
 
 mod failed_sessions; // the last failed connections of each client
-pub(crate) mod generation; // a configuration in force
-mod handover; // listeners and sessions move to the new process of an upgrade
-mod lifecycle; // start, reload, stop
+pub(crate) mod generation; // one immutable version of the configuration, with its groups
+mod handover; // moves listeners and sessions to another process, in an upgrade or evacuation
+mod lifecycle; // starts, reloads and stops the proxy
 mod open_sessions; // lists, counts and closes sessions for operators
-pub(crate) mod service; // a service in force
-mod shared; // what all workers share
-mod shares; // which service gives way at a limit
+pub(crate) mod service; // a service's settings and the data derived from them
+mod shared; // the state that all workers share
+mod shares; // decides which service loses sessions when a process-wide limit is reached
 mod statuses; // logs changes of the groups' statuses
 
-mod counters; // what is counted
-pub(crate) mod limits; // how much is allowed
+mod counters; // traffic counters for the statistics
+pub(crate) mod limits; // limits on connections, rates, buffers, descriptors and client networks
 pub(crate) mod sockets; // system calls on listeners, targets and both ends of a relay
 
 #[cfg(test)]

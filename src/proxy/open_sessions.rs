@@ -1,5 +1,5 @@
-//! Lists, counts and closes open sessions for operators. Each worker does that for its own, between two
-//! turns.
+//! Lists, counts and closes open sessions for operator commands. Each worker handles its own
+//! sessions, as a task in its event loop.
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -12,21 +12,23 @@ use crate::net::address::{Endpoint, Port};
 use crate::stick_table::question::Question;
 use crate::stick_table::{AddressFilter, Cursor, Key};
 
-/// The most sessions that a worker describes at once. Its traffic waits meanwhile.
+/// The maximum number of sessions that a worker lists in one call. The worker relays nothing during
+/// the call.
 const DESCRIBED_AT_ONCE: usize = 200;
 
-/// How long the workers may take to answer.
+/// How long an operator command waits for the workers to respond.
 const WORKER_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Which sessions are meant. Groups are named by their stick ids.
+/// A filter that selects open sessions. A session must match every field that is set.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Selection {
     pub address: Option<AddressFilter>,
     pub group: Option<StickId>,
     pub services: Option<Vec<ServiceId>>,
-    /// Those whose key has this part of a first message.
+    /// Selects sessions whose key contains exactly these bytes from the client's first message.
     pub message: Option<Vec<u8>>,
-    /// Those of this client that are connected to another group than this one.
+    /// Selects sessions of the client with this key that are connected to a group other than the
+    /// given one.
     pub elsewhere: Option<(Key, StickId)>,
 }
 
@@ -45,31 +47,32 @@ impl From<&Question> for Selection {
     }
 }
 
-/// A TCP connection or UDP session at one moment.
+/// A snapshot of one open TCP connection or UDP session.
 #[derive(Clone, Debug)]
 pub(crate) struct OpenSession {
     pub client: SocketAddr,
     pub key: Key,
     pub port: Port,
     pub service: Option<String>,
-    /// The stick id and the name.
+    /// The stick id and name of the session's group, or `None` if no group is assigned yet.
     pub group: Option<(StickId, Option<String>)>,
-    /// `None` until it is connected.
+    /// The server that the session is connected to, or `None` if it is not connected yet.
     pub target: Option<Endpoint>,
     pub age: Duration,
     pub idle: Duration,
-    /// To the target, and to the client.
+    /// The number of bytes sent to the target, and the number sent to the client.
     pub bytes: (u64, u64),
 }
 
-/// A worker has not answered in time, or stands still for an upgrade.
+/// The error when a worker does not respond in time, or is paused for an upgrade or evacuation.
 #[derive(Clone, Copy, Debug, thiserror::Error)]
 #[error("a worker is too busy to answer; try again")]
 pub(crate) struct WorkerBusy;
 
 impl View {
-    /// Up to `limit` sessions from a position on, and where to continue. One that stays open is listed
-    /// once.
+    /// Returns up to `limit` selected sessions, starting at the cursor `from`. Also returns the
+    /// cursor of the next page, or `None` after the last page. A session that stays open appears on
+    /// exactly one page.
     pub(crate) fn sessions(
         &self,
         selection: &Selection,
@@ -94,7 +97,7 @@ impl View {
         Ok((found, None))
     }
 
-    /// Counts sessions, and with `close` ends them.
+    /// Returns the number of selected sessions, and closes them if `close` is true.
     pub(crate) fn count_sessions(
         &self,
         selection: &Selection,
@@ -102,7 +105,8 @@ impl View {
     ) -> Result<u64, WorkerBusy> {
         let counts = self.shared.workers.iter().map(|handle| {
             let selection = selection.clone();
-            // The new process of an upgrade may have the sessions of a paused worker.
+            // Fail if the worker is paused, because an upgrade may already have copied its sessions
+            // to the new process.
             handle.try_call(move |it| (!it.is_paused()).then(|| it.count(&selection, close)))
         });
         let deadline = Instant::now() + WORKER_TIMEOUT;
@@ -113,7 +117,8 @@ impl View {
 }
 
 impl Proxy {
-    /// [`View::count_sessions`] for the caller of [`Proxy::pause`].
+    /// Counts the selected sessions, and closes them if `close` is true. Unlike
+    /// [`View::count_sessions`], this works while the workers are stopped by [`Proxy::pause`].
     pub(crate) fn count_paused(&self, selection: &Selection, close: bool) -> u64 {
         let count = |worker| {
             let selection = selection.clone();
@@ -125,7 +130,8 @@ impl Proxy {
 }
 
 impl Worker {
-    /// Also returns the slot of the next selected session.
+    /// Describes up to `most` selected sessions, starting at the arena index `from`. Also returns
+    /// the index of the next selected session, if there is one.
     fn describe(
         &mut self,
         selection: &Selection,

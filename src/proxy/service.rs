@@ -1,4 +1,4 @@
-//! A service in force: its settings, and what is prepared from them for its sessions.
+//! A running service: its settings, and the lookup structures that its sessions need.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -10,20 +10,23 @@ use crate::config::{ProcessSettings, ServiceSettings};
 use crate::groups::ServiceLoad;
 use crate::net::bind_source::SourceAddresses;
 
-/// One service of one generation.
+/// A service's settings and the data derived from them, for one version of the configuration.
 #[derive(Debug)]
 pub(crate) struct Service {
     pub config: Arc<ServiceSettings>,
-    /// Which clients are accepted.
+    /// The `allow` and `deny` lists, which decide which clients are accepted.
     pub access: Access,
-    /// Load balancers whose connections begin with a PROXY protocol header.
+    /// The networks of load balancers whose connections begin with a PROXY protocol header.
+    /// Includes `optional_balancers`.
     pub balancers: Networks,
-    /// Those of them that may leave the header out.
+    /// The networks of load balancers that may omit the PROXY protocol header
+    /// (`accept_proxy_optional_from`).
     pub optional_balancers: Networks,
     /// The source addresses of connections to targets.
     pub sources: SourceAddresses,
     pub load: Arc<ServiceLoad>,
-    /// Set if each datagram is balanced by itself.
+    /// If the service balances each datagram separately, this defines which datagrams belong to one
+    /// sender. Otherwise it is `None`.
     pub(super) spreads_by: Option<SenderScope>,
 }
 
@@ -55,24 +58,26 @@ impl Service {
         }
     }
 
-    /// Its UDP sessions with this rank.
+    /// Returns the number of the service's UDP sessions that have this [`Rank`].
     pub(super) fn udp_sessions(&self, rank: Rank) -> usize {
         self.load.udp[rank as usize].load(Ordering::Relaxed)
     }
 
-    /// Its UDP sessions that have had one exchange, and give way first.
+    /// Returns the number of the service's UDP sessions that have had only one exchange with their
+    /// server. Such sessions are evicted first at a limit.
     pub fn udp_finished(&self) -> usize {
         self.udp_sessions(Rank::Answered)
     }
 
-    /// `max_service_connections`, if new clients have to wait because of it.
+    /// Returns the value of `max_service_connections` if new clients must wait because of this
+    /// limit, and otherwise `None`.
     pub fn reached_limit(&self) -> Option<usize> {
         self.config
             .max_service_connections
             .filter(|&it| self.load.open() >= it + self.udp_finished())
     }
 
-    /// Whether there may be clients with the IP family of `target`.
+    /// Returns whether the service can have clients of the same IP family as `target`.
     pub fn has_clients_like(&self, target: SocketAddr) -> bool {
         let config = &self.config;
         let is_ipv4 = target.ip().to_canonical().is_ipv4();
@@ -80,7 +85,8 @@ impl Service {
             bound.to_canonical().is_ipv4() == is_ipv4
                 || (bound.is_unspecified() && is_ipv4 && !config.is_v6only())
         };
-        // A PROXY protocol header names clients of either family.
+        // A PROXY protocol header can name a client of either IP family, whatever the listener's
+        // family is.
         !config.accept_proxy_from.is_empty()
             || !config.accept_proxy_optional_from.is_empty()
             || config.bind_addrs.iter().any(is_alike)

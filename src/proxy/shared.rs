@@ -1,4 +1,4 @@
-//! What all workers share.
+//! The state that all workers share.
 
 use std::collections::hash_map::Entry;
 use std::collections::{HashMap, HashSet};
@@ -27,7 +27,7 @@ use super::worker::arena::SessionId;
 use super::worker::inbox::{Message, WorkerHandle};
 
 pub struct Shared {
-    /// The configuration in force.
+    /// The current configuration with its groups. A reload replaces it atomically.
     pub generation: ArcSwap<Generation>,
     pub sticks: Sticks,
     pub registry: Arc<GroupRegistry>,
@@ -42,24 +42,24 @@ pub struct Shared {
     pub failed_sessions: super::FailedSessions,
     pub movable_sources: MovableSources,
     pub buffered: BufferedBytes,
-    /// By worker.
+    /// The counters of each worker, indexed by worker number.
     pub counters: Vec<WorkerCounters>,
-    /// By port and group.
+    /// The traffic counters of each port and each group.
     pub cells: Cells,
     pub listeners: ListenerCounts,
-    /// Gets the targets that did not accept a connection.
+    /// The channel on which workers report targets that did not accept a connection.
     pub failed_targets: Sender<Arc<TargetState>>,
-    /// Until the proxy is told to stop.
+    /// Whether new clients are accepted. It becomes false when shutdown begins.
     pub is_accepting: AtomicBool,
-    /// All connections are being reset, for good.
+    /// Whether shutdown has begun to reset all connections. It never becomes false again.
     pub is_resetting_all: AtomicBool,
 }
 
-/// The slots of groups.
+/// Methods that manage the slots of groups with `max_connections`.
 impl Shared {
-    /// Applies the limits of a generation's groups. Call it before the generation is published: a
-    /// worker that applies the generation counts the connections that it has, and from then on takes
-    /// a slot for every connect.
+    /// Applies the `max_connections` of each group in a new configuration. Call this before the
+    /// configuration is published: as soon as a worker sees the new configuration, it takes slots
+    /// for its existing connections and for every new connect.
     pub fn set_slot_limits(&self, generation: &Generation) {
         let limited = generation.groups.iter();
         for group in limited.filter(|group| group.max_connections.is_some()) {
@@ -67,8 +67,9 @@ impl Shared {
         }
     }
 
-    /// Lifts the limits that only the groups of the generation `before` had. Call it after this one
-    /// is published: sessions that wait for a group that is gone have to find that out.
+    /// Removes the connection limit of each group of `before` that is unlimited or missing in
+    /// `generation`. Call this after `generation` is published, so that queued sessions that wake
+    /// up can see that their group is gone.
     pub fn lift_slot_limits(&self, generation: &Generation, before: &Generation) {
         let is_limited = |group: &&Group| {
             let group = generation.groups.of_stick(group.stick_id);
@@ -90,7 +91,7 @@ impl Shared {
         self.workers[waiter.worker].send(Message::Slot(id, Arc::clone(group)));
     }
 
-    /// Releases a slot, to the first session that waits for one.
+    /// Releases a slot of the group. If sessions are queued, the slot passes to the first of them.
     pub fn release_slot(&self, group: &Arc<GroupCounters>) {
         if let Some(next) = group.slots.release() {
             self.pass_slot(next, group);
@@ -98,12 +99,12 @@ impl Shared {
     }
 }
 
-/// The listening sockets of all workers.
+/// Counts the TCP listening sockets of all workers.
 #[derive(Debug, Default)]
 pub struct ListenerCounts {
-    /// All that are open, closing ones included.
+    /// The number of open listening sockets, including those that are closing.
     open: AtomicUsize,
-    /// Addresses that are closing, with the number of sockets that each has left.
+    /// For each address that is closing, the number of its sockets that are still open.
     closing: Mutex<HashMap<SocketAddr, usize>>,
 }
 
@@ -116,7 +117,7 @@ impl ListenerCounts {
         self.open.fetch_add(sockets, Ordering::SeqCst);
     }
 
-    /// One worker has begun to close its listeners of these addresses.
+    /// Records that one more worker is about to close its listeners at these addresses.
     pub fn start_closing(&self, addresses: &HashSet<SocketAddr>) {
         let mut closing = self.lock();
         for &address in addresses {
@@ -124,7 +125,7 @@ impl ListenerCounts {
         }
     }
 
-    /// A worker has closed its listener.
+    /// Records that one worker has closed its listener at `address`.
     pub fn closed(&self, address: SocketAddr) {
         let mut closing = self.lock();
         if let Entry::Occupied(mut left) = closing.entry(address) {
@@ -137,7 +138,7 @@ impl ListenerCounts {
         self.open.fetch_sub(1, Ordering::SeqCst);
     }
 
-    /// Addresses that are closing.
+    /// Returns the addresses at which some worker still has a closing listener.
     pub fn closing(&self) -> Vec<SocketAddr> {
         self.lock().keys().copied().collect()
     }

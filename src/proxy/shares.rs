@@ -1,9 +1,14 @@
-//! Services share the limits of the process. At a limit, the service that uses most gives way.
+//! Shares the process-wide limits fairly among services. At a limit, the service that uses the most
+//! loses sessions.
 //!
-//! A smaller service does not wait for that, as the sessions may belong to another worker. It exceeds the limit,
-//! and all workers then end sessions of the largest one: UDP sessions that are unlikely to be needed, and
-//! connections that still wait for a server. No connected TCP session is cut. If there are only such, the
-//! largest service gets no new ones until the limit holds again, or `take_from_flood` makes room.
+//! A smaller service does not wait until those sessions have ended, because they may belong to
+//! another worker. It exceeds the limit briefly, and all workers then evict sessions of the largest
+//! service. They evict UDP sessions that are unlikely to be needed, and TCP connections that still
+//! wait for a server.
+//!
+//! A TCP connection that has reached its server is never evicted. If the largest service has only
+//! such connections, it gets no new ones until the total is below the limit again, or until
+//! `take_from_flood` makes room.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -20,30 +25,34 @@ use super::worker::{Context, Sessions};
 use crate::config::{ProcessSettings, ServiceId};
 use crate::util::clock::Millis;
 
-/// `max_connections` may be exceeded by one in so many, but at least by `MIN_EXCESS`.
+/// A small service may exceed `max_connections` by `max_connections / EXCESS_PART`, but at least by
+/// `MIN_EXCESS`.
 const EXCESS_PART: usize = 8;
 const MIN_EXCESS: usize = 16;
-/// A service is large if it has more than one in so many of `max_connections`.
+/// A service is considered large if it has more than `max_connections / LARGE_PART` connections.
 const LARGE_PART: usize = 3;
-/// The most sessions that a worker ends at one request.
+/// The maximum number of sessions that a worker evicts for one request from another worker.
 const MAX_ENDED: usize = 64;
-/// A connection counts as waiting after this long. All sessions are searched for such at most this often.
+/// How long a connection must have waited for a server before it may be evicted. This is also the
+/// minimum time between two searches for such connections.
 pub const SEARCH_INTERVAL: Duration = Duration::from_millis(100);
 const TIME_TO_GIVE_WAY: Duration = Duration::from_secs(1);
 
-/// What is counted.
+/// A limited resource that all services share.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Resource {
-    /// Connections and UDP sessions.
+    /// TCP connections and UDP sessions together.
     Connections,
     UdpSessions,
     UnansweredSessions,
-    /// The UDP sessions of the services with the same `bind_source`.
+    /// Local ports for UDP. Their use is measured as the number of UDP sessions in services with
+    /// the same `bind_source`.
     Ports,
 }
 
 impl Resource {
-    /// What a service uses, as far as it concerns `own`.
+    /// Returns how much of this resource `service` uses in competition with the service `own`.
+    /// Services with different `bind_source` do not compete for ports.
     fn used_by(self, service: &Service, own: &Service) -> usize {
         match self {
             Resource::Connections => service.load.open(),
@@ -55,7 +64,8 @@ impl Resource {
         }
     }
 
-    /// The same for all services.
+    /// Returns how much of this resource all services use together. For ports, only services with
+    /// the same `bind_source` as `own` are included.
     pub fn used(self, cx: &Context, own: &Service) -> usize {
         match self {
             Resource::Connections => cx.shared.connections.open(),
@@ -71,7 +81,7 @@ impl Resource {
     }
 }
 
-/// A service is to give way while more than `limit` of a resource is in use.
+/// A request to evict sessions of `service` while the total use of `resource` exceeds `limit`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Demand {
     resource: Resource,
@@ -79,18 +89,22 @@ pub struct Demand {
     service: ServiceId,
 }
 
-/// What one worker keeps for this.
+/// One worker's state for sharing the process-wide limits among services.
 #[derive(Debug, Default)]
 pub struct Shares {
-    /// Those of this turn.
+    /// The eviction requests that this worker could not fulfil itself. They are sent to the other
+    /// workers at the end of the event loop's turn.
     demands: Vec<Demand>,
-    /// When each service was last searched for connections that wait for a server, and those, the oldest last.
+    /// For each service, the time of the last search for connections that wait for a server, and
+    /// the connections found, oldest last.
     waiting: BTreeMap<ServiceId, (Millis, Vec<SessionId>)>,
-    /// The services whose new connections wait for a larger one to give way.
+    /// For each service whose new connections are blocked by the process's `max_connections`, the
+    /// time when the blocking began.
     held_up_since: BTreeMap<ServiceId, Millis>,
 }
 
-/// The limit of connections, and how far a small service may exceed it. Descriptors allow `possible` ones.
+/// Returns the effective `max_connections`, and the number of connections by which a small service
+/// may exceed it. `possible` is the number of connections that the descriptor limit allows.
 pub fn max_and_excess(config: &ProcessSettings, possible: usize) -> (usize, usize) {
     let is_shared = config.has_several_services();
     let default = if is_shared {
@@ -112,7 +126,9 @@ pub fn max_and_excess(config: &ProcessSettings, possible: usize) -> (usize, usiz
     (max, if is_shared { excess } else { 0 })
 }
 
-/// The largest service and what it uses, if that is still more after `own` has got one more.
+/// Finds the other service that uses the most of `resource`, and returns its usage and id. Returns
+/// `None` unless that service would still use more than `own` after `own` has taken one more. If
+/// `own` uses nothing, any usage is enough.
 fn larger_service(cx: &Context, own: &Service, resource: Resource) -> Option<(usize, ServiceId)> {
     let others = cx
         .generation
@@ -126,8 +142,12 @@ fn larger_service(cx: &Context, own: &Service, resource: Resource) -> Option<(us
     largest.filter(|&(most, _)| most > used + usize::from(used > 0))
 }
 
-/// `own` needs one more of a resource that has reached its limit. If another service would still use more, that
-/// one gives way, now or after this turn. Returns how much that service uses.
+/// Evicts a session of the largest service, because `own` needs a resource that has reached its
+/// limit. If this worker has no suitable session, it requests the eviction from the other workers
+/// later.
+///
+/// Returns how much the largest service uses, or `None` if no service is sufficiently larger than
+/// `own`.
 pub fn take_from_largest(
     sessions: &mut Sessions,
     cx: &mut Context,
@@ -147,7 +167,9 @@ pub fn take_from_largest(
     Some(most)
 }
 
-/// Counts a new connection or UDP session among `max_connections` and `max_service_connections`.
+/// Counts a new connection or UDP session towards `max_connections` and `max_service_connections`.
+/// At `max_connections`, a small service may take room from a larger one. The error names the limit
+/// that is reached.
 pub fn enter(sessions: &mut Sessions, cx: &mut Context, service: &Service) -> Result<(), Full> {
     let entered = cx.shared.connections.enter(cx.index, service, 0);
     if entered != Err(Full::Process) {
@@ -155,20 +177,22 @@ pub fn enter(sessions: &mut Sessions, cx: &mut Context, service: &Service) -> Re
     }
     let max = cx.shared.connections.max();
     let most = take_from_largest(sessions, cx, service, Resource::Connections, max);
-    // Connections outlive a service that a reload removes or renames.
+    // Treat the connections of removed or renamed services as one more service, because they stay
+    // open after the reload.
     let in_file = cx.generation.services.iter().map(|it| it.load.open()).sum();
     let of_removed = Some(cx.shared.connections.open().saturating_sub(in_file))
         .filter(|&it| it > service.load.open());
     let most = most.max(of_removed).ok_or(Full::Process)?;
-    // The smaller a service is, the further it may go. So a second flood leaves room for a third service, and
-    // room that becomes free goes to the smallest.
+    // Let a smaller service exceed the limit further than a larger one. Then two flooded services
+    // still leave room for a third, and freed room goes to the smallest service.
     let beyond =
         (cx.shared.connections.excess() * most.saturating_sub(service.load.open())).div_ceil(most);
     cx.shared.connections.enter(cx.index, service, beyond)
 }
 
-/// [`enter`] for a connection. A finished UDP session of its own service gives way too, but only if a larger
-/// service has had time to do so.
+/// Counts a new TCP connection like [`enter`]. At a limit, it also evicts a finished UDP session of
+/// the same service. If a larger service should lose a session instead, that eviction gets
+/// `TIME_TO_GIVE_WAY` to happen first.
 pub fn enter_tcp(sessions: &mut Sessions, cx: &mut Context, service: &Service) -> Result<(), Full> {
     let id = service.config.id;
     let Err(full) = enter(sessions, cx, service) else {
@@ -190,8 +214,9 @@ pub fn enter_tcp(sessions: &mut Sessions, cx: &mut Context, service: &Service) -
     Err(full)
 }
 
-/// The largest service may have only connected clients. If `own` has nothing to give either, another large service
-/// loses a finished UDP session or a waiting connection.
+/// Evicts a finished UDP session or a waiting connection of any large service other than `own`,
+/// provided that `own` has no waiting connection itself. This is the fallback if the largest
+/// service has only connected clients. Returns whether a session was evicted.
 fn take_from_flood(sessions: &mut Sessions, cx: &mut Context, own: ServiceId) -> bool {
     let (generation, large) = (
         Rc::clone(&cx.generation),
@@ -208,14 +233,16 @@ fn take_from_flood(sessions: &mut Sessions, cx: &mut Context, own: ServiceId) ->
     })
 }
 
-/// At the end of a turn: passes on what this worker could not do itself.
+/// Sends the eviction requests that this worker could not fulfil to the other workers. Called at
+/// the end of each turn of the event loop.
 pub fn ask_other_workers(cx: &mut Context) {
     while let Some(demand) = cx.shares.demands.pop() {
         cx.tell_other_workers(|| Message::Share(demand));
     }
 }
 
-/// Another worker has asked.
+/// Handles an eviction request from another worker: evicts sessions of the named service until the
+/// usage is within the limit.
 pub fn give_way(sessions: &mut Sessions, cx: &mut Context, demand: Demand) {
     let generation = Rc::clone(&cx.generation);
     let Some(service) = generation.service(demand.service) else {
@@ -233,7 +260,8 @@ fn end_one(sessions: &mut Sessions, cx: &mut Context, demand: Demand) -> bool {
         || (demand.resource == Resource::Connections && reset_waiting(sessions, cx, demand.service))
 }
 
-/// Resets the connection of a service that has waited longest for a server.
+/// Resets the service's connection that has waited longest for a server. Returns false if no
+/// connection is waiting.
 fn reset_waiting(sessions: &mut Sessions, cx: &mut Context, service: ServiceId) -> bool {
     longest_waiting(sessions, cx, service)
         .is_some_and(|id| sessions.step_tcp(cx, id, Session::give_way).is_none())

@@ -1,4 +1,4 @@
-//! The statuses of the groups: logs each change once, and applies it to open connections.
+//! Logs each change of a group's status once, and applies the change to open connections.
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
@@ -13,18 +13,20 @@ use crate::util::event_log::{EventKind, EventLog};
 use super::generation::Generation;
 use super::shared::Shared;
 
-/// The last logged status of each group. The configuration, health checks and operators change a
-/// status; all changes come here, so that each is logged once and in order.
+/// Tracks the last logged status of each group. Reloads, health checks and operator commands all
+/// report their status changes here, so that each change is logged once and in order.
 pub struct Statuses {
     shared: Arc<Shared>,
     event_log: Arc<EventLog>,
-    /// By the stick table's numbers, which stay when the configuration renumbers the groups.
+    /// The last logged status of each group. The key is the stick id, which stays the same when a
+    /// reload renumbers the groups.
     logged: Mutex<HashMap<StickId, Status>>,
 }
 
-/// The log target of all lines about statuses, wherever they are written.
+/// The log target of all log lines about group statuses, whichever module writes them.
 const TARGET: &str = "tcpffee::groups";
-/// Why a group may be Up again without a health check that has passed.
+/// The reason that is logged when a group becomes Up without a specific cause, for example after a
+/// reload.
 const CONFIGURED_UP: &str = "neither the configuration nor a health check keeps it out";
 
 impl Statuses {
@@ -36,9 +38,11 @@ impl Statuses {
         }
     }
 
-    /// Call this after a check, an operator or the cluster may have changed a group's status. The
-    /// change is logged and applied to open connections. If the status stays, that is logged at
-    /// `level`. Never blocks. Must not be called while a generation is being published.
+    /// Logs a change of the group's status, and applies it to open connections. Call this after a
+    /// health check, an operator or the cluster may have changed the status. If the status is
+    /// unchanged, `cause` is logged at `level`.
+    ///
+    /// Never blocks. Must not be called while a new configuration is being published.
     pub fn report_change(&self, id: GroupId, cause: &str, level: Level) {
         let generation = self.shared.generation.load_full();
         let Some(group) = generation.groups.get(id) else {
@@ -47,26 +51,28 @@ impl Statuses {
         if !self.update(&mut self.logged(), group, Some(cause), false) {
             log::log!(target: TARGET, level, "{} stays {}: {cause}", group.title(), group.status());
         }
-        // Connections depend on the verdict too, which can change while the status stays: a drained
-        // server can die.
+        // Notify the workers even if the status is unchanged, because connections also depend on
+        // the result of the health checks. For example, a draining server can die.
         self.enforce();
     }
 
-    /// Has every worker apply the groups' statuses to its open connections. Never blocks.
+    /// Makes every worker apply the groups' statuses to its open connections. Never blocks.
     pub fn enforce(&self) {
         for worker in &self.shared.workers {
             worker.enforce_statuses();
         }
     }
 
-    /// The checks have their states from an earlier process. In an upgrade, these may be newer than the
-    /// statuses that came with the connections.
+    /// Logs and applies the groups' statuses after the health checks have restored their states
+    /// from an earlier process. In an upgrade, those states may be newer than the statuses that
+    /// were handed over with the connections.
     pub(crate) fn report_restored_checks(&self) {
         self.report_all(&self.shared.generation.load());
         self.enforce();
     }
 
-    /// Logs what a new generation changes. Whoever publishes it informs the workers.
+    /// Logs the status changes that a new configuration causes. The caller is responsible for
+    /// notifying the workers.
     pub(super) fn report_all(&self, generation: &Generation) {
         let mut logged = self.logged();
         let is_start = logged.is_empty();
@@ -76,7 +82,8 @@ impl Statuses {
         }
     }
 
-    /// The groups have their statuses from the old process of an upgrade, which has logged them.
+    /// Records the groups' current statuses without logging them. This is for an upgrade, in which
+    /// the old process has already logged them.
     pub(super) fn accept_as_logged(&self, generation: &Generation) {
         let (mut logged, now) = (self.logged(), self.shared.clock.now());
         for group in generation.groups.iter() {
@@ -85,8 +92,9 @@ impl Statuses {
         }
     }
 
-    /// Logs the group's status if it is a new one, and returns whether it is. A group that comes back
-    /// starts slowly, and so does a new one, unless the process has just started (`is_start`).
+    /// Logs the group's status if it has changed, and returns whether it has. Also begins the slow
+    /// start of a group that comes back Up. A newly added group gets a slow start too, unless the
+    /// process has just started (`is_start`).
     fn update(
         &self,
         logged: &mut HashMap<StickId, Status>,

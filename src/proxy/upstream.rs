@@ -1,4 +1,4 @@
-//! The target of a session, and the addresses by which it may be reached.
+//! The target of a session, and the choice among the target's addresses.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -15,7 +15,7 @@ use super::service::Service;
 use super::sockets::connector::Source;
 use super::sockets::transparent::TransparentClient;
 
-/// The group that a session was given to, and the group's target for its port.
+/// The group that a session is assigned to, and that group's target for the session's port.
 #[derive(Clone, Copy, Debug)]
 pub struct Upstream<'g> {
     pub generation: &'g Generation,
@@ -23,12 +23,14 @@ pub struct Upstream<'g> {
     pub group: &'g Group,
     pub target: &'g Target,
     pub is_udp: bool,
-    /// The client, if the target is to see its address (`transparent`).
+    /// The client's address if the group is `transparent`, so that the target must see this
+    /// address. Otherwise `None`.
     pub client: Option<TransparentClient>,
 }
 
 impl<'g> Upstream<'g> {
-    /// `None` if the generation has no such target.
+    /// Looks up a group and its target for `port`. Returns `None` if the configuration lacks the
+    /// group, its service or the target.
     pub fn new(
         generation: &'g Generation,
         group: StickId,
@@ -46,14 +48,16 @@ impl<'g> Upstream<'g> {
         })
     }
 
-    /// Whether the client's address can be seen there, if it has to be.
+    /// Returns whether this client can use the target address. In a `transparent` group, the client
+    /// needs a unicast address of the same IP family.
     fn suits(&self, address: SocketAddr) -> bool {
         self.client
             .is_none_or(|client| client.in_family_of(address).is_some())
     }
 
-    /// The first connect of a client: to the address where its other connections to this host name
-    /// are, or else to the one where all clients begin. `None`: no address suits it.
+    /// Plans the first connect of a session. If the client has open connections to the target's
+    /// host name, their address is chosen. Otherwise the target's usual first address is chosen.
+    /// Returns `None` if the client can use none of the addresses.
     pub fn first_attempt(&self, client: IpAddr, deadline: Millis) -> Option<Attempt> {
         let common = self.target.first(|address| self.suits(address))?;
         let in_use = self.target.session_of(client);
@@ -65,7 +69,8 @@ impl<'g> Upstream<'g> {
             .filter(|&&other| other != address && self.suits(other))
             .count();
         let (addresses, affinity) = match in_use {
-            // One more: the port of its first connection may be probed before another address.
+            // Allow one extra try: before the session moves to another address, it may probe the
+            // port of the client's first connection.
             Some(_) if others > 0 => (others + 2, Affinity::Bound),
             _ => (others + 1, Affinity::None),
         };
@@ -76,20 +81,21 @@ impl<'g> Upstream<'g> {
         })
     }
 
-    /// The address to begin with, without this one.
+    /// Returns the target's preferred address for this client, ignoring the IP address `excluded`.
     pub fn first_besides(&self, excluded: IpAddr) -> Option<SocketAddr> {
         self.target
             .first(|address| self.suits(address) && address.ip() != excluded)
     }
 
-    /// The address to try after `failed`, without the one `excluded`.
+    /// Returns the target address to try after `failed`, skipping the IP address `excluded`.
     pub fn next_after(&self, failed: SocketAddr, excluded: Option<IpAddr>) -> Option<SocketAddr> {
         let suits = |address: SocketAddr| self.suits(address) && Some(address.ip()) != excluded;
         self.target.next_after(failed, suits)
     }
 
-    /// Whether the client may connect to an address where it has connections. The host name may have
-    /// lost the address since, and it must not be one of this proxy's own listeners.
+    /// Returns whether the client may connect to an address at which it already has connections.
+    /// The host name need not resolve to the address any more, but the address must not be one of
+    /// this proxy's own listeners.
     pub fn may_connect_to(&self, address: SocketAddr) -> bool {
         let protocol = if self.is_udp {
             Protocol::Udp
@@ -101,16 +107,19 @@ impl<'g> Upstream<'g> {
                 || !OwnListeners::new(&self.generation.config, protocol).contains(address))
     }
 
-    /// The client's address as the source of a connection, if the target is to see it.
+    /// Returns the client's address as the source for a connection to `target`, or `None` if the
+    /// group is not `transparent`.
     ///
     /// # Errors
-    /// No connection from there can reach the target.
+    /// Fails if no connection from the client's address can reach the target.
     pub fn client_source(&self, target: SocketAddr) -> Result<Option<Source>, Fault> {
         let source = self.client.map(|client| client.source_towards(target));
         Ok(source.transpose()?.map(Source::Client))
     }
 
-    /// [`Target::claim`] for a session of either protocol.
+    /// Registers the session with [`Target::claim`], so that the client's next connections to the
+    /// host name go to the same address. A UDP session registers the port `NO_PROBE`. If the client
+    /// already has connections at another address, that address is returned as the error.
     pub fn claim(
         &self,
         client: IpAddr,
@@ -128,15 +137,17 @@ impl<'g> Upstream<'g> {
         claimed.map_err(|elsewhere| SocketAddr::new(elsewhere.ip(), address.port()))
     }
 
-    /// Whether at least one address can be reached from the client's, if the target is to see it. If
-    /// this host cannot find out, the connect will.
+    /// Returns false if the group is `transparent` and no address of the target can be reached from
+    /// the client's address. If a local error prevents the check, returns true and leaves the error
+    /// to the connect.
     pub fn is_reachable(&self) -> bool {
         let mut addresses = self.target.addresses().iter();
         self.client.is_none()
             || addresses.any(|&to| !matches!(self.client_source(to), Err(Fault::Source(..))))
     }
 
-    /// Whether the configuration, and not the kernel, chooses the source of connections to there.
+    /// Returns whether `transparent` or `bind_source`, rather than the kernel, chooses the source
+    /// address of connections to `address`.
     pub fn has_source(&self, address: SocketAddr) -> bool {
         self.client.is_some() || !self.service.sources.towards(address).is_empty()
     }

@@ -1,8 +1,12 @@
-//! The cells of ports and groups: where workers find them, and their sums.
+//! Stores the cells of ports and groups, and sums them. A cell is one worker's set of counters for
+//! one port or group.
 //!
-//! Cells live as long as the process, so that no count is lost when a port or group is removed and
-//! comes back. Only those of groups without a number go with their group, into one cell for all. A worker looks for a cell once. Readers take the lock only to get the list of cells
-//! and add them up without it, so no worker waits for a sum.
+//! Cells live as long as the process, so no count is lost when a port or group is removed and added
+//! again. The exception is a group without a configured number: when it is removed, its counts are
+//! merged into one cell for all such groups.
+//!
+//! A worker looks up each cell once and caches it. Readers hold the lock only to get the list of
+//! cells, so no worker waits while a reader sums them.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::hash::Hash;
@@ -19,38 +23,44 @@ use crate::util::histogram::Histogram;
 use super::handover::Named;
 use super::{CONNECT_BOUNDS_US, GroupCell, PortCell, SESSION_BOUNDS_US};
 
-/// Ports with cells of their own; further ones share [`OTHER_PORT`]'s.
+/// The maximum number of ports that are counted separately. Further ports are counted together
+/// under [`OTHER_PORT`].
 pub const MAX_PORTS: usize = 4_096;
-/// Groups with cells of their own; further ones share one.
+/// The maximum number of groups that are counted separately. Further groups are counted together.
 pub const MAX_GROUPS: usize = 4_096;
-/// Stands for all ports beyond `MAX_PORTS`; no listener can have it.
+/// The placeholder port under which all ports beyond the first 4,096 are counted. No listener can
+/// have this port.
 pub const OTHER_PORT: Port = Port::Tcp(0);
 
-/// Connections of one port.
+/// The connection counts of one listened port.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct PortTraffic {
-    /// Open connections, including those without a target yet.
+    /// The number of open connections, including those that have not reached a target yet.
     pub connections: u64,
     /// Connections accepted since the start.
     pub accepted: u64,
 }
 
-/// Connections of one group.
+/// The connection and byte counts of one group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GroupTraffic {
     /// Connections that are established now.
     pub connections: u64,
-    /// Connections given to the group since the start, whether or not a target accepted them.
+    /// The number of connections assigned to the group since the start, whether or not a target
+    /// accepted them.
     pub connections_total: u64,
-    /// Bytes from clients to targets, including open connections.
+    /// Bytes relayed from clients to targets, including the bytes of connections that are still
+    /// open.
     pub bytes_in: u64,
-    /// Bytes from targets to clients, including open connections.
+    /// Bytes relayed from targets to clients, including the bytes of connections that are still
+    /// open.
     pub bytes_out: u64,
-    /// Connections that ended and were last given to the group, in the order of [`End::ALL`].
+    /// The number of the group's connections that have ended, for each reason in the order of
+    /// [`End::ALL`].
     pub ended: [u64; End::ALL.len()],
-    /// From the start of the connect until the target was connected.
+    /// A histogram of the time that connects to the group's targets took to succeed.
     pub connect_time: Histogram,
-    /// From accept to the end, of connections that had a target.
+    /// A histogram of the time from accept to close, for connections that reached a target.
     pub session_time: Histogram,
 }
 
@@ -69,13 +79,14 @@ impl Default for GroupTraffic {
 }
 
 impl GroupTraffic {
-    /// Connections that ended for this reason.
+    /// Returns the number of the group's connections that ended for this reason.
     pub fn ended(&self, end: End) -> u64 {
         self.ended[end as usize]
     }
 
     fn add(&mut self, cell: &GroupCell) {
-        // Ends first, so that there are never more ends than connections.
+        // Read the end counters first, so that the sum never shows more ended connections than
+        // started ones.
         for (sum, count) in self.ended.iter_mut().zip(&cell.ends.0) {
             *sum += count.get();
         }
@@ -101,7 +112,7 @@ impl AddAssign<&GroupTraffic> for GroupTraffic {
     }
 }
 
-/// The cells of all workers.
+/// The per-port and per-group counters of all workers.
 #[derive(Debug)]
 pub struct Cells {
     pub(super) ports: CellMap<Port, PortCell>,
@@ -116,12 +127,13 @@ impl Cells {
         }
     }
 
-    /// Every port that had a connection; [`OTHER_PORT`] stands for those beyond [`MAX_PORTS`].
+    /// Returns the connection counts of every port that has had a connection. Ports beyond
+    /// [`MAX_PORTS`] are summed under [`OTHER_PORT`].
     pub fn ports(&self) -> BTreeMap<Port, PortTraffic> {
         let mut sums: BTreeMap<Port, PortTraffic> = BTreeMap::new();
         for (&(port, _), cell) in self.ports.all().iter() {
             let sum = sums.entry(port.unwrap_or(OTHER_PORT)).or_default();
-            let closed = cell.closed.get(); // first, so that it never exceeds `accepted`
+            let closed = cell.closed.get(); // read first, so that it never exceeds `accepted`
             let accepted = cell.accepted.get();
             sum.accepted += accepted;
             sum.connections += accepted.saturating_sub(closed);
@@ -129,7 +141,8 @@ impl Cells {
         sums
     }
 
-    /// One group; all zero if no connection was ever given to it.
+    /// Returns a group's counters, summed over all workers. They are all zero if the group has
+    /// never had a connection.
     pub fn group(&self, id: GroupId) -> GroupTraffic {
         let mut sum = GroupTraffic::default();
         let all = self.groups.all();
@@ -138,7 +151,8 @@ impl Cells {
         sum
     }
 
-    /// All groups together except these. Groups beyond [`MAX_GROUPS`] are always included.
+    /// Sums the counters of all groups for which `is_excluded` returns false. Groups beyond
+    /// [`MAX_GROUPS`] are always included.
     pub fn groups_except(&self, is_excluded: impl Fn(GroupId) -> bool) -> GroupTraffic {
         let mut sum = GroupTraffic::default();
         for (&(id, _), cell) in self.groups.all().iter() {
@@ -157,7 +171,8 @@ impl Cells {
             .for_each(look);
     }
 
-    /// Adds the cells of groups that are gone to one for them all, once no worker or session has them.
+    /// Merges the counters of removed groups into one shared cell. A cell that a worker or session
+    /// still uses is left for a later call.
     pub fn forget_groups(&self, is_gone: impl Fn(GroupId) -> bool) {
         const FORGOTTEN: (Option<GroupId>, usize) = (None, usize::MAX);
         let mut cells = self.groups.lock();
@@ -171,7 +186,8 @@ impl Cells {
         if unused.is_empty() {
             return;
         }
-        // A new cell: somebody who has the former list must not count anything twice.
+        // Put the sum into a new cell instead of updating the old one. A reader that still has the
+        // previous list would otherwise count the merged values twice.
         let sum = GroupCell::default();
         for cell in unused.iter().chain(by_key.get(&FORGOTTEN)) {
             sum.add(&cell.values());
@@ -182,7 +198,8 @@ impl Cells {
     }
 }
 
-/// The cells that one worker has found, so that it needs no lock for them.
+/// One worker's cache of its per-port and per-group counters, which lets the worker find them
+/// without a lock.
 #[derive(Debug, Default)]
 pub struct WorkerCells {
     worker: usize,
@@ -198,17 +215,17 @@ impl WorkerCells {
         }
     }
 
-    /// Lets go of the cells of groups, some of which may be gone.
+    /// Clears the cached group counters, so that the counters of removed groups can be freed.
     pub fn forget_groups(&mut self) {
         self.groups.clear();
     }
 
-    /// The worker's cell of a port.
+    /// Returns this worker's counters for a port, creating them if necessary.
     pub fn port(&mut self, cells: &Cells, port: Port) -> Arc<PortCell> {
         find(&mut self.ports, &cells.ports, port, self.worker)
     }
 
-    /// The worker's cell of a group.
+    /// Returns this worker's counters for a group, creating them if necessary.
     pub fn group(&mut self, cells: &Cells, id: GroupId) -> Arc<GroupCell> {
         find(&mut self.groups, &cells.groups, id, self.worker)
     }
@@ -225,13 +242,14 @@ fn find<K: Copy + Ord + Hash, C: Default>(
     }
     let cell = cells.get(Some(key), worker);
     if found.len() >= cells.max_keys {
-        found.clear(); // those in use are found again at once
+        found.clear(); // limits the cache; cells that are still needed are looked up again
     }
     found.insert(key, Arc::clone(&cell));
     cell
 }
 
-/// Cells by key and worker. The key `None` stands for all keys beyond the limit.
+/// Sets of counters, indexed by key (a port or group) and worker number. All keys beyond the limit
+/// share the key `None`.
 type ByKey<K, C> = BTreeMap<(Option<K>, usize), Arc<C>>;
 
 #[derive(Debug)]
@@ -257,8 +275,8 @@ impl<K: Copy + Ord, C: Default> CellMap<K, C> {
         }
     }
 
-    /// The cell of a key for a worker, made at the first call. There is one for
-    /// each worker and key, up to the limit.
+    /// Returns a worker's counters for `key`, creating them on first use. Once there are `max_keys`
+    /// keys, every further key gets the counters of the key `None`.
     pub fn get(&self, key: Option<K>, worker: usize) -> Arc<C> {
         let mut cells = self.lock();
         let mut same_key = cells.by_key.range((key, 0)..=(key, usize::MAX));
@@ -272,7 +290,7 @@ impl<K: Copy + Ord, C: Default> CellMap<K, C> {
             return Arc::clone(cell);
         }
         let cell: Arc<C> = Arc::default();
-        // This copies the map if somebody is reading it.
+        // `make_mut` copies the map if a reader still holds a reference to it.
         Arc::make_mut(&mut cells.by_key).insert(key, Arc::clone(&cell));
         cell
     }

@@ -1,5 +1,5 @@
-//! The counters as the new process of an upgrade gets them. They go by name, so that versions may
-//! have different ones.
+//! Serialises the counters for the new process of an upgrade. Counters are identified by name, so
+//! the two versions may have different sets of counters.
 
 use std::collections::BTreeMap;
 
@@ -13,10 +13,11 @@ use crate::net::address::Port;
 use crate::proxy::End;
 use crate::proxy::shared::Shared;
 
-/// The counts that are not zero.
+/// Counter values by counter name. Counters that are zero are left out.
 type Values = BTreeMap<String, u64>;
 
-/// All counters of the proxy. Cells have their key and their worker.
+/// All counters of the proxy, as sent to the new process of an upgrade. Each entry of `ports` and
+/// `groups` has the port or group, the worker number and the values.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct HandedCounters {
     workers: Vec<Values>,
@@ -40,7 +41,7 @@ impl HandedCounters {
         }
     }
 
-    /// Adds them to the counters of workers that are paused.
+    /// Adds the old process's counts to the counters of this process. The workers must be paused.
     pub fn add_to(&self, shared: &Shared) {
         for (counters, values) in shared.counters.iter().zip(&self.workers) {
             counters.add(values);
@@ -54,7 +55,8 @@ impl HandedCounters {
     }
 }
 
-/// Counts with names. Each implementation names all fields, so that a new one is not forgotten.
+/// A set of counters that can be visited by name. Each implementation destructures its struct, so
+/// that the compiler reports a forgotten new field.
 pub(super) trait Named {
     fn visit(&self, visit: &mut Visit<'_>);
 

@@ -1,12 +1,14 @@
-//! What the proxy counts.
+//! The proxy's traffic counters.
 //!
-//! Workers write, and any thread reads. A worker has its own [`WorkerCounters`], and its own cell for
-//! each port and each group, found through [`WorkerCells`]. It writes them without a lock, without a
-//! locked instruction, and without touching another worker's cache lines. [`View`] adds them up.
+//! Workers write the counters, and any thread can read them. Each worker has its own
+//! [`WorkerCounters`], and its own *cell* (a set of counters) for each port and each group, which
+//! it finds through [`WorkerCells`]. A worker therefore counts without locks, without locked
+//! instructions, and without touching another worker's cache lines. [`View`] adds up the counters
+//! of all workers.
 
-mod cells; // finds and sums the cells of ports and groups
-mod handover; // the counts at an upgrade
-mod view; // the sums, for statistics
+mod cells; // finds and sums the counters of each port and group
+mod handover; // passes the counters to the new process in an upgrade
+mod view; // sums the counters of all workers for the statistics
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -19,12 +21,13 @@ pub use cells::{Cells, GroupTraffic, OTHER_PORT, PortTraffic, WorkerCells};
 pub use handover::HandedCounters;
 pub use view::View;
 
-/// Limits of the buckets for connect times.
+/// The upper bounds of the histogram buckets for connect times, in microseconds.
 pub const CONNECT_BOUNDS_US: &[u64] = &[
     500, 1_000, 2_500, 5_000, 10_000, 25_000, 50_000, 100_000, 250_000, 500_000, 1_000_000,
     2_500_000, 5_000_000,
 ];
-/// Limits of the buckets for session times, up to a day.
+/// The upper bounds of the histogram buckets for session durations, in microseconds. The last bound
+/// is one day.
 pub const SESSION_BOUNDS_US: &[u64] = &[
     10_000,
     30_000,
@@ -43,7 +46,8 @@ pub const SESSION_BOUNDS_US: &[u64] = &[
     86_400_000_000,
 ];
 
-/// One worker's part of [`Totals`](view::Totals).
+/// One worker's counters that belong to no port or group. [`Totals`](view::Totals) sums them over
+/// all workers.
 #[derive(Debug, Default)]
 #[repr(align(128))]
 pub struct WorkerCounters {
@@ -60,14 +64,14 @@ pub struct WorkerCounters {
 }
 
 impl WorkerCounters {
-    /// Connections that ended for this reason before they were given to a group. The others are
-    /// counted in the [`GroupCell`].
+    /// Returns the counter of connections that ended for this reason before they were assigned to a
+    /// group. Connections with a group are counted in its [`GroupCell`].
     pub fn ended(&self, end: End) -> &Count {
         &self.ends.0[end as usize]
     }
 }
 
-/// One worker's part of [`PortTraffic`].
+/// One worker's counters for one port. [`PortTraffic`] is their sum over all workers.
 #[derive(Debug, Default)]
 #[repr(align(128))]
 pub struct PortCell {
@@ -75,7 +79,7 @@ pub struct PortCell {
     pub closed: Count,
 }
 
-/// One worker's part of [`GroupTraffic`].
+/// One worker's counters for one group. [`GroupTraffic`] is their sum over all workers.
 #[derive(Debug, Default)]
 #[repr(align(128))]
 pub struct GroupCell {
@@ -88,13 +92,13 @@ pub struct GroupCell {
 }
 
 impl GroupCell {
-    /// Connections that ended for this reason and were last given to the group.
+    /// Returns the counter of this group's connections that ended for this reason.
     pub fn ended(&self, end: End) -> &Count {
         &self.ends.0[end as usize]
     }
 }
 
-/// A count for each of [`End::ALL`].
+/// One counter for each reason why a connection ends, in the order of [`End::ALL`].
 #[derive(Debug)]
 struct Ends([Count; End::ALL.len()]);
 
@@ -104,13 +108,14 @@ impl Default for Ends {
     }
 }
 
-/// A number that only grows, written by one thread and read by any. Who sees it grow also sees
-/// everything that its thread has counted before.
+/// A counter that one thread increments and any thread reads. A reader that sees an increment also
+/// sees all earlier increments that the writing thread made to other counters.
 #[derive(Debug, Default)]
 pub struct Count(AtomicU64);
 
 impl Count {
-    /// Adds; only the owning thread calls this, so no locked instruction is needed.
+    /// Increments the counter. Only the owning thread may call this, because it uses a plain load
+    /// and store instead of a locked instruction.
     pub fn add(&self, by: u64) {
         self.0
             .store(self.0.load(Ordering::Relaxed) + by, Ordering::Release);
@@ -138,7 +143,7 @@ impl<const BUCKETS: usize> Default for Times<BUCKETS> {
 }
 
 impl<const BUCKETS: usize> Times<BUCKETS> {
-    /// Counts one duration, in the buckets with these limits.
+    /// Adds one duration to the histogram. `bounds_us` has the upper bounds of the buckets.
     pub fn note(&self, bounds_us: &[u64], took: Duration) {
         let us = in_us(took);
         self.counts[bucket(bounds_us, us)].add(1);

@@ -1,4 +1,4 @@
-//! The proxy as statistics see it.
+//! Gives the statistics read access to the proxy's counters and limits.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -16,37 +16,40 @@ use crate::stick_table::ClientIp;
 
 use super::{Count, GroupTraffic, PortTraffic, WorkerCounters};
 
-/// Looks at a proxy from any thread, even after the proxy has stopped.
+/// A handle for reading a proxy's counters from any thread, even after the proxy has stopped.
 #[derive(Clone)]
 pub struct View {
     pub(in crate::proxy) shared: Arc<Shared>,
 }
 
-/// What the whole proxy has counted since the start.
+/// The counters of the whole proxy, accumulated since the start.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Totals {
-    /// Connections accepted.
+    /// The number of accepted TCP connections and new UDP sessions.
     pub accepted: u64,
     /// How often accepting paused because descriptors or memory ran out.
     pub accept_pauses: u64,
-    /// Connections whose first message did not come in time: their key is the address alone.
+    /// The number of connections whose first message did not arrive within `first_message_timeout`,
+    /// so that only their address could be used as the key.
     pub slice_timeouts: u64,
-    /// Connects that failed by the target's fault.
+    /// The number of connects that failed because of the target, not because of this host.
     pub connect_failures: u64,
-    /// New keys moved to another group because theirs could not be connected, could not see the
-    /// client (`transparent`), or was full.
+    /// How often a client was moved to another group, because its group could not be reached, could
+    /// not see the client's address (`transparent`), or was full.
     pub moves: u64,
-    /// Turns of connections in which `max_buffered_bytes` was reached.
+    /// How often a connection relayed data while `max_buffered_bytes` was reached.
     pub buffer_pressure: u64,
-    /// Bytes from clients to targets, including open connections.
+    /// Bytes relayed from clients to targets, including the bytes of connections that are still
+    /// open.
     pub bytes_in: u64,
-    /// Bytes from targets to clients, including open connections.
+    /// Bytes relayed from targets to clients, including the bytes of connections that are still
+    /// open.
     pub bytes_out: u64,
     /// Datagrams sent to targets.
     pub datagrams_in: u64,
     /// Datagrams sent to clients.
     pub datagrams_out: u64,
-    /// Datagrams that were received and not sent on.
+    /// Datagrams that were received but not forwarded.
     pub datagrams_dropped: u64,
 }
 
@@ -55,12 +58,13 @@ impl View {
         View { shared }
     }
 
-    /// The generation in force.
+    /// Returns the current configuration with its groups.
     pub(crate) fn in_force(&self) -> Arc<Generation> {
         self.shared.generation.load_full()
     }
 
-    /// Which addresses of names are not used, or are no longer listed.
+    /// Returns the health page's warnings about addresses of host names that are unused or that DNS
+    /// no longer lists.
     pub(crate) fn address_warnings(&self) -> Vec<String> {
         self.shared.registry.address_warnings.load().to_vec()
     }
@@ -73,7 +77,8 @@ impl View {
         &self.shared.failed_sessions
     }
 
-    /// The limit that would refuse a further connection of a client, and its value.
+    /// Returns the per-client limit that would refuse the next connection from `ip`, as the end
+    /// reason and the limit's value. Returns `None` if no limit is reached.
     pub(crate) fn reached_client_limit(
         &self,
         service: &ServiceSettings,
@@ -95,57 +100,60 @@ impl View {
         .then(|| (End::ClientRate, rate.to_string()))
     }
 
-    /// Open connections.
+    /// Returns the number of open TCP connections and UDP sessions.
     pub fn connections(&self) -> u64 {
         self.shared.connections.open() as u64
     }
 
-    /// The UDP sessions among them.
+    /// Returns the number of open UDP sessions.
     pub fn udp_sessions(&self) -> u64 {
         self.shared.udp.open() as u64
     }
 
-    /// UDP sessions whose server has not answered yet.
+    /// Returns the number of UDP sessions whose server has not answered yet.
     pub fn udp_unanswered(&self) -> u64 {
         self.shared.udp.unanswered() as u64
     }
 
-    /// Limit of open connections.
+    /// Returns the effective `max_connections`, which applies to TCP connections and UDP sessions
+    /// together.
     pub fn max_connections(&self) -> u64 {
         self.shared.connections.max() as u64
     }
 
-    /// Whether new clients are accepted: until the proxy is told to stop.
+    /// Returns whether new clients are accepted. This is true until shutdown begins.
     pub fn is_accepting(&self) -> bool {
         self.shared.is_accepting.load(Ordering::Relaxed)
     }
 
-    /// Bytes buffered for slow receivers.
+    /// Returns the number of bytes that are buffered for slow receivers.
     pub fn buffered_bytes(&self) -> u64 {
         self.shared.buffered.bytes()
     }
 
-    /// Limit of the buffered bytes.
+    /// Returns the limit on the bytes that are buffered for slow receivers.
     pub fn max_buffered_bytes(&self) -> u64 {
         self.shared.buffered.max()
     }
 
-    /// Clients whose connections are counted, because they are limited.
+    /// Returns the number of clients whose connections are being counted for
+    /// `max_connections_per_client`.
     pub fn clients_tracked(&self) -> u64 {
         self.shared.clients.tracked()
     }
 
-    /// First messages without a key.
+    /// Returns the number of first messages in which no key was found.
     pub(crate) fn keys_missing(&self) -> u64 {
         self.sum(|worker| &worker.keys_missing)
     }
 
-    /// Clients whose rate was forgotten early, because there were too many.
+    /// Returns how often a client's connection rate was forgotten early, because the table of rates
+    /// was full.
     pub fn client_rates_forgotten(&self) -> u64 {
         self.shared.client_rates.forgotten()
     }
 
-    /// What the whole proxy has counted.
+    /// Returns the counters of the whole proxy, summed over all workers.
     pub fn totals(&self) -> Totals {
         let (mut bytes_in, mut bytes_out) = (0, 0);
         self.shared.cells.for_each_group_cell(|cell| {
@@ -167,7 +175,7 @@ impl View {
         }
     }
 
-    /// As in the totals.
+    /// Returns how often accepting has paused because descriptors or memory ran out.
     pub fn accept_pauses(&self) -> u64 {
         self.sum(|worker| &worker.accept_pauses)
     }
@@ -177,7 +185,7 @@ impl View {
         workers.map(|worker| count(worker).get()).sum()
     }
 
-    /// Connections that ended, in the order of [`End::ALL`].
+    /// Returns the number of ended connections for each reason, in the order of [`End::ALL`].
     pub fn ends(&self) -> [u64; End::ALL.len()] {
         let mut sums = End::ALL.map(|end| self.ended_without_group(end));
         self.shared.cells.for_each_group_cell(|cell| {
@@ -188,23 +196,24 @@ impl View {
         sums
     }
 
-    /// Connections that ended for this reason.
+    /// Returns the number of connections that ended for this reason.
     pub fn ended(&self, end: End) -> u64 {
         self.ends()[end as usize]
     }
 
-    /// Connections that ended for this reason before they were given to a group.
+    /// Returns the number of connections that ended for this reason before they were assigned to a
+    /// group.
     pub fn ended_without_group(&self, end: End) -> u64 {
         self.sum(|worker| worker.ended(end))
     }
 
-    /// Connections of each port that had any. Ports beyond `MAX_PORTS` are summed
-    /// under [`OTHER_PORT`](super::OTHER_PORT).
+    /// Returns the connection counts of every port that has had a connection. Ports beyond the
+    /// first 4,096 are summed under [`OTHER_PORT`](super::OTHER_PORT).
     pub fn ports(&self) -> BTreeMap<Port, PortTraffic> {
         self.shared.cells.ports()
     }
 
-    /// Connections of one group since the start, across all reloads.
+    /// Returns the counters of one group since the start. Reloads do not reset them.
     pub fn group(&self, id: GroupId) -> GroupTraffic {
         let stick_id = self.shared.generation.load().groups.stick_id_for(id);
         GroupTraffic {
@@ -213,8 +222,8 @@ impl View {
         }
     }
 
-    /// Connections of all groups but these, without those that are open now.
-    /// Groups beyond `MAX_GROUPS` are included.
+    /// Sums the counters of all groups that are not in `groups`, and of the groups beyond
+    /// `MAX_GROUPS`. The number of open connections in the result is always zero.
     pub(crate) fn groups_except(&self, groups: &Groups) -> GroupTraffic {
         let is_excluded = |id| groups.get(id).is_some();
         self.shared.cells.groups_except(is_excluded)

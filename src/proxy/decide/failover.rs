@@ -1,8 +1,10 @@
-//! What follows a failed connect.
+//! Decides what follows a failed connect. The options, in order:
 //!
-//! In this order: the next address of the target ([`Attempt::after_failure`]), another group if the
-//! target is at fault ([`Attempt::blame`]) and the stick table allows it, another try later if it does
-//! not ([`Retry::next_try`]), and at last the end of the session.
+//! 1. Try the target's next address ([`Attempt::after_failure`]).
+//! 2. Move to another group, if the target is at fault ([`Attempt::blame`]) and the stick table
+//!    allows the move.
+//! 3. Retry the same group later, if the stick table does not allow the move ([`Retry::next_try`]).
+//! 4. End the session.
 
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
@@ -16,94 +18,105 @@ use crate::proxy::End;
 use crate::util::clock::Millis;
 use crate::util::split_mix::mix;
 
-/// How long a connect waits for a host that has been unreachable for `connect_timeout`. The kernel
-/// repeats a lost SYN after a second.
+/// The shortened connect timeout for a host that has already been unreachable for
+/// `connect_timeout`. It allows for one lost SYN, which the kernel repeats after a second.
 const DEAD_HOST_PATIENCE: Duration = Duration::from_millis(1_250);
-/// Limits of the pause before a server that refuses is tried again. The pause is half as long as the
-/// server has refused.
+/// The shortest and longest pause before a refusing server is tried again. Between these bounds,
+/// the pause is half the time since the first refusal.
 const RETRY_PAUSE: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(1));
-/// A UDP session pauses up to this much longer.
+/// The maximum jitter that is added to the pause before a UDP session retries.
 const RETRY_SPREAD_MS: u64 = 128;
 
-/// In place of the port of a client's first connection, if that is a UDP session: no connect can
-/// show whether its server is there.
+/// The placeholder that is stored instead of the port of a client's first connection to a server,
+/// if that connection is a UDP session. It means that no TCP connect can test whether the server is
+/// alive.
 pub const NO_PROBE: u16 = 0;
 
-/// The connects to one target, which may have several addresses.
+/// The progress of a session's connect to one target, whose addresses are tried one after another.
 #[derive(Debug)]
 pub struct Attempt {
-    /// Where it connects to, or is connected.
+    /// The address or Unix socket that the session is connecting to, or is connected to.
     pub endpoint: Endpoint,
-    /// Addresses that have not failed yet, this one included.
+    /// The number of addresses that may still be tried, including the current one.
     pub addresses_left: usize,
-    /// When the whole target is given up.
+    /// The time at which the session gives up on the whole target.
     pub deadline: Millis,
-    /// Why the first address refused, if one did.
+    /// The first error that was the target's fault, if there has been one.
     pub refused: Option<Errno>,
-    /// Failed addresses. Later connections try them last if another address answers.
+    /// The addresses that have failed. If another address accepts the connection, later connections
+    /// try these addresses last.
     pub failed: Vec<IpAddr>,
     pub affinity: Affinity,
-    /// How the session ends if no other group takes it.
+    /// The reason with which the session ends if it cannot move to another group.
     pub end: End,
 }
 
-/// A host name may stand for several servers, and all connections of a client have to reach the
-/// same one. What its open connections to the name mean for this connect:
+/// How a client's open connections to a host name restrict a new connect. A host name may resolve
+/// to several servers, and all connections of one client must reach the same server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Affinity {
-    /// Nothing: any address will do.
+    /// The client has no connections that restrict the choice, so any address may be used.
     None,
-    /// They are at this address. This one goes elsewhere only if the server there is gone.
+    /// The client has open connections at the current address. The new connection uses another
+    /// address only if that server is dead.
     Bound,
-    /// The server refused on this port, for this reason. A connect to the port of the client's first
-    /// connection shows whether it is gone.
+    /// The server refused the session's port with this error. The session now connects to the port
+    /// of the client's first connection, to test whether the server is dead.
     Probing(Errno),
-    /// The server at this address is gone.
+    /// The server at this address is dead, so the client's connections there no longer restrict the
+    /// choice.
     Released(IpAddr),
 }
 
-/// A server that refuses is tried again for a client that has to stay with it.
+/// The state of repeated connects to a refusing server, for a client that may not move to another
+/// group.
 #[derive(Clone, Copy, Debug)]
 pub struct Retry {
-    /// The group that refused last.
+    /// The group whose server refused the latest connect.
     pub group: StickId,
     /// When the first connect failed.
     pub since: Millis,
-    /// When the last one is given up.
+    /// The deadline for all retries together.
     pub until: Millis,
 }
 
-/// Where a session could go from the address that has failed.
+/// The facts that decide which address a session tries after a failed connect.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Addresses {
-    /// The one after it, without [`Attempt::released`].
+    /// The target's next address after the failed one, skipping the dead server in
+    /// [`Attempt::released`].
     pub next: Option<SocketAddr>,
-    /// The first one of another host.
+    /// The target's preferred address among those with a different IP address than the failed one.
     pub elsewhere: Option<SocketAddr>,
-    /// Where the client has connections open, with the port of the first one.
+    /// The address at which the client has open connections, with the port of the client's first
+    /// connection.
     pub in_use: Option<SocketAddr>,
-    /// A connect of this session can show whether a server is there.
+    /// Whether a connect of this session can test that a server is alive. This is true for TCP and
+    /// false for UDP.
     pub can_probe: bool,
-    /// The connect comes from the client's own address.
+    /// Whether the connect uses the client's own address as its source.
     pub is_transparent: bool,
-    /// Other clients connect from other addresses of `bind_source`.
+    /// Whether `bind_source` has several usable addresses, so that other clients may connect from a
+    /// different source.
     pub has_several_sources: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NextAddress {
     Connect(SocketAddr),
-    /// Only to see whether the server is still there.
+    /// Connect to this address only to test whether the server is still alive.
     Probe(SocketAddr),
 }
 
-/// Why no address has accepted. Only the first two are a reason for another group.
+/// The cause when no address of a target has accepted a connect. Only `Target` and `ClientAddress`
+/// justify moving the client to another group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Blame {
     Target(Errno, End),
-    /// The target is to see the client's address, and cannot.
+    /// The group is `transparent`, but the target cannot be reached from the client's address.
     ClientAddress,
-    /// This source address has no port left.
+    /// No local port is left at this source address. `None` means that the kernel chooses the
+    /// source.
     NoPort(Option<IpAddr>),
     /// No address of `bind_source` can be used.
     Source,
@@ -124,7 +137,7 @@ impl Attempt {
         }
     }
 
-    /// The address that it connects to; `None` for a Unix socket.
+    /// Returns the address that the session is connecting to, or `None` for a Unix socket.
     pub fn address(&self) -> Option<SocketAddr> {
         match self.endpoint {
             Endpoint::Ip(address) => Some(address),
@@ -132,7 +145,8 @@ impl Attempt {
         }
     }
 
-    /// The address whose server is gone, although the client has connections there.
+    /// Returns the address of a server that was found dead although the client still has
+    /// connections to it.
     pub fn released(&self) -> Option<IpAddr> {
         match self.affinity {
             Affinity::Released(ip) => Some(ip),
@@ -140,24 +154,27 @@ impl Attempt {
         }
     }
 
-    /// When the present address is given up. Each gets an equal share of the time that is left. From
-    /// `dead_at` on the host counts as dead, and gets only a short time to prove the opposite.
+    /// Returns the deadline for the connect to the current address. Each remaining address gets an
+    /// equal share of the remaining time. From `dead_at` on, the host is presumed dead, and a
+    /// connect gets only `DEAD_HOST_PATIENCE`.
     pub fn address_deadline(&self, dead_at: Option<Millis>, now: Millis) -> Millis {
         let addresses = u32::try_from(self.addresses_left).unwrap_or(u32::MAX);
         let share = now + self.deadline.since(now) / addresses.max(1);
         dead_at.map_or(share, |at| at.max(now + DEAD_HOST_PATIENCE).min(share))
     }
 
-    /// Goes on to the next address. `None` if there is none, if it would fail for the same reason, or
-    /// if the time is over.
+    /// Records a failed connect, and advances to the next address to try. Returns `None` if no
+    /// address is left, the next one would fail for the same reason, the client must stay at this
+    /// address, or the deadline has passed.
     pub fn after_failure(
         &mut self,
         fault: Fault,
         known: &Addresses,
         now: Millis,
     ) -> Option<NextAddress> {
-        // Other clients may reach the address all the same: from their own addresses, or from
-        // another one of `bind_source`.
+        // Find out whether the failure is specific to this client's source address. If so, the
+        // target address is not marked as failed, because other clients may reach it from other
+        // sources.
         let concerns_client = match fault {
             Fault::Target(error) => {
                 self.refused.get_or_insert(error);
@@ -173,7 +190,8 @@ impl Attempt {
             (Affinity::Bound | Affinity::Probing(_), Fault::Target(error)) => {
                 let elsewhere = known.elsewhere?;
                 if let Some(open) = known.in_use.filter(|open| open.ip() == failed.ip()) {
-                    // Without a probe, the client stays as long as it has anything open there.
+                    // If the server cannot be probed, keep the client at this address as long as it
+                    // has any session open there.
                     if !known.can_probe || open.port() == NO_PROBE {
                         return None;
                     }
@@ -200,11 +218,13 @@ impl Attempt {
         address
     }
 
-    /// No address is left, and the last one failed for this reason.
+    /// Determines the cause of the failure after all addresses have been tried. `fault` is the
+    /// error of the last address.
     pub fn blame(&self, fault: Fault, is_transparent: bool) -> Blame {
         match (fault, self.refused) {
             (Fault::Local(error), _) => Blame::Host(error),
-            // If one address refused, it does not count that another one was out of reach.
+            // Blame the target if any of its addresses refused, even if the last address failed for
+            // lack of a local port or source address.
             (Fault::Target(error), _) | (_, Some(error)) => match error {
                 Errno::TIMEDOUT => Blame::Target(error, End::ConnectTimeout),
                 _ => Blame::Target(error, End::ConnectFailed),
@@ -217,7 +237,8 @@ impl Attempt {
 }
 
 impl Retry {
-    /// After a failed attempt. All tries together get the time of the first.
+    /// Returns the retry state after a failed attempt. `before` is the previous retry state, if
+    /// any. All retries share the deadline of the first attempt.
     pub fn after(before: Option<&Retry>, group: StickId, attempt: &Attempt, now: Millis) -> Retry {
         let (since, until) = before.map_or((now, attempt.deadline), |it| (it.since, it.until));
         Retry {
@@ -227,12 +248,13 @@ impl Retry {
         }
     }
 
-    /// When to try again; `None` if the time is over, or a retry would change nothing.
+    /// Returns the time of the next retry, or `None` if the deadline is too close or a retry cannot
+    /// succeed.
     ///
-    /// UDP sessions of a new client that come back together would tie each other to the group again.
-    /// So their pauses differ by `spread_by`.
+    /// `spread_by` seeds a jitter for UDP sessions. Without it, the sessions of a new client would
+    /// retry together, and each would prevent the others from moving to another group.
     pub fn next_try(&self, end: End, spread_by: Option<u16>, now: Millis) -> Option<Millis> {
-        // The last try gets as much time as the shortest pause.
+        // Leave the last retry at least as much time before the deadline as the shortest pause.
         let (least, most) = RETRY_PAUSE;
         let left = self.until.since(now).saturating_sub(least);
         if end == End::NotTransparent || left < least {

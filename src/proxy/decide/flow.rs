@@ -1,7 +1,8 @@
-//! Whether a UDP session stays with its server: the table in docs/UDP.md.
+//! Decides whether a UDP session stays with its server. This implements the table in docs/UDP.md.
 //!
-//! Nobody declares the kind of a session's traffic, so [`Exchange`] records what it has been like.
-//! Silence counts against a server only if the session would usually have had an answer by now.
+//! The configuration does not state what kind of traffic a session carries, so [`Exchange`] records
+//! its pattern. A server's silence is treated as a failure only if the session would usually have
+//! had an answer by now.
 
 #[cfg(test)]
 mod tests;
@@ -14,50 +15,59 @@ use crate::groups::{FailedChecks, ICMP_GAP, Reply};
 use crate::proxy::End;
 use crate::util::clock::{Millis, in_ms};
 
-/// An ICMP error about the first datagram comes within this time. Until then the session is on trial.
+/// How long a new session waits for an ICMP error about its first datagram. If none arrives in this
+/// time, the server is assumed to accept the datagrams.
 pub const TRIAL: Duration = Duration::from_millis(250);
-/// How long an answer may take, beyond the session's usual wait.
+/// How much longer than usual a session waits for an answer before the answer is considered late.
 const PATIENCE: Duration = Duration::from_secs(2);
-/// A client repeats a question after at least and at most this long. Keep-alives are further apart.
+/// The shortest and longest interval at which a client typically repeats an unanswered request.
+/// Datagrams that are further apart are treated as keep-alives.
 const REPEAT: (Duration, Duration) = (Duration::from_millis(900), Duration::from_secs(10));
-/// So many datagrams in a row are a stream, not a question.
+/// The minimum number of unanswered datagrams in quick succession that is treated as a stream
+/// rather than a repeated request.
 const STREAM: u32 = 8;
-/// A server's checks may go on passing for this long after it has hung.
+/// How long a server's health checks may keep passing after the server has hung.
 const CHECKS_LAG: Duration = Duration::from_secs(30);
-/// How long the longest wait for an answer counts as usual.
+/// How long a session remembers its longest wait for an answer as its usual wait.
 const USUAL_FOR: Duration = Duration::from_secs(300);
-/// A session is long-lived if it is used this long after its first answer.
+/// A UDP session is long-lived if it is still active this long after its first answer.
 const LONG_LIVED: Duration = Duration::from_secs(1);
-/// How often a session is judged whose group is out, or whose address may change.
+/// How often a UDP session is re-evaluated while its group is failing or disabled, or its server's
+/// address may change.
 pub const POLL: Duration = Duration::from_millis(250);
-/// How often an unanswered session has its entry confirmed within `expiration`, at least.
+/// An unanswered session renews its client's stick at least this many times per `expiration`.
 const CHECKS_PER_EXPIRATION: u32 = 6;
 
-/// The traffic between a session and its present server.
+/// The observed pattern of datagrams between a UDP session and its current server.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub struct Exchange {
     connected: Millis,
-    /// The first answer and the last one.
+    /// The times of the server's first and latest answer, or `None` if it has not answered.
     answered: Option<(Millis, Millis)>,
     wait: Option<Wait>,
-    /// The longest recent wait in milliseconds, and when it ended.
+    /// The longest recent wait for an answer in milliseconds, and the time at which that wait
+    /// ended.
     usual_wait: (u64, Millis),
-    /// The same for the most keep-alives in a row that have had no answer.
+    /// The largest recent number of consecutive unanswered keep-alives, and the time at which it
+    /// was recorded.
     usual_keep_alives: (u64, Millis),
-    /// The server has ignored it while its checks passed. The next answer ends this.
+    /// Whether the traffic seems to need no answers, because the server has long been silent while
+    /// its health checks passed. The next answer clears this flag.
     is_one_way: bool,
     datagrams: u64,
     answers: u64,
 }
 
-/// The client's datagrams since the last answer.
+/// Describes the datagrams that the client has sent since the server's last answer.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 struct Wait {
     first: Millis,
     last: Millis,
-    /// Long pauses between them. Either the client asks seldom, or those were keep-alives.
+    /// The number of long pauses between the unanswered datagrams. Such pauses indicate infrequent
+    /// requests or keep-alives.
     pauses: u32,
-    /// The first one after the last such pause, and their number from it on.
+    /// The time of the first datagram after the last long pause. The field `datagrams` counts from
+    /// this datagram on.
     since: Millis,
     datagrams: u32,
 }
@@ -76,7 +86,7 @@ impl Exchange {
         }
     }
 
-    /// The client has more for the server.
+    /// Records that the client has sent a datagram, which now waits for an answer.
     pub fn note_datagram(&mut self, now: Millis) {
         let new = Wait {
             first: now,
@@ -104,7 +114,8 @@ impl Exchange {
         self.datagrams += datagrams;
     }
 
-    /// `is_usual`: the group passes its checks, so that the wait was no outage.
+    /// Records answers from the server. `is_usual` is true if the group passes its health checks.
+    /// Only then is the wait for these answers remembered as normal, rather than as an outage.
     pub fn note_answers(&mut self, answers: u64, is_usual: bool, now: Millis) {
         self.answered = Some((self.answered.map_or(now, |(first, _)| first), now));
         self.answers += answers;
@@ -112,7 +123,8 @@ impl Exchange {
         let Some(wait) = self.wait.take().filter(|_| is_usual) else {
             return;
         };
-        // Of two datagrams, the first was probably a keep-alive.
+        // With at most two unanswered datagrams, measure the wait from the last one, because the
+        // first was probably a keep-alive.
         let asked = if wait.datagrams <= 2 {
             wait.last
         } else {
@@ -128,9 +140,10 @@ impl Exchange {
         }
     }
 
-    /// Takes note of what the checks say about its present silence. They pass as long as the server
-    /// works, so it may be that the server never meant to answer. Slow datagrams may be a question
-    /// that is repeated, and need more proof than a stream.
+    /// Marks the traffic as one-way if the server has long ignored it while the health checks still
+    /// passed (until `passed_at`). A working server that stays silent probably never answers such
+    /// traffic. Slow datagrams may be a repeated request, so they need a longer silence than a
+    /// stream does.
     pub fn note_checks(&mut self, passed_at: Millis) {
         if let Some(wait) = self.wait {
             let (since, least) = if wait.is_stream() {
@@ -155,12 +168,14 @@ impl Exchange {
         self.datagrams > 0
     }
 
-    /// Whether each datagram has had this many answers.
+    /// Returns whether the server has sent, on average, at least `responses` answers for each
+    /// datagram of the client.
     pub fn is_complete(&self, responses: u32) -> bool {
         self.answers >= self.datagrams.saturating_mul(responses.into())
     }
 
-    /// Whether activity now makes it more than one exchange.
+    /// Returns whether the first answer is at least `LONG_LIVED` old, so that activity at `now` is
+    /// more than a single exchange.
     pub fn is_long_lived(&self, now: Millis) -> bool {
         self.answered
             .is_some_and(|(first, _)| first + LONG_LIVED <= now)
@@ -171,7 +186,8 @@ impl Exchange {
             .map_or(Duration::ZERO, |(first, last)| last.since(first))
     }
 
-    /// The datagrams that have waited for much longer than usual.
+    /// Returns the client's unanswered datagrams if their answer is overdue, which is after 1.5
+    /// times the usual wait plus `patience`.
     fn late(&self, patience: Duration, now: Millis) -> Option<Wait> {
         let usual = Duration::from_millis(self.usual_wait.0);
         self.wait
@@ -179,48 +195,54 @@ impl Exchange {
     }
 }
 
-/// A group that is out because of its checks.
+/// The evidence about a group that fails its health checks, used to decide whether its server is
+/// dead.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Failing {
-    /// `None` if only other nodes find that, or the checks pass again.
+    /// This node's failing checks. `None` if only other nodes see the failure, or if the checks
+    /// pass again.
     pub checks: Option<FailedChecks>,
-    /// Its last answer on any port.
+    /// The time of the group's latest UDP answer on any port.
     pub group_answered: Option<Millis>,
-    /// Some server has answered on this port, or a check expects that.
+    /// Whether answers are expected on this port, because some server has answered there or a
+    /// health check expects an answer.
     pub port_answers: bool,
-    /// Since when the target has ignored every one of many sessions.
+    /// If the target has left many sessions in a row unanswered, the time since when it has done
+    /// so.
     pub ignores_all: Option<Millis>,
 }
 
-/// A UDP session that forwards, with its target and its group.
+/// A snapshot of a forwarding UDP session, its target and its group, from which [`Flow::judge`]
+/// decides the next step.
 #[derive(Clone, Copy, Debug)]
 pub struct Flow {
     pub exchange: Exchange,
-    /// From either side.
+    /// The time of the latest datagram from either the client or the server.
     pub last_datagram: Millis,
-    /// The stick table knows that the server has answered.
+    /// Whether the server's first answer has been reported to the stick table.
     pub is_established: bool,
-    /// The client is new, and nothing ties it to its group yet.
+    /// Whether the client is new and may still be moved to another group.
     pub is_movable: bool,
     pub udp_timeout: Duration,
     pub connect_timeout: Duration,
     pub expiration: Duration,
-    /// The target's last answer to any session.
+    /// The time of the target's latest answer to any session.
     pub target_answered: Option<Millis>,
-    /// Its last ICMP error since then.
+    /// The time of the latest ICMP error from the target, unless the target has answered since.
     pub target_refused: Option<Millis>,
     pub failing: Option<Failing>,
-    /// The group is configured, and not Disabled.
+    /// Whether the session's group is still configured and not Disabled.
     pub is_served: bool,
-    /// A reload has given its port to another service, or has renamed its own.
+    /// Whether a reload has given the session's port to another service, or has renamed the
+    /// session's service.
     pub has_other_service: bool,
-    /// It is worth asking where its client belongs now.
+    /// Whether it is useful for the session to look up its client's current group again.
     pub can_follow: bool,
-    /// A new session of the client would go to another address.
+    /// Whether a new session of this client would go to a different address of the target.
     pub is_replaced: bool,
-    /// It may ask for another group now, and there is one.
+    /// Whether the session may request another group now, and another group is available.
     pub can_leave: bool,
-    /// The process stops, and waits for nothing but UDP sessions that get no answers.
+    /// Whether the process is shutting down and waits only for UDP sessions that get no answers.
     pub holds_up_stop: bool,
 }
 
@@ -228,14 +250,14 @@ pub struct Flow {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FlowStep {
     Continue,
-    /// It has no answer, and has its entry confirmed. With `keeps`, the server counts as one that
-    /// only receives, and the entry outlasts the session.
+    /// Renew the stick of a session that has had no answer yet. If `keeps` is true, the server is
+    /// assumed to receive without answering, and the stick will outlast the session.
     Confirm {
         keeps: bool,
     },
-    /// Its server is gone: it asks for another group.
+    /// Request another group, because the server is dead.
     FailOver,
-    /// It asks for the client's group and address again.
+    /// Look up the client's group and server address again, because they may have changed.
     Follow,
     End(End),
 }
@@ -248,7 +270,8 @@ impl Flow {
     pub fn judge(&self, now: Millis) -> FlowStep {
         let exchange = &self.exchange;
         let is_answered = exchange.answered.is_some();
-        // An answer to its first datagram may be on its way.
+        // Give a young session more time, because the answer to its first datagram may still
+        // arrive.
         let is_young = is_recent(Some(exchange.connected), now);
         let is_gone = self.is_server_gone(now);
         let is_refused = self.is_movable && self.refuses(now);
@@ -283,7 +306,8 @@ impl Flow {
 
     fn follow(&self) -> FlowStep {
         if self.has_other_service {
-            // Its next datagram begins a session of that service.
+            // End the session, so that the client's next datagram starts a session in the port's
+            // new service.
             FlowStep::End(End::NoTarget)
         } else if self.can_follow {
             FlowStep::Follow
@@ -292,7 +316,7 @@ impl Flow {
         }
     }
 
-    /// When it is judged next, if no datagram comes.
+    /// Returns the time at which the session must be evaluated again if no datagram arrives.
     pub fn next_look(&self, now: Millis) -> Millis {
         let is_doubtful = self.failing.is_some() || self.is_replaced || !self.is_served;
         let look = if self.is_established {
@@ -317,7 +341,8 @@ impl Flow {
         self.exchange.wait.is_some_and(|wait| wait.is_stream())
     }
 
-    /// Failing checks alone do not say so: a server may only want no new clients.
+    /// Returns whether the session's server appears to be dead. Failing health checks alone are not
+    /// enough, because a server may fail them on purpose to get no new clients.
     fn is_server_gone(&self, now: Millis) -> bool {
         let (Some(failing), Some(_)) = (self.failing, self.exchange.wait) else {
             return false;
@@ -328,7 +353,8 @@ impl Flow {
         let Some(checks) = failing.checks else {
             return false;
         };
-        // An answer on another port does not outweigh a check that gets none.
+        // If the health check gets no reply at all, only answers on this port prove that the server
+        // is alive. Otherwise answers on any port do.
         let sign_of_life = match checks.reply {
             Reply::Missing => self.target_answered,
             Reply::Negative | Reply::Gone => failing.group_answered,
@@ -337,7 +363,7 @@ impl Flow {
             && (checks.reply == Reply::Gone || self.misses_answer(failing, checks, now))
     }
 
-    /// Whether it would have had an answer from a server that works.
+    /// Returns whether a working server would have answered this session by now.
     fn misses_answer(&self, failing: Failing, checks: FailedChecks, now: Millis) -> bool {
         let exchange = &self.exchange;
         let works_while_failing = checks.reply == Reply::Negative
@@ -348,12 +374,14 @@ impl Flow {
         }
         let late = exchange.late(PATIENCE.min(self.udp_timeout), now);
         if exchange.answered.is_some() {
-            // One datagram may need no answer, but a client repeats one that does. A server that has
-            // shown that it works gets the benefit of the doubt.
+            // Require a repeated datagram: a single datagram may need no answer, but a client
+            // repeats a request that does. Require one more repeat if the server has kept answering
+            // while its checks fail.
             let least = if works_while_failing { 3 } else { 2 };
             let repeats =
                 |wait: Wait| wait.since + REPEAT.0 <= wait.last && wait.datagrams >= least;
-            // What it sent while the checks passed may all have been keep-alives.
+            // Require a datagram since the checks last passed, and more long pauses than usual. The
+            // earlier datagrams may all have been keep-alives.
             let asks_again = |wait: Wait| {
                 wait.last >= checks.passed_at
                     && u64::from(wait.pauses) > exchange.usual_keep_alives.0
@@ -368,13 +396,14 @@ impl Flow {
     }
 }
 
-/// Whether an answer or a question at that time still says something about now.
+/// Returns whether the time `at` is less than `PATIENCE` before `now`. Returns false for `None`.
 pub fn is_recent(at: Option<Millis>, now: Millis) -> bool {
     at.is_some_and(|at| now < at + PATIENCE)
 }
 
-/// Whether a target's port is closed. Its host reports that only now and then, so the last error that
-/// any session has got counts.
+/// Returns whether a target's port is considered closed, given the time of the latest ICMP error
+/// that any session received from it. Hosts rate-limit ICMP errors, so one error stays valid for
+/// twice `ICMP_GAP`.
 pub fn refuses(refused_at: Option<Millis>, now: Millis) -> bool {
     refused_at.is_some_and(|at| now < at + ICMP_GAP * 2)
 }

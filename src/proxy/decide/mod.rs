@@ -1,10 +1,11 @@
-//! The decisions about a session, as functions of plain values and a time. They use no socket, lock
-//! or clock, so their tests are tables. `session` collects the values and carries out the result.
+//! The decisions about a session, as functions of plain values and the current time. They use no
+//! socket, lock or clock, so tests can check them with tables of cases. The `session` module
+//! collects the values and carries out the decisions.
 
-pub mod failover; // a connect has failed: next address, other group, retry, or give up
-pub mod flow; // whether a UDP session stays with its server
-pub mod silence; // whether a session still holds its client at a server that fails its checks
-pub mod stay; // whether a connected session still belongs to its group
+pub mod failover; // chooses what follows a failed connect
+pub mod flow; // decides whether a UDP session stays with its server
+pub mod silence; // decides whether a server that fails its checks has stopped responding
+pub mod stay; // decides whether a disable or drain ends a connected session
 
 #[cfg(test)]
 mod tests;

@@ -1,36 +1,38 @@
-//! What the silence of a server means for a session whose group fails its checks.
+//! Decides whether a session's server has stopped responding, while the session's group fails its
+//! health checks.
 
 use std::time::Duration;
 
 use crate::net::sys::PeerState;
 use crate::util::clock::Millis;
 
-/// Between two probes. The kernel allows no less.
+/// The interval between TCP keep-alive probes to a server that fails its checks. The kernel allows
+/// no shorter interval.
 pub const PROBE_INTERVAL: Duration = Duration::from_secs(1);
-/// A server is silent when it has missed two probes: one may be lost. That takes this long from the
-/// first probe ...
+/// The minimum time from the first keep-alive probe until a server is considered silent. It covers
+/// two probes, because one may be lost.
 const MIN_PROBING: Duration = Duration::from_millis(1_250);
-/// ... and this long from its last answer.
+/// The minimum time from a server's last response until the server is considered silent.
 const MIN_SILENCE: Duration = Duration::from_millis(2_250);
-/// How often a server is looked at that is overdue.
+/// How often a session checks again on a server whose response is overdue.
 const SILENT_POLL: Duration = Duration::from_millis(250);
 
-/// A session whose server is being probed.
+/// The state of a session whose server is being tested with keep-alive probes.
 #[derive(Clone, Copy, Debug)]
 pub struct Probed {
     pub since: Millis,
     pub server: PeerState,
-    /// The server has closed the connection. Its host may still answer probes.
+    /// Whether the server has closed the connection. Its host may still answer keep-alive probes.
     pub has_closed: bool,
-    /// Neither checks nor connects reach the server's host.
+    /// Whether neither health checks nor connects reach the server's host.
     pub is_unreachable: bool,
 }
 
 impl Probed {
-    /// Whether the server has stopped answering, and when to look again.
+    /// Returns whether the TCP server has stopped responding, and the time at which to check again.
     ///
-    /// Data that waits for room at the server keeps the kernel from sending probes, for up to two
-    /// minutes. Then the checks tell whether the host is there.
+    /// While data waits for the server's receive window, the kernel may send no probe for up to two
+    /// minutes. In that case `is_unreachable` decides.
     pub fn judge(&self, now: Millis) -> (bool, Millis) {
         if self.has_closed {
             return (true, now + PROBE_INTERVAL);
@@ -44,8 +46,8 @@ impl Probed {
         (is_silent, now + SILENT_POLL)
     }
 
-    /// The same for a UDP session. It has no probes: only a recent answer shows that the server is
-    /// there.
+    /// Returns whether a UDP server has stopped responding, and the time at which to check again.
+    /// UDP has no probes, so only a recent answer shows that the server is alive.
     pub fn judge_udp(&self, now: Millis) -> (bool, Millis) {
         let due = now - self.server.silent + MIN_SILENCE;
         (due <= now, due.max(now + SILENT_POLL))

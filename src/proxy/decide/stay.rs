@@ -1,4 +1,4 @@
-//! Whether a connected session still belongs to its group: `on_disabled` and `drain_timeout`.
+//! Decides whether `on_disabled` or `drain_timeout` ends a connected session.
 
 use std::time::Duration;
 
@@ -8,28 +8,31 @@ use crate::proxy::End;
 use crate::stick_table::{GroupPast, Standing};
 use crate::util::clock::Millis;
 
-/// How often a connection without a valid entry looks whether its client has got another group.
+/// How often a connection without a valid stick checks whether its client has been moved to another
+/// group.
 const STANDING_POLL: Duration = Duration::from_millis(500);
 
-/// A connected session and its group.
+/// The facts about a connected session and its group that decide whether the session may stay open.
 #[derive(Clone, Copy, Debug)]
 pub struct Open {
     pub connected: Millis,
     pub status: Status,
     pub on_disabled: OnDisabled,
     pub drain_timeout: Option<Duration>,
-    /// When this node learnt that the group drains.
+    /// The time at which this node saw the group begin to drain.
     pub draining_since: Option<Millis>,
-    /// What has happened since the session was last judged.
+    /// The disables and drains of the group since the session was last evaluated.
     pub past: GroupPast,
-    /// Valid, unless the cluster has decided about the client without this node.
+    /// Whether the client still belongs to this group. This is `Valid` unless the cluster may have
+    /// changed the client's stick while this node was cut off.
     pub standing: Standing,
 }
 
 impl Open {
-    /// Why the session ends, or else when it has to be judged again.
+    /// Returns `Err` with the reason if the session must end. Otherwise returns the time at which
+    /// to evaluate the session again, if that is needed.
     ///
-    /// `drain_timeout` counts from the start of the drain or of the connection, whichever is later.
+    /// `drain_timeout` runs from the start of the drain or of the connection, whichever is later.
     pub fn judge(&self, now: Millis) -> Result<Option<Millis>, End> {
         if self.standing == Standing::MovedByOperator {
             return Err(End::ClosedByOperator);

@@ -1,4 +1,4 @@
-//! Every decision as a table. Times are in milliseconds.
+//! Table-driven tests of the decisions about sessions. Times are in milliseconds.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -27,7 +27,7 @@ fn at(host: u8, port: u16) -> SocketAddr {
     ([192, 0, 2, host], port).into()
 }
 
-/// At the first of so many addresses, with time until 5,000.
+/// Returns an attempt that is at the first of `addresses` addresses, with a deadline at 5,000 ms.
 fn attempt(addresses: usize) -> Attempt {
     Attempt::new(Endpoint::Ip(at(1, 20)), addresses, Millis(5_000))
 }
@@ -169,7 +169,8 @@ fn retries_slow_down_and_end_with_the_first_deadline() {
     assert!((1..9).any(|port| spread(port) != spread(0)));
 }
 
-/// Connected at 1,000, to a group that ends no connection.
+/// Returns a session that was connected at 1,000 ms, in a group with neither
+/// `on_disabled = "reset"` nor `drain_timeout`.
 fn open(status: Status) -> Open {
     Open {
         connected: Millis(1_000),
@@ -228,7 +229,7 @@ fn drain_timeout_counts_from_the_cluster_s_decision() {
 
 #[test]
 fn a_server_is_silent_when_it_has_missed_two_probes() {
-    // Probing began at 60,000.
+    // In all cases, probing began at 60,000 ms.
     for (now, silent, unanswered, has_unacknowledged, is_unreachable, expected) in [
         (60_000, 50_000, 1, false, true, (false, 61_250)),
         (61_250, 51_250, 2, false, false, (true, 61_500)),

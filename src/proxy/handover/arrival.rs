@@ -10,7 +10,8 @@ use crate::proxy::session::{HandedSession, Side};
 use crate::proxy::sockets::repair::SocketCopy;
 use crate::proxy::{HandedRates, Proxy};
 
-/// A connection as a firewall sees it: `from` has begun it.
+/// The addresses of an arriving connection, as a stateful firewall tracks them. `from` is the side
+/// that opened the connection.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ArrivingFlow {
     pub is_udp: bool,
@@ -18,7 +19,8 @@ pub(crate) struct ArrivingFlow {
     pub to: SocketAddr,
 }
 
-/// Makes the sockets of one session, or none of them.
+/// Recreates the sockets of one evacuated session, stores them in `attached`, and returns their
+/// addresses. If one socket cannot be created, none is kept.
 fn restore(
     session: &HandedSession,
     copies: &[(Descriptor, SocketCopy)],
@@ -50,7 +52,8 @@ fn restore(
     Ok(flows)
 }
 
-/// For the operator of the other machine.
+/// Describes why a socket could not be recreated. The text is shown to the operator of the
+/// evacuating machine, so it calls this machine "the other node".
 fn explain(error: &io::Error) -> String {
     match error.kind() {
         ErrorKind::AddrNotAvailable | ErrorKind::AddrInUse => {
@@ -60,16 +63,19 @@ fn explain(error: &io::Error) -> String {
     }
 }
 
-/// Sessions from another machine whose sockets are made, but not started. Dropping it leaves no trace.
+/// Sessions evacuated from another machine, whose sockets are recreated but not started yet.
+/// Dropping this value closes the sockets without sending any packet.
 #[derive(Debug, Default)]
 pub(crate) struct Arrival {
     messages: Vec<(MovedSessions, Incoming)>,
-    /// The sessions that are left out, numbered in the order of their coming, and why.
+    /// The sessions whose sockets could not be recreated. Each entry has the session's position in
+    /// the order of arrival, and the reason.
     pub refused: Vec<(usize, String)>,
 }
 
 impl Arrival {
-    /// Makes the sockets of one message, and returns their flows.
+    /// Recreates the sockets of the sessions in one message, and returns the addresses of their
+    /// connections.
     pub fn add(&mut self, mut moved: MovedSessions, bytes: Vec<u8>) -> Vec<ArrivingFlow> {
         let (mut attached, mut flows) = (Incoming::of_bytes(bytes), Vec::new());
         let numbers = self.sessions() + self.refused.len()..;
@@ -91,7 +97,8 @@ impl Arrival {
         messages.map(|(it, _)| it.sessions.sessions.len()).sum()
     }
 
-    /// Nothing can be undone now, so a socket that fails is left to the relay.
+    /// Applies `step` to every recreated socket. An error is only logged, because the evacuation
+    /// can no longer be undone. The relay will notice the broken socket.
     fn for_each_socket(&self, step: fn(&SocketCopy, &OwnedFd) -> io::Result<()>) {
         for (moved, attached) in &self.messages {
             for (descriptor, copy) in &moved.sockets {
@@ -104,15 +111,17 @@ impl Arrival {
 }
 
 impl Proxy {
-    /// Goes on with the sessions. This machine has their address; `unblock` lets its packets in. The
-    /// other machine's clock is `behind_ms`.
+    /// Starts relaying the sessions evacuated from another machine. This machine must already have
+    /// their address. `unblock` removes the packet block on that address. `behind_ms` is how far
+    /// the other machine's clock is behind this one's.
     pub(crate) fn welcome(
         &self,
         arrival: Arrival,
         (rates, behind_ms): (HandedRates, i64),
         unblock: impl FnOnce(),
     ) -> io::Result<()> {
-        // Or a datagram could begin a second session before its own is here.
+        // Pause the workers, so that a datagram cannot start a duplicate session before its
+        // evacuated session is installed.
         self.pause();
         arrival.for_each_socket(SocketCopy::end_stream);
         unblock();

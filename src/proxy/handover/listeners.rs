@@ -1,4 +1,5 @@
-//! Both processes have the same listening sockets for a while, so no client in their queues is lost.
+//! Copies the listening sockets to the new process of an upgrade. Both processes share the sockets
+//! for a while, so no queued client is lost.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -14,10 +15,11 @@ use crate::proxy::sockets::listener::ListenOptions;
 use crate::proxy::sockets::udp_ports::UdpPortKey;
 use crate::proxy::worker::Worker;
 
-/// Each TCP listener takes a spare descriptor while it is being sent.
+/// The maximum number of TCP listeners in one message. It is small because each listener needs an
+/// extra descriptor while it is being sent.
 const LISTENERS_PER_MESSAGE: usize = 8;
 
-/// Some listeners.
+/// A batch of listening sockets, as sent to the new process of an upgrade.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct HandedListeners(Sockets);
 
@@ -27,14 +29,16 @@ enum Sockets {
         worker: usize,
         listeners: Vec<Listening<Descriptor>>,
     },
-    /// The sockets of the next workers.
+    /// Sockets of one UDP port, in worker order. Further messages for the same port continue the
+    /// list.
     Udp {
         port: UdpPortKey,
         sockets: Vec<Descriptor>,
     },
 }
 
-/// A TCP listener as it is copied.
+/// A TCP listener that is being copied to another process. `S` is the socket, or a reference to it
+/// within a message.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Listening<S> {
     pub address: SocketAddr,
@@ -52,16 +56,16 @@ impl<S> Listening<S> {
     }
 }
 
-/// The listeners of the old process. Empty at an ordinary start.
+/// The listening sockets received from the old process of an upgrade. Empty at a normal start.
 #[derive(Debug, Default)]
 pub struct InheritedListeners {
-    /// Each with its worker.
+    /// The TCP listeners, each with the index of the worker that owns it.
     tcp: Vec<(usize, Listening<OwnedFd>)>,
     udp: BTreeMap<UdpPortKey, Vec<OwnedFd>>,
 }
 
 impl InheritedListeners {
-    /// Adds the listeners of a message.
+    /// Adds the listening sockets from one message of the old process.
     pub fn add(&mut self, handed: HandedListeners, mut attached: Incoming) -> io::Result<()> {
         match handed.0 {
             Sockets::Tcp { worker, listeners } => {
@@ -86,7 +90,8 @@ impl InheritedListeners {
         self.tcp.len() + self.udp.values().map(Vec::len).sum::<usize>()
     }
 
-    /// The TCP addresses, each with whether it is one of IPv6 that accepts no IPv4.
+    /// Returns the distinct addresses of the TCP listeners, each with whether the listener is
+    /// IPv6-only.
     pub(in crate::proxy) fn listeners(&self) -> Vec<(SocketAddr, bool)> {
         let listeners = self.tcp.iter().map(|(_, it)| {
             let v6only = || rustix::net::sockopt::ipv6_v6only(&it.socket) == Ok(true);
@@ -95,7 +100,8 @@ impl InheritedListeners {
         Vec::from_iter(listeners.collect::<BTreeMap<_, _>>())
     }
 
-    /// The distinct parts of the TCP addresses, in ascending order.
+    /// Applies `part` to each TCP listener's address, for example to get the port. Returns the
+    /// results sorted and without duplicates.
     pub(in crate::proxy) fn distinct<T: Ord>(&self, part: fn(&SocketAddr) -> T) -> Vec<T> {
         let mut parts: Vec<T> = self.tcp.iter().map(|(_, it)| part(&it.address)).collect();
         parts.sort_unstable();
@@ -105,8 +111,8 @@ impl InheritedListeners {
 }
 
 impl Proxy {
-    /// Sends copies of all listeners, while the workers go on. Those that a reload is closing get
-    /// their time first.
+    /// Passes copies of all listening sockets to `send`, while the workers keep running. First
+    /// waits for listeners that a reload is still closing.
     pub fn copy_listeners(
         &self,
         send: impl Fn(HandedListeners, &Outgoing<'_>) -> io::Result<()>,
@@ -145,7 +151,8 @@ impl Proxy {
         Ok(())
     }
 
-    /// Gives the paused workers their listeners, as if an earlier configuration had opened them.
+    /// Gives the listeners inherited in an upgrade to the paused workers, as if an earlier
+    /// configuration had opened them.
     pub(in crate::proxy) fn inherit(
         &mut self,
         InheritedListeners { tcp, udp }: InheritedListeners,

@@ -1,14 +1,16 @@
-//! The proxy's part of an upgrade: listeners, sessions and counters move to another process.
+//! The proxy's part of an upgrade: moves listeners, sessions and counters to another process.
 //!
-//! The old process only copies, and the new one only builds its sessions, both with paused workers.
-//! Neither reads, writes or changes a socket. So until one of them resumes, either can go on.
+//! While the workers of both processes are paused, the old process copies its sessions and the new
+//! process rebuilds them. Neither process reads, writes or changes a socket at this stage. So until
+//! one of them resumes, either can continue with the sessions.
 //!
-//! Both have the same number of workers, and everything stays with the worker of the same number.
+//! Both processes have the same number of workers, and everything goes to the worker with the same
+//! index.
 
-mod arrival; // sessions come from another machine
-mod listeners; // copies the listeners
-mod moving; // sessions go to another machine
-mod receive; // builds sessions from their descriptions
+mod arrival; // takes in the sessions that another machine evacuates
+mod listeners; // copies the listening sockets to the new process of an upgrade
+mod moving; // sends sessions to another machine in an evacuation
+mod receive; // rebuilds sessions from their serialised form
 
 use std::io;
 use std::sync::Arc;
@@ -30,10 +32,11 @@ pub use listeners::{HandedListeners, InheritedListeners, Listening};
 pub(crate) use moving::{Departure, MovedSessions};
 pub use receive::Adoption;
 
-/// A session has at most two sockets, and two pipes with two ends each.
+/// The maximum number of sessions in one handover message. A session needs up to six descriptors:
+/// two sockets, and two pipes with two ends each.
 const SESSIONS_PER_MESSAGE: usize = MAX_DESCRIPTORS / 6;
 
-/// What all workers share.
+/// The state that all workers share, as sent to the new process of an upgrade.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct HandedProxy {
     groups: Vec<HandedGroup>,
@@ -41,7 +44,7 @@ pub struct HandedProxy {
     rates: HandedRates,
 }
 
-/// Some sessions of one worker.
+/// A batch of one worker's sessions, as sent to the process that takes them over.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct HandedSessions {
     worker: usize,
@@ -49,12 +52,12 @@ pub struct HandedSessions {
 }
 
 impl Proxy {
-    /// The number of workers.
+    /// Returns the number of worker threads.
     pub fn workers(&self) -> usize {
         self.shared.workers.len()
     }
 
-    /// Has a worker call `job`. Returns where the result will arrive.
+    /// Runs `job` on the thread of one worker. Returns a channel that receives the result.
     pub(super) fn on_worker<T: Send + 'static>(
         &self,
         worker: usize,
@@ -63,25 +66,28 @@ impl Proxy {
         self.shared.workers[worker].call(job)
     }
 
-    /// Stops all accepting and relaying, until [`Proxy::resume`]. Returns when all workers stand still.
+    /// Stops all accepting and relaying until [`Proxy::resume`] is called. Returns when all workers
+    /// have paused.
     pub fn pause(&self) {
         for worker in &self.shared.workers {
             worker.assign(WorkerTask::Pause);
         }
         for worker in 0..self.workers() {
-            // It fails only if the worker has ended.
+            // Wait for an empty job, which runs after the pause. Receiving fails only if the worker
+            // has exited.
             let _ = self.on_worker(worker, |_| ()).recv();
         }
     }
 
-    /// Lets the workers accept and relay.
+    /// Ends a pause, so that the workers accept and relay again.
     pub fn resume(&self) {
         for worker in &self.shared.workers {
             worker.assign(WorkerTask::Resume);
         }
     }
 
-    /// The shared state of a paused proxy.
+    /// Copies the groups' state, the counters and the clients' connection rates for an upgrade. The
+    /// proxy must be paused.
     pub fn hand_over(&self) -> HandedProxy {
         let shared = &self.shared;
         HandedProxy {
@@ -91,7 +97,8 @@ impl Proxy {
         }
     }
 
-    /// Continues with the shared state of the old process. This proxy is paused.
+    /// Restores the groups' state, the counters and the clients' connection rates from the old
+    /// process of an upgrade. This proxy must be paused.
     pub fn take_over(&self, handed: HandedProxy) {
         let generation = self.in_force();
         generation.groups.take_over(&handed.groups);
@@ -100,7 +107,7 @@ impl Proxy {
         self.shared.client_rates.take_over(handed.rates);
     }
 
-    /// Sends copies of all sessions of a paused proxy.
+    /// Passes copies of all sessions to `send`, in batches. The proxy must be paused.
     pub fn copy_sessions(
         &self,
         send: impl Fn(HandedSessions, &Outgoing<'_>) -> io::Result<()> + Send + Sync + 'static,

@@ -1,4 +1,5 @@
-//! The proxy's part of an evacuation: the sessions at `movable_addresses` go to another machine.
+//! The proxy's part of an evacuation on the machine that is being left: sends the sessions at
+//! `movable_addresses` to another machine.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -20,32 +21,36 @@ use crate::proxy::worker::arena::SessionId;
 use crate::proxy::{End, HandedRates, Proxy};
 use crate::util::counted;
 
-/// A message ends when it has so many attached bytes.
+/// No further session is added to a message once the message has this many attached bytes.
 const MESSAGE_BYTES: usize = 1024 * 1024;
 
-/// Some sessions for one worker of the other machine, with copies of their sockets.
+/// A batch of evacuated sessions for one worker of the receiving machine, with the copied state of
+/// their sockets.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct MovedSessions {
     pub(super) sessions: HandedSessions,
     pub(super) sockets: Vec<(Descriptor, SocketCopy)>,
 }
 
-/// What becomes of the sessions of a paused proxy.
+/// The plan and outcome of an evacuation: which sessions move, which cannot move, and how many are
+/// unaffected.
 #[derive(Debug, Default)]
 pub(crate) struct Departure {
-    /// By worker.
+    /// The sessions of each worker, indexed by worker number.
     shares: Vec<Share>,
-    /// In the order of sending, each with its worker.
+    /// The sessions that were sent to the other machine, in the order of sending. Each has the
+    /// index of its worker.
     sent: Vec<(usize, SessionId)>,
 }
 
 #[derive(Clone, Debug, Default)]
 struct Share {
-    /// The oldest first. Those whose copy has failed are among `stranded` too.
+    /// The sessions that are planned to move, oldest first. A session that later fails to move
+    /// stays here, and is also added to `stranded`.
     moving: Vec<SessionId>,
-    /// They lose their address and cannot follow it, each for this reason.
+    /// The sessions whose local address moves but that cannot move with it, each with the reason.
     stranded: Vec<(SessionId, String)>,
-    /// The number of those at other addresses.
+    /// The number of sessions whose local address is not in `movable_addresses`.
     staying: usize,
 }
 
@@ -59,7 +64,8 @@ impl Share {
     }
 }
 
-/// One message, and the sessions of this worker that it has.
+/// One message for the other machine, its attached bytes, and the worker index and id of each
+/// session in it.
 type Copied = (MovedSessions, Vec<u8>, Vec<(usize, SessionId)>);
 
 impl Departure {
@@ -67,7 +73,8 @@ impl Departure {
         self.shares.iter().map(|it| it.moved().count()).sum()
     }
 
-    /// The other machine has left these out, see [`super::Arrival::refused`].
+    /// Marks the sessions that the other machine could not recreate as unable to move. `refused`
+    /// comes from [`super::Arrival::refused`].
     pub fn note_refused(&mut self, refused: Vec<(usize, String)>) {
         for (number, reason) in refused {
             if let Some(&(worker, id)) = self.sent.get(number) {
@@ -76,7 +83,9 @@ impl Departure {
         }
     }
 
-    /// A line for each reason why some do not move. It begins with one of the two texts.
+    /// Returns one line of text for each reason why sessions do not move, with their number. A line
+    /// begins with `end` for sessions that lose their address, and with `stay` for sessions at
+    /// other addresses.
     pub fn losses(&self, end: &str, stay: &str) -> Vec<String> {
         let staying = self.shares.iter().map(|it| it.staying as u64).sum();
         let mut counts = BTreeMap::from([((stay, "at other addresses"), staying)]);
@@ -91,9 +100,10 @@ impl Departure {
     }
 }
 
-/// The machine that the sessions leave.
+/// The steps of an evacuation on the machine that the sessions leave.
 impl Proxy {
-    /// Has all workers call `job` at the same time. `meanwhile` runs before their results are awaited.
+    /// Runs `job` on all workers in parallel, and returns their results. This thread runs
+    /// `meanwhile` before it waits for the workers.
     fn on_workers<T: Send + 'static>(
         &self,
         job: impl Fn(usize, &mut Worker) -> io::Result<T> + Clone + Send + 'static,
@@ -107,7 +117,8 @@ impl Proxy {
         own.and(results.into_iter().collect())
     }
 
-    /// New clients of movable addresses have to repeat their SYN, or are taken again.
+    /// Makes the listeners of `movable_addresses` drop new SYNs if `holds_back` is true, so that
+    /// new clients retry. With false, the listeners accept handshakes again.
     pub(crate) fn hold_back_handshakes(&self, holds_back: bool) -> io::Result<()> {
         let job = move |_, worker: &mut Worker| {
             let (listeners, _, cx) = worker.accepting();
@@ -116,13 +127,14 @@ impl Proxy {
         self.on_workers(job, || Ok(())).map(drop)
     }
 
-    /// Which sessions would follow these addresses now.
+    /// Predicts which sessions could move if the addresses in `moving` were evacuated now. Changes
+    /// nothing.
     pub(crate) fn foresee_departure(&self, moving: &[IpAddr]) -> io::Result<Departure> {
         self.departure(moving, foresee_share)
     }
 
-    /// Accepts the clients that wait, and finds out which sessions move. The proxy is paused, and no
-    /// packet arrives any more.
+    /// Accepts all queued clients, determines which sessions move, and prepares them for copying.
+    /// The proxy must be paused, and incoming packets must be blocked.
     pub(crate) fn plan_departure(&self, moving: &[IpAddr]) -> io::Result<Departure> {
         self.departure(moving, plan_share)
     }
@@ -143,7 +155,8 @@ impl Proxy {
         })
     }
 
-    /// Sends copies of the sessions to a proxy with so many `workers`. No packet leaves any more.
+    /// Copies the moving sessions and passes them to `send`. `workers` is the number of workers of
+    /// the receiving proxy. Outgoing packets must be blocked.
     pub(crate) fn copy_departure(
         &self,
         departure: &mut Departure,
@@ -170,12 +183,14 @@ impl Proxy {
         Ok(())
     }
 
-    /// For the other machine: how fast the clients have connected.
+    /// Returns the clients' connection rates, so that the receiving machine can continue to limit
+    /// them.
     pub(crate) fn client_rates(&self) -> HandedRates {
         self.shared.client_rates.hand_over(self.shared.clock.now())
     }
 
-    /// The sessions go on here. Their packets are not blocked any more.
+    /// Resumes the sessions on this machine after a failed evacuation that paused them for `pause`.
+    /// Their packets must be unblocked first.
     pub(crate) fn cancel_departure(&self, departure: &Departure, pause: Duration) {
         self.for_each_share(departure, move |worker, share| {
             let (sessions, cx) = worker.sessions();
@@ -185,7 +200,8 @@ impl Proxy {
         });
     }
 
-    /// The sessions go on elsewhere: closes them without a word to their peers.
+    /// Closes the sessions that now continue on the other machine, without sending a FIN or reset
+    /// to their peers.
     pub(crate) fn close_moved(&self, departure: &Departure) {
         self.for_each_share(departure, |worker, share| {
             let (sessions, cx) = worker.sessions();
@@ -195,7 +211,8 @@ impl Proxy {
         });
     }
 
-    /// Resets the sessions that could not move. Their packets are not blocked any more.
+    /// Resets the sessions that could not move to the other machine. Their packets must be
+    /// unblocked first.
     pub(crate) fn reset_stranded(&self, departure: &Departure) {
         self.for_each_share(departure, |worker, share| {
             let (sessions, cx) = worker.sessions();
@@ -205,8 +222,8 @@ impl Proxy {
         });
     }
 
-    /// Resets the sessions at an address that this machine has lost, so that their servers learn of it. Returns
-    /// their number.
+    /// Resets the sessions at an address that this machine has lost, so that their servers close
+    /// them too. Returns the number of these sessions.
     pub(crate) fn reset_at(&self, address: IpAddr) -> io::Result<usize> {
         let reset = move |_, worker: &mut Worker| {
             let (sessions, cx) = worker.sessions();
@@ -232,7 +249,7 @@ impl Proxy {
             shares.get(index).inspect(|share| act(worker, share));
             Ok(())
         };
-        // It fails only if a worker has ended.
+        // Ignore the result: the call fails only if a worker has exited.
         let _ = self.on_workers(job, || Ok(()));
     }
 }
@@ -266,7 +283,8 @@ fn plan_share(worker: &mut Worker, addresses: &Addresses) -> io::Result<Share> {
     Ok(share)
 }
 
-/// Returns the sessions that could not be copied.
+/// Copies one worker's moving sessions, and sends them in batches through `to_sender`. Returns the
+/// sessions that could not be copied, each with the reason.
 fn copy_share(
     worker: &mut Worker,
     moving: &[SessionId],

@@ -1,4 +1,4 @@
-//! The new process gives the sessions to its workers.
+//! Gives the sessions received in an upgrade or evacuation to the workers of this process.
 
 use std::io;
 use std::sync::Arc;
@@ -15,20 +15,22 @@ use crate::proxy::service::Service;
 use crate::proxy::session::{Queued, Timeouts};
 use crate::proxy::sockets::udp_ports::UdpPortsByKey;
 
-/// Gives the sessions of the old process to the workers of a paused proxy.
+/// Installs sessions from another process in the workers of a paused proxy.
 pub struct Adoption<'a> {
     proxy: &'a Proxy,
     generation: Arc<Generation>,
-    /// The services in force, then their copies for sessions with timeouts from before a reload.
+    /// The current services, followed by modified copies for sessions that still have timeouts from
+    /// before a reload.
     services: Vec<Arc<Service>>,
     udp_ports: Arc<UdpPortsByKey>,
     jobs: Vec<Receiver<io::Result<Vec<Queued>>>>,
-    /// The sessions come from another machine, whose counters stay there.
+    /// Whether the sessions come from another machine. That machine's counters are not transferred,
+    /// so the sessions are counted as new here.
     pub(super) is_arrival: bool,
 }
 
 impl<'a> Adoption<'a> {
-    /// No session yet.
+    /// Begins to take over sessions. The proxy must be paused.
     pub(crate) fn begin(proxy: &'a Proxy) -> Adoption<'a> {
         let generation = proxy.in_force();
         Adoption {
@@ -41,7 +43,7 @@ impl<'a> Adoption<'a> {
         }
     }
 
-    /// Passes the sessions of one message on to their worker.
+    /// Passes the sessions of one message to the worker that will own them.
     pub fn add(&mut self, handed: HandedSessions, mut attached: Incoming) -> io::Result<()> {
         if handed.worker >= self.proxy.workers() {
             return Err(invalid("sessions of a worker that does not exist"));
@@ -66,8 +68,9 @@ impl<'a> Adoption<'a> {
         Ok(())
     }
 
-    /// The service of a session, with the timeouts that the session has had so far. If the file has lost
-    /// the service, one without ports stands in for it, with the defaults of the top level.
+    /// Returns the service `id`, adjusted to the timeouts that an adopted session has had so far.
+    /// If the configuration no longer has the service, returns a substitute with the top-level
+    /// settings and no ports.
     fn service_with(&mut self, id: ServiceId, timeouts: Timeouts) -> Arc<Service> {
         let is_same =
             |it: &&Arc<Service>| it.config.id == id && Timeouts::of(&it.config) == timeouts;
@@ -91,7 +94,8 @@ impl<'a> Adoption<'a> {
         service
     }
 
-    /// Waits until the workers have all sessions, and puts those that wait for a slot back in line.
+    /// Waits until the workers have installed all sessions. Then puts sessions that were waiting
+    /// for a slot back into their groups' queues, in their previous order.
     pub fn finish(mut self) -> io::Result<()> {
         for worker in 0..self.proxy.workers() {
             self.jobs.push(self.proxy.on_worker(worker, |worker| {
@@ -108,12 +112,14 @@ impl<'a> Adoption<'a> {
             match group.slots.request(waiter) {
                 SlotResult::Queued => continue,
                 SlotResult::Taken => {}
-                // The limit has changed in the configuration file.
+                // Grant a slot regardless of the limit: the group's `max_connections` differs in
+                // the new configuration.
                 SlotResult::NotNeeded | SlotResult::QueueFull => group.slots.count_existing(),
             }
             self.proxy.shared.pass_slot(waiter, &group);
         }
-        self.proxy.statuses().enforce(); // `drain_timeout` goes on
+        // Make the workers review the new sessions, so that running `drain_timeout`s continue.
+        self.proxy.statuses().enforce();
         Ok(())
     }
 }

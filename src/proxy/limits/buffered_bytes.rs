@@ -1,8 +1,8 @@
-//! Bytes buffered for slow receivers, over all connections (`max_buffered_bytes`).
+//! Counts the bytes that all connections have buffered for slow receivers (`max_buffered_bytes`).
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// The number of bytes and its limit.
+/// The total number of bytes buffered for slow receivers, and the limit `max_buffered_bytes`.
 #[derive(Debug, Default)]
 pub struct BufferedBytes {
     bytes: AtomicU64,
@@ -10,7 +10,7 @@ pub struct BufferedBytes {
 }
 
 impl BufferedBytes {
-    /// Changes the limit; what is buffered stays.
+    /// Changes the limit. Bytes that are already buffered are kept, even above the new limit.
     pub fn set_max(&self, max: u64) {
         self.max.store(max, Ordering::Relaxed);
     }
@@ -27,8 +27,8 @@ impl BufferedBytes {
         self.bytes() >= self.max()
     }
 
-    /// A buffer has changed its size. Most are empty before and after; then no shared cache line is
-    /// written.
+    /// Updates the total after a buffer has changed from `before` to `now` bytes. Usually both are
+    /// zero, and then no shared cache line is written.
     pub fn resize(&self, before: u32, now: u32) {
         if now > before {
             self.bytes

@@ -1,7 +1,7 @@
-//! How many connections each client has, over all workers (`max_connections_per_client`).
+//! Counts each client's connections across all workers, for `max_connections_per_client`.
 //!
-//! Only clients with connections are remembered, so there are never more of them than connections.
-//! A client is an address as keys use it: cut to `key_ipv6_prefix`.
+//! Only clients with open connections are stored, so there are never more entries than connections.
+//! Clients are identified by their address, with IPv6 addresses cut to `key_ipv6_prefix`.
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
@@ -13,12 +13,12 @@ use foldhash::quality::RandomState;
 
 use crate::stick_table::ClientIp;
 
-/// Parts with a lock each, so that workers seldom wait for each other.
+/// The number of separately locked parts of the table, so that workers seldom wait for each other.
 const SHARDS: usize = 64;
 
 type Counts = HashMap<ClientIp, u32, RandomState>;
 
-/// The connections of each client.
+/// The number of open connections of each client.
 #[derive(Debug)]
 pub struct ClientConnections {
     shards: Box<[CachePadded<Mutex<Counts>>]>,
@@ -35,7 +35,8 @@ impl Default for ClientConnections {
 }
 
 impl ClientConnections {
-    /// Counts a new connection. Returns false if the client has `max` already.
+    /// Counts a new connection of the client. Returns false, without counting, if the client
+    /// already has `max` connections.
     pub fn enter(&self, client: ClientIp, max: u32) -> bool {
         let mut counts = self.counts_of(client);
         let count = counts.get(&client).copied().unwrap_or(0);
@@ -50,12 +51,12 @@ impl ClientConnections {
         self.counts_of(client).get(&client).copied().unwrap_or(0)
     }
 
-    /// Counts a connection that is open already, whatever the limit.
+    /// Counts a connection that is already open, even if the client exceeds its limit.
     pub fn count_existing(&self, client: ClientIp) {
         self.enter(client, u32::MAX);
     }
 
-    /// A connection that was counted has ended.
+    /// Subtracts a counted connection that has ended from the client's count.
     pub fn leave(&self, client: ClientIp) {
         let mut counts = self.counts_of(client);
         if let Entry::Occupied(mut entry) = counts.entry(client) {
@@ -68,7 +69,7 @@ impl ClientConnections {
         }
     }
 
-    /// Clients that have connections.
+    /// Returns the number of clients that have counted connections.
     pub fn tracked(&self) -> u64 {
         let shards = self.shards.iter();
         shards.map(|shard| locked(shard).len() as u64).sum()

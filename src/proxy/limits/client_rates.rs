@@ -1,16 +1,17 @@
-//! How fast each client connects (`max_new_connections_per_second_per_client`): token buckets in
-//! bounded memory.
+//! Limits how fast each client connects (`max_new_connections_per_second_per_client`), with token
+//! buckets in bounded memory.
 //!
-//! A bucket holds the connections of one second, at least one, and fills at the configured rate. It is
-//! stored as the time when it will be full (the generic cell rate algorithm, ITU-T I.371, virtual
-//! scheduling). Each connection moves that time on by what one token takes, and is refused if that
-//! would be too far ahead. A full bucket is like one that was never used, so only the others are
-//! stored.
+//! A bucket holds the tokens for one second, but at least one token, and refills at the configured
+//! rate. It is stored as the time at which it will be full again (the generic cell rate algorithm,
+//! ITU-T I.371, virtual scheduling). Each connection advances that time by the refill time of one
+//! token. The connection is refused if the time would be too far in the future. A full bucket
+//! equals an unused one, so full buckets need not be stored.
 //!
-//! There is room for [`MAX_BUCKETS`]. A client's hash names a set of [`WAYS`] buckets. If other clients
-//! use all of them, the one that will be full first is forgotten, and its client has a full bucket too
-//! early. Whoever has enough addresses to cause that could have connected from them as well, and a
-//! client that keeps on connecting is the last to be forgotten.
+//! There is room for [`MAX_BUCKETS`] buckets. A client's hash selects a set of [`WAYS`] buckets. If
+//! other clients occupy the whole set, the bucket that will be full first is evicted, so its client
+//! gets a full bucket too early. This gains an attacker nothing: causing evictions takes many
+//! addresses, and the attacker could simply connect from those. A client that keeps connecting is
+//! evicted last.
 
 use std::hash::BuildHasher;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -24,21 +25,23 @@ use crate::config::PerSecond;
 use crate::stick_table::ClientIp;
 use crate::util::clock::Millis;
 
-/// Buckets for all clients together: 1.5 MiB, allocated when a rate is first needed.
+/// The number of token buckets for all clients together. They take 1.5 MiB, which is allocated on
+/// first use.
 pub const MAX_BUCKETS: usize = SHARDS * SETS * WAYS;
 
-/// Parts with a lock each, so that workers rarely wait for each other.
+/// The number of separately locked parts of the table, so that workers seldom wait for each other.
 const SHARDS: usize = 64;
-/// Sets of one shard.
+/// The number of bucket sets in each shard. A client's hash selects one set.
 const SETS: usize = 128;
-/// Buckets of one set.
+/// The number of token buckets in each set. A client may use any bucket of the set that its hash
+/// selects.
 const WAYS: usize = 8;
 
 const _: () = assert!(MAX_BUCKETS == 65_536, "tcpffee.toml(5) has the number");
 
 const SECOND_NS: u64 = 1_000_000_000;
 
-/// The buckets of all clients.
+/// The token buckets that limit the connection rate of each client.
 #[derive(Debug, Default)]
 pub struct ClientRates {
     shards: OnceLock<Box<[CachePadded<Mutex<Shard>>]>>,
@@ -48,8 +51,8 @@ pub struct ClientRates {
 
 #[derive(Debug)]
 struct Shard {
-    /// The latest time that a worker has passed in. A worker reads the clock once per turn, so these
-    /// times differ. An older one would give back tokens with each call.
+    /// The latest time that any worker has passed to this shard. Workers cache the clock, so their
+    /// times differ slightly. Using an older time would refund tokens with each call.
     latest_ns: u64,
     sets: Box<[[Bucket; WAYS]]>,
 }
@@ -57,7 +60,8 @@ struct Shard {
 #[derive(Clone, Copy, Debug)]
 struct Bucket {
     client: ClientIp,
-    /// On the process's clock; zero if it was never used.
+    /// The time on the process's clock at which the bucket will be full again. Zero if the bucket
+    /// was never used.
     full_at_ns: u64,
 }
 
@@ -74,14 +78,15 @@ impl Shard {
         }
     }
 
-    /// The shard's time in nanoseconds; it never runs backwards.
+    /// Advances the shard's time to `now`, and returns it in nanoseconds. The shard's time never
+    /// goes backwards.
     fn advance(&mut self, now: Millis) -> u64 {
         self.latest_ns = self.latest_ns.max(now.0.saturating_mul(1_000_000));
         self.latest_ns
     }
 }
 
-/// The buckets that are not full, as the new process of an upgrade gets them.
+/// The token buckets that are not full, as sent to another process in an upgrade or evacuation.
 #[derive(Debug, serde::Serialize, serde::Deserialize)]
 pub struct HandedRates {
     full_at_ns: Vec<(ClientIp, u64)>,
@@ -89,8 +94,11 @@ pub struct HandedRates {
 }
 
 impl ClientRates {
-    /// Takes a token for a connection. Returns false if there is none. `paused`: how long this
-    /// process could not accept connections; the client may have made that many more meanwhile.
+    /// Takes a token from the client's bucket for a new connection. Returns false if the bucket is
+    /// empty.
+    ///
+    /// `paused` is the length of a recent pause in which this process could not accept connections.
+    /// The client gets extra tokens for that time.
     pub fn take(&self, client: ClientIp, rate: PerSecond, now: Millis, paused: Duration) -> bool {
         let token_ns = rate.interval_ns();
         let paused_ns = u64::try_from(paused.as_nanos()).unwrap_or(u64::MAX);
@@ -101,7 +109,8 @@ impl ClientRates {
         let own = set.iter_mut().find(|bucket| bucket.client == client);
         let (full_at_ns, bucket) = match own {
             Some(bucket) => {
-                // After a change of the rate it may seem emptier than empty.
+                // Clamp the bucket between full and empty. After a change of the rate, the stored
+                // time may lie beyond empty.
                 let empty_ns = now_ns.saturating_add(ahead_ns.saturating_add(token_ns));
                 bucket.full_at_ns = bucket.full_at_ns.clamp(now_ns, empty_ns);
                 (bucket.full_at_ns, bucket)
@@ -124,7 +133,7 @@ impl ClientRates {
         true
     }
 
-    /// Whether [`ClientRates::take`] would succeed.
+    /// Returns whether the client's bucket has a token, without taking it.
     pub fn has_token(&self, client: ClientIp, rate: PerSecond, now: Millis) -> bool {
         let (mut shard, set) = self.set_of(client);
         let latest_ns = shard.advance(now) + SECOND_NS.saturating_sub(rate.interval_ns());
@@ -133,7 +142,8 @@ impl ClientRates {
             .all(|it| it.client != client || it.full_at_ns <= latest_ns)
     }
 
-    /// The client's shard, and its set there.
+    /// Locks the shard that holds the client's bucket. Returns the shard and the index of the
+    /// client's set in it.
     fn set_of(&self, client: ClientIp) -> (MutexGuard<'_, Shard>, usize) {
         let hash = self.hasher.hash_one(client);
         let shards = self.shards.get_or_init(|| {
@@ -170,7 +180,8 @@ impl ClientRates {
         self.add(handed, 0);
     }
 
-    /// Adds the buckets of a process whose clock is so far behind.
+    /// Adds the token buckets from another process, whose clock is `behind_ms` behind this
+    /// process's clock.
     pub fn add(&self, handed: HandedRates, behind_ms: i64) {
         for (client, full_at_ns) in handed.full_at_ns {
             let full_at_ns = full_at_ns.saturating_add_signed(behind_ms.saturating_mul(1_000_000));
@@ -181,7 +192,7 @@ impl ClientRates {
         }
     }
 
-    /// How many clients were forgotten before their bucket was full.
+    /// Returns how many buckets were evicted before they had refilled.
     pub fn forgotten(&self) -> u64 {
         self.forgotten.load(Ordering::Relaxed)
     }
@@ -207,12 +218,14 @@ mod tests {
         };
         assert_eq!(accepted(START, paused), 2 + 10);
         assert_eq!(accepted(START, paused), 0);
-        // They do not count against the client afterwards.
+        // The extra connections leave no debt: the bucket is merely empty, and is full again after
+        // a second.
         assert_eq!(accepted(START, Duration::ZERO), 0);
         assert_eq!(accepted(START + Duration::from_secs(1), Duration::ZERO), 2);
     }
 
-    /// How many of `tries` connections are accepted, `ms` after the start.
+    /// Tries `tries` connections of one client at `ms` after `START`, and returns how many are
+    /// accepted. The rate is in thousandths of a connection per second.
     fn accepted(rates: &ClientRates, thousandths: u64, ms: u64, tries: u32) -> u32 {
         let now = START + Duration::from_millis(ms);
         let rate = PerSecond::from_thousandths(thousandths);
@@ -312,12 +325,13 @@ mod tests {
                 "{number}"
             );
         }
-        // Each client beyond the limit has replaced another one, wherever the hashes fell.
+        // Each client beyond `MAX_BUCKETS` must have evicted another client, however the hashes are
+        // distributed.
         assert!(rates.forgotten() >= MAX_BUCKETS as u64);
         let shards = rates.shards.get().expect("asked");
         let sets = shards.iter().map(|shard| shard.lock().unwrap().sets.len());
         assert_eq!(sets.sum::<usize>() * WAYS, MAX_BUCKETS);
-        // A full bucket is no loss.
+        // Replacing a bucket that has refilled is not counted as forgetting a client.
         let (later, before) = (START + Duration::from_secs(2), rates.forgotten());
         assert!(rates.take(client(clients), rate, later, Duration::ZERO));
         assert_eq!(rates.forgotten(), before);

@@ -1,4 +1,4 @@
-//! How many connections are open, over all workers (`max_connections`, `max_service_connections`).
+//! Counts the open connections of all workers, for `max_connections` and `max_service_connections`.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -7,13 +7,15 @@ use mio::Waker;
 
 use crate::proxy::service::Service;
 
-/// The count, its limit, and the workers that wait for room.
+/// The process's number of open connections, its limit, and the workers that wait for a connection
+/// to end.
 pub struct Connections {
     open: AtomicUsize,
     max: AtomicUsize,
-    /// How far a small service may exceed `max`, see `shares`.
+    /// The number of connections by which a small service may exceed `max`. See the `shares`
+    /// module.
     excess: AtomicUsize,
-    /// By worker.
+    /// For each worker, whether it has reached the limit and must be woken when there is room.
     waiting: Vec<AtomicBool>,
     wakers: Vec<Arc<Waker>>,
 }
@@ -41,15 +43,17 @@ impl Connections {
         self.excess.load(Ordering::Relaxed)
     }
 
-    /// Changes the limit. Connections beyond it stay open.
+    /// Changes the limit, and the amount by which small services may exceed it. Connections above a
+    /// lowered limit stay open.
     pub fn set_max(&self, (max, excess): (usize, usize)) {
         self.excess.store(excess, Ordering::SeqCst);
         self.max.store(max, Ordering::SeqCst);
         self.wake_waiting(false);
     }
 
-    /// Counts a new connection of `worker`, which may be `beyond` the limit by so many. If there is no room,
-    /// the worker is woken when there may be.
+    /// Counts a new connection of `service`, allowing the process's limit to be exceeded by
+    /// `beyond`. If a limit is reached, returns that limit as the error, and `worker` is woken when
+    /// there may be room.
     pub fn enter(&self, worker: usize, service: &Service, beyond: usize) -> Result<(), Full> {
         let (load, most) = (&service.load, service.config.max_service_connections);
         if !count_or_wait(&load.open, || most.unwrap_or(usize::MAX), &load.is_awaited) {
@@ -68,13 +72,13 @@ impl Connections {
         Ok(())
     }
 
-    /// Counts a connection that is open already, whatever the limits.
+    /// Counts a connection for the process and its service, even if that exceeds a limit.
     pub fn count_existing(&self, service: &Service) {
         service.load.open.fetch_add(1, Ordering::SeqCst);
         self.open.fetch_add(1, Ordering::SeqCst);
     }
 
-    /// A connection has ended.
+    /// Subtracts an ended connection from the counts, and wakes the workers that wait for room.
     pub fn leave(&self, service: &Service) {
         self.open.fetch_sub(1, Ordering::SeqCst);
         self.wake_waiting(uncount(service));
@@ -91,14 +95,16 @@ impl Connections {
     }
 }
 
-/// Which limit is reached.
+/// The connection limit that is reached: the process's `max_connections`, or a service's
+/// `max_service_connections`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Full {
     Process,
     Service,
 }
 
-/// Adds one to a count below its limit, or else sets the flag.
+/// Increments `count` and returns true if it is below `limit`. Otherwise sets `is_waiting` and
+/// returns false.
 fn count_or_wait(count: &AtomicUsize, limit: impl Fn() -> usize, is_waiting: &AtomicBool) -> bool {
     let add = || {
         count
@@ -109,17 +115,18 @@ fn count_or_wait(count: &AtomicUsize, limit: impl Fn() -> usize, is_waiting: &At
     };
     add() || {
         is_waiting.store(true, Ordering::SeqCst);
-        add() // a connection may have ended just before
+        add() // try again: a connection may have ended just before the flag was set
     }
 }
 
-/// Returns whether a worker waits for the room.
+/// Subtracts one from the service's connection count. Returns whether a worker was waiting for room
+/// in this service.
 fn uncount(service: &Service) -> bool {
     service.load.open.fetch_sub(1, Ordering::SeqCst);
     take(&service.load.is_awaited)
 }
 
 fn take(flag: &AtomicBool) -> bool {
-    // Read first: usually nobody waits, and no shared cache line is written.
+    // Load before swapping: the flag is usually clear, and then no shared cache line is written.
     flag.load(Ordering::SeqCst) && flag.swap(false, Ordering::SeqCst)
 }

@@ -1,28 +1,30 @@
-//! File descriptors: how many connections and listeners they allow.
+//! Divides the process's file descriptors among listeners, connections and other uses.
 
 use std::fmt;
 use std::os::fd::AsRawFd;
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-/// Kept free for saves, the log, the control socket and peers.
+/// The number of descriptors kept free for saving state, the log, the control socket and cluster
+/// peers.
 const RESERVE: usize = 256;
-/// Pipes that all workers together may have; two descriptors each.
+/// The maximum number of pipes of all workers together. Each pipe takes two descriptors.
 const MAX_PIPES: usize = 1024;
-/// What the process opens after its start besides listeners, pipes and connections: two for each
-/// worker's event loop, the journal, a save, clients of the control socket.
+/// An estimate of the descriptors that the process opens after its start, other than listeners,
+/// pipes and connections. It covers the workers' event loops (two each), the journal, a save, and
+/// clients of the control socket.
 const AFTER_START: usize = 16;
-/// Client and target.
+/// The descriptors that a connection needs: one socket to the client and one to the target.
 const PER_CONNECTION: usize = 2;
 
-/// What the descriptors of this process are shared among, apart from listeners and health checks.
+/// The process's descriptor limit, and the uses of descriptors that do not change on reload.
 #[derive(Clone, Copy, Debug)]
 pub struct Descriptors {
-    /// What the process may open.
+    /// The maximum number of descriptors that the process may open.
     pub limit: usize,
-    /// The statistics server and its clients.
+    /// The number of descriptors reserved for the statistics server and its clients.
     pub statistics: usize,
-    /// Those that were open before the proxy opened any.
+    /// The number of descriptors that were open before the proxy started.
     pub own: usize,
 }
 
@@ -34,21 +36,23 @@ pub struct DescriptorBudget {
     reserve: usize,
     checks: usize,
     statistics: usize,
-    /// Of all workers, two descriptors each.
+    /// The maximum number of pipes of all workers together. Each pipe takes two descriptors.
     pub(in crate::proxy) pipes: usize,
-    /// Two descriptors each.
+    /// The number of connections that the remaining descriptors allow. Each connection takes two
+    /// descriptors.
     pub(in crate::proxy) connections: usize,
 }
 
 impl Descriptors {
-    /// Divides them, with so many listeners and health checks at once.
+    /// Divides the descriptors among the parts of the process. `listeners` and `checks` are the
+    /// descriptors that the listening sockets and the health checks need.
     pub fn budget(self, listeners: usize, checks: usize) -> DescriptorBudget {
         let Descriptors {
             limit,
             statistics,
             own,
         } = self;
-        // Less if the limit is small, but never less than the process itself needs.
+        // Shrink the reserve if the limit is small, but never below what the process itself needs.
         let reserve = RESERVE.min(limit / 8).max(own + AFTER_START);
         let pipes = MAX_PIPES.min(limit / 40);
         let taken = listeners + reserve + checks + statistics + pipes * 2;
@@ -65,7 +69,8 @@ impl Descriptors {
 }
 
 impl DescriptorBudget {
-    /// How many listeners fit beside so many connections and everything else.
+    /// Returns how many listening sockets fit into the descriptor limit while `connections`
+    /// connections are open.
     pub(in crate::proxy) fn room_for_listeners(&self, connections: usize) -> usize {
         let others = self.reserve + self.checks + self.statistics + self.pipes * 2;
         let taken = others + connections * PER_CONNECTION;
@@ -90,10 +95,10 @@ impl fmt::Display for DescriptorBudget {
     }
 }
 
-/// About how many descriptors the process has open.
+/// Returns the approximate number of descriptors that the process has open.
 pub fn open_now() -> usize {
     let listed = std::fs::read_dir("/proc/self/fd").map(Iterator::count);
-    // Without /proc: a new descriptor gets the lowest free number, so about as many are open.
+    // Without /proc, estimate the count from the lowest free descriptor number.
     listed.unwrap_or_else(|_| lowest_free())
 }
 
@@ -103,7 +108,8 @@ fn lowest_free() -> usize {
     next.map_or(USUAL, |next| next.as_raw_fd().unsigned_abs() as usize)
 }
 
-/// Raises the soft limit of open files to the hard one. Returns the limit in force.
+/// Raises the soft limit on open files to the hard limit. Returns the limit that applies
+/// afterwards.
 pub fn raise_limit() -> usize {
     let now = getrlimit(Resource::Nofile);
     let raised = Rlimit {
@@ -128,7 +134,7 @@ mod tests {
 
     #[test]
     fn open_descriptors_are_known_without_proc() {
-        // Other tests open and close some meanwhile.
+        // Allow a wide margin, because other tests open and close descriptors concurrently.
         let (listed, guessed) = (open_now(), lowest_free());
         assert!(
             guessed >= 3 && guessed <= listed + 200,

@@ -1,13 +1,15 @@
-//! Lists of networks: `allow`, `deny` and `accept_proxy_from`.
+//! Matches addresses against the network lists `allow`, `deny` and `accept_proxy_from`.
 //!
-//! Lists may be long, and every accept looks into them. So each is stored as sorted ranges that do not
-//! overlap: a binary search takes a dozen comparisons for thousands of networks.
+//! The lists may be long, and are searched at every accept. So each list is stored as sorted,
+//! non-overlapping ranges. A binary search then takes a dozen comparisons for thousands of
+//! networks.
 
 use std::net::IpAddr;
 
 use crate::config::IpNetwork;
 
-/// Which clients are accepted: those in `allow`, or all if it is empty, but never those in `deny`.
+/// A service's `allow` and `deny` lists. A client is accepted if it is not in `deny`, and `allow`
+/// is empty or contains the client.
 #[derive(Debug, Default)]
 pub struct Access {
     allow: Option<Networks>,
@@ -22,20 +24,21 @@ impl Access {
         }
     }
 
-    /// Whether a client with this address is accepted.
+    /// Returns whether `allow` and `deny` accept a client with this address.
     pub fn admits(&self, ip: IpAddr) -> bool {
         let is_allowed = || self.allow.as_ref().is_none_or(|allow| allow.contains(ip));
         !self.denies(ip) && is_allowed()
     }
 
-    /// Whether an address is in `deny`. Load balancers there are rejected too.
+    /// Returns whether the address is in `deny`. Unlike `allow`, this list also applies to load
+    /// balancers that send a PROXY protocol header.
     pub fn denies(&self, ip: IpAddr) -> bool {
         self.deny.contains(ip)
     }
 }
 
-/// A set of addresses. `::/0` is every IPv6 address and no IPv4 address. An IPv4-mapped address counts
-/// as the IPv4 address.
+/// A set of IP networks. `::/0` contains every IPv6 address and no IPv4 address. An IPv4-mapped
+/// address is treated as its IPv4 address.
 #[derive(Debug, Default)]
 pub struct Networks {
     v4: Ranges,
@@ -66,20 +69,22 @@ impl Networks {
     }
 }
 
-/// First and last address of a network.
+/// Returns the first and last address of the network that starts at `first` and has `host_bits`
+/// host bits.
 fn range(first: u128, host_bits: u32) -> (u128, u128) {
     let hosts = u128::MAX.checked_shr(128 - host_bits).unwrap_or_default();
     (first, first | hosts)
 }
 
-/// Sorted ranges that do not overlap.
+/// Sorted, non-overlapping address ranges. Each range has its first and last address.
 #[derive(Debug, Default)]
 struct Ranges(Box<[(u128, u128)]>);
 
 impl Ranges {
     fn new(mut ranges: Vec<(u128, u128)>) -> Ranges {
         ranges.sort_unstable();
-        // Two networks overlap only if one contains the other, which then comes first.
+        // Drop each range that lies within the previous one. Networks overlap only if one contains
+        // the other.
         ranges.dedup_by(|later, earlier| later.1 <= earlier.1);
         Ranges(ranges.into_boxed_slice())
     }
@@ -179,7 +184,7 @@ mod tests {
 
     #[test]
     fn a_list_contains_what_its_networks_contain() {
-        // Nested, adjacent, equal in their first address and far apart.
+        // The list has networks that are nested, adjacent, far apart, or start at the same address.
         let list = [
             "10.0.0.0/8",
             "10.0.0.0/16",

@@ -1,8 +1,9 @@
-//! Admit: may the client connect?
+//! The admit step, which decides whether a client may connect.
 //!
-//! As soon as the client is known it is checked against `allow`, `deny` and its limits, before any of
-//! its data is read. The configuration in force counts, whichever listener the client came to. If
-//! nothing is limited this costs a few comparisons and takes no lock.
+//! As soon as the client's address is known, it is checked against `allow`, `deny` and the
+//! per-client limits, before any of its data is read. The current configuration applies, even if
+//! the listener belongs to an older one. Without limits, this costs a few comparisons and takes no
+//! lock.
 
 use std::time::Duration;
 
@@ -11,11 +12,13 @@ use crate::proxy::End;
 use crate::proxy::worker::Context;
 use crate::stick_table::ClientIp;
 
-/// For this long after a pause of the process, clients that came during it may exceed their rate.
+/// For this long after a pause of the process, clients may exceed their connection rate to make up
+/// for the pause.
 const AFTER_PAUSE: Duration = Duration::from_secs(2);
 
 impl<T: Transport> Session<T> {
-    /// Checks the client's address and limits. From here on the session counts as the client's.
+    /// Checks the client against `allow`, `deny` and the per-client limits, and counts the session
+    /// towards those limits.
     pub(super) fn admit_client(&mut self, cx: &mut Context) -> Step {
         let service = self.service_in_force(cx);
         if !service.access.admits(self.client_address.ip()) {
@@ -31,7 +34,8 @@ impl<T: Transport> Session<T> {
         }
         if let Some(rate) = rate {
             let client = self.limited_client();
-            // After a pause of this process all who came meanwhile are accepted at once.
+            // Allow extra connections after a pause of this process, because all connections made
+            // during the pause are accepted in one burst.
             let pause = cx.shared.clock.recent_pause(AFTER_PAUSE);
             let paused = pause.map_or(Duration::ZERO, |pause| pause.length);
             let rates = &cx.shared.client_rates;
@@ -42,7 +46,8 @@ impl<T: Transport> Session<T> {
         Ok(())
     }
 
-    /// Whose limits it counts for. Each service has its own.
+    /// Returns the identity under which the per-client limits count this session: the client's
+    /// address within its service.
     pub(super) fn limited_client(&self) -> ClientIp {
         self.client_ip().in_service(self.config().id)
     }
@@ -57,7 +62,8 @@ impl<T: Transport> Session<T> {
         self.refuse_with(cx, End::Denied, &why)
     }
 
-    /// Counts an admitted session for `max_connections_per_client`, unless it is counted already.
+    /// Counts an admitted session towards `max_connections_per_client`, if that limit is set and
+    /// the session is not counted yet.
     pub(super) fn count_client(&mut self, cx: &Context) {
         let is_limited = self
             .service_in_force(cx)

@@ -1,4 +1,4 @@
-//! A session of either protocol, with all that the worker can ask of it.
+//! The worker's interface to a session of either protocol.
 
 use std::net::IpAddr;
 use std::rc::Rc;
@@ -23,10 +23,11 @@ pub enum AnySession {
     Udp(Session<Udp>),
 }
 
-// This is nearly all that an idle connection costs. What few sessions need belongs in a box.
+// Keep sessions small, because this is nearly all the memory that an idle connection uses. Put data
+// that few sessions need into a `Box`.
 const _: () = assert!(size_of::<AnySession>() <= 416);
 
-/// The same expression for both protocols.
+/// Evaluates `$body` with `$session` bound to the TCP or UDP session inside an `AnySession`.
 macro_rules! either {
     ($any:expr, $session:ident => $body:expr) => {
         match $any {
@@ -38,13 +39,13 @@ macro_rules! either {
 
 pub(super) use either;
 
-/// Events.
+/// Methods that handle events and close the session.
 impl AnySession {
     pub fn target_event(&mut self, cx: &mut Context, event: &Event) -> Step {
         either!(self, it => it.target_event(cx, event))
     }
 
-    /// Its turn on the ready list has come.
+    /// Runs a session that the worker has taken from its ready list.
     pub fn take_turn(&mut self, cx: &mut Context) -> Step {
         either!(self, it => {
             it.is_ready = false;
@@ -56,7 +57,8 @@ impl AnySession {
         either!(self, it => it.timer(cx))
     }
 
-    /// Gives back everything but the sockets, which close when the session is dropped.
+    /// Releases all resources of the session except its sockets, which close when the session is
+    /// dropped.
     pub fn close(&mut self, cx: &mut Context, end: End) {
         if !matches!(end, End::Moved | End::ClientFinished | End::TargetFinished)
             && self.movable_address(cx).is_some()
@@ -66,7 +68,8 @@ impl AnySession {
         either!(self, it => it.close(cx, end));
     }
 
-    /// The address of this host that a TCP client has connected to.
+    /// Returns the address of this host that a TCP client has connected to, or `None` for a UDP
+    /// session.
     pub fn own_ip(&self) -> Option<IpAddr> {
         match self {
             AnySession::Tcp(connection) => connection.transport.local_ip(),
@@ -79,7 +82,7 @@ impl AnySession {
     }
 }
 
-/// For operators.
+/// Methods for the operator commands that list and close sessions.
 impl AnySession {
     pub(in crate::proxy) fn is_selected(&self, cx: &Context, selection: &Selection) -> bool {
         either!(self, it => it.is_selected(cx, selection))
@@ -90,7 +93,7 @@ impl AnySession {
     }
 }
 
-/// What it has that another session may need.
+/// Methods that help to choose a session for eviction when a limit is reached.
 impl AnySession {
     pub fn is_connected(&self) -> bool {
         either!(self, it => it.target.is_some() && matches!(it.state, State::Own(_)))
@@ -100,12 +103,12 @@ impl AnySession {
         either!(self, it => &it.generation.service)
     }
 
-    /// Whether it is a TCP connection of which no byte has reached a server.
+    /// Returns whether this is a TCP connection that has not been connected to a server yet.
     pub fn awaits_server(&self) -> bool {
         matches!(self, AnySession::Tcp(it) if Tcp::connected(it).is_none())
     }
 
-    /// Closes its sockets.
+    /// Drops the session, which closes its sockets, and returns its service and configuration.
     pub fn into_view(self) -> Rc<ServiceView> {
         either!(self, it => it.generation)
     }
@@ -117,7 +120,7 @@ impl AnySession {
         })
     }
 
-    /// The slot that it waits for.
+    /// Returns the slot that the session is queued for, or `None` if it is not queued.
     pub fn need(&self) -> Option<Need> {
         either!(self, it => {
             let group = it.assigned_group().filter(|_| matches!(it.state, State::Queued { .. }));
@@ -126,9 +129,9 @@ impl AnySession {
     }
 }
 
-/// Messages of other threads.
+/// Methods that handle routing results and slots sent by other threads.
 impl AnySession {
-    /// Whether it waits for the stick table.
+    /// Returns whether the session waits for the stick table to choose its group.
     pub fn awaits_answer(&self) -> bool {
         either!(self, it => matches!(it.state, State::Routing { .. }))
     }
@@ -146,7 +149,7 @@ impl AnySession {
     }
 }
 
-/// Changes of the configuration and of the groups.
+/// Methods that apply changes of the configuration and of the groups.
 impl AnySession {
     pub fn review(&mut self, cx: &mut Context, review: &mut Review) -> Step {
         if let AnySession::Udp(session) = self {
@@ -155,7 +158,8 @@ impl AnySession {
         either!(self, it => it.review(cx, review))
     }
 
-    /// Counts it for the limits that did not apply when it began.
+    /// Counts the session towards per-client and per-group limits that were not configured when the
+    /// session began.
     pub fn count_in_limits(&mut self, cx: &Context) {
         if !matches!(self, AnySession::Tcp(connection) if connection.awaits_header()) {
             either!(self, it => it.count_in_limits(cx));
@@ -166,12 +170,14 @@ impl AnySession {
         either!(self, it => it.leave_unserved_queue(cx))
     }
 
-    /// How long it has waited for slots, if it may go to another group.
+    /// Returns how long a queued session has waited for slots. Returns `None` if the session is not
+    /// queued, or may not move to another group.
     pub fn movable_after(&self, cx: &Context) -> Option<Duration> {
         either!(self, it => it.movable_after(cx))
     }
 
-    /// Returns false if no other group has room.
+    /// Moves a queued session of a new client to a group with a free slot. Returns false if no
+    /// other group has one.
     pub fn move_to_room(&mut self, cx: &mut Context) -> Step<bool> {
         either!(self, it => it.move_to_room(cx))
     }

@@ -1,4 +1,4 @@
-//! Close: the end of a session, whatever the reason.
+//! The close step, which releases, counts and logs a session that ends for any reason.
 
 use std::fmt::{self, Display};
 
@@ -10,21 +10,25 @@ use crate::proxy::worker::Context;
 use crate::stick_table::route::StickTable;
 use crate::util::clock::Millis;
 
-/// One for each reason, so that a flood of one hides no other.
+/// One log rate limit for each end reason, so that a flood of one reason does not suppress the log
+/// lines of other reasons.
 static REFUSED: [RateLimit; End::ALL.len()] = [const { RateLimit::new() }; End::ALL.len()];
 
 impl<T: Transport> Session<T> {
-    /// Logs why a connection is reset before any of its data is relayed. Returns the reason.
+    /// Logs and records that the session is refused for the reason `end`. Returns `end`, for the
+    /// caller to return as its error.
     pub(super) fn refuse(&self, cx: &Context, end: End) -> End {
         self.refuse_with(cx, end, &"")
     }
 
-    /// The same, with details.
+    /// Logs and records that the session is refused, with `details` appended to the standard
+    /// explanation of `end`. Returns `end`.
     pub(super) fn refuse_with(&self, cx: &Context, end: End, details: &dyn Display) -> End {
         self.refuse_because(cx, end, &format_args!("{}{details}", end.explanation()))
     }
 
-    /// The same, with a cause in place of the reason's explanation.
+    /// Logs and records that the session is refused, with `why` instead of the standard explanation
+    /// of `end`. Returns `end`.
     pub(super) fn refuse_because(&self, cx: &Context, end: End, why: &dyn Display) -> End {
         if let Some(left_out) = REFUSED[end as usize].admit(cx.now) {
             let (client, port) = (self.client_address, self.listened());
@@ -37,8 +41,8 @@ impl<T: Transport> Session<T> {
         end
     }
 
-    /// Gives back everything that the session had. Its sockets are closed only afterwards: a client
-    /// that sees the end may come back at once.
+    /// Releases the session's resources, and counts and logs its end. The sockets must be closed
+    /// only afterwards, because a client may reconnect as soon as its socket closes.
     pub(super) fn close(&mut self, cx: &mut Context, end: End) {
         T::release(self, cx, end);
         self.uncount_client(cx);
@@ -48,7 +52,8 @@ impl<T: Transport> Session<T> {
         self.report_end(cx, end, T::connected(self));
     }
 
-    /// Counts and logs the end. `connected`: when the target was connected, if it was.
+    /// Counts and logs the end of the session, and records it if it is a failure. `connected` is
+    /// the time at which the target was connected, if it was.
     pub(super) fn report_end(&self, cx: &Context, end: End, connected: Option<Millis>) {
         self.count_end(cx, end, connected.is_some());
         if !self.is_refused.get()
@@ -59,7 +64,8 @@ impl<T: Transport> Session<T> {
         self.log(end, connected, cx.now);
     }
 
-    /// The session does not count in the stick table and its group any more.
+    /// Releases the session's reference to its stick, and subtracts the session from its group's
+    /// connection count.
     fn release_assignment(&self, cx: &Context) {
         let Some(assignment) = self.assignment else {
             return;

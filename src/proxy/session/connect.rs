@@ -1,8 +1,8 @@
-//! Connect: from the stick table's answer to the connected target.
+//! The connect step, which runs after the stick table has chosen a group.
 //!
-//! A session takes a slot of the group, connects to the first address of its target, and asks the
-//! table once more when it is connected, since the answer may be outdated by then. What follows a
-//! failed connect is in `failover`.
+//! The session takes a slot of the group, and connects to the first address of its target. Once
+//! connected, it checks its stick again, because the choice of group may be outdated by then. The
+//! `failover` module handles failed connects.
 
 use std::net::{IpAddr, SocketAddr};
 use std::rc::Rc;
@@ -29,16 +29,17 @@ use crate::util::clock::Millis;
 
 use super::{AfterPause, Session, State, Step, Transport};
 
-/// Limits of the pause before a Unix socket with a full backlog is tried again, in milliseconds. The
-/// pause is half as long as the backlog has been full.
+/// The shortest and longest pause before a Unix socket with a full backlog is tried again. Between
+/// these bounds, the pause is half the time for which the backlog has been full.
 const BACKLOG_PAUSE_MS: (u64, u64) = (2, 200);
 
-/// How many groups a session tries without a pause, if they refuse at once.
+/// The number of groups that a session tries in a row before it yields to other sessions. This
+/// matters if the groups refuse immediately.
 const GROUPS_IN_A_TURN: usize = 8;
 
 static SOURCE_FAILED: RateLimit = RateLimit::new();
 
-/// Starting a connect.
+/// Methods that start a connect.
 impl<T: Transport> Session<T> {
     /// Takes a slot of the group that the stick table has chosen, and connects to it.
     pub(super) fn connect(&mut self, cx: &mut Context, assignment: Assignment) -> Step {
@@ -48,7 +49,8 @@ impl<T: Transport> Session<T> {
         self.connecting = self.assigned_group().and_then(Connecting::to);
         let number = self.generation.groups.number_for(assignment.group);
         let cell = cx.cells.group(&cx.shared.cells, number);
-        // One that asks again and gets the same group is no further connection.
+        // Count a new connection for the group, unless the session was rerouted to the group that
+        // it already had.
         if self
             .group_cell
             .as_ref()
@@ -57,8 +59,8 @@ impl<T: Transport> Session<T> {
             cell.connections.add(1);
         }
         self.group_cell = Some(cell);
-        // Only after the new answer: both may name the same entry, and the table may forget an entry
-        // in which no connection counts.
+        // Release the previous stick only now that the new one is held. Both may be the same stick,
+        // and the table may remove a stick that no connection uses.
         if let Some(before) = before {
             cx.shared.sticks.abandoned(before.stick, cx.now);
         }
@@ -66,7 +68,8 @@ impl<T: Transport> Session<T> {
             return Ok(());
         }
         let failed = self.tried.len();
-        // A pause without length: the session goes on when timers fire, after the others' turns.
+        // After several failed groups, yield to other sessions with a pause of zero length. The
+        // session continues when the worker next runs its timers.
         if failed > 0 && failed.is_multiple_of(GROUPS_IN_A_TURN) {
             self.pause(cx, cx.now, AfterPause::Connect)
         } else {
@@ -78,7 +81,7 @@ impl<T: Transport> Session<T> {
         self.wait_in(cx, State::Paused { until, next })
     }
 
-    /// A pause is over.
+    /// Continues a session whose pause has ended with the step `next`.
     pub(super) fn resume(&mut self, cx: &mut Context, next: AfterPause) -> Step {
         match next {
             AfterPause::Admit => self.admit_client(cx).and_then(|()| self.route(cx)),
@@ -102,7 +105,7 @@ impl<T: Transport> Session<T> {
         }
     }
 
-    /// Connects a session that has its answer, and its slot.
+    /// Starts to connect a session that already has its group and, if needed, its slot.
     pub(super) fn start_connect(&mut self, cx: &mut Context) -> Step {
         let generation = Rc::clone(&self.generation);
         let upstream = self.upstream(&generation);
@@ -126,7 +129,8 @@ impl<T: Transport> Session<T> {
         }
     }
 
-    /// Connects to an address of the target, and to the next one if that fails at once.
+    /// Connects to one address of the target. If that fails immediately, tries the following
+    /// addresses.
     pub(super) fn connect_to(
         &mut self,
         cx: &mut Context,
@@ -139,7 +143,8 @@ impl<T: Transport> Session<T> {
             if self.forwards_to(address) {
                 return self.connected(cx, upstream, started);
             }
-            // A server that is only probed must not see a whole handshake.
+            // Delay the final ACK of the handshake if data will follow. Also delay it for a probe,
+            // so that the probed server never sees a complete connection.
             let data_follows = has_data || self.probed_for().is_some();
             let opened = match upstream.client_source(address) {
                 Ok(None) => self.open(cx, address, data_follows, upstream),
@@ -170,7 +175,7 @@ impl<T: Transport> Session<T> {
         }
     }
 
-    /// Waits for the outcome of a connect that has begun.
+    /// Makes the session wait until a connect in progress succeeds, fails or times out.
     pub(super) fn await_connect(&mut self, cx: &mut Context, started: Instant) -> Step {
         let attempt = self.attempt.as_ref().ok_or(End::NoTarget)?;
         let unreachable = self.group_in_force(cx).and_then(Group::unreachable_since);
@@ -180,7 +185,9 @@ impl<T: Transport> Session<T> {
         self.watch_target(cx, Watch::Both)
     }
 
-    /// Opens a socket that connects to an address from the client's address of `bind_source`.
+    /// Opens a socket and starts to connect it to `address`. The source is a movable address if the
+    /// session must be able to move, and otherwise the client's address from `bind_source`, if
+    /// configured.
     fn open(
         &mut self,
         cx: &mut Context,
@@ -193,7 +200,7 @@ impl<T: Transport> Session<T> {
                 .transport
                 .open(cx, address, Some(Source::Own(source)), data_follows)
             {
-                Err(Fault::Source(..)) => {} // it has just left
+                Err(Fault::Source(..)) => {} // this host has just lost the movable address
                 opened => return opened,
             }
         }
@@ -219,7 +226,8 @@ impl<T: Transport> Session<T> {
         }
     }
 
-    /// Connects to a target that is a Unix socket. `since`: when this was first tried.
+    /// Connects to a target that is a Unix socket, and pauses if its backlog is full. `since` is
+    /// the time of the first try.
     fn connect_to_unix(
         &mut self,
         cx: &mut Context,
@@ -245,9 +253,9 @@ impl<T: Transport> Session<T> {
     }
 }
 
-/// The outcome of a connect.
+/// Methods that handle the outcome of a connect.
 impl<T: Transport> Session<T> {
-    /// Finds out how far a connect has come.
+    /// Checks whether the connect in progress has succeeded or failed, and handles the outcome.
     pub(super) fn check_connect(&mut self, cx: &mut Context) -> Step {
         let State::Connecting { started, .. } = self.state else {
             return Ok(());
@@ -269,14 +277,15 @@ impl<T: Transport> Session<T> {
         }
     }
 
-    /// An address has not answered in time.
+    /// Handles a connect to one address that has timed out.
     pub(super) fn connect_timeout(&mut self, cx: &mut Context) -> Step {
         let generation = Rc::clone(&self.generation);
         let upstream = self.upstream(&generation).ok_or(End::NoTarget)?;
         self.address_failed(cx, &upstream, Fault::Target(Errno::TIMEDOUT))
     }
 
-    /// The target is connected. Asks the stick table whether its answer still holds, then relays.
+    /// Handles a successful connect: checks that the client's stick is still valid, and then starts
+    /// relaying.
     fn connected(&mut self, cx: &mut Context, upstream: &Upstream<'_>, started: Instant) -> Step {
         if let Some(error) = self.probed_for() {
             return self.server_is_there(cx, upstream, error);
@@ -292,7 +301,8 @@ impl<T: Transport> Session<T> {
             }
         }
         self.note_history(cx);
-        // A generation that was published during the connect applies to it too.
+        // Check the stick against the current configuration, because a reload during the connect
+        // applies to this session too.
         if !T::confirm(cx, assignment.stick, &self.generation_in_force(cx).groups) {
             return self.reroute(cx);
         }
@@ -304,14 +314,16 @@ impl<T: Transport> Session<T> {
                 cx.review_by(cx.now + timeout);
             }
         }
-        // Counted by the generation that will count the end: the one in force may lack the group.
+        // Count the connection in the session's own configuration, where it will also be
+        // subtracted. The current configuration may no longer have the group.
         upstream.group.counters.add_connections(cx.index, 1);
         self.connecting = None;
         T::start(self, cx, upstream)
     }
 
-    /// Binds the client's connections to this host name to the address that has accepted this one.
-    /// Returns the address where they are, if another connection was faster: this one goes there.
+    /// Registers the address that accepted this connect as the client's address for the target's
+    /// host name, and returns `None`. If another connection of the client has registered a
+    /// different address first, returns that address, and this session must connect there instead.
     fn claim_address(&mut self, upstream: &Upstream<'_>) -> Option<SocketAddr> {
         let client = self.client_ip().ip();
         let attempt = self.attempt.as_deref_mut()?;
@@ -321,7 +333,8 @@ impl<T: Transport> Session<T> {
                 if !attempt.failed.is_empty() {
                     upstream.target.avoid(&attempt.failed);
                 }
-                // A UDP session claims its address when the server there answers.
+                // Keep the registration only for TCP. A UDP session registers its address when the
+                // server answers.
                 self.claim = claim.filter(|_| !T::IS_UDP).map(Box::new);
                 None
             }
@@ -339,7 +352,7 @@ impl<T: Transport> Session<T> {
         }
     }
 
-    /// Whether it is a UDP session that sends to this address already.
+    /// Returns whether this is a UDP session whose socket is already connected to `address`.
     fn forwards_to(&self, address: SocketAddr) -> bool {
         let target = self.target.as_ref().filter(|_| T::IS_UDP);
         let peer = target.and_then(|target| getpeername(&target.socket).ok()?);

@@ -1,4 +1,4 @@
-//! What operators see of a session, and whether they mean it.
+//! Matches sessions against an operator's filter, and describes them for listings.
 
 use super::{Session, Transport};
 use crate::proxy::open_sessions::{OpenSession, Selection};
@@ -37,7 +37,8 @@ impl<T: Transport> Session<T> {
     fn is_of(&self, cx: &Context, key: KeyRef<'_>) -> bool {
         match self.client() {
             Client::Key(own) => own == key,
-            // If its entry is gone, it may belong to any key of its address.
+            // This session shares another connection's stick. If that stick is gone, match any key
+            // with the same address.
             Client::LatestOf(ip) => {
                 ip == key.ip && self.entry_key(cx).is_none_or(|it| it.as_ref() == key)
             }

@@ -1,4 +1,5 @@
-//! Failover: carries out what `decide::failover` makes of a failed connect, and logs it.
+//! The failover step, which carries out and logs the decisions of `decide::failover` after a failed
+//! connect.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -24,9 +25,10 @@ static ADDRESS_FAILED: RateLimit = RateLimit::new();
 static NO_PORT: RateLimit = RateLimit::new();
 static LOCAL_FAILED: RateLimit = RateLimit::new();
 
-/// The next address of the target.
+/// Methods that try the next address of the target.
 impl<T: Transport> Session<T> {
-    /// An address did not accept the connection.
+    /// Handles a failed connect to one address: tries the target's next address, or gives up on the
+    /// target.
     pub(super) fn address_failed(
         &mut self,
         cx: &mut Context,
@@ -42,8 +44,8 @@ impl<T: Transport> Session<T> {
         }
     }
 
-    /// The address to try next. `None` if there is none, if it would fail for the same reason, or if
-    /// the time is over.
+    /// Records a failed connect, and returns the next address to try. Returns `None` if no other
+    /// address may be tried, or the deadline has passed.
     pub(super) fn next_address(
         &mut self,
         cx: &mut Context,
@@ -80,14 +82,16 @@ impl<T: Transport> Session<T> {
             }
         }
         if is_target_fault {
-            // The host name may have another address by now.
+            // Report the target, so that its host name is looked up again. The name may have a new
+            // address by now.
             let target = &upstream.target.state;
             Self::report(cx, target, target.note_doubt());
         }
         Some(next)
     }
 
-    /// Why the server refused, if this connect only probes whether it is still there.
+    /// If the current connect only tests whether the server is alive, returns the error of the
+    /// failed connect that caused this test. Otherwise returns `None`.
     pub(super) fn probed_for(&self) -> Option<Errno> {
         let attempt = self.attempt.as_ref()?;
         match attempt.affinity {
@@ -96,8 +100,9 @@ impl<T: Transport> Session<T> {
         }
     }
 
-    /// The probe has found the server, which refuses on one port only. The client must not go to
-    /// another server.
+    /// Handles a probe connect that succeeded: the server is alive and refuses only the session's
+    /// port. Treats the original `error` as final, because the client must not go to another
+    /// address of the host name.
     pub(super) fn server_is_there(
         &mut self,
         cx: &mut Context,
@@ -105,8 +110,8 @@ impl<T: Transport> Session<T> {
         error: Errno,
     ) -> Step {
         if let Some(probe) = &self.target {
-            // A reset before the handshake is acknowledged: the server never sees the connection
-            // (tcp(7), TCP_QUICKACK).
+            // Make the close send a reset. The handshake's final ACK is still delayed
+            // (TCP_QUICKACK, tcp(7)), so the server's application never sees the connection.
             let _ = sockopt::set_socket_linger(&probe.socket, Some(Duration::ZERO));
         }
         if let (Some(attempt), Some(port)) = (&mut self.attempt, upstream.target.port())
@@ -118,9 +123,11 @@ impl<T: Transport> Session<T> {
     }
 }
 
-/// No address is left: who is at fault?
+/// Methods that handle a target whose addresses have all failed.
 impl<T: Transport> Session<T> {
-    /// No address of the target accepted the connection; the last one failed for this reason.
+    /// Handles a target that accepted the connection at none of its addresses. Depending on the
+    /// cause, the session moves to another group, retries or ends. `fault` is the error of the last
+    /// address.
     pub(super) fn connect_failed(
         &mut self,
         cx: &mut Context,
@@ -151,7 +158,7 @@ impl<T: Transport> Session<T> {
                 let address = attempt.address();
                 self.not_transparent(cx, address.as_slice())
             }
-            Blame::Source => Err(End::LocalError), // logged for each address
+            Blame::Source => Err(End::LocalError), // already logged for each source address
             Blame::Host(error) => {
                 Self::log_local(cx, upstream, endpoint, error);
                 Err(End::LocalError)
@@ -159,7 +166,8 @@ impl<T: Transport> Session<T> {
         }
     }
 
-    /// Counts and logs a failure of the target, has it checked, and keeps new clients from it.
+    /// Counts and logs a failure of the target, requests a health check, and makes new clients
+    /// avoid the target.
     pub(super) fn target_failed(&self, cx: &Context, upstream: &Upstream<'_>, error: Errno) {
         let Some(Attempt { endpoint, .. }) = self.attempt.as_deref() else {
             return;
@@ -173,7 +181,8 @@ impl<T: Transport> Session<T> {
             .note_failure(self.listened(), error, began, cx.now);
         cx.counters().connect_failures.add(1);
         let target = &upstream.target.state;
-        // A firewall may refuse one client's address, and accept all others.
+        // Share a UDP refusal with other sessions only if the group is not `transparent`. A
+        // firewall may refuse one client's address and accept all others.
         if T::IS_UDP && upstream.client.is_none() {
             target.udp.note_refusal(cx.now);
         }
@@ -188,8 +197,9 @@ impl<T: Transport> Session<T> {
         }
     }
 
-    /// The target is to see the client's own address, and cannot. It must not see this host's address
-    /// instead, which would give the client this host's rights.
+    /// Handles a `transparent` target that cannot be reached from the client's address: moves the
+    /// session to another group, or refuses it. The session never falls back to this host's
+    /// address, because that would give the client this host's access rights.
     pub(super) fn not_transparent(&mut self, cx: &mut Context, addresses: &[SocketAddr]) -> Step {
         let end = End::NotTransparent;
         let first = addresses.first().copied().map(Endpoint::Ip);
@@ -202,10 +212,12 @@ impl<T: Transport> Session<T> {
         Err(self.refuse_with(cx, end, &shown))
     }
 
-    /// Requests a health check and a new name lookup for the target, unless they are pending.
+    /// Requests a health check and a new name lookup for the target. Does nothing if
+    /// `is_first_report` is false, which means that a request is already pending.
     fn report(cx: &Context, target: &Arc<TargetState>, is_first_report: bool) {
         let failed = &cx.shared.failed_targets;
-        // If the queue is full, the target is checked at its next interval.
+        // If the channel is full, drop the request. The target is still checked at its next regular
+        // interval.
         if is_first_report && failed.try_send(Arc::clone(target)).is_err() {
             target.forget_report();
         }
@@ -262,10 +274,11 @@ impl<T: Transport> Session<T> {
     }
 }
 
-/// Another group, or another try.
+/// Methods that move a session to another group, or retry the same group.
 impl<T: Transport> Session<T> {
-    /// Asks the stick table for another group. If the client has to stay with its group, that is
-    /// tried again later. Returns false if the session is to end, for the reason `end`.
+    /// Requests another group from the stick table. If the client must keep its group, schedules a
+    /// retry of that group instead. Returns false if neither is possible, so the session must end
+    /// with the reason `end`.
     fn change_group(&mut self, cx: &mut Context, end: End) -> Step<bool> {
         self.target = None;
         if let Some(attempt) = &mut self.attempt {
@@ -277,8 +290,8 @@ impl<T: Transport> Session<T> {
         Ok(self.follow_move(cx, moved)? || (has_to_stay && self.pause_before_retry(cx)?))
     }
 
-    /// Asks for another group in place of one whose server is gone, without a failed connect to show
-    /// that. If the client has to stay, the session goes on with its target.
+    /// Requests another group for a session whose server appears dead, although no connect has
+    /// failed. If the client must keep its group, the session continues with its current target.
     pub(super) fn leave_group(&mut self, cx: &mut Context) -> Step {
         let failed = self.assignment.take().ok_or(End::NoGroup)?;
         self.generation = self.generation_in_force(cx);
@@ -293,7 +306,8 @@ impl<T: Transport> Session<T> {
         if self.tried.last() != Some(&failed.group) {
             self.tried = [&self.tried[..], &[failed.group]].concat().into();
         }
-        // The table would prefer the group of which the session has a slot: the one that failed.
+        // Hide the session's slot during the request. Otherwise the stick table would prefer the
+        // group of that slot, which is the group that failed.
         let slot = self.slot.take();
         let (sticks, request) = (&cx.shared.sticks, self.request(cx));
         let moved = match end {
@@ -304,8 +318,8 @@ impl<T: Transport> Session<T> {
         moved
     }
 
-    /// Follows the table's answer to a request for another group. Returns false if the client keeps
-    /// its group.
+    /// Acts on the stick table's result for a request to move to another group. Returns false if
+    /// the move is refused, so the client keeps its group.
     pub(super) fn follow_move(&mut self, cx: &mut Context, answer: Route) -> Step<bool> {
         match answer {
             Route::Group(assignment) => {
@@ -321,14 +335,16 @@ impl<T: Transport> Session<T> {
         Ok(true)
     }
 
-    /// The table has answered late that the client keeps its group.
+    /// Handles the stick table's asynchronous refusal to move the client to another group.
     pub(super) fn stay_with_group(&mut self, cx: &mut Context) -> Step {
         let attempt = self.attempt.as_ref();
         match attempt.map(|attempt| attempt.end) {
-            // Only `leave_group` keeps the target.
+            // A session that still has its target socket came from `leave_group`. It continues with
+            // its old group.
             _ if self.target.is_some() => self.route(cx),
             Some(End::NotTransparent) => Err(self.refuse(cx, End::NotTransparent)),
-            // Another connection of the client has been given the same group meanwhile.
+            // The connect failed, and another connection of the client has meanwhile been assigned
+            // to the same group. Retry that group.
             Some(end) => {
                 if self.pause_before_retry(cx)? {
                     Ok(())
@@ -336,13 +352,15 @@ impl<T: Transport> Session<T> {
                     Err(end)
                 }
             }
-            // It was to leave a full group's queue, but its key is not new any more.
+            // The session tried to leave the queue of a full group, but its client may no longer be
+            // moved.
             None => self.reroute(cx),
         }
     }
 
-    /// Pauses before the same group is tried again: its server may be restarting. The session keeps
-    /// its slot. Returns false if the time is over, or a retry would change nothing.
+    /// Pauses before the same group is tried again, because its server may be restarting. The
+    /// session keeps its slot. Returns false if the deadline is too close, or a retry cannot
+    /// succeed.
     fn pause_before_retry(&mut self, cx: &mut Context) -> Step<bool> {
         let (Some(attempt), Some(&group)) = (&self.attempt, self.tried.last()) else {
             return Ok(false);
@@ -357,7 +375,8 @@ impl<T: Transport> Session<T> {
         Ok(true)
     }
 
-    /// The pause is over: asks the table again, as the groups may have changed, and connects.
+    /// Retries a failed connect after a pause. Queries the stick table again first, because the
+    /// groups may have changed.
     pub(super) fn retry(&mut self, cx: &mut Context) -> Step {
         if self.transport.has_left() {
             return Err(End::ClientLeft);

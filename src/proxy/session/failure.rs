@@ -1,4 +1,4 @@
-//! Whether a session that ends has failed, and its cause in words, for `tcpffee explain`.
+//! Decides whether an ending session has failed, and describes the cause for `tcpffee explain`.
 
 use std::time::{Duration, SystemTime};
 
@@ -9,15 +9,17 @@ use crate::proxy::worker::Context;
 use crate::proxy::{End, FailedSession};
 use crate::stick_table::KeyParts;
 
-/// A client that leaves sooner has not waited for anything. Most such clients only test the port.
+/// The minimum time that a client must have waited before its leaving is recorded as a failure.
+/// Most clients that leave sooner are only testing the port.
 const MIN_WAIT: Duration = Duration::from_millis(250);
 
 impl<T: Transport> Session<T> {
-    /// `None` for an ordinary end.
+    /// Describes why the session failed, or returns `None` if `end` is an ordinary end.
     pub(super) fn failure_cause(&self, cx: &Context, end: End) -> Option<String> {
         let is_unanswered = self.transport.bytes().1 == 0;
         let has_waited = || cx.now.since(self.accepted) >= MIN_WAIT;
-        // Some protocols have no answers at all.
+        // Some protocols never answer. Expect an answer only if `udp_responses` requires one or,
+        // without that setting, if the group has ever sent data.
         let expects_answer = || {
             let group = self.own_group();
             let responses = group
@@ -75,7 +77,8 @@ impl<T: Transport> Session<T> {
     }
 
     pub(super) fn note_failure(&self, cx: &Context, end: End, cause: String) {
-        // A session that is not admitted has no service in its key yet.
+        // Add the service's name explicitly, because the key of a session that was not admitted
+        // does not include it yet.
         let service = self.config().name.as_deref();
         cx.shared.failed_sessions.add(FailedSession {
             time: SystemTime::now(),

@@ -1,15 +1,17 @@
-//! Guard: whether a connected session may go on.
+//! Decides whether a connected session may keep relaying. There are three mechanisms:
 //!
-//! - **Review.** After each change of a configuration, status or verdict, `decide::stay` judges every session.
-//! - **Permit.** In a cluster with `no_quorum = "refuse"`, a session of a group with
-//!   `on_disabled = "reset"` relays only while no node can send its client elsewhere. Without a lease
-//!   it stands still.
-//! - **Probe.** While a group fails its checks, its sessions ask the server for signs of life. One that
-//!   gets none stays open, as the server may come back. But it no longer holds its client, its slot or
-//!   its part of the client's limit, and it ends when the client has got another group. One that the server
-//!   has closed holds nothing either.
+//! - **Review.** After each change of the configuration, a group's status or a health check result,
+//!   `decide::stay` evaluates every session.
+//! - **Permit.** This applies in a cluster with `no_quorum = "refuse"`, to groups with
+//!   `on_disabled = "reset"`. A session relays only while no node can send its client to another
+//!   group. While this node has no lease, the session is halted.
+//! - **Probe.** While a group fails its checks, its sessions send keep-alive probes to the server.
+//!   A session that gets no response stays open, because the server may recover. But it no longer
+//!   ties its client to the group, releases its slot, and is not counted for the client's limit. It
+//!   ends when the client has moved to another group. A session that the server has closed releases
+//!   the same things.
 //!
-//! Most sessions have neither permit nor probe, and pay one comparison.
+//! Most sessions need neither a permit nor a probe, and for them the guard costs one comparison.
 
 use std::time::Duration;
 
@@ -24,53 +26,62 @@ use crate::stick_table::route::StickTable;
 use crate::stick_table::{Client, Permit, Position, Silence, Standing};
 use crate::util::clock::Millis;
 
-/// Limits of the time between two questions for a permit. It is a quarter of the wait so far.
+/// The shortest and longest interval at which a halted session checks whether it may relay again.
+/// Between these bounds, the interval is a quarter of the time halted so far.
 const PERMIT_POLL: (Duration, Duration) = (Duration::from_millis(10), Duration::from_millis(250));
-/// A session without a permit keeps the last bytes of a side that was reset for this long.
+/// How long a halted session waits to deliver its remaining bytes if one side has reset the
+/// connection.
 const RESET_PATIENCE: Duration = Duration::from_secs(5);
-/// The first probes of a worker's sessions are spread over this time.
+/// The first keep-alive probes of a worker's sessions are spread over this many milliseconds.
 const PROBE_SPREAD_MS: u32 = 128;
 
-/// How often everybody's connections to a backup look for a better group. One that passes its first
-/// check does not change its status.
+/// How often sessions with the key `"everybody"` that use a backup group check for a better group.
+/// Polling is needed because a group that passes its first health check does not change its status.
 const FAILBACK_POLL: Duration = Duration::from_millis(500);
 
 #[derive(Debug, Default)]
 pub struct Guard {
     permit: Option<Permit>,
-    /// It has had no permit since then.
+    /// The time since when the session has been halted, because this node cannot confirm the
+    /// client's stick. `None` while the session may relay.
     halted_since: Option<Millis>,
     probe: Option<Probe>,
 }
 
 #[derive(Clone, Copy, Debug)]
 struct Probe {
-    /// `None` before the first one is sent.
+    /// The time at which probing began, or `None` before the first probe is sent.
     since: Option<Millis>,
     next_look: Millis,
     is_silent: bool,
 }
 
-/// What one review of all sessions knows about the cluster.
+/// The cluster state that a worker uses, and the result that it collects, during one review of all
+/// its sessions.
 #[derive(Debug)]
 pub struct Review {
-    /// `None` while this node is not up to date.
+    /// How far this node has applied the cluster's decisions, or `None` while the node is not up to
+    /// date.
     pub position: Option<Position>,
-    /// The cluster may have decided without this node about sessions that were connected by then.
+    /// The last time at which the cluster may have made decisions without this node. The sticks of
+    /// sessions that were connected by then must be verified.
     pub cut_off_at: Option<Millis>,
-    /// One of those has no valid entry.
+    /// Whether the review has found a session whose stick could not be verified as valid.
     pub has_doubts: bool,
 }
 
-/// Review.
+/// Methods that re-evaluate a connected session after a change of the configuration or of its
+/// group.
 impl<T: Transport> Session<T> {
-    /// What has happened to its group so far does not concern the session.
+    /// Records the current point in the group's history, so that earlier drains and disables do not
+    /// affect this session.
     pub(super) fn note_history(&mut self, cx: &Context) {
         self.position = cx.shared.sticks.position();
         self.disables = self.assigned_group().map_or(0, |it| it.counters.disables());
     }
 
-    /// Applies the configuration in force and the status of its group.
+    /// Applies the current configuration and the group's status to a connected session, which may
+    /// end the session.
     pub(super) fn review(&mut self, cx: &mut Context, review: &mut Review) -> Step {
         let Some(connected) = T::connected(self) else {
             return Ok(());
@@ -110,7 +121,8 @@ impl<T: Transport> Session<T> {
         self.may_relay(cx).map(drop)
     }
 
-    /// Gives a connected session the permit and the probe that its group asks for.
+    /// Enables the checks that the session's group currently requires: confirming the stick before
+    /// relaying (permit), and testing whether the server is alive (probe).
     pub(super) fn update_guard(&mut self, cx: &mut Context) {
         let Some(group) = self.group_in_force(cx) else {
             return;
@@ -149,16 +161,18 @@ impl<T: Transport> Session<T> {
             .sticks
             .standing(assignment.stick, self.key(), group.stick_id)
         {
-            // Its entry had the key of another connection, which cannot be looked up any more.
+            // Treat a lost stick as moved if the session had borrowed it from another connection.
+            // That connection's key is unknown here, so the stick cannot be looked up again.
             Standing::Lost if matches!(self.client(), Client::LatestOf(_)) => Standing::Moved,
             standing => standing,
         }
     }
 }
 
-/// Permit.
+/// Methods that halt a session while this node cannot confirm the client's stick.
 impl<T: Transport> Session<T> {
-    /// Whether data may flow now. If not, the session gets a turn when it may.
+    /// Returns whether the session may relay data now. If it may not, it is put on the ready list
+    /// as soon as it may.
     #[inline]
     pub(super) fn may_relay(&mut self, cx: &mut Context) -> Step<bool> {
         if self.guard.is_none() {
@@ -168,7 +182,9 @@ impl<T: Transport> Session<T> {
     }
 
     fn check_guard(&mut self, cx: &mut Context) -> Step<bool> {
-        // A reset would drop the last bytes of a server that has closed the connection.
+        // End the session if its server is silent and its client has moved to another group. Skip
+        // this if the server has closed the connection, because a reset would drop the server's
+        // last bytes.
         if self.is_silent() && !T::is_closed_by_server(self) && self.standing(cx) == Standing::Moved
         {
             return Err(End::TargetLost);
@@ -178,7 +194,7 @@ impl<T: Transport> Session<T> {
             permit.check(&cx.shared.sticks, cx.now, || self.standing(cx))
         });
         let (Some(guard), State::Own(_)) = (&mut self.guard, &self.state) else {
-            return Ok(standing == Standing::Valid); // it asks the stick table already
+            return Ok(standing == Standing::Valid); // the session is already being rerouted
         };
         guard.permit = permit;
         match standing {
@@ -205,10 +221,12 @@ impl<T: Transport> Session<T> {
         }
     }
 
-    /// The timer has fired in one of the protocol's states. An established session without a permit
-    /// does not time out: its peers are not at fault.
+    /// Handles the timer in a protocol-specific state, after running the permit and probe checks.
+    /// An established session does not time out while it is halted, because its peers are not to
+    /// blame for the silence.
     pub(super) fn guarded_timer(&mut self, cx: &mut Context) -> Step {
-        // First: a server that answers again must not get back a client that has left it.
+        // Check the stick before the probe's result. A server that responds again must not get back
+        // a client that has moved to another group.
         let may_relay = self.may_relay(cx)?;
         self.look_at_server(cx);
         if may_relay || !T::is_established(self) {
@@ -221,7 +239,7 @@ impl<T: Transport> Session<T> {
     }
 }
 
-/// Probe.
+/// Methods that probe the server while the session's group fails its health checks.
 impl<T: Transport> Session<T> {
     fn probe(&self) -> Option<Probe> {
         self.guard.as_ref()?.probe
@@ -231,7 +249,8 @@ impl<T: Transport> Session<T> {
         self.probe().is_some()
     }
 
-    /// Whether its server has stopped answering, or has closed it, while the group fails its checks.
+    /// Returns whether the group fails its health checks and the server has stopped responding or
+    /// has closed the connection.
     pub(super) fn is_silent(&self) -> bool {
         self.probe().is_some_and(|probe| probe.is_silent)
     }
@@ -256,7 +275,9 @@ impl<T: Transport> Session<T> {
             Probed::judge
         };
         let (is_silent, next_look) = judge(&probed, cx.now);
-        // The usual keep-alive would count the probes that are unanswered, and give up at once.
+        // Keep probing while probes are unanswered, even if the group has recovered. With the
+        // normal keep-alive settings, the kernel would count those probes and drop the connection
+        // at once.
         let goes_on = group.is_some_and(Group::may_be_dead) || probed.server.unanswered > 0;
         if !goes_on {
             T::set_probing(self, false);
@@ -277,7 +298,8 @@ impl<T: Transport> Session<T> {
         }
     }
 
-    /// The session counts as one that is being made again, and no longer holds its client.
+    /// Makes the stick table treat the session as connecting again, so that the session no longer
+    /// ties its client to the group. Also stops probing.
     pub(super) fn give_up_hold(&mut self, cx: &mut Context) {
         if T::is_established(self) && !self.is_silent() {
             self.note_silence(cx, Silence::Begins);
@@ -306,7 +328,8 @@ impl<T: Transport> Session<T> {
         }
     }
 
-    /// Counts an admitted session for the limits that it does not count for yet.
+    /// Counts an admitted session towards `max_connections_per_client` and its group's slots, if it
+    /// is not counted yet. A session with a silent server is not counted.
     pub(super) fn count_in_limits(&mut self, cx: &Context) {
         if !self.is_silent() {
             self.count_client(cx);

@@ -1,5 +1,5 @@
-//! A session as the new process of an upgrade gets it. That process counts it wherever the old one
-//! had counted it.
+//! Serialises a session for the new process of an upgrade, and rebuilds it there. The new process
+//! counts the session towards the same stick, group and limits as the old process did.
 
 use std::io;
 use std::net::SocketAddr;
@@ -28,7 +28,7 @@ use crate::stick_table::route::{Assignment, StickTable};
 use crate::stick_table::{EntryRef, Position, UsedEntry};
 use crate::util::clock::{Millis, in_ms};
 
-/// Between two looks at a stick table that is not ready.
+/// How often a handed-over session checks whether the stick table is ready.
 const TABLE_POLL: Duration = Duration::from_millis(10);
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -43,7 +43,7 @@ pub struct HandedSession {
     port: Port,
     message_key: MessageKey,
     assignment: Option<HandedAssignment>,
-    /// The stick id of the group of which it has a slot.
+    /// The stick id of the group in which the session holds a slot, if any.
     slot: Option<StickId>,
     accepted: Millis,
     queued_ms: u32,
@@ -54,7 +54,8 @@ pub struct HandedSession {
     pub service: ServiceId,
 }
 
-/// Where a session goes on. Pauses between connects are not kept: it tries again at once.
+/// The step at which a handed-over session continues. A pause between connects is not preserved, so
+/// such a session retries at once.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub enum Stage {
     ProxyHeader {
@@ -63,15 +64,15 @@ pub enum Stage {
     FirstMessage {
         deadline: Millis,
     },
-    /// It asks the stick table.
+    /// The session must query the stick table for its group.
     Route,
-    /// `place` is its place in the group's queue.
+    /// The session waits for a slot. `place` is its position in the group's queue.
     Queued {
         since: Millis,
         deadline: Millis,
         place: Option<usize>,
     },
-    /// It connects to its group, or waits for the connect that has begun.
+    /// The session must connect to its group, or wait for a connect that is in progress.
     Connect,
     Relaying(Relay),
     Flushing(Relay, Flush),
@@ -90,7 +91,8 @@ pub struct HandedTarget {
     pub endpoint: String,
     pub addresses_left: usize,
     pub deadline: Millis,
-    /// The client's other connections to the same host name go to this address too.
+    /// Whether the client's other connections to the target's host name are tied to this address
+    /// too.
     pub binds_client: bool,
 }
 
@@ -103,7 +105,7 @@ pub struct HandedAssignment {
     pub created: bool,
 }
 
-/// The settings that a connected session keeps through reloads.
+/// The timeouts that a connected session keeps, even if a reload changes them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Timeouts {
     idle_ms: Option<u64>,
@@ -120,7 +122,7 @@ impl Timeouts {
         }
     }
 
-    /// A service with these timeouts.
+    /// Returns `service` with its timeouts replaced by these timeouts.
     pub(crate) fn applied_to(self, service: ServiceSettings) -> ServiceSettings {
         ServiceSettings {
             idle_timeout: self.idle_ms.map(Duration::from_millis),
@@ -131,23 +133,26 @@ impl Timeouts {
     }
 }
 
-/// A session that waits for a slot.
+/// A handed-over session that must be put back into its group's queue for a slot.
 pub struct Queued {
-    /// `None`: a slot was on its way to it.
+    /// The session's position in the old process's queue. `None` if the session had been granted a
+    /// slot but had not received it yet.
     pub place: Option<usize>,
     pub waiter: Waiter,
     pub group: Arc<GroupCounters>,
 }
 
-/// The part of a hand-over that differs between the protocols.
+/// The part of handing over a session that differs between TCP and UDP.
 pub trait HandedTransport: Transport {
-    /// The client's side, and the directions to the target and to the client.
+    /// Serialises the client's side of the session, the direction to the target, and the direction
+    /// to the client.
     fn hand_over<'a>(&'a self, attached: &mut Outgoing<'a>)
     -> (HandedClient, [HandedDirection; 2]);
     fn handed_stage(session: &Session<Self>, own: &Self::Stage) -> Stage;
-    /// `None` for the stages that are not the protocol's own.
+    /// Converts a handed-over stage to this protocol's own state. Returns `None` if the stage is
+    /// not specific to this protocol.
     fn own_stage(handed: Stage) -> Option<Self::Stage>;
-    /// Has the event loop go on with what only this protocol has.
+    /// Registers the protocol-specific sockets and timers of a rebuilt session with the event loop.
     fn enter(session: &mut Session<Self>, cx: &mut Context) -> Step;
 }
 
@@ -159,7 +164,8 @@ impl AnySession {
         }
     }
 
-    /// Builds the session with this id, and has the event loop go on with it.
+    /// Rebuilds a handed-over session under `id`, and registers it with the event loop. Also
+    /// returns a [`Queued`] if the session must rejoin the queue for a slot.
     pub fn take_over(
         cx: &mut Context,
         id: SessionId,
@@ -187,7 +193,7 @@ impl AnySession {
     }
 }
 
-/// The old process.
+/// Serialises a session in the process that hands it over.
 impl<T: HandedTransport> Session<T> {
     fn hand_over<'a>(&'a self, cx: &Context, attached: &mut Outgoing<'a>) -> HandedSession {
         let group = self.assigned_group();
@@ -210,7 +216,8 @@ impl<T: HandedTransport> Session<T> {
             State::Connecting { .. } | State::Paused { .. } => Stage::Connect,
             State::Own(ref own) => T::handed_stage(self, own),
         };
-        // A probe goes to another port, and must not be taken for the connection itself.
+        // Leave out the socket of a probe connect. It goes to a different port, and the new process
+        // must not mistake it for the real connection.
         let target = self.target.as_ref().filter(|_| self.probed_for().is_none());
         let attempt = self.attempt.as_ref();
         let target = target
@@ -252,7 +259,7 @@ impl<T: HandedTransport> Session<T> {
     }
 }
 
-/// The new process.
+/// Methods that rebuild a session in the process that takes it over.
 impl<T: HandedTransport> Session<T> {
     fn adopt(
         &mut self,
@@ -307,7 +314,8 @@ impl<T: HandedTransport> Session<T> {
         }
     }
 
-    /// Has the event loop go on with the session.
+    /// Registers a rebuilt session with the event loop, so that it continues at `stage`. Returns a
+    /// [`Queued`] if the session must rejoin the queue for a slot.
     fn enter(&mut self, cx: &mut Context, stage: Stage) -> Step<Option<Queued>> {
         let group = self.assigned_group().map(|it| Arc::clone(&it.counters));
         if !T::IS_UDP && T::connected(self).is_some() {
@@ -365,8 +373,9 @@ impl<T: HandedTransport> Session<T> {
 }
 
 impl<T: Transport> Session<T> {
-    /// Goes on with a connect of the old process, as soon as the stick table can confirm its group.
-    /// A socket that the server may have accepted is kept: some ports take only one connection.
+    /// Continues a connect that an upgrade or evacuation interrupted, as soon as the stick table is
+    /// ready to confirm the group. An existing socket is reused, because the server may have
+    /// accepted it, and some ports accept only one connection.
     pub(super) fn continue_connect(&mut self, cx: &mut Context, since: Millis) -> Step {
         if !cx.shared.sticks.is_ready() {
             if cx.now.since(since) >= self.answer_timeout(cx) {

@@ -1,5 +1,5 @@
-//! Key: what identifies the client. That is its address, a part of its first message, both or neither,
-//! and its service.
+//! Builds the key that identifies a client. A key has the client's service, and may include the
+//! client's address and a part of its first message.
 
 use std::borrow::Cow;
 use std::net::SocketAddr;
@@ -13,32 +13,36 @@ use crate::proxy::worker::Context;
 use crate::stick_table::route::StickTable;
 use crate::stick_table::{Client, ClientIp, Key, KeyParts, KeyRef};
 
-/// What makes a key besides the client's address.
+/// The parts of a session's key other than the client's address.
 #[derive(Clone, Debug, serde::Serialize, serde::Deserialize)]
 pub(super) enum MessageKey {
-    /// Nothing.
+    /// The key is only the client's address.
     None,
-    /// No message is read on this port: the client's latest entry with a slice decides.
+    /// No first message is read on this port. The session uses the latest stick of its address
+    /// whose key includes a message part.
     Latest,
-    /// A part of the first message.
+    /// The key is the client's address plus these bytes from its first message.
     Slice(Box<[u8]>),
-    /// The same, and the address does not count.
+    /// The key is only these bytes from the first message, without the client's address.
     SliceAlone(Box<[u8]>),
-    /// Not even the address: everybody is one client.
+    /// The key is empty, so all clients share one stick.
     Everybody,
-    /// The whole key, in a named service.
+    /// The complete key of a session in a named service.
     InService(Box<Key>),
-    /// `Latest` in a named service, with the key of the address alone.
+    /// In a named service, the session uses the latest stick of its address. The stored key has
+    /// only the service and the address.
     LatestInService(Box<Key>),
 }
 
 impl<T: Transport> Session<T> {
-    /// The service's `key`.
+    /// Returns the `key` setting of the session's service, which defines the parts of a client's
+    /// key.
     pub(super) fn key_rule(&self, cx: &Context) -> Cow<'_, ClientKey> {
         self.config().client_key(cx.shared.key_type)
     }
 
-    /// Whether the key has a part of the client's first message. If not, it is complete now.
+    /// Sets the session's initial key. Returns true if the client's first message must be read to
+    /// complete the key.
     pub(super) fn needs_first_message(&mut self, cx: &Context) -> bool {
         let has_message = self.key_rule(cx).message.is_some();
         self.set_key(cx, None);
@@ -63,8 +67,9 @@ impl<T: Transport> Session<T> {
         };
     }
 
-    /// [`Session::take_key`] for the first datagram of a UDP session. One without a key, such as RTP, belongs to
-    /// the latest call or connection of its address. So does a keep-alive, which must not become that.
+    /// Completes the key of a UDP session from its first datagram. A datagram without a key, such
+    /// as RTP, joins the latest call or connection of its address. A SIP keep-alive does the same,
+    /// and never becomes the latest call itself.
     pub(super) fn take_key_of_datagram(
         &mut self,
         cx: &Context,
@@ -82,7 +87,8 @@ impl<T: Transport> Session<T> {
         }
     }
 
-    /// Completes the key by what the first message had. Returns the group of a server that it names.
+    /// Completes the key with the part found in the client's first message. If the message names a
+    /// server instead of a key, returns that server's group.
     pub(super) fn take_key(
         &mut self,
         cx: &Context,
@@ -121,7 +127,8 @@ impl<T: Transport> Session<T> {
         };
     }
 
-    /// The group that serves its clients and has this server as its target, at this port if possible.
+    /// Returns a usable group of the session's service whose target has the IP address of `server`.
+    /// Prefers a group whose target port also matches.
     fn group_with(&self, server: SocketAddr) -> Option<StickId> {
         let groups = self.generation.groups.of_service(self.config().id);
         let usable = groups.filter(|group| group.status().is_usable() && !group.settings.is_gone());
@@ -133,13 +140,14 @@ impl<T: Transport> Session<T> {
         at_host.min().map(|(_, _, group)| group)
     }
 
-    /// The client's address as keys use it.
+    /// Returns the client's address as keys use it, with an IPv6 address cut to `key_ipv6_prefix`.
     pub(super) fn client_ip(&self) -> ClientIp {
         let prefix = self.generation.config.key_ipv6_prefix;
         ClientIp::new(self.client_address.ip(), prefix)
     }
 
-    /// Its key in the stick table, unless the client's latest entry decides.
+    /// Returns the session's key in the stick table. For a session that uses the latest stick of
+    /// its address, the key has no message part.
     pub(super) fn key(&self) -> KeyRef<'_> {
         let with_address = |slice| KeyRef {
             ip: self.client_ip(),
@@ -154,7 +162,8 @@ impl<T: Transport> Session<T> {
         }
     }
 
-    /// How the stick table finds its entry.
+    /// Returns how the stick table should look up the client: by the exact key, or by the latest
+    /// stick of the address.
     pub(super) fn client(&self) -> Client<'_> {
         match self.message_key {
             MessageKey::Latest | MessageKey::LatestInService(_) => Client::LatestOf(self.key().ip),

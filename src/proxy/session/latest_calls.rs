@@ -1,7 +1,8 @@
-//! The SIP call that each address has last begun or got. Its media follow that call.
+//! Remembers the SIP call that each client address has most recently started or received. Media
+//! datagrams from that address go to the server of that call.
 //!
-//! The stick table's latest entry is not enough. A call from the server makes no entry, and a phone that rings
-//! may send other requests.
+//! The address's latest stick is not enough for this. A call that the server starts creates no
+//! stick, and a ringing phone may send unrelated requests.
 
 use std::collections::HashMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -11,9 +12,11 @@ use super::MessageKey;
 use crate::stick_table::ClientIp;
 use crate::util::clock::Millis;
 
-/// Media begin within this time after a call's INVITE or its answer.
+/// How long a client's latest call is remembered. Media start within this time after the call's
+/// INVITE or its answer.
 const REMEMBERED: Duration = Duration::from_secs(60);
-/// The older half is forgotten when the newer one has so many.
+/// The maximum number of entries in each of the two maps of calls. When the newer map is full, it
+/// replaces the older map.
 const HALF: usize = 8_192;
 
 type Halves = [HashMap<ClientIp, (MessageKey, Millis)>; 2];

@@ -1,28 +1,28 @@
 //! One client's TCP connection or UDP session, from its start to its end.
 //!
-//! [`Session`] has what both kinds share: client, key, assignment and slot. The steps up to the
-//! connected target are the same for both, and each has its file here. [`Tcp`] and [`Udp`] have the
-//! rest, behind the trait [`Transport`].
+//! [`Session`] has the state that both protocols share: the client, its key, its group and its
+//! slot. The steps until the target is connected are the same for both protocols, and each step has
+//! a file in this module. [`Tcp`] and [`Udp`] implement the rest, through the trait [`Transport`].
 //!
-//! A step works on its own session and on the worker's [`Context`]; it cannot reach other sessions.
-//! It returns a [`Step`]. The worker calls sessions through [`AnySession`] alone.
+//! A step can access its own session and the worker's [`Context`], but no other session. It returns
+//! a [`Step`]. The worker calls sessions through [`AnySession`].
 
-mod any; // what the worker can ask of a session
+mod any; // the worker's interface to a session of either protocol
 
 mod admit;
 mod close;
 mod connect;
-mod describe; // what operators see
+mod describe; // selects and describes sessions for operator commands
 mod failover;
-mod failure; // which ends are failures
-mod guard; // whether a connected session may go on
-mod key; // what identifies the client
-pub(super) mod latest_calls; // which SIP call the media of an address follow
+mod failure; // decides whether an ended session is recorded as a failure
+mod guard; // decides whether a connected session may keep relaying
+mod key; // builds the key that identifies the client
+pub(super) mod latest_calls; // remembers each client's latest SIP call, to route its media
 mod route;
 mod slots;
 
-mod handover; // a session at an upgrade
-mod moving; // the same on the way to another machine
+mod handover; // copies a session to the new process of an upgrade
+mod moving; // copies a session to another machine in an evacuation
 mod tcp;
 mod udp;
 
@@ -66,31 +66,32 @@ pub use udp::Udp;
 
 static WATCH_FAILED: RateLimit = RateLimit::new();
 
-/// The result of a step: `Ok` if the session goes on, `Err` with the reason if it ends, normally or
-/// not. The worker then closes it.
+/// The result of one step of a session. `Ok` means that the session continues. `Err` has the reason
+/// why the session ends, which may be a normal close. The worker then closes the session.
 pub type Step<T = ()> = Result<T, End>;
 
-/// What TCP and UDP do differently.
+/// The parts of a session's behaviour that differ between TCP and UDP.
 pub trait Transport: Sized {
     /// The states that only this protocol has.
     type Stage;
     const IS_UDP: bool;
 
-    /// Whether data waits for the target.
+    /// Returns whether data from the client is buffered and waits to be sent to the target.
     fn has_data(&self) -> bool;
-    /// Whether the client has gone while it waits.
+    /// Returns whether the client has disconnected while the session waits for a target.
     fn has_left(&self) -> bool;
-    /// Whether the client is known to have reset the connection.
+    /// Returns whether a reset from the client has been seen.
     fn is_reset(&self) -> bool;
-    /// The bytes sent to the target, and to the client.
+    /// Returns the number of bytes sent to the target, and the number sent to the client.
     fn bytes(&self) -> (u64, u64);
-    /// The address of this host that the client has reached.
+    /// Returns the address of this host that the client has connected to.
     fn local_ip(&self) -> Option<IpAddr>;
 
-    /// Has the event loop report the client.
+    /// Registers the client's socket with the event loop, if that is still needed.
     fn watch_client(&mut self, cx: &Context, id: SessionId) -> io::Result<()>;
 
-    /// Opens a socket, and starts its connect. `data_follows`: see [`connector::start`].
+    /// Opens a socket and starts to connect it to `address`. For the meaning of `data_follows`, see
+    /// [`connector::start`].
     ///
     /// [`connector::start`]: super::sockets::connector::start
     fn open(
@@ -101,89 +102,98 @@ pub trait Transport: Sized {
         data_follows: bool,
     ) -> Result<Started, Fault>;
 
-    /// No local port is left. Returns whether the session waits for one.
+    /// Handles a connect that found no free local port. Returns true if the session pauses and will
+    /// try again.
     fn await_port(_session: &mut Session<Self>, _cx: &mut Context) -> Step<bool> {
         Ok(false)
     }
-    /// The stick table has chosen this group, which the session does not use yet.
+    /// Called when the stick table has chosen `group`, before the session starts to use that group.
     fn assigned(_session: &mut Session<Self>, _cx: &mut Context, _group: StickId) {}
-    /// When the target was connected, if it is.
+    /// Returns the time at which the target was connected, or `None` if it is not connected.
     fn connected(session: &Session<Self>) -> Option<Millis>;
-    /// When data last moved, if any has.
+    /// Returns the time of the session's latest activity, or `None` for a TCP connection that does
+    /// not relay yet.
     fn last_activity(session: &Session<Self>) -> Option<Millis>;
 
-    /// Whether the stick table knows that the server has accepted the session.
+    /// Returns whether the session has reported to the stick table that its server accepted it. UDP
+    /// does so at the server's first answer.
     fn is_established(session: &Session<Self>) -> bool;
-    /// The last question to the stick table before data flows. If the answer is no, the session no
-    /// longer counts in the entry.
+    /// Checks, just before data flows, that the client's stick is still valid. If it is not,
+    /// returns false, and the session no longer holds a reference to the stick.
     fn confirm(cx: &Context, entry: EntryRef, groups: &Groups) -> bool;
-    /// The target is connected.
+    /// Starts relaying after the target has been connected.
     fn start(session: &mut Session<Self>, cx: &mut Context, upstream: &Upstream<'_>) -> Step;
-    /// A socket may be ready, in one of the protocol's own states.
+    /// Handles a socket that may be ready, while the session is in a protocol-specific state.
     fn advance(session: &mut Session<Self>, cx: &mut Context) -> Step;
-    /// The timer has fired, in one of the protocol's own states.
+    /// Handles the session's timer, while the session is in a protocol-specific state.
     fn timer(session: &mut Session<Self>, cx: &mut Context) -> Step;
-    /// When the wait for the client's first bytes ends, in a state that has one.
+    /// Returns the deadline for the client's first bytes, if `stage` waits for them.
     fn deadline_in(_stage: &mut Self::Stage) -> Option<&mut Millis> {
         None
     }
-    /// Starts or stops asking the server for signs of life.
+    /// Starts or stops sending probes that test whether the server is alive.
     fn set_probing(session: &mut Session<Self>, is_on: bool);
-    /// Whether the server has ended its direction, or reset the connection.
+    /// Returns whether the server has sent its end of stream or reset the connection.
     fn is_closed_by_server(_session: &Session<Self>) -> bool {
         false
     }
-    /// What has been heard of the server.
+    /// Returns how long the server has been silent, and what it has left unacknowledged.
     fn server_state(session: &Session<Self>, now: Millis) -> PeerState;
-    /// The session ends: gives back what only this protocol has.
+    /// Releases the protocol-specific resources of a session that is ending.
     fn release(session: &mut Session<Self>, cx: &mut Context, end: End);
 }
 
-/// How far a session has come, with what only this state needs.
+/// The step that a session has reached, with the data that only this step needs.
 ///
-/// A session skips the states that it need not wait in: most relay a moment after accept. `Routing`
-/// to `Paused` may repeat until a target takes the session.
+/// A session skips the states in which it need not wait, so most sessions relay right after accept.
+/// The states from `Routing` to `Paused` may repeat until a target accepts the session.
 #[derive(Debug)]
 enum State<Stage> {
-    /// One of the steps is running; the next state is set before it ends.
+    /// The session is executing a step and is not waiting. The step sets the next state before it
+    /// returns.
     Running,
-    /// Waits for the stick table's answer (`route`).
+    /// The session waits for the stick table to choose a group.
     Routing {
         deadline: Millis,
-        /// The table was asked to move the key to another group.
+        /// Whether the session has requested a move to another group, rather than its first group.
         is_move: bool,
     },
-    /// Waits for a slot, since its group is full (`slots`).
+    /// The session waits for a slot, because its group has reached `max_connections`.
     Queued { since: Millis, deadline: Millis },
-    /// Waits for the target to accept the connection (`connect`).
+    /// The session waits for the target to accept the connection.
     Connecting {
         deadline: Millis,
-        /// More precise than the time of the worker's turn.
+        /// The start of the connect. It is an `Instant` because the worker's cached time is too
+        /// coarse for measuring connect times.
         started: Instant,
     },
-    /// Waits for a moment before it goes on (`route`, `connect`, `failover`).
+    /// The session sleeps until `until`, and then continues with `next`.
     Paused { until: Millis, next: AfterPause },
-    /// Before and after all these: a state of the protocol.
+    /// A protocol-specific state, such as reading the client's first bytes or relaying.
     Own(Stage),
 }
 
 /// What a paused session does next.
 #[derive(Clone, Copy, Debug)]
 enum AfterPause {
-    /// Is admitted: other workers were asked to end a UDP session of its client.
+    /// Check the client's limits. During the pause, other workers could evict one of the client's
+    /// UDP sessions to make room.
     Admit,
-    /// Connects: several groups have refused at once, and other sessions go first. Or a UDP session
-    /// has waited for a local port.
+    /// Start the connect. The session paused either to let other sessions run after several groups
+    /// refused immediately, or to wait for a local UDP port.
     Connect,
-    /// Connects to the Unix socket again, whose backlog has been full since then.
+    /// Connect to the Unix socket again. Its backlog has been full since `since`.
     ConnectUnix { since: Instant },
-    /// Asks the stick table again: the server refused, but the client has to stay with it.
+    /// Query the stick table again and retry. The server refused the connect, but the client may
+    /// not move to another group.
     Route,
-    /// Asks the stick table again, if health checks have their first results by now.
+    /// Query the stick table again, once the health checks have their first results.
     RouteChecked,
-    /// Asks the stick table: the old process of an upgrade had no answer yet.
+    /// Query the stick table for a session that was handed over from another process before it had
+    /// a group.
     RouteAdopted,
-    /// Goes on with the connect of that process; it has waited for the stick table since then.
+    /// Continue a connect that an upgrade or evacuation interrupted. The session has waited since
+    /// `since` for the stick table to be ready.
     ConnectAdopted { since: Millis },
 }
 
@@ -194,81 +204,95 @@ pub enum Side {
     Target,
 }
 
-/// What a TCP connection and a UDP session have in common.
+/// One client's TCP connection or UDP session. `T` has the protocol-specific state.
 pub struct Session<T: Transport> {
     id: SessionId,
     state: State<T::Stage>,
-    /// Keeps the client's next connections at the address of a host name that this one is connected
-    /// to. It stands before the sockets because it has to be dropped first: a client that sees the
-    /// end may come back at once.
+    /// A guard that sends the client's next connections to the same address of the target's host
+    /// name as this session. The field comes before the sockets so that it is dropped first,
+    /// because a client may reconnect as soon as its socket closes.
     claim: Option<Box<AddressClaim>>,
     transport: T,
-    /// There from the start of the connect on.
+    /// The socket to the target. It is `None` until the connect starts.
     target: Option<Stream>,
-    /// The configuration and the service by which it was routed, or accepted until then.
+    /// The configuration and service that routed this session. Before routing, they are the ones
+    /// that accepted the session.
     generation: Rc<ServiceView>,
-    /// It is in the worker's ready list.
+    /// Whether the session is in the worker's ready list, which runs it again without waiting for
+    /// an event.
     is_ready: bool,
     accepted: Millis,
 
-    /// The client's address and port: the connection's own, or from a PROXY protocol header.
+    /// The client's address and port. They come from the PROXY protocol header if there is one, and
+    /// otherwise from the socket.
     client_address: SocketAddr,
-    /// What else that header said, until the target is connected.
+    /// The destination and TLVs from the client's PROXY protocol header. They are kept until the
+    /// target is connected.
     proxied: Option<Box<Proxied>>,
-    /// The listened port.
+    /// The listened port that the client has connected to.
     port: u16,
-    /// This worker's counters for the port.
+    /// This worker's counters for the listened port.
     port_cell: Arc<PortCell>,
-    /// The place in `movable_addresses` of the address that the client has reached, if it has one. It takes a
-    /// system call to find out, so that is done once.
+    /// The index in `movable_addresses` of the address that the client has connected to, or `None`
+    /// if that address is not listed. It is cached because finding the address takes a system call.
     movable_at: OnceCell<Option<u8>>,
-    /// It counts among the connections of its client, as those are limited.
+    /// Whether the session is counted towards its client's `max_connections_per_client`.
     is_counted: bool,
-    /// It is among the failed sessions already, with a closer cause than its end has.
+    /// Whether the session's failure has already been recorded with a detailed cause, so that
+    /// closing must not record it again.
     is_refused: Cell<bool>,
-    /// What the key has besides the client's address.
+    /// The parts of the client's key other than its address.
     message_key: MessageKey,
 
-    /// The group that the stick table has chosen, as long as this session counts in the entry.
+    /// The group and stick that the stick table has chosen. While this is set, the session holds a
+    /// reference to the stick.
     assignment: Option<Assignment>,
-    /// This worker's counters for the group that the session was last given to.
+    /// This worker's counters for the group that the session was last assigned to.
     group_cell: Option<Arc<GroupCell>>,
-    /// Counts it for `least-connections` from the table's answer until its target is connected.
+    /// A guard that counts the session for `least-connections` from the choice of its group until
+    /// its target is connected.
     connecting: Option<Connecting>,
-    /// The group of which it has a slot, if the group's connections are limited.
+    /// The group in which the session holds a slot. It is `None` if the session has no slot, for
+    /// example because the group has no `max_connections`.
     slot: Option<Box<(StickId, Arc<GroupCounters>)>>,
-    /// How long it has waited for slots so far. The present wait is added when it ends.
+    /// The total time that the session has waited for slots. A wait in progress is added only when
+    /// it ends.
     queued_ms: u32,
 
-    /// The current connect, or the last one, until a TCP connection relays.
+    /// The state of the current or latest connect. A TCP connection drops it when relaying starts.
     attempt: Option<Box<Attempt>>,
-    /// All that is kept of it from then on.
+    /// The server that a relaying TCP connection is connected to. It is kept when `attempt` is
+    /// dropped.
     connected_to: Option<Endpoint>,
-    /// Groups that could not be reached, in order.
+    /// The groups that this session has failed to reach, in the order in which it tried them.
     tried: Box<[StickId]>,
-    /// Set while a server that refuses is tried again.
+    /// The retry state, while the session repeats its connect to a server that refuses.
     retry: Option<Box<Retry>>,
-    /// How often the table's answer was outdated before the target was connected.
+    /// How often the session had to query the stick table again, because the chosen group was
+    /// outdated before the target was connected.
     reroutes: u8,
 
-    /// The cluster's decisions up to here are older than the connection, or were applied to it.
+    /// The position in the cluster's history up to which drains and disables need no more handling.
+    /// Earlier ones either predate the connection or have been applied to it.
     position: Position,
-    /// The same for [`GroupCounters::disables`].
+    /// The value of [`GroupCounters::disables`] when the session was connected or last reviewed. A
+    /// different value means that the group has been disabled since.
     disables: u32,
     guard: Option<Box<guard::Guard>>,
 }
 
-/// What a PROXY protocol header said besides the client's address.
+/// The contents of a received PROXY protocol header, other than the client's address.
 #[derive(Clone, Debug, serde::Serialize, serde::Deserialize)]
 struct Proxied {
-    /// Where the client connected to.
+    /// The address that the client originally connected to.
     destination: SocketAddr,
-    /// For the header to the target.
+    /// The header's TLVs, which are passed on in the PROXY protocol header to the target.
     tlvs: Tlvs,
 }
 
 impl<Stage> State<Stage> {
-    /// When waiting ends, in the states that both protocols have.
+    /// Returns the deadline of a waiting state. Returns `None` for `Running` and for
+    /// protocol-specific states.
     fn deadline(&self) -> Option<Millis> {
         match *self {
             State::Routing { deadline, .. }
@@ -282,7 +306,7 @@ impl<Stage> State<Stage> {
     }
 }
 
-/// Events and waiting.
+/// Methods that create a session, handle its events and make it wait.
 impl<T: Transport> Session<T> {
     fn new(
         cx: &mut Context,
@@ -325,12 +349,14 @@ impl<T: Transport> Session<T> {
         }
     }
 
-    /// Does what the state allows now that a socket may be ready.
+    /// Continues the session according to its state, after one of its sockets may have become
+    /// ready.
     fn advance(&mut self, cx: &mut Context) -> Step {
         match self.state {
             State::Own(_) => T::advance(self, cx),
             _ if self.transport.is_reset() => Err(End::ClientLeft),
-            // Nothing else notices that the client closes the connection during these pauses.
+            // Check here whether the client has closed the connection, because nothing else reads
+            // its socket during these pauses.
             State::Paused {
                 next: AfterPause::Route | AfterPause::RouteChecked,
                 ..
@@ -339,10 +365,10 @@ impl<T: Transport> Session<T> {
         }
     }
 
-    /// The session's timer has fired.
+    /// Handles the session's timer according to its state.
     fn timer(&mut self, cx: &mut Context) -> Step {
         if matches!(self.state, State::Connecting { deadline, .. } if deadline <= cx.now) {
-            self.check_connect(cx)?; // it may have ended without being reported yet
+            self.check_connect(cx)?; // the connect may have finished without an event yet
         }
         if let Some(deadline) = self.state.deadline().filter(|&at| at > cx.now) {
             cx.reactor.arm(self.id, deadline);
@@ -358,7 +384,8 @@ impl<T: Transport> Session<T> {
         }
     }
 
-    /// Sets a state that waits, and has the session woken by its client and at the deadline.
+    /// Enters a waiting state. Arms the timer for the state's deadline, and registers the client's
+    /// socket with the event loop.
     fn wait_in(&mut self, cx: &mut Context, state: State<T::Stage>) -> Step {
         if let Some(deadline) = state.deadline() {
             cx.reactor.arm(self.id, deadline);
@@ -380,7 +407,8 @@ impl<T: Transport> Session<T> {
         watched.map_err(|_| watch_failed(cx))
     }
 
-    /// Puts the session on the ready list.
+    /// Puts the session on the worker's ready list, so that it runs again without waiting for an
+    /// event.
     fn give_turn(&mut self, cx: &mut Context) {
         if !std::mem::replace(&mut self.is_ready, true) {
             cx.reactor.push_ready(Ready::Session(self.id));
@@ -395,9 +423,9 @@ fn watch_failed(cx: &Context) -> End {
     End::LocalError
 }
 
-/// What follows from the fields.
+/// Accessors and small helpers that all steps use.
 impl<T: Transport> Session<T> {
-    /// The listened port with its protocol.
+    /// Returns the listened port together with its protocol.
     fn listened(&self) -> Port {
         if T::IS_UDP {
             Port::Udp(self.port)
@@ -406,33 +434,38 @@ impl<T: Transport> Session<T> {
         }
     }
 
-    /// The generation that routes it from now on.
+    /// Returns the configuration that should route this session now. That is the current
+    /// configuration, unless a reload has removed the session's port from its service.
     fn generation_in_force(&self, cx: &Context) -> Rc<ServiceView> {
         cx.generation_for(self.listened(), &self.generation)
     }
 
-    /// The settings of its service, as they were when it was routed.
+    /// Returns the settings of the session's service, as they were when the session was routed.
     pub(super) fn config(&self) -> &ServiceSettings {
         &self.generation.service.config
     }
 
-    /// Its service as it is now, or as it was if a reload has removed it.
+    /// Returns the session's service from the current configuration. If a reload has removed the
+    /// service, returns the session's own copy.
     fn service_in_force<'s>(&'s self, cx: &'s Context) -> &'s Service {
         let own = &self.generation.service;
         cx.generation.service(own.config.id).unwrap_or(own)
     }
 
-    /// The groups that would take it as a new client, except these.
+    /// Returns the groups that would accept this session as a new client, leaving out the groups in
+    /// `tried`.
     fn candidates<'g>(&self, groups: &'g Groups, tried: &[StickId], now: Millis) -> Vec<&'g Group> {
         candidates_for(groups, self.listened(), self.key(), tried, now)
     }
 
-    /// Its group in the generation in force, where the group may have another number.
+    /// Returns the session's group from the current configuration, in which the group may have been
+    /// renumbered. Returns `None` if no group is assigned or the group was removed.
     fn group_in_force<'g>(&self, cx: &'g Context) -> Option<&'g Group> {
         cx.generation.groups.of_stick(self.assignment?.group)
     }
 
-    /// By the stick table's answer; `None` if the generation has no such target.
+    /// Returns the session's assigned group and target in `generation`. Returns `None` if no group
+    /// is assigned, or `generation` lacks the target.
     fn upstream<'g>(&self, generation: &'g Generation) -> Option<Upstream<'g>> {
         let client = TransparentClient {
             address: self.client_address,
@@ -441,30 +474,33 @@ impl<T: Transport> Session<T> {
         Upstream::new(generation, self.assignment?.group, self.listened(), client)
     }
 
-    /// How long it has waited for slots, without the present wait.
+    /// Returns how long the session has waited for slots, not including a wait in progress.
     fn queued(&self) -> Duration {
         Duration::from_millis(self.queued_ms.into())
     }
 
-    /// Where it is connected, or last tried to connect.
+    /// Returns the server that the session is connected to, or last tried to connect to.
     fn endpoint(&self) -> Option<&Endpoint> {
         let attempted = self.attempt.as_ref().map(|attempt| &attempt.endpoint);
         attempted.or(self.connected_to.as_ref())
     }
 
-    /// The group that the stick table has chosen, as in the session's generation.
+    /// Returns the group that the stick table has chosen, from the configuration that routed the
+    /// session.
     fn assigned_group(&self) -> Option<&Group> {
         self.generation.groups.of_stick(self.assignment?.group)
     }
 
-    /// Its group, or the last one that it could not reach.
+    /// Returns the session's assigned group. If it has none, returns the last group that it failed
+    /// to reach.
     pub(super) fn group(&self) -> Option<StickId> {
         self.assignment
             .map(|assignment| assignment.group)
             .or_else(|| self.tried.last().copied())
     }
 
-    /// Counts what has moved since the transport had moved `before`. Returns whether anything has.
+    /// Adds newly relayed bytes to the group's counters. `before` is an earlier result of
+    /// `Transport::bytes`. Returns whether any bytes were relayed since then.
     fn count_bytes(&self, before: (u64, u64)) -> bool {
         let now = self.transport.bytes();
         let (bytes_in, bytes_out) = (now.0 - before.0, now.1 - before.1);
@@ -475,8 +511,9 @@ impl<T: Transport> Session<T> {
         bytes_in + bytes_out > 0
     }
 
-    /// Notes that a session moved data `at` that time. Returns the time from which `idle_timeout`
-    /// counts.
+    /// Reports that this session was active at the time `at`, and returns the time from which
+    /// `idle_timeout` runs. With `idle_timeout_scope = "client"`, that is the latest activity of
+    /// any of the client's connections.
     fn share_activity(&self, cx: &Context, at: Millis) -> Millis {
         if self.service_in_force(cx).config.idle_timeout_scope == IdleScope::Client
             && let Some(assignment) = self.assignment

@@ -1,5 +1,5 @@
-//! A session on its way to another machine. It is handed over as at an upgrade, but with copies of its
-//! sockets.
+//! Moves a session to another machine in an evacuation. This works like the handover in an upgrade,
+//! except that the state of the sockets is copied instead of passing their descriptors.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -20,7 +20,8 @@ use crate::proxy::worker::Context;
 use crate::stick_table::route::StickTable;
 
 impl<T: Transport> Session<T> {
-    /// The address that the client has reached, if it is one of `movable_addresses`.
+    /// Returns the local address that the client has connected to, if it is one of
+    /// `movable_addresses`.
     pub(super) fn movable_address(&self, cx: &Context) -> Option<IpAddr> {
         let movable = &cx.generation.config.movable_addresses;
         movable.first()?;
@@ -31,7 +32,9 @@ impl<T: Transport> Session<T> {
         movable.get(usize::from((*at)?)).copied()
     }
 
-    /// The source of its connection to a target, if that has to be able to move too.
+    /// Chooses a movable source address for the connection to `target`, so that both sockets of the
+    /// session can move to another machine. Returns `None` if the session cannot move, or no
+    /// movable address is suitable.
     pub(super) fn movable_source(&self, cx: &Context, target: SocketAddr) -> Option<IpAddr> {
         let reached = self
             .movable_address(cx)
@@ -43,8 +46,8 @@ impl<T: Transport> Session<T> {
             .map(|it| it.0)
     }
 
-    /// Gives it more time for what it waits for, and begins its connect anew: the kernel has noted
-    /// errors that the block has caused.
+    /// Extends the session's deadlines by `by` after a cancelled evacuation. Also restarts a
+    /// connect in progress, because the packet block has caused errors on its socket.
     fn postpone(&mut self, cx: &mut Context, by: Duration) -> Step {
         let deadlines = [
             self.attempt.as_mut().map(|it| &mut it.deadline),
@@ -67,7 +70,8 @@ impl<T: Transport> Session<T> {
         self.pause(cx, cx.now, AfterPause::ConnectAdopted { since: cx.now })
     }
 
-    /// Makes its stick outlast it. This node would give up a provisional one when the session leaves.
+    /// Makes the session's stick permanent before the session moves to another machine. Otherwise
+    /// this node would remove the stick of a new client that has not reached its server yet.
     fn settle_stick(&self, cx: &Context) {
         if let Some(assignment) = self.assignment.filter(|_| !T::is_established(self)) {
             let groups = &cx.generation.groups;
@@ -87,7 +91,7 @@ impl AnySession {
         either!(self, it => it.client_address)
     }
 
-    /// Why it cannot follow its address, if it cannot.
+    /// Returns the reason why the session cannot move to another machine, or `None` if it can.
     pub fn obstacle(&self, addresses: &Addresses) -> Option<&'static str> {
         let obstacle = |stream: &Stream| addresses.obstacle(stream.socket.as_fd());
         match self {
@@ -99,7 +103,8 @@ impl AnySession {
         }
     }
 
-    /// Gets it ready for [`HandedSession::copy_sockets`]. It can still go on here afterwards.
+    /// Prepares the session for [`HandedSession::copy_sockets`]. The session can still continue on
+    /// this machine afterwards.
     pub fn prepare_to_move(&mut self, cx: &mut Context) -> io::Result<()> {
         either!(&*self, it => it.settle_stick(cx));
         match self {
@@ -108,22 +113,26 @@ impl AnySession {
         }
     }
 
-    /// It goes on here after all. A peer that has repeated a packet all through the `pause` may wait
-    /// as long again before it tries once more.
+    /// Resumes the session on this machine after a cancelled evacuation. Its deadlines are extended
+    /// by twice the `pause`, because a peer that retransmitted throughout the pause may back off
+    /// for as long again.
     pub fn stay(&mut self, cx: &mut Context, pause: Duration) -> Step {
         for stream in self.tcp_streams() {
-            // It fails only on a dead socket.
+            // Ignore the result: resuming fails only on a dead socket.
             let _ = repair::resume(&stream.socket);
         }
         either!(self, it => it.postpone(cx, 2 * pause))
     }
 
-    /// Lets it reset its peers from an address that this machine does not have any more.
+    /// Lets the session's sockets send a reset even if this machine no longer has their local
+    /// address.
     pub(super) fn allow_last_reset(&self) {
         for stream in self.tcp_streams() {
-            // It fails for a Unix socket, which needs nothing. IPv6 has the same flag.
+            // Ignore the result: it fails for a Unix socket, which needs no flag. The IPv4 option
+            // also works for IPv6 sockets.
             let _ = sys::set_transparent(&stream.socket, false, true);
-            let _ = repair::leave_repair_mode(&stream.socket, repair::REPAIR_OFF); // it may have been copied in vain
+            // The socket may still be in repair mode, if it was copied but did not move.
+            let _ = repair::leave_repair_mode(&stream.socket, repair::REPAIR_OFF);
         }
     }
 
@@ -137,7 +146,8 @@ impl AnySession {
 }
 
 impl HandedSession {
-    /// Its own sockets, each with the side that it leads to.
+    /// Returns the session's sockets, each with the side that it is connected to. A UDP session has
+    /// no client socket of its own.
     pub fn sockets(&self) -> impl Iterator<Item = (Descriptor, Side)> + use<> {
         let client = match &self.client {
             HandedClient::Tcp(stream) => Some((stream.socket, Side::Client)),
@@ -150,7 +160,8 @@ impl HandedSession {
         )
     }
 
-    /// Adds copies of its sockets to `copies`, and takes what those cannot hold into its buffers.
+    /// Adds the copied state of the session's sockets to `copies`. Bytes that a socket copy cannot
+    /// hold are moved into the session's own buffers.
     pub fn copy_sockets(
         &mut self,
         attached: &mut Outgoing<'_>,
@@ -175,12 +186,14 @@ impl HandedSession {
         let mut endings = [Flow::Finishing; 2];
         match self.stage {
             Stage::Relaying(_) | Stage::Forwarding => {}
-            // The last bytes before the reset may be back in the buffer.
+            // Return to relaying, because the last bytes before the reset may have moved from the
+            // socket back into the session's buffer.
             Stage::Flushing(relay, flush) => {
                 endings[usize::from(flush.survivor == Side::Client)] = Flow::Resetting;
                 self.stage = Stage::Relaying(relay);
             }
-            // Its handshake is not over. The other machine connects anew.
+            // Drop a target socket whose handshake has not finished. The other machine connects
+            // again.
             _ if target.is_closed => (self.target, target) = (None, Rest::default()),
             _ => {}
         }
@@ -193,7 +206,7 @@ impl HandedSession {
 }
 
 impl AnySession {
-    /// Counts a session from another machine as this one's.
+    /// Counts a session evacuated from another machine as a new connection of its port and group.
     pub fn count_arrival(&self) {
         either!(self, it => {
             it.port_cell.accepted.add(1);

@@ -1,7 +1,7 @@
-//! Route: which group does the client go to?
+//! The route step, in which the stick table chooses a group by the client's key.
 //!
-//! The stick table chooses by the client's key. A standalone node's table answers at once. In a cluster the answer may come later, as a
-//! message to this worker; the session then waits as [`State::Routing`].
+//! A standalone node's table returns the group at once. In a cluster, the result may arrive later
+//! as a message to this worker. The session waits for it in [`State::Routing`].
 
 use std::time::Duration;
 
@@ -16,14 +16,16 @@ use crate::stick_table::{
 };
 use crate::util::clock::Millis;
 
-/// How often a connection asks again because its entry changed while it was being connected.
+/// The maximum number of times that a session is routed again because its stick changed during the
+/// connect.
 const MAX_REROUTES: u8 = 4;
-/// How often a new client looks for the first results of health checks. Their `timeout` limits the wait.
+/// How often a waiting new client checks whether the health checks have their first results. The
+/// checks' `timeout` limits the wait.
 const FIRST_CHECKS_POLL: Duration = Duration::from_millis(10);
 
-/// The stick table's answer.
+/// Methods that query the stick table and act on its result.
 impl<T: Transport> Session<T> {
-    /// Asks the stick table for a group, and connects to it.
+    /// Queries the stick table for the client's group, and connects to that group.
     pub(super) fn route(&mut self, cx: &mut Context) -> Step {
         self.generation = self.generation_in_force(cx);
         let (sticks, request) = (&cx.shared.sticks, self.request(cx));
@@ -62,8 +64,9 @@ impl<T: Transport> Session<T> {
         self.config().strict_clients && groups.of_stick(assignment.group).is_some_and(refuses)
     }
 
-    /// Whether everybody leaves this group as soon as its last connection is reset. New connections
-    /// wait for that, but not for ever.
+    /// Returns whether a new session with the key `"everybody"` should wait, because its group is
+    /// about to be left for a better one. The move happens once the group's last connection is
+    /// reset. The wait is limited to `connect_timeout`.
     fn awaits_failback(&self, cx: &Context, assignment: Assignment) -> bool {
         let groups = &self.generation.groups;
         groups.has_preferences()
@@ -73,7 +76,8 @@ impl<T: Transport> Session<T> {
             && cx.now < self.accepted + self.config().connect_timeout
     }
 
-    /// Whether everybody is to leave this backup group, or this former address, now.
+    /// Returns whether this session has the key `"everybody"` and must now leave `group` for a
+    /// better one. This happens if `group` is a backup, or its address has left `discover`.
     pub(super) fn fails_back(&self, groups: &Groups, group: &Group, now: Millis) -> bool {
         self.may_fail_back(group) && is_outranked(groups, group, self.listened(), self.key(), now)
     }
@@ -85,7 +89,8 @@ impl<T: Transport> Session<T> {
             && self.key().ip.is_everybody()
     }
 
-    /// The table had no group for a new client. It may only be too early.
+    /// Handles the result that no group is available. If the first health checks are still pending
+    /// or have only just finished, the session waits and retries. Otherwise it is refused.
     fn no_group(&mut self, cx: &mut Context) -> Step {
         let (generation, port) = (self.generation_in_force(cx), self.listened());
         if !awaits_first_checks(&generation.groups, port, self.key()) {
@@ -96,12 +101,13 @@ impl<T: Transport> Session<T> {
                 let why = why_no_group(&generation.groups, port, self.key(), &self.key_rule(cx));
                 return Err(self.refuse_because(cx, End::NoGroup, &why));
             }
-            self.reroutes += 1; // the results have come since the table looked
+            self.reroutes += 1; // retry once: check results have arrived since the query
         }
         self.pause(cx, cx.now + FIRST_CHECKS_POLL, AfterPause::RouteChecked)
     }
 
-    /// Asks the table again, or goes on waiting for the first results of health checks.
+    /// Queries the stick table again if the health checks have their first results. Otherwise keeps
+    /// waiting for them.
     pub(super) fn route_if_checked(&mut self, cx: &mut Context) -> Step {
         if awaits_first_checks(
             &self.generation_in_force(cx).groups,
@@ -113,23 +119,25 @@ impl<T: Transport> Session<T> {
         self.route(cx)
     }
 
-    /// Waits for the table's answer. `is_move`: it was asked for another group than before.
+    /// Makes the session wait for the stick table's asynchronous result. `is_move` is true if the
+    /// session has requested a move to another group.
     pub(super) fn await_answer(&mut self, cx: &mut Context, is_move: bool) -> Step {
         let deadline = cx.now + self.answer_timeout(cx);
         self.wait_in(cx, State::Routing { deadline, is_move })
     }
 
-    /// How long it waits for the table of a cluster.
+    /// Returns how long the session waits for a result from the cluster's stick table.
     pub(super) fn answer_timeout(&self, cx: &Context) -> Duration {
         cx.generation.config.no_quorum_after + self.service_in_force(cx).config.connect_timeout
     }
 
-    /// The answer to a session that waits.
+    /// Handles the stick table's asynchronous result for a session that waits in `State::Routing`.
     pub(super) fn answered(&mut self, cx: &mut Context, route: Route) -> Step {
         if let (State::Routing { is_move: true, .. }, Route::Group(_)) = (&self.state, route) {
             cx.counters().moves.add(1);
         }
-        // A node that has just joined may have given its groups other stick ids meanwhile.
+        // Switch to the current configuration if it has the chosen group. A node that has just
+        // joined a cluster may have changed its groups' stick ids during the wait.
         let in_force = self.generation_in_force(cx);
         if matches!(route, Route::Group(it) if in_force.groups.of_stick(it.group).is_some()) {
             self.generation = in_force;
@@ -137,7 +145,8 @@ impl<T: Transport> Session<T> {
         self.follow(cx, route)
     }
 
-    /// The table's answer is outdated: asks again.
+    /// Drops the session's outdated group and target socket, and queries the stick table again.
+    /// Refuses the session after `MAX_REROUTES` repeats.
     pub(super) fn reroute(&mut self, cx: &mut Context) -> Step {
         self.assignment = None;
         self.target = None;
@@ -149,7 +158,7 @@ impl<T: Transport> Session<T> {
         self.route(cx)
     }
 
-    /// What the session asks the stick table.
+    /// Builds the session's routing request for the stick table.
     pub(super) fn request(&self, cx: &Context) -> RouteRequest<'_> {
         RouteRequest {
             client: self.client(),

@@ -1,9 +1,9 @@
-//! Slots: wait until the group has room.
+//! The slots step, in which a session waits until its group has room.
 //!
-//! `groups.N.max_connections` gives a group so many slots. A session takes one before it connects,
-//! waits in the group's queue if none is free, and releases it when it ends or leaves the group. A
-//! released slot passes to the first session in the queue, as a message to its worker. If that
-//! session is gone when the message arrives, the slot is released again.
+//! `groups.N.max_connections` is the number of slots of a group. A session takes a slot before it
+//! connects, and waits in the group's queue if none is free. It releases the slot when it ends or
+//! leaves the group. A released slot passes to the first session in the queue, as a message to that
+//! session's worker. If the session has ended when the message arrives, the slot is released again.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -17,8 +17,8 @@ use crate::stick_table::route::StickTable;
 use crate::util::clock::Millis;
 
 impl<T: Transport> Session<T> {
-    /// Takes a slot of the group that the stick table has chosen. Returns whether the session may
-    /// connect now; if not, it waits, or has moved to another group.
+    /// Takes a slot of the group that the stick table has chosen. Returns true if the session may
+    /// connect now. Returns false if it is queued, or has moved to another group.
     pub(super) fn take_slot(&mut self, cx: &mut Context, group: StickId) -> Step<bool> {
         let waiter = self.waiter(cx);
         let generation = Rc::clone(&self.generation);
@@ -30,7 +30,7 @@ impl<T: Transport> Session<T> {
         }
         let Some(group) = group else {
             self.release_slot(cx);
-            return Ok(true); // the connect will report it
+            return Ok(true); // the connect will report the missing group
         };
         if group.transparent
             && group.max_connections.is_some()
@@ -38,14 +38,16 @@ impl<T: Transport> Session<T> {
             && !upstream.target.addresses().is_empty()
             && !upstream.is_reachable()
         {
-            // It would wait in vain.
+            // Do not queue the session, because it could never reach this target from the client's
+            // address.
             self.release_slot(cx);
             self.not_transparent(cx, upstream.target.addresses())?;
             return Ok(false);
         }
         let result = group.counters.slots.request(waiter);
-        // It may have a slot of another group. That is released only now: it may pass to another
-        // connection of the same client, which must not overtake this one in the new queue.
+        // Release any slot in a previous group only after joining the new queue. That slot may pass
+        // to another connection of the same client, which must not overtake this session in the new
+        // queue.
         self.release_slot(cx);
         match result {
             SlotResult::NotNeeded => Ok(true),
@@ -55,7 +57,7 @@ impl<T: Transport> Session<T> {
             }
             SlotResult::Queued => {
                 let since = cx.now;
-                // All waits of a session together are no longer than `queue_timeout`.
+                // Limit the total of all the session's waits to `queue_timeout`.
                 let timeout = self.config().queue_timeout;
                 let deadline = since + timeout.saturating_sub(self.queued());
                 self.wait_for_slot(cx, since, deadline)?;
@@ -65,7 +67,8 @@ impl<T: Transport> Session<T> {
         }
     }
 
-    /// Has a session wait that is in its group's queue.
+    /// Puts the session into the `Queued` state. The caller is responsible for adding it to the
+    /// group's queue.
     pub(super) fn wait_for_slot(
         &mut self,
         cx: &mut Context,
@@ -76,7 +79,7 @@ impl<T: Transport> Session<T> {
         self.wait_in(cx, State::Queued { since, deadline })
     }
 
-    /// Releases a session's slot, or its place in the queue.
+    /// Releases the session's slot, or removes the session from its group's queue.
     pub(super) fn release_slot(&mut self, cx: &mut Context) {
         if let Some((_, group)) = self.slot.take().map(|slot| *slot) {
             return cx.shared.release_slot(&group);
@@ -85,12 +88,14 @@ impl<T: Transport> Session<T> {
             return;
         }
         if let Some(group) = self.assigned_group() {
-            // If a slot is on its way to the session, it is released when it arrives.
+            // If a slot has already been sent to this session, the worker releases that slot when
+            // the message arrives.
             group.counters.slots.leave_queue(self.waiter(cx));
         }
     }
 
-    /// Ends a session's wait. Returns false if it did not wait.
+    /// Takes the session out of the `Queued` state, and adds the wait to `queued_ms`. Returns false
+    /// if the session was not queued.
     fn leave_queue(&mut self, cx: &mut Context) -> bool {
         let State::Queued { since, .. } = self.state else {
             return false;
@@ -109,20 +114,22 @@ impl<T: Transport> Session<T> {
         }
     }
 
-    /// Whether it waits for a slot of this group.
+    /// Returns whether the session is queued for a slot of this group.
     pub(super) fn awaits_slot(&self, group: &Arc<GroupCounters>) -> bool {
         let awaited = self.assigned_group();
         matches!(self.state, State::Queued { .. })
             && awaited.is_some_and(|awaited| Arc::ptr_eq(&awaited.counters, group))
     }
 
-    /// The slot that it waits for has passed to it.
+    /// Continues a queued session that has been granted a slot of its group.
     pub(super) fn use_slot(&mut self, cx: &mut Context, counters: Arc<GroupCounters>) -> Step {
-        // It may have left the queue and joined it again while the slot was on its way.
+        // Leave the group's queue, because the session may have left and rejoined it while the
+        // slot's message was in transit.
         counters.slots.leave_queue(self.waiter(cx));
         self.leave_queue(cx);
         let assignment = self.assignment.ok_or(End::NoGroup)?;
-        // A generation that was published while it waited applies to it too.
+        // Use the current configuration, because a reload during the wait applies to this session
+        // too.
         let generation = self.generation_in_force(cx);
         self.slot = Some(Box::new((assignment.group, Arc::clone(&counters))));
         let groups = &generation.groups;
@@ -130,16 +137,18 @@ impl<T: Transport> Session<T> {
         let is_same = group.is_some_and(|group| Arc::ptr_eq(&group.counters, &counters));
         let sticks = &cx.shared.sticks;
         if !is_same || !sticks.still_holds(assignment.stick, groups, cx.now) {
-            // The table is asked again. The session keeps its slot, in case the answer is the same,
-            // and the old answer until then: without a connection the table would forget the entry.
+            // The group or stick is outdated, so route again. Keep the slot, in case the same group
+            // is chosen. Keep the old assignment until then, because the table may remove a stick
+            // that no connection uses.
             return self.route(cx);
         }
         self.generation = generation;
         self.start_connect(cx)
     }
 
-    /// Asks the stick table again if the group that it waits for no longer serves clients. The table's
-    /// view of the group counts; otherwise it would come back to the end of the same queue.
+    /// Routes a queued session again if its group no longer serves clients. The stick table's view
+    /// of the group decides, not this node's. Otherwise the session could be sent to the back of
+    /// the same queue.
     pub(super) fn leave_unserved_queue(&mut self, cx: &mut Context) -> Step {
         let (State::Queued { .. }, Some(assignment)) = (&self.state, self.assignment) else {
             return Ok(());
@@ -155,7 +164,8 @@ impl<T: Transport> Session<T> {
         self.route(cx)
     }
 
-    /// How long it has waited for slots, if its key is new: then nothing ties it to its group.
+    /// Returns how long a queued session has waited for slots, if its client is new and may still
+    /// move to another group. Otherwise returns `None`.
     pub(super) fn movable_after(&self, cx: &Context) -> Option<Duration> {
         let State::Queued { since, .. } = self.state else {
             return None;
@@ -164,12 +174,14 @@ impl<T: Transport> Session<T> {
         is_movable.then(|| self.queued() + cx.now.since(since))
     }
 
-    /// Moves a session with a new key to a group with room. Returns false if there is none.
+    /// Moves a queued session of a new client to a group with a free slot. Returns false if no
+    /// other group has one.
     pub(super) fn move_to_room(&mut self, cx: &mut Context) -> Step<bool> {
         let Some(assignment) = self.assignment else {
             return Ok(false);
         };
-        // A generation that was published while it waited applies to it too.
+        // Use the current configuration, because a reload during the wait applies to this session
+        // too.
         let generation = self.generation_in_force(cx);
         let passed_over = [&self.tried[..], &[assignment.group]].concat();
         let others = self.candidates(&generation.groups, &passed_over, cx.now);
@@ -182,13 +194,15 @@ impl<T: Transport> Session<T> {
         let sticks = &cx.shared.sticks;
         let moved = sticks.cannot_serve(&self.request(cx), assignment, &passed_over);
         if !self.follow_move(cx, moved)? {
-            // Another connection of the client has just been given the same answer.
+            // The move was refused, because another connection of the client has just been assigned
+            // to the same group. Route the session normally.
             self.route(cx)?;
         }
         Ok(true)
     }
 
-    /// Takes a slot whatever the limit, if the session is past the queue and has none.
+    /// Takes a slot for a session that is already connecting or connected and has none, even if
+    /// this exceeds the group's limit.
     pub(super) fn count_slot(&mut self, cx: &Context) {
         let is_past_queue = self.target.is_some() || matches!(self.state, State::Paused { .. });
         if self.slot.is_none()

@@ -1,4 +1,4 @@
-//! Sockets that connect to targets.
+//! Opens sockets to targets, and checks the progress of their connects.
 
 use std::net::{IpAddr, SocketAddr};
 use std::os::fd::OwnedFd;
@@ -13,25 +13,26 @@ use crate::net::fault::{Fault, is_connected_to_itself};
 
 use super::transparent;
 
-/// How far a connect has come.
+/// The state of a non-blocking connect.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Progress {
     Pending,
     Connected,
-    /// The target has reset the connection already. What it sent before can still be read.
+    /// The connect succeeded, but the target has already reset the connection. Bytes that it sent
+    /// before the reset can still be read.
     ConnectedThenReset,
     Failed(Fault),
 }
 
-/// A socket whose connect has begun.
+/// A socket whose connect has been started.
 #[derive(Debug)]
 pub enum Started {
-    /// Within one host the handshake is over when connect(2) returns.
+    /// The connect has already succeeded. This happens for a target on the same host.
     Connected(OwnedFd),
     Pending(OwnedFd),
 }
 
-/// The source address of a connect, if the kernel does not choose it.
+/// An explicit source address for a connect, used instead of the kernel's choice.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Source {
     /// An address of this host (`bind_source`).
@@ -56,8 +57,8 @@ impl Source {
     }
 }
 
-/// Starts a non-blocking connect. With `data_follows` the last segment of the handshake waits for the
-/// client's first bytes and travels with them (TCP_QUICKACK off, tcp(7)), which saves a segment.
+/// Starts a non-blocking connect. If `data_follows` is true, the final ACK of the handshake is
+/// delayed and sent with the first data (TCP_QUICKACK off, tcp(7)). This saves a segment.
 pub fn start(
     target: SocketAddr,
     source: Option<Source>,
@@ -87,13 +88,14 @@ pub fn start(
     }
 }
 
-/// Connects to a Unix socket, which succeeds or fails at once. `None` if its backlog is full (EAGAIN,
-/// connect(2)): try again, as TCP would send its SYN again.
+/// Connects to a Unix socket, which succeeds or fails at once. Returns `None` if the socket's
+/// backlog is full (EAGAIN, connect(2)). The caller should then retry, just as TCP would repeat its
+/// SYN.
 pub fn start_unix(path: &UnixPath) -> Result<Option<OwnedFd>, Fault> {
     let flags = SocketFlags::NONBLOCK | SocketFlags::CLOEXEC;
     let socket = rustix::net::socket_with(AddressFamily::UNIX, SocketType::STREAM, flags, None);
     let socket = socket.map_err(Fault::of)?;
-    // Urgent bytes stay in the stream, if the kernel supports them on Unix sockets.
+    // Keep urgent bytes in the normal stream, in case the kernel supports them on Unix sockets.
     sockopt::set_socket_oobinline(&socket, true).map_err(Fault::Local)?;
     let address = SocketAddrUnix::new(path.path()).map_err(Fault::of)?;
     match rustix::net::connect(&socket, &address) {
@@ -107,7 +109,8 @@ fn is_established(socket: &OwnedFd) -> bool {
     rustix::net::getpeername(socket).is_ok()
 }
 
-/// Finds out how far a connect has come. `has_source`: the kernel did not choose the source address.
+/// Returns the state of a non-blocking connect. `has_source` is true if the socket was bound to an
+/// explicit source address.
 pub fn progress(socket: &OwnedFd, target: SocketAddr, has_source: bool) -> Progress {
     if is_established(socket) {
         return if is_connected_to_itself(socket, target, has_source) {
@@ -116,10 +119,11 @@ pub fn progress(socket: &OwnedFd, target: SocketAddr, has_source: bool) -> Progr
             Progress::Connected
         };
     }
-    // Only now, since reading the error clears it.
+    // Read the socket's error only if it is not connected, because reading clears the error.
     match sockopt::socket_error(socket) {
         Ok(Ok(())) => Progress::Pending,
-        // A reset during the handshake is reported as a refusal, so this one came later.
+        // A reset during the handshake is reported as ECONNREFUSED, so these errors mean that the
+        // handshake had succeeded.
         Ok(Err(Errno::CONNRESET | Errno::PIPE)) => Progress::ConnectedThenReset,
         Ok(Err(error)) | Err(error) => Progress::Failed(Fault::of(error)),
     }

@@ -1,12 +1,13 @@
-//! Moves bytes from one socket to the other: copied through the worker's buffer, or by `splice(2)`
-//! through a pipe while the flow is heavy.
+//! Moves bytes in one direction, from one socket to another. Bytes are copied through the worker's
+//! buffer, or moved with `splice(2)` through a pipe during bulk transfers.
 //!
-//! Sockets are watched edge-triggered, so a stream stays `readable` until a read returns `EAGAIN` or is
-//! short. A short read of a TCP socket means an empty queue (epoll(7)), unless an end of stream or an
-//! urgent byte is in sight. A short read of a Unix socket means nothing.
+//! Socket events are edge-triggered, so a stream stays `readable` until a read returns `EAGAIN` or
+//! is short. A short read of a TCP socket means that its queue is empty (epoll(7)), unless an end
+//! of stream or an urgent byte is pending. A short read of a Unix socket does not mean that.
 //!
-//! What the receiver does not accept is buffered, and reading stops. Beyond `max_buffered_bytes`
-//! nothing is buffered any more: bytes are peeked at, sent, and only then taken from the sender.
+//! Bytes that the receiver does not accept are buffered, and reading stops. Once
+//! `max_buffered_bytes` is reached, nothing more is buffered: bytes are peeked at, sent, and only
+//! then removed from the sender's socket.
 
 use rustix::io::Errno;
 use rustix::net::{RecvFlags, SendFlags, recv, send};
@@ -20,58 +21,63 @@ use super::stream::Stream;
 mod handover;
 pub use handover::HandedDirection;
 
-/// Size of the worker's buffer.
+/// The size of the buffer through which a worker copies relayed bytes.
 pub const BUFFER_BYTES: usize = 64 * 1024;
-/// After [`HEAVY_READS`] reads in a row of at least this size a direction splices.
+/// A direction switches from copying to splicing after [`HEAVY_READS`] consecutive reads of at
+/// least this size.
 const HEAVY_BYTES: usize = 16 * 1024;
 const HEAVY_READS: u8 = 3;
-/// After [`THIN_SPLICES`] splices in a row of less than this it copies again.
+/// A direction switches from splicing back to copying after [`THIN_SPLICES`] consecutive splices
+/// smaller than this size.
 const THIN_BYTES: usize = 4 * 1024;
 const THIN_SPLICES: u8 = 8;
 
-/// Whether a direction goes on.
+/// Whether one direction of a connection is open, ending or ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub enum Flow {
-    /// More bytes may come.
+    /// The sender may still send more bytes.
     Open,
-    /// The sender's stream has ended. Buffered bytes are delivered before the receiver's ends too.
+    /// The sender has ended its stream. The end is passed on once the buffered bytes are delivered.
     Finishing,
     /// The sender has reset the connection. Buffered bytes are delivered before the receiver is reset.
     Resetting,
-    /// Nothing more will move.
+    /// The direction is closed, and no more bytes will be relayed in it.
     Ended,
 }
 
-/// The result of one turn of a direction.
+/// The reason why [`Direction::pump`] stopped moving bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Pumped {
-    /// It waits until a socket is ready.
+    /// The direction must wait until one of its sockets is ready.
     Blocked,
-    /// Its budget is used up, and it could go on.
+    /// The direction has used up its byte budget, and may have more to move.
     Exhausted,
-    /// Everything is delivered; the receiver's stream has to end now.
+    /// The sender's stream has ended and all its bytes are delivered. The caller must now pass on
+    /// the end of stream.
     Finished,
-    /// Everything is delivered; the receiver has to be reset now.
+    /// The sender has reset the connection and all its bytes are delivered. The caller must now
+    /// reset the receiver.
     Reset,
     /// The receiver has reset the connection. Nothing can be delivered any more.
     ReceiverReset,
-    /// It had ended before.
+    /// The direction had already ended before this call.
     Ended,
 }
 
-/// One direction of a session: from one socket to the other.
+/// The state of one direction of a connection: from the client to the target, or the reverse.
 #[derive(Debug)]
 pub struct Direction {
     pub flow: Flow,
-    /// Bytes delivered to the receiver's kernel.
+    /// The number of bytes written to the receiver's socket so far.
     pub bytes: u64,
     buffer: Buffer,
-    /// The part of `buffer` that is counted in [`BufferedBytes`].
+    /// The number of this direction's buffered bytes that are currently included in the
+    /// process-wide [`BufferedBytes`].
     counted: u32,
     mode: Mode,
 }
 
-/// Bytes taken from the sender that the receiver has not accepted.
+/// Bytes that were read from the sender but not yet written to the receiver.
 #[derive(Debug)]
 enum Buffer {
     Empty,
@@ -82,27 +88,29 @@ enum Buffer {
 #[derive(Debug)]
 struct Bytes {
     bytes: Vec<u8>,
-    /// How many of them are delivered.
+    /// The number of bytes at the start of `bytes` that have already been delivered.
     at: usize,
-    /// How many of the next ones are the proxy's own, and do not count as the sender's.
+    /// The number of bytes from `at` on that are left out of the byte counters, such as a PROXY
+    /// protocol header that the proxy added.
     own: usize,
 }
 
-/// How bytes move, and the reasons to change that.
+/// Whether a direction copies or splices. Each variant counts the consecutive transfers that
+/// suggest switching to the other mode.
 #[derive(Clone, Copy, Debug)]
 enum Mode {
     Copy { heavy_reads: u8 },
     Splice { thin_splices: u8 },
 }
 
-/// What a worker's sessions share.
+/// The worker's resources that a direction borrows while it moves bytes.
 #[derive(Debug)]
 pub struct Io<'a> {
-    /// [`BUFFER_BYTES`] of scratch space.
+    /// Scratch space of [`BUFFER_BYTES`] bytes for copying.
     pub buffer: &'a mut [u8],
     pub pipes: &'a mut PipePool,
     pub buffered: &'a BufferedBytes,
-    /// Whether `max_buffered_bytes` was reached in this turn.
+    /// Set to true if a direction could not buffer because `max_buffered_bytes` was reached.
     pub hit_limit: bool,
 }
 
@@ -125,7 +133,8 @@ enum Delivered {
 }
 
 impl Pumped {
-    /// Nothing more will be delivered. Callers handle [`Pumped::Reset`] themselves.
+    /// Returns whether the direction will deliver nothing more. Returns false for
+    /// [`Pumped::Reset`], which callers handle separately.
     pub fn is_over(self) -> bool {
         matches!(
             self,
@@ -135,7 +144,8 @@ impl Pumped {
 }
 
 impl Direction {
-    /// Moves what can be moved, at most about `budget` bytes, which it reduces.
+    /// Moves bytes from `from` to `to` until a socket blocks, the stream ends, or roughly `budget`
+    /// bytes are moved. Subtracts the moved bytes from `budget`.
     pub fn pump(
         &mut self,
         from: &mut Stream,
@@ -186,7 +196,8 @@ impl Direction {
         }
     }
 
-    /// Buffers bytes that were read before there was a receiver.
+    /// Appends bytes to the direction's buffer, because the receiver is not connected yet or has
+    /// not accepted them.
     pub fn buffer(&mut self, bytes: &[u8], total: &BufferedBytes) {
         match &mut self.buffer {
             Buffer::Bytes(buffer) => buffer.bytes.extend_from_slice(bytes),
@@ -202,7 +213,8 @@ impl Direction {
         self.count(total);
     }
 
-    /// Puts bytes of the proxy's own in front of the buffered ones, so that one call sends both.
+    /// Puts bytes generated by the proxy, such as a PROXY protocol header, in front of the buffered
+    /// bytes. One system call can then send both.
     pub fn put_in_front(&mut self, own: Vec<u8>, total: &BufferedBytes) {
         let own_bytes = own.len();
         let mut bytes = own;
@@ -215,7 +227,8 @@ impl Direction {
         self.count(total);
     }
 
-    /// Drops the first buffered bytes, which were for the proxy itself.
+    /// Drops the first `length` buffered bytes, which were meant for the proxy itself, such as a
+    /// PROXY protocol header.
     pub fn take_front(&mut self, length: usize, total: &BufferedBytes) {
         if let Buffer::Bytes(buffer) = &mut self.buffer {
             buffer.at += length;
@@ -226,7 +239,7 @@ impl Direction {
         self.count(total);
     }
 
-    /// Bytes buffered by [`Direction::buffer`] and not delivered yet.
+    /// Returns the undelivered bytes that are buffered in memory. Bytes in a pipe are not included.
     pub fn buffered(&self) -> &[u8] {
         match &self.buffer {
             Buffer::Bytes(buffer) => &buffer.bytes[buffer.at..],
@@ -234,7 +247,7 @@ impl Direction {
         }
     }
 
-    /// Drops what is buffered, since the receiver is gone.
+    /// Drops the buffered bytes and ends the direction, because the receiver is gone.
     pub fn discard(&mut self, pipes: &mut PipePool, total: &BufferedBytes) {
         if let Buffer::Piped(pipe) = std::mem::replace(&mut self.buffer, Buffer::Empty) {
             pipes.give_back(pipe);
@@ -245,12 +258,13 @@ impl Direction {
 
     fn receiver_reset(&mut self, to: &mut Stream, io: &mut Io<'_>) -> Pumped {
         to.is_reset = true;
-        to.readable = true; // it may have sent something before
+        to.readable = true; // the receiver may have sent bytes before its reset
         self.discard(io.pipes, io.buffered);
         Pumped::ReceiverReset
     }
 
-    /// Updates the process's count with what this direction has buffered.
+    /// Updates the process-wide total of buffered bytes with the current size of this direction's
+    /// buffer.
     fn count(&mut self, total: &BufferedBytes) {
         let size = match &self.buffer {
             Buffer::Empty => 0,
@@ -316,9 +330,11 @@ impl Direction {
         }
     }
 
-    /// Reads into a pipe. Returns false if the bytes have to be copied: the direction does not splice,
-    /// there is no pipe, or the splice found nothing. That does not prove anything, since a splice
-    /// stops before an urgent byte and then reports an end of stream.
+    /// Splices bytes from the sender into a pipe. Returns false if the caller must copy instead:
+    /// the direction is not in splice mode, no pipe is available, or the splice moved nothing.
+    ///
+    /// An empty splice does not prove that the stream has ended, because a splice also returns 0 in
+    /// front of an urgent byte.
     fn splice_in(&mut self, from: &mut Stream, io: &mut Io<'_>, budget: &mut usize) -> bool {
         let Mode::Splice { thin_splices } = &mut self.mode else {
             return false;
@@ -356,9 +372,12 @@ impl Direction {
         }
     }
 
-    /// Reads into the worker's buffer and sends it on; what the receiver does not accept is buffered.
-    /// Returns whether only the end of the stream can follow. It must be read in the same turn, since
-    /// the last bytes are sent so that it travels in their segment (MSG_MORE, send(2)).
+    /// Reads into the worker's buffer and sends the bytes to the receiver. Bytes that the receiver
+    /// does not accept are buffered.
+    ///
+    /// Returns true if only the end of the stream can follow. The caller must then read that end
+    /// right away, because the last bytes were sent with MSG_MORE to share a segment with the FIN
+    /// (send(2)).
     fn copy(
         &mut self,
         from: &mut Stream,
@@ -380,7 +399,8 @@ impl Direction {
         end_follows
     }
 
-    /// Sends bytes, and takes from the sender only those that the receiver has accepted.
+    /// Relays without buffering: peeks at the sender's bytes, sends them, and then removes only the
+    /// accepted bytes from the sender's socket.
     fn peek_and_send(
         &mut self,
         from: &mut Stream,
@@ -396,11 +416,12 @@ impl Direction {
         *budget = budget.saturating_sub(sent);
         let mut left = sent;
         while left > 0 {
-            // TRUNC: the bytes are dropped in the kernel, not copied again (tcp(7)).
+            // MSG_TRUNC discards the bytes in the kernel without copying them again (tcp(7)).
             match recv(&from.socket, &mut io.buffer[..left], RecvFlags::TRUNC) {
                 Ok((_, consumed)) if consumed > 0 => left = left.saturating_sub(consumed),
                 Err(Errno::INTR) => {}
-                // Impossible: they were there a moment ago, and nobody else reads this socket.
+                // This cannot happen: the bytes were just peeked at, and no other thread reads this
+                // socket.
                 gone => {
                     debug_assert!(false, "{left} bytes that were peeked at: {gone:?}");
                     break;
@@ -409,7 +430,8 @@ impl Direction {
         }
     }
 
-    /// One `recv`. `None` if nothing came; `from` and the flow are up to date then.
+    /// Calls `recv` once, and returns the number of bytes read. Returns `None` if there were none,
+    /// after recording any end of stream or error in `from` and `self.flow`.
     fn receive(&mut self, from: &mut Stream, buffer: &mut [u8], flags: RecvFlags) -> Option<usize> {
         match recv(&from.socket, &mut *buffer, flags) {
             Ok((0, _)) => {
@@ -431,7 +453,8 @@ impl Direction {
                 from.readable = false;
                 from.urgent = false;
                 if from.is_lost {
-                    // The kernel has not given it up yet, but this proxy has.
+                    // This proxy has declared the sender dead, although the kernel has not yet.
+                    // Treat that as a reset.
                     self.flow = Flow::Resetting;
                 } else if from.has_ended {
                     self.flow = Flow::Finishing;
@@ -447,7 +470,8 @@ impl Direction {
         }
     }
 
-    /// One `send`. Returns how many bytes were accepted.
+    /// Sends `bytes` with one successful `send` at most, and returns how many the socket accepted.
+    /// `more` sets MSG_MORE.
     fn send(&mut self, to: &mut Stream, bytes: &[u8], more: bool) -> usize {
         to.send_without_delay();
         let flags = if more {
@@ -489,7 +513,8 @@ impl Direction {
     }
 }
 
-/// Whether only the end of the stream can follow a read of this length.
+/// Returns whether a read of `len` bytes has emptied the socket, so that only the end of the stream
+/// remains.
 fn is_last_read(from: &Stream, len: usize, buffer_len: usize) -> bool {
     let may_be_short = from.urgent || from.is_unix;
     from.end_in_sight && !may_be_short && !from.is_reset && len < buffer_len

@@ -1,5 +1,5 @@
-//! Listening sockets: how they are opened, what accepted sockets inherit from them, and how one closes
-//! without losing a client.
+//! Opens TCP listening sockets, sets the options that accepted sockets inherit, and lets a listener
+//! close without losing a client.
 
 use std::collections::{BTreeMap, HashMap};
 use std::io;
@@ -15,20 +15,20 @@ use crate::net::sys;
 
 use super::outgoing_ports::{self, overlap};
 
-/// Listening sockets: one for each worker at each address.
+/// Listening sockets by address. Each address has one socket for each worker.
 pub type BoundSockets = BTreeMap<SocketAddr, Vec<OwnedFd>>;
 
-/// What cannot be changed after bind(2).
+/// The options of a listening socket that cannot be changed after bind(2).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BindOptions {
-    /// Bind addresses that this host does not have.
+    /// Whether the socket may bind to an address that this host does not have.
     freebind: bool,
-    /// IPv6 sockets do not accept IPv4.
+    /// Whether an IPv6 socket rejects IPv4 clients.
     v6only: bool,
 }
 
 impl BindOptions {
-    /// Those of the service that listens there.
+    /// Returns the options of the service that listens at `address`.
     pub(crate) fn of(
         config: &ProcessSettings,
         protocol: config::Protocol,
@@ -41,7 +41,8 @@ impl BindOptions {
         }
     }
 
-    /// Binds a worker's socket. For the first one of a port this fails if anybody else has the port.
+    /// Binds one worker's socket with these options. If `is_first` is true, the bind is done
+    /// without SO_REUSEPORT, so it fails if another program has the port.
     pub fn bind(self, socket: &Socket, address: SocketAddr, is_first: bool) -> io::Result<()> {
         socket.set_reuse_port(!is_first)?;
         if address.is_ipv6() {
@@ -58,7 +59,7 @@ impl BindOptions {
     }
 }
 
-/// What a reload may change.
+/// The options of a listening socket that a reload can change without reopening the socket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct ListenOptions {
     backlog: u32,
@@ -70,14 +71,15 @@ impl ListenOptions {
     pub(crate) fn of(config: &ProcessSettings) -> ListenOptions {
         ListenOptions {
             backlog: config.listen_backlog,
-            // A connection of a service with another value sets its own.
+            // Listeners use the top-level value. A connection in a service with a different
+            // `tcp_keepalive` overrides it after accept.
             keepalive: config.top_level().tcp_keepalive,
             transparent: config.transparent_listen,
         }
     }
 
-    /// Sets what differs from `before`, and starts listening: from here on clients queue. `before` is
-    /// `None` for a socket that is only bound.
+    /// Sets the options that differ from `before` on the socket. `before` is `None` for a socket
+    /// that is only bound. Such a socket starts listening here, so clients begin to queue.
     pub fn apply(
         self,
         socket: &OwnedFd,
@@ -88,7 +90,8 @@ impl ListenOptions {
             if before.is_none_or(|before| before.keepalive != self.keepalive) {
                 set_keepalive(socket, self.keepalive)?;
             }
-            // Not before bind(2), which would accept addresses of other hosts: only `freebind` may.
+            // Set IP_TRANSPARENT only after bind(2). Otherwise the bind would accept addresses of
+            // other hosts, which only `freebind` should allow.
             if before.is_some_and(|before| before.transparent) != self.transparent {
                 sys::set_transparent(socket, address.is_ipv6(), self.transparent)?;
             }
@@ -102,7 +105,7 @@ impl ListenOptions {
     }
 }
 
-/// A listener could not be opened.
+/// The reason why a listener could not be opened.
 #[derive(Debug, thiserror::Error)]
 pub enum ListenError {
     /// Another program listens on the port.
@@ -115,7 +118,7 @@ pub enum ListenError {
         /// The address to listen on.
         address: SocketAddr,
     },
-    /// Another socket has the UDP port.
+    /// Another socket is bound to the UDP port.
     #[error(
         "cannot listen on {address}: the UDP port is taken (`ss -uanp sport = :{}` names the \
          program); stop that one or change `udp_ports` or `bind_addr`{}. If it is an outgoing \
@@ -136,10 +139,10 @@ pub enum ListenError {
     Outgoing {
         /// The address to listen on.
         address: SocketAddr,
-        /// Where the connection goes.
+        /// The remote address of the outgoing connection that uses the port.
         peer: SocketAddr,
     },
-    /// The process may not open more files.
+    /// The process or the system has no file descriptor left.
     #[error(
         "cannot listen on {address}: no file descriptor is left; raise the limit (`ulimit -n`, \
          LimitNOFILE=) or listen on fewer ports"
@@ -157,7 +160,7 @@ pub enum ListenError {
         /// The address to listen on.
         address: SocketAddr,
     },
-    /// Low ports need a capability.
+    /// The process lacks CAP_NET_BIND_SERVICE, which a privileged port requires.
     #[error(
         "cannot listen on {address}: permission denied; ports below \
          net.ipv4.ip_unprivileged_port_start need CAP_NET_BIND_SERVICE"
@@ -166,12 +169,12 @@ pub enum ListenError {
         /// The address to listen on.
         address: SocketAddr,
     },
-    /// Any other error of the system.
+    /// Opening the listener failed with some other system error.
     #[error("cannot listen on {address}: {source}")]
     Other {
         /// The address to listen on.
         address: SocketAddr,
-        /// The error.
+        /// The error that the system call returned.
         source: io::Error,
     },
 }
@@ -206,8 +209,9 @@ impl ListenError {
     }
 }
 
-/// Listens on `addresses`, with a socket for each worker. Ports at this process's `own` addresses may
-/// be shared; any other listener there is an error. Without workers this only checks that it works.
+/// Opens a listening socket for each worker at each of `addresses`. A port may be shared with this
+/// process's existing listeners, which are listed in `own`. Any other listener on the port causes
+/// an error. If `workers` is 0, only checks that the addresses can be bound.
 pub fn open(
     addresses: &[SocketAddr],
     config: &ProcessSettings,
@@ -227,7 +231,8 @@ pub fn open(
         Ok((address, sockets))
     };
     let _lock = (!addresses.is_empty()).then(lock_opening);
-    // All are bound before the first one listens: no client connects if another port is taken.
+    // Bind all sockets before any of them listens, so that no client connects if a later port turns
+    // out to be taken.
     let bound: BoundSockets = addresses.iter().map(bind).collect::<Result<_, _>>()?;
     let options = ListenOptions::of(config);
     for (&address, sockets) in &bound {
@@ -238,8 +243,8 @@ pub fn open(
     Ok(bound)
 }
 
-/// Checks that [`open`] could bind an address. The socket never listens, so it takes no client, and is
-/// in nobody's way.
+/// Checks that [`open`] could bind an address. The test socket never listens, so it accepts no
+/// client and does not block another process from binding.
 pub(crate) fn try_bind(address: SocketAddr, config: &ProcessSettings) -> io::Result<()> {
     bind_one(
         address,
@@ -249,11 +254,15 @@ pub(crate) fn try_bind(address: SocketAddr, config: &ProcessSettings) -> io::Res
     .map(drop)
 }
 
-/// Makes other tcpffee processes wait with opening listeners until the result is dropped. A port counts
-/// as taken only once it listens, so two services that start together could otherwise both bind it, and
-/// share its clients. The lock is an abstract socket: like ports, it belongs to the network namespace.
+/// Takes a lock that keeps other tcpffee processes from opening listeners until the returned socket
+/// is dropped. Returns `None` if the lock cannot be taken in time.
+///
+/// A port is exclusive only once a socket listens on it. Without the lock, two processes that start
+/// together could both bind a port and share its clients. The lock is an abstract Unix socket, so
+/// it belongs to the network namespace, as ports do.
 pub(super) fn lock_opening() -> Option<Socket> {
-    /// After this time the listeners are opened without the lock: its holder may be stuck.
+    /// How long to wait for the lock. After that, listeners are opened without it, because its
+    /// holder may be stuck.
     const TIMEOUT: Duration = Duration::from_secs(2);
     const POLL: Duration = Duration::from_millis(2);
     let name = socket2::SockAddr::unix("\0tcpffee-opens-listeners").ok()?;
@@ -268,10 +277,11 @@ pub(super) fn lock_opening() -> Option<Socket> {
     Some(lock)
 }
 
-/// Binds a socket for each worker at an address.
+/// Binds one socket for each worker at `address`.
 ///
-/// The first socket of a new port is bound without SO_REUSEPORT, which fails if anybody else listens
-/// there. Then it gets the option, so that the others can be bound.
+/// If the port is new to this process, the first socket is bound without SO_REUSEPORT, which fails
+/// if another program listens there. The option is set afterwards, so that the other workers'
+/// sockets can be bound.
 fn bind_all(
     address: SocketAddr,
     workers: usize,
@@ -288,19 +298,20 @@ fn bind_one(address: SocketAddr, options: BindOptions, is_first: bool) -> io::Re
     let stream = Type::STREAM.nonblocking().cloexec();
     let socket = Socket::new(Domain::for_address(address), stream, Some(Protocol::TCP))?;
     socket.set_reuse_address(true)?;
-    // Accepted sockets inherit these two.
+    // Set TCP_NODELAY and SO_OOBINLINE on the listener, so that accepted sockets inherit them.
     socket.set_tcp_nodelay(true)?;
     socket.set_out_of_band_inline(true)?;
     options.bind(&socket, address, is_first)?;
     Ok(socket.into())
 }
 
-/// `tcp_keepalive = N`: the first probe after N of silence, then every N/4. A peer that does not answer
-/// three of them is given up. Accepted sockets inherit this from their listener.
+/// Enables TCP keep-alive on a socket. The first probe is sent after `after` of silence, and
+/// further probes every `after / 4`, but at least a second apart. The connection is dropped after
+/// three unanswered probes. Accepted sockets inherit these settings from their listener.
 ///
-/// TCP_USER_TIMEOUT is not set: it would override the number of probes, and the kernel would reset a
-/// peer that answers but accepts no data. [`super::stream::Stream::judge_peer`] watches peers that do
-/// not acknowledge data.
+/// TCP_USER_TIMEOUT is not set, because it would override the number of probes, and the kernel
+/// would reset a peer that responds but accepts no data. Instead,
+/// [`super::stream::Stream::judge_peer`] detects peers that do not acknowledge data.
 pub fn set_keepalive(socket: &OwnedFd, after: Duration) -> io::Result<()> {
     sockopt::set_socket_keepalive(socket, true)?;
     sockopt::set_tcp_keepidle(socket, after)?;
@@ -309,13 +320,14 @@ pub fn set_keepalive(socket: &OwnedFd, after: Duration) -> io::Result<()> {
     Ok(())
 }
 
-/// Makes a listener ignore new handshakes, while those under way finish. The client's kernel repeats its
-/// SYN until this listener is closed, and then reaches the other listeners of the port, or is refused.
+/// Makes a listener ignore new handshakes, while handshakes in progress finish. A new client
+/// repeats its SYN until this listener is closed. It then reaches another listener of the port, or
+/// is refused.
 ///
-/// This takes a socket filter, which Linux 6.18 allows on a TCP socket only with CAP_NET_ADMIN. Without
-/// it the listener requires more hops left than any router leaves ([`sys::require_hops_left`]). Clients
-/// on the same link that send with a TTL of 255 still get in, and are reset if the listener closes at
-/// that moment.
+/// This uses a socket filter, which Linux 6.18 allows on a TCP socket only with CAP_NET_ADMIN.
+/// Without that capability, the listener instead requires a TTL of 255, which no routed packet has
+/// ([`sys::require_hops_left`]). Clients on the same link that send with a TTL of 255 can then
+/// still connect, and are reset if the listener closes at that moment.
 pub fn refuse_new_handshakes(socket: &OwnedFd) -> io::Result<()> {
     match drop_syns(socket) {
         Err(error) if error.raw_os_error() == Some(libc::EPERM) => {
@@ -325,15 +337,15 @@ pub fn refuse_new_handshakes(socket: &OwnedFd) -> io::Result<()> {
     }
 }
 
-/// Removes the required hops from a connection that was accepted by a closing listener. It has
-/// inherited them, and would ignore its own client.
+/// Removes the minimum TTL from a connection that a closing listener has accepted. The connection
+/// may have inherited this minimum from the listener, and would then drop its own client's packets.
 pub fn release_from_refusal(socket: &OwnedFd) -> io::Result<()> {
     sys::require_hops_left(socket, 0)
 }
 
-/// A filter that drops segments with SYN and without ACK.
+/// Attaches a socket filter that drops the first segment of new handshakes (SYN without ACK).
 pub fn drop_syns(socket: &OwnedFd) -> io::Result<()> {
-    const FLAGS_OFFSET: u32 = 13; // in the TCP header, RFC 9293 section 3.1
+    const FLAGS_OFFSET: u32 = 13; // offset in the TCP header, RFC 9293 section 3.1
     const SYN: u32 = 0x02;
     const ACK: u32 = 0x10;
     const LOAD_BYTE: u16 = (libc::BPF_LD | libc::BPF_B | libc::BPF_ABS) as u16;
@@ -426,7 +438,8 @@ mod tests {
                 io::ErrorKind::TimedOut
             );
             let accepted = rustix::net::accept(socket.as_fd()).expect("the queued one");
-            // A connection whose handshake ended later has inherited it.
+            // Simulate a connection that finished its handshake later and so inherited the
+            // listener's minimum TTL.
             sys::require_hops_left(&accepted, u8::MAX).expect("no capability is needed");
             release_from_refusal(&accepted).expect("no capability is needed");
             queued.write_all(b"x").expect("sent");

@@ -1,31 +1,36 @@
-//! Ports of this host's outgoing connections, which listeners may need as well.
+//! Detects conflicts between listened ports and the local ports of this host's outgoing
+//! connections.
 
 use std::fs::File;
 use std::io::{BufRead, BufReader};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::ops::RangeInclusive;
 
-/// The kernel's tables of this network's TCP sockets, listeners first (proc_pid_net(5)).
+/// The files in which the kernel lists the TCP sockets of this network namespace. Each file lists
+/// listeners first (proc_pid_net(5)).
 const TABLES: [&str; 2] = ["/proc/thread-self/net/tcp", "/proc/thread-self/net/tcp6"];
 const LISTENS: &str = "0A";
 
-/// The other end of an outgoing connection that uses the port of `address`. `None` if a listener uses
-/// it, or if the kernel's tables cannot be read.
+/// Finds an outgoing connection whose local port conflicts with `address`, and returns its remote
+/// address. Returns `None` if there is none, if a listener uses the port, or if /proc cannot be
+/// read.
 pub fn outgoing_connection(address: SocketAddr) -> Option<SocketAddr> {
     let tables = TABLES.into_iter().filter_map(|path| File::open(path).ok());
     let lines = tables.flat_map(|table| BufReader::new(table).lines().map_while(Result::ok));
     find(address, lines)
 }
 
-/// The kernel's range of ports for outgoing connections, if this process may read it.
+/// Returns the kernel's port range for outgoing connections (`ip_local_port_range`), or `None` if
+/// it cannot be read.
 pub fn range() -> Option<RangeInclusive<u16>> {
     let text = std::fs::read_to_string("/proc/sys/net/ipv4/ip_local_port_range").ok()?;
     let mut bounds = text.split_whitespace().map(str::parse::<u16>);
     Some(bounds.next()?.ok()?..=bounds.next()?.ok()?)
 }
 
-/// The kernel's range of ports for outgoing connections, if `ports` contain all of it. With a listener
-/// on each of them no connection could go out. `ports` must be sorted.
+/// Returns the kernel's port range for outgoing connections if `ports` covers that whole range, and
+/// otherwise `None`. Listening on all those ports would prevent outgoing connections. `ports` must
+/// be sorted.
 pub fn whole_range_in(ports: &[u16]) -> Option<RangeInclusive<u16>> {
     let range = range()?;
     let is_taken = |port: u16| ports.binary_search(&port).is_ok();
@@ -38,7 +43,7 @@ fn find(address: SocketAddr, lines: impl Iterator<Item = String>) -> Option<Sock
         let mut fields = line.split_whitespace().skip(1);
         let (local, peer) = (fields.next(), fields.next());
         let (Some(local), Some(peer)) = (local.and_then(parse), peer.and_then(parse)) else {
-            continue; // the heading
+            continue; // skip the line with the column headings
         };
         if !overlap(local, address) {
             continue;
@@ -51,13 +56,15 @@ fn find(address: SocketAddr, lines: impl Iterator<Item = String>) -> Option<Sock
     found
 }
 
-/// Whether two sockets cannot be bound to these addresses at the same time.
+/// Returns whether two bind addresses conflict: they have the same port, and either the same IP
+/// address or a wildcard.
 pub fn overlap(one: SocketAddr, other: SocketAddr) -> bool {
     let any = one.ip().is_unspecified() || other.ip().is_unspecified();
     one.port() == other.port() && (any || one.ip() == other.ip())
 }
 
-/// Reads `0100007F:14A0`: words of 32 bits in the machine's byte order, then the port.
+/// Parses an address from /proc/net/tcp, such as `0100007F:14A0`. The IP address is written as
+/// 32-bit words in the machine's byte order, followed by the port. Both are hexadecimal.
 pub fn parse(text: &str) -> Option<SocketAddr> {
     let (ip, port) = text.split_once(':')?;
     let port = u16::from_str_radix(port, 16).ok()?;
@@ -85,7 +92,8 @@ mod tests {
 
     use super::*;
 
-    /// Connects from a port that no other socket has. connect(2) alone may choose a shared one.
+    /// Connects from a local port that no other socket uses. Without an explicit bind, connect(2)
+    /// may choose a port that other connections share.
     fn connect_from_own_port(server: SocketAddr) -> TcpStream {
         let bound = |address: SocketAddr| {
             let socket = Socket::new(Domain::for_address(address), Type::STREAM, None).ok()?;
@@ -117,7 +125,8 @@ mod tests {
         }
     }
 
-    /// Not with the kernel's tables: any program may use the same port at another address.
+    /// Uses a made-up table line instead of /proc, because another program might use the same port
+    /// at another address.
     #[test]
     fn a_connection_from_one_address_occupies_the_port_of_all_addresses() {
         let host = format!("{:08X}", u32::from_ne_bytes([192, 0, 2, 1]));

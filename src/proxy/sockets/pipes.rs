@@ -1,49 +1,50 @@
 //! A worker's pool of pipes for `splice(2)`.
 //!
-//! A direction borrows a pipe for one turn and returns it when it is empty. It keeps the pipe only if
-//! its receiver is slow.
+//! A connection borrows a pipe for each transfer, and returns the pipe as soon as it is empty. So a
+//! connection holds a pipe for longer only if its receiver is slow.
 
 use std::collections::VecDeque;
 use std::os::fd::OwnedFd;
 
 use rustix::pipe::{PipeFlags, fcntl_setpipe_size, pipe_with};
 
-/// The size of a pipe, if the system allows it: as much as a session may move in one turn
-/// (`fs.pipe-max-size` has the same default).
+/// The preferred capacity of a pipe. It equals the most that a session may relay in one turn of the
+/// event loop, and the default of `fs.pipe-max-size`.
 pub const PIPE_BYTES: usize = 1024 * 1024;
 
-/// Sizes to try, in this order. The system limits the size of all pipes of a user together
-/// (`fs.pipe-user-pages-soft`, pipe(7)); beyond that a new pipe has 8 KiB. With less than the last of
-/// these sizes, splicing takes more CPU time than copying.
+/// The pipe capacities to try, in order. The system limits the total size of a user's pipes
+/// (`fs.pipe-user-pages-soft`, pipe(7)); beyond that limit, a new pipe has only 8 KiB. With pipes
+/// smaller than the last size here, splicing takes more CPU time than copying.
 const SIZES: [usize; 3] = [PIPE_BYTES, 256 * 1024, 64 * 1024];
 
-/// How often the relay copies, after a pipe was too small, before another one is tried.
+/// After creating a usable pipe has failed, the pool turns down this many requests before it tries
+/// again. The relay copies in the meantime.
 const COPIES_AFTER_REFUSAL: u32 = 1_000;
 
-/// A pipe and the bytes in it.
+/// A pipe used for `splice(2)`, with its fill level and capacity in bytes.
 #[derive(Debug)]
 pub struct Pipe {
     pub read: OwnedFd,
     pub write: OwnedFd,
-    /// Bytes in it.
+    /// The number of bytes currently in the pipe.
     pub len: u32,
     pub capacity: u32,
 }
 
-/// The pipes of one worker.
+/// One worker's pool of pipes for `splice(2)`.
 #[derive(Debug)]
 pub struct PipePool {
-    /// Those that no direction uses. The largest are at the back, where they are taken.
+    /// The pipes that are not in use. Full-size pipes are at the back, and are taken first.
     idle: VecDeque<Pipe>,
-    /// All pipes, including those in use.
+    /// The number of open pipes, including those in use.
     open: usize,
     limit: usize,
-    /// How often no new pipe is tried.
+    /// The number of requests to turn down before the pool tries again to create a pipe.
     copies_left: u32,
 }
 
 impl PipePool {
-    /// A pool of at most `limit` pipes (two descriptors each).
+    /// Creates an empty pool that opens at most `limit` pipes. Each pipe takes two descriptors.
     pub fn new(limit: usize) -> PipePool {
         PipePool {
             idle: VecDeque::new(),
@@ -53,8 +54,8 @@ impl PipePool {
         }
     }
 
-    /// An empty pipe. `None` if the limit is reached, or the system has no pipe of a useful size; then
-    /// the relay copies.
+    /// Returns an empty pipe. Returns `None` if the pool's limit is reached, or the system provides
+    /// no pipe of a useful size. The caller then copies instead of splicing.
     pub fn take(&mut self) -> Option<Pipe> {
         if let Some(pipe) = self.idle.pop_back() {
             return Some(pipe);
@@ -74,12 +75,13 @@ impl PipePool {
         pipe
     }
 
-    /// Counts a pipe that comes from another process, whatever the limit.
+    /// Counts a pipe that was handed over from another process, even if this exceeds the pool's
+    /// limit.
     pub fn count_existing(&mut self) {
         self.open += 1;
     }
 
-    /// Takes a pipe back. It is closed if there are bytes left in it.
+    /// Returns a pipe to the pool. A pipe that still contains bytes is closed instead.
     pub fn give_back(&mut self, pipe: Pipe) {
         if pipe.len > 0 {
             self.open -= 1;
@@ -91,7 +93,8 @@ impl PipePool {
     }
 }
 
-/// A new pipe, as large as the system allows; `None` if that is too small to be useful.
+/// Creates a pipe with the largest of `SIZES` that the system allows. Returns `None` if even the
+/// smallest size is refused, or no pipe can be created.
 fn make() -> Option<Pipe> {
     let (read, write) = pipe_with(PipeFlags::CLOEXEC | PipeFlags::NONBLOCK).ok()?;
     let mut sizes = SIZES.into_iter();
@@ -122,7 +125,8 @@ mod tests {
 
     #[test]
     fn pipes_that_are_too_small_are_not_used() {
-        // This thread gets a user of its own, without privileges and without pipes.
+        // Test the per-user limit on pipe memory. If run as root, the test's thread switches to an
+        // unprivileged user that has no other pipes.
         let pages = std::fs::read_to_string("/proc/sys/fs/pipe-user-pages-soft").expect("/proc");
         let bytes = pages.trim().parse::<usize>().expect("a number") * 4096;
         let many = bytes / SIZES[2] + 100;
@@ -137,7 +141,8 @@ mod tests {
             assert!(in_use.iter().all(|pipe| pipe.capacity as usize >= SIZES[2]));
             let sum: usize = in_use.iter().map(|pipe| pipe.capacity as usize).sum();
             assert!(sum > bytes / 2, "{sum} of {bytes} bytes are used");
-            // A returned pipe is used again at once; new ones are tried later.
+            // A returned pipe is reused at once, but new pipes are created only after
+            // `COPIES_AFTER_REFUSAL` requests.
             let again = in_use.into_iter().next().expect("the first");
             pool.give_back(again);
             assert!(pool.take().is_some());

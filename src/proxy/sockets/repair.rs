@@ -1,10 +1,11 @@
-//! Copies a connected socket to another machine (TCP_REPAIR, which needs CAP_NET_ADMIN).
+//! Copies a connected socket to another machine, with TCP_REPAIR. This needs CAP_NET_ADMIN.
 //!
-//! A socket in repair mode shows and takes sequence numbers and queues, connects without a handshake,
-//! and closes without a word. It still sends and receives, so the caller has to block its packets.
+//! In repair mode, a socket's sequence numbers and queues can be read and set. The socket connects
+//! without a handshake, and closes without sending a FIN or reset. It still sends and receives
+//! data, so the caller must block its packets.
 //!
-//! Received bytes, and those that wait for an acknowledgement, go into the copy. What cannot go there is
-//! the [`Rest`], which the relay takes.
+//! The copy includes the received but unread bytes, and the sent but unacknowledged bytes.
+//! Everything else is returned as a [`Rest`], which the relay takes over.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -24,17 +25,18 @@ use crate::net::address::family;
 use crate::net::channel::{ByteRange, Incoming, Outgoing};
 use crate::net::sys::{self, get_option, set_int, set_option};
 
-/// Values of TCP_REPAIR, linux/tcp.h. The probe makes the peer repeat its acknowledgement and window.
+/// The values of TCP_REPAIR, from linux/tcp.h. Leaving repair mode with a window probe makes the
+/// peer repeat its acknowledgement and window.
 const REPAIR_ON: c_int = 1;
 const REPAIR_OFF_WITH_PROBE: c_int = 0;
 pub const REPAIR_OFF: c_int = -1;
 
-/// Values of TCP_REPAIR_QUEUE.
+/// The values of TCP_REPAIR_QUEUE, which selects the queue that later calls read or fill.
 const NO_QUEUE: c_int = 0;
 const RECEIVE_QUEUE: c_int = 1;
 const SEND_QUEUE: c_int = 2;
 
-/// States in TCP_INFO, net/tcp_states.h.
+/// The TCP states that TCP_INFO reports, from net/tcp_states.h.
 const SYN_SENT: u8 = 2;
 const FIN_WAIT1: u8 = 4;
 const FIN_WAIT2: u8 = 5;
@@ -43,7 +45,8 @@ const CLOSE_WAIT: u8 = 8;
 const LAST_ACK: u8 = 9;
 const CLOSING: u8 = 11;
 
-/// Flags in TCP_INFO, and the codes of these options in a header (RFC 9293, 7323, 2018).
+/// The `HAS_` constants are bits of `tcpi_options` in TCP_INFO. The constants after them are the
+/// option kinds in a TCP header (RFC 9293, 7323, 2018).
 const HAS_TIMESTAMPS: u8 = 1;
 const HAS_SACK: u8 = 2;
 const HAS_WINDOW_SCALE: u8 = 4;
@@ -52,14 +55,16 @@ const WINDOW_SCALE: u32 = 3;
 const SACK: u32 = 4;
 const TIMESTAMPS: u32 = 8;
 
-/// The most that TCP_MAXSEG takes.
+/// The largest value that the TCP_MAXSEG option accepts.
 const LARGEST_MSS: c_int = 32_767;
-/// The kernel shows the first piece of the send queue whole, with bytes that are acknowledged already.
+/// The extra buffer space needed to peek at a send queue. The kernel returns the queue's first
+/// packet buffer in full, including bytes that are already acknowledged.
 const LARGEST_PIECE: usize = 512 * 1024;
-/// Since Linux 5.14, asm-generic/socket.h.
+/// The socket option that locks or unlocks the automatic tuning of buffer sizes. It exists since
+/// Linux 5.14 (asm-generic/socket.h).
 const SO_BUF_LOCK: c_int = 72;
 
-/// Options that the copy gets as they are.
+/// The socket options, as level and name, whose values are copied unchanged to the new socket.
 const PLAIN_OPTIONS: [(c_int, c_int); 6] = [
     (IPPROTO_TCP, libc::TCP_NODELAY),
     (IPPROTO_TCP, libc::TCP_KEEPIDLE),
@@ -69,14 +74,14 @@ const PLAIN_OPTIONS: [(c_int, c_int); 6] = [
     (SOL_SOCKET, libc::SO_OOBINLINE),
 ];
 
-/// All that another machine needs to make the same socket.
+/// The state that another machine needs to recreate a socket.
 #[derive(Debug, Serialize, Deserialize)]
 pub enum SocketCopy {
     Tcp(Ends, Box<TcpCopy>),
-    /// With the size of its receive buffer.
+    /// A connected UDP socket, with the size of its receive buffer in bytes.
     Udp(Ends, usize),
-    /// The connection is over. Its copy is a socket that was never connected, at the same address:
-    /// that tells that its session can move again.
+    /// A socket that is no longer connected. It is recreated as an unconnected socket bound to this
+    /// address, so that a later evacuation still recognises the session as movable.
     Closed(IpAddr),
 }
 
@@ -88,56 +93,63 @@ pub struct Ends {
 
 #[derive(Debug, Serialize, Deserialize)]
 pub struct TcpCopy {
-    /// The sequence number of the first byte of each queue, and the bytes.
+    /// The received bytes that were not read yet, with the sequence number of the first byte.
+    /// `unacknowledged` has the same form for the send queue.
     unread: (u32, ByteRange),
     unacknowledged: (u32, ByteRange),
-    /// The end of the stream follows the unacknowledged bytes.
+    /// Whether a FIN has been sent after the unacknowledged bytes.
     has_sent_end: bool,
     mss: c_int,
-    /// The peer's in the low half, this side's in the high one.
+    /// The window scale of the peer in the low 16 bits, and that of this socket in the high 16
+    /// bits.
     window_scales: u32,
     has_sack: bool,
     timestamp: Option<u32>,
-    /// `struct tcp_repair_window`.
+    /// The socket's window state, as the five fields of the kernel's `struct tcp_repair_window`.
     window: [u32; 5],
-    /// The largest window that it would offer.
+    /// The largest receive window that the socket would advertise (TCP_WINDOW_CLAMP).
     #[serde(default)]
     window_clamp: Option<c_int>,
-    /// For receiving, and for sending.
+    /// The sizes of the receive buffer and of the send buffer, in that order.
     buffer_bytes: [usize; 2],
     plain_options: [c_int; PLAIN_OPTIONS.len()],
 }
 
-/// What a copy cannot hold.
+/// The data and state of a socket that a [`SocketCopy`] cannot hold. The session's relay takes them
+/// over.
 #[derive(Debug, Default)]
 pub struct Rest {
-    /// Bytes that were written, and never sent.
+    /// Bytes that were written to the socket, but that the kernel has not sent yet.
     pub unsent: Vec<u8>,
-    /// The same for the end of the stream.
+    /// Whether the socket was shut down for writing, but the kernel has not sent the FIN yet.
     pub is_end_unsent: bool,
-    /// The peer's stream ends after the unread bytes. The copy will not report that.
+    /// Whether the peer's FIN has arrived after the unread bytes. The recreated socket will not
+    /// report this end of stream.
     pub has_ended: bool,
-    /// The copy is [`SocketCopy::Closed`]. The next two are only for that.
+    /// Whether the socket is no longer connected, so that its copy is [`SocketCopy::Closed`].
+    /// `unread` and `is_reset` are filled in only for such a socket.
     pub is_closed: bool,
     pub unread: Vec<u8>,
     pub is_reset: bool,
 }
 
-/// The addresses that decide whether a socket can move.
+/// The addresses that decide whether a socket can move to another machine.
 #[derive(Debug)]
 pub struct Addresses {
     pub movable: Vec<IpAddr>,
-    /// Those of this machine. No packet block works between two of them.
+    /// All addresses of this machine. A connection between two of them cannot move, because its
+    /// packets cannot be blocked.
     pub own: Vec<IpAddr>,
 }
 
 impl Addresses {
-    /// Why a socket cannot move, if it cannot.
+    /// Returns the reason why the socket cannot move to another machine, or `None` if it can.
     pub fn obstacle(&self, socket: BorrowedFd<'_>) -> Option<&'static str> {
         let Some(local) = local_address(socket) else {
             return Some("the server is a Unix socket");
         };
-        // Without a peer, the connection is over or will be made anew.
+        // A socket without a peer is no obstacle: its connection has ended, or the other machine
+        // will connect again.
         let peer = peer_address(socket)?.ip();
         if peer.is_loopback() || self.own.contains(&peer) {
             Some("the client or the server is on this machine")
@@ -165,7 +177,8 @@ fn get_tcp(socket: impl AsFd, option: c_int) -> io::Result<c_int> {
     get_option(socket, IPPROTO_TCP, option)
 }
 
-/// Describes a socket whose packets are blocked. A TCP socket stays in repair mode until [`resume`].
+/// Copies the state of a socket whose packets are blocked. A TCP socket stays in repair mode until
+/// [`resume`] is called.
 pub fn copy(
     socket: BorrowedFd<'_>,
     is_udp: bool,
@@ -187,7 +200,8 @@ pub fn copy(
 }
 
 fn rest_of_closed(socket: BorrowedFd<'_>) -> io::Result<Rest> {
-    // Reading the error would clear it, and this node may yet go on.
+    // Detect an error with poll(2) instead of reading it. Reading would clear the error, and the
+    // session may still continue on this node.
     let mut polled = [PollFd::new(&socket, PollFlags::empty())];
     poll(&mut polled, Some(&Timespec::default()))?;
     Ok(Rest {
@@ -208,7 +222,8 @@ fn copy_tcp(socket: BorrowedFd<'_>, attached: &mut Outgoing<'_>) -> io::Result<(
             "a connection has ended while it was copied",
         ));
     }
-    // The end of a stream takes a sequence number, and counts as the last byte of the queue.
+    // A FIN takes a sequence number, and the kernel counts it as the last byte of the send queue.
+    // Subtract it from the byte counts.
     let has_end = u32::from(matches!(state, FIN_WAIT1 | FIN_WAIT2 | CLOSING | LAST_ACK));
     let queued = sys::unsent_bytes(socket)?.saturating_sub(has_end);
     let unsent = info.tcpi_notsent_bytes.saturating_sub(has_end).min(queued);
@@ -268,8 +283,10 @@ fn copy_tcp(socket: BorrowedFd<'_>, attached: &mut Outgoing<'_>) -> io::Result<(
     Ok((copy, rest))
 }
 
-/// The kernel refuses some windows that it reports itself: after a lack of memory has shrunk the receive
-/// window, the peer's last update may lie beyond it. An earlier one only lets the next update count.
+/// Adjusts a `tcp_repair_window` so that the kernel accepts it. The kernel rejects some windows
+/// that it reports itself: after memory pressure has shrunk the receive window, the peer's last
+/// update may lie beyond that window. Lowering that sequence number is harmless, because it only
+/// makes the socket accept the next window update.
 fn settable(window: [u32; 5], received_upto: u32) -> [u32; 5] {
     let [updated_at, send, largest_send, receive, advertised_at] = window;
     let not_ahead = |sequence: u32| match sequence.wrapping_sub(received_upto).cast_signed() {
@@ -285,12 +302,13 @@ fn settable(window: [u32; 5], received_upto: u32) -> [u32; 5] {
     ]
 }
 
-/// All received bytes, which stay in the socket.
+/// Returns all bytes in the socket's receive queue, without removing them.
 fn peek_unread(socket: BorrowedFd<'_>) -> io::Result<Vec<u8>> {
     let mut bytes = vec![0; rustix::io::ioctl_fionread(socket)? as usize];
     let mut done = 0;
     while done < bytes.len() {
-        // A read stops at an urgent byte. TCP has this option since Linux 6.9.
+        // A peek stops at an urgent byte, so continue from an offset. TCP supports SO_PEEK_OFF
+        // since Linux 6.9.
         let set_offset = |offset| match done {
             0 => Ok(()),
             _ => set_int(socket, SOL_SOCKET, libc::SO_PEEK_OFF, offset),
@@ -307,7 +325,8 @@ fn peek_unread(socket: BorrowedFd<'_>) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// The last `length` bytes of the send queue, which is selected.
+/// Returns the last `length` bytes of the send queue. The caller must have selected that queue with
+/// TCP_REPAIR_QUEUE.
 fn peek_written(socket: BorrowedFd<'_>, length: usize) -> io::Result<Vec<u8>> {
     if length == 0 {
         return Ok(Vec::new());
@@ -324,20 +343,22 @@ fn peek_written(socket: BorrowedFd<'_>, length: usize) -> io::Result<Vec<u8>> {
     Ok(bytes[start..].to_vec())
 }
 
-/// Lets a TCP socket go on, here or as a copy. Its packets are not blocked any more.
+/// Takes an original or recreated TCP socket out of repair mode, and sends a window probe. The
+/// socket's outgoing packets must not be blocked.
 pub fn resume(socket: impl AsFd) -> io::Result<()> {
     leave_repair_mode(socket, REPAIR_OFF_WITH_PROBE)
 }
 
 pub fn leave_repair_mode(socket: impl AsFd, how: c_int) -> io::Result<()> {
     set_tcp(&socket, libc::TCP_REPAIR, how)?;
-    // It has just lost this, and would keep a listener from its port.
+    // Set SO_REUSEADDR again, because leaving repair mode clears it. Without it, this socket would
+    // prevent a listener from binding its port.
     Ok(sockopt::set_socket_reuseaddr(socket, true)?)
 }
 
 impl SocketCopy {
-    /// Makes the socket, though this machine does not have its address yet. Until it is started, it
-    /// closes without a word.
+    /// Recreates the socket, even if this machine does not have its local address yet. Until
+    /// [`SocketCopy::start`] is called, closing the socket sends nothing to the peer.
     pub fn restore(&self, attached: &Incoming) -> io::Result<OwnedFd> {
         let open = |ip: IpAddr, kind| {
             let flags = SocketFlags::NONBLOCK | SocketFlags::CLOEXEC;
@@ -368,13 +389,15 @@ impl SocketCopy {
         Ok(socket)
     }
 
-    /// The first step of the start, while incoming packets are still blocked. The peer may have
-    /// acknowledged the end of the stream, and a socket ignores that unless it has sent one.
+    /// Restores the FIN of a recreated socket whose original had sent one. Call this before
+    /// [`SocketCopy::start`], while incoming packets are still blocked. The peer may already have
+    /// acknowledged the FIN, and a socket that has not sent one would ignore that acknowledgement.
     pub fn end_stream(&self, socket: &OwnedFd) -> io::Result<()> {
         if !matches!(self, SocketCopy::Tcp(_, tcp) if tcp.has_sent_end) {
             return Ok(());
         }
-        // No probe is sent afterwards, and a stateful firewall needs one to learn of the connection.
+        // Send a window probe now, because none is sent after the shutdown. A stateful firewall
+        // needs a packet to start tracking the connection.
         resume(socket)?;
         set_tcp(socket, libc::TCP_REPAIR, REPAIR_ON)?;
         set_tcp(socket, libc::TCP_REPAIR_QUEUE, SEND_QUEUE)?;
@@ -382,7 +405,8 @@ impl SocketCopy {
         leave_repair_mode(socket, REPAIR_OFF)
     }
 
-    /// The second step: the address is here, and nothing is blocked.
+    /// Activates a recreated socket. Call this after [`SocketCopy::end_stream`], once this machine
+    /// has the address and packets are no longer blocked.
     pub fn start(&self, socket: &OwnedFd) -> io::Result<()> {
         let (SocketCopy::Tcp(ends, _) | SocketCopy::Udp(ends, _)) = self else {
             return Ok(());
@@ -390,7 +414,8 @@ impl SocketCopy {
         if let SocketCopy::Tcp(..) = self {
             resume(socket)?;
         }
-        // Or it would go on sending when this machine has lost the address.
+        // Clear IP_TRANSPARENT. Otherwise the socket would keep sending if this machine later loses
+        // the address.
         sys::set_transparent(socket, ends.local.is_ipv6(), false)
     }
 }
@@ -405,7 +430,8 @@ impl TcpCopy {
             set_tcp(socket, libc::TCP_REPAIR_QUEUE, queue)?;
             set_tcp(socket, libc::TCP_QUEUE_SEQ, sequence.cast_signed())?;
         }
-        // Otherwise segments stay as small as if the peer had named no size.
+        // Set the MSS before the connect. Otherwise segments stay as small as if the peer had
+        // announced no MSS.
         set_tcp(socket, libc::TCP_MAXSEG, self.mss.min(LARGEST_MSS))
     }
 
@@ -413,13 +439,15 @@ impl TcpCopy {
         let set =
             |code, value| set_option(socket, IPPROTO_TCP, libc::TCP_REPAIR_OPTIONS, [code, value]);
         set(MSS, self.mss.cast_unsigned())?;
-        set(WINDOW_SCALE, self.window_scales)?; // also if zero: the connect has chosen one
+        // set even if zero, to override the connect's choice
+        set(WINDOW_SCALE, self.window_scales)?;
         if self.has_sack {
             set(SACK, 0)?;
         }
         if let Some(timestamp) = self.timestamp {
             set(TIMESTAMPS, 0)?;
-            // The lowest bit is its unit. It must not be below any that the peer has seen.
+            // Add 2, so that the timestamp is not lower than any that the peer has seen. Adding 1
+            // would change the lowest bit, which selects the timestamp's unit.
             set_tcp(
                 socket,
                 libc::TCP_TIMESTAMP,
@@ -442,24 +470,27 @@ impl TcpCopy {
             unacknowledged,
             send_bytes,
         )?;
-        // Linux 6.1 raises this only when the buffer grows, and that one may be at its limit.
+        // Set the window clamp explicitly. Linux 6.1 raises it only when the receive buffer grows,
+        // and the buffer may already be at its maximum.
         let clamp = self.window_clamp.unwrap_or((receive_bytes / 2) as c_int);
         set_tcp(socket, libc::TCP_WINDOW_CLAMP, clamp.max(1))?;
-        // The kernel adjusts the sizes again. An older one keeps them.
+        // Unlock the buffer sizes, so that the kernel tunes them again. An older kernel lacks this
+        // option and keeps the sizes fixed.
         let _ = set_int(socket, SOL_SOCKET, SO_BUF_LOCK, 0);
         let mut options = PLAIN_OPTIONS.into_iter().zip(self.plain_options);
         options.try_for_each(|((level, option), value)| set_int(socket, level, option, value))
     }
 }
 
-/// Puts bytes into a queue, and leaves its buffer at this size.
+/// Writes `bytes` into the receive or send queue of a socket in repair mode. Afterwards sets the
+/// size of that queue's buffer to `buffer_bytes`.
 fn fill(
     socket: &OwnedFd,
     (queue, size_option): (c_int, c_int),
     mut bytes: &[u8],
     buffer_bytes: usize,
 ) -> io::Result<()> {
-    // The kernel doubles the value.
+    // Pass half the size, because the kernel doubles the value.
     let set_size = |size: usize| {
         set_int(
             socket,

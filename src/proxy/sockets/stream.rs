@@ -1,4 +1,4 @@
-//! One socket of a session, the client's or the target's, and what is known of it.
+//! One socket of a session, to the client or to the target, with its readiness and error state.
 
 use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};
@@ -14,88 +14,95 @@ use crate::net::channel::{Descriptor, Incoming, Outgoing};
 use crate::net::sys;
 use crate::proxy::worker::arena::Subject;
 
-/// One socket of a session.
+/// One socket of a session, with the readiness and errors that have been seen on it.
 #[derive(Debug)]
 pub struct Stream {
     pub socket: OwnedFd,
-    /// There may be something to read.
+    /// Whether a read may return data, an end of stream or an error.
     pub readable: bool,
-    /// There may be room to write.
+    /// Whether the socket's send buffer may have room.
     pub writable: bool,
-    /// The end of the stream has arrived, behind what is still to be read.
+    /// Whether the peer's end of stream has arrived. Unread bytes may still precede it.
     pub end_in_sight: bool,
-    /// An urgent byte is in the queue, so that a short read does not mean an empty queue.
+    /// Whether an urgent byte is in the receive queue. A short read then does not mean that the
+    /// queue is empty.
     pub urgent: bool,
-    /// The peer has reset the connection. What arrived before can still be read.
+    /// Whether the peer has reset the connection. Bytes that arrived before the reset can still be
+    /// read.
     pub is_reset: bool,
-    /// The peer does not answer any more: the kernel or [`Stream::judge_peer`] has given it up.
+    /// Whether the peer has stopped responding, as detected by the kernel or by
+    /// [`Stream::judge_peer`].
     pub is_lost: bool,
-    /// The end of the stream has arrived on another machine, so the socket cannot report it.
+    /// Whether the peer's end of stream arrived on another machine before an evacuation. The
+    /// recreated socket cannot report it.
     pub has_ended: bool,
     nagle: Nagle,
-    /// A Unix socket. A read may be short although there is more (around descriptors that the peer
-    /// has sent), a reset cannot be sent, and the peer needs no probes.
+    /// Whether this is a Unix socket. Such a socket cannot send a reset and needs no keep-alive.
+    /// Its reads may be short although more data is queued, if the peer has sent descriptors.
     pub is_unix: bool,
     pub watched: Watch,
 }
 
-/// Nagle's algorithm: whether small segments wait until earlier ones are acknowledged.
+/// The state of Nagle's algorithm on a socket. The algorithm delays small segments until earlier
+/// ones are acknowledged.
 ///
-/// It never delays the first send. So TCP_NODELAY is set on a target's socket only before the second
-/// send, which most short connections never reach. A client's socket inherits it from the listener,
-/// and a Unix socket has no such delay.
+/// It never delays the first send. So TCP_NODELAY is set on a target's socket only before the
+/// second send, which most short connections never reach. A client's socket inherits TCP_NODELAY
+/// from the listener, and a Unix socket has no such delay.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 enum Nagle {
-    /// Nothing has been sent.
+    /// Nagle's algorithm is still enabled, but nothing has been sent yet.
     Unsent,
     On,
     Off,
 }
 
-/// Segments in a row without an answer after which a peer is given up, as for keep-alive.
+/// The minimum number of consecutive unanswered segments before a peer is declared dead. Keep-alive
+/// uses the same number of probes.
 const MIN_UNANSWERED: u32 = 3;
 
-/// Whether the other end of a connection still answers.
+/// Whether the peer of a TCP connection still acknowledges data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum PeerStatus {
-    /// It has acknowledged everything. From here on keep-alive watches it.
+    /// The peer has acknowledged all data. From now on, TCP keep-alive detects whether it dies.
     Settled,
-    /// It has not acknowledged everything yet.
+    /// The peer has not acknowledged all data yet.
     Pending,
-    /// It does not answer any more.
+    /// The peer has stopped responding, and is considered dead.
     Lost,
 }
 
-/// What the event loop reports of a socket.
+/// The events for which a socket is registered with the event loop.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Watch {
     Nothing,
-    /// Bytes, the end of the stream, errors.
+    /// The socket is registered for incoming data, the end of the stream and errors.
     Reading,
-    /// Room to write as well.
+    /// The socket is registered for both reading and writing.
     Both,
 }
 
 impl Stream {
-    /// A client's socket, with the options of its listener.
+    /// Wraps an accepted client socket, which has inherited its options from the listener.
     pub fn client(socket: OwnedFd) -> Stream {
         Stream::new(socket, Nagle::Off, false)
     }
 
-    /// A TCP socket that connects to a target. A listener of this host may use its port, even during
-    /// TIME_WAIT (SO_REUSEADDR, socket(7)).
+    /// Wraps a TCP socket to a target. Sets SO_REUSEADDR, so that a listener on this host can bind
+    /// the socket's local port, even during TIME_WAIT (socket(7)).
     pub fn target(socket: OwnedFd) -> Stream {
-        // It cannot fail on a socket. The connect has chosen its port already.
+        // Ignore the result, because this option cannot fail on a socket. It does not affect the
+        // local port, which the connect has already chosen.
         let _ = sockopt::set_socket_reuseaddr(&socket, true);
         Stream::new(socket, Nagle::Unsent, false)
     }
 
-    /// A Unix socket that is connected to its target.
+    /// Wraps a Unix socket that is connected to a target.
     pub fn unix_target(socket: OwnedFd) -> Stream {
         Stream::new(socket, Nagle::Off, true)
     }
 
-    /// A UDP socket that is connected to its target.
+    /// Wraps a UDP socket that is connected to a target.
     pub fn udp_target(socket: OwnedFd) -> Stream {
         Stream::new(socket, Nagle::Off, false)
     }
@@ -105,7 +112,7 @@ impl Stream {
             socket,
             nagle,
             is_unix,
-            readable: false, // reported as soon as it is watched
+            readable: false, // registering the socket reports any pending input
             writable: true,
             end_in_sight: false,
             urgent: false,
@@ -116,20 +123,22 @@ impl Stream {
         }
     }
 
-    /// Call it before each send.
+    /// Sets TCP_NODELAY before the socket's second send. Call this before every send.
     pub fn send_without_delay(&mut self) {
         self.nagle = match self.nagle {
             Nagle::Off => return,
             Nagle::Unsent => Nagle::On,
             Nagle::On => {
-                // It fails only on a dead socket, and then the send fails too.
+                // Ignore the result: setting the option fails only on a dead socket, and then the
+                // send fails too.
                 let _ = sockopt::set_tcp_nodelay(&self.socket, true);
                 Nagle::Off
             }
         };
     }
 
-    /// Bytes that the receiver has not acknowledged: a reset would drop them.
+    /// Returns the number of written bytes that the peer has not acknowledged. A reset would drop
+    /// these bytes.
     pub fn unacknowledged_bytes(&self) -> u32 {
         match self.is_reset || self.is_unix {
             true => 0,
@@ -137,14 +146,16 @@ impl Stream {
         }
     }
 
-    /// Has the next turn read and write, whether or not the event loop has reported anything.
+    /// Marks the socket as readable and writable, so that the relay tries both even without an
+    /// event.
     pub fn expect_more(&mut self) {
         self.readable = true;
         self.writable = true;
     }
 
-    /// Gives the peer up if it has not answered for `patience`, and at least [`MIN_UNANSWERED`]
-    /// segments. A peer that accepts no data, but answers, is kept (RFC 9293, section 3.8.6.1).
+    /// Checks whether the peer still responds. Marks it as lost if it has been silent for
+    /// `patience` and has left at least [`MIN_UNANSWERED`] segments unanswered. A peer that
+    /// responds but accepts no data is kept (RFC 9293, section 3.8.6.1).
     pub fn judge_peer(&mut self, patience: Duration) -> PeerStatus {
         if self.is_unix || self.is_reset {
             return PeerStatus::Settled;
@@ -155,7 +166,7 @@ impl Stream {
         if state.silent >= patience && state.unanswered >= MIN_UNANSWERED {
             self.is_lost = true;
             self.is_reset = true;
-            self.readable = true; // it may have sent something before
+            self.readable = true; // the peer may have sent bytes before it went silent
             return PeerStatus::Lost;
         }
         match state.has_unacknowledged {
@@ -164,32 +175,33 @@ impl Stream {
         }
     }
 
-    /// A read or write has failed.
+    /// Records that a read or write has failed with `error`, which is treated as a reset.
     pub fn fail(&mut self, error: Errno) {
         self.is_reset = true;
-        // The last two stand for a timeout during which the network reported the peer unreachable.
+        // HOSTUNREACH and NETUNREACH also mean a timeout: the kernel returns them instead of
+        // TIMEDOUT if the network reported the peer as unreachable.
         self.is_lost |= matches!(
             error,
             Errno::TIMEDOUT | Errno::HOSTUNREACH | Errno::NETUNREACH
         );
     }
 
-    /// The event loop has reported something.
+    /// Updates the socket's readiness flags from an event.
     pub fn note(&mut self, event: &Event) {
         self.readable |= event.is_readable() || event.is_read_closed();
         self.writable |= event.is_writable();
         self.end_in_sight |= event.is_read_closed();
         self.urgent |= event.is_priority();
         if event.is_error() {
-            // The next read or write returns the error.
+            // Mark the socket as ready, so that the next read or write returns the error.
             self.is_reset = true;
             self.readable = true;
             self.writable = true;
         }
     }
 
-    /// Has the event loop report this socket, edge-triggered. What is ready already is reported at
-    /// once, so nothing is lost.
+    /// Registers the socket with the event loop for edge-triggered events, or changes its
+    /// registration. Existing readiness is reported at once, so no event is lost.
     pub fn watch(&mut self, poll: &Poll, subject: Subject, watch: Watch) -> io::Result<()> {
         let reading = Interest::READABLE | Interest::PRIORITY;
         let interest = match watch {
@@ -206,8 +218,8 @@ impl Stream {
     }
 }
 
-/// A stream as the new process of an upgrade gets it. The event loop there reports anew whether it
-/// is ready; an error is reported only once.
+/// A [`Stream`] as sent to the new process of an upgrade. Readiness is left out, because the new
+/// event loop reports it again. Errors are included, because the kernel reports them only once.
 #[derive(Clone, Copy, Debug, serde::Serialize, serde::Deserialize)]
 pub struct HandedStream {
     pub socket: Descriptor,

@@ -1,8 +1,8 @@
-//! Transparent proxying: targets see the client's own address (`groups.N.transparent`), and listeners
-//! accept connections to other addresses (`transparent_listen`).
+//! Transparent proxying: targets see the client's own address (`groups.N.transparent`), and
+//! listeners accept connections to addresses of other hosts (`transparent_listen`).
 //!
-//! Both are one socket option, IP_TRANSPARENT (ip(7)). The rest is routing: packets for addresses of
-//! other hosts have to be delivered to this one, see docs/TRANSPARENT.md.
+//! Both features use the socket option IP_TRANSPARENT (ip(7)). They also need routing that delivers
+//! packets for addresses of other hosts to this host; see docs/TRANSPARENT.md.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -15,31 +15,31 @@ use crate::config::ProcessSettings;
 use crate::net::fault::{Fault, route_socket};
 use crate::net::sys;
 
-/// A configuration needs transparent sockets, and this process may not have them.
+/// The reason why this process cannot create the transparent sockets that a configuration needs.
 #[derive(Debug, thiserror::Error)]
 pub enum TransparentError {
-    /// A capability is missing.
+    /// The process has neither CAP_NET_ADMIN nor CAP_NET_RAW.
     #[error(
         "{setting} = true needs the capability CAP_NET_ADMIN or CAP_NET_RAW, which this process \
          does not have; the service gets it by the drop-in \
          /usr/share/doc/tcpffee/examples/transparent.conf and a restart"
     )]
     Forbidden {
-        /// The first setting that needs it.
+        /// The first setting in the configuration that needs transparent sockets.
         setting: String,
     },
-    /// Any other error of the system.
+    /// Creating a transparent socket failed with some other system error.
     #[error("{setting} = true: this system has no transparent sockets: {source}")]
     Unavailable {
-        /// The first setting that needs them.
+        /// The first setting in the configuration that needs transparent sockets.
         setting: String,
-        /// The error.
+        /// The error that the system call returned.
         source: io::Error,
     },
 }
 
-/// Checks whether this process may do what the configuration says, with a socket that is not used
-/// otherwise. IPv4 and IPv6 need the same capability.
+/// Checks that this process can create transparent sockets, if the configuration needs them. One
+/// IPv4 test socket is enough, because IPv6 needs the same capability.
 pub(crate) fn check(config: &ProcessSettings) -> Result<(), TransparentError> {
     let group = config.groups.iter().find(|group| group.transparent);
     let setting = match group {
@@ -55,18 +55,18 @@ pub(crate) fn check(config: &ProcessSettings) -> Result<(), TransparentError> {
     })
 }
 
-/// A client whose own address the target is to see.
+/// The address of a client, for use as the source of the connection to a `transparent` target.
 #[derive(Clone, Copy, Debug)]
 pub struct TransparentClient {
     pub address: SocketAddr,
-    /// The address comes from a PROXY protocol header. It may be anything, since no packet has come
-    /// from there.
+    /// Whether the address comes from a PROXY protocol header. Such an address may be invalid,
+    /// because no packet has actually arrived from it.
     pub is_from_header: bool,
 }
 
 impl TransparentClient {
-    /// The client's address in the IP family of `target`, without a port. `None` if the families
-    /// differ, or if no single host can have the address.
+    /// Returns the client's address in the IP family of `target`, with port 0. Returns `None` if
+    /// the families differ, or the address is not a unicast address.
     pub fn in_family_of(self, target: SocketAddr) -> Option<SocketAddr> {
         let ip = self.address.ip().to_canonical();
         if !is_unicast(self.address) {
@@ -74,12 +74,12 @@ impl TransparentClient {
         }
         match (ip, target, target.ip().to_canonical()) {
             (IpAddr::V4(_), SocketAddr::V4(_), _) => Some(SocketAddr::new(ip, 0)),
-            // An IPv4 target written as an IPv6 address.
+            // The target is an IPv4-mapped IPv6 address, so map the client's address too.
             (IpAddr::V4(v4), SocketAddr::V6(_), IpAddr::V4(_)) => {
                 Some(SocketAddr::new(v4.to_ipv6_mapped().into(), 0))
             }
             (IpAddr::V6(_), SocketAddr::V6(_), IpAddr::V6(_)) => {
-                let mut source = self.address; // with the scope of a link-local address
+                let mut source = self.address; // keeps the scope id of a link-local address
                 source.set_port(0);
                 Some(source)
             }
@@ -87,19 +87,22 @@ impl TransparentClient {
         }
     }
 
-    /// The source of the client's connection to `target`.
+    /// Returns the source address for this client's connection to `target`.
     ///
     /// # Errors
-    /// A [`Fault::Source`] if no packet from the client's address can reach the target, or no answer
-    /// would come back here. From an IPv4 loopback address to another host connect(2) reports it.
+    /// Returns [`Fault::Source`] if no packet from the client's address can reach the target, or no
+    /// reply would return to this host. An IPv4 loopback source with a remote target is not
+    /// detected here, because connect(2) reports it.
     pub fn source_towards(self, target: SocketAddr) -> Result<SocketAddr, Fault> {
         let ip = self.address.ip().to_canonical();
         let unusable = Fault::Source(ip, Errno::INVAL);
         let source = self.in_family_of(target).ok_or(unusable)?;
         let is_unusable = match ip {
-            // The kernel would use the address of the interface instead.
+            // Reject a broadcast address as the source, because the kernel would silently use the
+            // interface's address instead.
             IpAddr::V4(v4) => self.is_from_header && is_broadcast(v4)?,
-            // The kernel would send packets that nobody answers.
+            // Reject a loopback or link-local source for a remote target, because the kernel would
+            // send packets that get no reply.
             IpAddr::V6(v6) if v6.is_loopback() || v6.is_unicast_link_local() => {
                 leads_to_other_host(target)?
             }
@@ -112,14 +115,17 @@ impl TransparentClient {
     }
 }
 
-/// Whether a single host can have the address.
+/// Returns whether the address identifies a single host, so that it can be the source of a
+/// connection.
 fn is_unicast(address: SocketAddr) -> bool {
     match (address.ip().to_canonical(), address) {
-        // The kernel would replace 0.0.0.0 by one of this host's addresses.
+        // Exclude 0.0.0.0/8 too: the kernel would replace 0.0.0.0 with one of this host's
+        // addresses.
         (IpAddr::V4(v4), _) => {
             !(v4.octets()[0] == 0 || v4.is_multicast() || v4 == Ipv4Addr::BROADCAST)
         }
-        // A PROXY protocol header does not name the link of a link-local address.
+        // A link-local address needs a scope id, which an address from a PROXY protocol header
+        // lacks.
         (IpAddr::V6(v6), SocketAddr::V6(scoped)) if v6.is_unicast_link_local() => {
             scoped.scope_id() != 0
         }
@@ -127,26 +133,27 @@ fn is_unicast(address: SocketAddr) -> bool {
     }
 }
 
-/// Has a socket connect from `source`. The connect chooses a port that is free towards its target
-/// (IP_BIND_ADDRESS_NO_PORT). The client's own port would be in use if the client connects to two
-/// ports that lead to the same target, or reuses its port at once.
+/// Binds a socket to the client's address `source`, and lets the later connect choose a free port
+/// (IP_BIND_ADDRESS_NO_PORT). The client's own port is not used, because it would be taken if the
+/// client connects to two ports with the same target, or reuses its port at once.
 pub fn bind(socket: impl std::os::fd::AsFd, source: SocketAddr) -> Result<(), Errno> {
     sys::set_transparent(&socket, source.is_ipv6(), true).map_err(sys::errno_of)?;
     sys::bind_without_port(&socket, source)
 }
 
-/// For connects that only ask the kernel for a route: nothing is sent there.
+/// An arbitrary port for UDP connects that only look up a route. No packet is sent to it.
 const ANY_PORT: u16 = 9;
 
-/// Whether an address is the broadcast address of one of this host's networks.
+/// Returns whether `ip` is the broadcast address of one of this host's networks.
 ///
 /// # Errors
-/// This host has no descriptor or memory to find out.
+/// Fails if this host lacks the descriptor or memory for the check.
 fn is_broadcast(ip: Ipv4Addr) -> Result<bool, Fault> {
     let address = SocketAddr::new(ip.into(), ANY_PORT);
     let socket = route_socket(ip.into()).map_err(Fault::Local)?;
     match connect(&socket, &address) {
-        // Either a broadcast address, which can be allowed, or a route set to `prohibit`.
+        // EACCES means either a broadcast address or a `prohibit` route. Only the connect to a
+        // broadcast address succeeds once SO_BROADCAST is set.
         Err(Errno::ACCESS) => {
             sockopt::set_socket_broadcast(&socket, true).map_err(Fault::Local)?;
             Ok(connect(&socket, &address).is_ok())
@@ -156,11 +163,12 @@ fn is_broadcast(ip: Ipv4Addr) -> Result<bool, Fault> {
     }
 }
 
-/// Whether the route to an address leads to another host. This host uses the same address as the
-/// source for what it sends to itself. Also false if there is no route, which the connect will report.
+/// Returns whether the route to `address` leads to another host. For a local address, the kernel
+/// chooses that same address as the source, which is how it is recognised. Also returns false if
+/// there is no route; the real connect will report that.
 ///
 /// # Errors
-/// This host has no descriptor or memory to find out.
+/// Fails if this host lacks the descriptor or memory for the check.
 fn leads_to_other_host(address: SocketAddr) -> Result<bool, Fault> {
     let ip = address.ip();
     if ip.is_loopback() || ip.is_unspecified() {
@@ -239,7 +247,7 @@ mod tests {
             );
         }
         assert_eq!(is_broadcast(Ipv4Addr::LOCALHOST), Ok(false));
-        // The loopback network, 127.0.0.0/8, has one.
+        // The loopback network 127.0.0.0/8 has a broadcast address too.
         assert_eq!(is_broadcast([127, 255, 255, 255].into()), Ok(true));
     }
 }

@@ -1,9 +1,9 @@
-//! The sockets of UDP ports: how they are opened, kept over reloads, and closed.
+//! Opens the sockets of listened UDP ports, keeps them across reloads, and closes them.
 //!
-//! Each worker has a socket at each address (SO_REUSEPORT). The kernel chooses one by a hash of the
-//! datagram's addresses and by the number of sockets. So a client stays with its worker only while
-//! that number stays the same: the sockets of an address begin to receive together, and are closed
-//! together.
+//! Each worker has its own socket at each address (SO_REUSEPORT). The kernel chooses the socket for
+//! a datagram from a hash of its addresses and from the number of sockets. A client therefore stays
+//! with its worker only while that number is constant. For this reason, all sockets of an address
+//! start receiving together and are closed together.
 
 use std::collections::HashMap;
 use std::io;
@@ -21,24 +21,28 @@ use super::datagrams;
 use super::listener::{BindOptions, ListenError, lock_opening};
 use super::outgoing_ports::overlap;
 
-/// The kernel's buffer of a listener in each direction, which all its clients share.
+/// The size of a UDP listener's receive buffer, and of its send buffer. All clients of the listener
+/// share these buffers.
 const BUFFER_BYTES: usize = 4 * 1024 * 1024;
 
-/// The sockets of one address. They are closed when the last worker lets go of them.
+/// The sockets of all workers at one listened UDP address. They are closed when the last reference
+/// to this value is dropped.
 #[derive(Debug)]
 pub struct UdpPort {
     pub address: SocketAddr,
-    /// An IPv6 address that does not receive IPv4.
+    /// Whether this is an IPv6 address whose sockets do not receive IPv4 datagrams.
     pub v6only: bool,
-    /// By worker.
+    /// One socket for each worker, indexed by worker number.
     pub sockets: Vec<OwnedFd>,
-    /// Sessions of all workers that answer their clients through these sockets.
+    /// The number of sessions, across all workers, that send answers to their clients through these
+    /// sockets.
     pub sessions: AtomicUsize,
-    /// It is not configured any more, and stays open only for its sessions.
+    /// Whether the port is no longer configured, and stays open only until its sessions have ended.
     pub is_closing: AtomicBool,
 }
 
-/// `address` and `v6only`: no two open ports have the same.
+/// The address and the IPv6-only flag of a UDP port, which together identify it among the open
+/// ports.
 pub type UdpPortKey = (SocketAddr, bool);
 pub type UdpPortsByKey = HashMap<UdpPortKey, Arc<UdpPort>>;
 
@@ -48,7 +52,7 @@ impl UdpPort {
     }
 }
 
-/// All UDP ports that are open, closing ones included.
+/// All listened UDP ports that are open, including those that are closing.
 #[derive(Debug, Default)]
 pub struct UdpPorts(Vec<Weak<UdpPort>>);
 
@@ -57,13 +61,13 @@ impl UdpPorts {
         self.0.iter().filter_map(Weak::upgrade)
     }
 
-    /// The number of their sockets.
+    /// Returns the total number of sockets of all open UDP ports.
     pub fn sockets(&self) -> usize {
         self.iter().map(|port| port.sockets.len()).sum()
     }
 
-    /// The ports of a configuration: those that are open already, and new ones. Dropping the result
-    /// undoes everything.
+    /// Returns all UDP ports of a configuration, reusing open ports and opening new ones. Dropping
+    /// the result closes the new ports again.
     pub fn open(
         &mut self,
         config: &ProcessSettings,
@@ -94,8 +98,9 @@ impl UdpPorts {
             .collect()
     }
 
-    /// Whether [`UdpPorts::open`] could bind the new ports. One that overlaps an open port is not tried: its
-    /// socket would get datagrams of that port.
+    /// Checks whether [`UdpPorts::open`] could bind the configuration's new ports. An address that
+    /// overlaps an open port is skipped, because the test socket would steal datagrams from that
+    /// port.
     pub fn try_open(&self, config: &ProcessSettings) -> Result<(), ListenError> {
         let (by_number, _lock) = (
             self.by_number(),
@@ -123,7 +128,7 @@ impl UdpPorts {
         by_number
     }
 
-    /// Makes a port of sockets that are bound.
+    /// Creates a [`UdpPort`] from sockets that are already bound, and adds it to the open ports.
     pub fn add(&mut self, (address, v6only): UdpPortKey, sockets: Vec<OwnedFd>) -> Arc<UdpPort> {
         let port = Arc::new(UdpPort {
             address,
@@ -136,7 +141,7 @@ impl UdpPorts {
         port
     }
 
-    /// Marks all ports as closing, except these.
+    /// Marks every open port as closing, except the ports in `kept`.
     pub fn keep_only(&self, kept: &[Arc<UdpPort>]) {
         let mut kept: Vec<_> = kept.iter().map(Arc::as_ptr).collect();
         kept.sort_unstable();
@@ -147,8 +152,8 @@ impl UdpPorts {
     }
 }
 
-/// Tries to bind each address as [`UdpPorts::open`] does. That takes the port for a moment, so a process
-/// that is opening its ports waits.
+/// Test-binds each UDP address of a configuration, and returns the result for each. A test occupies
+/// its port briefly, so other tcpffee processes are kept from opening ports meanwhile.
 pub(crate) fn try_bind_all(config: &ProcessSettings) -> Vec<(SocketAddr, io::Result<()>)> {
     let _lock = config.has_ports(Protocol::Udp).then(lock_opening);
     let bind = |address| {
@@ -187,12 +192,13 @@ fn bind_all(
     Ok(sockets)
 }
 
-/// Without SO_REUSEADDR, which would let any other program take a UDP port over.
+/// Binds one UDP socket. SO_REUSEADDR is not set, because it would let any other program take over
+/// the port.
 fn bind_one(address: SocketAddr, options: BindOptions, is_first: bool) -> io::Result<OwnedFd> {
     let kind = Type::DGRAM.nonblocking().cloexec();
     let socket = Socket::new(Domain::for_address(address), kind, None)?;
-    // It drops everything until all are bound. If filters are not allowed, a client that sends at
-    // this moment may get a second session.
+    // Drop all datagrams until every worker's socket is bound. If socket filters are not allowed, a
+    // client that sends at this moment may get a second session on another worker.
     let drop_all = SockFilter::new((libc::BPF_RET | libc::BPF_K) as u16, 0, 0, 0);
     let _ = socket.attach_filter(&[drop_all]);
     socket.set_send_buffer_size(BUFFER_BYTES)?;
@@ -200,13 +206,15 @@ fn bind_one(address: SocketAddr, options: BindOptions, is_first: bool) -> io::Re
     options.bind(&socket, address, is_first)?;
     if address.is_ipv6() {
         sys::set_int(&socket, libc::IPPROTO_IPV6, libc::IPV6_RECVPKTINFO, 1)?;
-        // For answers from an address that is local by a route only, which IPv4 allows anyway.
+        // Allow answers from an address that is local only through a route. IPv4 allows this
+        // without any option.
         socket.set_freebind_v6(true)?;
     }
     Ok(socket.into())
 }
 
-/// The worker that gets a client's datagrams after [`steer_by_client`].
+/// Returns the index of the worker that receives a client's datagrams on a port set up by
+/// [`steer_by_client`].
 pub fn worker_of(client: SocketAddr, workers: usize) -> usize {
     let last_bits = match client {
         SocketAddr::V4(client) => client.ip().to_bits(),
@@ -215,8 +223,9 @@ pub fn worker_of(client: SocketAddr, workers: usize) -> usize {
     (last_bits ^ u32::from(client.port())) as usize % workers
 }
 
-/// Has the kernel choose among the sockets of a port as [`worker_of`] does. Its own hash is a secret of
-/// each machine, and a session that moves has to reach the worker that will get its datagrams.
+/// Makes the kernel distribute datagrams among a port's sockets as [`worker_of`] does. The kernel's
+/// default hash has a different secret on each machine, but an evacuated session must be given to
+/// the worker that will receive its datagrams.
 fn steer_by_client(sockets: &[OwnedFd]) -> io::Result<()> {
     use libc::{
         BPF_A, BPF_ABS, BPF_ALU, BPF_B, BPF_H, BPF_IND, BPF_JEQ, BPF_JMP, BPF_LD, BPF_LDX,
@@ -234,13 +243,13 @@ fn steer_by_client(sockets: &[OwnedFd]) -> io::Result<()> {
         step(BPF_LD | BPF_B | BPF_ABS, ip_header),
         step(BPF_ALU | BPF_RSH, 4),
         jump(BPF_JMP | BPF_JEQ, 6, 5),
-        // IPv4: the source port, which follows the options, and the source address.
+        // For IPv4, load the source port, which follows the IP options, and the source address.
         step(BPF_LDX | BPF_B | BPF_MSH, ip_header),
         step(BPF_LD | BPF_H | BPF_IND, ip_header),
         step(BPF_MISC | BPF_TAX, 0),
         step(BPF_LD | BPF_W | BPF_ABS, ip_header + 12),
         step(BPF_JMP, 3),
-        // IPv6.
+        // For IPv6, load the source port and the last 32 bits of the source address.
         step(BPF_LD | BPF_H | BPF_ABS, ip_header + 40),
         step(BPF_MISC | BPF_TAX, 0),
         step(BPF_LD | BPF_W | BPF_ABS, ip_header + 20),

@@ -1,4 +1,4 @@
-//! Sessions that wait for the stick table's answer.
+//! Tests sessions that wait for the stick table's asynchronous routing result.
 
 use std::io::{Read, Write};
 
@@ -32,7 +32,8 @@ fn an_answer_for_a_client_that_has_left_goes_back_to_the_table() {
     let ticket = rig.table.ticket();
     reset(client);
     wait_for("the reset", || rig.proxy.view().ended(End::ClientLeft) == 1);
-    // The next session may use the same slot of the arena, and must not get the old answer.
+    // The next session may reuse the closed session's arena slot, but must not receive that
+    // session's routing result.
     let _next = rig.connect();
     let _second = rig.table.ticket();
     rig.answer(ticket, group(0));
@@ -52,7 +53,7 @@ fn a_refusal_and_a_missing_answer_have_different_reasons() {
     assert!(client.read(&mut [0]).is_err(), "reset");
     wait_for("its count", || rig.proxy.view().ended(End::Unanswered) == 1);
     let mut client = rig.connect();
-    rig.table.ticket(); // that of the connection before
+    rig.table.ticket(); // discard the ticket of the connection that timed out
     rig.answer(rig.table.ticket(), Route::Refuse(Refusal::Rejected));
     assert!(client.read(&mut [0]).is_err(), "reset");
     let failed = rig.proxy.view().failed_sessions().find(|_| true);
@@ -70,7 +71,7 @@ fn if_the_answer_is_outdated_when_a_slot_is_free_the_session_asks_again_and_keep
     drop(open);
     let ticket = rig.table.ticket();
     assert_eq!(rig.table.seen().slots, [None, None, Some(GroupId(0))]);
-    // The old answer counts until there is a new one, and nobody else gets the slot.
+    // While it is routed again, the session keeps its old stick, and no other client gets its slot.
     assert!(!rig.table.has("abandoned"));
     let _next = rig.connect();
     rig.let_through();
@@ -108,7 +109,7 @@ fn a_queued_client_is_sent_elsewhere_only_if_the_table_says_so() {
     let target = rig.server.local_addr().expect("address");
     let extra = "queue_timeout = 60\n[groups.0]\nmax_connections = 1\ndisabled = true";
     let config = || Rig::config(rig.address.port(), target, extra);
-    // This node's file disables the group; the table still sends its keys there.
+    // This node's configuration disables the group, but the stick table still routes clients to it.
     let (first, second) = (config(), config());
     rig.reload(first);
     rig.await_workers();
@@ -146,7 +147,7 @@ fn only_the_answer_to_a_failed_connect_counts_as_a_move() {
     let served = rig.accept();
     assert_eq!(rig.proxy.view().totals().moves, 0, "its first group");
     let second = rig.connect();
-    rig.answer(rig.table.ticket(), group(0)); // it refuses
+    rig.answer(rig.table.ticket(), group(0)); // group 0 refuses the connect
     rig.answer(rig.table.ticket(), group(1));
     let moved = rig.accept();
     assert!(rig.table.has("connect_failed"));
@@ -189,7 +190,7 @@ fn a_connection_counts_even_if_its_group_is_removed_before_it_is_connected() {
 fn drain_timeout_applies_if_the_group_was_renumbered_during_the_connect() {
     let mut rig = Rig::new("");
     let client = rig.connect();
-    let ticket = rig.table.ticket(); // with the numbers of now
+    let ticket = rig.table.ticket(); // requested before the groups are renumbered
     let swapped = [(GroupId(0), StickId(1)), (GroupId(1), StickId(0))];
     rig.registry.set_stick_ids(HashMap::from(swapped));
     let other = TcpListener::bind("127.0.0.1:0").expect("bind");

@@ -1,4 +1,5 @@
-//! A whole proxy in this process, with a stick table that answers late: as in a cluster.
+//! Tests a whole proxy in this process. Its mock stick table returns results asynchronously, as in
+//! a cluster.
 
 mod late_answers;
 mod view;
@@ -18,24 +19,27 @@ use crate::util::watched_loops::WatchedLoops;
 
 use super::*;
 
-/// A stick table that never answers at once, and records what the proxy does.
+/// A mock stick table that makes every routing request wait, and records the proxy's calls.
 #[derive(Default)]
 struct LateTable {
     seen: Mutex<Seen>,
-    /// Answers are outdated when a slot is free.
+    /// If true, `still_holds` reports every stick as outdated, so a session that gets a slot must
+    /// be routed again.
     is_stale: AtomicBool,
-    /// Keys of the group go to other groups.
+    /// If true, `is_served` reports that no group serves clients, so queued sessions must be routed
+    /// again.
     is_unserved: AtomicBool,
-    /// Keys may be moved to another group.
+    /// If true, a failed connect may move the client to another group. If false, the move is
+    /// refused.
     may_move: AtomicBool,
 }
 
 #[derive(Default)]
 struct Seen {
-    /// Requests that have no answer yet.
+    /// The tickets of the routing requests that the test has not taken yet.
     tickets: VecDeque<Ticket>,
     calls: Vec<&'static str>,
-    /// Of each request, the group of which the session had a slot.
+    /// For each routing request, the group in which the session held a slot, if any.
     slots: Vec<Option<GroupId>>,
 }
 
@@ -48,7 +52,7 @@ impl LateTable {
         self.seen().calls.contains(&call)
     }
 
-    /// Waits for the next request.
+    /// Waits for the proxy's next routing request, and returns its ticket.
     fn ticket(&self) -> Ticket {
         let mut ticket = None;
         wait_for("a request", || {
@@ -113,7 +117,7 @@ fn wait_for(what: &str, mut condition: impl FnMut() -> bool) {
     }
 }
 
-/// A proxy with one port and one group, whose only target is `server`.
+/// A test proxy with one port and one group, whose only target is `server`.
 struct Rig {
     proxy: Proxy,
     table: Arc<LateTable>,
@@ -185,9 +189,10 @@ impl Rig {
         reloaded.expect("a reload");
     }
 
-    /// Waits until both workers have applied the generation in force.
+    /// Waits until both workers have switched to the current configuration.
     fn await_workers(&self) {
-        // The proxy's own reference, this one, and two of each worker: one is the service's.
+        // Expect six references: the proxy's, this function's, and two per worker (its
+        // `LocalGeneration` and its `ServiceView`).
         let generation = self.proxy.in_force();
         wait_for("both workers", || Arc::strong_count(&generation) == 6);
     }
@@ -208,7 +213,8 @@ impl Rig {
         wait_for("the queue", || self.counters().slots.queued() == 1);
     }
 
-    /// A group with one slot, a client that has it, and one that waits for it.
+    /// Starts a proxy whose group is full; `extra` must limit the group to one slot. Returns the
+    /// rig, both ends of the connection that has the slot, and a client that is queued.
     fn full(extra: &str) -> (Rig, [TcpStream; 2], TcpStream) {
         let rig = Rig::new(&format!("queue_timeout = 60\n[groups.0]\n{extra}"));
         let open = rig.connect();
@@ -220,7 +226,7 @@ impl Rig {
         (rig, [open, served], waits)
     }
 
-    /// Waits for the next request, and sends the client to the group.
+    /// Waits for the next routing request, and routes its client to group 0.
     fn let_through(&self) {
         self.answer(self.table.ticket(), group(0));
     }
@@ -230,7 +236,7 @@ impl Rig {
     }
 }
 
-/// The answer that a client goes to this group.
+/// Returns a routing result that assigns a new client to the group `number`.
 fn group(number: u32) -> Route {
     let stick = EntryRef {
         shard: 0,

@@ -1,4 +1,4 @@
-//! What statistics see of connections, while they are open and after.
+//! Tests the statistics of connections, both while they are open and after they have ended.
 
 use std::collections::BTreeMap;
 use std::io::{Read, Write};
@@ -18,7 +18,7 @@ fn open_connections_and_their_bytes_are_counted() {
     served.write_all(b"an answer").expect("send");
     client.read_exact(&mut [0; 9]).expect("read");
 
-    // Bytes are counted just after the client gets them.
+    // Wait for the counter, because bytes are counted just after they are sent to the client.
     wait_for("the bytes", || view.group(GroupId(0)).bytes_out == 9);
     let group = view.group(GroupId(0));
     assert_eq!((group.bytes_in, group.connections), (8, 1));

@@ -1,9 +1,10 @@
-//! Clients on a local network that have been unplugged while their servers send to them.
+//! Detects clients on a local network that were unplugged while their servers still send to them.
 //!
-//! The kernel keeps their datagrams for the 3 s in which it asks for them by ARP, up to 208 KiB for
-//! each (arp(7), `unres_qlen_bytes`). These count for the listener's send buffer, so a few such
-//! clients would leave no room for the answers to all others. If that buffer begins to fill, the
-//! worker asks the kernel which hosts are absent, and their sessions hold back.
+//! The kernel queues datagrams for such a client during the 3 s in which it tries ARP, up to 208
+//! KiB per client (arp(7), `unres_qlen_bytes`). These datagrams occupy the listener's send buffer,
+//! so a few absent clients could block the answers to all other clients. When that buffer begins to
+//! fill, the worker reads the unresolved hosts from the kernel's neighbour table. Their sessions
+//! then drop most answers.
 
 use std::collections::HashSet;
 use std::net::IpAddr;
@@ -16,14 +17,17 @@ use crate::net::{neighbours, sys};
 use crate::proxy::sockets::datagrams::Sent;
 use crate::util::clock::Millis;
 
-/// A listener's buffer is looked at after this many bytes, of which a datagram takes at least ...
+/// The fill level of a listener's send buffer is checked each time this many bytes have been sent.
+/// Each datagram adds `OVERHEAD_BYTES` to its payload.
 const LOOK_AFTER_BYTES: u64 = 48 * 1024;
 const OVERHEAD_BYTES: u64 = 768;
-/// It begins to fill when one in so many of its bytes is in use.
+/// A listener's send buffer is considered to be filling when more than `1 / FILLING` of it is in
+/// use.
 const FILLING: usize = 8;
-/// For this long afterwards the absent hosts are kept up to date.
+/// How long the worker keeps tracking absent hosts after it has found a send buffer filling.
 const ALERT: Duration = Duration::from_secs(10);
-/// Between two questions to the kernel: at least this long, and so many times as long as one takes.
+/// The minimum time between two reads of the kernel's neighbour table. The time is also scaled to
+/// `GAP_FACTOR` times the duration of a read.
 const MIN_GAP: Duration = Duration::from_millis(10);
 const GAP_FACTOR: u32 = 100;
 
@@ -36,7 +40,8 @@ pub struct AbsentClients {
 }
 
 impl AbsentClients {
-    /// A listener has sent these datagrams.
+    /// Records datagrams sent through a listener, and occasionally checks whether the listener's
+    /// send buffer is filling.
     pub fn note_sent(&mut self, listener: &OwnedFd, sent: Sent, now: Millis) {
         self.bytes_since_look += sent.bytes + (sent.datagrams + sent.dropped) * OVERHEAD_BYTES;
         if self.bytes_since_look < LOOK_AFTER_BYTES {
@@ -57,7 +62,8 @@ impl AbsentClients {
         }
         if now >= self.next_question {
             let started = Instant::now();
-            // Without an answer nobody holds back, and ICMP errors end the sessions a little later.
+            // If the neighbour table cannot be read, treat no host as absent. ICMP errors will end
+            // the affected sessions a little later.
             self.hosts = neighbours::unresolved().into_iter().flatten().collect();
             self.next_question = now + (started.elapsed() * GAP_FACTOR).clamp(MIN_GAP, ALERT / 20);
         }

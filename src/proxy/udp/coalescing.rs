@@ -1,21 +1,26 @@
-//! Lets the datagrams of a fast stream collect, as a network card does before an interrupt.
+//! Delays a worker briefly so that the datagrams of a fast stream accumulate, like interrupt
+//! coalescing in a network card.
 //!
-//! A worker that keeps up with a stream finds only two or three datagrams at a time, and pays for
-//! system calls and a pass through the kernel for each such batch.
+//! A worker that keeps up with a stream finds only two or three datagrams at a time. Each such
+//! small batch costs system calls and a pass through the kernel's network stack.
 
 use std::time::Duration;
 
 use crate::util::clock::Millis;
 
-/// The kernel adds up to 50 µs (timer slack, prctl(2)).
+/// How long the worker sleeps to let datagrams accumulate. The kernel adds up to 50 µs of timer
+/// slack (prctl(2)).
 const DELAY: Duration = Duration::from_micros(50);
-/// From this rate on, the delay collects enough datagrams to pay.
+/// The minimum rate of streamed datagrams per millisecond at which sleeping collects enough
+/// datagrams to be worthwhile.
 const MIN_STREAMED_PER_MS: u64 = 50;
-/// A turn with this many datagrams or events is efficient as it is.
+/// The worker does not sleep after a turn of its event loop that handled at least this many
+/// datagrams or events, because such a turn is already efficient.
 const FULL_TURN: u64 = 32;
 
-/// Decides whether a worker sleeps between two turns. Datagrams count as streamed if a session had
-/// several at once, which single requests and responses never have.
+/// Decides whether a worker sleeps between two turns of its event loop to collect larger batches.
+/// Datagrams are treated as a stream if one session sends several at once, which does not happen
+/// with single requests and responses.
 #[derive(Debug, Default)]
 pub struct Coalescing {
     streamed_in_turn: u64,
@@ -25,14 +30,15 @@ pub struct Coalescing {
 }
 
 impl Coalescing {
-    /// One session has sent this many datagrams together.
+    /// Records that one session has sent this many datagrams in one batch.
     pub fn note_batch(&mut self, datagrams: u64) {
         if datagrams > 1 {
             self.streamed_in_turn += datagrams;
         }
     }
 
-    /// Ends a turn that had this many events. Returns how long to sleep.
+    /// Ends a turn of the event loop that handled `events` events. Returns how long the worker
+    /// should sleep, or `None` if it should not.
     pub fn end_turn(&mut self, events: usize, now: Millis) -> Option<Duration> {
         let streamed = std::mem::take(&mut self.streamed_in_turn);
         if streamed == 0 {
@@ -53,7 +59,8 @@ impl Coalescing {
 mod tests {
     use super::*;
 
-    /// The sleeps in some milliseconds, each with `turns` turns of one batch.
+    /// Simulates `turns` turns of the event loop in each millisecond of `times`. Each turn has one
+    /// batch of `batch` datagrams. Returns how often the worker would sleep.
     fn sleeps(times: &[u64], turns: usize, batch: u64, events: usize) -> usize {
         let mut coalescing = Coalescing::default();
         let all = times.iter().flat_map(|&ms| vec![Millis(ms); turns]);

@@ -1,7 +1,8 @@
-//! Which session a datagram belongs to.
+//! Defines which session a datagram belongs to.
 //!
-//! Mostly that is one for each pair of addresses. But a RADIUS or SIP client speaks for many devices or
-//! calls from one socket, and each of those has its own key, group and session.
+//! Usually there is one session for each pair of client address and local address. But a RADIUS or
+//! SIP client sends for many devices or calls from one socket. Each device or call then has its own
+//! key, group and session.
 
 use std::hash::{Hash, Hasher};
 use std::net::SocketAddr;
@@ -12,10 +13,12 @@ use sha2::{Digest, Sha256};
 use crate::config::{MessagePart, ServiceSettings};
 use crate::net::first_message::{self, Found};
 
-/// The client's address, the one that it writes to, and the tag of the key.
+/// The identity of a UDP session: the client's address, the local address that the client sends to,
+/// and the hash of the datagram's key.
 pub type Flow = (SocketAddr, SocketAddr, Tag);
 
-/// A flow in a hash table. It is hashed for each datagram: in two words, where its fields take ten.
+/// A [`Flow`] as the key of a hash table. It is hashed for every datagram, so its `Hash` packs the
+/// fields into two writes instead of ten.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct FlowKey(pub Flow);
 
@@ -36,15 +39,18 @@ impl Hash for FlowKey {
     }
 }
 
-/// A hash of a datagram's key, the same in every process; zero without one.
+/// A hash of the key inside a datagram, such as a SIP Call-ID. It is the same in every process, and
+/// is zero if the datagram has no key.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Tag([u8; 8]);
 
 impl Tag {
-    /// Marks the sessions of `spread`. A sender has several, all with the same flow.
+    /// The special tag of sessions that balance each datagram separately (`udp::spread`). A sender
+    /// has one such session per group, all with the same [`Flow`].
     pub const SPREAD: Tag = Tag([0xff; 8]);
 
-    /// The part that each datagram to this port of the service is searched for, if any.
+    /// Returns the message part from which each datagram on this port gets its own key. Returns
+    /// `None` if the service does not use per-datagram keys on the port.
     pub(crate) fn part_at(service: &ServiceSettings, port: u16) -> Option<&MessagePart> {
         let part = service.key.as_ref()?.message.as_ref()?;
         let ports = service.first_message_ports.as_ref();

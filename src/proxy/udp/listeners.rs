@@ -1,6 +1,7 @@
-//! A worker's UDP listeners: each datagram goes to its session, or starts one.
+//! A worker's UDP listeners, which deliver each datagram to its session or start a new session.
 //!
-//! A port that is no longer configured starts no sessions, and closes when its last one has ended.
+//! A port that is no longer configured starts no new sessions, and closes when its last session has
+//! ended.
 
 use std::collections::{HashMap, VecDeque};
 use std::net::SocketAddr;
@@ -29,19 +30,22 @@ use super::room::make_room;
 use super::spread::{Batch, Spreader};
 use super::{Flow, Tag};
 
-/// How often closing ports are checked for sessions, which may be those of other workers.
+/// How often a worker checks whether a closing port still has sessions. Polling is needed because
+/// the sessions may belong to other workers.
 const CLOSE_POLL: Duration = Duration::from_millis(100);
 
 /// The UDP listeners of one worker.
 #[derive(Debug, Default)]
 pub struct Listeners {
-    /// By the descriptor of this worker's socket.
+    /// The open listeners, by the file descriptor number of this worker's socket.
     open: HashMap<u32, Listener, foldhash::fast::RandomState>,
-    /// Ports that are still to be watched or updated, a few in each turn.
+    /// The ports that still have to be registered with the event loop or updated. A few are handled
+    /// in each turn of the loop.
     pending: VecDeque<Arc<UdpPort>>,
-    /// When closing ports are checked next.
+    /// The time at which closing ports are next checked for remaining sessions.
     next_look: Option<Millis>,
-    /// The session and the index of each packet of one batch.
+    /// Scratch space for sorting one received batch by session. Each entry has a packet's session,
+    /// its index in the batch and its addresses.
     arrivals: Vec<(SessionId, usize, Ends)>,
     spreader: Spreader,
 }
@@ -49,15 +53,17 @@ pub struct Listeners {
 #[derive(Debug)]
 struct Listener {
     port: Arc<UdpPort>,
-    /// `transparent_listen`, as the socket has it.
+    /// Whether IP_TRANSPARENT is currently set on the socket (`transparent_listen`).
     is_transparent: bool,
-    /// It is in the worker's ready list.
+    /// Whether the listener is in the worker's ready list, which makes it receive again without
+    /// waiting for an event.
     is_ready: bool,
-    /// ICMP errors wait in the socket.
+    /// Whether ICMP errors may be waiting in the socket's error queue.
     has_errors: bool,
 }
 
-/// The two ends of the client's side of a session, and the interface of a link-local `local`.
+/// The client address, local address and key hash of a received datagram. `interface` is the
+/// interface index if `local` is link-local.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Ends {
     client: SocketAddr,
@@ -67,7 +73,8 @@ pub(super) struct Ends {
 }
 
 impl Ends {
-    /// `None` for a broadcast: every worker gets a copy, and no answer can come from its address.
+    /// Returns the addresses of a received packet. Returns `None` for a broadcast or multicast,
+    /// because every worker receives a copy and no answer can be sent from such an address.
     pub fn of(client: SocketAddr, packet: Packet<'_>, port: &UdpPort) -> Option<Ends> {
         Some(Ends {
             client,
@@ -82,9 +89,9 @@ impl Ends {
     }
 }
 
-/// Receiving.
+/// Methods that receive datagrams and deliver them to sessions.
 impl Listeners {
-    /// A listener on the ready list gets its turn.
+    /// Receives more datagrams from a listener that the worker has taken from its ready list.
     pub fn take_turn(&mut self, sessions: &mut Sessions, cx: &mut Context, number: u32) {
         if let Some(listener) = self.open.get_mut(&number) {
             listener.is_ready = false;
@@ -99,7 +106,7 @@ impl Listeners {
         }
     }
 
-    /// Receives one batch, and passes it on.
+    /// Receives one batch of datagrams from a listener, and delivers them to their sessions.
     fn turn(&mut self, sessions: &mut Sessions, cx: &mut Context, number: u32) {
         let Some(listener) = self.open.get_mut(&number) else {
             return;
@@ -109,7 +116,7 @@ impl Listeners {
         if listener.has_errors {
             listener.has_errors = read_errors(sessions, cx, port, &mut receiver);
         }
-        // A call that fails has only reported an ICMP error.
+        // A failed receive only reports an earlier ICMP error, so datagrams may still be waiting.
         let received = receiver.receive(&port.sockets[cx.index]);
         let has_more = matches!(received, Ok(BATCH) | Err(_)) || listener.has_errors;
         if has_more && !std::mem::replace(&mut listener.is_ready, true) {
@@ -160,7 +167,8 @@ impl Listeners {
                 None => Self::start_session(sessions, cx, port, ends, packet.datagrams()),
             }
         }
-        // The datagrams of a session leave together, in their order.
+        // Sort the packets by session, keeping their order, so that each session sends its
+        // datagrams in one batch.
         self.arrivals
             .sort_unstable_by_key(|&(id, at, _)| (id.index, at));
         for run in self.arrivals.chunk_by(|one, other| one.0 == other.0) {
@@ -177,7 +185,8 @@ impl Listeners {
         cx.buffers.receiver = Some(receiver);
     }
 
-    /// Gives datagrams to their session at once, or starts it.
+    /// Delivers datagrams to their session immediately, without batching. Starts the session if it
+    /// does not exist.
     fn pass_on<'d>(
         sessions: &mut Sessions,
         cx: &mut Context,
@@ -186,7 +195,8 @@ impl Listeners {
         datagrams: impl Iterator<Item = Datagram<'d>> + Clone,
     ) {
         if let Some(id) = cx.udp_table.find(ends.flow()) {
-            // The session may end here, and the datagrams then start the next.
+            // This step may end the session. `start_session` then starts a new one, and otherwise
+            // delivers to the existing one.
             sessions.step_udp(cx, id, |it, cx| it.expect_datagrams(cx, ends.interface));
         }
         Self::start_session(sessions, cx, port, ends, datagrams);
@@ -200,10 +210,13 @@ impl Listeners {
         mut datagrams: impl Iterator<Item = Datagram<'d>> + Clone,
     ) {
         if let Some(id) = cx.udp_table.find(ends.flow()) {
-            return deliver(sessions, cx, id, datagrams); // its first one was displaced in this turn
+            // Use the session that already exists, for example one that an earlier packet of this
+            // batch has started.
+            return deliver(sessions, cx, id, datagrams);
         }
         sessions.refresh_generation(cx);
-        // The answers to this proxy's own listener would go round for ever.
+        // Drop a datagram whose source is the listener's own address, because the answers would
+        // loop forever.
         let service = Self::service_of(cx, port, ends.local).filter(|_| ends.client != ends.local);
         let Some(service) = service.filter(|it| make_room(sessions, cx, ends.flow(), &it.service))
         else {
@@ -221,8 +234,9 @@ impl Listeners {
         }
     }
 
-    /// The service that takes new clients at an address. After a change of `bind_addr`, a closing
-    /// socket may still get the datagrams that are meant for its successor.
+    /// Returns the service that accepts new clients at `local`, or `None` if there is none or the
+    /// proxy is shutting down. A closing port can have a service too: after a change of
+    /// `bind_addr`, it may still receive datagrams meant for the socket that replaces it.
     pub(super) fn service_of(
         cx: &Context,
         port: &UdpPort,
@@ -236,7 +250,8 @@ impl Listeners {
     }
 }
 
-/// Any datagram of a phone keeps its calls alive.
+/// Records a SIP datagram from a phone. This keeps all calls of the phone's socket alive, and
+/// updates the dialog state of the datagram's own session.
 fn note_sip(sessions: &mut Sessions, cx: &mut Context, ends: Ends, message: &[u8]) {
     cx.udp_table.note_sender(ends.flow(), cx.now);
     if let Some(id) = cx.udp_table.find(ends.flow()) {
@@ -261,7 +276,8 @@ pub(super) fn deliver<'d>(
     }
 }
 
-/// Passes one batch of ICMP errors about answers to their sessions. Returns whether there may be more.
+/// Reads one batch of ICMP errors about answers sent to clients, and reports each error to its
+/// session. Returns whether more errors may be waiting.
 fn read_errors(
     sessions: &mut Sessions,
     cx: &mut Context,
@@ -281,30 +297,33 @@ fn read_errors(
     count == BATCH
 }
 
-/// Opening, changing and closing listeners.
+/// Methods that open, change and close UDP listeners.
 impl Listeners {
-    /// When there is something to do without an event.
+    /// Returns the time at which closing ports must next be checked, if there are any.
     pub fn next_moment(&self) -> Option<Millis> {
         self.next_look
     }
 
-    /// These ports are configured from now on; all others are closing.
+    /// Schedules the configured `ports` to be registered or updated, and schedules a check for
+    /// ports that are closing.
     pub fn set_ports(&mut self, cx: &mut Context, ports: &[Arc<UdpPort>]) {
         self.pending.extend(ports.iter().cloned());
         self.next_look = Some(cx.now);
         if !cx.shared.is_accepting.load(Ordering::Relaxed) {
-            // The timeout of sessions is shorter from now on.
+            // Review all sessions now, because shutdown shortens their `udp_timeout`.
             cx.review_by(cx.now);
         }
     }
 
-    /// Watches or updates one port. Returns false if none is pending.
+    /// Registers one pending port with the event loop, or updates its options. Returns false if no
+    /// port is pending.
     pub fn do_task(&mut self, cx: &Context) -> bool {
         let Some(port) = self.pending.pop_front() else {
             return false;
         };
         if port.is_closing.load(Ordering::SeqCst) {
-            self.next_look = Some(cx.now); // it comes from an upgrade
+            // An upgrade has handed over a port that is already closing, so schedule its check.
+            self.next_look = Some(cx.now);
         }
         let (address, socket) = (port.address, &port.sockets[cx.index]);
         let fd = socket.as_raw_fd();
@@ -335,7 +354,7 @@ impl Listeners {
         true
     }
 
-    /// Lets go of closing ports that have no sessions left.
+    /// Deregisters and drops closing ports that have no sessions left.
     pub fn tend(&mut self, cx: &Context) {
         if self.next_look.take_if(|at| *at <= cx.now).is_none() {
             return;
@@ -354,7 +373,7 @@ impl Listeners {
                 return true;
             }
             let fd = port.sockets[cx.index].as_raw_fd();
-            // It fails only for a socket that is not watched.
+            // Ignore the result: deregistering fails only for a socket that is not registered.
             let _ = cx.reactor.poll().registry().deregister(&mut SourceFd(&fd));
             log::debug!("UDP listener of {} closed", port.address);
             closed += 1;

@@ -1,15 +1,16 @@
-//! What a worker has for UDP besides its sessions, which are in `session::udp`.
+//! A worker's UDP listeners, session table and eviction logic. The sessions themselves are in
+//! `session::udp`.
 
-mod flow; // which session a datagram belongs to
-mod listeners; // in place of `accept`: a datagram that belongs to no session starts one
-mod ranks; // which session is least likely to be needed
-mod room; // makes room for new sessions
-mod spread; // balances each datagram by itself
-mod table; // finds and counts sessions
+mod flow; // defines which session a datagram belongs to
+mod listeners; // receives datagrams, and delivers them to a session or starts a new one
+mod ranks; // orders sessions by how likely they are to be needed again
+mod room; // evicts sessions to make room for new ones
+mod spread; // balances each datagram separately
+mod table; // looks up and counts UDP sessions
 
-mod absent_clients; // keeps unplugged clients from filling a listener's buffer
-mod coalescing; // larger batches for fast streams
-mod target_sockets; // sockets towards servers, and their local ports
+mod absent_clients; // keeps answers to unplugged clients from filling a listener's send buffer
+mod coalescing; // briefly delays the worker so that fast streams arrive in larger batches
+mod target_sockets; // opens and reuses the sockets to servers, and chooses their local ports
 
 pub use absent_clients::AbsentClients;
 pub use coalescing::Coalescing;

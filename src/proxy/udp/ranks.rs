@@ -1,8 +1,9 @@
-//! Which UDP session of a worker and service is least likely to be needed again.
+//! Chooses which UDP session to evict, among the sessions of one worker and service.
 //!
-//! An answered query and a telephone that has registered look alike: one exchange, then silence. So
-//! the oldest of them must not simply go first. The older half is kept until `udp_timeout`, and so are
-//! those on other ports than the flood, or of clients without many sessions. The others take turns in the room that is left.
+//! An answered query and a registered telephone look alike: one exchange, then silence. So the
+//! oldest such session must not simply be evicted first. The older half of these sessions is spared
+//! until `udp_timeout`. Sessions on ports other than the flooded one, and sessions of clients with
+//! few sessions, are spared too. The remaining sessions are evicted oldest first.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -13,32 +14,37 @@ use crate::proxy::worker::arena::SessionId;
 use crate::util::clock::Millis;
 use crate::util::split_mix::mix;
 
-/// Sessions that are kept or long-lived give way if they are more than so many for each other one.
+/// Spared or long-lived sessions are evicted only if they outnumber the other sessions by more than
+/// this factor.
 const MOST_SPARED: usize = 7;
-/// A client with at most so many sessions is not part of a flood, and fewer of such are spared.
+/// A client with at most this many sessions is not considered part of a flood. On the flooded port,
+/// its sessions are spared until spared sessions outnumber recent ones by `SPARED_OF_FEW`.
 const FEW_SESSIONS: u32 = 2;
 const SPARED_OF_FEW: usize = 3;
-/// Clients are counted by a hash, in so many counters.
+/// The number of counters for sessions per client. Each client is mapped to a counter by a hash of
+/// its address.
 const CLIENT_COUNTERS: usize = 4096;
-/// A long-lived session gives way only after this much silence.
+/// The minimum time that a long-lived session must be silent before it can be evicted.
 const LONG_SILENCE: Duration = Duration::from_secs(5);
-/// Answered sessions go first, unless there are so many unanswered ones for each: then those are
-/// the flood.
+/// Unanswered sessions are considered a flood if they outnumber answered sessions by more than this
+/// factor. They are then evicted before the answered sessions.
 const UNANSWERED_FLOOD: usize = 4;
-/// How far the port of a flood can be ahead of all others.
+/// The cap on the lead of the busiest port in the majority vote that detects which port is flooded.
 const MAX_LEAD: u8 = 32;
-/// A busy session moves to the end of its list this often, not with each datagram.
+/// The minimum time between two moves of an active session to the end of its eviction list. This
+/// avoids a move for every datagram.
 const PRECISION: Duration = Duration::from_millis(10);
 
 const NONE: u32 = u32::MAX;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Rank {
-    /// A question that waits, a one-way stream, or a forged datagram.
+    /// The server has not answered. The session may be a pending request, a one-way stream, or a
+    /// forged datagram.
     Unanswered,
-    /// One exchange, which may be over.
+    /// The session has had one exchange with its server, and may be finished.
     Answered,
-    /// Answered, and used again later.
+    /// The server has answered, and the session was used again later.
     LongLived,
 }
 
@@ -50,7 +56,8 @@ impl Rank {
 enum List {
     Unanswered,
     Recent,
-    /// Answered sessions that were spared.
+    /// The answered sessions that were passed over for eviction, and are now protected from a
+    /// flood.
     Kept,
     LongLived,
 }
@@ -60,7 +67,7 @@ struct Link {
     id: SessionId,
     list: List,
     port: u16,
-    /// The counter of its client.
+    /// The index of the counter in `OfService::clients` that counts this session's client.
     client: u16,
     active_at: Millis,
     previous: u32,
@@ -84,10 +91,10 @@ impl Default for Ends {
     }
 }
 
-/// The sessions of all services.
+/// The eviction order of one worker's UDP sessions, for all services.
 #[derive(Debug, Default)]
 pub struct AllRanks {
-    /// By the index of each session.
+    /// The list node of each session, by the session's arena index.
     links: Vec<Option<Link>>,
     services: BTreeMap<ServiceId, OfService>,
 }
@@ -95,14 +102,16 @@ pub struct AllRanks {
 #[derive(Debug, Default)]
 struct OfService {
     lists: [Ends; 4],
-    /// The port that most new sessions come to, and by how many it leads (Boyer-Moore majority vote).
+    /// The port that receives most new sessions, and its lead over the other ports (Boyer-Moore
+    /// majority vote).
     flood: (u16, u8),
-    /// The number of sessions of each client; empty before the first one.
+    /// The number of sessions per client, indexed by a hash of the client's address. Empty until
+    /// the first session is added.
     clients: Vec<u32>,
 }
 
-/// The sessions of one service, in lists whose first one has been silent longest. Every change takes constant
-/// time.
+/// The eviction lists of one service's UDP sessions. Each list starts with the session that has
+/// been silent longest. Every update takes constant time.
 pub struct Ranks<'a> {
     links: &'a mut Vec<Option<Link>>,
     own: &'a mut OfService,
@@ -122,9 +131,11 @@ impl AllRanks {
     }
 }
 
-/// Changes.
+/// Methods that add, move and remove sessions in the eviction lists.
 impl Ranks<'_> {
-    /// A session of this client and listened port is active now. Returns its rank before.
+    /// Records activity of a session, and moves it to the end of the list for `rank`. `ip` and
+    /// `port` are the client's address and the listened port. Returns the previous rank, or `None`
+    /// for a new session.
     pub fn set(
         &mut self,
         id: SessionId,
@@ -162,7 +173,8 @@ impl Ranks<'_> {
         before
     }
 
-    /// Returns the rank that it had.
+    /// Removes a session from its list. Returns the rank that it had, or `None` if it was in no
+    /// list.
     pub fn remove(&mut self, id: SessionId) -> Option<Rank> {
         let Link {
             list,
@@ -210,9 +222,10 @@ impl Ranks<'_> {
     }
 }
 
-/// Which session gives way.
+/// Methods that choose a session to evict.
 impl Ranks<'_> {
-    /// Of all sessions. `can_end` says whether an unanswered one may be ended now.
+    /// Returns the best session to evict, of any rank. An unanswered session is chosen only if
+    /// `can_end` returns true for it.
     pub fn least_needed(
         &mut self,
         can_end: impl Fn(SessionId) -> bool,
@@ -232,12 +245,14 @@ impl Ranks<'_> {
         self.length(List::Unanswered) > UNANSWERED_FLOOD * self.answered()
     }
 
-    /// The unanswered one that has been silent longest, if it has been for that long.
+    /// Returns the unanswered session that has been silent longest, if it has been silent for at
+    /// least `silence`.
     pub fn unanswered_for(&self, silence: Duration, now: Millis) -> Option<SessionId> {
         self.silent_for(List::Unanswered, silence, now)
     }
 
-    /// Of those that have had one exchange.
+    /// Returns the best session to evict among those that have had only one exchange. Sessions that
+    /// are passed over move to the list of spared sessions.
     pub fn finished(&mut self) -> Option<SessionId> {
         loop {
             let (kept, recent) = (self.length(List::Kept), self.length(List::Recent));
@@ -265,7 +280,7 @@ impl Ranks<'_> {
         }
     }
 
-    /// Those that have had one exchange, the latest first.
+    /// Returns the sessions that have had only one exchange, most recently active first.
     pub fn latest_finished(&self) -> impl Iterator<Item = SessionId> {
         let backwards = |list: List| {
             let last = self.link(self.own.lists[list as usize].last);
@@ -311,8 +326,9 @@ mod tests {
     const DNS: u16 = 53;
     const SIP: u16 = 5060;
 
-    /// Sessions come one per millisecond, and displace others at the limit. Returns whether each is
-    /// left. Each line has one client.
+    /// Simulates sessions that arrive once per millisecond and evict others at `LIMIT`. Each entry
+    /// of `arrivals` is one client's number of sessions, their rank and their port. Returns, for
+    /// each entry, which of its sessions have survived.
     fn survivors(arrivals: &[(usize, Rank, u16)]) -> Vec<Vec<bool>> {
         let mut all = AllRanks::default();
         let (mut ranks, mut count) = (all.of(ServiceId::UNNAMED), 0);

@@ -1,13 +1,14 @@
-//! Room for UDP sessions. Nothing says that one is over, and one datagram with a forged source starts
-//! one. So at a limit, a session that is unlikely to be needed gives way (`ranks`). The limits are:
+//! Makes room for new UDP sessions. UDP does not signal the end of a session, and a single forged
+//! datagram starts one. So at a limit, a session that is unlikely to be needed again is evicted
+//! (see `ranks`). The limits are:
 //!
-//! - `max_connections`, of which a part is left to TCP;
+//! - `max_connections`, of which a part is reserved for TCP;
 //! - the local ports of this host;
-//! - the sessions without an answer, and with them their entries in the stick table;
+//! - the number of unanswered sessions, which also limits their sticks;
 //! - `max_connections_per_client`, and the slots of a group.
 //!
-//! Services share the first three. `proxy::shares` says which service gives way, and this file which of its
-//! sessions.
+//! All services share the first three limits. `proxy::shares` chooses the service that loses a
+//! session, and this module chooses the session.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -26,29 +27,37 @@ use crate::proxy::worker::inbox::Message;
 use crate::proxy::worker::{Context, Sessions};
 use crate::stick_table::ClientIp;
 
-/// One in so many of `max_connections` is left to TCP, if there are TCP ports.
+/// `1 / TCP_SHARE` of `max_connections` is reserved for TCP, if any TCP port is configured.
 const TCP_SHARE: usize = 4;
-/// There may be one unanswered session for so many of `stick_table_max_entries`.
+/// The limit on unanswered UDP sessions is `stick_table_max_entries` divided by this number.
 const ENTRIES_PER_UNANSWERED: usize = 8;
-/// The least and the most that this may come to. Each takes one of about 28,000 local ports.
+/// The lower and upper bound of the limit on unanswered UDP sessions. Each session uses one of
+/// about 28,000 local ports.
 const UNANSWERED: (usize, usize) = (16, 16_384);
-/// Sessions give way if fewer than one in so many local ports are free: the kernel would search long.
+/// Sessions are evicted to keep `1 / FREE_PORTS_SHARE` of the local ports free. With fewer free
+/// ports, the kernel would take long to find one.
 const FREE_PORTS_SHARE: usize = 4;
-/// An unanswered session gives way for that only after this much silence.
+/// The minimum time that an unanswered session must be silent before it is evicted to free a local
+/// port.
 const UNANSWERED_SILENCE: Duration = Duration::from_secs(1);
-/// The most sessions that give way to one. Another worker may take the room, or a limit be lower now.
+/// The maximum number of evictions for one new session. More than one may be needed, because
+/// another worker may take the freed room, or a reload may have lowered a limit.
 const MAX_DISPLACED: usize = 4;
-/// The most sessions among which one of a certain client or group is looked for.
+/// The maximum number of sessions that are searched to find one of a particular client or group to
+/// evict.
 const MAX_SEARCHED: usize = 1_024;
-/// The most requests to other workers in this time. A client at its limit must not keep them all busy.
+/// The maximum number of eviction requests that a worker sends to the other workers per service,
+/// and the period for that limit. It keeps a client at its limit from occupying all workers.
 const REQUESTS: (u32, Duration) = (64, Duration::from_millis(100));
 
 static NO_ROOM: RateLimit = RateLimit::new();
 
-/// What a session needs from another one, which may belong to any worker.
+/// A resource that a session needs, and that evicting another session could free. The other session
+/// may belong to any worker.
 #[derive(Clone, Debug)]
 pub enum Need {
-    /// A part of this client's `max_connections_per_client`, on this port.
+    /// Room within this client's `max_connections_per_client`, freed by one of its sessions on this
+    /// listened port.
     OfClient(ClientIp, u16),
     Slot(ServiceId, Arc<GroupCounters>),
 }
@@ -62,7 +71,8 @@ impl Need {
     }
 }
 
-/// Counts a new session among `max_connections`. Returns false if there is no room for it.
+/// Counts a new UDP session towards `max_connections`, evicting other sessions if a limit requires
+/// it. Returns false if there is no room.
 pub(super) fn make_room(
     sessions: &mut Sessions,
     cx: &mut Context,
@@ -85,14 +95,15 @@ pub(super) fn make_room(
     false
 }
 
-/// Whether a further session of this client would be admitted, and would displace no session that is in use.
+/// Returns whether one more session of this client would be admitted without evicting a session
+/// that is still in use.
 pub(super) fn has_room(cx: &mut Context, client: ClientIp, service: &Service) -> bool {
     let max_open = max_sessions(cx).min(max_ports(cx, service));
     let (shared, config) = (&cx.shared, &service.config);
     let client = client.in_service(config.id);
     shared.is_accepting.load(Ordering::Relaxed)
         && shared.udp.unanswered() < max_unanswered(cx)
-        // Finished sessions give way without harm.
+        // Count finished sessions as free room, because evicting them does no harm.
         && shared.udp.open() < max_open + shared.udp.finished()
         && shared.connections.open() < shared.connections.max() + shared.udp.finished()
         && service.reached_limit().is_none()
@@ -113,7 +124,7 @@ fn max_ports(cx: &mut Context, service: &Service) -> usize {
     ports - ports / FREE_PORTS_SHARE
 }
 
-/// UDP's share of `max_connections`.
+/// Returns the part of `max_connections` that UDP sessions may use.
 fn max_sessions(cx: &Context) -> usize {
     let max = cx.shared.connections.max();
     if cx.generation.config.has_ports(Protocol::Tcp) {
@@ -123,7 +134,8 @@ fn max_sessions(cx: &Context) -> usize {
     }
 }
 
-/// At its limit, a client's own finished session on the same port gives way.
+/// If the client has reached `max_connections_per_client`, evicts one of its finished sessions on
+/// the same port.
 fn make_room_for_client(
     sessions: &mut Sessions,
     cx: &mut Context,
@@ -140,16 +152,19 @@ fn make_room_for_client(
     }
 }
 
-/// Returns whether there may be one more unanswered session.
+/// Enforces the limit on unanswered sessions, evicting one if necessary. Returns whether a new
+/// session may start.
 fn limit_unanswered(sessions: &mut Sessions, cx: &mut Context, service: &Service) -> bool {
     let (limit, id) = (max_unanswered(cx), service.config.id);
     cx.shared.udp.unanswered() < limit
         || free_one(sessions, cx, service, Resource::UnansweredSessions, limit)
-        // The service's sessions belong to other workers, so each may have one more.
+        // If this worker has no unanswered session of the service to evict, let it exceed the limit
+        // by one.
         || cx.udp_table.ranks.of(id).unanswered_for(Duration::ZERO, cx.now).is_none()
 }
 
-/// Keeps a part of the local ports free, as far as that is possible without harm.
+/// Evicts sessions to keep a part of the local ports free. Only finished sessions, or silent
+/// sessions of an unanswered flood, are evicted.
 fn limit_ports(sessions: &mut Sessions, cx: &mut Context, service: &Service) {
     let limit = max_ports(cx, service);
     for _ in 0..MAX_DISPLACED {
@@ -173,7 +188,8 @@ fn enter(sessions: &mut Sessions, cx: &mut Context, service: &Service) -> bool {
             break;
         }
     }
-    // This worker has nothing to give, but another one has, and does so for its next session.
+    // This worker has nothing to evict. If another worker has finished sessions, exceed the limits
+    // by up to one session per worker. That worker will evict when it starts its next session.
     let beyond = cx.shared.workers.len();
     let may_exceed = has_finished_elsewhere(cx, service)
         && cx.shared.udp.open() < for_udp + beyond
@@ -192,7 +208,8 @@ fn has_finished_elsewhere(cx: &mut Context, service: &Service) -> bool {
     service.udp_finished() > cx.udp_table.ranks.of(service.config.id).answered()
 }
 
-/// A session of the largest service gives way, which may be this one.
+/// Evicts a session from the service that uses the most of `resource`, which may be `service`
+/// itself. Returns whether a session was evicted, or will be requested from another worker.
 fn free_one(
     sessions: &mut Sessions,
     cx: &mut Context,
@@ -204,7 +221,8 @@ fn free_one(
         || displace_for(sessions, cx, service.config.id, resource)
 }
 
-/// Ends the session of a service that is least needed among those that use the resource.
+/// Evicts the service's least needed UDP session among those that use `resource`. Returns false if
+/// this worker has no such session.
 pub fn displace_for(
     sessions: &mut Sessions,
     cx: &mut Context,
@@ -228,13 +246,15 @@ pub fn displace_for(
     displace(sessions, cx, victim)
 }
 
-/// Ends a finished session in favour of a TCP connection of its service. Returns false if there is none.
+/// Evicts a finished UDP session of the service to make room for a TCP connection. Returns false if
+/// this worker has no finished session.
 pub fn free_connection(sessions: &mut Sessions, cx: &mut Context, service: ServiceId) -> bool {
     let victim = cx.udp_table.ranks.of(service).finished();
     displace(sessions, cx, victim)
 }
 
-/// Ends a session for each one that has found no local port.
+/// Evicts one UDP session for each session that found no free local port in this turn of the event
+/// loop.
 pub fn free_ports(sessions: &mut Sessions, cx: &mut Context) {
     let without_port = std::mem::take(&mut cx.udp_table.without_port);
     for service in &without_port {
@@ -252,7 +272,7 @@ pub fn free_ports(sessions: &mut Sessions, cx: &mut Context) {
     }
 }
 
-/// Ends finished sessions whose slots these sessions wait for.
+/// Evicts finished UDP sessions that hold the slots for which the sessions in `waiting` are queued.
 pub fn free_slots(sessions: &mut Sessions, cx: &mut Context, waiting: &[SessionId]) {
     let mut misses = 0;
     for &id in waiting {
@@ -268,8 +288,9 @@ pub fn free_slots(sessions: &mut Sessions, cx: &mut Context, waiting: &[SessionI
     }
 }
 
-/// Ends a finished session that has what is needed: the middle one by age, for the reasons in `ranks`.
-/// Returns false if there is none.
+/// Evicts a finished UDP session that holds the needed resource. Returns false if there is none.
+/// The session of median age is chosen: the oldest may be a silent registration, and the newest may
+/// get further answers.
 pub fn give_way(sessions: &mut Sessions, cx: &mut Context, need: &Need) -> bool {
     let ranks = cx.udp_table.ranks.of(need.service());
     let latest = ranks.latest_finished().take(MAX_SEARCHED);
@@ -278,7 +299,9 @@ pub fn give_way(sessions: &mut Sessions, cx: &mut Context, need: &Need) -> bool 
     displace(sessions, cx, found.get(found.len() / 2).copied())
 }
 
-/// Has each other worker [`give_way`]. Returns false if that is useless, or was done too often.
+/// Sends every other worker a request to evict a session through [`give_way`]. Returns false,
+/// without sending, if no other worker has a finished session of the service or too many requests
+/// were sent recently.
 pub fn ask_other_workers(cx: &mut Context, need: Need) -> bool {
     let service = cx.generation.view_of(need.service()).cloned();
     if !service.is_some_and(|it| has_finished_elsewhere(cx, &it.service)) {
@@ -296,8 +319,9 @@ pub fn ask_other_workers(cx: &mut Context, need: Need) -> bool {
     true
 }
 
-/// Not a session that waits for the stick table: its proposal would go on, and a flood would make
-/// them faster than a cluster answers.
+/// Returns whether a session may be evicted. A session that waits for the stick table may not: its
+/// Raft proposal would continue anyway, so a flood could create proposals faster than the cluster
+/// handles them.
 fn can_end(sessions: &Sessions, id: SessionId) -> bool {
     sessions.get(id).is_some_and(|it| !it.awaits_answer())
 }

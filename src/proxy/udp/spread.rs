@@ -1,8 +1,9 @@
-//! Balances each datagram by itself: `udp_responses = 0` with `sticky = false`.
+//! Balances each datagram separately, for services with `udp_responses = 0` and `sticky = false`.
 //!
-//! A sender has one ordinary session for each group, and its datagrams take these sessions in turn. So
-//! limits, counters, headers, failover and upgrades work as for any other session. A session that has left
-//! a failed group is spare, and serves the next group that the sender has no session for.
+//! A sender has one ordinary session for each group, and its datagrams rotate through these
+//! sessions. So limits, counters, headers, failover and upgrades work as for any other session. A
+//! session that its group no longer needs, for example after a failover, is *spare*. It is reused
+//! for the next group for which the sender has no session.
 
 use std::collections::HashSet;
 use std::rc::Rc;
@@ -23,47 +24,55 @@ use crate::proxy::worker::{Context, Sessions};
 use crate::stick_table::{ClientIp, KeyParts, awaits_first_checks, candidates_for};
 use crate::util::clock::Millis;
 
-/// After a refusal by the last server or by this proxy, datagrams are dropped for this long. Otherwise each
-/// datagram would cost a session and a line in the log.
+/// How long datagrams are dropped after the last available server, or this proxy, has refused a
+/// session. Otherwise each datagram would create a session and a log line.
 const PAUSE_AFTER_REFUSAL: Duration = Duration::from_millis(100);
-/// The most refused senders that a worker remembers. Further ones get no pause.
+/// The maximum number of refused senders that a worker remembers. Further senders may retry with
+/// every datagram.
 const MAX_REFUSED: usize = 1_024;
 
-/// Which datagrams share their sessions.
+/// Defines which datagrams belong to one sender, and so share sessions, when each datagram is
+/// balanced separately.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SenderScope {
-    /// Those of one address. Some programs send each datagram from a new port.
+    /// All datagrams from one IP address share sessions, because some programs send each datagram
+    /// from a new port.
     Address,
-    /// Those of one address and port, because a PROXY protocol header names both.
+    /// Only datagrams from the same IP address and port share sessions, because the PROXY protocol
+    /// header includes the port.
     Port,
 }
 
-/// What a worker remembers between batches.
+/// A worker's state for balancing each datagram separately, which is kept between batches.
 #[derive(Debug, Default)]
 pub(super) struct Spreader {
-    /// Each worker has its own, and so takes no lock.
+    /// The position in the rotation among the groups. Each worker has its own, so no lock is
+    /// needed.
     turns: Turns,
-    /// Senders whose new session has ended at once. They get no other one until `refused_until`.
+    /// The senders whose new session was refused immediately. They get no new session until
+    /// `refused_until`.
     refused: HashSet<Flow>,
     refused_until: Millis,
 }
 
-/// A group that takes the datagrams of the present sender.
+/// A group that may receive datagrams of the sender that is being handled.
 struct Candidate<'a> {
     group: &'a Group,
-    /// It is looked up at the group's first turn.
+    /// The sender's session to this group. It is `None` until the group is first chosen in this
+    /// batch.
     session: Option<SessionId>,
 }
 
-/// How a datagram reaches the group whose turn it is.
+/// How a datagram can be sent to the group that the rotation has chosen.
 enum Way {
     Through(SessionId),
     NewSession,
-    /// A limit is reached, or the sender's session cannot send now.
+    /// The group cannot be used now, because a limit is reached or the sender's session to it
+    /// cannot send.
     Blocked,
 }
 
-/// One batch of packets at a listener.
+/// The context for balancing one batch of packets that a listener has received.
 pub(super) struct Batch<'a> {
     pub sessions: &'a mut Sessions,
     pub cx: &'a mut Context,
@@ -73,7 +82,8 @@ pub(super) struct Batch<'a> {
 }
 
 impl<'a> Batch<'a> {
-    /// Passes on the first `count` packets of the receiver.
+    /// Distributes the datagrams of the first `count` packets in `receiver` among the groups, and
+    /// sends them.
     pub fn spread(mut self, receiver: &Receiver, count: usize, scope: SenderScope) {
         let (mut last_sender, mut candidates) = (None, Vec::new());
         let mut outgoing = Vec::with_capacity(count);
@@ -97,7 +107,8 @@ impl<'a> Batch<'a> {
                 outgoing.extend(session.map(|id| (id, datagram)));
             }
         }
-        // The datagrams of a session leave together, in their order.
+        // Sort the datagrams by session, keeping their order, so that each session sends its
+        // datagrams in one batch.
         outgoing.sort_by_key(|(id, _)| id.index);
         for run in outgoing.chunk_by(|one, other| one.0 == other.0) {
             deliver(self.sessions, self.cx, run[0].0, run.iter().map(|it| it.1));
@@ -121,7 +132,8 @@ impl<'a> Batch<'a> {
         let (groups, key) = (&self.view.groups, parts.to_key());
         let port = self.listened();
         let mut found = candidates_for(groups, port, key.as_ref(), &[], self.cx.now);
-        // After a reload with new checks, a busy sender cannot wait for their results.
+        // While new health checks have no results yet after a reload, keep using the groups to
+        // which the sender has sessions. A busy sender cannot wait for the results.
         if found.is_empty() && awaits_first_checks(groups, port, key.as_ref()) {
             found.extend(groups.of_service(self.view.service.config.id).filter(|it| {
                 it.status() == Status::Up
@@ -135,7 +147,8 @@ impl<'a> Batch<'a> {
         })
     }
 
-    /// Returns the session that is to send the datagram. `None`: the datagram has begun a session, or is dropped.
+    /// Chooses a group for the datagram, and returns the session that should send it. Returns
+    /// `None` if the datagram has started a new session or was dropped.
     fn place(
         &mut self,
         sender: Flow,
@@ -171,7 +184,8 @@ impl<'a> Batch<'a> {
             }
             let session = candidates[at].session;
             if is_retry {
-                candidates.clear(); // one datagram is enough to try a server that has failed
+                // rebuild the list: one datagram is enough to retry a failed server
+                candidates.clear();
             }
             return session;
         }
@@ -179,7 +193,8 @@ impl<'a> Batch<'a> {
             self.cx.count_dropped(1);
             return None;
         }
-        // The datagram waits or is refused, like that of any new client.
+        // No group can be used. Queue the datagram in a session that is already waiting, or start a
+        // session that is routed like any new client.
         let waiting = self
             .sessions_of(sender)
             .find(|(_, it)| !it.is_sending())
@@ -190,7 +205,8 @@ impl<'a> Batch<'a> {
         waiting
     }
 
-    /// `is_retry`: the group has failed, and only a new socket can show that it is back.
+    /// Finds or prepares the sender's session to `group`. `is_retry` is true if the group has
+    /// failed and is due to be tried again, which needs a new socket.
     fn way_to(
         &mut self,
         sender: Flow,
@@ -229,7 +245,8 @@ impl<'a> Batch<'a> {
         })
     }
 
-    /// If the sender has several sessions with the group, the first one that can send.
+    /// Returns the sender's session to `group`. If there are several, prefers the oldest one that
+    /// can send.
     fn session_to(&self, sender: Flow, group: StickId) -> Option<(SessionId, &Session<Udp>)> {
         let with_group = self
             .sessions_of(sender)
@@ -237,8 +254,9 @@ impl<'a> Batch<'a> {
         with_group.min_by_key(|(_, it)| !it.is_sending())
     }
 
-    /// A session that no candidate needs, and whether it is trying a failed group. Such a session is taken
-    /// last: it needs some time to show that its group is back.
+    /// Finds a session of the sender that none of the `candidates` needs, so that it can be reused.
+    /// The `bool` is true if the session is retrying a failed group. Such a session is chosen last,
+    /// because it needs time to show that its group has recovered.
     fn spare(&self, sender: Flow, candidates: &[Candidate<'_>]) -> Option<(bool, SessionId)> {
         let spares = self.sessions_of(sender).filter_map(|(id, session)| {
             let group = session.group().filter(|_| session.is_sending())?;
@@ -256,7 +274,8 @@ impl<'a> Batch<'a> {
         spares.min_by_key(|&(is_trying, _)| is_trying)
     }
 
-    /// Without a `group`, the session asks for one.
+    /// Starts a session for the sender with the datagram `first`. If `group` is `None`, the session
+    /// is routed normally.
     fn start(&mut self, sender: Flow, group: Option<StickId>, first: Datagram<'_>) {
         let (sessions, cx) = (&mut *self.sessions, &mut *self.cx);
         let Spreader {

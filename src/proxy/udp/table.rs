@@ -1,4 +1,4 @@
-//! Finds and counts UDP sessions.
+//! Looks up UDP sessions by their addresses, and counts them.
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
@@ -16,14 +16,14 @@ use crate::proxy::service::Service;
 use crate::proxy::worker::arena::SessionId;
 use crate::util::clock::Millis;
 
-/// How long a shortage of local ports is remembered.
+/// How long the lowered limit on UDP sessions applies after local ports have run out.
 const SHORTAGE_LASTS: Duration = Duration::from_secs(30);
 
-/// The UDP sessions of all workers.
+/// Counts the UDP sessions of all workers.
 #[derive(Debug, Default)]
 pub struct UdpSessions {
     open: AtomicUsize,
-    /// By [`Rank`].
+    /// The number of sessions with each [`Rank`].
     ranked: [AtomicUsize; 3],
 }
 
@@ -36,7 +36,8 @@ impl UdpSessions {
         self.with_rank(Rank::Unanswered)
     }
 
-    /// Those that have had one exchange, and give way first.
+    /// Returns the number of UDP sessions that have had only one exchange with their server. Such
+    /// sessions are evicted first at a limit.
     pub fn finished(&self) -> usize {
         self.with_rank(Rank::Answered)
     }
@@ -55,22 +56,26 @@ impl UdpSessions {
     }
 }
 
-/// The UDP sessions of one worker.
+/// One worker's index of its UDP sessions, with the state needed to evict them.
 #[derive(Debug, Default)]
 pub struct Table {
     by_addresses: HashMap<FlowKey, SessionId, RandomState>,
-    /// SIP calls that a server has begun through a session.
+    /// For each SIP call that a server has started, the session through which the call arrived.
     calls: HashMap<FlowKey, SessionId, RandomState>,
-    /// For each socket of a client whose sessions have tags: their number, and when it last sent anything.
+    /// For each client socket whose datagrams carry their own keys, the number of its sessions and
+    /// the time of its latest datagram.
     sockets: HashMap<FlowKey, (usize, Millis), RandomState>,
-    /// The sessions with [`Tag::SPREAD`], the oldest first.
+    /// For each sender whose datagrams are balanced separately ([`Tag::SPREAD`]), its sessions,
+    /// oldest first.
     senders: HashMap<FlowKey, Vec<SessionId>, RandomState>,
     pub(super) ranks: AllRanks,
-    /// The service of each session that has found no local port in this turn.
+    /// The service of each session that found no free local port in this turn of the event loop.
     pub(super) without_port: Vec<Arc<Service>>,
-    /// With so many sessions there was no port left; and until when that counts.
+    /// The number of sessions at which local ports last ran out, and the time until which that
+    /// number serves as the port limit.
     pub(super) shortage: Option<(usize, Millis)>,
-    /// Since when requests to other workers are counted, and their number.
+    /// For each service, the start of the current rate-limit period, and the number of eviction
+    /// requests sent to other workers since then.
     pub(super) requests: HashMap<ServiceId, (Millis, u32)>,
 }
 
@@ -132,14 +137,15 @@ impl Table {
         all.recount(service, self.ranks.of(service.config.id).remove(id), None);
     }
 
-    /// The client has sent a datagram, with whichever tag.
+    /// Records that the client's socket has sent a datagram, regardless of the datagram's key.
     pub fn note_sender(&mut self, addresses: Flow, now: Millis) {
         if let Some((_, at)) = self.sockets.get_mut(&socket_of(addresses)) {
             *at = now;
         }
     }
 
-    /// When the client has last done so.
+    /// Returns the time at which the client's socket last sent a datagram with any key. Returns
+    /// `None` if the socket has no session with a per-datagram key.
     pub fn last_sent(&self, addresses: Flow) -> Option<Millis> {
         Some(self.sockets.get(&socket_of(addresses))?.1)
     }
@@ -149,7 +155,8 @@ impl Table {
         self.ranks.forget_unused_services();
     }
 
-    /// A session of this client and listened port is active now.
+    /// Records activity of a session, and updates its rank for eviction. `from` has the client's
+    /// address and the listened port.
     pub fn rank(
         &mut self,
         all: &UdpSessions,
@@ -166,7 +173,8 @@ impl Table {
         );
     }
 
-    /// A session has found no local port. Another one gives up its own at the end of the turn.
+    /// Records that a session found no free local port. Another session is then evicted at the end
+    /// of the event loop's turn, to free a port.
     pub fn note_shortage(&mut self, all: &UdpSessions, service: &Arc<Service>, now: Millis) {
         self.without_port.push(Arc::clone(service));
         self.shortage = Some((

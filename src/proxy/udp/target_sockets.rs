@@ -1,14 +1,16 @@
-//! The sockets of UDP sessions towards their servers, and their local ports.
+//! Opens and reuses the sockets from UDP sessions to their servers, and chooses their local ports.
 //!
-//! The kernel chooses a free port at random. A session refuses two kinds, and lets it choose again:
+//! The kernel chooses a free port at random. A session rejects two kinds of port, and lets the
+//! kernel choose again:
 //!
-//! - The last ports of `net.ipv4.ip_local_port_range`. They are left to health checks, name look-ups
-//!   and other programs.
-//! - Ports that sessions have given up a moment ago. A late answer would reach the wrong client.
+//! - The last ports of `net.ipv4.ip_local_port_range`. They are reserved for health checks, name
+//!   lookups and other programs.
+//! - Ports that other sessions have just released, because a late answer would reach the wrong
+//!   client.
 //!
-//! Opening and closing a socket costs more than all else that a query needs. So the socket of a
-//! session that has ended is disconnected, which takes its port away, and serves a later session. If
-//! anything has arrived in it meanwhile, it is closed instead.
+//! Opening and closing a socket costs more than the rest of a query. So the socket of an ended
+//! session is disconnected, which releases its port, and is kept as a *spare* for a later session.
+//! If anything arrives on a spare socket, it is closed instead.
 
 use std::collections::VecDeque;
 use std::net::{IpAddr, SocketAddr};
@@ -27,37 +29,45 @@ use crate::proxy::sockets::{datagrams, outgoing_ports};
 use crate::proxy::worker::arena::{SessionId, Subject};
 use crate::util::clock::Millis;
 
-/// The kernel's buffer for the datagrams that a server sends to one session.
+/// The size of the kernel's receive buffer for one session's socket to its server.
 const BUFFER_BYTES: usize = 1024 * 1024;
-/// The range of a usual kernel, for a process that may not read it.
+/// The default of `ip_local_port_range`, which is assumed if the process cannot read the real
+/// value.
 const USUAL_RANGE: RangeInclusive<u16> = 32_768..=60_999;
-/// How often the range is read.
+/// How long the value of `ip_local_port_range` is cached before it is read again.
 const RANGE_LASTS: Duration = Duration::from_secs(1);
-/// One in so many ports of the range is left to others, unless sessions have less than ...
+/// The last `1 / RESERVE_SHARE` of the local port range is reserved for health checks, name lookups
+/// and other programs.
 const RESERVE_SHARE: usize = 16;
-/// ... one in so many.
+/// No local ports are reserved for other uses while UDP sessions occupy at most `1 / FEW_SHARE` of
+/// the port range.
 const FEW_SHARE: usize = 3;
-/// One in so many of the free ports rests, because it was given up last.
+/// The most recently released `1 / RESTING_SHARE` of the free local ports is avoided, so that late
+/// answers do not reach a new session.
 const RESTING_SHARE: usize = 8;
-/// How often the kernel may choose for one session.
+/// The maximum number of times that the kernel is made to choose a local port for one session.
 const MAX_DRAWS: usize = 16;
-/// The most spare sockets of a worker, and how long they are kept.
+/// The maximum number of unused sockets that a worker keeps for reuse. Each is kept for at most
+/// `SPARE_LASTS`.
 const MAX_SPARES: usize = 256;
 const SPARE_LASTS: Duration = Duration::from_millis(500);
-/// After a disconnect, the kernel may still be delivering a datagram to the socket for this long.
+/// How long the kernel may still be delivering a datagram to a socket after the socket was
+/// disconnected.
 const SPARE_SETTLES: Duration = Duration::from_millis(2);
 
-/// How many ports the sessions of this process have given up, and that count for each port when it
-/// was given up last.
+/// A counter of the local ports that UDP sessions have released. For each port, `RELEASED_AS` has
+/// the counter's value at the port's latest release.
 static RELEASES: AtomicU32 = AtomicU32::new(u32::MAX / 2);
 static RELEASED_AS: [AtomicU32; 1 << 16] = [const { AtomicU32::new(0) }; 1 << 16];
 
-/// The local port of a session. It rests from the moment at which this is dropped.
+/// The local port of a UDP session's socket to its server. Dropping this value marks the port as
+/// just released, so that new sessions avoid it for a while.
 #[derive(Debug)]
 pub struct LocalPort {
     port: u16,
     kind: Option<Kind>,
-    /// The event loop watches its socket already, for an earlier session.
+    /// Whether the socket is reused from an earlier session, and so is already registered with the
+    /// event loop.
     pub is_watched: bool,
 }
 
@@ -68,13 +78,14 @@ impl Drop for LocalPort {
     }
 }
 
-/// How many ports were given up after this one.
+/// Returns how many local ports have been released since `port` was last released.
 fn releases_after(port: u16) -> usize {
     let own = RELEASED_AS[usize::from(port)].load(Ordering::Relaxed);
     RELEASES.load(Ordering::Relaxed).wrapping_sub(own) as usize
 }
 
-/// Sockets of one kind can replace each other. Transparent ones have no kind.
+/// The properties that a spare socket must match to be reused for a session. Transparent sockets
+/// have no `Kind`, and are never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Kind {
     is_ipv6: bool,
@@ -88,14 +99,15 @@ struct Spare {
     since: Millis,
 }
 
-/// What one worker needs to give its sessions sockets.
+/// One worker's state for opening and reusing the sockets from UDP sessions to servers.
 #[derive(Debug)]
 pub struct TargetSockets {
-    /// The oldest first.
+    /// The disconnected sockets that are kept for reuse, oldest first.
     spares: VecDeque<Spare>,
-    /// The session of each socket, by its descriptor.
+    /// The session that owns each socket, indexed by file descriptor number. A spare socket has
+    /// `None`.
     owners: Vec<Option<SessionId>>,
-    /// The event loop has reported everything that has arrived until then.
+    /// The time up to which the event loop has reported all socket events.
     reported_until: Millis,
     range: RangeInclusive<u16>,
     range_until: Millis,
@@ -114,7 +126,8 @@ impl Default for TargetSockets {
 }
 
 impl TargetSockets {
-    /// The number of local ports of one address of this host.
+    /// Returns the size of `ip_local_port_range`, which is the number of local ports per source
+    /// address.
     pub fn ports(&mut self, now: Millis) -> usize {
         if now >= self.range_until {
             self.range = outgoing_ports::range().unwrap_or(USUAL_RANGE);
@@ -123,8 +136,9 @@ impl TargetSockets {
         self.range.len()
     }
 
-    /// A socket that is connected to the target, which sends nothing. It receives only from there.
-    /// `in_use`: about how many ports the sessions have.
+    /// Returns a UDP socket that is connected to `target`, and its local port. Connecting sends no
+    /// packet, but makes the socket receive only from the target. `in_use` is the approximate
+    /// number of ports that sessions occupy.
     pub fn connect(
         &mut self,
         target: SocketAddr,
@@ -153,7 +167,8 @@ impl TargetSockets {
         for draws_left in (0..MAX_DRAWS).rev() {
             let local = draw(&socket, target, source_ip)?;
             let port = local.port();
-            // A socket that is connected to itself would answer its own datagrams.
+            // Reject reserved ports. Also reject the target's own address and port, because a
+            // socket connected to itself would receive its own datagrams as answers.
             let is_allowed = !reserve.contains(&port.into()) && local != target;
             if is_allowed && (releases_after(port) >= resting || draws_left < MAX_DRAWS / 4) {
                 return Ok((
@@ -170,8 +185,8 @@ impl TargetSockets {
         Err(Fault::NoPort(source_ip))
     }
 
-    /// Keeps the socket of a session that has ended. The event loop watches it, all that it has
-    /// reported was read, and there were no errors.
+    /// Disconnects the socket of an ended session, and keeps it for reuse if there is room. The
+    /// socket must be registered with the event loop, and must have no unread datagrams or errors.
     pub fn keep(&mut self, socket: OwnedFd, port: LocalPort, now: Millis) {
         if let Some(kind) = port.kind
             && self.spares.len() < MAX_SPARES
@@ -196,7 +211,8 @@ impl TargetSockets {
         Some(self.spares.remove(at)?.socket)
     }
 
-    /// Has the events of a socket go to this session. Returns their subject.
+    /// Directs the events of a socket to the session `owner`. Returns the subject under which the
+    /// socket is registered with the event loop.
     pub fn assign(&mut self, socket: &OwnedFd, owner: Option<SessionId>) -> Subject {
         let number = number_of(socket);
         if self.owners.len() <= number as usize {
@@ -206,8 +222,9 @@ impl TargetSockets {
         Subject::UdpTarget(number)
     }
 
-    /// The session that an event is for. If the socket is a spare one, it is closed: a late answer or
-    /// an error must not reach the next client.
+    /// Returns the session that owns the socket with this descriptor number. If the event is for a
+    /// spare socket, closes that socket and returns `None`, because a late answer or error must not
+    /// reach the next client.
     pub fn owner_for_event(&mut self, number: u32) -> Option<SessionId> {
         let owner = *self.owners.get(number as usize)?;
         if owner.is_none() {
@@ -221,7 +238,8 @@ impl TargetSockets {
         self.reported_until = time;
     }
 
-    /// When [`TargetSockets::close_unused`] has something to do.
+    /// Returns the time at which [`TargetSockets::close_unused`] will next close a spare socket, if
+    /// there is one.
     pub fn next_moment(&self) -> Option<Millis> {
         Some(self.spares.front()?.since + SPARE_LASTS)
     }
@@ -249,7 +267,8 @@ fn open(target: SocketAddr, source: Option<Source>) -> Result<OwnedFd, Fault> {
     Ok(socket)
 }
 
-/// Connects, and returns the local address that the kernel has chosen.
+/// Connects the UDP socket to `target`, and returns the local address and port that the kernel has
+/// chosen.
 fn draw(socket: &OwnedFd, target: SocketAddr, source: Option<IpAddr>) -> Result<SocketAddr, Fault> {
     match (connect(socket, &target), source) {
         (Ok(()), _) => getsockname(socket)

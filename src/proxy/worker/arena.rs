@@ -1,44 +1,47 @@
-//! The sessions of one worker. An id names a slot and its occupant, so that an event or answer for an
-//! earlier occupant is recognised and dropped.
+//! Stores the sessions of one worker. A session id consists of a slot index and a version of that
+//! slot. So a late event or message for an earlier session in the same slot is recognised and
+//! dropped.
 
 use mio::Token;
 
 use crate::proxy::session::AnySession;
 
-/// What an event of the event loop is about.
+/// The socket or waker that an event belongs to. It is encoded in the event's token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Subject {
     /// The client's socket of a session.
     Client(SessionId),
     /// The target's socket of a TCP connection.
     Target(SessionId),
-    /// A UDP socket towards a target, by its descriptor: it may serve one session after another.
+    /// A UDP socket to a target. It is identified by its file descriptor, because successive
+    /// sessions may reuse the socket.
     UdpTarget(u32),
-    /// A listener, by its number in the worker.
+    /// A TCP listener, identified by its index in the worker's list.
     Listener(u32),
-    /// A UDP listener, by its descriptor.
+    /// A UDP listener, identified by its file descriptor.
     UdpListener(u32),
-    /// Another thread has something for this worker.
+    /// The waker through which other threads signal tasks and messages.
     Waker,
 }
 
-/// Names one session of one worker.
+/// Identifies one session within its worker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct SessionId {
-    /// The slot in the arena.
+    /// The index of the session's slot in the worker's arena.
     pub index: u32,
-    /// Counts the slot's occupants, modulo 2³⁰.
+    /// The number of sessions that used the same arena slot before this one, modulo 2³⁰. It
+    /// distinguishes this session from those.
     pub occupant: u32,
 }
 
 const OCCUPANT_MASK: u32 = (1 << 30) - 1;
-/// Set in the token of a UDP listener.
+/// The bit that marks an event token as belonging to a UDP listener.
 const UDP_BIT: u64 = 1 << 32;
-/// Set in that of a UDP socket towards a target.
+/// The bit that marks an event token as belonging to a UDP socket to a target.
 const UDP_TARGET_BIT: u64 = 1 << 33;
 
 impl SessionId {
-    /// As a number for a [`crate::stick_table::Ticket`].
+    /// Packs the id into one number, for example for a [`crate::stick_table::Ticket`].
     pub fn to_u64(self) -> u64 {
         u64::from(self.occupant) << 32 | u64::from(self.index)
     }
@@ -52,7 +55,7 @@ impl SessionId {
 }
 
 impl Subject {
-    /// The token under which the event loop reports this subject.
+    /// Encodes this subject as the token with which its socket is registered in the event loop.
     pub fn token(self) -> Token {
         let (subject, number) = match self {
             Subject::Client(id) => (0, id.to_u64()),
@@ -83,19 +86,20 @@ struct Slot {
     session: Option<AnySession>,
 }
 
-/// The sessions of one worker.
+/// The storage for one worker's sessions, with reusable slots.
 #[derive(Default)]
 pub struct Arena {
     slots: Vec<Slot>,
     free: Vec<u32>,
-    /// Slots emptied since the last [`Arena::recycle`].
+    /// The slots that were emptied since the last [`Arena::recycle`]. They are not reused until its
+    /// next call.
     emptied: Vec<u32>,
 }
 
 impl Arena {
-    /// The id of the session that is inserted next.
+    /// Returns the id that the next inserted session will have.
     pub fn next_id(&self) -> SessionId {
-        let unused = self.slots.len() as u32; // there are fewer sessions than descriptors
+        let unused = self.slots.len() as u32; // fits, as each session needs a descriptor
         let index = self.free.last().copied().unwrap_or(unused);
         let occupant = self
             .slots
@@ -115,7 +119,7 @@ impl Arena {
         }
     }
 
-    /// The session, unless it is closed.
+    /// Returns the session with this id, or `None` if it has been closed.
     pub fn get(&self, id: SessionId) -> Option<&AnySession> {
         let slot = self.slots.get(id.index as usize)?;
         slot.session
@@ -123,7 +127,7 @@ impl Arena {
             .filter(|_| slot.occupant == id.occupant)
     }
 
-    /// The session, unless it is closed.
+    /// Returns the session with this id, or `None` if it has been closed.
     pub fn get_mut(&mut self, id: SessionId) -> Option<&mut AnySession> {
         let slot = self.slots.get_mut(id.index as usize)?;
         (slot.occupant == id.occupant)
@@ -131,7 +135,7 @@ impl Arena {
             .flatten()
     }
 
-    /// The id of the session in a slot, if there is one.
+    /// Returns the id of the session in the slot `index`, or `None` if the slot is empty.
     pub fn id_at(&self, index: u32) -> Option<SessionId> {
         let slot = self.slots.get(index as usize)?;
         slot.session.as_ref().map(|_| SessionId {
@@ -140,7 +144,7 @@ impl Arena {
         })
     }
 
-    /// Takes a session out. Its slot stays empty until [`Arena::recycle`].
+    /// Removes a session and returns it. Its slot is not reused until [`Arena::recycle`] is called.
     pub fn remove(&mut self, id: SessionId) -> Option<AnySession> {
         let slot = self.slots.get_mut(id.index as usize)?;
         if slot.occupant != id.occupant {
@@ -152,17 +156,18 @@ impl Arena {
         Some(session)
     }
 
-    /// Allows emptied slots to be used again; called after each batch of events.
+    /// Makes the slots of removed sessions available for reuse. The worker calls this after each
+    /// batch of events.
     pub fn recycle(&mut self) {
         self.free.append(&mut self.emptied);
     }
 
-    /// Ids of all sessions, in the order of their slots.
+    /// Returns the ids of all sessions, in the order of their slots.
     pub fn ids(&self) -> Vec<SessionId> {
         self.ids_from(0).collect()
     }
 
-    /// The same from this slot on.
+    /// Returns the ids of the sessions in `slot` and all later slots, in order.
     pub fn ids_from(&self, slot: u32) -> impl Iterator<Item = SessionId> {
         (slot..self.slots.len() as u32).filter_map(|index| self.id_at(index))
     }

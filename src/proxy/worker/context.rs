@@ -1,4 +1,4 @@
-//! What a worker lends to the session or listener whose turn it is.
+//! The state and resources that a worker passes to each session or listener that it runs.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -20,12 +20,12 @@ use crate::proxy::udp;
 use crate::util::clock::Millis;
 
 pub struct Context {
-    /// The worker's number.
+    /// The index of this worker among all workers.
     pub index: usize,
-    /// The time of this turn.
+    /// The current time, which is read once per turn of the event loop.
     pub now: Millis,
     pub shared: Arc<Shared>,
-    /// The configuration in force.
+    /// This worker's handle to the current configuration.
     pub generation: Rc<LocalGeneration>,
     pub reactor: Reactor,
     pub queue: Queue,
@@ -35,19 +35,23 @@ pub struct Context {
     pub absent_clients: udp::AbsentClients,
     pub cells: WorkerCells,
     pub buffers: Buffers,
-    /// When all sessions are reviewed next, even if nothing changes.
+    /// The time at which all sessions must next be re-evaluated, even if no configuration or status
+    /// changes.
     pub(super) next_review: Option<Millis>,
 }
 
-/// What data is moved with.
+/// The buffers and pipes through which a worker moves data.
 pub struct Buffers {
     pub bytes: Box<[u8]>,
     pub pipes: PipePool,
-    /// What a session may move in this turn.
+    /// The maximum number of bytes that one session may relay in the current turn of the event
+    /// loop.
     pub turn_bytes: usize,
-    /// Made for the first datagram, and taken out while a listener's packets are handled.
+    /// The buffers for receiving from UDP listeners. They are allocated on first use, and taken out
+    /// of this field while their packets are handled.
     pub receiver: Option<Box<Receiver>>,
-    /// The same for the sockets towards servers.
+    /// The buffers for receiving from UDP servers. They are allocated on first use, and taken out
+    /// of this field while their packets are handled.
     pub answers: Option<Box<Receiver>>,
     pub sender: Sender,
     pub coalescing: udp::Coalescing,
@@ -99,8 +103,9 @@ impl Context {
         self.counters().datagrams_dropped.add(datagrams as u64);
     }
 
-    /// The generation that routes a client of `port`: the one in force, or `last`, the last one with
-    /// targets for the port, if the service has lost the port.
+    /// Returns the service and configuration that route a client of `port`. This is normally the
+    /// current configuration. If a reload has removed the port from the service, it is `last`, the
+    /// latest configuration with targets for the port.
     pub fn generation_for(&self, port: Port, last: &Rc<ServiceView>) -> Rc<ServiceView> {
         let in_force = self.generation.view_of(last.service.config.id);
         let has_port =
@@ -108,7 +113,7 @@ impl Context {
         Rc::clone(in_force.filter(has_port).unwrap_or(last))
     }
 
-    /// Has all sessions reviewed at that time, or earlier.
+    /// Schedules a re-evaluation of all the worker's sessions, no later than `at`.
     pub fn review_by(&mut self, at: Millis) {
         self.next_review = Some(self.next_review.map_or(at, |next| next.min(at)));
     }

@@ -1,4 +1,5 @@
-//! How other threads reach a worker: tasks from the proxy's owner, and messages to single sessions.
+//! The channels through which other threads reach a worker. Tasks come from the thread that
+//! controls the proxy. Messages carry routing results, slots and eviction requests.
 
 use std::collections::HashSet;
 use std::io;
@@ -22,46 +23,49 @@ use crate::stick_table::route::Route;
 use super::Worker;
 use super::arena::{SessionId, Subject};
 
-/// Tasks that may wait for one worker.
+/// The maximum number of tasks that may be queued for one worker.
 const MAX_TASKS: usize = 64;
 
-/// What the proxy's owner has a worker do.
+/// A command that the thread controlling the proxy sends to a worker.
 pub enum WorkerTask {
-    /// Accept from these listening sockets, which have these options.
+    /// Start accepting from these listening sockets, on which these options are already set.
     Listen(Vec<(SocketAddr, OwnedFd)>, ListenOptions),
     /// Close the listeners of these addresses, once their queued clients are accepted.
     CloseListeners(Arc<HashSet<SocketAddr>>),
-    /// Receive from these UDP ports, and let go of those that are closing.
+    /// Receive from these UDP ports, and release each closing port once it has no sessions.
     UdpPorts(Arc<[Arc<UdpPort>]>),
-    /// Apply the generation just published to listeners and open connections.
+    /// Apply the newly published configuration to the listeners and open connections.
     NewGeneration,
     /// Reset every connection, for this reason.
     ResetAll(End),
-    /// For a stop: reset and count those at an address that this host has lost.
+    /// Reset the connections to local addresses that this host no longer has, and add their number
+    /// to the counter. Used during shutdown.
     ResetUnreachable(Arc<AtomicU64>),
-    /// Touch no socket until `Resume`.
+    /// Stop using all sockets until `Resume` arrives.
     Pause,
-    /// End a pause.
+    /// Continue accepting and relaying after `Pause`.
     Resume,
-    /// Call this in the worker's thread.
+    /// Run this function on the worker's thread.
     Call(Box<dyn FnOnce(&mut Worker) + Send>),
-    /// End the thread.
+    /// Exit the worker's thread.
     Quit,
 }
 
-/// What a session of a worker has waited for.
+/// A message from another thread about a worker's sessions.
 pub enum Message {
-    /// The stick table's answer.
+    /// The stick table's asynchronous routing result for the session that the ticket identifies.
     Route(Ticket, Route),
-    /// A session of another worker is at a limit.
+    /// A request to evict a finished UDP session, because a session on another worker has reached a
+    /// per-client or per-group limit.
     GiveWay(Need),
-    /// The same for a limit that services share.
+    /// A request to evict sessions of the largest service, because a limit that all services share
+    /// is reached.
     Share(Demand),
-    /// A slot of this group.
+    /// Grants a slot of this group to the queued session with this id.
     Slot(SessionId, Arc<GroupCounters>),
 }
 
-/// The way to a worker from other threads.
+/// The handle through which other threads send tasks and messages to a worker.
 pub struct WorkerHandle {
     tasks: Sender<WorkerTask>,
     messages: Mutex<Vec<Message>>,
@@ -70,10 +74,11 @@ pub struct WorkerHandle {
 }
 
 impl WorkerHandle {
-    /// A handle, with the event loop and the tasks for its worker.
+    /// Creates a handle, together with the epoll instance and the task receiver that its worker
+    /// will use.
     ///
     /// # Errors
-    /// No descriptor is left for epoll or its eventfd.
+    /// Fails if no descriptor is left for epoll or its eventfd.
     pub fn new() -> io::Result<(WorkerHandle, Poll, Receiver<WorkerTask>)> {
         let poll = Poll::new()?;
         let waker = Arc::new(Waker::new(poll.registry(), Subject::Waker.token())?);
@@ -87,26 +92,28 @@ impl WorkerHandle {
         Ok((handle, poll, tasks))
     }
 
-    /// Assigns a task; blocks while too many are pending.
+    /// Sends a task to the worker and wakes it. Blocks while the worker's task queue is full.
     pub fn assign(&self, task: WorkerTask) {
-        // It fails only after `Quit`: a worker that panics takes the process with it.
+        // Ignore the result: sending fails only after `Quit`, because a panic in a worker ends the
+        // whole process.
         let _ = self.tasks.send(task);
         self.wake();
     }
 
-    /// Has the worker call `job`. Returns where the result will arrive.
+    /// Runs `job` on the worker's thread. Returns a channel that receives the result.
     pub fn call<T: Send + 'static>(
         &self,
         job: impl FnOnce(&mut Worker) -> T + Send + 'static,
     ) -> Receiver<T> {
         let (sender, result) = crossbeam_channel::bounded(1);
-        // The caller need not wait for the result.
+        // Ignore a failed send, because the caller may have dropped the receiver.
         let call = move |worker: &mut Worker| drop(sender.send(job(worker)));
         self.assign(WorkerTask::Call(Box::new(call)));
         result
     }
 
-    /// The same, unless many tasks wait: the rest of the room is for the proxy's owner.
+    /// Runs `job` on the worker's thread, like [`WorkerHandle::call`]. Returns `None` instead if
+    /// the task queue is half full, so that room remains for reloads, upgrades and shutdown.
     pub fn try_call<T: Send + 'static>(
         &self,
         job: impl FnOnce(&mut Worker) -> T + Send + 'static,
@@ -114,30 +121,32 @@ impl WorkerHandle {
         (self.tasks.len() < MAX_TASKS / 2).then(|| self.call(job))
     }
 
-    /// Sends a message; never blocks for long.
+    /// Sends a message to the worker. Blocks only for a short lock.
     pub fn send(&self, message: Message) {
         let mut messages = self.messages.lock().unwrap_or_else(PoisonError::into_inner);
         messages.push(message);
         let is_first = messages.len() == 1;
         drop(messages);
-        // For the others the worker is awake already.
+        // Wake the worker only for the first pending message. For later messages, a wake-up is
+        // already pending.
         if is_first {
             self.wake();
         }
     }
 
-    /// Takes all messages.
+    /// Removes and returns all pending messages.
     pub fn receive(&self) -> Vec<Message> {
         std::mem::take(&mut *self.messages.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// Has the worker apply the groups' statuses to its open connections; never blocks.
+    /// Makes the worker apply the groups' statuses to its open connections. Never blocks.
     pub fn enforce_statuses(&self) {
         self.statuses_changed.store(true, Ordering::SeqCst);
         self.wake();
     }
 
-    /// Whether [`WorkerHandle::enforce_statuses`] was called since the last time.
+    /// Returns whether [`WorkerHandle::enforce_statuses`] was called since the previous call of
+    /// this method.
     pub fn take_statuses_changed(&self) -> bool {
         self.statuses_changed.swap(false, Ordering::SeqCst)
     }
@@ -146,7 +155,7 @@ impl WorkerHandle {
         Arc::clone(&self.waker)
     }
 
-    /// Has the worker's loop run once.
+    /// Wakes the worker, so that it checks for tasks and messages now.
     pub fn wake(&self) {
         self.waker
             .wake()

@@ -1,21 +1,26 @@
-//! One worker: a thread with an event loop over its own listeners and sessions. All events are
-//! dispatched here.
+//! A worker is a thread with an event loop for its own listeners and sessions. This module
+//! dispatches all events.
 //!
-//! One turn of the loop: wait for events (not at all while the ready list has entries), handle them,
-//! take messages and tasks from other threads, give each entry of the ready list one turn, fire
-//! timers, and only then reuse the slots of closed sessions. Input comes before timers, so that no
-//! session times out while its bytes wait to be read.
+//! One *turn* of the loop has these steps:
 //!
-//! The worker has three parts: TCP listeners, UDP listeners and [`Sessions`]. It lends them its
-//! [`Context`].
+//! 1. Wait for socket events, and handle them. The wait is skipped if the *ready list* has entries,
+//!    which are sessions and listeners with unfinished work.
+//! 2. Handle messages and tasks from other threads.
+//! 3. Run each entry of the ready list once.
+//! 4. Fire the timers. They come after input, so that no session times out while its bytes wait to
+//!    be read.
+//! 5. Allow the arena slots of closed sessions to be reused.
+//!
+//! The worker has three parts: TCP listeners, UDP listeners and [`Sessions`]. It passes its
+//! [`Context`] to each of them.
 
-pub mod arena; // where sessions are kept, and their ids
+pub mod arena; // stores the sessions and defines their ids
 mod context;
-pub mod inbox; // tasks and messages of other threads
-mod queue; // sessions that wait for a slot
-mod reactor; // sockets, timers and the ready list
+pub mod inbox; // receives tasks and messages from other threads
+mod queue; // tracks the sessions that wait for a slot of a group
+mod reactor; // wraps epoll, the timers and the ready list
 mod sessions;
-mod timers; // a timer for each session
+mod timers; // a timer wheel with one timer for each session
 
 use std::io;
 use std::net::SocketAddr;
@@ -46,16 +51,19 @@ use inbox::WorkerTask;
 pub use reactor::Ready;
 pub use sessions::Sessions;
 
-/// Events taken from the kernel at once.
+/// The maximum number of events that one wait for epoll returns.
 const BATCH: usize = 1024;
-/// The least and the most that one session may move in one turn, both directions together. Between
-/// these limits, all that are ready share [`ROUND_BYTES`]. Large pieces cost a third less CPU time
-/// per byte, as the receiver is woken less often; small ones keep the wait short if many are ready.
+/// The lower and upper bound on the bytes that one session may relay in one turn of the event loop,
+/// in both directions together. Between these bounds, all ready sessions share [`ROUND_BYTES`].
+///
+/// Large amounts cost a third less CPU time per byte, because the receiver is woken less often.
+/// Small amounts keep latency low if many sessions are ready.
 const TURN_BYTES: (usize, usize) = (256 * 1024, 1024 * 1024);
-/// See [`TURN_BYTES`]; about 1.5 ms of work.
+/// The bytes that all ready sessions together may relay in one turn of the event loop, which is
+/// about 1.5 ms of work. [`TURN_BYTES`] bounds the share of each session.
 const ROUND_BYTES: usize = 4 * 1024 * 1024;
-/// Between two portions of work that can wait. A thread that sleeps in between gets the CPU at once
-/// when a connection needs it, even on a busy machine.
+/// How long a worker sleeps between two portions of background work. The scheduler gives a thread
+/// that has slept the CPU at once when a connection needs it, even on a busy machine.
 const REST: Duration = Duration::from_millis(1);
 
 /// The state of one worker thread.
@@ -65,13 +73,13 @@ pub struct Worker {
     listeners: Listeners,
     udp_listeners: udp::Listeners,
     tasks: Receiver<WorkerTask>,
-    /// There may be more tasks to carry out.
+    /// Whether more tasks may be waiting in `tasks` or in the listeners' own task lists.
     has_tasks: bool,
     is_paused: bool,
     quits: bool,
 }
 
-/// The event loop.
+/// Methods that run the event loop.
 impl Worker {
     pub fn new(
         index: usize,
@@ -92,7 +100,8 @@ impl Worker {
         }
     }
 
-    /// Runs until [`WorkerTask::Quit`]. Tells `watched` that the loop is alive each time it is woken.
+    /// Runs the event loop until [`WorkerTask::Quit`] arrives. Each time another thread wakes the
+    /// worker, it reports to the watchdog through `watched`.
     pub fn run(mut self, watched: &WatchedLoop) {
         let mut events = Events::with_capacity(BATCH);
         loop {
@@ -107,7 +116,8 @@ impl Worker {
             for event in &events {
                 is_woken |= self.dispatch(event) == Subject::Waker;
             }
-            // A wait without events may have been interrupted.
+            // Record that all earlier events have been seen, unless the batch was full or empty. An
+            // empty batch may come from an interrupted wait.
             if (1..BATCH).contains(&events.iter().count()) {
                 self.cx.udp_sockets.note_all_events_until(before_wait);
             }
@@ -157,7 +167,7 @@ impl Worker {
         waits.chain(self.cx.reactor.time_to_timer(now)).min()
     }
 
-    /// Passes an event to its subject, and returns that.
+    /// Passes an event to the session or listener that it belongs to, and returns that subject.
     fn dispatch(&mut self, event: &Event) -> Subject {
         let (sessions, cx) = (&mut self.sessions, &mut self.cx);
         let subject = Subject::of(event.token());
@@ -178,7 +188,8 @@ impl Worker {
         subject
     }
 
-    /// Another thread has something for this worker.
+    /// Handles a wake-up from another thread: reads messages, applies status changes, resumes
+    /// accepting, and schedules pending tasks.
     fn woken(&mut self) {
         let cx = &mut self.cx;
         self.sessions.read_messages(cx);
@@ -189,7 +200,8 @@ impl Worker {
         self.has_tasks = true;
     }
 
-    /// Gives each entry of the ready list one turn. One that is not done goes to the end of the list.
+    /// Runs each session and listener on the ready list once. An entry that still has work adds
+    /// itself to the end of the list again.
     fn serve_ready(&mut self) {
         let (sessions, cx) = (&mut self.sessions, &mut self.cx);
         for _ in 0..cx.reactor.ready_count() {
@@ -205,9 +217,10 @@ impl Worker {
     }
 }
 
-/// Tasks.
+/// Methods that carry out tasks from other threads.
 impl Worker {
-    /// Carries out some of the tasks. One that concerns many listeners takes several turns.
+    /// Carries out a limited number of pending tasks. A task that affects many listeners is spread
+    /// over several turns of the event loop.
     fn run_tasks(&mut self) {
         for _ in 0..LISTENERS_PER_TURN {
             if self.is_paused {
@@ -224,10 +237,13 @@ impl Worker {
         }
     }
 
-    /// Carries out tasks, but leaves all changes of listeners for later.
+    /// Blocks while the worker is paused, and carries out the tasks that arrive meanwhile. Changes
+    /// to listeners are only queued until the pause ends.
     fn wait_while_paused(&mut self, watched: &WatchedLoop) {
         while self.is_paused && !self.quits {
-            let _idle = watched.busy(Duration::MAX); // the supervisor limits the pause
+            // Suspend the watchdog while waiting, because the supervisor limits the length of the
+            // pause.
+            let _idle = watched.busy(Duration::MAX);
             let task = self.tasks.recv().unwrap_or(WorkerTask::Quit);
             self.cx.now = self.cx.shared.clock.now();
             self.run_task(task);
@@ -255,7 +271,7 @@ impl Worker {
     }
 }
 
-/// What upgrades and operators' commands call.
+/// Methods that upgrades, evacuations and operator commands call on the worker's thread.
 impl Worker {
     pub fn is_paused(&self) -> bool {
         self.is_paused
@@ -269,7 +285,8 @@ impl Worker {
         &self.listeners
     }
 
-    /// The TCP listeners, with what their clients need.
+    /// Returns the TCP listeners, together with the sessions and context that accepting a client
+    /// needs.
     pub fn accepting(&mut self) -> (&mut Listeners, &mut Sessions, &mut Context) {
         (&mut self.listeners, &mut self.sessions, &mut self.cx)
     }
@@ -278,12 +295,15 @@ impl Worker {
         self.listeners.add(&self.cx, address, socket, options);
     }
 
-    /// The oldest first: a client's first connection to a host name stands for its session there.
+    /// Returns all sessions, oldest first, and the worker's context. A handover needs this order,
+    /// because the port of a client's first connection to a host name is the one that later probes
+    /// use.
     pub fn sessions_by_age(&self) -> (Vec<&AnySession>, &Context) {
         (self.sessions.by_age(), &self.cx)
     }
 
-    /// Goes on with a session of the old process.
+    /// Rebuilds a session from another process, and adds it to this worker. Returns its id, and a
+    /// [`Queued`] if the session must rejoin the queue for a slot.
     pub fn adopt(
         &mut self,
         handed: &HandedSession,
@@ -303,7 +323,8 @@ impl Worker {
         Ok((id, queued))
     }
 
-    /// Counts the adopted sessions for the limits in force.
+    /// Counts the sessions taken over from another process towards the current per-client and
+    /// per-group limits.
     pub fn count_open_sessions(&mut self) {
         self.sessions.count_in_limits(&self.cx);
     }

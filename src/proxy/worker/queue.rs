@@ -1,4 +1,4 @@
-//! The sessions of one worker that wait for a slot.
+//! Tracks the sessions of one worker that wait for a slot of a group.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -6,14 +6,15 @@ use std::time::Duration;
 use super::arena::SessionId;
 use crate::util::clock::Millis;
 
-/// How often sessions with a new key look whether another group has room.
+/// How often queued sessions of new clients check whether another group has a free slot.
 const LOOK_FOR_ROOM: Duration = Duration::from_millis(100);
 
 #[derive(Default)]
 pub struct Queue {
-    /// With consecutive numbers: a time in milliseconds would not tell who came first.
+    /// The queued sessions, each with a sequence number that records the order of joining. A
+    /// timestamp in milliseconds would be too coarse for that.
     sessions: HashMap<SessionId, u64>,
-    /// Those that have joined in this turn.
+    /// The sessions that were queued in the current turn of the event loop.
     joined: Vec<SessionId>,
     last_number: u64,
     next_look: Option<Millis>,
@@ -31,7 +32,7 @@ impl Queue {
         self.sessions.remove(&id);
     }
 
-    /// All of them, in the order in which they joined.
+    /// Returns all queued sessions, in the order in which they joined.
     pub(super) fn in_order(&self) -> Vec<SessionId> {
         let mut ids: Vec<SessionId> = self.sessions.keys().copied().collect();
         ids.sort_by_cached_key(|id| self.sessions[id]);
@@ -42,12 +43,13 @@ impl Queue {
         std::mem::take(&mut self.joined)
     }
 
-    /// When they look for room in other groups.
+    /// Returns the time at which the queued sessions next check for free slots in other groups.
     pub(super) fn next_look(&self) -> Option<Millis> {
         self.next_look
     }
 
-    /// Whether they look for room now.
+    /// Returns whether the queued sessions should now check for free slots in other groups. If so,
+    /// also schedules the next check.
     pub(super) fn take_look(&mut self, now: Millis) -> bool {
         let is_due = self.next_look.take_if(|at| *at <= now).is_some() && !self.sessions.is_empty();
         if is_due {

@@ -1,4 +1,5 @@
-//! What wakes sessions and listeners: their sockets, their timers, and the ready list.
+//! The sources of work for a worker's sessions and listeners: socket events, timers, and the ready
+//! list of unfinished work.
 
 use std::collections::VecDeque;
 use std::io;
@@ -10,7 +11,8 @@ use super::arena::SessionId;
 use super::timers::Timers;
 use crate::util::clock::Millis;
 
-/// Gets another turn.
+/// An entry of the ready list: a session or listener that has more work, and runs again without
+/// waiting for an event.
 #[derive(Clone, Copy, Debug)]
 pub enum Ready {
     Session(SessionId),
@@ -24,19 +26,19 @@ pub struct Reactor {
     ready: VecDeque<Ready>,
 }
 
-/// For sessions and listeners.
+/// Methods that sessions and listeners call.
 impl Reactor {
-    /// Where sockets are registered.
+    /// Returns the epoll instance with which sockets are registered.
     pub fn poll(&self) -> &Poll {
         &self.poll
     }
 
-    /// Arms, or moves, a session's timer.
+    /// Sets the session's timer to fire at `at`, replacing any earlier setting.
     pub fn arm(&mut self, id: SessionId, at: Millis) {
         self.timers.arm(id.index, at);
     }
 
-    /// Arms the timer, unless it fires by that time anyway.
+    /// Sets the session's timer to fire at `at`, unless it is already set to fire sooner.
     pub fn arm_by(&mut self, id: SessionId, at: Millis) {
         if self
             .timers
@@ -56,7 +58,7 @@ impl Reactor {
     }
 }
 
-/// For the event loop.
+/// Methods that only the worker's event loop calls.
 impl Reactor {
     pub(super) fn new(poll: Poll, now: Millis) -> Reactor {
         Reactor {
@@ -86,7 +88,7 @@ impl Reactor {
         self.timers.next_wakeup(now)
     }
 
-    /// Adds the arena's slots whose timers are due.
+    /// Disarms all timers that are due, and appends the arena indexes of their sessions to `due`.
     pub(super) fn expire(&mut self, now: Millis, due: &mut Vec<u32>) {
         self.timers.expire(now, due);
     }

@@ -1,4 +1,5 @@
-//! The sessions of one worker: runs their steps, closes them, and does what concerns them all.
+//! Owns the sessions of one worker: runs their steps, closes them, and applies changes that affect
+//! all sessions.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -20,15 +21,17 @@ use crate::util::clock::Millis;
 #[derive(Default)]
 pub struct Sessions {
     arena: Arena,
-    /// The slots whose timers are due in this turn.
+    /// Scratch space for the arena indexes of the sessions whose timers are due.
     due: Vec<u32>,
-    /// After the node was cut off at this time, all entries were found valid.
+    /// The latest time at which this node was cut off from the cluster and after which the sticks
+    /// of all sessions were found valid. Later reviews skip the check for that cut-off.
     verified_cut_off: Option<Millis>,
 }
 
-/// One session.
+/// Methods that act on single sessions.
 impl Sessions {
-    /// The id of the session that is inserted next. It begins with the generation in force.
+    /// Returns the id that the next inserted session will have. Also refreshes the worker's
+    /// configuration, so that the new session starts with the current one.
     pub fn next_id(&mut self, cx: &mut Context) -> SessionId {
         self.refresh_generation(cx);
         self.arena.next_id()
@@ -42,14 +45,15 @@ impl Sessions {
         self.arena.get(id)
     }
 
-    /// The sessions from this slot on.
+    /// Returns the sessions from the arena index `slot` on, with their ids.
     pub fn starting_at(&self, slot: u32) -> impl Iterator<Item = (SessionId, &AnySession)> {
         self.arena
             .ids_from(slot)
             .filter_map(|id| Some((id, self.get(id)?)))
     }
 
-    /// Runs one step of a session, and closes the session if the step fails. `None`: it is closed.
+    /// Runs one step of a session, and closes the session if the step returns an error. Returns
+    /// `None` if the session is closed now or was closed before.
     pub fn step<R>(
         &mut self,
         cx: &mut Context,
@@ -60,7 +64,8 @@ impl Sessions {
         result.map_err(|end| self.close(cx, id, end)).ok()
     }
 
-    /// The same for a step that only TCP connections have.
+    /// Runs one step of a TCP connection, and closes it if the step returns an error. Returns
+    /// `None` if the session is closed. Does nothing for a UDP session.
     pub fn step_tcp(
         &mut self,
         cx: &mut Context,
@@ -73,7 +78,8 @@ impl Sessions {
         })
     }
 
-    /// The same for UDP.
+    /// Runs one step of a UDP session, and closes it if the step returns an error. Returns `None`
+    /// if the session is closed. Does nothing for a TCP connection.
     pub fn step_udp(
         &mut self,
         cx: &mut Context,
@@ -89,15 +95,19 @@ impl Sessions {
     pub fn close(&mut self, cx: &mut Context, id: SessionId, end: End) {
         if let Some(mut session) = self.arena.remove(id) {
             session.close(cx, end);
-            let view = session.into_view(); // closes the sockets before another connection gets their room
+            // Close the sockets first, so that their descriptors are free before another connection
+            // is admitted.
+            let view = session.into_view();
             cx.shared.connections.leave(&view.service);
         }
     }
 
-    /// Delivers what other threads have sent. What no session waits for any more is given back.
+    /// Handles the messages from other threads. If a stick or slot arrives for a session that no
+    /// longer waits for it, the stick or slot is released.
     pub(super) fn read_messages(&mut self, cx: &mut Context) {
         let messages = cx.shared.workers[cx.index].receive();
-        // A reload sends slots after it has published its generation.
+        // Refresh the configuration after taking the messages. A reload publishes its configuration
+        // before it sends slots, and their sessions must see that configuration.
         self.refresh_generation(cx);
         for message in messages {
             match message {
@@ -111,7 +121,8 @@ impl Sessions {
                 }
                 Message::Share(demand) => shares::give_way(self, cx, demand),
                 Message::GiveWay(need) => _ = udp::give_way(self, cx, &need),
-                // All connections are being reset: no session takes the slots that become free.
+                // Ignore freed slots while all connections are being reset, so that no queued
+                // session starts to connect.
                 Message::Slot(..) if cx.shared.is_resetting_all.load(Ordering::SeqCst) => {}
                 Message::Slot(id, group) => {
                     if self.get(id).is_some_and(|it| it.awaits_slot(&group)) {
@@ -125,12 +136,14 @@ impl Sessions {
     }
 }
 
-/// All sessions.
+/// Methods that act on all sessions of the worker.
 impl Sessions {
-    /// Does what is due at the end of a turn.
+    /// Does the work at the end of each turn of the event loop: fires timers, re-evaluates sessions
+    /// if due, and evicts sessions at limits.
     pub(super) fn tend(&mut self, cx: &mut Context) {
         if cx.reactor.time_to_timer(cx.now) == Some(Duration::ZERO) {
-            self.read_messages(cx); // no session times out while its answer waits to be read
+            // Read messages first, so that no session times out while its routing result is unread.
+            self.read_messages(cx);
         }
         let mut due = std::mem::take(&mut self.due);
         cx.reactor.expire(cx.now, &mut due);
@@ -154,7 +167,7 @@ impl Sessions {
         self.arena.recycle();
     }
 
-    /// Takes over the generation in force, if it is a new one.
+    /// Switches the worker to the current configuration, if a newer one has been published.
     pub fn refresh_generation(&mut self, cx: &mut Context) {
         let in_force = cx.shared.generation.load();
         if in_force.number != cx.generation.number {
@@ -165,7 +178,8 @@ impl Sessions {
         }
     }
 
-    /// Counts sessions for the limits that did not apply when they began.
+    /// Counts all sessions towards per-client and per-group limits that were not configured when
+    /// the sessions began.
     pub(super) fn count_in_limits(&mut self, cx: &Context) {
         for id in self.arena.ids() {
             if let Some(session) = self.arena.get_mut(id) {
@@ -174,7 +188,8 @@ impl Sessions {
         }
     }
 
-    /// Applies the configuration in force and the groups' statuses.
+    /// Re-evaluates all sessions against the current configuration and the groups' statuses, which
+    /// may end or reroute them.
     pub(super) fn review(&mut self, cx: &mut Context) {
         self.refresh_generation(cx);
         cx.next_review = None;
@@ -196,12 +211,13 @@ impl Sessions {
         }
     }
 
-    /// Moves sessions with a new key to groups that have room by now. Those that have waited longest
-    /// go first.
+    /// Moves queued sessions of new clients to other groups that now have free slots. The sessions
+    /// that have waited longest move first.
     fn look_for_room(&mut self, cx: &mut Context) {
         let groups = cx.generation.groups.iter();
         let groups = groups.filter(|group| group.status() == Status::Up);
-        // No more than find room: in a cluster they take their slots only when the log has agreed.
+        // Move no more sessions than there are free slots. In a cluster, a moved session takes its
+        // slot only after the move is committed, so the slots still look free meanwhile.
         let mut free = groups
             .map(|group| group.counters.slots.free())
             .fold(0, u64::saturating_add);
@@ -230,7 +246,8 @@ impl Sessions {
         }
     }
 
-    /// Closes the connections at addresses that this host has lost.
+    /// Closes the TCP connections to local addresses that this host no longer has, and adds their
+    /// number to `count`.
     pub(super) fn close_unreachable(&mut self, cx: &mut Context, count: &AtomicU64) {
         let mut gone = BTreeMap::new();
         for id in self.arena.ids() {

@@ -1,20 +1,20 @@
-//! One timer for each session: a hashed timer wheel.
+//! A hashed timer wheel with one timer for each session.
 //!
-//! Each slot of the wheel is a linked list. Each timer has a link of its own, so arming, moving
-//! and cancelling a timer allocates nothing and costs a few stores. A timer never fires early. It
-//! fires at most one tick late, plus the turn that is running. A deadline beyond the wheel's horizon
-//! goes to the last slot, and is put in again from there.
+//! Each slot of the wheel is a linked list. Each timer has a preallocated list node, so arming,
+//! moving and cancelling a timer costs only a few stores. A timer never fires early. It fires at
+//! most one tick late, plus the rest of the current turn of the event loop. A timer beyond the
+//! wheel's range is put into the last slot, and is inserted again when that slot is reached.
 
 use std::time::Duration;
 
 use crate::util::clock::Millis;
 
-/// Width of a slot in milliseconds.
+/// The time span that one slot of the timer wheel covers, in milliseconds.
 pub const TICK_MS: u64 = 16;
 const SLOTS: usize = 512;
 const NONE: u32 = u32::MAX;
 
-/// A timer's place in the wheel.
+/// A timer's node in the linked list of one slot of the wheel.
 #[derive(Clone, Copy, Debug)]
 struct Link {
     previous: u32,
@@ -24,7 +24,7 @@ struct Link {
 }
 
 impl Link {
-    /// A timer that is not armed.
+    /// The node of a timer that is not armed.
     const IDLE: Link = Link {
         previous: NONE,
         next: NONE,
@@ -36,11 +36,11 @@ impl Link {
 /// The timers of one worker.
 #[derive(Debug)]
 pub struct Timers {
-    /// By the index of each timer.
+    /// The list node of each timer, by timer index.
     links: Vec<Link>,
     heads: Box<[u32]>,
     occupied: [u64; SLOTS / 64],
-    /// The next tick to look at; every earlier one is done.
+    /// The next tick to process. All earlier ticks have been processed.
     tick: u64,
 }
 
@@ -54,13 +54,13 @@ impl Timers {
         }
     }
 
-    /// When the timer `index` fires, if it is armed.
+    /// Returns the deadline of the timer `index`, or `None` if it is not armed.
     pub fn deadline(&self, index: u32) -> Option<Millis> {
         let link = self.links.get(index as usize)?;
         (link.slot != NONE).then_some(link.deadline)
     }
 
-    /// Arms, or moves, the timer `index`.
+    /// Sets the timer `index` to fire at `deadline`, replacing any earlier setting.
     pub fn arm(&mut self, index: u32, deadline: Millis) {
         if self.links.len() <= index as usize {
             self.links.resize(index as usize + 1, Link::IDLE);
@@ -126,7 +126,8 @@ impl Timers {
         }
     }
 
-    /// Time until the next slot with a timer is due; `None` if no timer is armed.
+    /// Returns the time until the next occupied slot of the wheel is due, or `None` if no timer is
+    /// armed.
     pub fn next_wakeup(&self, now: Millis) -> Option<Duration> {
         let start = (self.tick % SLOTS as u64) as usize;
         let distance = self.next_occupied(start)?;
@@ -134,7 +135,8 @@ impl Timers {
         Some(due.since(now))
     }
 
-    /// Distance from slot `start` to the next one with a timer, wrapping around.
+    /// Returns the number of slots from `start` to the next slot that has a timer, wrapping around
+    /// the wheel. Returns `None` if all slots are empty.
     fn next_occupied(&self, start: usize) -> Option<usize> {
         let words = self.occupied.len();
         for step in 0..=words {

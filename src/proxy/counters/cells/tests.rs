@@ -1,4 +1,4 @@
-//! What workers count, and what readers find.
+//! Tests that the workers' per-port and per-group counters are summed correctly.
 
 use std::time::Duration;
 
@@ -66,7 +66,7 @@ fn a_worker_gets_a_new_cell_while_others_are_read() {
     cells.group(&all, GroupId(1)).bytes_in.add(1);
     let mut seen = 0;
     all.for_each_group_cell(|cell| {
-        // A deadlock if the lock were held meanwhile.
+        // Creating a cell here would deadlock if the reader still held the lock.
         cells.group(&all, GroupId(2)).bytes_in.add(1);
         seen += cell.bytes_in.get();
     });

@@ -1,5 +1,5 @@
-//! The table of docs/UDP.md. Times are in milliseconds: the server changes at 60,000, its checks fail
-//! from 61,000 on, and the session is judged at 70,000.
+//! Tests the decision table in docs/UDP.md. Times are in milliseconds. The server's behaviour
+//! changes at 60,000, its checks fail from 61,000 on, and the session is evaluated at 70,000.
 
 use super::FlowStep::{Confirm, Continue, FailOver, Follow};
 use super::*;
@@ -9,7 +9,8 @@ const NOW: Millis = Millis(70_000);
 const KEEP: FlowStep = Confirm { keeps: true };
 const LOST: FlowStep = FlowStep::End(End::TargetLost);
 
-/// A client that sends every `gap` from `from` until now, and is answered before `answered_until`.
+/// Returns a session whose client sends a datagram every `gap` ms, from `from` until `NOW`. The
+/// server answers the datagrams that are sent before `answered_until`.
 fn session(from: u64, gap: usize, answered_until: u64) -> Flow {
     let mut exchange = Exchange::new(Millis(from));
     for at in (from..=NOW.0).step_by(gap) {

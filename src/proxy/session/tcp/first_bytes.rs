@@ -1,7 +1,9 @@
-//! The first bytes of a connection: PROXY protocol headers, and the message that is part of the key.
+//! Handles the first bytes of a connection: PROXY protocol headers, and the first message if it
+//! contains a part of the key.
 //!
-//! Load balancers in `accept_proxy_from` send a header first, which names the client. From
-//! `accept_proxy_optional_from`, anything that does not begin like a header is data.
+//! Load balancers in `accept_proxy_from` must first send a header with the client's address. For
+//! those in `accept_proxy_optional_from`, bytes that do not begin like a header are treated as
+//! data.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -21,15 +23,16 @@ use crate::proxy::sockets::stream::Watch;
 use crate::proxy::worker::Context;
 use crate::stick_table::route::Assignment;
 
-/// From accept to the whole PROXY protocol header.
+/// The maximum time from accept until the PROXY protocol header is complete.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(5);
 
 static SLICE_LATE: RateLimit = RateLimit::new();
 
-/// The header of a load balancer.
+/// Methods that read the PROXY protocol header from a load balancer.
 impl Session<Tcp> {
-    /// Starts to read the header of a load balancer. `deny` applies to the balancer too; no other
-    /// limit does, since it is no client.
+    /// Starts to read the PROXY protocol header from a load balancer. The balancer's own address is
+    /// checked against `deny`, but not against `allow` or the per-client limits, because it is not
+    /// a client.
     pub(super) fn expect_proxy_header(&mut self, cx: &mut Context) -> Step {
         let ip = self.client_address.ip();
         if self.service_in_force(cx).access.denies(ip) {
@@ -42,7 +45,7 @@ impl Session<Tcp> {
                 HEADER_TIMEOUT
             };
         self.state = State::Own(Stage::ProxyHeader { deadline });
-        self.transport.client.readable = true; // the header has usually arrived
+        self.transport.client.readable = true; // read at once: the header has usually arrived
         self.read_proxy_header(cx)?;
         match self.state {
             State::Own(Stage::ProxyHeader { .. }) => {
@@ -52,7 +55,9 @@ impl Session<Tcp> {
         }
     }
 
-    /// Reads up to the end of the header, and at most as much beyond it as a header may be long.
+    /// Reads from the client until the PROXY protocol header is complete, and then continues with
+    /// admission. At most `MAX_HEADER_BYTES` are read, and bytes after the header stay buffered as
+    /// data.
     pub(super) fn read_proxy_header(&mut self, cx: &mut Context) -> Step {
         while self.transport.client.readable {
             let received = self.transport.to_target.buffered();
@@ -95,7 +100,8 @@ impl Session<Tcp> {
         Ok(())
     }
 
-    /// From here on the client is the one that the header names, if it names one.
+    /// Applies a complete PROXY protocol header. If the header has addresses, its source becomes
+    /// the session's client address.
     fn take_header(&mut self, cx: &mut Context, header: Header) -> Step {
         if let Some(Addresses {
             source,
@@ -113,7 +119,9 @@ impl Session<Tcp> {
         self.after_header(cx)
     }
 
-    /// The header, or the start of an optional one, has not come in time.
+    /// Handles a timeout while waiting for the PROXY protocol header. If the header is optional and
+    /// has not begun, the connection continues without it. A header that has begun must be complete
+    /// within `HEADER_TIMEOUT`.
     pub(super) fn proxy_header_timeout(&mut self, cx: &mut Context) -> Step {
         let deadline = self.accepted + HEADER_TIMEOUT;
         if self.may_lack_header() {
@@ -125,10 +133,12 @@ impl Session<Tcp> {
         }
     }
 
-    /// The client is known, and all that is buffered is its data.
+    /// Admits and routes the client once its PROXY protocol header has been read or found absent.
+    /// All bytes that are still buffered are the client's data.
     fn after_header(&mut self, cx: &mut Context) -> Step {
         let client = &mut self.transport.client;
-        // More input is reported once the socket is watched.
+        // If the socket is not registered yet, registering it will report any further input. If it
+        // is registered, assume that input remains.
         client.readable = client.watched != Watch::Nothing;
         self.state = State::Running;
         self.admit_client(cx)?;
@@ -136,10 +146,11 @@ impl Session<Tcp> {
             return self.route(cx);
         }
         self.expect_first_message(cx)?;
-        self.read_first_message(cx) // it may have come with the header
+        self.read_first_message(cx) // the first message may have arrived with the header
     }
 
-    /// Whether its header is optional, and none has begun.
+    /// Returns whether the PROXY protocol header is optional for this peer, and no header signature
+    /// has arrived.
     fn may_lack_header(&self) -> bool {
         self.generation
             .service
@@ -149,14 +160,15 @@ impl Session<Tcp> {
     }
 }
 
-/// The first message.
+/// Methods that handle the client's first data bytes.
 impl Session<Tcp> {
     pub(super) fn expect_first_message(&mut self, cx: &mut Context) -> Step {
         let deadline = cx.now + self.service_in_force(cx).config.first_message_timeout;
         self.wait_for_bytes(cx, Stage::FirstMessage { deadline })
     }
 
-    /// Reads as much as may have the key. Routes as soon as it is known, or known to be missing.
+    /// Reads the client's first message, up to the length within which the key can occur. Routes
+    /// the session as soon as the key is found or is certain to be missing.
     pub(super) fn read_first_message(&mut self, cx: &mut Context) -> Step {
         let Some(part) = self.key_rule(cx).message.clone() else {
             return self.route(cx);
@@ -191,8 +203,9 @@ impl Session<Tcp> {
         }
     }
 
-    /// `first_message_timeout` has passed: the key is the address alone, unless an expression matches
-    /// up to the last byte.
+    /// Handles `first_message_timeout`. If the key is a regular expression that matches the bytes
+    /// received so far, that match is used. Otherwise the key is only the address, or the client is
+    /// refused under `strict_clients`.
     pub(super) fn first_message_timeout(&mut self, cx: &mut Context) -> Step {
         if let Some(part @ MessagePart::Regex(_)) = self.key_rule(cx).message.clone()
             && let Ok(found) = first_message::read(&part, self.transport.to_target.buffered(), true)
@@ -215,7 +228,8 @@ impl Session<Tcp> {
         self.route(cx)
     }
 
-    /// Reads what the client has sent so far. Returns whether there was anything.
+    /// Reads and buffers the bytes that the client has sent so far. Returns whether data, an end of
+    /// stream or an error had arrived.
     pub(super) fn read_early(&mut self, cx: &mut Context) -> bool {
         if cx.shared.buffered.is_full() {
             return false;
@@ -231,7 +245,7 @@ impl Session<Tcp> {
                 self.transport.to_target.buffer(bytes, &cx.shared.buffered);
                 true
             }
-            // The relay will read the end of stream, or the error, again.
+            // This is the end of the stream. The relay will read it again later.
             Ok(_) => true,
             Err(Errno::AGAIN) => {
                 client.readable = false;
@@ -245,8 +259,9 @@ impl Session<Tcp> {
         }
     }
 
-    /// Puts a PROXY protocol header (`send_proxy`) in front of what the client has sent so far, so
-    /// that both travel together. `proxied`: from the header that the client came with.
+    /// Puts a PROXY protocol header (`send_proxy`) in front of the client's buffered bytes, so that
+    /// both are sent together. `proxied` has the data of the header that the client arrived with,
+    /// if any.
     pub(super) fn send_proxy_header(
         &mut self,
         cx: &mut Context,
@@ -274,7 +289,7 @@ impl Session<Tcp> {
         Ok(())
     }
 
-    /// The address that the client has connected to.
+    /// Returns the local address and port that the client has connected to.
     pub(in crate::proxy::session) fn own_address(&self) -> Option<SocketAddr> {
         let name = getsockname(&self.transport.client.socket).ok()?;
         SocketAddr::try_from(name).ok()

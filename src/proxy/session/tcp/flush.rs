@@ -1,4 +1,5 @@
-//! Flush: one side was reset, and the other one gets what is left before it is reset too.
+//! Passes on a reset: after one side has reset the connection, the other side receives the
+//! remaining bytes and is then reset too.
 
 use std::time::Duration;
 
@@ -9,14 +10,17 @@ use crate::proxy::sockets::direction::Flow;
 use crate::proxy::sockets::stream::Stream;
 use crate::proxy::worker::Context;
 
-/// After a reset of one side: how long the other may take nothing before it is reset with data left.
+/// After one side has reset the connection, how long the other side may accept no bytes before it
+/// is reset with data still undelivered.
 pub const RESET_PATIENCE: Duration = Duration::from_secs(5);
-/// Shortest and longest time between two looks at the send queue of the side that is left.
+/// The shortest and longest interval between checks of the surviving side's send queue, after the
+/// other side has reset the connection.
 const FLUSH_PAUSE_MS: (u32, u32) = (2, 100);
 
 impl Session<Tcp> {
-    /// One side was reset, and all that it sent is passed on. The other side is reset too, as soon as
-    /// it has got the bytes: a reset would drop them.
+    /// Starts to wait until `survivor` has acknowledged the last bytes of the side that reset the
+    /// connection. Only then is `survivor` reset too, because an earlier reset would drop those
+    /// bytes.
     pub(super) fn start_flush(&mut self, cx: &mut Context, survivor: Side) -> Step {
         let State::Own(Stage::Relaying(relay)) = self.state else {
             return Ok(());
@@ -37,7 +41,8 @@ impl Session<Tcp> {
         self.flush(cx)
     }
 
-    /// Checks whether the side that is left has got everything.
+    /// Ends the session if the surviving side has acknowledged all bytes, or has made no progress
+    /// for `RESET_PATIENCE`. Otherwise schedules the next check.
     pub(super) fn flush(&mut self, cx: &mut Context) -> Step {
         let now = cx.now;
         let State::Own(Stage::Flushing(_, flush)) = &mut self.state else {
@@ -62,7 +67,8 @@ impl Session<Tcp> {
         Ok(())
     }
 
-    /// The reason if one side was reset and this one was left.
+    /// Returns the end reason for a connection in which the side opposite `survivor` has sent a
+    /// reset or stopped responding.
     pub(super) fn reset_end(&self, survivor: Side) -> End {
         let target_is_lost = || self.target.as_ref().is_some_and(|target| target.is_lost);
         match survivor {

@@ -1,4 +1,5 @@
-//! The TCP part of a connection as the new process of an upgrade gets it.
+//! Serialises the TCP-specific part of a session for the new process of an upgrade, and rebuilds it
+//! there.
 
 use std::io;
 
@@ -48,7 +49,8 @@ impl HandedTransport for Tcp {
             Stage::ProxyHeader { deadline } => Handed::ProxyHeader { deadline },
             Stage::FirstMessage { deadline } => Handed::FirstMessage { deadline },
             Stage::Relaying(relay) => Handed::Relaying(Relay {
-                // The new process probes too, or else sets the usual keep-alive again.
+                // Report keep-alive as unset while probing. The new process then either probes too,
+                // or restores the normal keep-alive settings.
                 has_keepalive: relay.has_keepalive && !session.is_probing(),
                 ..relay
             }),

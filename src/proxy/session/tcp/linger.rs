@@ -1,8 +1,9 @@
-//! Linger: both streams have ended, and the kernel may still have bytes to deliver.
+//! Handles a connection whose streams have both ended, while the kernel may still have bytes to
+//! deliver.
 //!
-//! Usually the sockets are closed at once, and the kernel does the rest. But a closed socket cannot move
-//! to another node. So a connection at one of `movable_addresses` keeps its sockets until its peers
-//! have acknowledged everything.
+//! Usually the sockets are closed at once, and the kernel delivers the rest. But a closed socket
+//! cannot move to another node. So a connection at one of `movable_addresses` keeps its sockets
+//! until both peers have acknowledged everything.
 
 use std::time::Duration;
 
@@ -15,7 +16,9 @@ use crate::proxy::sockets::direction::Flow;
 use crate::proxy::sockets::stream::Stream;
 use crate::proxy::worker::Context;
 
-/// Limits of the time between two looks. It is a quarter of the wait so far. Mostly an event comes first.
+/// The shortest and longest interval between checks whether the peers have acknowledged everything.
+/// Between these bounds, the interval is a quarter of the wait so far. Usually a socket event ends
+/// the wait earlier.
 const POLL: (Duration, Duration) = (Duration::from_millis(10), Duration::from_secs(1));
 
 impl Tcp {
@@ -25,17 +28,19 @@ impl Tcp {
 }
 
 impl Session<Tcp> {
-    /// The second stream has ended.
+    /// Ends a connection whose streams have both ended. A connection at a movable address first
+    /// waits until its last bytes are acknowledged.
     pub(super) fn finish(&mut self, cx: &mut Context) -> Step {
         if self.movable_address(cx).is_none() {
             return Err(self.normal_end());
         }
-        // A client that sees the end may come back at once.
+        // Release the session's limits and server address before sending the FINs, because the
+        // client may reconnect as soon as it sees the close.
         self.claim = None;
         self.uncount_client(cx);
         self.release_slot(cx);
         for stream in self.streams() {
-            // It fails if the stream is closed already.
+            // Ignore the result: the shutdown fails if the stream is already closed.
             let _ = shutdown(&stream.socket, Shutdown::Write);
         }
         self.linger(cx)
@@ -64,7 +69,7 @@ impl Session<Tcp> {
         }
     }
 
-    /// The client's socket, and the target's if there is one.
+    /// Returns the client's socket, followed by the target's socket if there is one.
     pub(in crate::proxy::session) fn streams(&self) -> impl Iterator<Item = &Stream> {
         std::iter::once(&self.transport.client).chain(&self.target)
     }

@@ -1,9 +1,9 @@
-//! What only a TCP connection has: the client's socket, and the bytes on their way.
+//! The TCP-specific part of a session: the client's socket, and the bytes in transit.
 
-mod first_bytes; // PROXY protocol headers, and the first message
-mod flush; // after a reset of one side
-mod handover; // a connection at an upgrade
-mod linger; // after the end, at an address that may move
+mod first_bytes; // handles PROXY protocol headers and reads the first message
+mod flush; // delivers the remaining bytes after one side has reset the connection
+mod handover; // copies the TCP state to the new process of an upgrade
+mod linger; // keeps a finished connection movable until its last bytes are acknowledged
 mod relay;
 
 use std::io;
@@ -36,7 +36,8 @@ use crate::stick_table::EntryRef;
 use crate::stick_table::route::StickTable;
 use crate::util::clock::Millis;
 
-/// The most unanswered probes that Linux allows before it gives a connection up.
+/// The largest number of unanswered keep-alive probes that Linux allows before it drops a
+/// connection (TCP_KEEPCNT).
 const MAX_PROBES: u64 = 127;
 
 #[derive(Debug)]
@@ -48,47 +49,51 @@ pub struct Tcp {
 
 #[derive(Debug)]
 pub enum Stage {
-    /// Reads the PROXY protocol header that names the client.
+    /// The connection waits for the PROXY protocol header that has the client's address.
     ProxyHeader { deadline: Millis },
-    /// Reads the first message, which is part of the key.
+    /// The connection waits for the client's first message, which contains a part of the key.
     FirstMessage { deadline: Millis },
-    /// Bytes flow.
+    /// The target is connected, and bytes are relayed.
     Relaying(Relay),
-    /// One side was reset and is gone. The other gets what is left, and then its reset.
+    /// One side has reset the connection. The other side receives the remaining bytes, and is then
+    /// reset too.
     Flushing(Relay, Box<Flush>),
 }
 
-/// A connected session.
+/// The state of a TCP connection whose target is connected.
 #[derive(Clone, Copy, Debug, serde::Serialize, serde::Deserialize)]
 pub struct Relay {
     connected: Millis,
-    /// When a byte last moved.
+    /// The time at which a byte was last relayed in either direction.
     last_activity: Millis,
-    /// When one side was first known to be reset.
+    /// The time at which a reset from either side was first seen.
     reset_since: Option<Millis>,
-    /// The side whose stream ended first, without a reset.
+    /// The side that first ended its stream normally, without a reset.
     first_finished: Option<Side>,
-    /// Which direction goes first in the next turn: they share its budget.
+    /// Whether the direction to the client is served first next time. The two directions alternate,
+    /// because they share one byte budget.
     to_client_first: bool,
-    /// Keep-alive is set on the target's socket.
+    /// Whether TCP keep-alive has been enabled on the target's socket.
     has_keepalive: bool,
 }
 
-/// Waiting for the kernel to deliver the last bytes before a reset.
+/// The state of a connection that waits for the kernel to deliver its last bytes before it passes
+/// on a reset.
 #[derive(Clone, Copy, Debug, serde::Serialize, serde::Deserialize)]
 pub struct Flush {
-    /// The side that is still there.
+    /// The side that has not reset the connection, and still receives the last bytes.
     pub(super) survivor: Side,
-    /// Bytes in its send queue at the last look.
+    /// The number of bytes in the surviving side's send queue at the last check.
     unsent: u32,
-    /// When the queue last got shorter.
+    /// The time at which the send queue last became shorter.
     progress: Millis,
-    /// Time to the next look.
+    /// The delay until the send queue is checked again. It doubles with each check, up to a limit.
     pause_ms: u32,
 }
 
 impl Session<Tcp> {
-    /// A connection that a listener of `generation` has just accepted.
+    /// Creates the session for a connection that a listener has just accepted. `generation` is the
+    /// listener's service and configuration.
     pub fn accepted(
         cx: &mut Context,
         id: SessionId,
@@ -106,13 +111,14 @@ impl Session<Tcp> {
         Session::new(cx, id, transport, peer, port, generation)
     }
 
-    /// The first step. If there is `early`, the client is read at once, and it gets whether bytes had
-    /// arrived.
+    /// Runs the first steps of a newly accepted connection. If `early` is given, the client's
+    /// socket may be read at once, and `early` is then called with whether anything had arrived.
     pub fn begin(&mut self, cx: &mut Context, early: Option<impl FnOnce(bool)>) -> Step {
         self.port_cell.accepted.add(1);
         let service = &self.generation.service;
         if service.config.tcp_keepalive != self.generation.config.top_level().tcp_keepalive {
-            // It has the top level's from its listener. A socket that is dead needs no probes.
+            // Override the top-level keep-alive time that the socket inherited from its listener.
+            // Ignore errors, because a dead socket needs no probes.
             let _ = set_keepalive(&self.transport.client.socket, service.config.tcp_keepalive);
         }
         if service.balancers.contains(self.client_address.ip()) {
@@ -128,7 +134,8 @@ impl Session<Tcp> {
         self.route(cx)
     }
 
-    /// Ends a connection that waits for a server, in favour of another service.
+    /// Ends a connection that still waits for a server, to make room for a smaller service at
+    /// `max_connections`.
     pub fn give_way(&mut self, cx: &mut Context) -> Step {
         let why = "max_connections is reached, and a service with fewer connections needs the room";
         Err(self.refuse_because(cx, End::QueueFull, &why))
@@ -145,18 +152,21 @@ impl Session<Tcp> {
         };
         target.note(event);
         if target.end_in_sight || target.is_reset {
-            // A server that closes a connection does not keep the client at its address.
+            // The server has closed this connection, so stop tying the client's next connections to
+            // this server's address.
             self.claim = None;
         }
-        // A connecting socket is replaced only here and by its timer. If a client's event replaced
-        // it, an event of the old socket in the same batch would be taken for the new one's.
+        // Check a connect only on the target's own event or on the timer, because a failure
+        // replaces the socket. If a client event replaced it, an event of the old socket in the
+        // same batch would be attributed to the new socket.
         match self.state {
             State::Connecting { .. } => self.check_connect(cx),
             _ => self.advance(cx),
         }
     }
 
-    /// Whether a PROXY protocol header may still name another client.
+    /// Returns whether the connection still waits for a PROXY protocol header, which may change the
+    /// client's address.
     pub(super) fn awaits_header(&self) -> bool {
         matches!(self.state, State::Own(Stage::ProxyHeader { .. }))
     }
@@ -177,7 +187,7 @@ impl Session<Tcp> {
         }
     }
 
-    /// The connection relays, and will not connect again.
+    /// Drops the connect state once the connection relays, and keeps only the server's endpoint.
     fn end_attempt(&mut self) {
         self.connected_to = self.attempt.take().map(|attempt| attempt.endpoint);
     }
@@ -191,7 +201,8 @@ impl Transport for Tcp {
         !self.to_target.buffered().is_empty()
     }
 
-    /// It has reset the connection, or closed it without having sent anything.
+    /// Returns whether the client has reset the connection, or has closed it without sending
+    /// anything.
     fn has_left(&self) -> bool {
         let flags = RecvFlags::PEEK | RecvFlags::DONTWAIT;
         self.client.is_reset
@@ -264,7 +275,7 @@ impl Transport for Tcp {
             reset_since: None,
             first_finished: None,
             to_client_first: false,
-            // A Unix socket needs none.
+            // A Unix socket needs no keep-alive, so treat it as already set.
             has_keepalive: session.target.as_ref().is_some_and(|target| target.is_unix),
         }));
         session.end_attempt();
@@ -304,8 +315,8 @@ impl Transport for Tcp {
             .first_bytes_deadline()
             .is_some_and(|at| at <= cx.now)
         {
-            // After a pause of the machine, or with more events than one turn handles, bytes may
-            // have arrived without being reported yet.
+            // Try one more read before timing out. Bytes may have arrived without an event yet,
+            // after a pause of the machine or if the worker has a backlog of events.
             session.transport.client.expect_more();
             session.advance(cx)?;
         }
@@ -322,8 +333,9 @@ impl Transport for Tcp {
         }
     }
 
-    /// By keep-alive probes, which the server's program does not see. The kernel gives the connection
-    /// up no earlier than `tcp_keepalive` would.
+    /// Switches frequent TCP keep-alive probes to the server on or off. The server's application
+    /// does not see these probes. The kernel drops the connection no earlier than it would with
+    /// `tcp_keepalive`.
     fn set_probing(session: &mut Session<Tcp>, is_on: bool) {
         let Some(Stream {
             socket,
@@ -340,10 +352,12 @@ impl Transport for Tcp {
             sockopt::set_socket_keepalive(socket, true)?;
             sockopt::set_tcp_keepcnt(socket, patience_s.div_ceil(interval_s) as u32)?;
             sockopt::set_tcp_keepintvl(socket, Duration::from_secs(interval_s))?;
-            // Last: this sends a probe at once if the connection has been idle for so long.
+            // Set the idle time last, because this sends a probe at once if the connection has been
+            // idle for that long.
             Ok(sockopt::set_tcp_keepidle(socket, PROBE_INTERVAL)?)
         };
-        // It fails only on a dead socket, which needs no probes.
+        // Ignore the result: setting the options fails only on a dead socket, which needs no
+        // probes.
         let _ = if is_on {
             probe_often()
         } else {
@@ -384,8 +398,9 @@ impl Transport for Tcp {
     }
 }
 
-/// Makes close(2) send a reset, even if there is data left to send (SO_LINGER with no time, socket(7)).
+/// Makes close(2) send a reset, even if unsent data remains (SO_LINGER with a zero timeout,
+/// socket(7)).
 fn reset_at_close(socket: &OwnedFd) {
-    // It fails only on a dead socket, which needs no reset.
+    // Ignore the result: setting the option fails only on a dead socket, which needs no reset.
     let _ = sockopt::set_socket_linger(socket, Some(Duration::ZERO));
 }

@@ -1,8 +1,8 @@
-//! Relay: a connected session moves bytes both ways until it ends.
+//! The relay step, in which a TCP connection moves bytes in both directions until it ends.
 //!
-//! An end of stream is passed on when everything before it is delivered, so that a connection may be
-//! half closed for as long as it likes. A reset is passed on the same way (`flush`). Silence is judged
-//! by `idle_timeout`, `half_closed_timeout` and `tcp_keepalive`.
+//! An end of stream is passed on once all bytes before it are delivered, so a connection can stay
+//! half closed. A reset is also passed on after the bytes before it (`flush`). `idle_timeout`,
+//! `half_closed_timeout` and `tcp_keepalive` end connections that are silent.
 
 use std::time::Duration;
 
@@ -20,27 +20,30 @@ use crate::util::clock::Millis;
 use super::flush::RESET_PATIENCE;
 use super::{Relay, Stage, Tcp};
 
-/// Keep-alive is set on the target's socket when the connection is this old. Most connections are
-/// shorter and save five system calls; probes begin after a second at the earliest.
+/// The age of a connection at which keep-alive is enabled on the target's socket. Most connections
+/// end earlier, which saves five system calls. No probe is lost, because probes begin after a
+/// second at the earliest.
 const KEEPALIVE_AFTER: Duration = Duration::from_millis(900);
 
-/// Peers that have not acknowledged everything are checked this many times per `tcp_keepalive`.
+/// How many times per `tcp_keepalive` interval a peer with unacknowledged data is checked.
 const CHECKS_PER_KEEPALIVE: u32 = 4;
 
-/// What a turn leaves to do.
+/// The result of one round of relaying in both directions.
 enum Outcome {
-    /// Nothing, until a socket is ready.
+    /// Nothing more can be relayed until a socket becomes ready.
     Waits,
-    /// It could go on, but other sessions get their turn first.
+    /// The session has more to relay, but other sessions run first.
     IsReady,
     /// Both directions have ended without a reset.
     Finished,
-    /// One side was reset, and all that it sent is passed on. `survivor` is the other side.
+    /// One side has reset the connection, and all its bytes have been written to the other side,
+    /// which is `survivor`.
     OneSideReset { survivor: Side },
 }
 
 impl Session<Tcp> {
-    /// Moves bytes both ways, within the budget of one turn.
+    /// Relays bytes in both directions, up to the session's byte budget for this turn of the event
+    /// loop.
     pub(super) fn relay(&mut self, cx: &mut Context) -> Step {
         if self.transport.has_ended() {
             return self.linger(cx);
@@ -91,7 +94,7 @@ impl Session<Tcp> {
         Ok(())
     }
 
-    /// Makes the event loop report room to write, for sides that have none.
+    /// Registers for writability events on each socket whose send buffer is full.
     fn watch_writable(&mut self, cx: &mut Context) -> Step {
         let watch = |side: &mut Stream, subject| {
             side.writable
@@ -110,14 +113,16 @@ impl Session<Tcp> {
         }
     }
 
-    /// The timer of a connected session has fired.
+    /// Handles the timer of a relaying connection: enables keep-alive when due, applies the
+    /// timeouts, and checks for peers that no longer respond.
     pub(super) fn relay_timer(&mut self, cx: &mut Context) -> Step {
         if self.transport.has_ended() {
             return self.linger(cx);
         }
         let now = cx.now;
         if self.timeout(cx).is_some_and(|(at, _)| at <= now) {
-            // There may be bytes that no event has reported yet.
+            // Try to relay once more before timing out, because bytes may have arrived without an
+            // event yet.
             self.transport.client.expect_more();
             if let Some(target) = &mut self.target {
                 target.expect_more();
@@ -132,7 +137,7 @@ impl Session<Tcp> {
         if !relay.has_keepalive && relay.keepalive_due() <= now {
             relay.has_keepalive = true;
             if let Some(target) = self.target.as_ref().filter(|_| !is_probing) {
-                // A socket that is dead already needs no probes.
+                // Ignore the result: a dead socket needs no probes.
                 let _ = listener::set_keepalive(&target.socket, config.tcp_keepalive);
             }
         }
@@ -142,7 +147,8 @@ impl Session<Tcp> {
         {
             return Err(end);
         }
-        // The kernel counts a pause of this machine as silence of the peers.
+        // Extend the limit by any recent pause of this machine, because the kernel counts the pause
+        // as silence of the peers.
         let pause = cx.shared.clock.recent_pause(patience);
         let paused = pause.map_or(Duration::ZERO, |pause| pause.length);
         match self.judge_peers(patience + paused) {
@@ -154,14 +160,16 @@ impl Session<Tcp> {
         Ok(())
     }
 
-    /// Makes the timer fire soon enough to notice a peer that acknowledges nothing. Once everything is
-    /// acknowledged, keep-alive notices it, and an idle connection needs no timer.
+    /// Arms the timer early enough to detect a peer that stops acknowledging data. An idle
+    /// connection needs no such timer: once everything is acknowledged, TCP keep-alive detects a
+    /// dead peer.
     pub(super) fn arm_peer_check(&mut self, cx: &mut Context) {
         let next = cx.now + self.config().tcp_keepalive / CHECKS_PER_KEEPALIVE;
         cx.reactor.arm_by(self.id, next);
     }
 
-    /// When silence ends this connection, and for which reason.
+    /// Returns the earliest deadline at which inactivity ends this connection, with the end reason.
+    /// Returns `None` if no timeout applies.
     fn timeout(&self, cx: &Context) -> Option<(Millis, End)> {
         let State::Own(Stage::Relaying(relay)) = &self.state else {
             return None;
@@ -189,7 +197,7 @@ impl Session<Tcp> {
             .min_by_key(|(deadline, _)| *deadline)
     }
 
-    /// Arms the timer for keep-alive or the next timeout.
+    /// Arms the timer for enabling keep-alive or for the next timeout, whichever comes first.
     pub(super) fn arm_relay_timer(&mut self, cx: &mut Context) {
         let State::Own(Stage::Relaying(relay)) = &self.state else {
             return;
@@ -209,7 +217,7 @@ impl Relay {
 }
 
 impl Session<Tcp> {
-    /// Moves about `turn_bytes` at most, both directions together.
+    /// Relays roughly `turn_bytes` at most, counted over both directions together.
     fn relay_turn(&mut self, io: &mut Io<'_>, turn_bytes: usize) -> Outcome {
         let (State::Own(Stage::Relaying(relay)), Some(target)) =
             (&mut self.state, &mut self.target)
@@ -224,7 +232,8 @@ impl Session<Tcp> {
         let first = to_client_first.then(|| to_client.pump(target, client, io, &mut budget));
         let mut sent = to_target.pump(client, target, io, &mut budget);
         let mut received = first.unwrap_or_else(|| to_client.pump(target, client, io, &mut budget));
-        // A side that has gone may have sent something before.
+        // If a write failed because a side has reset, read that side again. It may have sent bytes
+        // before its reset.
         if sent == Pumped::ReceiverReset {
             received = to_client.pump(target, client, io, &mut budget);
         }
@@ -250,7 +259,7 @@ impl Session<Tcp> {
             relay.first_finished.get_or_insert(Side::Target);
         }
         if to_target.flow == Flow::Ended && to_client.flow == Flow::Ended {
-            return Outcome::Finished; // closing the sockets passes on the ends of both streams
+            return Outcome::Finished; // closing the sockets will send the remaining FINs
         }
         let mut is_reset = false;
         if sent == Pumped::Finished {
@@ -266,12 +275,13 @@ impl Session<Tcp> {
         }
     }
 
-    /// One side is known to be reset, and the other has not got everything yet.
+    /// Returns whether the client or the target has reset the connection.
     fn is_reset(&self) -> bool {
         self.transport.client.is_reset || self.target.as_ref().is_some_and(|target| target.is_reset)
     }
 
-    /// Gives up a peer that has answered nothing for `patience`.
+    /// Marks each peer as lost that has not responded for `patience`. Returns the worse of the two
+    /// peers' statuses.
     fn judge_peers(&mut self, patience: Duration) -> PeerStatus {
         let client = self.transport.client.judge_peer(patience);
         let target = self.target.as_mut();
@@ -281,7 +291,8 @@ impl Session<Tcp> {
 }
 
 impl Stream {
-    /// Sends the end of stream. Returns false if the peer has reset the connection.
+    /// Shuts down the socket's write side, which sends a FIN. Returns false if the peer has reset
+    /// the connection.
     fn end_stream(&mut self) -> bool {
         let is_sent = shutdown(&self.socket, Shutdown::Write).is_ok();
         if !is_sent {

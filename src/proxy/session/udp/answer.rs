@@ -1,8 +1,9 @@
-//! What a server's answers and its refusals mean for a session.
+//! Handles the answers and refusals of a UDP session's server.
 //!
-//! Until the first answer, the stick table counts the session as a connection that is being made. That
-//! may last for ever, since some servers never answer. Such a session has its entry confirmed again and
-//! again, which keeps it from expiring, and follows the client if it has got another group.
+//! Until the first answer, the stick table treats the session as connecting. This may last
+//! indefinitely, because some servers never answer. An unanswered session therefore renews its
+//! stick periodically, so that the stick does not expire. If the client has moved to another group
+//! meanwhile, the session moves too.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -18,13 +19,15 @@ use crate::proxy::sockets::datagrams::{BATCH, Receiver};
 use crate::proxy::worker::Context;
 use crate::stick_table::route::StickTable;
 
-/// After one ICMP error, those about the datagrams that were sent with it come within this time.
+/// How long a session waits after an ICMP error for further errors about the other datagrams that
+/// it has sent.
 const FURTHER_ERRORS: Duration = Duration::from_millis(15);
 
-/// Answers.
+/// Methods that handle the server's answers.
 impl Session<Udp> {
-    /// Returns false if the stick table has to be asked first; an answer waits in the socket meanwhile.
-    /// A question that a group has got before it was disabled still gets its answer.
+    /// Returns whether the server's answers may be read now. If the stick is outdated, routes the
+    /// session again and returns false; the answers wait in the socket meanwhile. Answers from a
+    /// disabled group are still read, so that earlier requests get their responses.
     pub(super) fn may_take_answer(&mut self, cx: &mut Context) -> Step<bool> {
         if Udp::is_established(self) {
             return Ok(true);
@@ -42,7 +45,9 @@ impl Session<Udp> {
         self.ask_again(cx).map(|()| false)
     }
 
-    /// The server has answered. Returns whether the answer may go to the client.
+    /// Marks the session as established at the server's first answer. Returns whether the answer
+    /// may be forwarded to the client. It may not if the stick is outdated, and the session is then
+    /// routed again.
     pub(super) fn accept_answer(&mut self, cx: &mut Context) -> Step<bool> {
         if Udp::is_established(self) || !self.is_served(cx) {
             return Ok(true);
@@ -64,9 +69,11 @@ impl Session<Udp> {
         Ok(true)
     }
 
-    /// The server has not refused the first datagrams.
+    /// Moves the session to the phase `next`, because the server has not refused its first
+    /// datagrams. Clears the retry state.
     pub(super) fn end_trial(&mut self, cx: &Context, next: Phase) {
-        // A server that never answers can show in no other way that it is back.
+        // Without `udp_responses`, treat the lack of a refusal as a success. A server that never
+        // answers has no other way to show that it has recovered.
         if self.transport.server.phase == Phase::Trial
             && self.transport.server.responses.is_none()
             && let Some(upstream) = self.upstream(&self.generation)
@@ -82,7 +89,8 @@ impl Session<Udp> {
         self.retry = None;
     }
 
-    /// These answers were passed on.
+    /// Records `count` answers from the server. Ends the session if all answers that
+    /// `udp_responses` expects have arrived.
     pub(super) fn note_answers(&mut self, cx: &mut Context, count: u64) -> Step {
         let (is_usual, server) = (!self.is_probing(), &mut self.transport.server);
         let before = server.exchange.last_answer();
@@ -100,8 +108,9 @@ impl Session<Udp> {
         Ok(())
     }
 
-    /// Other sessions judge the server by it. If its host name has several addresses, the client's
-    /// next connections go to this one.
+    /// Records an answer in the shared state of the target and group, so that other sessions see
+    /// that the server is alive. Unless this is the session's last answer, also ties the client's
+    /// next connections to this address of the host name.
     fn share_answer(&mut self, cx: &mut Context, is_last: bool) {
         let generation = Rc::clone(&self.generation);
         let Some(upstream) = self.upstream(&generation) else {
@@ -119,8 +128,8 @@ impl Session<Udp> {
         }
     }
 
-    /// A session has had no answer. With `udp_responses` that counts as a failed connect after `patience`,
-    /// unless the target has answered others.
+    /// Records a failure of the group if `udp_responses` expects an answer and none has arrived
+    /// within `patience`. Does nothing if the target has answered other sessions in that time.
     pub(super) fn note_no_answer(&self, cx: &Context, patience: Duration) {
         let (server, port) = (&self.transport.server, self.listened());
         let Some(upstream) = self.upstream(&self.generation) else {
@@ -141,14 +150,14 @@ impl Session<Udp> {
         }
     }
 
-    /// An unanswered session asks for its group again. It keeps its socket if the target stays the
-    /// same.
+    /// Routes an unanswered session again. The session keeps its socket if its target address stays
+    /// the same.
     pub(super) fn ask_again(&mut self, cx: &mut Context) -> Step {
         self.stop_forwarding(cx);
         self.route(cx)
     }
 
-    /// An unanswered session goes back to an earlier step.
+    /// Takes the session out of the forwarding state, so that it can be routed or connected again.
     pub(super) fn stop_forwarding(&mut self, cx: &mut Context) {
         self.state = State::Running;
         self.claim = None;
@@ -158,7 +167,7 @@ impl Session<Udp> {
     }
 }
 
-/// Refusals.
+/// Methods that handle events and errors of the server's socket.
 impl Session<Udp> {
     pub fn target_event(&mut self, cx: &mut Context, event: &Event) -> Step {
         self.transport.server.has_unread = true;
@@ -166,7 +175,8 @@ impl Session<Udp> {
         self.advance(cx)
     }
 
-    /// A call on the target's socket has failed.
+    /// Records that a send or receive on the server's socket has failed, and schedules the session
+    /// to handle the error.
     pub(super) fn note_error(&mut self, cx: &mut Context, error: Errno) {
         let server = &mut self.transport.server;
         server.error.get_or_insert((error, cx.now));
@@ -174,7 +184,8 @@ impl Session<Udp> {
         self.give_turn(cx);
     }
 
-    /// Acts on the errors of the target's socket. All answers before them have been passed on.
+    /// Handles the errors of the server's socket. Call this only after all answers that arrived
+    /// earlier have been forwarded.
     pub(super) fn handle_errors(&mut self, cx: &mut Context) -> Step {
         let is_from_network =
             std::mem::take(&mut self.transport.server.has_reports) && self.read_reports(cx);
@@ -190,7 +201,8 @@ impl Session<Udp> {
         let is_answered = self.transport.server.exchange.last_answer().is_some();
         let attempt = self.attempt.as_mut().ok_or(End::UdpRefused)?;
         if !is_answered {
-            // As a failed connect, which has begun now.
+            // Treat the error like a failed connect. `connect_timeout` for the further tries starts
+            // now, unless the session is already retrying.
             if self.retry.is_none() {
                 attempt.deadline = cx.now + generation.service.config.connect_timeout;
             }
@@ -199,7 +211,8 @@ impl Session<Udp> {
             return self.address_failed(cx, &upstream, Fault::Target(error));
         }
         self.target_failed(cx, &upstream, error);
-        // The network may recover, and the server knows the session by its port.
+        // Keep the session if ICMP reports the target's only address as unreachable. The network
+        // may recover, and the server identifies the session by its source port.
         let is_unreachable = matches!(error, Errno::HOSTUNREACH | Errno::NETUNREACH);
         if !(is_from_network && is_unreachable && upstream.target.addresses().len() == 1) {
             return Err(End::UdpRefused);
@@ -209,7 +222,8 @@ impl Session<Udp> {
         Ok(())
     }
 
-    /// Marks the datagrams that ICMP errors have quoted. Returns whether there were such errors.
+    /// Reads the socket's ICMP errors, and marks the queued datagrams that they quote as refused.
+    /// Returns whether there were any ICMP errors.
     fn read_reports(&mut self, cx: &mut Context) -> bool {
         let has_header = self
             .assigned_group()
@@ -232,7 +246,8 @@ impl Session<Udp> {
                 .quoted
                 .strip_prefix(&header[..])
                 .unwrap_or(report.quoted);
-            // A header that was a datagram of its own stands for none of the client's.
+            // Skip an error that quotes only the PROXY protocol header. The header may have been a
+            // separate datagram, which matches none of the client's datagrams.
             if !(has_header && quoted.is_empty())
                 && let Some(length) = client.queue.note_refused(quoted)
             {

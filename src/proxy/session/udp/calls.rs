@@ -1,9 +1,13 @@
-//! A SIP server begins calls too. The client's datagrams of such a call belong to the session through
-//! which it came, so that they reach that server, from the port that it knows.
+//! Tracks the SIP calls of a UDP session.
 //!
-//! A call or a registration is silent for long, and the phone's keep-alives do not have its Call-ID. So any
-//! datagram from the phone's socket keeps such a session alive. That does not apply to calls that are over, or
-//! to single requests: a trunk would collect sessions without end.
+//! A SIP server can start calls too. The client's datagrams for such a call go through the session
+//! on which the call arrived. They then reach the same server, from the source port that the server
+//! expects.
+//!
+//! A call or registration can be silent for a long time, and the phone's keep-alives do not carry
+//! its Call-ID. So any datagram from the phone's socket keeps such a session alive. This does not
+//! apply to finished calls or single requests, because a SIP trunk would otherwise accumulate
+//! sessions indefinitely.
 
 use std::time::Duration;
 
@@ -16,25 +20,29 @@ use crate::proxy::udp::{Flow, Tag};
 use crate::proxy::worker::Context;
 use crate::util::clock::Millis;
 
-/// The most calls of one session. The one in which the server has been quiet longest gives way.
+/// The maximum number of server-initiated calls that one session tracks. At the limit, the call in
+/// which the server has been silent longest is forgotten.
 const MAX_CALLS: usize = 1_024;
 
-/// A dialog whose end was not seen is given up after this much silence, or after `expiration` if that is longer.
+/// How long a SIP session without its own traffic is kept alive by the phone's other datagrams, in
+/// case its dialog ended unnoticed. `expiration` applies instead if it is longer.
 const LONGEST_SILENCE: Duration = Duration::from_secs(12 * 3600);
 
-/// Whether the server may send a request through the session at any time.
+/// The state of a session's SIP dialog. In every state but `None`, the server may send a request
+/// through the session at any time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub(super) enum Dialog {
     None,
-    /// A registration, a subscription, or a call that may still fail.
+    /// A registration or subscription exists, or a call has started but is not answered yet.
     Begun,
     Answered,
-    /// The server has begun other calls through the session.
+    /// The server has started calls with other Call-IDs through this session.
     Shared,
 }
 
 impl Dialog {
-    /// After a message of either side. `is_own`: it has the session's Call-ID.
+    /// Returns the state after a SIP message from either side. `is_own` is true if the message has
+    /// the session's own Call-ID.
     fn after(self, message: Message, is_own: bool) -> Dialog {
         match (self, message) {
             (_, Message::Begins) if !is_own => Dialog::Shared,
@@ -48,7 +56,8 @@ impl Dialog {
 }
 
 impl Session<Udp> {
-    /// A SIP message with this tag has passed, in either direction.
+    /// Updates the dialog state for a SIP message in either direction. `tag` is the hash of the
+    /// message's Call-ID. An INVITE or its answer is also recorded as the client's latest call.
     pub fn follow_dialog(&mut self, cx: &Context, tag: Tag, message: &[u8]) {
         let kind = sip::classify(message);
         if (kind == Message::CallAnswered || message.starts_with(b"INVITE "))
@@ -62,7 +71,8 @@ impl Session<Udp> {
         own.dialog = own.dialog.after(kind, tag == own.tag);
     }
 
-    /// From when `udp_timeout` counts.
+    /// Returns the time from which `udp_timeout` runs. During a SIP dialog, any datagram from the
+    /// phone's socket advances this time, even one for another session.
     pub(super) fn last_sign_of_life(&self, cx: &Context) -> Millis {
         let own = self.transport.last_datagram;
         let is_answered = self.transport.server.exchange.last_answer().is_some();
@@ -75,7 +85,8 @@ impl Session<Udp> {
             .clamp(own, own + LONGEST_SILENCE.max(self.config().expiration))
     }
 
-    /// Notes the calls in datagrams from the server.
+    /// Inspects SIP messages from the server, and registers the calls that the server starts
+    /// through this session.
     pub(super) fn note_calls<'d>(
         &mut self,
         cx: &mut Context,
@@ -101,7 +112,8 @@ impl Session<Udp> {
         }
     }
 
-    /// Each call that the server has begun.
+    /// Returns the UDP table's lookup key for each call that the server has started through this
+    /// session.
     pub(super) fn calls(&self) -> impl Iterator<Item = Flow> {
         self.transport.calls.iter().map(|&tag| self.flow_of(tag))
     }

@@ -1,6 +1,7 @@
-//! Forward: a session passes datagrams both ways.
+//! Forwards the datagrams of a UDP session in both directions.
 //!
-//! Nothing waits for a slow receiver: what the kernel does not take is dropped and counted.
+//! Datagrams are not buffered for a slow receiver. If the kernel does not accept a datagram, it is
+//! dropped and counted.
 
 use std::time::Duration;
 
@@ -18,14 +19,17 @@ use crate::proxy::udp::Tag;
 use crate::proxy::upstream::Upstream;
 use crate::proxy::worker::Context;
 
-/// A client is gone if ICMP errors have come about it for this long, and nothing from it.
+/// A client is considered gone if answers to it have caused ICMP errors for this long, and it has
+/// sent nothing meanwhile.
 const CLIENT_PATIENCE: Duration = Duration::from_secs(2);
-/// Errors that are further apart than this do not belong together.
+/// If two ICMP errors about a client are further apart than this, the second one starts a new
+/// series of errors.
 const CLIENT_ERROR_GAP: Duration = Duration::from_secs(10);
 
-/// From the client to the server.
+/// Methods that forward datagrams from the client to the server.
 impl Session<Udp> {
-    /// The session has a socket towards its target: sends the datagrams that have waited.
+    /// Starts forwarding once the session has a socket to its target, and sends the queued
+    /// datagrams.
     pub(super) fn start_forwarding(&mut self, cx: &mut Context, upstream: &Upstream<'_>) -> Step {
         self.state = State::Own(Forwarding);
         self.reroutes = 0;
@@ -37,7 +41,7 @@ impl Session<Udp> {
         {
             self.begin_with_server(cx, upstream)?;
         } else {
-            self.give_turn(cx); // it has kept its socket, in which an answer may wait
+            self.give_turn(cx); // the session kept its socket, which may hold an unread answer
         }
         cx.reactor.cancel(self.id);
         self.update_guard(cx);
@@ -57,7 +61,7 @@ impl Session<Udp> {
         client.server.may_lack_header = client.server.header == Header::Next && is_refusing;
         if client.has_data() {
             client.server.exchange.note_datagram(cx.now);
-            self.note_activity(cx, cx.now); // the server gets its whole time to answer
+            self.note_activity(cx, cx.now); // restart the idle timeout for the new server
             if upstream.group.may_be_dead() {
                 upstream.target.state.udp.note_session(cx.now);
             }
@@ -65,13 +69,15 @@ impl Session<Udp> {
         self.watch_server(cx)
     }
 
-    /// The client has sent datagrams, which [`Session::client_datagrams`] gets next. If the session
-    /// ends here, they begin a new one.
+    /// Records that the client has sent datagrams, and re-evaluates the session if necessary. Call
+    /// this before [`Session::client_datagrams`]. If it ends the session, the datagrams should
+    /// start a new session.
     pub fn expect_datagrams(&mut self, cx: &mut Context, interface: u32) -> Step {
         let client = &mut self.transport;
         (client.interface, client.client_errors) = (interface, None);
         client.server.exchange.note_datagram(cx.now);
-        // The server may have gone during a pause.
+        // After a gap in a one-way stream, keep copies of sent datagrams again, because the server
+        // may have died during the gap.
         if client.server.phase == Phase::OneWay && cx.now.since(client.last_datagram) > TRIAL * 2 {
             client.queue.forget_sent(&cx.shared.buffered);
             client.server.copies_until = cx.now + TRIAL;
@@ -83,7 +89,7 @@ impl Session<Udp> {
         Ok(())
     }
 
-    /// Sends the client's datagrams on, or has them wait for a target.
+    /// Sends the client's datagrams to the server, or queues them if the session cannot send yet.
     pub fn client_datagrams<'d>(
         &mut self,
         cx: &mut Context,
@@ -94,7 +100,8 @@ impl Session<Udp> {
             return Ok(());
         }
         if self.keeps_copies(cx) || self.transport.has_data() {
-            // As far as the queue has room, it keeps them in case they are refused.
+            // Send the datagrams through the queue while it has room, so that copies remain in case
+            // the server refuses them.
             while let Some(next) = datagrams.clone().next()
                 && self.transport.queue.push(next, &cx.shared.buffered)
             {
@@ -120,7 +127,8 @@ impl Session<Udp> {
         Ok(())
     }
 
-    /// A session that has a target and is routing only has its entry confirmed.
+    /// Returns whether datagrams can be sent to the server now. This includes a session that is
+    /// routing but still has its socket, because it is only waiting for its stick to be confirmed.
     fn can_send(&self) -> bool {
         let server = &self.transport.server;
         self.target.is_some()
@@ -137,7 +145,8 @@ impl Session<Udp> {
         }
     }
 
-    /// One by one, so that each gets an ICMP error of its own.
+    /// Sends the queued datagrams to the server. They are sent one at a time, so that each refused
+    /// datagram causes its own ICMP error.
     pub(super) fn send_queue(&mut self, cx: &mut Context) {
         let mut queue = std::mem::take(&mut self.transport.queue);
         while let Some(next) = queue.next_unsent().filter(|_| self.can_send()) {
@@ -172,7 +181,8 @@ impl Session<Udp> {
         sent
     }
 
-    /// If both together are too large, the header is a datagram of its own.
+    /// Sends the first datagram with the PROXY protocol header in front. If both do not fit into
+    /// one datagram, the header is sent as a separate datagram.
     fn send_with_first_header(&mut self, cx: &mut Context, first: Datagram<'_>) -> Sent {
         let mut header = self.header();
         if header.len() + first.bytes.len() > MAX_PAYLOAD {
@@ -189,7 +199,7 @@ impl Session<Udp> {
         sent
     }
 
-    /// Its PROXY protocol header.
+    /// Builds the session's PROXY protocol v2 header.
     pub(super) fn header(&self) -> Vec<u8> {
         proxy_protocol::v2_udp(Addresses::new(self.client_address, self.transport.local))
     }
@@ -218,9 +228,9 @@ impl Session<Udp> {
     }
 }
 
-/// From the server to the client.
+/// Methods that forward datagrams from the server to the client.
 impl Session<Udp> {
-    /// Passes one batch of the server's datagrams to the client.
+    /// Reads one batch of the server's datagrams and forwards it to the client.
     pub(super) fn forward(&mut self, cx: &mut Context) -> Step {
         self.finish_adoption();
         if !self.may_relay(cx)? || !self.may_take_answer(cx)? {
@@ -243,7 +253,8 @@ impl Session<Udp> {
         match received {
             _ if !self.is_forwarding() => {}
             Ok(BATCH) | Err(Errno::INTR | Errno::MSGSIZE | Errno::NOMEM) => self.give_turn(cx),
-            // An error is reported before the datagrams that came earlier.
+            // Only record the error for now. The kernel reports an error ahead of datagrams that
+            // arrived earlier, and those must be forwarded first.
             Err(error) => self.note_error(cx, error),
             Ok(_) => return self.handle_errors(cx),
         }
@@ -252,7 +263,8 @@ impl Session<Udp> {
 
     fn pass_answers(&mut self, cx: &mut Context, receiver: &Receiver, count: usize) -> Step {
         let mut datagrams = (0..count).flat_map(|at| receiver.packet(at).datagrams());
-        // A session of `udp::spread` may serve many ports of its sender, so an answer has no address.
+        // Drop the answers of a session that balances each datagram (`udp::spread`). It may serve
+        // many source ports of the client, so an answer has no definite destination.
         if self.transport.tag == Tag::SPREAD || !self.accept_answer(cx)? {
             cx.count_dropped(datagrams.count());
             return Ok(());
@@ -263,7 +275,8 @@ impl Session<Udp> {
         );
         let client = &mut self.transport;
         let is_absent = cx.absent_clients.contains(self.client_address.ip(), cx.now);
-        // One datagram now and then keeps ARP asking, until the client is back or counts as gone.
+        // If the client does not respond to ARP, send only one datagram per second. That keeps the
+        // kernel retrying ARP until the client is back or is considered gone.
         let most = match client.server.exchange.last_answer() {
             _ if !is_absent => usize::MAX,
             last => usize::from(last.is_none_or(|last| last.0 / 1_000 != cx.now.0 / 1_000)),
@@ -284,7 +297,8 @@ impl Session<Udp> {
         self.note_answers(cx, sent.datagrams + sent.dropped)
     }
 
-    /// An answer to the client has come back with an ICMP error. One may be a router's hiccup.
+    /// Handles an ICMP error for an answer sent to the client. Ends the session only if errors
+    /// persist for `CLIENT_PATIENCE`, because a single error may be a transient routing problem.
     pub fn client_unreachable(&mut self, cx: &mut Context) -> Step {
         let errors = &mut self.transport.client_errors;
         let before = errors.filter(|&(_, last)| cx.now.since(last) <= CLIENT_ERROR_GAP);
@@ -315,7 +329,8 @@ impl Session<Udp> {
 }
 
 impl Server {
-    /// With the settings of its group.
+    /// Creates the state for a new server socket, with the header and response settings of the
+    /// upstream's group.
     pub(super) fn new(exchange: Exchange, upstream: &Upstream<'_>) -> Server {
         let of_group = &upstream.group.settings;
         let header = match (upstream.group.send_proxy, of_group.udp_header) {

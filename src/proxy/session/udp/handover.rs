@@ -1,4 +1,5 @@
-//! The client's side of a UDP session as the new process of an upgrade gets it.
+//! Serialises the UDP-specific part of a session for the new process of an upgrade, and rebuilds it
+//! there.
 
 use std::io;
 use std::net::SocketAddr;
@@ -28,10 +29,11 @@ pub struct HandedUdpClient {
     local: SocketAddr,
     connected: Millis,
     last_datagram: Millis,
-    /// Only of an established session.
+    /// The time of the server's latest answer. It is set only if the session is established.
     last_answer: Option<Millis>,
     needs_header: bool,
-    /// Only the last `unsent` are sent; the others may have been delivered.
+    /// The queued datagrams. The new process sends only the last `unsent` of them, because the
+    /// earlier ones may have been delivered already.
     queue: Vec<ByteRange>,
     unsent: usize,
     error: Option<i32>,
@@ -39,7 +41,7 @@ pub struct HandedUdpClient {
     details: Option<Details>,
 }
 
-/// What the first version with upgrades does not hand over.
+/// The parts of a UDP session that the earliest version with upgrades does not send.
 #[derive(Debug, Serialize, Deserialize)]
 struct Details {
     exchange: Exchange,
@@ -47,7 +49,7 @@ struct Details {
     repeats_header: bool,
     responses: Option<u32>,
     interface: u32,
-    /// For each datagram of the queue.
+    /// The IP traffic class of each datagram in `HandedUdpClient::queue`.
     traffic_classes: Vec<u8>,
     #[serde(default)]
     tag: Tag,
@@ -117,7 +119,8 @@ impl HandedTransport for Udp {
 }
 
 impl Session<Udp> {
-    /// After the commit, the socket belongs to this process alone.
+    /// Enables ICMP error reports on a server socket from another process. This is delayed until
+    /// the session first runs, when the old process can no longer take the socket back.
     pub(super) fn finish_adoption(&mut self) {
         if std::mem::take(&mut self.transport.server.is_adopted)
             && let (Some(target), Some(address)) = (&self.target, self.address())
@@ -135,7 +138,9 @@ impl HandedUdpClient {
         ports: &UdpPortsByKey,
         attached: &Incoming,
     ) -> io::Result<Udp> {
-        // Another machine may have a wildcard where the session had one address, or the reverse.
+        // If no port matches exactly, accept one that overlaps. After an evacuation, this machine
+        // may listen on a wildcard address where the other machine had a specific address, or the
+        // reverse.
         let covers = |port: &&Arc<UdpPort>| {
             let has_family = port.address.is_ipv6() == self.local.is_ipv6()
                 || port.address.is_ipv6() && !port.v6only;
@@ -150,7 +155,8 @@ impl HandedUdpClient {
             interface: details.map_or(0, |it| it.interface),
             tag: details.map(|it| it.tag).unwrap_or_default(),
             calls: details.map(|it| it.calls.clone()).unwrap_or_default(),
-            // An older process may hand over a call.
+            // An older version sends no dialog state. Assume an open dialog, because the session
+            // may carry a call.
             dialog: details.and_then(|it| it.dialog).unwrap_or(Dialog::Begun),
             server: self.server(cx.now),
             bytes_to_target: to_target.bytes,

@@ -1,16 +1,17 @@
-//! What only a UDP session has. A session is the datagrams between one address and port of a client
-//! and one of this host.
+//! The UDP-specific part of a session. A UDP session consists of the datagrams between one address
+//! and port of a client and one address and port of this host.
 //!
-//! - `forward`, in place of a relay: datagrams flow both ways.
-//! - `answer`: there is no handshake. The server's first datagram stands for an accepted
-//!   connection, and an ICMP error for a refused one.
-//! - `watch`: there is no end either, and no sign that a server is gone. `decide::flow` judges that.
+//! - `forward` passes datagrams in both directions, as `relay` does for TCP.
+//! - `answer` replaces the handshake. The server's first datagram is treated as an accepted
+//!   connection, and an ICMP error as a refused connection.
+//! - `watch` decides, with `decide::flow`, when a session ends or its server is dead, because UDP
+//!   signals neither.
 
 mod answer;
-mod calls; // SIP calls: how long they last, and those that the server begins
+mod calls; // tracks SIP dialogs, including calls that the server starts
 mod forward;
-mod handover; // a session at an upgrade
-mod queue; // datagrams that wait for a target
+mod handover; // copies the UDP state to the new process of an upgrade
+mod queue; // holds datagrams until they can be sent to a target
 mod watch;
 
 use std::io;
@@ -44,85 +45,105 @@ use crate::util::clock::Millis;
 
 pub use handover::HandedUdpClient;
 
-/// How often a session has another one give up its local port.
+/// The maximum number of times that a session without a local port has another session evicted and
+/// retries.
 const MAX_PORT_TRIES: u8 = 3;
 
-/// How long other workers get to end a session in favour of this one.
+/// How long a new session waits for other workers to evict one of its client's sessions, if the
+/// client is at its limit.
 const OTHER_WORKERS_TIMEOUT: Duration = Duration::from_millis(30);
 
-/// Datagrams flow. Until the server has answered, earlier states may follow again.
+/// The state in which a UDP session forwards datagrams. The session may still return to routing or
+/// connecting, for example if the server refuses.
 #[derive(Debug)]
 pub struct Forwarding;
 
-/// In a box, so that it makes no TCP connection larger.
+/// The UDP-specific state of a session. It is boxed so that it does not increase the size of TCP
+/// sessions.
 pub type Udp = Box<Datagrams>;
 
 #[derive(Debug)]
 pub struct Datagrams {
-    /// Answers leave through this worker's socket of the port.
+    /// The listened port. Answers to the client are sent through this worker's socket of that port.
     port: Arc<UdpPort>,
-    /// The address that the client writes to.
+    /// The local address that the client sends its datagrams to.
     local: SocketAddr,
-    /// Tells it from the client's other sessions at that address, if each datagram has a key.
+    /// A hash of the session's key, if each datagram carries a key. It distinguishes sessions that
+    /// have the same client and local addresses.
     tag: Tag,
-    /// The tags of calls that the server has begun, the latest last.
+    /// The Call-ID hashes of the SIP calls that the server has started through this session, most
+    /// recently active last.
     calls: Vec<Tag>,
     dialog: calls::Dialog,
-    /// The interface of that address, if it is link-local.
+    /// The index of the interface that `local` belongs to, if `local` is a link-local address.
+    /// Otherwise 0.
     interface: u32,
-    /// When a datagram last came from either side.
+    /// The time of the latest datagram from either the client or the server.
     last_datagram: Millis,
-    /// The first and the last ICMP error about the client, since its last datagram.
+    /// The times of the first and the latest ICMP error for answers sent to the client. Each
+    /// datagram from the client clears this.
     client_errors: Option<(Millis, Millis)>,
     queue: queue::Queue,
     server: Server,
-    /// `None` for a socket from another process.
+    /// The local port of the socket to the server. `None` if the socket was handed over from
+    /// another process.
     local_port: Option<LocalPort>,
-    /// The group that it has last asked to leave, and when.
+    /// The group that the session last requested to leave, and the time of that request.
     asked: Option<(StickId, Millis)>,
-    /// How often no local port was left.
+    /// How often the current connect has found no free local port.
     port_tries: u8,
-    /// See [`Path::max_segment`](crate::proxy::sockets::datagrams::Path::max_segment).
+    /// The largest datagram size that is sent to the client with segmentation offload. See
+    /// [`Path::max_segment`](crate::proxy::sockets::datagrams::Path::max_segment).
     max_segment_to_client: u16,
     bytes_to_target: u64,
     bytes_to_client: u64,
 }
 
-/// What belongs to the socket towards the target, and begins anew with another one.
+/// The state that belongs to a UDP session's socket to its server. It is reset when the session
+/// gets a new socket.
 #[derive(Debug, Default)]
 struct Server {
     exchange: Exchange,
     phase: Phase,
     header: Header,
-    /// The only header was sent while the target refused others, and may have been refused silently.
-    /// Unless an answer comes, the session begins anew when the refusals have ended.
+    /// Whether the server may have missed the session's only PROXY protocol header, because it was
+    /// refusing other sessions when the header was sent. If no answer arrives, the session gets a
+    /// new socket once the refusals have stopped.
     may_lack_header: bool,
-    /// Until then, the queue keeps copies of the datagrams that are sent.
+    /// Until this time, a one-way session keeps copies of its sent datagrams, so that refused ones
+    /// can go to another server.
     copies_until: Millis,
-    /// `udp_responses`, unless it is 0.
+    /// The number of answers expected for each datagram (`udp_responses`). `None` if the setting is
+    /// missing or 0.
     responses: Option<u32>,
     max_segment: u16,
-    /// The socket has reported a refusal at that time, and the session's next turn acts on it.
+    /// An error that the socket has reported, and the time of the report. The session handles the
+    /// error the next time it runs.
     error: Option<(Errno, Millis)>,
-    /// Answers may wait in the socket that no further event will report.
+    /// Whether the socket may hold answers that no further event will report.
     has_unread: bool,
-    /// ICMP errors wait in the socket.
+    /// Whether ICMP errors may be waiting in the socket's error queue.
     has_reports: bool,
-    /// The socket comes from a process that may not have asked for such reports.
+    /// Whether the socket comes from another process, which may not have enabled reports of ICMP
+    /// errors on it.
     is_adopted: bool,
-    /// The session may have to leave, so it is judged before its client's datagrams are sent.
+    /// Whether the session may have to leave its server soon. If so, it is re-evaluated each time
+    /// before the client's datagrams are sent.
     is_watched: bool,
-    /// It asks for the first time, and its datagrams wait for the result.
+    /// Whether the client's datagrams are queued instead of sent, while the session's first request
+    /// for another group is pending.
     holds_back: bool,
 }
 
-/// What the stick table knows of a session.
+/// How far a UDP session has come, as far as the stick table is concerned.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 enum Phase {
-    /// It counts as a connection that is being made. A new client can still get another group.
+    /// The server has not answered yet. The stick table treats the session as connecting, and a new
+    /// client can still move to another group.
     #[default]
     Trial,
-    /// It still counts so, but its entry outlasts it: the server takes datagrams without an answer.
+    /// The server accepts datagrams without answering. The stick table still treats the session as
+    /// connecting, but keeps the stick after the session ends.
     OneWay,
     /// The server has answered.
     Established,
@@ -161,7 +182,7 @@ impl Datagrams {
 }
 
 impl Session<Udp> {
-    /// A new session, which is counted among `max_connections` already.
+    /// Creates a UDP session. The caller must already have counted it towards `max_connections`.
     pub fn received(
         cx: &mut Context,
         id: SessionId,
@@ -183,7 +204,8 @@ impl Session<Udp> {
         )
     }
 
-    /// The first step, with the first datagram. `group`: the one that `udp::spread` has chosen.
+    /// Queues the first datagram of a new session, and then admits and routes the session. `group`
+    /// is set if `udp::spread` has already chosen the group.
     pub(in crate::proxy) fn begin(
         &mut self,
         cx: &mut Context,
@@ -215,7 +237,7 @@ impl Session<Udp> {
         }
     }
 
-    /// Connects a session without a stick to this group, with a new socket.
+    /// Connects the session to `group` through a new socket, without creating a stick.
     pub(in crate::proxy) fn send_to_group(&mut self, cx: &mut Context, group: StickId) -> Step {
         if self.is_forwarding() {
             self.stop_forwarding(cx);
@@ -228,12 +250,13 @@ impl Session<Udp> {
         self.connect(cx, Assignment::without_entry(group))
     }
 
-    /// Whether a datagram of its client would leave at once.
+    /// Returns whether a datagram from the client would be sent to the server at once.
     pub fn is_sending(&self) -> bool {
         self.is_forwarding() && self.transport.server.error.is_none()
     }
 
-    /// Ends it in favour of a new session or connection. That is routine once it has had its answer.
+    /// Evicts this session to make room for a new session or connection. The eviction is logged as
+    /// a failure, unless the session has had only one completed exchange.
     pub fn displace(&mut self, cx: &mut Context) -> Step {
         if self.rank(self.transport.last_datagram) == Rank::Answered {
             return Err(End::UdpDisplaced);
@@ -241,7 +264,8 @@ impl Session<Udp> {
         Err(self.refuse(cx, End::UdpDisplaced))
     }
 
-    /// From now on the client's datagrams come here.
+    /// Adds the session to the worker's UDP table, so that the client's further datagrams are
+    /// delivered to it.
     fn register(&mut self, cx: &mut Context) {
         let client = &self.transport;
         client.port.sessions.fetch_add(1, Ordering::SeqCst);
@@ -254,7 +278,8 @@ impl Session<Udp> {
         self.note_activity(cx, client.last_datagram);
     }
 
-    /// A datagram has come from either side.
+    /// Records a datagram from the client or the server, and updates the session's place in the
+    /// eviction order.
     fn note_activity(&mut self, cx: &mut Context, at: Millis) {
         self.transport.last_datagram = at;
         cx.udp_table.rank(
@@ -276,7 +301,7 @@ impl Session<Udp> {
         }
     }
 
-    /// Whether a reload has removed its port.
+    /// Returns whether a reload has removed the session's listened port.
     pub(super) fn is_port_closing(&self) -> bool {
         self.transport.port.is_closing.load(Ordering::SeqCst)
     }
@@ -285,7 +310,8 @@ impl Session<Udp> {
         matches!(self.state, State::Own(Forwarding))
     }
 
-    /// Has the event loop report its target. A socket from an earlier session is watched already.
+    /// Directs the events of the server's socket to this session. Registers the socket with the
+    /// event loop, unless it is reused from an earlier session.
     fn watch_server(&mut self, cx: &mut Context) -> Step {
         let Some(target) = &mut self.target else {
             return Ok(());
@@ -304,7 +330,8 @@ impl Session<Udp> {
         watched.map_err(|_| watch_failed(cx))
     }
 
-    /// Leaves its socket to a later session.
+    /// Gives the server's socket to the worker for reuse by a later session, if the socket has no
+    /// unread data or errors.
     fn pass_socket_on(&mut self, cx: &mut Context) {
         let server = &self.transport.server;
         let is_empty = server.error.is_none() && !server.has_reports && !server.has_unread;
@@ -344,7 +371,7 @@ impl Transport for Udp {
     }
 
     fn watch_client(&mut self, _: &Context, _: SessionId) -> io::Result<()> {
-        Ok(()) // its listener is watched
+        Ok(()) // UDP has no socket per client, and the listener is already registered
     }
 
     fn open(
@@ -388,7 +415,8 @@ impl Transport for Udp {
         session.transport.server.phase == Phase::Established
     }
 
-    /// It is established only when the server answers.
+    /// Checks and renews the client's stick, but does not mark it as established. That happens only
+    /// when the server answers.
     fn confirm(cx: &Context, entry: EntryRef, groups: &Groups) -> bool {
         let holds = cx.shared.sticks.prolong(entry, groups, cx.now);
         if !holds {

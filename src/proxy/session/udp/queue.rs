@@ -1,13 +1,15 @@
-//! Datagrams that wait for a target. At the start of a session, and after a pause of a one-way
-//! stream, they also stay for a moment after they were sent: one that is refused goes to the next target.
+//! Queues a UDP session's datagrams until they can be sent to a target.
 //!
-//! Nothing is sent again that may have been delivered. So a datagram counts as refused only if an ICMP
-//! error quotes it.
+//! At the start of a session, and after a gap in a one-way stream, sent datagrams also stay in the
+//! queue briefly. If the server refuses them, they are sent to the next target. A datagram that may
+//! have been delivered is never sent again, so it is treated as refused only if an ICMP error
+//! quotes it.
 
 use crate::proxy::limits::buffered_bytes::BufferedBytes;
 use crate::proxy::sockets::datagrams::Datagram;
 
-/// Limits of one queue. Later datagrams are not kept.
+/// The maximum number of datagrams in one session's queue. Datagrams beyond this limit or
+/// `MAX_BYTES` are not queued.
 const MAX_DATAGRAMS: usize = 64;
 const MAX_BYTES: usize = 128 * 1024;
 
@@ -27,17 +29,19 @@ impl Kept {
     }
 }
 
-/// The queue of one session. Its bytes count for `max_buffered_bytes`.
+/// The datagrams of one session that are unsent, or that were sent but may still be refused. Their
+/// bytes count towards `max_buffered_bytes`.
 #[derive(Debug, Default)]
 pub struct Queue {
     datagrams: Vec<Kept>,
     bytes: u32,
-    /// How many of them were sent to the present target.
+    /// The number of datagrams at the front of the queue that have been sent to the current target.
     sent: usize,
 }
 
 impl Queue {
-    /// Adds a datagram. Returns false if there is no room; there always is for the first one.
+    /// Adds a datagram. Returns false if a limit is reached. An empty queue always accepts one
+    /// datagram.
     pub fn push(&mut self, datagram: Datagram<'_>, buffered: &BufferedBytes) -> bool {
         let bytes = self.bytes as usize + datagram.bytes.len();
         let is_full = self.datagrams.len() >= MAX_DATAGRAMS || bytes > MAX_BYTES;
@@ -48,7 +52,8 @@ impl Queue {
         true
     }
 
-    /// Adds a datagram that another process has kept.
+    /// Adds a datagram without checking the limits, for example one handed over from another
+    /// process.
     pub fn push_anyway(&mut self, datagram: Datagram<'_>, buffered: &BufferedBytes) {
         self.resize(self.bytes + datagram.bytes.len() as u32, buffered);
         self.datagrams.push(Kept {
@@ -66,20 +71,22 @@ impl Queue {
         self.sent += 1;
     }
 
-    /// Those that no server has got.
+    /// Returns the datagrams that certainly have not reached a server: the refused ones, followed
+    /// by the unsent ones.
     pub fn undelivered(&self) -> impl Iterator<Item = Datagram<'_>> {
         let (sent, unsent) = self.datagrams.split_at(self.sent);
         let refused = sent.iter().filter(|it| it.is_refused);
         refused.chain(unsent).map(Kept::datagram)
     }
 
-    /// Whether an error may still come for one that was sent.
+    /// Returns whether any sent datagram has not been refused yet, so that an ICMP error for it may
+    /// still arrive.
     pub fn has_doubtful(&self) -> bool {
         self.datagrams[..self.sent].iter().any(|it| !it.is_refused)
     }
 
-    /// An ICMP error has quoted these first bytes of one datagram. Returns its length, if it is clear
-    /// which one that is. Equal datagrams can stand for each other.
+    /// Marks as refused the sent datagram whose first bytes an ICMP error has quoted, and returns
+    /// its length. Returns `None` if no datagram matches, or if several different datagrams match.
     pub fn note_refused(&mut self, quoted: &[u8]) -> Option<usize> {
         let sent = &mut self.datagrams[..self.sent];
         let is_whole = sent.iter().any(|it| !it.is_refused && *it.bytes == *quoted);
@@ -93,7 +100,8 @@ impl Queue {
         first.is_refused.then_some(first.bytes.len())
     }
 
-    /// Forgets those that may have been delivered. The others count as unsent.
+    /// Drops the sent datagrams, unless the server refused them. Refused datagrams become unsent
+    /// again.
     pub fn forget_sent(&mut self, buffered: &BufferedBytes) {
         let mut sent = 0..std::mem::take(&mut self.sent);
         self.datagrams

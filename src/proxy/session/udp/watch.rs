@@ -1,7 +1,8 @@
-//! Watch: collects what `decide::flow` needs to judge a session, and carries out the result.
+//! Collects the facts that `decide::flow` needs to evaluate a UDP session, and carries out the
+//! decision.
 //!
-//! A session is judged by its timer. If it may have to leave its server, it is also judged before its
-//! client's datagrams are sent, so that these reach the next server.
+//! A session is evaluated when its timer fires. If it may have to leave its server, it is also
+//! evaluated before the client's datagrams are sent, so that these datagrams reach the new server.
 
 use std::net::SocketAddr;
 use std::sync::atomic::Ordering;
@@ -20,19 +21,20 @@ use crate::proxy::worker::Context;
 use crate::stick_table::route::StickTable;
 use crate::util::clock::Millis;
 
-/// The longest `udp_timeout` while a stop or a drain waits for the session. No client says that it has
-/// finished, so each would take the whole timeout.
+/// The upper limit of `udp_timeout` while a shutdown or drain waits for the session. UDP clients do
+/// not signal that they have finished, so every session would otherwise wait for the whole timeout.
 const SHORTENED_TIMEOUT: Duration = Duration::from_secs(2);
-/// Between two requests for another group.
+/// The minimum time between two requests of one session for another group.
 const ASK_GAP: Duration = Duration::from_millis(400);
 
-/// Carrying out.
+/// Methods that carry out the decisions of `decide::flow`.
 impl Session<Udp> {
-    /// The timer of a forwarding session has fired.
+    /// Handles the timer of a forwarding UDP session: evaluates the session, and renews its stick
+    /// if the server has not answered.
     pub(super) fn udp_timer(&mut self, cx: &mut Context) -> Step {
         let mut flow = self.flow(cx);
         if flow.is_idle(cx.now) || self.transport.server.error.is_some() {
-            self.forward(cx)?; // there may be datagrams that no event has reported yet
+            self.forward(cx)?; // read first: datagrams may have arrived without an event yet
             flow = self.flow(cx);
         }
         if !self.is_forwarding() {
@@ -49,7 +51,8 @@ impl Session<Udp> {
         Ok(())
     }
 
-    /// Judges it between two timers. Returns whether it has stayed as it was.
+    /// Evaluates the session now, without waiting for its timer. Returns false if the session is
+    /// being routed again or moved to another group.
     pub(super) fn watch(&mut self, cx: &mut Context) -> Step<bool> {
         if !self.is_forwarding() {
             return Ok(true);
@@ -61,11 +64,13 @@ impl Session<Udp> {
     fn carry_out(&mut self, cx: &mut Context, flow: &Flow) -> Step<bool> {
         self.transport.server.exchange = flow.exchange;
         match flow.judge(cx.now) {
-            // A refusal decides in a moment.
+            // Do nothing while a socket error is pending, because handling that error will decide
+            // the session's fate.
             _ if self.transport.server.error.is_some() => {}
             FlowStep::Continue | FlowStep::Confirm { .. } => {}
             FlowStep::FailOver => return self.fail_over(cx).map(|()| false),
-            // The answer may be the same again, as on a port that the file no longer has.
+            // Limit how often the session is routed again, because the result may stay the same,
+            // for example on a port that a reload has removed.
             FlowStep::Follow if !self.may_ask(cx) => {}
             FlowStep::Follow => {
                 self.note_asking(cx);
@@ -77,8 +82,9 @@ impl Session<Udp> {
         Ok(true)
     }
 
-    /// Makes the timer fire soon enough after a change. Datagrams do not move it; it is armed again
-    /// instead.
+    /// Arms the session's timer for its next evaluation, unless it is already due earlier. Call
+    /// this after a change that affects the session. Datagrams do not postpone the timer; it is
+    /// armed again when it fires.
     pub fn hasten_timer(&mut self, cx: &mut Context) {
         if self.is_forwarding() {
             let flow = self.flow(cx);
@@ -102,7 +108,8 @@ impl Session<Udp> {
         cx.reactor.arm_by(self.id, next);
     }
 
-    /// Has the stick table keep the entry of an unanswered session, or asks for its group again.
+    /// Renews the stick of an unanswered session, or routes the session again if the stick is
+    /// outdated. If `keeps` is true, the session becomes one-way, and its stick will outlast it.
     fn confirm_entry(&mut self, cx: &mut Context, keeps: bool) -> Step {
         let generation = self.generation_in_force(cx);
         let stick = self.assignment.ok_or(End::NoGroup)?.stick;
@@ -128,7 +135,8 @@ impl Session<Udp> {
         Ok(())
     }
 
-    /// Whether its first datagrams have not left this host yet. An error about them takes 3 s then.
+    /// Returns whether the session's first datagrams are still in this host's send queue, waiting
+    /// for ARP. An error about such datagrams takes 3 s to arrive.
     fn awaits_arp(&self, cx: &Context) -> bool {
         let server = &self.transport.server;
         let until = server.exchange.connected() + self.config().connect_timeout;
@@ -141,7 +149,8 @@ impl Session<Udp> {
                 .is_some_and(|target| has_unsent(&target.socket))
     }
 
-    /// An unanswered session ends. Its client keeps the group, unless the server may have refused it.
+    /// Preserves the stick of an unanswered session that is ending, so that the client keeps its
+    /// group. Skips this if the server may have refused the session, or a new session was evicted.
     pub(super) fn keep_entry(&mut self, cx: &Context, end: End) {
         let server = &self.transport.server;
         let is_kept = match server.phase {
@@ -163,7 +172,8 @@ impl Session<Udp> {
         }
     }
 
-    /// Asks for another group. If the client has to stay, the session goes on with the same socket.
+    /// Requests another group for the session. If the client must keep its group, the session
+    /// continues with the same socket.
     fn fail_over(&mut self, cx: &mut Context) -> Step {
         self.give_up_hold(cx);
         let is_first = self.note_asking(cx);
@@ -174,7 +184,8 @@ impl Session<Udp> {
         self.leave_group(cx)
     }
 
-    /// Returns whether it asks for the first time in this group.
+    /// Records that the session now requests to leave its group. Returns whether this is its first
+    /// such request in this group.
     fn note_asking(&mut self, cx: &Context) -> bool {
         let is_first = self.asked_at().is_none();
         let group = self.assigned_group().map(|it| it.stick_id);
@@ -191,8 +202,9 @@ impl Session<Udp> {
         self.asked_at().is_none_or(|at| at + ASK_GAP <= cx.now)
     }
 
-    /// A session that was answered has got a group again. With another one it begins anew, so that the
-    /// log has a line for each server.
+    /// Handles the assignment of `group` to a session that has already had answers. If the group
+    /// differs from the previous one, logs the session as ended and restarts its counters, so that
+    /// the log has one line for each server.
     pub(super) fn note_new_group(&mut self, cx: &mut Context, group: StickId) {
         let exchange = self.transport.server.exchange;
         if exchange.last_answer().is_none() || self.group() == Some(group) {
@@ -208,12 +220,13 @@ impl Session<Udp> {
     }
 }
 
-/// Collecting.
+/// Methods that collect the facts for `decide::flow`.
 impl Session<Udp> {
     fn flow(&mut self, cx: &Context) -> Flow {
         let mut exchange = self.transport.server.exchange;
         let has_choice = self.has_other_address(cx);
-        // Only an answer keeps a client at one of several addresses.
+        // Stop tying the client to this address of the host name if the server has not answered
+        // recently.
         if has_choice && !is_recent(exchange.last_answer(), cx.now) {
             self.claim = None;
         }
@@ -231,7 +244,8 @@ impl Session<Udp> {
         let of_group = self.assigned_group().and_then(|group| group.udp_timeout);
         let udp_timeout = of_group.unwrap_or(self.config().udp_timeout);
         let is_stopping = !cx.shared.is_accepting.load(Ordering::Relaxed);
-        // `udp::spread` sends a drained group nothing more, so `drain --wait` need not wait long.
+        // Shorten the timeout of a per-datagram session (`udp::spread`) whose group is drained or
+        // disabled. It gets no more datagrams, so `drain --wait` need not wait long.
         let is_unused = self.transport.tag == Tag::SPREAD
             && group.is_some_and(|it| it.intended_status() != Status::Up);
         let lifetime = self
@@ -258,12 +272,15 @@ impl Session<Udp> {
             target_answered: history.and_then(|it| it.answered_at()),
             target_refused: history.and_then(|it| it.refused_at()),
             failing,
-            // A sender cannot tell that another application has got the address.
+            // Treat the group of an unanswered session as not served if its address is gone from
+            // `discover`, or the port now belongs to another service. A one-way sender would not
+            // notice that another application has taken over the address.
             is_served: self.is_served(cx)
                 && (Udp::is_established(self)
                     || !(group.is_some_and(|it| it.settings.is_gone()) || has_other_service)),
             has_other_service,
-            // Without a stick, each question on a removed port would bring another of the former groups.
+            // Do not reroute a non-sticky session whose port was removed, because each query would
+            // just pick another group of the old configuration.
             can_follow: self.config().sticky
                 || self.generation_in_force(cx).number == cx.generation.number,
             is_replaced: has_choice && self.is_replaced(cx),
@@ -291,7 +308,8 @@ impl Session<Udp> {
             && owner().is_some_and(|it| it.id != self.config().id)
     }
 
-    /// False if this node and the stick table agree that the group serves nobody.
+    /// Returns false if the session's group was removed, or if both this node and the stick table
+    /// consider the group unusable.
     pub(super) fn is_served(&self, cx: &Context) -> bool {
         self.group_in_force(cx).is_some_and(|group| {
             group.status().is_usable()
@@ -302,8 +320,9 @@ impl Session<Udp> {
         })
     }
 
-    /// Whether it is worth asking for another group. The client of a group that an operator drains
-    /// gets none. `udp::spread` leaves failed groups out by itself.
+    /// Returns whether it is useful to request another group now. It is not for a known client of a
+    /// group that an operator drains, because that client would get none. It is not for
+    /// per-datagram balancing either, because `udp::spread` skips failed groups itself.
     fn can_leave(&self, cx: &Context, group: &Group, is_movable: bool) -> bool {
         let passed_over = [&self.tried[..], &[group.stick_id]].concat();
         self.transport.tag != Tag::SPREAD
@@ -318,7 +337,8 @@ impl Session<Udp> {
         self.attempt.as_deref().and_then(Attempt::address)
     }
 
-    /// Whether its target has another address than the session's, now.
+    /// Returns whether the session's target currently has any address other than the one that the
+    /// session uses.
     fn has_other_address(&self, cx: &Context) -> bool {
         let upstream = self.upstream(&cx.generation);
         let addresses = upstream.map_or(&[][..], |it| it.target.addresses());
@@ -333,7 +353,9 @@ impl Session<Udp> {
         first.is_some_and(|first| first.address() != self.address())
     }
 
-    /// Whether the service on its port is one that answers.
+    /// Returns whether servers are expected to answer on the session's port. They are if any
+    /// group's server has answered there, or a health check of the group `own` expects an answer
+    /// there.
     fn port_answers(&self, cx: &Context, own: &Group) -> bool {
         let generation = &cx.generation;
         let target = |group: &Group| {
@@ -367,7 +389,7 @@ impl Session<Udp> {
                 .any(has_answered)
     }
 
-    /// Whether no TCP connection is open, and no server answers any more.
+    /// Returns whether no TCP connection is open and no UDP server has answered recently.
     fn are_only_senders_left(cx: &Context) -> bool {
         let answers = |group: &Group| is_recent(group.counters.udp_answer.get(), cx.now);
         cx.shared.connections.open() <= cx.shared.udp.open()

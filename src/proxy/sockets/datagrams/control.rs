@@ -1,22 +1,25 @@
-//! Control messages (cmsg(3)): what the kernel tells about a datagram, and is told.
+//! Writes and parses control messages (cmsg(3)), which carry a datagram's metadata to and from the
+//! kernel.
 
 use std::net::IpAddr;
 
 use libc::{c_int, cmsghdr};
 
-/// Room for the local address in both families, a segment size, a traffic class and an error.
+/// A buffer for the control messages of one packet. It has room for the local address in both IP
+/// families, a segment size, a traffic class and an error.
 #[derive(Clone, Copy)]
 #[repr(C, align(8))]
 pub struct Control(pub [u8; 256]);
 
-/// A control message begins with its length in a word, its level and its type.
+/// The size of the length field that starts a control message. The message's level and type follow
+/// that field.
 const WORD: usize = size_of::<usize>();
 const HEAD: usize = size_of::<cmsghdr>();
 const _: () = assert!(HEAD == WORD + 8);
 
 impl Control {
-    /// Writes the messages for a source address with its interface, a segment size and a traffic
-    /// class. Returns their length.
+    /// Writes the control messages that set a packet's source address and interface, segment size
+    /// and traffic class. Returns the number of bytes written.
     pub fn write(
         &mut self,
         from: Option<(IpAddr, u32)>,
@@ -55,7 +58,8 @@ impl Control {
             add(libc::SOL_UDP, libc::UDP_SEGMENT, &[&size.to_ne_bytes()]);
         }
         if traffic_class != 0 {
-            // The kernel ignores the one of the other IP family.
+            // Set the traffic class for both IP families. The kernel ignores the message that does
+            // not apply.
             let value = c_int::from(traffic_class).to_ne_bytes();
             add(libc::IPPROTO_IP, libc::IP_TOS, &[&value]);
             add(libc::IPPROTO_IPV6, libc::IPV6_TCLASS, &[&value]);
@@ -64,7 +68,7 @@ impl Control {
     }
 }
 
-/// Level, type and data of each control message.
+/// Parses a buffer of control messages, and returns the level, type and data of each message.
 pub fn control_messages(mut bytes: &[u8]) -> impl Iterator<Item = ((c_int, c_int), &[u8])> {
     std::iter::from_fn(move || {
         let length = usize::from_ne_bytes(*bytes.first_chunk()?);
@@ -77,7 +81,7 @@ pub fn control_messages(mut bytes: &[u8]) -> impl Iterator<Item = ((c_int, c_int
     })
 }
 
-/// A field of a structure that the kernel has written.
+/// Returns the `N` bytes at offset `at` of a structure that the kernel has written.
 pub fn field<const N: usize>(bytes: &[u8], at: usize) -> [u8; N] {
     *bytes[at..]
         .first_chunk()

@@ -1,10 +1,10 @@
 //! Receives and sends many datagrams with one system call (`recvmmsg(2)`, `sendmmsg(2)`).
 //!
-//! Datagrams of one size from one sender also travel through the kernel as one packet, which is cut
-//! into segments as late as possible (UDP_GRO and UDP_SEGMENT, udp(7)). That saves far more than the
-//! system calls do.
+//! In addition, datagrams of equal size from one sender pass through the kernel as one packet,
+//! which is split as late as possible (UDP_GRO and UDP_SEGMENT, udp(7)). This saves far more CPU
+//! time than batching the system calls does.
 
-mod control; // control messages
+mod control; // writes and parses control messages (cmsg(3))
 mod receive;
 mod send;
 
@@ -19,27 +19,28 @@ use crate::net::sys;
 pub use receive::{Packet, Receiver};
 pub use send::{Path, Sender, Sent};
 
-/// Packets that one call receives.
+/// The maximum number of packets that one system call receives or sends.
 pub const BATCH: usize = 64;
-/// The largest payload that both IP families can carry.
+/// The largest UDP payload, in bytes, that both IPv4 and IPv6 can carry.
 pub const MAX_PAYLOAD: usize = 65_507;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Datagram<'a> {
     pub bytes: &'a [u8],
-    /// DSCP and ECN of its IP header.
+    /// The DSCP and ECN bits from the datagram's IP header.
     pub traffic_class: u8,
 }
 
-/// Gives a new socket room for bursts, as far as `net.core.rmem_max` allows, and lets it receive
-/// several datagrams as one packet. It works without either.
+/// Enlarges a new socket's receive buffer for bursts, up to `net.core.rmem_max`, and enables
+/// UDP_GRO. Errors are ignored, because the socket works without either.
 pub fn prepare(socket: &OwnedFd, buffer_bytes: usize) {
     let _ = rustix::net::sockopt::set_socket_recv_buffer_size(socket, buffer_bytes);
     let _ = sys::set_int(socket, libc::SOL_UDP, libc::UDP_GRO, 1);
 }
 
-/// Makes a socket report the traffic class of each datagram, and ICMP errors. Those have to be read
-/// ([`Receiver::receive_errors`]), so an upgrade does this only after its commit.
+/// Makes a socket report ICMP errors and the traffic class of each datagram. The errors must then
+/// be read with [`Receiver::receive_errors`]. So the new process of an upgrade calls this only
+/// after the commit, when the old process no longer uses the socket.
 pub fn report_details(socket: &OwnedFd, is_ipv6: bool) {
     sys::report_icmp_errors(socket, is_ipv6);
     let _ = sys::set_int(socket, libc::IPPROTO_IP, libc::IP_RECVTOS, 1);
@@ -49,7 +50,8 @@ pub fn report_details(socket: &OwnedFd, is_ipv6: bool) {
 }
 
 fn empty_header() -> mmsghdr {
-    // SAFETY: it holds numbers and raw pointers only, for which zero is a value.
+    // SAFETY: `mmsghdr` contains only integers and raw pointers, for which all-zero bytes are
+    // valid.
     unsafe { std::mem::zeroed() }
 }
 

@@ -1,4 +1,4 @@
-//! Receives datagrams, and the ICMP errors about those that were sent.
+//! Receives datagrams, and ICMP errors about datagrams that were sent earlier.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV6};
 use std::os::fd::{AsRawFd, OwnedFd};
@@ -10,40 +10,44 @@ use rustix::io::Errno;
 use super::control::{Control, control_messages, field};
 use super::{BATCH, Datagram, empty_header, result_of};
 
-/// Room for the largest packet. The odd cache lines keep the slots in different cache sets.
+/// The size of the buffer for one packet. It holds the largest packet, plus an odd number of cache
+/// lines, so that the buffers start in different CPU cache sets.
 const SLOT_BYTES: usize = 65_536 + 21 * 64;
 
 /// A socket address of either IP family, as the kernel writes it.
 type RawAddress = [u8; size_of::<libc::sockaddr_in6>()];
 
-/// One or several datagrams of one sender.
+/// A received packet, which holds one datagram or several datagrams of one sender that the kernel
+/// has merged (UDP_GRO).
 #[derive(Clone, Copy, Debug)]
 pub struct Packet<'a> {
     bytes: &'a [u8],
-    /// The size of each datagram but the last.
+    /// The size in bytes of each datagram in the packet. The last datagram may be shorter.
     segment: usize,
-    /// The address that it was sent to, if the socket reports it and it is this host's alone: not
-    /// for a broadcast or multicast.
+    /// The local address that the packet was sent to. `None` for a broadcast or multicast, or if
+    /// the socket does not report local addresses.
     pub local: Option<IpAddr>,
-    /// The interface that a link-local `local` belongs to; otherwise 0.
+    /// The index of the interface that `local` belongs to, if `local` is a link-local address.
+    /// Otherwise 0.
     pub interface: u32,
     traffic_class: u8,
 }
 
-/// A datagram that this host has sent was not delivered.
+/// An ICMP error which reports that a datagram sent by this host was not delivered.
 #[derive(Clone, Copy, Debug)]
 pub struct IcmpError<'a> {
     pub error: Errno,
-    /// The datagram's destination.
+    /// The destination of the undelivered datagram.
     pub to: SocketAddr,
-    /// Its source address, if the socket reports local addresses.
+    /// The source address of the undelivered datagram, if the socket reports local addresses.
     pub from: Option<IpAddr>,
-    /// Its first bytes. Linux quotes about 500, other systems may quote none.
+    /// The first bytes of the undelivered datagram. Linux hosts quote about 500 bytes, and other
+    /// systems may quote none.
     pub quoted: &'a [u8],
 }
 
 impl<'a> Packet<'a> {
-    /// Its datagrams; at least one, which may be empty.
+    /// Returns the datagrams in this packet. There is always at least one, which may be empty.
     pub fn datagrams(self) -> impl Iterator<Item = Datagram<'a>> + Clone {
         let empty = self.bytes.is_empty().then_some(self.bytes);
         let all = self.bytes.chunks(self.segment.max(1)).chain(empty);
@@ -54,15 +58,18 @@ impl<'a> Packet<'a> {
     }
 }
 
-/// Buffers for [`BATCH`] packets. Only the pages that packets have reached take memory.
+/// Buffers for receiving [`BATCH`] packets at once. Only the pages that packets have been written
+/// to use physical memory.
 pub struct Receiver {
     bytes: Vec<u8>,
     senders: Vec<RawAddress>,
     controls: Vec<Control>,
     slots: Vec<iovec>,
-    /// They point into the other fields, which never grow.
+    /// The headers for `recvmmsg`. They point into the other vectors of this struct, which are
+    /// never resized.
     headers: Vec<mmsghdr>,
-    /// Headers in which the last call has changed the lengths.
+    /// The number of headers whose length fields the last `recvmmsg` overwrote. These fields must
+    /// be reset before the next call.
     used: usize,
 }
 
@@ -71,7 +78,8 @@ impl Receiver {
         Receiver::with(true)
     }
 
-    /// For connected sockets, whose sender is known. That saves the kernel a copy for each packet.
+    /// Creates a receiver that does not record sender addresses, for use with connected sockets.
+    /// This saves the kernel a copy for each packet.
     pub fn without_senders() -> Box<Receiver> {
         Receiver::with(false)
     }
@@ -101,12 +109,13 @@ impl Receiver {
         new
     }
 
-    /// Returns the number of packets. With fewer than [`BATCH`], the socket is empty.
+    /// Receives up to [`BATCH`] packets, and returns their number. If it returns fewer than
+    /// [`BATCH`], the socket is empty.
     pub fn receive(&mut self, socket: &OwnedFd) -> Result<usize, Errno> {
         self.receive_with(socket, 0)
     }
 
-    /// Takes up to [`BATCH`] reports from the socket's error queue, and returns their number.
+    /// Reads up to [`BATCH`] entries from the socket's error queue, and returns their number.
     pub fn receive_errors(&mut self, socket: &OwnedFd) -> usize {
         self.receive_with(socket, libc::MSG_ERRQUEUE).unwrap_or(0)
     }
@@ -117,7 +126,8 @@ impl Receiver {
             header.msg_hdr.msg_controllen = size_of::<Control>() as _;
         }
         let (socket, headers) = (socket.as_raw_fd(), self.headers.as_mut_ptr());
-        // SAFETY: there are BATCH headers, and each points to buffers of the lengths that it states.
+        // SAFETY: `headers` has BATCH entries, and each entry points to buffers of the lengths
+        // given in it.
         let count = unsafe { libc::recvmmsg(socket, headers, BATCH as _, flags as _, null_mut()) };
         self.used = match result_of(count) {
             Err(Errno::AGAIN) => 0,
@@ -126,7 +136,7 @@ impl Receiver {
         Ok(self.used)
     }
 
-    /// A packet of the last call.
+    /// Returns the packet at index `at` from the last call of [`Receiver::receive`].
     pub fn packet(&self, at: usize) -> Packet<'_> {
         let bytes = self.bytes(at);
         let mut packet = Packet {
@@ -163,12 +173,14 @@ impl Receiver {
         packet
     }
 
-    /// A report of the last call. `None` if it only says that a datagram was too large.
+    /// Returns the error at index `at` from the last call of [`Receiver::receive_errors`]. Returns
+    /// `None` if the error did not come from ICMP, or only reports that a datagram was too large.
     pub fn icmp_error(&self, at: usize) -> Option<IcmpError<'_>> {
         let (mut error, mut from) = (None, None);
         for (kind, data) in self.control(at) {
             match kind {
-                // `struct sock_extended_err`: the error, then its origin.
+                // The data is a `struct sock_extended_err`, with the errno at offset 0 and the
+                // origin at offset 4.
                 (libc::IPPROTO_IP, libc::IP_RECVERR) | (libc::IPPROTO_IPV6, libc::IPV6_RECVERR)
                     if matches!(data[4], libc::SO_EE_ORIGIN_ICMP | libc::SO_EE_ORIGIN_ICMP6) =>
                 {
@@ -200,7 +212,7 @@ impl Receiver {
         control_messages(&self.controls[at].0[..self.headers[at].msg_hdr.msg_controllen as usize])
     }
 
-    /// The sender of a packet; an IPv4 sender has an IPv4 address on any socket.
+    /// Returns the sender of the packet at index `at`. An IPv4-mapped address is converted to IPv4.
     pub fn sender(&self, at: usize) -> SocketAddr {
         let raw = &self.senders[at];
         let port = u16::from_be_bytes(field(raw, 2));

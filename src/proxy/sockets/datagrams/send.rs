@@ -1,4 +1,4 @@
-//! Sends datagrams.
+//! Sends batches of datagrams with `sendmmsg(2)` and segmentation offload (UDP_SEGMENT).
 
 use std::net::{IpAddr, SocketAddr};
 use std::os::fd::{AsRawFd, OwnedFd};
@@ -12,60 +12,68 @@ use super::control::Control;
 use super::{BATCH, Datagram, MAX_PAYLOAD, empty_header, result_of};
 use crate::net::sys;
 
-/// Datagrams in one packet (UDP_MAX_SEGMENTS of the oldest kernels that have it).
+/// The maximum number of datagrams that are merged into one packet. This is UDP_MAX_SEGMENTS in the
+/// oldest kernels that support UDP_SEGMENT.
 const MAX_SEGMENTS: usize = 64;
-/// How often a datagram is sent again after an error that may be about an earlier one.
+/// The maximum number of times that a send is repeated after an error that may belong to an earlier
+/// datagram.
 const MAX_REPEATS: u8 = 3;
 
-/// Where datagrams go.
+/// The socket, addresses and options with which a batch of datagrams is sent.
 #[derive(Debug)]
 pub struct Path<'a> {
     pub socket: &'a OwnedFd,
-    /// The receiver, unless the socket is connected.
+    /// The destination, or `None` if the socket is connected.
     pub to: Option<SocketAddr>,
-    /// The source address, unless the socket is bound to it. A link-local one needs its interface.
+    /// The source address and, for a link-local address, its interface index. `None` uses the
+    /// address that the socket is bound to.
     pub from: Option<(IpAddr, u32)>,
-    /// Each datagram begins with these bytes.
+    /// Bytes to put in front of each datagram, such as a PROXY protocol header.
     pub prefix: &'a [u8],
-    /// The largest datagrams that are sent as segments. It is lowered when the route refuses a size.
+    /// The largest datagram size that is sent with segmentation offload (UDP_SEGMENT). Sending
+    /// lowers this value if the route rejects a size.
     pub max_segment: &'a mut u16,
 }
 
-/// What became of some datagrams.
+/// The result of sending a batch of datagrams.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Sent {
     pub datagrams: u64,
-    /// Without the prefix.
+    /// The number of payload bytes sent, not including the prefix that was added to each datagram.
     pub bytes: u64,
-    /// Those that the kernel did not take.
+    /// The number of datagrams that were dropped because the kernel did not accept them.
     pub dropped: u64,
-    /// The receiver refuses datagrams, or cannot be reached. The datagrams after those counted here
-    /// have not left.
+    /// The error that stopped the batch, if the receiver refuses datagrams or is unreachable.
+    /// Datagrams after the first `datagrams + dropped` were not sent.
     pub error: Option<Errno>,
 }
 
-/// One datagram with its prefix.
+/// The size, including the prefix, and the traffic class of one datagram. These decide which
+/// datagrams can be merged into one packet.
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct Shape {
     size: usize,
     traffic_class: u8,
 }
 
-/// The arguments of `sendmmsg`, kept so that sending allocates nothing. Their pointers are valid
-/// only within [`Sender::send`].
+/// Reusable buffers for the arguments of `sendmmsg`, so that sending does not allocate. The
+/// pointers in them are valid only during [`Sender::send`].
 #[derive(Default)]
 pub struct Sender {
     shapes: Vec<Shape>,
-    /// For each datagram its prefix, if there is one, and its bytes.
+    /// The `iovec`s of all datagrams. Each datagram has one for the prefix, if there is a prefix,
+    /// and one for its payload.
     parts: Vec<iovec>,
     controls: Vec<Control>,
     headers: Vec<mmsghdr>,
-    /// Whether the kernel knows UDP_SEGMENT. One that does not would join the datagrams.
+    /// Whether the kernel supports UDP_SEGMENT, or `None` if that is not tested yet. A kernel
+    /// without support would send the segments as one large datagram.
     has_segments: Option<bool>,
 }
 
 impl Sender {
-    /// Sends datagrams in their order. It never waits: what the kernel has no room for is dropped.
+    /// Sends the datagrams in order. Never blocks: datagrams for which the kernel has no room are
+    /// dropped.
     pub fn send<'d>(
         &mut self,
         path: Path<'_>,
@@ -107,15 +115,18 @@ impl Sender {
                     sent.bytes += sizes.sum::<usize>() as u64;
                     (at, repeats) = (at + count, 0);
                 }
-                // This host is out of buffers, or its packet filter has dropped the datagram.
+                // Drop the remaining datagrams: this host is out of buffers, or its packet filter
+                // has rejected the datagram.
                 Err(Errno::AGAIN | Errno::NOBUFS | Errno::NOMEM | Errno::PERM) => at = total,
-                // A socket reports an ICMP error at its next call, even if another client caused it.
+                // Retry, because the error may belong to an earlier datagram, even one for another
+                // client. A socket reports an ICMP error on its next call.
                 Err(error)
                     if repeats < MAX_REPEATS && (error == Errno::MSGSIZE || path.to.is_some()) =>
                 {
                     repeats += 1;
                 }
-                // Segments must fit the route's MTU, and some devices take none.
+                // Retry without segmentation for this size. Segments must fit the route's MTU, and
+                // some devices do not support them.
                 Err(Errno::INVAL | Errno::MSGSIZE | Errno::IO)
                     if segments(rest, *path.max_segment) > 1 =>
                 {
@@ -133,7 +144,8 @@ impl Sender {
         sent
     }
 
-    /// One system call for the datagrams from `first` on. Returns how many the kernel took.
+    /// Sends the datagrams from index `first` on with one `sendmmsg` call. Returns how many
+    /// datagrams the kernel accepted.
     #[allow(clippy::unnecessary_cast, reason = "musl has other types")]
     fn send_from(&mut self, first: usize, path: &Path<'_>) -> Result<usize, Errno> {
         let probe = || sys::set_int(path.socket, libc::SOL_UDP, libc::UDP_SEGMENT, 0).is_ok();
@@ -178,8 +190,8 @@ impl Sender {
     }
 }
 
-/// How many of the first datagrams make one packet: those of one size and traffic class, and a
-/// shorter last one. An empty datagram cannot be a segment.
+/// Returns how many of the leading datagrams can be merged into one packet. They must have the same
+/// traffic class and size, except that the last may be shorter. An empty datagram cannot be merged.
 fn segments(datagrams: &[Shape], max_segment: u16) -> usize {
     let first = datagrams[0];
     if first.size == 0 || first.size > usize::from(max_segment) {

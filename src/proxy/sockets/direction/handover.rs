@@ -1,4 +1,5 @@
-//! A direction as the new process of an upgrade gets it. A pipe is passed on with its bytes in it.
+//! Serialises one direction of a connection for the new process of an upgrade, and rebuilds it
+//! there. A pipe is passed as descriptors, with its bytes still in it.
 
 use std::io;
 
@@ -32,7 +33,7 @@ enum HandedBuffer {
 }
 
 impl HandedDirection {
-    /// One that has moved so many bytes, and buffers none.
+    /// Returns an open direction that has relayed `bytes` bytes and has nothing buffered.
     pub fn without_buffer(bytes: u64) -> HandedDirection {
         HandedDirection {
             flow: Flow::Open,
@@ -41,8 +42,11 @@ impl HandedDirection {
         }
     }
 
-    /// Takes what the copies of its sockets cannot hold. `ending`: how it ends, if it has ended here
-    /// before the receiver had everything. Only for a direction without a pipe.
+    /// Adds to this direction's buffer the bytes that the socket copies of an evacuation cannot
+    /// hold. `from` and `to` belong to the sending and the receiving socket.
+    ///
+    /// If the direction had ended but the receiver has not got everything, its flow is set back to
+    /// `ending`. The direction must not have a pipe.
     pub fn take_rests(
         &mut self,
         [from, to]: [&Rest; 2],
@@ -57,7 +61,7 @@ impl HandedDirection {
             let all = [&to.unsent, buffered, &from.unread].concat();
             self.buffer = Some(HandedBuffer::Bytes {
                 bytes: attached.bytes(&all),
-                own: own + to.unsent.len(), // they are counted already
+                own: own + to.unsent.len(), // the unsent bytes were counted when first written
             });
         }
         let is_undelivered = !to.unsent.is_empty() || to.is_end_unsent || ending == Flow::Resetting;
@@ -71,12 +75,13 @@ impl HandedDirection {
 }
 
 impl Direction {
-    /// Moves what is in its pipe into memory, as a pipe cannot go to another machine.
+    /// Moves the bytes in this direction's pipe into memory, because a pipe cannot be sent to
+    /// another machine.
     pub fn empty_pipe(&mut self, pipes: &mut PipePool) -> io::Result<()> {
         let Buffer::Piped(pipe) = &mut self.buffer else {
             return Ok(());
         };
-        // One read takes all that a pipe has.
+        // A single read returns all bytes that are in a pipe.
         let mut bytes = vec![0; pipe.len as usize];
         pipe.len -= rustix::io::read(&pipe.read, &mut bytes)? as u32;
         let in_memory = Buffer::Bytes(Box::new(Bytes {

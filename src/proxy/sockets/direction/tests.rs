@@ -1,4 +1,5 @@
-//! One direction over real sockets, without an event loop: both sockets count as ready.
+//! Tests relaying in one direction over real sockets. There is no event loop, so both sockets are
+//! always treated as ready.
 
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
@@ -9,7 +10,7 @@ use rustix::net::sockopt;
 use super::*;
 use crate::proxy::sockets::pipes::PIPE_BYTES;
 
-/// A connection: the far end, and the near end as the relay has it.
+/// Creates a TCP connection. Returns the remote peer's end, and the proxy's end as a `Stream`.
 fn pair() -> (TcpStream, Stream) {
     let listener = TcpListener::bind("127.0.0.1:0").expect("bind");
     let far = TcpStream::connect(listener.local_addr().expect("address")).expect("connect");
@@ -51,7 +52,7 @@ impl Rig {
         }
     }
 
-    /// One turn in which both sockets count as ready.
+    /// Pumps the direction once, treating both sockets as ready.
     fn turn(&mut self) -> Pumped {
         self.from.readable = true;
         self.to.writable = true;
@@ -66,7 +67,7 @@ impl Rig {
             .pump(&mut self.from, &mut self.to, &mut io, &mut budget)
     }
 
-    /// Turns until the direction has ended.
+    /// Pumps the direction repeatedly until it ends, and returns the final result.
     fn run(&mut self) -> Pumped {
         let deadline = Instant::now() + Duration::from_secs(20);
         loop {
@@ -80,7 +81,7 @@ impl Rig {
     }
 }
 
-/// Reads everything that comes until the end of stream or an error.
+/// Spawns a thread that reads all bytes until the end of the stream or an error, and returns them.
 fn receive_all(mut receiver: TcpStream) -> std::thread::JoinHandle<Vec<u8>> {
     std::thread::spawn(move || {
         let mut all = Vec::new();
@@ -151,7 +152,7 @@ fn bytes_before_a_reset_are_delivered_before_the_reset() {
         let Rig { receiver, .. } = &rig;
         let received = receive_all(receiver.try_clone().expect("clone"));
         let (sender, _) = pair();
-        drop(std::mem::replace(&mut rig.sender, sender)); // sends the reset
+        drop(std::mem::replace(&mut rig.sender, sender)); // closing the old sender sends the reset
         assert_eq!(rig.run(), Pumped::Reset, "{mode:?}");
         drop(rig.to);
         assert_eq!(received.join().expect("received"), sent);
@@ -188,7 +189,8 @@ fn a_receiver_that_accepts_nothing_stops_the_reading_and_its_reset_empties_the_b
         let mut rig = Rig::new(mode, 1 << 30);
         let mut sender = rig.sender.try_clone().expect("clone");
         let sending = std::thread::spawn(move || {
-            // Ends in an error when the relay's end is dropped.
+            // Ignore the result: the write fails when the test drops the proxy's end of the
+            // connection.
             let _ = sender.write_all(&pattern(64 << 20));
         });
         let deadline = Instant::now() + Duration::from_secs(20);
@@ -220,14 +222,16 @@ fn a_receiver_that_accepts_nothing_stops_the_reading_and_its_reset_empties_the_b
     }
 }
 
-/// The near end of a Unix socket, as the relay has it, and the far one.
+/// Creates a pair of Unix sockets. Returns the remote peer's end, and the proxy's end as a
+/// `Stream`.
 fn unix_pair() -> (std::os::unix::net::UnixStream, Stream) {
     let (far, near) = std::os::unix::net::UnixStream::pair().expect("a pair");
     near.set_nonblocking(true).expect("non-blocking");
     (far, Stream::unix_target(near.into()))
 }
 
-/// Where descriptors were sent along, a read ends there: short, although there is more.
+/// A read from a Unix socket stops at bytes that were sent with descriptors. Such a read is short
+/// although more data is queued.
 #[test]
 fn reading_goes_on_after_a_short_read_of_a_unix_socket() {
     use std::io::IoSlice;
