@@ -1,6 +1,7 @@
-//! tcpffee, a sticky TCP and UDP load balancer: the map of its modules.
+//! tcpffee, a sticky TCP and UDP load balancer. This file lists its top-level modules.
 
-/// Whether a test has switched on a mutation: a fault that shows that the simulation would find it.
+/// Returns whether a test has switched on the given mutation. A mutation is a deliberate bug,
+/// injected to prove that the cluster simulation detects it.
 #[cfg(test)]
 macro_rules! mutated {
     ($mutation:ident) => {
@@ -8,7 +9,8 @@ macro_rules! mutated {
     };
 }
 
-/// There are no mutations outside of tests.
+/// Always evaluates to `false`, because mutations (deliberate bugs that tests can switch on) exist
+/// only in test builds.
 #[cfg(not(test))]
 macro_rules! mutated {
     ($mutation:ident) => {
@@ -26,21 +28,21 @@ pub mod control; // how commands reach the running process: control socket, PID 
 mod evacuation; // moves open connections to another node
 pub mod groups; // server groups: targets, status, weights, limits
 pub mod health; // health checks
-pub mod logging; // the log
+pub mod logging; // log output and log filters
 pub mod net; // addresses, names, socket options, PROXY protocol headers
 pub mod proxy; // accepts connections, connects them to servers, relays
 pub mod stats; // statistics: HTTP server, API, metrics, dashboard
 pub mod stick_table; // which client belongs to which group
-pub mod supervisor; // the life of the process: start, reload, stop
+pub mod supervisor; // the life cycle of the process: start, reload, stop
 pub mod util; // clock, counters, files
 
 #[cfg(test)]
-mod simulation; // whole clusters in one thread
+mod simulation; // tests that run whole clusters in one thread
 
-// The items of released versions that the program no longer uses. The unit tests are built without them,
-// so code that begins to use one fails there.
+// Public items of released versions that the program no longer uses. Unit tests are built without
+// this module, so new code that uses one of these items fails to compile in tests.
 #[cfg(not(test))]
 mod released;
 
-#[doc(hidden)] // only for `main.rs`
+#[doc(hidden)] // exported only for `main.rs`
 pub use cli::dispatch::main;

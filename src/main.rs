@@ -1,4 +1,4 @@
-//! The `tcpffee` program. All of it is in the library.
+//! The `tcpffee` executable. All its code is in the library crate.
 
 fn main() -> std::process::ExitCode {
     tcpffee::main()

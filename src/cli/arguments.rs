@@ -1,5 +1,5 @@
-//! The command line: commands, options and their help. The man page and the shell completions are
-//! checked against these definitions or made from them.
+//! The command line: commands, options and their help texts. The shell completions are generated
+//! from these definitions, and tests compare the man page with them.
 
 use std::path::{Path, PathBuf};
 
@@ -17,7 +17,7 @@ use crate::control::ConnectionsFilter;
 use crate::control::command::ExplainQuery;
 use crate::control::order::Order;
 
-/// Shown at the end of `--help`.
+/// Returns the text at the end of `--help`: examples, exit codes and environment variables.
 fn after_help() -> String {
     [EXAMPLES, &exit::help(), MORE_HELP].join("\n\n")
 }
@@ -82,7 +82,8 @@ Examples:
   tcpffee drain --host 192.0.2.20                  that machine, in all services
   tcpffee drain birch --wait --timeout 3600        return when it is empty, or after an hour";
 
-/// What `--version` shows. `build.rs` finds the commit.
+/// Returns the text for `--version`: the version number, and the git commit if `build.rs` found
+/// one.
 fn long_version() -> &'static str {
     static TEXT: std::sync::LazyLock<String> = std::sync::LazyLock::new(|| {
         let commit = option_env!("SOURCE_COMMIT").filter(|it| !it.is_empty());
@@ -104,13 +105,13 @@ pub struct Arguments {
     #[arg(long, short, value_name = "PATH", global = true, value_hint = ValueHint::FilePath)]
     pub config: Option<PathBuf>,
 
-    /// One folder for all files that the process writes, created if it is missing; commands find the
-    /// process by it. Instead of TCPFFEE_STATE_DIR
+    /// Folder for all files that the process writes, created if it is missing. Commands use it to
+    /// find the process. Replaces TCPFFEE_STATE_DIR
     #[arg(long, short, value_name = "DIR", global = true, value_hint = ValueHint::DirPath)]
     state: Option<PathBuf>,
 
-    /// One of several instances on this machine: tcpffee@NAME, with /etc/tcpffee/NAME.toml and its own
-    /// state
+    /// Choose one of several instances on this machine: tcpffee@NAME, which has
+    /// /etc/tcpffee/NAME.toml and its own state
     #[arg(long, short, value_name = "NAME", global = true, value_hint = ValueHint::Other)]
     name: Option<Instance>,
 
@@ -118,26 +119,26 @@ pub struct Arguments {
     task: Option<Task>,
 }
 
-/// What to do.
+/// The subcommand given on the command line.
 #[derive(Clone, Debug, PartialEq, Eq, Subcommand)]
 pub(crate) enum Task {
-    /// Run the proxy in the foreground; the default
+    /// Run the proxy in the foreground; this is the default command
     Run(ConfigFile),
     /// Check the configuration: print a summary, or everything that is wrong with it
     Check(ConfigFile),
-    /// A command that the running process carries out.
+    /// A command that changes something in the running process, such as `reload` or `stop`.
     #[command(flatten)]
     Order(Order),
-    /// Send no new clients to a group; it keeps serving those it has
+    /// Send no new clients to a group; it keeps serving its existing clients
     ///
-    /// The group becomes Draining, and `drain_timeout` begins. This holds until the next successful
-    /// reload, or a restart; with --keep, until `tcpffee enable`.
+    /// The group becomes Draining, and `drain_timeout` begins. The drain lasts until the next
+    /// successful reload or restart. With --keep, it lasts until `tcpffee enable`.
     #[command(after_help = DRAIN_HELP)]
     Drain(Drain),
     /// Show health, groups, clients and connections of the running process
     ///
     /// Exits with 0 if the node is healthy and with 1 if not, like /api/v1/health. Warnings do not
-    /// count.
+    /// affect the exit code.
     #[command(after_help = STATUS_HELP)]
     Status {
         /// Print one JSON object: `overview`, `groups`, `health` and `cluster`, with the fields of
@@ -152,8 +153,8 @@ pub(crate) enum Task {
     },
     /// Show why a client can or cannot connect, and what to do about it
     ///
-    /// For each service: what a new connection would meet now, and the client's open and failed
-    /// connections on this node. It changes nothing.
+    /// For each service, shows what would happen to a new connection now, and lists the client's
+    /// open and failed connections on this node. The command changes nothing.
     Explain {
         #[command(flatten)]
         query: ExplainQuery,
@@ -161,32 +162,33 @@ pub(crate) enum Task {
         #[arg(long)]
         json: bool,
     },
-    /// Show or change what the running process logs
+    /// Show or change the log levels of the running process
     Log {
-        /// Levels as in RUST_LOG; `info` adds a line for each connection, `default` undoes a change
+        /// Log levels as in RUST_LOG; `info` adds a line for each connection, `default` undoes a
+        /// change
         #[arg(value_hint = ValueHint::Other)]
         filter: Option<String>,
     },
     /// Show the stick table: which client belongs to which group
     #[command(args_conflicts_with_subcommands = true, after_help = STICKS_HELP)]
     Sticks {
-        /// Which sticks, and how.
+        /// Options that select the sticks to print, and the output format.
         #[command(flatten)]
         filter: SticksFilter,
-        /// Something else than showing them.
+        /// A subcommand such as `remove` or `import`. Without a subcommand, the sticks are printed.
         #[command(subcommand)]
         task: Option<SticksTask>,
     },
     /// Show this node's open connections and UDP sessions
     #[command(args_conflicts_with_subcommands = true, after_help = CONNECTIONS_HELP)]
     Connections {
-        /// Which connections.
+        /// Options that select the connections to print.
         #[command(flatten)]
         filter: ConnectionsFilter,
         /// Print one JSON object per line, with the fields of /api/v1/connections
         #[arg(long)]
         json: bool,
-        /// Something else than showing them.
+        /// The `close` subcommand, if given. Without it, the connections are printed.
         #[command(subcommand)]
         task: Option<ConnectionsTask>,
     },
@@ -197,7 +199,7 @@ pub(crate) enum Task {
     Demo,
 }
 
-/// The configuration file as an argument.
+/// The optional `FILE` argument of `tcpffee run` and `tcpffee check`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Args)]
 pub struct ConfigFile {
     /// Configuration file, the same as --config
@@ -205,10 +207,11 @@ pub struct ConfigFile {
     file: Option<PathBuf>,
 }
 
-/// Changes to the stick table.
+/// The subcommands of `tcpffee sticks`.
 #[derive(Clone, Debug, PartialEq, Eq, Subcommand)]
 pub(crate) enum SticksTask {
-    /// Remove a stick: the client gets a group anew when it connects next; open connections stay
+    /// Remove a stick, so that the client is balanced again when it next connects; open connections
+    /// stay
     ///
     /// Exits with 1 if there is no such stick.
     #[command(after_help = "\
@@ -216,11 +219,11 @@ Examples:
   tcpffee sticks remove 192.0.2.7
   tcpffee sticks remove '192.0.2.7/LOGIN\\x00'    with the slice, as `tcpffee sticks` shows it")]
     Remove {
-        /// The key, as `tcpffee sticks` shows it
+        /// The client's key, as `tcpffee sticks` shows it
         #[arg(value_hint = ValueHint::Other)]
         key: String,
     },
-    /// Give a client a group, on all nodes; the client need not have a stick
+    /// Assign a client to a group, on all nodes; the client need not have a stick yet
     ///
     /// Exits with 1 if the client has open connections to another group, unless --close is given.
     #[command(after_help = "\
@@ -228,7 +231,7 @@ Examples:
   tcpffee sticks move 192.0.2.7 birch
   tcpffee sticks move '*' writer/10.0.0.12 --close    switch the server of key = \"everybody\"")]
     Move {
-        /// The key, as `tcpffee sticks` shows it
+        /// The client's key, as `tcpffee sticks` shows it
         #[arg(value_hint = ValueHint::Other)]
         key: String,
         /// The group's id, or its name
@@ -238,12 +241,14 @@ Examples:
         #[arg(long)]
         close: bool,
     },
-    /// Print all sticks for `sticks import`: one line of key, group and seconds left for each
+    /// Print all sticks in the format of `sticks import`: one line per stick, with key, group and
+    /// seconds left
     Export,
-    /// Give many clients their groups, from a file or from a running HAProxy; on all nodes
+    /// Assign many clients to their groups on all nodes, from a file or from a running HAProxy
     ///
-    /// A client with open connections is not moved, and other sticks stay. Exits with 1 if every stick
-    /// was skipped, or if a line is bad; then nothing is imported.
+    /// A client with open connections is not moved, and sticks that the input does not list stay
+    /// unchanged. Exits with 1 if every stick was skipped or if a line is invalid; in both cases
+    /// nothing is imported.
     #[command(after_help = "\
 Examples:
   tcpffee sticks export > sticks.txt
@@ -252,15 +257,15 @@ Examples:
     Import(Import),
 }
 
-/// Changes to open connections.
+/// The subcommands of `tcpffee connections`.
 #[derive(Clone, Debug, PartialEq, Eq, Subcommand)]
 pub(crate) enum ConnectionsTask {
-    /// Reset connections of this node, and end its UDP sessions; the clients keep their groups
+    /// Reset the selected connections and UDP sessions on this node; the clients keep their groups
     #[command(group = ArgGroup::new("which").args(["ip", "group"]).required(true).multiple(true))]
     Close(ConnectionsFilter),
 }
 
-/// Commands for clusters.
+/// The subcommands of `tcpffee cluster`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Subcommand)]
 pub(crate) enum ClusterTask {
     /// Form a cluster by hand; without --yes, only show what would happen and what is lost
@@ -269,14 +274,15 @@ pub(crate) enum ClusterTask {
     /// that is not possible, or if a cluster has lost most of its nodes for good: the node that you
     /// run it on becomes the first of a new cluster.
     Form {
-        /// Do it
+        /// Really form the cluster, instead of only showing what would happen
         #[arg(long)]
         yes: bool,
     },
 }
 
 impl Arguments {
-    /// The arguments of this process. Prints and exits for `--help`, `--version` and wrong usage.
+    /// Parses the command line of this process. For `--help`, `--version` and wrong usage, prints a
+    /// message and exits.
     pub fn from_command_line() -> Arguments {
         let arguments = Arguments::try_parse().unwrap_or_else(|error| with_hint(error).exit());
         arguments.with_config_file().unwrap_or_else(|message| {
@@ -285,24 +291,24 @@ impl Arguments {
         })
     }
 
-    /// What to do.
+    /// Returns the subcommand to execute, which is `run` if the command line has none.
     pub(crate) fn chosen_task(&self) -> Task {
         let run = || Task::Run(ConfigFile::default());
         self.task.clone().unwrap_or_else(run)
     }
 
-    /// Where the process has its files.
+    /// Returns where the process keeps its files, as chosen by `--name` or `--state`.
     pub fn state_dir(&self) -> StateDir {
         let instance = self.name.clone().map(StateDir::OfInstance);
         let folder = self.state.clone().map(StateDir::Folder);
         instance.or(folder).unwrap_or_default()
     }
 
-    /// Takes the file of `run FILE` and `check FILE` as `config`. Fails if options contradict each
-    /// other.
+    /// Copies the `FILE` argument of `run` and `check` into the `config` field. Returns an error
+    /// message if options contradict each other.
     fn with_config_file(mut self) -> Result<Arguments, String> {
         let task = self.chosen_task();
-        if let (Some(_), Some(reason)) = (&self.config, task.without_config()) {
+        if let (Some(_), Some(reason)) = (&self.config, task.why_config_is_unused()) {
             return Err(format!("--config cannot be used here: {reason}"));
         }
         if self.state.is_some() && task == Task::Demo {
@@ -333,8 +339,8 @@ impl Arguments {
 }
 
 impl Task {
-    /// Why the task reads no configuration file; `None`: it does.
-    fn without_config(&self) -> Option<&'static str> {
+    /// Returns the reason why this task does not accept `--config`, or `None` if it does.
+    fn why_config_is_unused(&self) -> Option<&'static str> {
         match self {
             Task::Run(_)
             | Task::Check(_)
@@ -357,7 +363,8 @@ fn is_same_file(one: &Path, other: &Path) -> bool {
         || matches!((one.canonicalize(), other.canonicalize()), (Ok(one), Ok(other)) if one == other)
 }
 
-/// Adds what to type if a file is given instead of a command.
+/// Adds the hint `tcpffee run FILE` to the error if the user gave an existing file in place of a
+/// subcommand.
 fn with_hint(mut error: clap::Error) -> clap::Error {
     let unknown = error.get(ContextKind::InvalidSubcommand).cloned();
     if let Some(ContextValue::String(word)) = unknown

@@ -1,4 +1,4 @@
-//! `tcpffee check`: a summary of the configuration, or everything that is wrong with it.
+//! `tcpffee check`: prints a summary of the configuration, or all of its errors.
 
 use std::collections::BTreeMap;
 use std::fmt::{Display, Write};
@@ -19,11 +19,12 @@ use crate::proxy::generation::Generation;
 use crate::supervisor::{files, preflight};
 use crate::util::counted;
 
-/// Checks the configuration as a start would. Prints a summary to standard output, or all errors to
-/// standard error.
+/// Checks the configuration in the same way as at startup. Prints a summary to standard output, or
+/// all errors to standard error.
 pub fn check(state: &StateDir, config_path: Option<&Path>) -> ExitCode {
     let environment = state.environment_for_subcommand();
-    // An environment with errors must not hide the errors of the file.
+    // If the environment variables have errors, continue with the defaults, so that errors in the
+    // file are reported too.
     let usable = environment.clone().unwrap_or_default();
     let path = config_path.unwrap_or(&usable.config_path);
     let loaded = config::read_file(path, &usable);
@@ -50,10 +51,12 @@ pub fn check(state: &StateDir, config_path: Option<&Path>) -> ExitCode {
     let config = loaded.config.clone();
     let generation = Generation::new(1, config, &registry, &all_up, &|_| Vec::new());
     warnings.extend(generation.warnings());
-    // Compared with the groups of the last run, if this user may read them.
+    // Add warnings from a comparison with the groups that the last run saved, if this user may read
+    // that file.
     let saved = SavedGroups::read(&environment.stick_table_save_path);
     warnings.extend_from_slice(saved.update_for(&loaded.config).warnings());
-    // Only warnings: the file may be meant for another host.
+    // Report problems with this host only as warnings, because the file may be meant for another
+    // host.
     let problems = preflight::problems(&loaded.config, path, &environment, state);
     warnings.extend(problems.iter().map(|it| format!("on this host: {it}")));
     print(&summary(
@@ -103,7 +106,7 @@ fn row(name: &str, value: &str) -> String {
     format!("{name:<10}{value}")
 }
 
-/// One service of the `file`, with its groups.
+/// Returns the summary lines for one service and its groups. `file` is the whole configuration.
 fn service_lines(
     file: &ProcessSettings,
     config: &ServiceSettings,
@@ -178,7 +181,9 @@ fn service_lines(
     lines
 }
 
-/// People take `max_connections` on a service for its total.
+/// Describes the connection limits of a service, or returns `None` if there is nothing to show. The
+/// text points out that `max_connections` applies to each server, because operators mistake it for
+/// the service's total.
 fn connection_limits(file: &ProcessSettings, config: &ServiceSettings) -> Option<String> {
     let has_each = config.name.is_some()
         && file
@@ -195,7 +200,7 @@ fn connection_limits(file: &ProcessSettings, config: &ServiceSettings) -> Option
     }
 }
 
-/// Rows for settings that most configurations do not have.
+/// Returns summary rows (label and value) for those rarely used settings that this service has.
 fn optional_rows(file: &ProcessSettings, config: &ServiceSettings) -> Vec<(&'static str, String)> {
     let mut clients = Vec::new();
     if !config.allow.is_empty() {
@@ -346,8 +351,8 @@ fn group_line(group: &GroupSettings, number: Option<GroupId>) -> String {
     line
 }
 
-/// One line for each host with the same ports as the listeners, and one for each port or range that
-/// is mapped to another.
+/// Returns the summary lines for a group's targets. Ports that lead to the same port number share
+/// one line per host. Each port or range that is mapped to a different port gets its own line.
 fn target_lines(group: &GroupSettings, protocol: Protocol) -> Vec<String> {
     let mut by_host: BTreeMap<String, Vec<u16>> = BTreeMap::new();
     let mut mapped = Vec::new();

@@ -1,4 +1,5 @@
-//! Commands to the running process: `tcpffee reload`, `tcpffee drain`, `tcpffee status` and others.
+//! Sends commands such as `tcpffee reload`, `tcpffee drain` and `tcpffee status` to the running
+//! process.
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -15,7 +16,7 @@ use crate::control::pid_file::{self, Holder};
 use crate::control::{self, Response, ResponseKind, UNKNOWN_COMMAND};
 use crate::util::shell_word;
 
-/// Printed if the running process does not know a command.
+/// The hint that is printed if the running process does not recognise a command.
 const OLDER_PROCESS: &str = "the running process may be an older version without this command; restart \
                              it, or use `tcpffee upgrade`, to run the installed version";
 
@@ -25,18 +26,20 @@ pub(crate) fn send(state: &StateDir, command: Command) -> ExitCode {
     result.unwrap_or_else(|failure| failure.print())
 }
 
-/// The running process, wherever its PID file may be.
+/// A handle for sending commands to the running tcpffee process, which is found through its PID
+/// file.
 pub(super) struct RunningProcess {
     pid_paths: Vec<PathBuf>,
     instance: Option<Instance>,
-    /// The options by which the user has chosen it, if any.
+    /// The `--name` or `--state` option with which the user selected the process, as typed in a
+    /// shell.
     options: Option<String>,
 }
 
-/// A command that failed.
+/// The error message and the exit code of a failed command.
 #[derive(Debug)]
 pub(super) struct Failure {
-    /// The reason.
+    /// The lines of the error message.
     pub lines: Vec<String>,
     exit: u8,
 }
@@ -64,15 +67,16 @@ impl RunningProcess {
         Ok(ExitCode::from(response.exit))
     }
 
-    /// A text in which the suggested commands reach this process. Copied without `--name` or `--state`,
-    /// they would change the main instance.
+    /// Inserts the user's `--name` or `--state` option into every `tcpffee` command that `text`
+    /// suggests. Without the option, a copied command would act on the main instance.
     pub fn with_options(&self, text: &str) -> String {
         self.options
             .as_ref()
             .map_or_else(|| text.to_owned(), |options| with_options(text, options))
     }
 
-    /// The last response to a command that succeeded.
+    /// Sends a command and returns its final response. Progress responses go to `on_progress`.
+    /// Returns an error if the command failed or the process did not respond.
     pub fn request(
         &self,
         command: Command,
@@ -90,7 +94,8 @@ impl RunningProcess {
         let (mut lines, mut exit) = (self.lines(&response), response.exit);
         if response.text.starts_with(UNKNOWN_COMMAND) {
             if is_upgrade {
-                // This is expected once, so the old version's list of commands would only alarm.
+                // Drop the old process's error text, which would only alarm the operator. This
+                // failure is expected once, when upgrading from a version without `upgrade`.
                 lines.clear();
                 exit = Exit::NeedsRestart as u8;
             }
@@ -99,7 +104,7 @@ impl RunningProcess {
         Err(Failure { lines, exit })
     }
 
-    /// The data in the response to a command.
+    /// Sends a command and deserialises the `data` field of its final response.
     pub fn ask<T: DeserializeOwned>(&self, command: Command) -> Result<T, Failure> {
         let name = command.to_string();
         let response = self.request(command, &mut |_| {})?;
@@ -107,12 +112,12 @@ impl RunningProcess {
             .map_err(|error| Failure::bad_response(&name, &error))
     }
 
-    pub fn may_run(&self) -> bool {
-        self.pid_paths.iter().any(|path| may_run(path))
+    pub fn may_be_running(&self) -> bool {
+        self.pid_paths.iter().any(|path| may_be_running(path))
     }
 
     fn no_answer(&self, command: &str, error: impl std::fmt::Display) -> Failure {
-        if self.may_run() {
+        if self.may_be_running() {
             return Failure::no_answer(command, error);
         }
         let reason = match self.instance.as_ref().map(Instance::unit) {
@@ -132,7 +137,8 @@ impl RunningProcess {
 }
 
 impl Failure {
-    /// The lines may have text from a file or from another program.
+    /// Creates a failure with exit code 1. Control characters in `lines` are escaped, because the
+    /// text may come from a file or from another program.
     pub fn refused(lines: impl IntoIterator<Item = String>) -> Failure {
         Failure {
             lines: lines.into_iter().map(|it| escaped(&it)).collect(),
@@ -147,7 +153,7 @@ impl Failure {
         }
     }
 
-    /// The response to a command is not what this version expects.
+    /// Creates the failure for a response that this version cannot deserialise.
     pub fn bad_response(command: &str, error: &serde_json::Error) -> Failure {
         let reason = format!("the running process sent something unexpected: {error}");
         Failure::no_answer(command, reason)
@@ -159,23 +165,23 @@ impl Failure {
     }
 }
 
-/// Whether a PID file is locked, or is there but cannot be read.
-fn may_run(pid_path: &Path) -> bool {
+/// Returns whether a process may be running: its PID file is locked, or exists but cannot be read.
+fn may_be_running(pid_path: &Path) -> bool {
     matches!(
         pid_file::look(pid_path),
         Ok(Holder::Running { .. }) | Err(_)
     )
 }
 
-/// A line with the names of the instances that run, if any do.
+/// Returns a line that names the running instances (`tcpffee@NAME`), or `None` if none is running.
 fn running_instances() -> Option<String> {
     let mut instances = Instance::with_runtime_dir();
-    instances.retain(|instance| may_run(&instance.pid_path()));
+    instances.retain(|instance| may_be_running(&instance.pid_path()));
     let names: Vec<String> = instances.iter().map(Instance::to_string).collect();
     (!names.is_empty()).then(|| format!("running instances, for --name: {}", names.join(", ")))
 }
 
-/// Adds options to the commands in a text.
+/// Inserts `options` between `tcpffee` and the subcommand, in every command that appears in `text`.
 fn with_options(text: &str, options: &str) -> String {
     const PROGRAM: &str = "tcpffee ";
     let program = Arguments::command();

@@ -12,7 +12,7 @@ use crate::config::StateDir;
 use crate::control::ConnectionsFilter;
 use crate::control::command::Command;
 
-/// Prints the connections.
+/// Prints the open connections that match `filter`, as a table or as JSON lines.
 pub fn connections(state: &StateDir, filter: &ConnectionsFilter, json: bool) -> ExitCode {
     let columns = [left("CLIENT"), left("KEY"), right("PORT"), left("GROUP")];
     let columns = columns

@@ -1,4 +1,4 @@
-//! Calls the function for the command on the command line.
+//! Parses the command line and calls the function that implements the chosen subcommand.
 
 use std::process::ExitCode;
 

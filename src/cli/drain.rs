@@ -15,16 +15,17 @@ use crate::control::order::Order;
 use crate::stats::remaining::Remaining;
 use crate::util::counted;
 
-/// Between two looks at the group.
-const INTERVAL: Duration = Duration::from_millis(500);
+/// The pause between two polls of the draining group during `drain --wait`.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Progress is printed at most so often.
+/// The minimum time between two progress lines of `drain --wait`.
 const PRINT_INTERVAL: Duration = Duration::from_secs(2);
 
-/// How long the process may not answer, as during a restart.
-const PATIENCE: Duration = Duration::from_secs(30);
+/// How long `drain --wait` keeps polling a process that does not respond, for example during a
+/// restart.
+const NO_RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The arguments of `drain`.
+/// The arguments of `tcpffee drain`.
 #[derive(Clone, Debug, PartialEq, Eq, clap::Args)]
 #[command(about = None, long_about = None)]
 pub struct Drain {
@@ -34,10 +35,11 @@ pub struct Drain {
     /// Instead of GROUP: all groups with a target on this machine, in all services
     #[arg(long, value_name = "ADDRESS", conflicts_with = "group", value_hint = ValueHint::Hostname)]
     host: Option<String>,
-    /// Keep it so through reloads and restarts, until `tcpffee enable`
+    /// Keep the group drained through reloads and restarts, until `tcpffee enable`
     #[arg(long)]
     keep: bool,
-    /// Show who is left, and return when the group has no sticks and connections on any node
+    /// Show the remaining clients, and return when the group has no sticks or connections on any
+    /// node
     #[arg(long)]
     wait: bool,
     /// Give up waiting after this time, such as 90 or 5m, and exit with 1; the group stays Draining
@@ -52,7 +54,8 @@ fn time(text: &str) -> Result<Duration, &'static str> {
         .ok_or("expected seconds, or a time such as 5m")
 }
 
-/// Drains a group, and waits if that is asked for.
+/// Drains a group, or all groups of a `--host`. With `--wait`, waits until they have no clients
+/// left.
 pub fn drain(state: &StateDir, arguments: Drain) -> ExitCode {
     let (process, started) = (RunningProcess::new(state), Instant::now());
     let (which, keep) = (
@@ -87,7 +90,8 @@ fn wait(
             ));
             return Ok(Exit::Refused);
         }
-        // Twice: other nodes may have learnt of the drain only just now.
+        // Finish only if two polls in a row find the group empty, because other nodes may have only
+        // just learnt of the drain.
         if std::mem::replace(&mut was_empty, summary.is_none()) && summary.is_none() {
             print(&format!("group {group} is empty after {waited}"));
             last.warnings
@@ -116,10 +120,10 @@ fn wait(
                 printed = Some((Instant::now(), summary));
             }
         }
-        std::thread::sleep(INTERVAL);
+        std::thread::sleep(POLL_INTERVAL);
         match request(process, group, Some(last.stick_id)) {
             Ok(now) => (last, answered_at) = (now, Instant::now()),
-            Err(failure) if answered_at.elapsed() >= PATIENCE => return Err(failure),
+            Err(failure) if answered_at.elapsed() >= NO_RESPONSE_TIMEOUT => return Err(failure),
             Err(_) => last.doubts = vec!["the process does not answer".to_owned()],
         }
     }
@@ -134,7 +138,8 @@ fn request(
     process.ask(Command::Remaining { group, stick_id })
 }
 
-/// Who is left; `None` if nobody is.
+/// Describes the sticks and connections that a draining group still has. Returns `None` if the
+/// group is certainly empty.
 fn summary(left: &Remaining) -> Option<String> {
     if left.sticks + left.connections == 0 {
         return (!left.doubts.is_empty()).then(|| left.doubts.join("; "));

@@ -1,4 +1,4 @@
-//! The exit codes, declared once: `--help` lists them, and the manual is written from that list.
+//! The exit codes, declared once. `--help` lists them, and the manual is generated from that list.
 
 use std::process::ExitCode;
 
@@ -16,7 +16,7 @@ macro_rules! exit_codes {
         }
 
         impl Exit {
-            /// All exit codes except 101, with which a panic ends.
+            /// All exit codes except 101, which is the exit code of a panic.
             pub const ALL: [Exit; [$($meaning),+].len()] = [$(Exit::$exit),+];
 
             fn meaning(self) -> &'static str {
@@ -41,7 +41,7 @@ exit_codes! {
     NeedsRestart = EXIT_NEEDS_RESTART, "the upgrade needs a restart; the old process continues";
 }
 
-/// The list in `--help`.
+/// Returns the list of exit codes for `--help`.
 pub(super) fn help() -> String {
     let line = |exit: Exit| format!("  {}  {}\n", exit as u8, exit.meaning());
     let lines = Exit::ALL.map(line).concat();

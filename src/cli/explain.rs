@@ -11,7 +11,8 @@ use super::pages::cell;
 use crate::config::StateDir;
 use crate::control::command::{Command, ExplainQuery};
 
-/// With more services than this, one that the client has not used and could use gets a single line.
+/// Up to this many services, `explain` prints the details of every service. With more, a service
+/// gets only its title line if the client has not used it and would be served.
 const FEW_SERVICES: usize = 3;
 
 pub(super) fn explain(state: &StateDir, query: ExplainQuery, json: bool) -> ExitCode {
@@ -109,8 +110,9 @@ fn stick(stick: &Value) -> String {
     )
 }
 
-/// `192.0.2.7:51000 -> 5280/tcp -> 10.0.0.11:5280`
-fn way(session: &Value) -> String {
+/// Formats the route of a session as client, listened port and target:
+/// `192.0.2.7:51000 -> 5280/tcp -> 10.0.0.11:5280`.
+fn route(session: &Value) -> String {
     let target = session["target"]
         .as_str()
         .map(|_| format!(" -> {}", cell(&session["target"])));
@@ -133,7 +135,7 @@ fn connection(open: &Value) -> String {
     format!(
         "for {}, {}: {traffic}",
         duration(number(open, "age_seconds")),
-        way(open)
+        route(open)
     )
 }
 
@@ -146,7 +148,7 @@ fn failure(failed: &Value) -> String {
     format!(
         "{ago} ago{}, {}: {}",
         times.unwrap_or_default(),
-        way(failed),
+        route(failed),
         cell(&failed["cause"])
     )
 }

@@ -1,4 +1,4 @@
-//! `tcpffee sticks export`.
+//! `tcpffee sticks export`: writes all sticks to standard output, in the format of `sticks import`.
 
 use std::io::{self, ErrorKind, IsTerminal, Write};
 use std::process::ExitCode;

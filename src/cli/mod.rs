@@ -1,22 +1,22 @@
 //! The commands of `tcpffee`.
 //!
-//! `dispatch` parses the command line into [`Arguments`], and calls one function for each `Task`. Commands
-//! to the running process go through `client`.
+//! `dispatch` parses the command line into [`Arguments`], and calls the function for the chosen
+//! `Task`. Commands for the running process are sent through `client`.
 
 pub(crate) mod arguments; // the command line: commands, options, help
 mod check; // tcpffee check
-pub(crate) mod client; // asks the running process
+pub(crate) mod client; // sends commands to the running process
 mod connections; // tcpffee connections
 pub mod demo; // tcpffee demo
-pub(crate) mod dispatch; // from the command line to one of these files
+pub(crate) mod dispatch; // calls the function that implements the chosen command
 mod drain; // tcpffee drain
 mod exit; // exit codes
 mod explain; // tcpffee explain
 mod export; // tcpffee sticks export
 pub(crate) mod import; // tcpffee sticks import
-mod orders; // reload --dry-run, and --host
-mod output; // lines, tables, sizes and times
-mod pages; // long lists
+mod orders; // `reload --dry-run`, and drain, disable or enable with `--host`
+mod output; // prints lines, tables, sizes and times
+mod pages; // fetches and prints long lists page by page
 mod run; // tcpffee run
 mod status; // tcpffee status
 pub(crate) mod sticks; // tcpffee sticks

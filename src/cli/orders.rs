@@ -1,4 +1,5 @@
-//! Orders that the command line prepares: `reload --dry-run`, and those for all groups of a `--host`.
+//! Commands that need preparation before they are sent to the running process: `reload --dry-run`
+//! reads the file, and `--host` is expanded into that host's groups.
 
 use std::net::ToSocketAddrs;
 use std::path::Path;
@@ -11,10 +12,10 @@ use crate::config::{self, StateDir};
 use crate::control::command::Command;
 use crate::control::order::{Draft, Order};
 
-/// Asks what a reload would do. The text of `file` travels with the order, since the process may not be allowed
-/// to read the file.
+/// Prints what a reload would change. If `file` is given, its text is sent with the command,
+/// because the running process may not be allowed to read the file.
 pub(super) fn preview_reload(state: &StateDir, file: Option<&Path>) -> ExitCode {
-    if file.is_some() && !RunningProcess::new(state).may_run() {
+    if file.is_some() && !RunningProcess::new(state).may_be_running() {
         print("no process runs, so the file is checked as for a start");
         return super::check(state, file);
     }
@@ -40,7 +41,8 @@ pub(super) fn preview_reload(state: &StateDir, file: Option<&Path>) -> ExitCode 
     }
 }
 
-/// Gives an order to one group, or to all groups of a host. Returns those groups.
+/// Sends a drain, disable or enable order for `group`, or for every group of `host` if a host is
+/// given. Returns the groups for which an order was sent.
 pub(super) fn order_groups(
     process: &RunningProcess,
     (group, host): (&str, Option<&str>),
@@ -56,7 +58,7 @@ pub(super) fn order_groups(
     Ok(groups)
 }
 
-/// `disable` and `enable`.
+/// Runs `tcpffee disable` or `tcpffee enable` for one group, or for all groups of a host.
 pub(super) fn set_status(
     state: &StateDir,
     which: (&str, Option<&str>),
@@ -68,7 +70,7 @@ pub(super) fn set_status(
 
 fn groups_at(process: &RunningProcess, host: &str) -> Result<Vec<String>, Failure> {
     let host = host.trim_matches(['[', ']']).to_owned();
-    // A name that does not resolve here may still be that of a target.
+    // Ignore lookup errors: a name that does not resolve here may still match a target's host name.
     let addresses = (&*host, 0)
         .to_socket_addrs()
         .into_iter()

@@ -1,9 +1,10 @@
-//! What commands print: lines, tables, sizes and times.
+//! Formats and prints the output of commands: lines, tables, sizes and times.
 
 use std::io::Write;
 use std::time::{Duration, Instant};
 
-/// Prints a line to standard output. An error means that nobody reads it any more (`| head`).
+/// Prints a line to standard output. Write errors are ignored, because they mean that the reader
+/// has gone, as with `| head`.
 pub fn print(text: &str) {
     let _ = writeln!(std::io::stdout(), "{text}");
 }
@@ -13,7 +14,8 @@ pub fn print_error(text: &str) {
     let _ = writeln!(std::io::stderr(), "{text}");
 }
 
-/// Reports on standard error how far a long command is. A short one prints nothing.
+/// Prints the progress of a long command to standard error, at most once a second. A command that
+/// ends within a second prints nothing.
 pub(super) struct Progress {
     shown_at: Instant,
 }
@@ -35,11 +37,11 @@ impl Progress {
     }
 }
 
-/// A size: `512 B`, `1.2 kB`, `34.5 MB`.
+/// Formats a number of bytes with a decimal unit: `512 B`, `1.2 kB`, `34.5 MB`.
 pub(super) fn bytes(count: f64) -> String {
     let mut value = count;
     for unit in ["B", "kB", "MB", "GB", "TB"] {
-        // Rounded to one digit it stays below 1,000.
+        // Use this unit if the value, rounded to one decimal place, is still below 1,000.
         if value < 999.95 {
             return match unit {
                 "B" => format!("{value:.0} B"),
@@ -51,7 +53,7 @@ pub(super) fn bytes(count: f64) -> String {
     format!("{value:.1} PB")
 }
 
-/// A duration in its two largest units: `3 d 4 h`, `42 s`.
+/// Formats a duration with at most its two largest units: `3 d 4 h`, `42 s`.
 pub(super) fn duration(seconds: f64) -> String {
     let whole = seconds.max(0.0) as u64;
     let units = [
@@ -68,7 +70,8 @@ pub(super) fn duration(seconds: f64) -> String {
     }
 }
 
-/// A text from elsewhere with its control characters escaped, so that it cannot control the terminal.
+/// Escapes the control characters in an untrusted text, so that the text cannot control the
+/// terminal.
 pub(super) fn escaped(text: &str) -> String {
     let mut escaped = String::with_capacity(text.len());
     for character in text.chars() {
@@ -80,7 +83,8 @@ pub(super) fn escaped(text: &str) -> String {
     escaped
 }
 
-/// A text of at most `width` characters. Its end stays, since an error has its cause there.
+/// Shortens a text to at most `width` characters by replacing its middle with `…`. The end is kept,
+/// because error messages end with their cause.
 pub(super) fn cut(text: &str, width: usize) -> String {
     let characters = Vec::from_iter(text.chars());
     if characters.len() <= width {
@@ -97,11 +101,11 @@ pub(super) fn cut(text: &str, width: usize) -> String {
 pub(super) struct Column {
     pub name: &'static str,
     pub is_right_aligned: bool,
-    /// Grows with the cells.
+    /// The width in characters. It grows to fit the widest cell printed so far.
     pub width: usize,
 }
 
-/// A column of text.
+/// Creates a left-aligned column, for text.
 pub(super) fn left(name: &'static str) -> Column {
     Column {
         name,
@@ -110,7 +114,7 @@ pub(super) fn left(name: &'static str) -> Column {
     }
 }
 
-/// A column of numbers.
+/// Creates a right-aligned column, for numbers.
 pub(super) fn right(name: &'static str) -> Column {
     Column {
         is_right_aligned: true,
@@ -118,21 +122,23 @@ pub(super) fn right(name: &'static str) -> Column {
     }
 }
 
-/// A table that is printed in one or several parts. Only the first part has a header.
+/// A table whose rows can be printed in several batches. Only the first batch is preceded by the
+/// header.
 pub(super) struct Table {
     columns: Vec<Column>,
-    has_header: bool,
+    is_header_printed: bool,
 }
 
 impl Table {
     pub fn new(columns: Vec<Column>) -> Table {
         Table {
             columns,
-            has_header: false,
+            is_header_printed: false,
         }
     }
 
-    /// The lines for further rows.
+    /// Formats the next batch of rows, widening the columns as needed. The first call also returns
+    /// the header line.
     pub fn lines(&mut self, rows: &[Vec<String>]) -> Vec<String> {
         for (at, column) in self.columns.iter_mut().enumerate() {
             let cells = rows.iter().map(|row| row[at].chars().count());
@@ -140,8 +146,8 @@ impl Table {
         }
         let names = self.columns.iter().map(|column| column.name.to_owned());
         let header: Vec<String> = names.collect();
-        let header = (!self.has_header).then_some(&header);
-        self.has_header = true;
+        let header = (!self.is_header_printed).then_some(&header);
+        self.is_header_printed = true;
         let lines = header.into_iter().chain(rows);
         lines.map(|row| self.line(row)).collect()
     }

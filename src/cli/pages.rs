@@ -1,4 +1,5 @@
-//! Prints a long list page by page, so that neither process holds all of it.
+//! Fetches and prints a long list page by page, so that neither the command nor the running process
+//! holds the whole list in memory.
 
 use std::io::Write;
 
@@ -16,13 +17,14 @@ struct Page {
     next: Option<String>,
 }
 
-/// What to print, and how.
+/// Describes how to fetch, filter and print a paged list of sticks or connections.
 pub(super) struct List<'a> {
-    /// The command for the page after this position.
+    /// Builds the command that fetches the page after the given cursor, or the first page for
+    /// `None`.
     pub command: &'a dyn Fn(Option<String>) -> Command,
     pub is_wanted: &'a dyn Fn(&Value) -> bool,
     pub limit: Option<u64>,
-    /// `None` for JSON.
+    /// The table that formats the entries, or `None` to print JSON lines.
     pub table: Option<Table>,
     pub row: fn(&Value) -> Vec<String>,
 }
@@ -45,7 +47,7 @@ impl List<'_> {
                 .and_then(|()| out.flush())
                 .is_err()
             {
-                return Ok(()); // nobody reads it any more (`| head`)
+                return Ok(()); // the reader of standard output has gone, as with `| head`
             }
             if is_cut || (left == 0 && page.next.is_some()) {
                 print_error(&format!("there may be more {name} than --limit allows"));
@@ -71,7 +73,7 @@ impl List<'_> {
     }
 }
 
-/// A field of an entry as a cell.
+/// Formats a JSON value as a table cell. Strings are escaped, and null becomes `-`.
 pub(super) fn cell(value: &Value) -> String {
     match value {
         Value::String(text) => escaped(text),
@@ -80,7 +82,8 @@ pub(super) fn cell(value: &Value) -> String {
     }
 }
 
-/// The group of an entry: `1 (birch)`, or `mail/birch` if the file gives it no number.
+/// Formats the group of a stick or connection entry: `1 (birch)`, or `mail/birch` if the
+/// configuration file gives the group no number.
 pub(super) fn group_cell(entry: &Value) -> String {
     let (id, name) = (&entry["group"], &entry["group_name"]);
     if name.is_null() || has_derived_id(entry) {
@@ -90,7 +93,8 @@ pub(super) fn group_cell(entry: &Value) -> String {
     }
 }
 
-/// The group of an entry in one word, as commands take it.
+/// Returns the group of a stick or connection entry as one word that commands accept: its number,
+/// or else its name such as `mail/birch`.
 pub(super) fn group_handle(entry: &Value) -> String {
     match (&entry["service"], &entry["group_name"]) {
         _ if !has_derived_id(entry) => cell(&entry["group"]),

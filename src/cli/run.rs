@@ -1,4 +1,4 @@
-//! `tcpffee run` and `tcpffee demo`: from the configuration file to a running supervisor.
+//! `tcpffee run` and `tcpffee demo`: read the configuration and start the supervisor.
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -20,10 +20,12 @@ use crate::supervisor::{Launch, StartError, Supervisor};
 use crate::util::state_file::LockError;
 use crossbeam_channel::{Receiver, Sender, bounded};
 
-/// Filters in `RUST_LOG` know these lines by the name of the program.
+/// The log target of this module's lines. It is the program's name instead of the module path, so
+/// that `RUST_LOG` filters match the lines as `tcpffee`.
 const LOG_TARGET: &str = "tcpffee";
 
-/// `tcpffee run`.
+/// Runs the proxy until it stops (`tcpffee run`). During an upgrade, takes over from the old
+/// process, or reports to it why the start failed.
 pub(super) fn run(
     config_path: Option<PathBuf>,
     state: &StateDir,
@@ -42,7 +44,8 @@ pub(super) fn run(
     Ok(started?.map_or(0, |it| it.serve(receiver)).into())
 }
 
-/// `None` if it is told to stop first.
+/// Reads the configuration file and launches the supervisor. Returns `None` if a stop order arrives
+/// while the start still waits for the peers' host names.
 fn start_from_file(
     config_path: Option<PathBuf>,
     state: &StateDir,
@@ -62,7 +65,8 @@ fn start_from_file(
     match cluster::own_id_by_host(&loaded.config, &environment, wait_for_names) {
         Ok(None) => {}
         Ok(own) => {
-            // The role of this node decides how the file is read.
+            // Read the file again now that this node's id is known, because a witness interprets
+            // the file differently from a proxy.
             environment.mac_address = own;
             loaded = config::read_file(&config_path, &environment)?;
         }
@@ -88,17 +92,20 @@ fn start_from_file(
         .map_err(|error| Failure::from(error).with_all_unwritable(&environment, has_peers))
 }
 
-/// A start that waits until a peer's name leads to this host.
+/// The state of a start that waits until the host name of one of the `[[peers]]` resolves to this
+/// host.
 #[derive(Default)]
 struct NameWait {
     has_begun: bool,
     is_stopped: bool,
-    /// Lets commands find the process. If it cannot be had, the start says why.
+    /// The PID file, held during the wait so that commands can find the process. If it cannot be
+    /// acquired, the later start reports the error.
     pid_file: Option<PidFile>,
 }
 
 impl NameWait {
-    /// Returns false if the process is told to stop.
+    /// Waits for `pause` before the next host name lookup. Returns `false` if a stop order arrives
+    /// meanwhile.
     fn pause(
         &mut self,
         why: &NodeIdError,
@@ -118,7 +125,7 @@ impl NameWait {
     }
 }
 
-/// `tcpffee demo`: the proxy with three small servers.
+/// Runs `tcpffee demo`: starts three small servers, and the proxy in front of them.
 pub(super) fn demo(service_manager: &ServiceManager) -> Result<ExitCode, Failure> {
     let orders = OrderQueue::open()?;
     let environment = StateDir::default().environment()?;
@@ -137,15 +144,15 @@ pub(super) fn demo(service_manager: &ServiceManager) -> Result<ExitCode, Failure
     Ok(supervisor.serve(orders.receiver).into())
 }
 
-/// The supervisor's queue of orders.
+/// The queue that carries orders, such as reload and stop, to the supervisor.
 struct OrderQueue {
     sender: Sender<PendingOrder>,
     receiver: Receiver<PendingOrder>,
 }
 
 impl OrderQueue {
-    /// Signals arrive here from now on. This comes before anything else, as a signal to reload
-    /// would end the process otherwise.
+    /// Creates the queue and installs the signal handlers that feed it. Call this first at startup,
+    /// because without the handlers a reload signal would kill the process.
     fn open() -> Result<OrderQueue, SignalError> {
         let (sender, receiver) = bounded(MAX_PENDING_ORDERS);
         signals::send_as_orders(sender.clone())?;
@@ -153,7 +160,8 @@ impl OrderQueue {
     }
 }
 
-/// Logs the warnings of a configuration, and checks the paths of the process's files.
+/// Logs the configuration's warnings, checks the paths and owners of the process's files, and
+/// returns the parameters for launching the supervisor.
 fn prepare(
     loaded: Checked,
     environment: Environment,
@@ -177,8 +185,7 @@ fn prepare(
     })
 }
 
-/// Starts the log and runs a task. If the task fails, the log and the service manager get the
-/// reason.
+/// Starts logging and runs `task`. If the task fails, logs the reason and reports it to systemd.
 pub(super) fn with_log(
     default_filter: &'static str,
     task: impl FnOnce(&ServiceManager) -> Result<ExitCode, Failure>,
@@ -206,7 +213,7 @@ pub(super) fn with_log(
     }
 }
 
-/// Why the proxy did not run.
+/// The reason why the proxy could not start.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Failure {
     #[error("the configuration has errors ({})", .0.error_count())]
@@ -228,7 +235,8 @@ pub(super) enum Failure {
 }
 
 impl Failure {
-    /// If the start has failed because of one file, lists every file that cannot be written.
+    /// If this failure concerns a state file, replaces it by a failure that lists every file that
+    /// cannot be written. Other failures are returned unchanged.
     fn with_all_unwritable(self, environment: &Environment, has_peers: bool) -> Failure {
         let is_of_files = matches!(
             self,
@@ -244,7 +252,8 @@ impl Failure {
         files.flatten().map_or(self, Failure::Unwritable)
     }
 
-    /// The single problems, if there are several.
+    /// Returns one line for each configuration problem or unwritable file. Other failures have no
+    /// details.
     fn details(&self) -> Vec<String> {
         match self {
             Failure::Configuration(problems) => problems.iter().map(ToString::to_string).collect(),

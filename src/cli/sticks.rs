@@ -12,7 +12,7 @@ use crate::config::StateDir;
 use crate::control::command::Command;
 use crate::control::{SticksQuery, address_or_network};
 
-/// Which sticks to print, and how.
+/// The options of `tcpffee sticks`: which sticks to print, and in which format.
 #[derive(Clone, Debug, PartialEq, Eq, clap::Args)]
 pub struct SticksFilter {
     /// Only sticks of this group
@@ -33,7 +33,7 @@ pub struct SticksFilter {
     pub limit: Option<u64>,
 }
 
-/// Prints the sticks.
+/// Prints the sticks that match `filter`, as a table or as JSON lines.
 pub fn sticks(state: &StateDir, filter: SticksFilter) -> ExitCode {
     let list = List {
         command: &|after| {
@@ -55,7 +55,7 @@ pub fn sticks(state: &StateDir, filter: SticksFilter) -> ExitCode {
 }
 
 fn table() -> Table {
-    // Wide enough for every IPv4 address, so that all pages are aligned.
+    // Make the key column wide enough for any IPv4 address, so that all pages line up.
     let key = Column {
         width: 15,
         ..left("KEY")
@@ -77,7 +77,7 @@ fn row(entry: &Value) -> Vec<String> {
         group_handle(entry),
         expires,
         cell(&entry["connections"]),
-        // Last, as scripts count the other columns.
+        // The group's name is the last column, because scripts find the other columns by position.
         entry["group_name"]
             .as_str()
             .map(|_| cell(&entry["group_name"]))

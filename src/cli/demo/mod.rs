@@ -1,5 +1,5 @@
-//! `tcpffee demo`: three small servers behind the proxy, with configuration and state in a temporary
-//! directory, and commands to try.
+//! `tcpffee demo`: starts three small servers behind the proxy, and prints commands to try. The
+//! configuration and the state are kept in a temporary directory.
 
 mod server;
 
@@ -15,59 +15,62 @@ use server::Server;
 #[cfg(not(test))]
 pub use crate::released::cli::Demo;
 
-/// The example configuration, which runs as it is.
+/// The text of the example configuration file, which the demo uses unchanged.
 const CONFIG: &str = include_str!("../../../tcpffee.toml");
 
-/// The configuration in the demo's directory.
+/// The name of the configuration file in the demo's temporary directory.
 const CONFIG_NAME: &str = "tcpffee.toml";
 
-/// The PID file in the demo's directory.
+/// The name of the PID file in the demo's temporary directory.
 const PID_NAME: &str = "tcpffee.pid";
 
 /// Why the demo cannot start.
 #[derive(Debug, thiserror::Error)]
 pub enum DemoError {
-    /// There is no directory for the configuration and the state.
+    /// The temporary directory for the configuration and the state cannot be created.
     #[error("cannot create the demo's directory {path}: {error}; set TMPDIR to another place")]
     Directory {
-        /// The directory.
+        /// The path of the directory that could not be created.
         path: PathBuf,
-        /// The reason.
+        /// The error from creating the directory or the file in it.
         error: io::Error,
     },
-    /// The environment does not fit the demo's configuration.
+    /// The demo's configuration is rejected, because it conflicts with the environment variables.
     #[error("the demo's configuration is refused:\n{0}")]
     Configuration(#[from] Problems),
-    /// A server's address is taken.
+    /// A demo server cannot listen, usually because its address is in use.
     #[error(
         "cannot start the demo's server {name} at {address}: {error}; \
          is another demo running, or something else on that port?"
     )]
     Server {
-        /// The group's name.
+        /// The name of the group that the server belongs to.
         name: String,
-        /// The server's address.
+        /// The address at which the server tried to listen.
         address: SocketAddr,
-        /// The reason.
+        /// The error from starting the server.
         error: io::Error,
     },
 }
 
-/// The running servers, and what to start the proxy with. Its directory is removed when it is dropped.
+/// The running demo servers, with the configuration and environment for starting the proxy.
+/// Dropping this value removes the demo's temporary directory.
 #[derive(Debug)]
 pub(crate) struct DemoServers {
-    /// The demo's configuration.
+    /// The demo's parsed configuration, with its warnings.
     pub loaded: Checked,
-    /// The given environment with all paths in the demo's directory.
+    /// The caller's environment, with all file paths redirected into the demo's temporary
+    /// directory.
     pub environment: Environment,
     directory: Directory,
 }
 
 impl DemoServers {
-    /// Creates the directory and starts the servers.
+    /// Creates the demo's temporary directory and starts the demo servers.
     ///
     /// # Errors
-    /// If the directory cannot be created or an address is taken.
+    /// Fails if the directory cannot be created, the configuration is rejected, or a server's
+    /// address is in use.
     pub fn start(environment: Environment) -> Result<DemoServers, DemoError> {
         let directory = Directory::create()?;
         let path = &directory.0;
@@ -90,7 +93,7 @@ impl DemoServers {
         })
     }
 
-    /// What to try, with the commands.
+    /// Returns the text that tells the user which commands to try.
     pub fn instructions(&self) -> String {
         let config = &self.loaded.config;
         let servers: Vec<String> = config.groups.iter().map(|it| group_name(it)).collect();
@@ -111,7 +114,7 @@ impl DemoServers {
     }
 }
 
-/// Commands to try, each with what it shows.
+/// Returns example commands for the user, one per line, each followed by what it demonstrates.
 fn commands(proxy: &str, ports: &[u16], statistics: SocketAddr) -> String {
     let port = |at: usize| ports.get(at).or(ports.first()).copied().unwrap_or(0);
     let (one, two, three) = (port(0), port(1), port(2));
@@ -168,7 +171,8 @@ fn start_servers(group: &GroupSettings) -> Result<(), DemoError> {
     Ok(())
 }
 
-/// A directory with the configuration, which only this user can read. It is removed when dropped.
+/// The demo's temporary directory, which holds the configuration and is readable only by this user.
+/// It is removed on drop.
 #[derive(Debug)]
 struct Directory(PathBuf);
 

@@ -1,4 +1,5 @@
-//! A small server that answers HTTP requests with its name, and repeats lines of anything else.
+//! A small demo server. It responds to HTTP requests with its name, and echoes any other input line
+//! by line.
 
 use std::io::{self, ErrorKind, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
@@ -7,44 +8,45 @@ use std::time::Duration;
 
 use crossbeam_channel::{Receiver, Sender, bounded};
 
-/// Connections of one listener at once; further ones wait in the backlog.
+/// The maximum number of connections that one demo server serves at once. Further connections wait.
 const MAX_CONNECTIONS: usize = 64;
 
-/// A client that has sent nothing for this long gets a greeting: it is a person with `nc`.
+/// A client that has sent nothing for this long after connecting gets a greeting, because it is
+/// probably a person using `nc`.
 const GREET_AFTER: Duration = Duration::from_millis(500);
 
-/// A connection of lines without data for this long is closed.
+/// An echo connection is closed after this long without data.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// How long receiving a request, and sending the response, may take.
+/// The timeout for each read of an HTTP request, and for each write to the client.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The longest head of a request.
+/// The maximum size of an HTTP request line and headers together.
 const MAX_HEAD_BYTES: usize = 16 * 1024;
 
-/// Pause after a failed accept, when descriptors have run out.
+/// The pause after a failed accept, for example when file descriptors have run out.
 const ACCEPT_RETRY: Duration = Duration::from_millis(100);
 
-/// A server on one port.
+/// A demo server that listens on one port.
 #[derive(Clone, Debug)]
 pub(super) struct Server {
-    /// Its name in responses.
+    /// The server's name, which appears in its responses.
     pub name: String,
-    /// The proxy's port that leads to it.
+    /// The port of the proxy that forwards to this server.
     pub port: u16,
 }
 
-/// The protocol of a client, by its first bytes.
+/// The protocol that a client uses, as detected from its first bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Protocol {
     Http,
     Lines,
-    /// Too few bytes to tell.
+    /// Too few bytes have arrived to detect the protocol.
     Unknown,
 }
 
 impl Server {
-    /// Listens at `address` until the process ends.
+    /// Binds `address` and serves it in a new thread until the process exits.
     pub fn start(self, address: SocketAddr) -> io::Result<()> {
         let listener = TcpListener::bind(address)?;
         thread::Builder::new()
@@ -118,8 +120,8 @@ impl Server {
             }
         }
         stream.write_all(self.response(received.starts_with(b"HEAD ")).as_bytes())?;
-        // Reads the rest of the request: closing with unread bytes would reset the connection, and the
-        // response could be lost.
+        // Read and discard the rest of the request. Closing with unread bytes would reset the
+        // connection, and the client could lose the response.
         stream.shutdown(Shutdown::Write)?;
         io::copy(&mut stream.take(1 << 20), &mut io::sink()).map(drop)
     }
@@ -185,7 +187,8 @@ fn protocol(received: &[u8]) -> Protocol {
     }
 }
 
-/// The bytes with the prompt in front of each line that begins in them.
+/// Returns `bytes` with `prompt` inserted at the start of each line. `at_line_start` carries the
+/// position over to the next call.
 fn with_prompt(bytes: &[u8], prompt: &[u8], at_line_start: &mut bool) -> Vec<u8> {
     let mut text = Vec::with_capacity(bytes.len() + prompt.len());
     for &byte in bytes {

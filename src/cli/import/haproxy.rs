@@ -17,39 +17,41 @@ use crate::stick_table::KeyRef;
 use crate::util::bytes::hex_digit;
 use crate::util::listed;
 
-/// For the connect, and for each read.
+/// The timeout for connecting to HAProxy's admin socket, and for each read and write.
 const TIMEOUT: Duration = Duration::from_secs(10);
-/// Names that a message lists at most.
+/// The maximum number of table, server or group names that one message lists.
 const MAX_LISTED: usize = 20;
 
 const NO_SERVER: &str = "HAProxy has no server for the client";
 
 struct Table {
     name: String,
-    /// `ip`, `ipv6`, `string`, `binary` or `integer`.
+    /// HAProxy's type of the table's keys: `ip`, `ipv6`, `string`, `binary` or `integer`.
     key_type: String,
 }
 
-/// `0x5564: key=192.0.2.7 use=0 exp=299399 server_id=1 server_key=alder`
+/// One entry in the output of HAProxy's `show table`, such as `0x5564: key=192.0.2.7 use=0
+/// exp=299399 server_id=1 server_key=alder`.
 struct Entry<'t> {
-    /// With HAProxy's escapes.
+    /// The client's key as HAProxy prints it, still with backslash escapes.
     key: &'t str,
-    /// 0 in a table without `expire`.
+    /// The time until the entry expires, or 0 if the HAProxy table has no `expire`.
     left_ms: u64,
     server: ServerRef<'t>,
 }
 
-/// How an entry names its server. Like HAProxy, this prefers the key: ids change when its file is edited.
+/// How an HAProxy stick table entry refers to its server. As in HAProxy, `server_key` is preferred
+/// to `server_id`, because ids change when `haproxy.cfg` is edited.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum ServerRef<'t> {
-    /// Its name, or its address with `srvkey addr`.
+    /// The `server_key` field: the server's name, or its address if the table has `srvkey addr`.
     Key(&'t str),
     Id(&'t str),
-    /// The entry only counts connections.
+    /// The entry has no server. HAProxy uses it only for counting connections.
     None,
 }
 
-/// A line of `show servers state`.
+/// One server in the output of HAProxy's `show servers state`.
 struct Server<'t> {
     backend: &'t str,
     id: &'t str,
@@ -92,7 +94,8 @@ pub(super) fn read(
         .zip(&matches.groups)
         .map(|(targets, groups)| only_group(targets, groups));
     let groups = BTreeMap::from_iter(used.into_iter().zip(groups));
-    // So that a wrong match is seen.
+    // Print which group each HAProxy server was matched to, so that the operator notices a wrong
+    // match.
     let matched = targets
         .iter()
         .zip(groups.values())
@@ -139,7 +142,8 @@ fn only_group(targets: &[ForeignServer], groups: &[String]) -> Result<String, St
     }
 }
 
-/// HAProxy answers one command on each connection, and ends with an empty line.
+/// Sends one command to HAProxy on a new connection, and returns the response. Fails unless the
+/// response ends with an empty line, as every complete response does.
 fn request(socket: &str, command: &str) -> Result<String, String> {
     let exchange = || {
         let mut stream = connect(socket)?;
@@ -192,7 +196,8 @@ fn unexpected(line: &str) -> String {
     )
 }
 
-/// Only names that HAProxy has listed go into commands.
+/// Selects the HAProxy table named `wanted`, or else the only table that stores servers. Only names
+/// that HAProxy itself has listed are put into commands, never the user's input.
 fn choose_table(socket: &str, wanted: Option<&str>) -> Result<Table, String> {
     let mut tables = Vec::new();
     for line in request(socket, "show table")?
@@ -200,7 +205,8 @@ fn choose_table(socket: &str, wanted: Option<&str>) -> Result<Table, String> {
         .filter(|it| !it.is_empty())
     {
         let table = Table::parse(line).ok_or_else(|| unexpected(line))?;
-        // This matches no entry, and fails for a table that only counts connections.
+        // Test whether the table stores servers. This filter matches no entry, and HAProxy rejects
+        // it for a table that only counts connections.
         if request(
             socket,
             &format!("show table {} data.server_id lt 0", table.name),
@@ -232,7 +238,7 @@ fn choose_table(socket: &str, wanted: Option<&str>) -> Result<Table, String> {
 }
 
 impl Table {
-    /// `# table: licences, type: ip, size:102400, used:2`
+    /// Parses a table header such as `# table: licences, type: ip, size:102400, used:2`.
     fn parse(line: &str) -> Option<Table> {
         let (name, rest) = line.strip_prefix("# table: ")?.split_once(", type: ")?;
         Some(Table {
@@ -241,7 +247,8 @@ impl Table {
         })
     }
 
-    /// The key of an entry, as `tcpffee sticks` would show it.
+    /// Converts the key of an HAProxy entry into the form that `tcpffee sticks` shows. Fails if
+    /// HAProxy's key type does not fit the service's kind of key.
     fn key(&self, text: &str, form: KeyForm) -> Result<String, String> {
         let message = |mut bytes: Vec<u8>, max_bytes| {
             bytes.truncate(max_bytes);
@@ -295,10 +302,10 @@ fn entries(dump: &str) -> Result<Vec<Entry<'_>>, String> {
 
 impl Entry<'_> {
     fn parse(line: &str) -> Option<Entry<'_>> {
-        // In a key, `=` has a backslash before it.
+        // A client's key cannot contain ` use=`, because HAProxy escapes each `=` in a key.
         let (key, fields) = line.split_once(": key=")?.1.split_once(" use=")?;
         let field = |name| fields.split(' ').find_map(|it| it.strip_prefix(name));
-        // Before HAProxy 2.4 it is `server_name`.
+        // Before HAProxy 2.4, the field `server_key` was called `server_name`.
         let server_key = field("server_key=").or_else(|| field("server_name="));
         let server = match (server_key.filter(|it| *it != "-"), field("server_id=")?) {
             (Some(key), _) => ServerRef::Key(key),
@@ -313,7 +320,8 @@ impl Entry<'_> {
     }
 }
 
-/// The first line has the version of the format, and the second the names of the columns.
+/// Parses the output of `show servers state`. Its first line is the format version, and its second
+/// line names the columns.
 fn servers(state: &str) -> Result<Vec<Server<'_>>, String> {
     let rest = state
         .strip_prefix("1\n# ")
@@ -351,7 +359,8 @@ impl<'t> Server<'t> {
 
     fn has_key(&self, key: &str) -> bool {
         let ForeignServer { name, ip, port, .. } = &self.target;
-        // A port that follows the client's is written as `+0`.
+        // Remove the `+` before parsing: HAProxy writes `+0` as the port of a server that uses the
+        // port to which the client connected.
         let address = || key.replace('+', "").parse().ok();
         name == key
             || ip.is_some_and(|ip| address() == Some(SocketAddr::new(ip, port.unwrap_or(0))))
@@ -359,15 +368,18 @@ impl<'t> Server<'t> {
 }
 
 impl ServerRef<'_> {
-    /// The servers that it may stand for. HAProxy does not tell which backends use a table that has no servers
-    /// of its own, such as one in `peers`.
+    /// Returns the HAProxy servers that this reference may mean. There can be several, because
+    /// HAProxy does not report which backends use a table without servers of its own, such as a
+    /// table in `peers`.
     fn targets(self, servers: &[Server<'_>], table: &str) -> Vec<ForeignServer> {
         let mut found = Vec::from_iter(servers.iter().filter(|it| match self {
             ServerRef::Key(key) => it.has_key(key),
             ServerRef::Id(id) => it.id == id,
             ServerRef::None => false,
         }));
-        // Another backend may share the table, with other names. Its ids mean other servers.
+        // Prefer the servers of the backend that owns the table. A name that this backend lacks may
+        // belong to another backend that shares the table. An id is never looked up in another
+        // backend if this backend has servers, because the same id means a different server there.
         let is_own = |it: &Server<'_>| it.backend == table;
         if found.iter().any(|it| is_own(it))
             || (matches!(self, ServerRef::Id(_)) && servers.iter().any(is_own))

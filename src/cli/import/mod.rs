@@ -1,4 +1,5 @@
-//! `tcpffee sticks import`. `control::import` says how it talks to the running process.
+//! `tcpffee sticks import`. `control::import` describes the requests that it sends to the running
+//! process.
 
 mod haproxy; // reads a table from HAProxy's admin socket
 
@@ -19,28 +20,30 @@ use crate::control::import::{CheckedLine, ImportStep, Tally};
 use crate::control::order::Order;
 use crate::control::stick_line::StickLine;
 
-/// Enough for ten million sticks.
+/// The maximum size of the input, which is enough for ten million sticks.
 const MAX_INPUT_BYTES: u64 = 1 << 30;
-/// Lines in one request. The supervisor does nothing else meanwhile.
+/// The maximum number of lines in one request. The supervisor does nothing else while it handles a
+/// request.
 const REQUEST_LINES: usize = 8_192;
-/// Bytes of keys and groups in one request. JSON takes up to six times as many.
+/// The approximate limit for the bytes of keys and group names in one request. JSON escaping can
+/// make the request up to six times as large.
 const REQUEST_BYTES: usize = 1 << 20;
-/// Bad lines that are named.
+/// The maximum number of invalid lines that the error message lists.
 const MAX_BAD_LINES: usize = 10;
 
 #[derive(Clone, Debug, PartialEq, Eq, clap::Args)]
 #[command(about = None, long_about = None)]
 pub(crate) struct Import {
-    /// Lines of `KEY GROUP [SECONDS]`; `-` reads standard input
+    /// File with lines of `KEY GROUP [SECONDS]`; `-` reads standard input
     #[arg(required_unless_present = "haproxy", conflicts_with_all = ["haproxy", "table", "service"], value_hint = ValueHint::FilePath)]
     file: Option<PathBuf>,
     /// Instead of FILE: HAProxy's admin socket, as a path or HOST:PORT
     #[arg(long, value_name = "SOCKET", value_hint = ValueHint::FilePath)]
     haproxy: Option<String>,
-    /// HAProxy's table, if it has several
+    /// Name of the HAProxy stick table to import, if HAProxy has several
     #[arg(long, value_name = "NAME", value_hint = ValueHint::Other)]
     table: Option<String>,
-    /// The service that gets HAProxy's clients, if several have its servers
+    /// The service to import into, if HAProxy's servers appear in several services
     #[arg(long, value_name = "NAME", value_hint = ValueHint::Other)]
     service: Option<String>,
 }
@@ -48,9 +51,9 @@ pub(crate) struct Import {
 /// The sticks to import.
 #[derive(Default)]
 struct Input {
-    /// For messages.
+    /// The name of the input in messages, such as the file's path.
     name: String,
-    /// With their line numbers.
+    /// The parsed lines, each with its line number.
     lines: Vec<(usize, StickLine)>,
     bad_lines: Vec<(usize, String)>,
     tally: Tally,
@@ -96,7 +99,8 @@ fn read_file(path: &Path) -> Result<Input, Failure> {
             break;
         }
     }
-    // What is left of a group's name may be another group.
+    // Reject a last line that looks truncated: it has no line end and, unlike the line before, no
+    // seconds. A truncated group name could be the name of another group.
     if let [.., (_, before), (number, last)] = &input.lines[..]
         && before.seconds.is_some()
         && last.seconds.is_none()
@@ -131,7 +135,8 @@ fn ask<T: DeserializeOwned>(process: &RunningProcess, step: ImportStep) -> Resul
 }
 
 impl Input {
-    /// Fails if any line is bad. Otherwise the keys are written as the table has them from now on.
+    /// Has the running process validate all lines, and fails if any line is invalid. Replaces each
+    /// key by the spelling that the stick table uses.
     fn check(&mut self, process: &RunningProcess, progress: &mut Progress) -> Result<(), Failure> {
         let mut done = 0;
         while done < self.lines.len() && self.bad_lines.len() <= MAX_BAD_LINES {
@@ -163,8 +168,9 @@ impl Input {
         ))
     }
 
-    /// Keeps one line for each client, and puts those first that have the most time left. So a table that is too
-    /// small gets the latest clients, and a standalone table finds each stick's place in its order at once.
+    /// Sorts the lines by time left, longest first, and keeps only the first line for each client.
+    /// With this order, a stick table that is too small gets the most recent clients, and a
+    /// standalone table finds each stick's place in its expiry order at once.
     fn keep_latest(&mut self) {
         self.lines.sort_unstable_by_key(|(number, line)| {
             Reverse((line.seconds.unwrap_or(u64::MAX), *number))
@@ -201,7 +207,8 @@ impl Input {
         Ok(())
     }
 
-    /// The lines for one request; at least one.
+    /// Returns the lines from index `start` that fit into one request. At least one line is
+    /// returned.
     fn request_from(&self, start: usize) -> Vec<StickLine> {
         let mut bytes = 0;
         let lines = self.lines[start..].iter().take(REQUEST_LINES);

@@ -1,4 +1,4 @@
-//! The cluster's part of `tcpffee status`. A standalone node has none.
+//! The lines about the cluster in `tcpffee status`. A standalone node prints none.
 
 use serde::Deserialize;
 
@@ -6,10 +6,11 @@ use crate::cli::output::{Table, bytes, escaped, left, right};
 use crate::config::MacAddress;
 use crate::util::counted;
 
-/// Differences that are shown; the others are counted.
+/// The maximum number of configuration differences between nodes that are listed. Of further
+/// differences, only the count is shown.
 const MAX_SHOWN_DIFFERENCES: usize = 10;
 
-/// The fields that are shown of the node's cluster.
+/// The fields of the status response that describe the node's cluster.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 pub(super) struct Cluster {
@@ -84,7 +85,8 @@ struct Member {
 }
 
 impl Cluster {
-    /// Its lines after an empty one; none for a standalone node.
+    /// Returns the status lines about the cluster, starting with an empty line. Returns no lines
+    /// for a standalone node.
     pub(super) fn lines(&self) -> Vec<String> {
         let Some(sticks) = &self.raft.stick_table else {
             return Vec::new();
@@ -126,7 +128,7 @@ impl Cluster {
         )
     }
 
-    /// A node by its id and host.
+    /// Returns the display name for a node id: `this node`, or the node's id and host.
     fn node_name(&self, node: &str) -> String {
         let found = self.peers.peers.iter().find(|peer| peer.node == node);
         match found {
@@ -144,7 +146,7 @@ impl Cluster {
                 escaped(
                     peer.host
                         .as_deref()
-                        .filter(|_| is_made_up(&peer.node))
+                        .filter(|_| is_derived_from_host(&peer.node))
                         .unwrap_or(&peer.node),
                 ),
                 escaped(peer.host.as_deref().unwrap_or("")),
@@ -158,14 +160,15 @@ impl Cluster {
     }
 }
 
-/// Whether a node's id follows from its host, because the file has no `mac_address` for it.
-fn is_made_up(id: &str) -> bool {
+/// Returns whether a node's id was derived from its host, because its `[[peers]]` entry has no
+/// `mac_address`.
+fn is_derived_from_host(id: &str) -> bool {
     MacAddress::parse(id).is_some_and(|(it, _)| it.is_of_host())
 }
 
 pub(super) fn node_name(id: &str, host: Option<&str>) -> String {
     escaped(&match host {
-        Some(host) if is_made_up(id) => host.to_owned(),
+        Some(host) if is_derived_from_host(id) => host.to_owned(),
         Some(host) => format!("{id} ({host})"),
         None => id.to_owned(),
     })
@@ -206,7 +209,8 @@ impl Peer {
         }
     }
 
-    /// Entries that are missing in both of its logs. Only their leaders know.
+    /// Returns how many log entries this peer is behind, summed over both Raft groups. Returns `-`
+    /// if this node leads neither group, because only a leader tracks the lag.
     fn lag(&self) -> String {
         let both = [&self.stick_table, &self.healthchecks];
         let lags = both.into_iter().flatten().filter_map(|member| member.lag);

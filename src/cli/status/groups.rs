@@ -7,9 +7,10 @@ use crate::cli::output::{Table, cut, duration, escaped, left, right};
 use crate::config::GroupId;
 use crate::util::counted;
 
-/// With more groups than this, only those that need attention are listed, and at most so many.
-pub(super) const MANY: usize = 40;
-/// The longest line of that list.
+/// If a node has more groups than this, `status` lists only the groups that need attention, and at
+/// most this many.
+pub(super) const MAX_LISTED_GROUPS: usize = 40;
+/// The maximum line width, in characters, in the list of groups that need attention.
 const MAX_WIDTH: usize = 120;
 const MAX_PORTS_WIDTH: usize = 30;
 
@@ -86,16 +87,20 @@ pub(super) fn service_table(services: &[Service]) -> Vec<String> {
     Table::new(columns.collect()).lines(&Vec::from_iter(services.iter().map(row)))
 }
 
-/// Of many groups, those that need attention.
-pub(super) fn short_table(groups: &[Group], rates: Option<&Rates<'_>>) -> Vec<String> {
+/// Returns the table for a node with many groups. It lists only groups that are not Up, are failing
+/// or have queued connections, and ends with a count of the remaining groups.
+pub(super) fn troubled_groups_table(groups: &[Group], rates: Option<&Rates<'_>>) -> Vec<String> {
     let mut wrong = Vec::from_iter(
         groups
             .iter()
             .filter(|it| it.status != "Up" || it.failing || it.queued > 0),
     );
     wrong.sort_by_key(|it| !it.failing);
-    let (well, more) = (groups.len() - wrong.len(), wrong.len().saturating_sub(MANY));
-    wrong.truncate(MANY);
+    let (well, more) = (
+        groups.len() - wrong.len(),
+        wrong.len().saturating_sub(MAX_LISTED_GROUPS),
+    );
+    wrong.truncate(MAX_LISTED_GROUPS);
     let lines = if wrong.is_empty() {
         Vec::new()
     } else {
@@ -146,7 +151,8 @@ pub(super) fn group_table(mut groups: Vec<&Group>, rates: Option<&Rates<'_>>) ->
 }
 
 impl Group {
-    /// An id that follows from a name tells nobody anything.
+    /// Returns the group's number for display. Returns `None` if the id is a hash of the group's
+    /// name, because such an id means nothing to an operator.
     fn number(&self) -> Option<u32> {
         Some(self.id).filter(|&id| !GroupId(id).may_be_derived() || self.name.is_none())
     }
@@ -163,7 +169,8 @@ impl Group {
             || texts.any(|it| it.to_lowercase().contains(&filter))
     }
 
-    /// Why it has its status, how far it has drained, and how many connections wait for it.
+    /// Returns the group's REASON cell: the cause of its status, the progress of a drain, and the
+    /// number of queued connections.
     fn reason(&self) -> String {
         let mut parts = Vec::new();
         if !self.reason.is_empty() {
@@ -172,7 +179,8 @@ impl Group {
             parts.push("clients' connects to it fail".to_owned());
         }
         if self.failing {
-            // Nobody has drained it: its server has failed.
+            // Show no drain progress, because the cause is a failed server, not an operator's
+            // drain.
         } else if self.drained {
             parts.push("drained".to_owned());
         } else if let Some(draining) = &self.draining {

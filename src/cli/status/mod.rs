@@ -1,6 +1,6 @@
-//! `tcpffee status`: the state of the node, once or every second.
+//! `tcpffee status`: prints the state of the node, once or every second.
 
-mod cluster; // the node's part in its cluster
+mod cluster; // the lines about the cluster
 mod groups; // the tables of services and groups
 
 use std::io::{IsTerminal, Write};
@@ -18,27 +18,31 @@ use crate::config::StateDir;
 use crate::control::command::Command;
 use crate::util::counted;
 use cluster::{Cluster, node_name};
-use groups::{Group, MANY, Service, group_table, service_table, short_table};
+use groups::{
+    Group, MAX_LISTED_GROUPS, Service, group_table, service_table, troubled_groups_table,
+};
 
-/// Between two updates of `--watch`.
+/// The time between two updates of `status --watch`.
 const WATCH_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Clears a terminal.
+/// The escape sequence that clears a terminal.
 const CLEAR: &str = "\x1b[H\x1b[2J";
 
-/// Which groups are listed.
+/// The options of `tcpffee status` that select the groups to list.
 #[derive(Clone, Debug, Default, PartialEq, Eq, clap::Args)]
 #[command(about = None, long_about = None)]
 pub(crate) struct GroupFilter {
-    /// Only groups with this text in their service, name or target; or with this status, or `failing`
+    /// Only groups whose service, name or target contains TEXT, or whose status is TEXT; `failing`
+    /// selects failing groups
     #[arg(long, value_name = "TEXT", value_hint = clap::ValueHint::Other)]
     filter: Option<String>,
-    /// List all groups; of more than 40, only those that need attention are listed otherwise
+    /// List all groups; by default, if there are more than 40, only those that need attention are
+    /// listed
     #[arg(long)]
     all: bool,
 }
 
-/// Prints the state of the node; with `watch`, every second until Ctrl-C.
+/// Prints the state of the node. With `watch`, repeats every second until Ctrl-C.
 pub(crate) fn show_status(
     state: &StateDir,
     filter: &GroupFilter,
@@ -72,7 +76,7 @@ fn watch_status(process: &RunningProcess, filter: &GroupFilter, json: bool) -> E
             Err(failure) => failure.lines.join("\n"),
         };
         let text = match json {
-            // Standard output has only JSON, so that programs can read it.
+            // Print errors to standard error, so that programs find only JSON on standard output.
             true if snapshot.is_err() => {
                 print_error(&text);
                 String::new()
@@ -87,7 +91,7 @@ fn watch_status(process: &RunningProcess, filter: &GroupFilter, json: bool) -> E
             .and_then(|()| out.flush())
             .is_err()
         {
-            return Exit::Done.into(); // nobody reads it any more
+            return Exit::Done.into(); // the reader of standard output has gone
         }
         previous = snapshot.ok();
         thread::sleep(WATCH_INTERVAL.saturating_sub(start.elapsed()));
@@ -96,9 +100,9 @@ fn watch_status(process: &RunningProcess, filter: &GroupFilter, json: bool) -> E
 
 /// The state of the node at one moment.
 struct Snapshot {
-    /// Everything that the process sent, for `--json`.
+    /// The response of the running process, as `--json` prints it.
     json: Value,
-    /// What the table shows.
+    /// The parsed fields that the text output shows.
     node: Node,
 }
 
@@ -143,7 +147,8 @@ impl Snapshot {
     }
 }
 
-/// The fields that the table shows. Those that a process of another version does not send are empty.
+/// The fields of the status response that the text output shows. Fields that another version of the
+/// process does not send get their defaults.
 #[derive(Debug, Default, Deserialize)]
 struct Node {
     overview: Overview,
@@ -193,7 +198,8 @@ struct Udp {
 }
 
 impl Udp {
-    /// No line for a node without UDP.
+    /// Returns the status line about UDP, or `None` if the node has no UDP ports and no UDP
+    /// sessions.
     fn line(&self) -> Option<String> {
         (self.ports + self.sessions > 0).then(|| {
             format!(
@@ -228,12 +234,14 @@ impl Node {
         self.health.status == "ok"
     }
 
-    /// All lines, with rates if there is a `previous` state.
+    /// Returns the whole text output of `tcpffee status`. It includes rates if `previous` holds an
+    /// earlier state.
     fn table(&self, filter: &GroupFilter, previous: Option<&Node>) -> String {
         let rates = previous.and_then(|previous| Rates::between(previous, self));
         let (health, rates) = (&self.health, rates.as_ref());
-        let is_short = self.groups.len() > MANY && *filter == GroupFilter::default();
-        // The table of groups says the same.
+        let is_short = self.groups.len() > MAX_LISTED_GROUPS && *filter == GroupFilter::default();
+        // Recognise the warnings that only repeat the table of groups. They are left out if the
+        // node has many groups or a filter is given.
         let is_about_groups = |line: &&String| {
             (line.starts_with("group ")
                 && [" is Draining: ", " is Disabled: ", " the clients of port "]
@@ -241,7 +249,7 @@ impl Node {
                     .any(|it| line.contains(it)))
                 || line.contains(" more groups ")
         };
-        let has_all_warnings = self.groups.len() <= MANY && filter.filter.is_none();
+        let has_all_warnings = self.groups.len() <= MAX_LISTED_GROUPS && filter.filter.is_none();
         let warnings = health
             .warnings
             .iter()
@@ -262,11 +270,11 @@ impl Node {
         if self
             .services
             .iter()
-            .any(|it| it.name.is_some() || self.groups.len() > MANY)
+            .any(|it| it.name.is_some() || self.groups.len() > MAX_LISTED_GROUPS)
         {
             parts.push(service_table(&self.services));
         }
-        parts.extend(is_short.then(|| short_table(&self.groups, rates)));
+        parts.extend(is_short.then(|| troubled_groups_table(&self.groups, rates)));
         parts.push(
             self.totals(rates)
                 .into_iter()
@@ -340,14 +348,15 @@ impl Node {
     }
 }
 
-/// What happened per second between two states of the same process.
+/// Computes rates per second from two status responses of the same process.
 struct Rates<'a> {
     previous: &'a Node,
     seconds: f64,
 }
 
 impl<'a> Rates<'a> {
-    /// `None`: the process has been restarted.
+    /// Prepares the rates from `previous` to `now`. Returns `None` if the process has restarted in
+    /// between, or no time has passed.
     fn between(previous: &'a Node, now: &Node) -> Option<Rates<'a>> {
         let seconds = now.overview.uptime_seconds - previous.overview.uptime_seconds;
         let is_same = previous.overview.started == now.overview.started;
@@ -358,7 +367,8 @@ impl<'a> Rates<'a> {
         now.saturating_sub(previous) as f64 / self.seconds
     }
 
-    /// New connections, and bytes in both directions.
+    /// Returns three table cells for a group: new connections, bytes in and bytes out, each per
+    /// second. The cells are `-` if the group is new.
     fn of_group(&self, group: &Group) -> [String; 3] {
         let mut groups = self.previous.groups.iter();
         let Some(previous) = groups.find(|previous| previous.id == group.id) else {
