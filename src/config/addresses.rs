@@ -1,4 +1,4 @@
-//! Ports, hosts, targets and networks, as the file writes them.
+//! Parses and formats the ports, hosts, targets and networks of the configuration file.
 //!
 //! An IPv4 address written as an IPv6 one (`::ffff:192.0.2.1`) is always read as the IPv4 address.
 
@@ -17,7 +17,8 @@ pub fn canonical(address: SocketAddr) -> SocketAddr {
     }
 }
 
-/// A socket address. `scope`: the index of the interface of a link-local address, else 0.
+/// Builds a socket address. `scope` is the interface index for a link-local IPv6 address, and
+/// otherwise 0.
 pub(super) fn in_scope(ip: IpAddr, port: u16, scope: u32) -> SocketAddr {
     match ip {
         IpAddr::V6(ip) => SocketAddrV6::new(ip, port, 0, scope).into(),
@@ -25,7 +26,8 @@ pub(super) fn in_scope(ip: IpAddr, port: u16, scope: u32) -> SocketAddr {
     }
 }
 
-/// A link-local address and the index of its interface: `fe80::1%eth0`, or `fe80::1%2`.
+/// Parses `fe80::1%eth0` or `fe80::1%2` into a link-local address and its interface index. Returns
+/// `None` for other text, or if no interface has that name.
 pub(super) fn link_local(text: &str) -> Option<(Ipv6Addr, u32)> {
     let (ip, interface) = text.split_once('%')?;
     let ip = ip.parse().ok().filter(Ipv6Addr::is_unicast_link_local)?;
@@ -36,7 +38,8 @@ pub(super) fn link_local(text: &str) -> Option<(Ipv6Addr, u32)> {
     Some((ip, by_name().or_else(|| interface.parse().ok())?))
 }
 
-/// The interface that a text names for a link-local address, if this host has no such interface.
+/// Returns the interface name in a link-local address such as `fe80::1%eth9`, if this host has no
+/// such interface.
 pub(super) fn missing_interface(text: &str) -> Option<&str> {
     let scoped = text.trim_start_matches('[').split(']').next()?;
     let (ip, interface) = scoped.split_once('%')?;
@@ -46,7 +49,7 @@ pub(super) fn missing_interface(text: &str) -> Option<&str> {
     (is_link_local && link_local(scoped).is_none()).then_some(interface)
 }
 
-/// `ip:port`, `[ip]:port` or `[ip%interface]:port`.
+/// Parses `ip:port`, `[ip]:port` or `[ip%interface]:port`.
 pub(super) fn socket_address(text: &str) -> Option<SocketAddr> {
     text.parse().ok().or_else(|| {
         let (scoped, port) = text.strip_prefix('[')?.split_once("]:")?;
@@ -55,25 +58,25 @@ pub(super) fn socket_address(text: &str) -> Option<SocketAddr> {
     })
 }
 
-/// A port, in decimal without sign or leading zero.
+/// Parses a port number, which must be decimal, without a sign or a leading zero.
 pub(super) fn port(text: &str) -> Option<u16> {
     let is_plain = text.bytes().all(|byte| byte.is_ascii_digit()) && !text.starts_with('0');
     is_plain.then(|| text.parse().ok()).flatten()
 }
 
-/// `first-last`, both ports, in order.
+/// Parses a port range `first-last`. Returns `None` if `first` is greater than `last`.
 pub(super) fn port_range(text: &str) -> Option<(u16, u16)> {
     let (first, last) = text.split_once('-')?;
     let (first, last) = (port(first.trim())?, port(last.trim())?);
     (first <= last).then_some((first, last))
 }
 
-/// The first and the last port of `6000` or `6000-6099`.
+/// Parses `6000` or `6000-6099` into the first and the last port.
 pub(super) fn port_or_range(text: &str) -> Option<(u16, u16)> {
     port_range(text).or_else(|| port(text).map(|port| (port, port)))
 }
 
-/// Ports as ranges: `5280-5282, 6000`.
+/// Formats ascending ports, joining consecutive ports into ranges: `5280-5282, 6000`.
 pub fn show_ports(ports: impl IntoIterator<Item = u16>) -> String {
     let mut ranges: Vec<(u16, u16)> = Vec::new();
     for port in ports {
@@ -96,13 +99,14 @@ pub fn show_ports(ports: impl IntoIterator<Item = u16>) -> String {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Host {
     Ip(IpAddr),
-    /// With the index of its interface.
+    /// A link-local IPv6 address, with the index of its interface.
     LinkLocal(Ipv6Addr, u32),
     Name(String),
 }
 
 impl Host {
-    /// An IP address that accepts connections, or a host name.
+    /// Parses a host name or an IP address. Rejects unspecified, multicast and broadcast addresses,
+    /// which cannot be connected to.
     pub fn parse(text: &str) -> Option<Host> {
         if let Ok(ip) = text.parse::<IpAddr>() {
             return is_connectable(ip).then_some(Host::Ip(ip));
@@ -110,7 +114,8 @@ impl Host {
         is_host_name(text).then(|| Host::Name(text.to_owned()))
     }
 
-    /// The same for a server, whose address may be link-local, or stand in brackets.
+    /// Parses the host of a server. Unlike `parse`, this also accepts a link-local address with its
+    /// interface, and an IPv6 address in brackets.
     pub fn of_server(text: &str) -> Option<Host> {
         let bare = text
             .strip_prefix('[')
@@ -120,7 +125,7 @@ impl Host {
         scoped.or_else(|| Host::parse(text))
     }
 
-    /// The target at a port of this host.
+    /// Returns the target address for `port` on this host.
     pub fn at(&self, port: u16) -> TargetAddr {
         match self {
             Host::Ip(ip) => TargetAddr::Socket(SocketAddr::new(*ip, port)),
@@ -132,7 +137,8 @@ impl Host {
         }
     }
 
-    /// Whether only this machine reaches it.
+    /// Returns whether the host is a loopback address or a `localhost` name, which other machines
+    /// cannot reach.
     pub fn is_loopback(&self) -> bool {
         match self {
             Host::Ip(ip) => ip.to_canonical().is_loopback(),
@@ -144,7 +150,8 @@ impl Host {
         }
     }
 
-    /// Whether both are the same address or the same name.
+    /// Returns whether both hosts are the same IP address or the same name, ignoring differences in
+    /// spelling.
     pub fn is_same(&self, other: &Host) -> bool {
         match (self, other) {
             (Host::Ip(one), Host::Ip(other)) => one.to_canonical() == other.to_canonical(),
@@ -173,14 +180,16 @@ pub(crate) fn plain_name(name: &str) -> String {
     name.strip_suffix('.').unwrap_or(name).to_ascii_lowercase()
 }
 
-/// Whether connections can be made to an address.
+/// Returns whether `ip` can be the destination of a connection: it is not unspecified, multicast or
+/// broadcast.
 fn is_connectable(ip: IpAddr) -> bool {
     let is_broadcast = matches!(ip, IpAddr::V4(v4) if v4.is_broadcast());
     !ip.is_unspecified() && !ip.is_multicast() && !is_broadcast
 }
 
-/// Whether a text is a host name by RFC 1123, with underscores, which resolvers accept. The last
-/// label is not all digits, so that a mistyped IPv4 address is not taken for a name.
+/// Returns whether `text` is a host name by RFC 1123. Underscores are allowed too, because
+/// resolvers accept them. The last label must not be all digits, so that a mistyped IPv4 address is
+/// not taken for a name.
 fn is_host_name(text: &str) -> bool {
     let text = text.strip_suffix('.').unwrap_or(text);
     let is_label = |label: &str| {
@@ -197,24 +206,24 @@ fn is_host_name(text: &str) -> bool {
         && !last_label.bytes().all(|byte| byte.is_ascii_digit())
 }
 
-/// The address of a target as written; names are not resolved.
+/// The address of a target as written in the configuration file. Host names are not resolved.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum TargetAddr {
-    /// `ip:port`
+    /// An IP address and a port, written as `ip:port`.
     Socket(SocketAddr),
-    /// `host:port`
+    /// A host name and a port, written as `host:port`.
     Name {
-        /// The host name.
+        /// The unresolved host name.
         host: String,
-        /// The port.
+        /// The port on the server.
         port: u16,
     },
-    /// `unix:/path`
+    /// A Unix socket, written as `unix:/path`.
     Unix(UnixPath),
 }
 
 impl TargetAddr {
-    /// `ip:port`, `[ip]:port`, `host:port` or `unix:/path`.
+    /// Parses `ip:port`, `[ip]:port`, `host:port` or `unix:/path`.
     pub(super) fn parse(text: &str) -> Option<TargetAddr> {
         if let Some(path) = UnixPath::parse(text) {
             return Some(TargetAddr::Unix(path));
@@ -231,7 +240,7 @@ impl TargetAddr {
         })
     }
 
-    /// Its port; a Unix socket has none.
+    /// Returns the target's port, or `None` for a Unix socket.
     pub fn port(&self) -> Option<u16> {
         match self {
             TargetAddr::Socket(address) => Some(address.port()),
@@ -240,7 +249,7 @@ impl TargetAddr {
         }
     }
 
-    /// Another port of the same host. A Unix socket stays as it is.
+    /// Returns this target with its port replaced by `port`. A Unix socket is returned unchanged.
     #[must_use]
     pub fn at(&self, port: u16) -> TargetAddr {
         let mut target = self.clone();
@@ -252,8 +261,8 @@ impl TargetAddr {
         target
     }
 
-    /// The host, if the target has the same port as the listener. A Unix socket has no ports and serves
-    /// all listeners.
+    /// Returns the target's host as text if the target's port equals the listened `port`, and
+    /// otherwise `None`. For a Unix socket, which has no port, always returns `unix:/path`.
     pub fn host_for(&self, port: u16) -> Option<String> {
         match self {
             TargetAddr::Socket(SocketAddr::V6(it)) if it.scope_id() != 0 => {
@@ -283,11 +292,13 @@ impl fmt::Display for TargetAddr {
 pub struct UnixPath(Arc<str>);
 
 impl UnixPath {
-    /// Longest path in bytes: `sun_path` without its closing zero (unix(7)).
+    /// The maximum length of the path: the size of `sun_path` without its terminating zero
+    /// (unix(7)).
     pub const MAX_BYTES: usize = 107;
 
-    /// The path in `unix:/path`. `None`: something else, a path that is too long, or one with white
-    /// space or control characters, which would break the fields of log lines.
+    /// Parses `unix:/path`. Returns `None` for other text, and for a path that is too long. Paths
+    /// with white space or control characters are rejected too, because they would break the fields
+    /// of log lines.
     pub fn parse(text: &str) -> Option<UnixPath> {
         let path = text.strip_prefix("unix:")?;
         let is_plain = |c: char| !c.is_whitespace() && !c.is_control();
@@ -298,7 +309,7 @@ impl UnixPath {
         is_good.then(|| UnixPath(path.into()))
     }
 
-    /// The path.
+    /// Returns the socket's path, without the `unix:` prefix.
     pub fn path(&self) -> &Path {
         Path::new(&*self.0)
     }
@@ -313,21 +324,23 @@ impl fmt::Display for UnixPath {
 /// A network in CIDR notation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct IpNetwork {
-    /// The network's address, host bits zero.
+    /// The network's address, with all host bits zero.
     pub address: IpAddr,
     /// Length of the prefix in bits.
     pub prefix: u8,
 }
 
 impl IpNetwork {
-    /// Whether another network is part of this one. Networks of different IP families never are.
+    /// Returns whether `other` lies entirely within this network. Returns `false` if the IP
+    /// families differ.
     pub fn covers(&self, other: &IpNetwork) -> bool {
         self.prefix <= other.prefix
             && Some(self.prefix.into()) <= common_prefix(self.address, other.address)
     }
 }
 
-/// In bits; `None` for two IP families.
+/// Returns the number of leading bits that two addresses share, or `None` if their IP families
+/// differ.
 pub(crate) fn common_prefix(one: IpAddr, other: IpAddr) -> Option<u32> {
     match (one, other) {
         (IpAddr::V4(one), IpAddr::V4(other)) => {
@@ -346,13 +359,14 @@ impl fmt::Display for IpNetwork {
     }
 }
 
-/// Bits of an IPv6 address in front of the IPv4 address that it stands for.
+/// The length of the prefix `::ffff:0:0/96` of IPv4-mapped IPv6 addresses.
 const MAPPED_BITS: u8 = 96;
 
-/// A network in CIDR notation; a single address is a network of one.
+/// Parses a network in CIDR notation. An address without a prefix length is a network with only
+/// that address.
 ///
 /// # Errors
-/// What was expected instead of the text.
+/// Returns a description of what was expected instead of `text`.
 pub fn network(text: &str) -> Result<IpNetwork, String> {
     let expected = "a network such as \"10.0.0.0/8\"";
     let (address_text, prefix_text) = match text.split_once('/') {
@@ -389,7 +403,7 @@ fn family_bits(address: IpAddr) -> u8 {
     if address.is_ipv4() { 32 } else { 128 }
 }
 
-/// An address with only its first `prefix` bits.
+/// Returns `address` with all bits after the first `prefix` bits set to zero.
 fn masked(address: IpAddr, prefix: u8) -> IpAddr {
     let host_bits = u32::from(family_bits(address) - prefix);
     let mask = u128::MAX.checked_shl(host_bits).unwrap_or(0);
@@ -410,42 +424,43 @@ fn from_bits(bits: u128, is_v4: bool) -> IpAddr {
     }
 }
 
-/// Addresses of one IP family, from the first to the last.
+/// An inclusive range of addresses of one IP family.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct IpRange {
-    /// The first.
+    /// The lowest address of the range.
     pub first: IpAddr,
-    /// The last, not before the first.
+    /// The highest address of the range. It is never below `first`.
     pub last: IpAddr,
 }
 
-/// Addresses that `bind_source` may list.
+/// The maximum number of addresses that `bind_source` may list.
 pub(super) const MAX_SOURCES: u8 = 64;
 
 impl IpRange {
-    /// All of them, in order.
+    /// Returns all addresses of the range, in ascending order.
     pub fn addresses(self) -> impl Iterator<Item = IpAddr> {
         let first = bits(self.first);
         let is_v4 = self.first.is_ipv4();
         (0..self.count()).map(move |at| from_bits(first + at, is_v4))
     }
 
-    /// How many there are.
+    /// Returns the number of addresses in the range.
     pub fn count(self) -> u128 {
         (bits(self.last) - bits(self.first)).saturating_add(1)
     }
 
-    /// Whether an address is in both.
+    /// Returns whether the two ranges have an address in common.
     pub fn overlaps(self, other: IpRange) -> bool {
         self.first.is_ipv4() == other.first.is_ipv4()
             && self.first <= other.last
             && other.first <= self.last
     }
 
-    /// An address or a range of them that connections can come from.
+    /// Parses an element of `bind_source`: one source address, or a range `first-last`.
     ///
     /// # Errors
-    /// What was expected instead; `None` if there is nothing to say beyond the reference.
+    /// Returns a description of what was expected, or `None` if the setting's general description
+    /// is enough.
     pub(super) fn parse(text: &str) -> Result<IpRange, Option<String>> {
         if let Some((address, prefix)) = text.split_once('/') {
             return Err(range_of_network(address.trim(), prefix.trim()));
@@ -477,7 +492,8 @@ impl fmt::Display for IpRange {
     }
 }
 
-/// An address that connections can come from, whatever their target.
+/// Parses one address of `bind_source`. Rejects addresses that cannot be the source of connections
+/// to arbitrary targets, such as link-local or multicast addresses.
 fn source_address(text: &str) -> Result<IpAddr, Option<String>> {
     let text = text.trim();
     let (address, interface) = match text.split_once('%') {
@@ -500,7 +516,9 @@ fn source_address(text: &str) -> Result<IpAddr, Option<String>> {
     Err(Some(format!("an address of this host: {ip} {reason}")))
 }
 
-/// What to write instead of a network: the range of its hosts.
+/// Returns the hint for a network in `bind_source`, which accepts no CIDR notation. The hint
+/// suggests the range of the network's host addresses. Returns `None` if the network cannot be
+/// parsed.
 fn range_of_network(address: &str, prefix: &str) -> Option<String> {
     let ip: IpAddr = address.parse().ok()?;
     let bits = family_bits(ip);
@@ -509,7 +527,8 @@ fn range_of_network(address: &str, prefix: &str) -> Option<String> {
     if host_bits == 0 {
         return Some(format!("an address without a prefix, \"{ip}\""));
     }
-    // The first and the last address of a larger network are no host's.
+    // Leave out the first and last address of a network with more than two addresses, because hosts
+    // do not use them. Suggest at most `MAX_SOURCES` addresses.
     let (first, last) = match host_bits {
         1 => (0, 1),
         ..=6 => (1, (1 << host_bits) - 2),
@@ -524,13 +543,14 @@ fn range_of_network(address: &str, prefix: &str) -> Option<String> {
     ))
 }
 
-/// A host name, `*.` and a domain for every name below that domain, or `*` for every name.
+/// A pattern for host names: an exact name, `*.domain` for every name below that domain, or `*` for
+/// every name.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HostPattern(String);
 
 impl HostPattern {
-    /// The pattern in a text, in lower case and without a dot at its end. `None` if the text is not
-    /// a pattern.
+    /// Parses a pattern, converts it to lower case and removes a trailing dot. Returns `None` if
+    /// `text` is not a valid pattern.
     pub fn parse(text: &str) -> Option<HostPattern> {
         if text == "*" {
             return Some(HostPattern(text.to_owned()));
@@ -540,12 +560,13 @@ impl HostPattern {
         is_host_name(name).then(|| HostPattern(text.to_ascii_lowercase()))
     }
 
-    /// Whether it is `*`.
+    /// Returns whether the pattern is `*`, which matches every name.
     pub fn is_any(&self) -> bool {
         self.0 == "*"
     }
 
-    /// Whether it matches a name, which must not end with a dot.
+    /// Returns whether the pattern matches `name`, ignoring letter case. `name` must not end with a
+    /// dot.
     pub fn matches(&self, name: &str) -> bool {
         match self.0.strip_prefix('*') {
             Some(ending) => {

@@ -1,5 +1,6 @@
-//! The certificates that checks over TLS trust and present. They are read with the configuration, so a
-//! bad file is refused like a bad setting, and a reload applies a changed one.
+//! The certificates that TLS health checks trust and present. They are read together with the
+//! configuration, so a bad file is rejected like a bad setting, and a reload picks up a changed
+//! file.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -23,7 +24,7 @@ use crate::util::counted;
 const NO_CERTIFICATE: &str =
     "has no usable certificate, expected PEM (-----BEGIN CERTIFICATE-----)";
 
-/// The algorithms of TLS.
+/// Returns the cryptographic provider (ring) that TLS health checks use.
 pub(crate) fn tls_algorithms() -> CryptoProvider {
     #[allow(
         deprecated,
@@ -35,9 +36,9 @@ pub(crate) fn tls_algorithms() -> CryptoProvider {
 /// The contents of a CA file. Displays as `2 certificates, checksum 1c291ca3`.
 #[derive(Debug)]
 pub struct Authorities {
-    /// The certificates of the file.
+    /// All certificates in the CA file.
     pub certificates: Vec<CertificateDer<'static>>,
-    /// Those that can be used, at least one.
+    /// The certificates that are usable as trust anchors. There is at least one.
     pub roots: RootCertStore,
     checksum: u32,
 }
@@ -56,7 +57,7 @@ impl fmt::Display for Authorities {
 }
 
 impl Authorities {
-    /// `None` if no certificate can be used.
+    /// Builds the trust store from `certificates`. Returns `None` if none of them is usable.
     fn new(certificates: Vec<CertificateDer<'static>>) -> Option<Authorities> {
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(certificates.iter().cloned());
@@ -72,8 +73,9 @@ impl Authorities {
 #[derive(Debug)]
 pub struct ClientCertificate(pub(crate) Arc<CertifiedKey>);
 
-// rustls has the key as a trait object without these traits. A key never changes, so a panic cannot
-// leave it half changed. Without these lines, no type that holds a health check would have them.
+// Implement the unwind-safety traits by hand, because rustls stores the private key as a trait
+// object that lacks them. The key is immutable, so a panic cannot leave it half changed. Without
+// these impls, no type that contains a health check would be unwind safe.
 impl UnwindSafe for ClientCertificate {}
 impl RefUnwindSafe for ClientCertificate {}
 
@@ -97,17 +99,20 @@ fn checksum(certificates: &[CertificateDer<'_>]) -> u32 {
 
 type Contents<T> = Result<Arc<T>, String>;
 
-/// The files that were read, so that each is read once.
+/// A cache of the certificate files that one configuration refers to, so that each file is read
+/// once.
 #[derive(Default)]
 pub(super) struct CertificateFiles {
-    /// `None` is the system's.
+    /// The trusted certificates by path of the CA file. The key `None` means the system's trust
+    /// store.
     authorities: HashMap<Option<PathBuf>, Contents<Authorities>>,
-    /// By the files of certificate and key.
+    /// The client certificates, by the paths of the certificate file and the private key file.
     clients: HashMap<(PathBuf, PathBuf), Contents<ClientCertificate>>,
 }
 
 impl CertificateFiles {
-    /// Gives a check over TLS the certificates that it needs.
+    /// Loads the CA certificates and the client certificate of a TLS health check into `check`.
+    /// Errors are reported at the corresponding key of `table`.
     pub fn read(&mut self, table: &Table<'_>, check: &mut HealthCheck) {
         let tls = &mut check.tls;
         let report = |keys: &[&str], sentence: String| {
@@ -142,7 +147,8 @@ fn authorities_in(path: &Path) -> Result<Authorities, String> {
 }
 
 fn system_authorities(key_prefix: &str) -> Result<Authorities, String> {
-    // The library would skip a certificate after a byte-order mark, and wait at a pipe.
+    // Read `SSL_CERT_FILE` here first, because `rustls_native_certs` would skip a certificate after
+    // a byte-order mark, and would block on a pipe.
     let named = std::env::var_os("SSL_CERT_FILE").filter(|path| !path.is_empty());
     let named = named.map(|path| certificates_in(Path::new(&path)));
     let mut certificates = named
@@ -177,7 +183,8 @@ fn client_certificate(file: &Path, key_file: &Path) -> Result<ClientCertificate,
         )
     })?;
     let certified = CertifiedKey::new(chain, key);
-    // Other errors say that rustls cannot read the certificate. The server may.
+    // Fail only if the private key does not match the certificate. Other errors mean that rustls
+    // cannot parse the certificate, but the checked server may still accept it.
     if certified.keys_match() == Err(Error::InconsistentKeys(InconsistentKeys::KeyMismatch)) {
         return Err(format!(
             "the key in {key_file:?} does not belong to the first certificate in {file:?}"
@@ -186,7 +193,7 @@ fn client_certificate(file: &Path, key_file: &Path) -> Result<ClientCertificate,
     Ok(ClientCertificate(Arc::new(certified)))
 }
 
-/// At least one.
+/// Reads all certificates in a PEM file. Fails if the file has none, or has a damaged section.
 fn certificates_in(path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
     let text = pem_text(path)?;
     match CertificateDer::pem_slice_iter(text.as_bytes()).collect::<Result<Vec<_>, _>>() {
@@ -196,11 +203,12 @@ fn certificates_in(path: &Path) -> Result<Vec<CertificateDer<'static>>, String> 
     }
 }
 
-/// The text of a PEM file, without indentation. Files that were joined may have several byte-order marks
-/// and lack a line end, and comments may have any encoding.
+/// Reads a PEM file and normalises its text for the parser. This removes indentation, tolerates
+/// comments in any encoding, and repairs concatenated files, which may contain byte-order marks and
+/// lack line ends.
 fn pem_text(path: &Path) -> Result<String, String> {
     let unreadable = |error| format!("{path:?} cannot be read: {error}");
-    // Opening a pipe would block.
+    // Accept only regular files, because opening a pipe would block.
     if !path.metadata().map_err(unreadable)?.is_file() {
         return Err(format!("{path:?} is not a regular file"));
     }

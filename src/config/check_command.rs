@@ -1,4 +1,4 @@
-//! `command` of a health check: a program and its arguments.
+//! The `command` setting of a health check: a program and its arguments.
 
 use std::fmt;
 use std::fs::File;
@@ -11,10 +11,11 @@ use super::value::{Show, Value};
 
 const MAX_WORDS: usize = 256;
 
-/// Displays without the arguments, which may contain a password.
+/// The program that a health check runs, with its arguments. `Display` omits the arguments, because
+/// they may contain a password.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CheckCommand {
-    /// An absolute path.
+    /// The absolute path of the program.
     pub(crate) program: String,
     pub(crate) arguments: Vec<String>,
 }
@@ -46,7 +47,8 @@ impl Value for CheckCommand {
 fn check_program(program: &str) -> Result<(), String> {
     let path = Path::new(program);
     let found = path.metadata();
-    // The rest may be a password.
+    // If a whole command line was given as the program, show only its first word, because the rest
+    // may be a password.
     if let Some((first, _)) = program.split_once(' ').filter(|_| found.is_err()) {
         return Err(format!(
             "there is no program that begins with {first:?} and a space; no shell is used, so \
@@ -67,10 +69,11 @@ fn check_program(program: &str) -> Result<(), String> {
     }
 }
 
-/// Finds what keeps the kernel from running a script.
+/// Checks a script's `#!` line for mistakes that keep the kernel from running it: a byte-order
+/// mark, a Windows line end, or a missing interpreter.
 fn check_first_line(path: &Path) -> Result<(), String> {
     let mut start = Vec::new();
-    // A binary need not be readable.
+    // Ignore read errors, because a binary can be executable without being readable.
     let _ = File::open(path).and_then(|file| file.take(256).read_to_end(&mut start));
     let start = String::from_utf8_lossy(&start);
     if start.starts_with("\u{feff}#!") {

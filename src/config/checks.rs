@@ -1,6 +1,8 @@
-//! Checks of settings that depend on each other: errors, and warnings about what is probably not meant.
+//! Validates settings of the process that depend on each other. Reports errors, and warns about
+//! likely mistakes.
 //!
-//! They run on a whole [`ProcessSettings`], in which a bad value is replaced by its default.
+//! The checks run on complete [`ProcessSettings`], in which each invalid value has been replaced by
+//! its default.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -14,10 +16,11 @@ use super::service_checks::{expiration, networks};
 use super::settings::ProcessSettings;
 use super::table::{Entry, Table};
 
-/// Checks the settings of the process.
+/// Reports conflicts among the process-wide settings, such as Raft timing, peers and movable
+/// addresses.
 pub(super) fn check(top: &Table<'_>, config: &ProcessSettings) {
     if !config.top_level().has_ports() {
-        networks(top, config.top_level()); // otherwise `check_service` has done it
+        networks(top, config.top_level()); // `check_service` does this if the top level has ports
         expiration(top, config, config.top_level());
     }
     elections(top, config);
@@ -63,21 +66,23 @@ fn movable_addresses(entry: &Entry<'_>, config: &ProcessSettings) {
     }
 }
 
-/// The elements of an array of tables, each with its table in the file.
-fn tables_of<'a, T>(
+/// Pairs each parsed element of an array of tables with its TOML table, so that problems can be
+/// reported at the right position.
+fn zip_with_tables<'a, T>(
     entry: Option<Entry<'a>>,
     elements: impl IntoIterator<Item = T, IntoIter: ExactSizeIterator>,
 ) -> impl Iterator<Item = (T, Table<'a>)> {
     let elements = elements.into_iter();
     let entries = entry.and_then(|entry| entry.elements()).unwrap_or_default();
     let tables: Vec<Table<'a>> = entries.iter().filter_map(Entry::as_table).collect();
-    // Elements with errors may be missing: then it is not known which table belongs to which.
+    // Return no pairs if invalid elements were dropped, because the remaining elements can then no
+    // longer be matched to their tables.
     let is_complete = tables.len() == elements.len();
     let tables = if is_complete { tables } else { Vec::new() };
     elements.zip(tables)
 }
 
-/// `raft_heartbeat` and `raft_election_timeout`.
+/// Checks `raft_heartbeat` and `raft_election_timeout` against each other and against their limits.
 fn elections(top: &Table<'_>, config: &ProcessSettings) {
     let (heartbeat, election) = (config.raft_heartbeat, config.raft_election_timeout);
     let (heartbeat_entry, election_entry) =
@@ -115,7 +120,7 @@ fn peers(top: &Table<'_>, config: &ProcessSettings) {
     let Some(entry) = top.get("peers") else {
         return;
     };
-    for (at, (peer, table)) in tables_of(Some(entry.clone()), &config.peers).enumerate() {
+    for (at, (peer, table)) in zip_with_tables(Some(entry.clone()), &config.peers).enumerate() {
         let earlier = &config.peers[..at];
         if let Some(same) = earlier
             .iter()
@@ -141,7 +146,8 @@ fn peers(top: &Table<'_>, config: &ProcessSettings) {
     roles(top, &entry, config);
 }
 
-/// A cluster needs a proxy, and a strict one needs a majority after a loss.
+/// Warns if every peer is a witness. Also warns about `no_quorum = "refuse"` with only two peers,
+/// because losing either peer then stops all service.
 fn roles(top: &Table<'_>, peers: &Entry<'_>, config: &ProcessSettings) {
     if !config.peers.is_empty() && config.peers.iter().all(|peer| peer.witness) {
         peers.warn_at_key("every peer is a witness, so no client is served");
@@ -157,8 +163,8 @@ fn roles(top: &Table<'_>, peers: &Entry<'_>, config: &ProcessSettings) {
     }
 }
 
-/// Warns if a peer shares a port with another one on the same host, or uses one port twice. Only a
-/// warning: a cluster may work without the node that such an entry stands for.
+/// Warns if a peer uses one Raft port twice, or shares a port with an earlier peer on the same
+/// host. This is not an error, because the cluster may work without that peer.
 fn shared_ports(
     host: &Entry<'_>,
     config: &ProcessSettings,
@@ -197,7 +203,8 @@ fn shared_ports(
     }
 }
 
-/// The ports at which the others reach a peer: its own, else the same as this node's.
+/// Returns the four Raft ports of `peer`. A port that `[peers.ports]` does not set is the same as
+/// this node's.
 fn ports_of(config: &ProcessSettings, peer: &PeerSettings) -> [u16; 4] {
     let (own, given) = (&config.raft_sockets, &peer.ports);
     [
@@ -209,8 +216,9 @@ fn ports_of(config: &ProcessSettings, peer: &PeerSettings) -> [u16; 4] {
     .map(|(given, own)| given.unwrap_or(own.port()))
 }
 
-/// Reports sockets on a loopback address in a cluster with other hosts. A peer's name may still lead to
-/// this host; the start finds out.
+/// Reports Raft sockets that are bound to a loopback address although a peer is on another host. If
+/// the peers are given only by host name, this is just a warning, because the names may resolve to
+/// this host. That is checked at startup.
 fn unreachable_sockets(entry: &Entry<'_>, config: &ProcessSettings) {
     let hosts = config
         .peers

@@ -1,10 +1,11 @@
-//! Settings with a fixed choice of words.
+//! The enums for settings that take one of a fixed set of words, such as `balance`.
 
 use super::key::ValueType;
 use super::table::Entry;
 use super::value::{Show, Value};
 
-/// Declares a choice: each value with its word in the file.
+/// Declares an enum for a setting with a fixed set of values. Each variant is given with the word
+/// that selects it in the configuration file.
 macro_rules! choice {
     (
         $(#[$about:meta])*
@@ -19,7 +20,7 @@ macro_rules! choice {
         impl $type {
             pub(super) const WORDS: &'static [&'static str] = &[$($word),+];
 
-            /// Its word in the configuration file.
+            /// Returns the word that selects this value in the configuration file.
             pub fn as_str(self) -> &'static str {
                 match self {
                     $($type::$value => $word,)+
@@ -48,77 +49,80 @@ macro_rules! choice {
 }
 
 choice!(
-    /// `balance`
+    /// The `balance` setting: how the group for a new client is chosen.
     Balance {
-        /// The group with the fewest clients for its weight.
+        /// Choose the group with the fewest sticks relative to its weight.
         LeastSticks = "least-sticks",
-        /// The group with the fewest open connections for its weight.
+        /// Choose the group with the fewest open connections relative to its weight.
         LeastConnections = "least-connections",
-        /// Each group in turn, as often as its weight.
+        /// Choose the groups in turn, in proportion to their weights.
         RoundRobin = "round-robin",
-        /// Weighted rendezvous hash of the client's key.
+        /// Choose the group by a weighted rendezvous hash of the client's key.
         Hash = "hash",
     }
 );
 
 choice!(
-    /// `stick_table_full`. In a cluster, the smallest value applies if none has a majority, and the
-    /// default until a value is agreed.
+    /// The `stick_table_full` setting: what happens to a new client when the stick table is full.
+    /// In a cluster, the smallest value (`Refuse`) applies if no value has a majority. `Refuse`
+    /// also applies until the nodes have agreed on a value.
     #[derive(Default, PartialOrd, Ord)]
     StickTableFull {
-        /// New clients are reset.
+        /// The connections of new clients are reset.
         #[default]
         Refuse = "refuse",
-        /// An entry without connections makes room.
+        /// A stick without open connections is evicted to make room.
         Evict = "evict",
     }
 );
 
 choice!(
-    /// What happens to new clients without a leader (`no_quorum`).
+    /// What a node does with new connections while the cluster has no leader (`no_quorum`).
     #[derive(serde::Serialize)]
     #[cfg_attr(test, derive(utoipa::ToSchema))]
     #[serde(rename_all = "lowercase")]
     NoQuorum {
         /// New clients get a group by rendezvous hash.
         Assign = "assign",
-        /// All clients are reset.
+        /// New connections of all clients are reset.
         Refuse = "refuse",
     }
 );
 
 choice!(
-    /// `groups.N.on_disabled`
+    /// The `on_disabled` setting: what happens to a group's open connections when the group becomes
+    /// Disabled.
     OnDisabled {
-        /// Open connections stay.
+        /// The group's open connections stay open.
         Keep = "keep",
-        /// Open connections are reset.
+        /// The group's open connections are reset.
         Reset = "reset",
     }
 );
 
 choice!(
-    /// `groups.N.healthchecks[].fall_action`
+    /// The `fall_action` setting: the status that a group gets while one of its health checks is
+    /// failing.
     FallAction {
         /// The group takes no new clients.
         Draining = "Draining",
         /// The group serves no clients.
         Disabled = "Disabled",
-        /// The result is shown and has no effect.
+        /// The group stays Up. The check's result is only displayed.
         Up = "Up",
     }
 );
 
 choice!(
-    /// `groups.N.healthchecks[].http_method`
+    /// The `http_method` setting: the request method of an HTTP health check.
     HttpMethod {
-        /// GET
+        /// The check sends a GET request.
         Get = "GET",
-        /// POST
+        /// The check sends a POST request.
         Post = "POST",
-        /// HEAD
+        /// The check sends a HEAD request.
         Head = "HEAD",
-        /// OPTIONS
+        /// The check sends an OPTIONS request.
         Options = "OPTIONS",
     }
 );
@@ -127,18 +131,18 @@ choice!(
     /// The transport protocol of a port or a health check.
     #[derive(PartialOrd, Ord, Hash)]
     Protocol {
-        /// TCP
+        /// The port or check uses TCP.
         Tcp = "tcp",
-        /// UDP
+        /// The port or check uses UDP.
         Udp = "udp",
     }
 );
 
 impl Protocol {
-    /// Both.
+    /// Both protocols, TCP first.
     pub const ALL: [Protocol; 2] = [Protocol::Tcp, Protocol::Udp];
 
-    /// The other one.
+    /// Returns UDP for TCP, and TCP for UDP.
     #[must_use]
     pub fn other(self) -> Protocol {
         match self {
@@ -147,7 +151,8 @@ impl Protocol {
         }
     }
 
-    /// The text before its ports in messages. A port without one is a TCP port.
+    /// Returns the prefix for port numbers in messages: `"UDP "` for UDP, and an empty string for
+    /// TCP.
     pub fn label(self) -> &'static str {
         match self {
             Protocol::Tcp => "",
@@ -155,7 +160,7 @@ impl Protocol {
         }
     }
 
-    /// The key that lists its ports.
+    /// Returns the name of the setting that lists the listened ports of this protocol.
     pub(super) fn ports_key(self) -> &'static str {
         match self {
             Protocol::Tcp => "ports",
@@ -165,21 +170,21 @@ impl Protocol {
 }
 
 choice!(
-    /// `send_proxy_udp`
+    /// The `send_proxy_udp` setting: which UDP datagrams begin with a PROXY protocol header.
     UdpHeader {
-        /// In the first datagram of a session.
+        /// Only the first datagram of a session has the header.
         First = "first",
-        /// In every datagram.
+        /// Every datagram has the header.
         Every = "every",
     }
 );
 
-/// Version of the PROXY protocol header that is sent.
+/// The version of the PROXY protocol header that is sent to servers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ProxyHeader {
-    /// Text header.
+    /// Version 1, the text header.
     V1,
-    /// Binary header.
+    /// Version 2, the binary header.
     V2,
 }
 
@@ -192,7 +197,7 @@ impl std::fmt::Display for ProxyHeader {
     }
 }
 
-/// `send_proxy`: a version, or `None` for `off`.
+/// The words that the `send_proxy` setting accepts. `"off"` is read as `None`.
 pub(super) const SEND_PROXY: &[&str] = &["off", "v1", "v2"];
 
 impl Value for Option<ProxyHeader> {
@@ -207,13 +212,13 @@ impl Show for Option<ProxyHeader> {
     }
 }
 
-/// `groups.N.healthchecks[].send_proxy`
+/// The `send_proxy` setting of a health check: which PROXY protocol header the check sends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CheckHeader {
-    /// Not set: as for the group's connections, but none if the check has a port of its own, where
-    /// something else than the proxied service answers.
+    /// The setting is absent. The check sends the same header as the group's connections. A check
+    /// with its own `port` sends no header, because a different program listens there.
     AsConnections,
-    /// As set; `None`: no header.
+    /// The setting is present, and gives the header version. `None` means `"off"`.
     Given(Option<ProxyHeader>),
 }
 
@@ -236,7 +241,9 @@ impl Show for CheckHeader {
     }
 }
 
-/// The value for a word, in any letter case; `values` are in the order of the words.
+/// Reads a setting that is one of a fixed set of words, ignoring letter case. `values` holds the
+/// result for each word, in the order in which the setting declares the words. Reports an unknown
+/// word and returns `None`.
 fn read_choice<T: Copy>(entry: &Entry<'_>, values: &[T]) -> Option<T> {
     let takes = entry.takes();
     let ValueType::Choice(words) = *takes else {
@@ -256,7 +263,8 @@ fn read_choice<T: Copy>(entry: &Entry<'_>, values: &[T]) -> Option<T> {
     found.map(|at| values[at])
 }
 
-/// The known name that is most like `name`, if it is similar enough to be a misspelling.
+/// Returns the known name that is most similar to `name`, if `name` is close enough to be a
+/// misspelling of it.
 pub(super) fn nearest<'k>(name: &str, known: impl IntoIterator<Item = &'k str>) -> Option<&'k str> {
     const LONGEST_NAME: usize = 100;
     if name.len() > LONGEST_NAME {
@@ -274,17 +282,21 @@ pub(super) fn nearest<'k>(name: &str, known: impl IntoIterator<Item = &'k str>) 
         .map(|(_, candidate)| candidate)
 }
 
-/// A name in lower case, with underscores for hyphens: `Bind-Addr` becomes `bind_addr`.
+/// Converts a name to lower case and replaces hyphens by underscores: `Bind-Addr` becomes
+/// `bind_addr`.
 pub(super) fn normalized(name: &str) -> String {
     name.to_lowercase().replace('-', "_")
 }
 
 choice!(
-    /// Whose silence `idle_timeout` measures.
+    /// The `idle_timeout_scope` setting: whether `idle_timeout` applies per connection or per
+    /// client.
     IdleScope {
-        /// That of each connection by itself.
+        /// A connection times out when it has itself been idle, regardless of the client's other
+        /// connections.
         Connection = "connection",
-        /// That of all connections and UDP sessions of the client.
+        /// A connection times out only when all connections and UDP sessions of its client have
+        /// been idle.
         Client = "client",
     }
 );

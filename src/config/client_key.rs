@@ -1,4 +1,5 @@
-//! `key`: what identifies the clients of a service. `clients`: which of them a group is reserved for.
+//! Two settings about clients: `key` defines what identifies the clients of a service, and
+//! `clients` lists the clients for which a group is reserved.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -16,33 +17,35 @@ use super::key_type::KeyType;
 use super::table::Entry;
 use super::value::{Show, Value};
 
-/// The most memory for a compiled regular expression.
+/// The memory limit for each compiled form of a key's regular expression.
 const MAX_REGEX_BYTES: usize = 1 << 20;
 
-/// What identifies a client.
+/// The `key` setting of a service: what identifies a client.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ClientKey {
-    /// Its address counts. Without a message either, everybody is one client.
+    /// Whether the client's IP address is part of the key. If this is false and `message` is
+    /// `None`, all clients share one key.
     pub(crate) has_address: bool,
     pub(crate) message: Option<MessagePart>,
 }
 
-/// A part of a client's first message.
+/// The part of a client's first message that is used in the client's key.
 #[derive(Clone, Debug, PartialEq)]
 pub enum MessagePart {
-    /// These bytes.
+    /// A fixed range of bytes of the first message.
     Slice(Range<usize>),
-    /// The first group of the first match, or else the whole match.
+    /// The first capture group of the expression's first match, or the whole match if there is no
+    /// such group.
     Regex(Arc<KeyRegex>),
-    /// The server name of a TLS hello.
+    /// The server name (SNI) in a TLS ClientHello.
     TlsServerName,
     /// The client id of an MQTT CONNECT.
     MqttClientId,
-    /// The user in an RDP connection request.
+    /// The user name in an RDP connection request.
     RdpUser,
     /// The attribute Calling-Station-Id of a RADIUS request.
     RadiusCallingStationId,
-    /// The attribute User-Name.
+    /// The attribute User-Name of a RADIUS request.
     RadiusUserName,
     /// The Call-ID of a SIP message.
     SipCallId,
@@ -65,18 +68,20 @@ pub(super) const EXPECTED_KEY: &str = "\"address\", \"everybody\", \"tls-server-
     \"sip-call-id\", { slice = [0, 8] } or { regex = 'user=(\\w+)' }; or a list of \"address\" and \
     another one";
 
-/// A regular expression for bytes.
+/// A compiled regular expression that extracts a key from the bytes of a client's first message.
 #[derive(Debug)]
 pub struct KeyRegex {
     written: String,
-    /// Tells when further bytes cannot change the match.
+    /// A DFA for the expression. It detects when further bytes can no longer change the match.
     pub(crate) automaton: dense::DFA<Vec<u32>>,
     pub(crate) groups: PikeVM,
 }
 
 impl KeyRegex {
+    /// Compiles an expression as written in the configuration file.
+    ///
     /// # Errors
-    /// What is wrong with the expression.
+    /// Returns a message if the expression is invalid or too complex.
     pub fn new(written: &str) -> Result<KeyRegex, String> {
         let limit = Some(MAX_REGEX_BYTES);
         let nfa = thompson::Compiler::new()
@@ -97,7 +102,8 @@ impl KeyRegex {
     }
 }
 
-/// The cause of an error, without the drawing that points at its place.
+/// Returns the last line of a regex error, which states the cause. The earlier lines only mark the
+/// position in the expression.
 fn last_line(error: &dyn std::error::Error) -> String {
     let text = error.source().unwrap_or(error).to_string();
     let line = text.lines().last().unwrap_or_default();
@@ -111,13 +117,15 @@ impl PartialEq for KeyRegex {
 }
 
 impl MessagePart {
-    /// Whether each datagram has its own, as one socket speaks for many devices or calls.
+    /// Returns whether each UDP datagram carries its own key. This holds for RADIUS and SIP, where
+    /// one client socket serves many devices or calls.
     pub(crate) fn is_per_datagram(&self) -> bool {
         use MessagePart::{RadiusCallingStationId, RadiusUserName, SipCallId};
         matches!(self, RadiusCallingStationId | RadiusUserName | SipCallId)
     }
 
-    /// Whether the protocol ignores letter case, so that keys are in lower case.
+    /// Returns whether the protocol treats this field as case-insensitive. Such keys are stored in
+    /// lower case.
     pub(crate) fn ignores_case(&self) -> bool {
         matches!(self, MessagePart::TlsServerName | MessagePart::RdpUser)
     }
@@ -133,12 +141,14 @@ impl ClientKey {
         !self.has_address && self.message.is_none()
     }
 
-    /// Whether it names a site, not one of its users.
+    /// Returns whether the key is the TLS server name alone, which identifies a web site instead of
+    /// a single user.
     pub(crate) fn is_site(&self) -> bool {
         !self.has_address && self.message == Some(MessagePart::TlsServerName)
     }
 
-    /// How such keys are stored, and compared between nodes. A protocol's key counts as a slice.
+    /// Returns the `KeyType` under which these keys are stored and compared between nodes. A key
+    /// from a protocol field or a regular expression is treated as a slice of maximum length.
     pub(super) fn key_type(&self) -> KeyType {
         let Range { start, end } = match &self.message {
             None if self.has_address => return KeyType::Ip,
@@ -278,27 +288,30 @@ impl Show for ClientKey {
     }
 }
 
-/// One element of `clients`.
+/// One element of a group's `clients` setting, which reserves the group for the matching clients.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ClientPattern {
-    /// Clients with an address in this network.
+    /// Matches clients whose address is in this network.
     Network(IpNetwork),
-    /// Clients with this key. A `*` at its start or end stands for any text.
+    /// Matches clients whose first message has this key. A `*` at the start or end matches any
+    /// text.
     Key(String),
 }
 
-/// How closely an element of `clients` names a client, the closest last.
+/// How specifically an element of a group's `clients` setting matches a client. A greater value is
+/// a more specific match.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Closeness {
-    /// With the length of its prefix.
+    /// A network matched. The value is its prefix length.
     Network(u8),
-    /// With the length of the pattern.
+    /// A key pattern with `*` matched. The value is the pattern's length.
     Wildcard(usize),
     Key,
 }
 
 impl ClientPattern {
-    /// `None` if it lists neither this address nor this part of a first message.
+    /// Returns how specifically this pattern matches a client, or `None` if it does not match.
+    /// `key` is the part of the client's first message that identifies the client.
     pub(crate) fn closeness(
         &self,
         address: Option<IpAddr>,

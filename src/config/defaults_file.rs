@@ -1,7 +1,7 @@
-//! `/etc/default/tcpffee`: lines of `NAME=value`, read as a shell reads them.
+//! Reads `/etc/default/tcpffee`, which has lines of `NAME=value` in shell syntax.
 //!
-//! Supported are comments, `export`, single quotes, double quotes with backslashes, and backslashes
-//! outside quotes. Nothing is expanded.
+//! The parser supports comments, `export`, single quotes, double quotes and backslash escapes. It
+//! does not expand variables.
 
 use std::ffi::OsString;
 use std::fs::File;
@@ -13,14 +13,15 @@ use super::text::{self, BYTE_ORDER_MARK};
 use super::unknown_names::unknown_variable;
 use super::variables::PREFIX;
 
-/// The largest file that is read, in bytes.
+/// The maximum size of a defaults file such as `/etc/default/tcpffee`.
 const MAX_BYTES: u64 = 64 << 10;
 
-/// The variables that the file sets; if a name is set twice, the last one counts.
+/// The environment variables that a file such as `/etc/default/tcpffee` sets. If a name is set
+/// twice, the last assignment wins.
 pub(super) struct DefaultsFile {
     path: PathBuf,
     assignments: Vec<Assignment>,
-    /// Bad lines, or why the file cannot be read.
+    /// Errors and warnings about the file's lines, or a warning that the file cannot be read.
     pub problems: Vec<Problem>,
 }
 
@@ -31,8 +32,8 @@ struct Assignment {
 }
 
 impl DefaultsFile {
-    /// Reads the file. One that does not exist sets nothing; neither does one that cannot be read, with
-    /// a warning.
+    /// Reads the file at `path`. A missing file sets no variables. An unreadable file sets none
+    /// either, and adds a warning to `problems`.
     pub fn read(path: &Path) -> DefaultsFile {
         let mut file = DefaultsFile {
             path: path.to_path_buf(),
@@ -77,8 +78,9 @@ impl DefaultsFile {
         }
     }
 
-    /// Ignores an assignment in the first line: after a byte-order mark neither systemd nor a shell
-    /// recognises it, so the service runs without it.
+    /// Drops an assignment in the first line, with a warning. Call this if the file starts with a
+    /// byte-order mark: systemd and the shell then miss that assignment, so the service runs
+    /// without the variable.
     fn ignore_first_line(&mut self) {
         let mut assignments = self.assignments.iter();
         if assignments.next().is_some_and(|first| first.line == 1) {
@@ -96,14 +98,15 @@ impl DefaultsFile {
         }
     }
 
-    /// The value of a variable, and where it is set.
+    /// Returns the value of a variable and the position of its last assignment, or `None` if the
+    /// file does not set it.
     pub fn get(&self, name: &str) -> Option<(OsString, Place)> {
         let mut assignments = self.assignments.iter();
         let found = assignments.rfind(|assignment| assignment.name == name)?;
         Some((found.value.clone().into(), self.place(found.line)))
     }
 
-    /// Warnings about unknown names that begin with `TCPFFEE_`.
+    /// Returns a warning for each unknown variable whose name begins with `TCPFFEE_`.
     pub fn unknown_variables(&self) -> impl Iterator<Item = Problem> {
         let assignments = self.assignments.iter();
         let own = assignments.filter(|assignment| assignment.name.starts_with(PREFIX));
@@ -134,7 +137,7 @@ fn read_text(path: &Path) -> io::Result<String> {
         let sentence = format!("larger than {} KiB", MAX_BYTES >> 10);
         return Err(io::Error::new(ErrorKind::FileTooLarge, sentence));
     }
-    // UTF-16 is not decoded: systemd does not read it either, so the service runs without these
+    // Do not decode UTF-16. systemd cannot read such a file either, so the service runs without its
     // variables.
     match String::from_utf8(bytes) {
         Ok(text) if !text.contains('\0') => Ok(text),
@@ -146,7 +149,8 @@ fn read_text(path: &Path) -> io::Result<String> {
     }
 }
 
-/// Whether only comments are in another encoding, which does no harm.
+/// Returns whether all lines except comments are valid UTF-8, and there is no zero byte. Comments
+/// in another encoding are harmless.
 fn is_text_except_comments(bytes: &[u8]) -> bool {
     let mut lines = bytes.split(|byte| *byte == b'\n');
     !bytes.contains(&0)
@@ -159,7 +163,7 @@ fn not_utf8(bytes: &[u8]) -> io::Error {
     io::Error::new(ErrorKind::InvalidData, text::not_utf8(bytes).to_string())
 }
 
-/// The name and value of a line; `None` if it is empty or a comment.
+/// Parses a line into a variable's name and value. Returns `None` for an empty line or a comment.
 fn assignment(line: &str) -> Result<Option<(String, String)>, &'static str> {
     let line = line.trim();
     if line.is_empty() || line.starts_with('#') {
@@ -178,7 +182,8 @@ fn assignment(line: &str) -> Result<Option<(String, String)>, &'static str> {
     Ok(Some((name.to_owned(), word(rest)?)))
 }
 
-/// The first word of a text, quotes removed; only a comment may follow it.
+/// Parses one shell word and removes its quotes and escapes. Fails if anything but a comment
+/// follows the word.
 fn word(text: &str) -> Result<String, &'static str> {
     let mut value = String::new();
     let mut quote = None;

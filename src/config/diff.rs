@@ -1,4 +1,5 @@
-//! The settings of a configuration written out, and what a reload changes in them.
+//! Lists the settings of a configuration as text, and compares two configurations to show what a
+//! reload changes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -17,7 +18,8 @@ use super::settings::ProcessSettings;
 use super::value::Setting;
 
 impl ProcessSettings {
-    /// Every setting that applies except the top level's `ports`, as logs and pages may show it.
+    /// Returns the path and value of every setting except the top level's `ports`. Secrets are
+    /// hidden, so logs and the statistics pages may show the result.
     pub fn shown(&self) -> Vec<(String, String)> {
         let mut settings = top_settings(self, &["ports"]);
         for service in self.named_services() {
@@ -43,7 +45,8 @@ impl ProcessSettings {
     }
 }
 
-/// The settings at the top of the file: those of the process, and of the service without a name.
+/// Returns the settings at the top of the file: those of the process and of the unnamed top-level
+/// service. Service settings listed in `except` are left out.
 fn top_settings(config: &ProcessSettings, except: &[&str]) -> Vec<Setting> {
     let mut settings = service_settings(config.top_level(), except);
     settings.extend(config.settings(""));
@@ -62,8 +65,9 @@ fn service_settings(service: &ServiceSettings, except: &[&str]) -> Vec<Setting> 
     settings
 }
 
-/// An HTTP check shows `http_tls` and its likes, any other `tls`. The contents of a PEM file count as a
-/// part of its setting.
+/// Returns the settings of a health check. An HTTP check shows its TLS settings under the
+/// `http_tls` names, other checks under the `tls` names. A setting that names a PEM file includes a
+/// checksum of the contents, so a changed file appears as a changed setting.
 fn check_settings(path: &str, check: &HealthCheck) -> Vec<Setting> {
     let (mut settings, tls) = (check.settings(path), &check.tls);
     let has_http_name = |key: &str| {
@@ -124,13 +128,13 @@ fn peer_settings(path: &str, peer: &PeerSettings) -> Vec<Setting> {
 /// 192.0.2.3`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Change {
-    /// Path of the key, as in the file.
+    /// The path of the changed setting, such as `groups.1.drain`.
     pub key: String,
-    /// The old value; `None` if something is added.
+    /// The old value, or `None` if the change adds something.
     pub from: Option<String>,
-    /// The new value; `None` if something is removed.
+    /// The new value, or `None` if the change removes something.
     pub to: Option<String>,
-    /// When it takes effect.
+    /// When the change takes effect.
     pub takes_effect: TakesEffect,
 }
 
@@ -149,13 +153,13 @@ impl fmt::Display for Change {
 /// The differences between two configurations.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Changes {
-    /// Those that a reload applies, at once or for new connections.
+    /// The changes that a reload applies, either at once or for new connections.
     pub changed: Vec<Change>,
-    /// Those that only a restart applies: a reload with any of them is refused.
+    /// The changes that need a restart. A reload is refused if there are any.
     pub needs_restart: Vec<Change>,
 }
 
-/// What a reload from one configuration to another changes.
+/// Returns the differences that a reload from `old` to `new` would make.
 pub(crate) fn changes(old: &ProcessSettings, new: &ProcessSettings) -> Changes {
     let mut changes = Changes::default();
     for protocol in Protocol::ALL {
@@ -164,7 +168,8 @@ pub(crate) fn changes(old: &ProcessSettings, new: &ProcessSettings) -> Changes {
     let ports = Protocol::ALL.map(Protocol::ports_key);
     changes.compare(top_settings(old, &ports), top_settings(new, &ports));
     if old.raft_bind_addr != new.raft_bind_addr {
-        // The sockets follow from it.
+        // Do not list the four Raft sockets as separate changes, because their addresses default to
+        // `raft_bind_addr`.
         let sockets = new.raft_sockets.with_keys();
         let is_socket = |change: &Change| sockets.iter().any(|(key, _)| change.key == *key);
         changes.needs_restart.retain(|change| !is_socket(change));
@@ -199,13 +204,15 @@ impl Changes {
         });
     }
 
-    /// Compares settings of the same keys, in the same order.
+    /// Records a change for each setting whose value differs. `old` and `new` must list the same
+    /// keys in the same order.
     fn compare(&mut self, old: Vec<Setting>, new: Vec<Setting>) {
         for (old, new) in old.into_iter().zip(new) {
             debug_assert_eq!(old.path, new.path, "both sides list the same keys");
             if old.value != new.value {
                 let takes_effect = old.key.takes_effect;
-                // What follows a semicolon explains a default, and would hide the change.
+                // Show a default only up to its first semicolon. The rest is an explanation that
+                // would obscure the change.
                 let [from, to] = [&old, &new].map(|it| match it.shown.split_once("; ") {
                     Some((default, _)) if it.value.is_none() => default.to_owned(),
                     _ => it.shown.clone(),
@@ -253,7 +260,8 @@ impl Changes {
         };
         add(&old_ports - &new_ports, |ports| [Some(ports), None]);
         add(&new_ports - &old_ports, |ports| [None, Some(ports)]);
-        // Health checks try the single ports of a server, which stand for its ranges.
+        // Also report ports that move into or out of a range. This matters because health checks
+        // probe the separately listed ports instead of the ranges.
         let in_both = &old_ports & &new_ports;
         let (old_singles, new_singles) =
             (old.single_ports_of(protocol), new.single_ports_of(protocol));
@@ -300,7 +308,8 @@ impl Changes {
         }
     }
 
-    /// The interfaces of link-local addresses in `bind_addr`.
+    /// Records a change if `bind_addr` has the same addresses, but a link-local address has a
+    /// different interface.
     fn interfaces(&mut self, old: &ServiceSettings, new: &ServiceSettings) {
         if old.bind_scopes != new.bind_scopes && old.bind_addrs == new.bind_addrs {
             let [from, to] = [old, new].map(|it| Some(format!("interfaces {:?}", it.bind_scopes)));
@@ -330,7 +339,8 @@ impl Changes {
         self.compare_elements(&format!("{path}.healthchecks"), old, new, check_settings);
     }
 
-    /// The order matters only with `key = "everybody"`. Other groups have no position.
+    /// Records a change if the groups that both files have appear in a different order. Only
+    /// services with `key = "everybody"` are compared, because the order has no effect elsewhere.
     fn order_of_groups(&mut self, old: &ProcessSettings, new: &ProcessSettings) {
         let in_order = |file: &ProcessSettings, other: &ProcessSettings| {
             let paths: BTreeSet<String> = other.groups.iter().map(|it| it.path()).collect();
@@ -369,7 +379,7 @@ impl Changes {
                 show_targets(&group.targets, &group.udp_targets)
             )
         };
-        // A group that both have is named as in the new file.
+        // For a group that is in both files, use its path in the new file.
         let both: BTreeMap<_, _> = old.iter().chain(&new).collect();
         for (id, group) in both {
             match (old.get(id), new.get(id)) {
@@ -388,8 +398,8 @@ impl Changes {
         }
     }
 
-    /// Compares targets on ports that both configurations listen on: a port that is added or removed
-    /// changes no group.
+    /// Records a change if a group's targets differ. Only ports that both configurations listen on
+    /// are compared, so adding or removing a listened port is not reported for every group.
     fn portmap(&mut self, group: &str, old: &GroupSettings, new: &GroupSettings) {
         if (&old.targets, &old.udp_targets) == (&new.targets, &new.udp_targets) {
             return;
@@ -419,14 +429,14 @@ impl Changes {
     }
 }
 
-/// The ports of a service in one line.
+/// Formats a service's port settings as one line.
 fn ports_summary(service: &ServiceSettings) -> String {
     let mut settings = service_settings(service, &[]);
     settings.retain(|it| it.key.pattern.ends_with("ports") && it.value.is_some());
     summary(settings)
 }
 
-/// The settings of an element in one line, without those that are not set.
+/// Formats settings as one line of names and values, leaving out those that are not set.
 fn summary(settings: Vec<Setting>) -> String {
     let set = settings
         .iter()
@@ -443,7 +453,8 @@ mod tests {
 
     use crate::config::{Environment, read_text};
 
-    /// The changes between two files. Each has a line at the top level and one in a service.
+    /// Returns the changes between two configurations. Each is given as one extra line for the top
+    /// level and one for the service `a`.
     fn changed(files: [(&str, &str); 2]) -> Vec<String> {
         let [old, new] = files.map(|(top, own)| {
             let text = format!("{top}\n[services.a]\nports = [1]\nservers = ['192.0.2.1']\n{own}");

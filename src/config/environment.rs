@@ -1,4 +1,5 @@
-//! Reads the environment variables, and `/etc/default/tcpffee` for commands to a running service.
+//! Reads tcpffee's environment variables. Commands to a running service also read them from
+//! `/etc/default/tcpffee`.
 
 use std::ffi::OsString;
 use std::ops::Range;
@@ -19,16 +20,16 @@ use super::variables::{
 pub use super::state_dir::Instance;
 pub use super::variables::{VARIABLES, Variable};
 
-/// Last possible end of a key slice, in bytes.
+/// The largest byte offset at which a key's slice of the first message may end.
 pub const MAX_SLICE_END: usize = 4096;
 
-/// The file with the variables of the service.
+/// The file that sets the environment variables of the systemd service.
 pub const DEFAULTS_FILE: &str = "/etc/default/tcpffee";
 
-/// The PID file of the packaged service.
+/// The PID file of the systemd service that the Debian package installs.
 const SERVICE_PID_PATH: &str = "/run/tcpffee/tcpffee.pid";
 
-/// Variables for files that are in the state folder, if there is one.
+/// The variables whose paths default to the state folder, if a state folder is set.
 const STATE_FILES: [Variable; 4] = [
     PID_PATH,
     HEALTHCHECK_SAVE_PATH,
@@ -36,26 +37,27 @@ const STATE_FILES: [Variable; 4] = [
     RAFT_PATH,
 ];
 
-/// The checked environment, with defaults. A reload does not read it again.
+/// The validated environment variables, with defaults applied. A reload does not read them again.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Environment {
-    /// `TCPFFEE_CONFIG_PATH`
+    /// The path of the configuration file (`TCPFFEE_CONFIG_PATH`).
     pub config_path: PathBuf,
-    /// `TCPFFEE_PID_PATH`, if it is set.
+    /// The path of the PID file (`TCPFFEE_PID_PATH`), or `None` if the default path applies.
     pub pid_path: Option<PathBuf>,
-    /// `TCPFFEE_HEALTHCHECK_SAVE_PATH`
+    /// The file in which the states of health checks are saved (`TCPFFEE_HEALTHCHECK_SAVE_PATH`).
     pub healthcheck_save_path: PathBuf,
-    /// `TCPFFEE_STICK_TABLE_SAVE_PATH`
+    /// The file in which a standalone node saves its stick table (`TCPFFEE_STICK_TABLE_SAVE_PATH`).
     pub stick_table_save_path: PathBuf,
-    /// `TCPFFEE_RAFT_PATH`
+    /// The directory for the Raft logs and snapshots (`TCPFFEE_RAFT_PATH`).
     pub raft_path: PathBuf,
-    /// `TCPFFEE_MAC_ADDRESS`
+    /// This node's id among the `[[peers]]` (`TCPFFEE_MAC_ADDRESS`), if it is set.
     pub mac_address: Option<MacAddress>,
-    /// `TCPFFEE_KEY_TYPE` with its bounds.
+    /// What identifies a client: `TCPFFEE_KEY_TYPE`, with the bounds of its slice.
     pub key_type: KeyType,
-    /// `RUST_LOG`, unchecked.
+    /// The log filter (`RUST_LOG`). Its syntax has not been validated.
     pub rust_log: Option<String>,
-    /// Warnings; [`super::load`] shows them before those of the file.
+    /// Warnings about the environment variables. [`super::load`] lists them before the warnings
+    /// about the file.
     pub warnings: Vec<Problem>,
 }
 
@@ -66,10 +68,11 @@ impl Default for Environment {
 }
 
 impl Environment {
-    /// An environment in which `vars` looks up variables. Empty values count as unset.
+    /// Builds the environment from the variables that `vars` returns. Empty values are treated as
+    /// unset.
     ///
     /// # Errors
-    /// Every bad value, and bounds of the slice that are missing or out of order.
+    /// Returns every invalid value, including slice bounds that are missing or in the wrong order.
     pub fn from_vars(vars: impl Fn(&str) -> Option<OsString>) -> Result<Environment, Problems> {
         let sources = Sources {
             vars: Box::new(vars),
@@ -79,11 +82,11 @@ impl Environment {
         sources.environment()
     }
 
-    /// The environment for commands to a running service: variables that `vars` does not have are
-    /// read from `file`.
+    /// Builds the environment for a command to a running service. Variables that `vars` does not
+    /// return are read from `file`.
     ///
     /// # Errors
-    /// As [`Environment::from_vars`], and bad lines of the file.
+    /// Fails like [`Environment::from_vars`], and also for invalid lines in `file`.
     pub fn for_subcommand_from(
         vars: impl Fn(&str) -> Option<OsString>,
         file: &Path,
@@ -96,7 +99,8 @@ impl Environment {
         sources.environment()
     }
 
-    /// Warns about unknown names that begin with `TCPFFEE_`: they are probably misspelled.
+    /// Adds a warning for each unknown variable in `names` that begins with `TCPFFEE_`, because it
+    /// is probably misspelled.
     pub fn warn_of_unknown(&mut self, names: impl IntoIterator<Item = String>) {
         let own = names.into_iter().filter(|name| name.starts_with(PREFIX));
         let problems = own.filter_map(|name| {
@@ -110,7 +114,7 @@ impl Environment {
         self.warnings.extend(problems);
     }
 
-    /// Where this process writes its id.
+    /// Returns the path of this process's PID file.
     pub fn pid_path(&self) -> &Path {
         match &self.pid_path {
             Some(path) => path,
@@ -119,8 +123,9 @@ impl Environment {
     }
 }
 
-/// Where a running process may have its PID file, in the order to look. Commands find the process by
-/// it, so no other variable, good or bad, matters here.
+/// Returns the paths at which a running process may have its PID file, in the order to try them. No
+/// other variable is validated, so an unrelated bad value cannot keep a command from finding the
+/// process.
 pub fn running_pid_paths_from(
     vars: impl Fn(&str) -> Option<OsString>,
     file: &Path,
@@ -132,14 +137,15 @@ pub fn running_pid_paths_from(
     if let Some((path, _)) = file.get(PID_PATH.name).filter(|(path, _)| !path.is_empty()) {
         return vec![path.into()];
     }
-    // The unit of the service names its PID file, which takes precedence over the state folder.
+    // Try the usual paths after the state folder. The systemd unit sets its own PID path, which
+    // overrides a state folder from the defaults file.
     let in_state_dir = lookup(&PID_PATH, |name| file.get(name)).map(|(path, _)| path.into());
     let usual = [SERVICE_PID_PATH, PID_PATH.default].map(PathBuf::from);
     in_state_dir.into_iter().chain(usual).collect()
 }
 
-/// The value of a variable and its origin. If it is not set but the state folder is, a state file lies
-/// in that folder.
+/// Returns the value of a variable and where it was set. If the variable for a state file is unset
+/// but `TCPFFEE_STATE_DIR` is set, returns the file's path in that folder.
 fn lookup<P>(
     variable: &Variable,
     vars: impl Fn(&str) -> Option<(OsString, P)>,
@@ -155,13 +161,15 @@ fn lookup<P>(
 
 type Vars<'v> = Box<dyn Fn(&str) -> Option<OsString> + 'v>;
 
-/// Where variables come from. The first source that has one counts.
+/// The sources of environment variables, in order of precedence. The first source that sets a
+/// variable wins.
 pub(super) struct Sources<'v> {
-    /// The environment of the process.
+    /// Looks up a variable in the environment of this process.
     pub vars: Vars<'v>,
-    /// The variables of the service.
+    /// The defaults file of the systemd service, such as `/etc/default/tcpffee`. `tcpffee run` does
+    /// not read it.
     pub file: Option<DefaultsFile>,
-    /// An instance has its own defaults.
+    /// The instance selected by `--name`, which has its own default paths.
     pub instance: Option<&'v Instance>,
 }
 
@@ -197,7 +205,7 @@ impl Sources<'_> {
     }
 }
 
-/// Reads variables and collects their problems.
+/// Reads environment variables, and collects the errors and warnings about them.
 struct Reader<'v> {
     sources: &'v Sources<'v>,
     problems: Vec<Problem>,
@@ -250,7 +258,8 @@ impl Reader<'_> {
         path.unwrap_or_else(|| variable.default.into())
     }
 
-    /// The text of a variable and its origin. Other encodings than UTF-8 are errors.
+    /// Returns the text of a variable and where it was set, or `None` if it is unset. A value that
+    /// is not UTF-8 is reported as an error, and also gives `None`.
     fn text(&mut self, variable: &Variable) -> Option<(String, Place)> {
         let (value, place) = self.sources.get(variable)?;
         match value.into_string() {
@@ -336,7 +345,8 @@ impl Reader<'_> {
         }
     }
 
-    /// Typographic quotes and invisible characters come with text from web pages.
+    /// Warns about typographic quotes and invisible characters in the values of variables. They
+    /// usually come from text copied from web pages.
     fn warn_of_odd_characters(&mut self) {
         for variable in VARIABLES {
             let Some((value, place)) = self.sources.get(variable) else {

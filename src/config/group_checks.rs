@@ -1,4 +1,4 @@
-//! Checks of a group's settings that depend on each other, or on its service's.
+//! Validates the settings of a group that depend on each other, or on the settings of its service.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -12,8 +12,9 @@ use super::settings::ProcessSettings;
 use super::steps::Step;
 use super::table::{Entry, Table};
 
-/// Warns if an earlier group of the service has the same name. `paths` has those, by name.
-pub(super) fn same_name(
+/// Warns if an earlier group of the service has the same name. `paths` maps the names seen so far
+/// to their groups' paths, and this group is added to it.
+pub(super) fn warn_of_same_name(
     table: &Table<'_>,
     group: &GroupSettings,
     paths: &mut BTreeMap<String, String>,
@@ -31,9 +32,10 @@ pub(super) fn same_name(
     paths.entry(name.clone()).or_insert(path);
 }
 
-/// Warns if an earlier group of the service has the same server in another spelling, or with another status.
-/// `places` has the indices in `earlier`, by their first and last targets.
-pub(super) fn same_server(
+/// Warns if an earlier group of the service has the same server, and either only one of the two is
+/// drained or disabled, or one comes from `servers`. `places` maps a group's first and last target
+/// to its index in `earlier`.
+pub(super) fn warn_of_same_server(
     entry: &Entry<'_>,
     group: &GroupSettings,
     earlier: &[GroupSettings],
@@ -65,7 +67,8 @@ pub(super) fn same_server(
     }
 }
 
-/// `checks`: the tables of its health checks.
+/// Reports conflicts among the settings of one group. `checks` holds the TOML tables of the group's
+/// health checks.
 pub(super) fn check_group(
     (service, table): (&Table<'_>, &Table<'_>),
     checks: &[Table<'_>],
@@ -115,7 +118,8 @@ pub(super) fn check_group(
     }
 }
 
-/// Servers differ in which datagrams they expect a PROXY protocol header.
+/// Warns if `send_proxy_udp` has no effect. Also warns if it is unset although UDP targets get a
+/// PROXY protocol header, because servers differ in which datagrams must have the header.
 fn udp_header(table: &Table<'_>, group: &GroupSettings) {
     let has_header = group.send_proxy == Some(ProxyHeader::V2) && !group.udp_targets.is_empty();
     let mut udp_checks = group
@@ -135,7 +139,8 @@ fn udp_header(table: &Table<'_>, group: &GroupSettings) {
     }
 }
 
-/// Settings that a Unix socket among the targets rules out.
+/// Reports settings that cannot be used with a Unix socket as a target: `transparent`, and a health
+/// check's `port`.
 fn unix_socket(table: &Table<'_>, checks: &[Table<'_>], group: &GroupSettings) {
     let mut targets = group.targets.firsts();
     let Some(unix) = targets.find(|target| matches!(target, TargetAddr::Unix(_))) else {
@@ -183,11 +188,12 @@ fn healthchecks(entry: &Entry<'_>, checks: &[Table<'_>], group: &GroupSettings) 
         unused_tls_keys(table, &check.tls);
     }
     for protocol in Protocol::ALL {
-        checked_range(entry, group, protocol);
+        warn_of_checked_range(entry, group, protocol);
     }
 }
 
-/// Settings that the protocol of a check rules out.
+/// Reports health check settings that do not fit the check's protocol, such as TLS over UDP. Also
+/// reports a missing `port` if the group has no targets for that protocol.
 fn check_protocol(table: &Table<'_>, group: &GroupSettings, check: &HealthCheck) {
     let error = |key: &str, sentence: &str| {
         if let Some(entry) = table.get(key) {
@@ -231,7 +237,8 @@ fn check_protocol(table: &Table<'_>, group: &GroupSettings, check: &HealthCheck)
     }
 }
 
-/// Keys of different kinds of checks.
+/// Reports health check keys that contradict each other, such as `steps` together with `http_`
+/// keys.
 fn check_kind(table: &Table<'_>, check: &HealthCheck) {
     let error = |keys: &[&str], sentence: &str| {
         for entry in keys.iter().filter_map(|key| table.get(key)) {
@@ -286,8 +293,9 @@ fn unused_tls_keys(table: &Table<'_>, tls: &TlsCheck) {
     }
 }
 
-/// Not every port of a range may always be open.
-fn checked_range(entry: &Entry<'_>, group: &GroupSettings, protocol: Protocol) {
+/// Warns if a health check would probe every port of a range. A single closed port would then take
+/// the group out of service.
+fn warn_of_checked_range(entry: &Entry<'_>, group: &GroupSettings, protocol: Protocol) {
     let targets = group.targets_of(protocol);
     let checks_targets = |check: &HealthCheck| check.port.is_none() && check.protocol == protocol;
     if targets.len() > 1

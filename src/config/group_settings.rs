@@ -1,4 +1,4 @@
-//! The settings of a group, declared like those in `settings`.
+//! The settings of a group. They are declared with the `settings!` macro.
 
 use std::net::IpAddr;
 use std::sync::{Arc, LazyLock};
@@ -18,7 +18,8 @@ use super::service_settings::{ServiceSettings, UDP_RESPONSES};
 use super::table::{Entry, Table};
 use super::value::{self, Setting, Show, Value};
 
-/// The id of a group in this node's file, as in `[groups.N]`. The stick table has ids of its own.
+/// The id of a group in this node's configuration file, such as N in `[groups.N]`. The stick table
+/// refers to groups by a separate id, `StickId`.
 #[derive(
     Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, serde::Serialize, serde::Deserialize,
 )]
@@ -30,22 +31,23 @@ impl std::fmt::Display for GroupId {
     }
 }
 
-/// How the file gives a group.
+/// The way in which the configuration file defines a group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Origin {
-    /// `[groups.N]` at the top level. All others get an id that follows from service and name.
+    /// A table `[groups.N]` at the top level. Groups of any other origin get an id that is a hash
+    /// of their service and name.
     Numbered,
     Named,
-    /// An entry of `servers`.
+    /// An entry of the `servers` list.
     Listed,
-    /// An address of `discover`.
+    /// An address found by looking up the host name in `discover`.
     Discovered {
         ip: IpAddr,
         presence: Presence,
     },
 }
 
-/// Whether the name of `discover` still has an address.
+/// Whether the DNS name in `discover` still resolves to the address of a discovered group.
 #[derive(
     Clone,
     Copy,
@@ -62,15 +64,19 @@ pub(crate) enum Origin {
 pub(crate) enum Presence {
     #[default]
     Listed,
-    /// The name has no addresses at all. This was one of its last, and has worked since.
+    /// The DNS name resolves to no address at all. This address was in the last non-empty answer,
+    /// and its server has not failed since.
     Last,
-    /// It has left a moment ago. Its clients stay.
+    /// The address was recently removed from the DNS name. The group keeps its existing clients.
     Left,
-    /// Another application may have the address by now. Only clients with an open connection stay.
+    /// The address was removed from the DNS name some time ago, or its server has since failed.
+    /// Another application may have the address by now, so only clients with an open connection
+    /// stay.
     Gone,
 }
 
-/// The value of `backup`: 0 for a main group. Groups are used in this order.
+/// The `backup` setting of a group: 0 for a main group, 1 or more for a backup. Groups with a lower
+/// rank are used first.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct BackupRank(pub u8);
 
@@ -79,7 +85,7 @@ impl BackupRank {
         self.0 > 0
     }
 
-    /// The nearest rank of a main group, or of a backup.
+    /// Returns 0 if `is_backup` is false. Otherwise returns this rank, raised to at least 1.
     pub fn with_backup(self, is_backup: bool) -> BackupRank {
         BackupRank(if is_backup { self.0.max(1) } else { 0 })
     }
@@ -107,63 +113,68 @@ impl std::fmt::Display for BackupRank {
 value::show_as_displayed!(BackupRank);
 
 settings! {
-    /// One `[groups.N]`, entry of `servers`, or address of `discover`.
+    /// The settings of one group: a table `[groups.N]`, an entry of `servers`, or an address found
+    /// by `discover`.
     pub(crate) struct GroupSettings in "groups.N.", read(
         table, service: &Arc<ServiceSettings>, place: (GroupId, Origin), portmap: Portmap, checks: Vec<HealthCheck>
     ) {
-        /// One host or Unix socket for all ports, or a target for each port or range, see
-        /// docs/SERVERS.md.
+        /// The group's targets: one host or Unix socket for all ports, or a target for each port or
+        /// range, see docs/SERVERS.md.
         ///
-        /// A single host serves each port under the same number; `"host:port"` suits a single port. In a
-        /// table, a range leads to a host, to one port or to a range of the same length: `30000-30099 = "192.0.2.20:40000-40099"`.
+        /// With a single host, each listened port goes to the same port number on that host;
+        /// `"host:port"` suits a service with a single port. In a table, a range maps to a host, to
+        /// one port or to a range of the same length: `30000-30099 = "192.0.2.20:40000-40099"`.
         /// `"udp/5060"` or `"tcp/6000-6099"` overrides a line for one protocol. Ports that are left
-        /// out are not served, with a warning.
+        /// out are not served, and cause a warning.
         targets as "portmap": PortTargets =
             other("string or table", r#"an IP address, a host name or "unix:/path", or a table of listened port = "address:port" or "unix:/path""#),
             Required, r#""192.0.2.20""#, NewConnections, by portmap.tcp;
-        /// Name in logs, commands and statistics.
+        /// The group's name in logs, commands and statistics.
         name: Option<String> =
             text("a name of 1 to 64 characters without control characters", is_group_name), Unset("none"),
             r#""alder""#, Live;
-        /// Share of new clients, relative to the other groups.
+        /// The group's share of new clients, relative to the other groups.
         weight: u32 = integer(1, 1_000_000), Toml("1"), "3", Live, scope Own;
-        /// Keep the group's clients, but give it no new ones.
+        /// Keep the group's existing clients, but give it no new clients.
         drain: bool = Bool, Toml("false"), "true", Live, scope Own;
-        /// Serve no clients; they get another group when they connect next.
+        /// Send no clients to the group. Its clients get another group when they next connect.
         disabled: bool = Bool, Toml("false"), "true", Live, scope Own;
-        /// Take new clients only if no main group is left, and no backup with a lower number; `true` is 1.
+        /// Make the group a backup, which gets new clients only if no main group and no backup with
+        /// a lower number is available. `true` means 1.
         ///
-        /// Without `failback`, clients stay until their sticks expire, even if a main group is back.
+        /// Without `failback`, clients stay on the backup until their sticks expire, even if a main
+        /// group has recovered.
         backup: BackupRank =
             other("boolean or integer", "true, false, or an integer from 1 to 255"), Toml("false"), "2", Live;
-        /// Time over which the share of new clients rises to `weight`, after the group came back or
-        /// a reload added it.
+        /// Time over which the group's share of new clients rises to `weight`, after the group has
+        /// recovered or a reload has added it.
         ///
-        /// The share rises evenly from a hundredth, with every `balance`. In a cluster each node counts
-        /// from when it saw the group Up. A node that has just started, or has no leader, gives the
-        /// full share.
+        /// The share rises evenly from a hundredth, with any `balance`. In a cluster, each node
+        /// measures the time from when it saw the group Up. A node that has just started, or has no
+        /// leader, gives the full share at once.
         slow_start: Option<Duration> = seconds(1, DAY_MS), Unset("none"), "60", Live, scope Inherited;
         /// What happens to open connections when the group becomes Disabled.
         ///
-        /// Choose `"reset"` if a broken server may keep them open.
+        /// Choose `"reset"` if a broken server may keep its connections open.
         on_disabled: OnDisabled = Choice(OnDisabled::WORDS), Toml(r#""keep""#), r#""reset""#, Live, scope Inherited;
         /// Time after which a Draining group's connections are closed.
         drain_timeout: Option<Duration> = seconds(1, YEAR_MS), Unset("none"), "3600", Live, scope Inherited;
-        /// Replaces the service's value for this group.
+        /// Overrides the service's `udp_timeout` for this group.
         udp_timeout: Option<Duration> =
             seconds(1, YEAR_MS), Unset("the general `udp_timeout`"), "300", NewConnections;
-        /// Connections at once through this node; up to 1,024 more wait for `queue_timeout`.
+        /// Maximum number of connections to the group through this node. Up to 1,024 more wait for
+        /// at most `queue_timeout`.
         ///
-        /// Leave room for all connections of each session, see docs/SERVERS.md.
+        /// Leave room for all connections that a client's session needs, see docs/SERVERS.md.
         max_connections: Option<u64> = integer(1, 10_000_000), Unset("none"), "500", Live, scope Own;
-        /// PROXY protocol header that tells the targets the client's address. UDP targets cannot
-        /// use `"v1"`.
+        /// Version of the PROXY protocol header that passes the client's address to the targets.
+        /// UDP targets cannot use `"v1"`.
         send_proxy: Option<ProxyHeader> =
             Choice(SEND_PROXY), Toml(r#""off""#), r#""v2""#, NewConnections, scope Inherited;
-        /// Connect from the client's own address. Needs a capability and routes, see
+        /// Connect to the targets from the client's own address. Needs a capability and routes, see
         /// docs/TRANSPARENT.md.
         transparent: bool = Bool, Toml("false"), "true", NewConnections, scope Inherited;
-        /// Replaces the service's value for this group.
+        /// Overrides the service's `udp_responses` for this group.
         udp_responses: Option<u32> =
             UDP_RESPONSES, Unset("the general `udp_responses`"), "2", NewConnections;
         /// Which datagrams of a UDP session or check begin with the header of `send_proxy`.
@@ -172,32 +183,35 @@ settings! {
         /// were written for nginx may need `"first"`.
         udp_header as "send_proxy_udp": Option<UdpHeader> =
             Choice(UdpHeader::WORDS), Unset("`\"first\"`, with a warning"), r#""every""#, NewConnections, scope Inherited;
-        /// Reserve the group for these networks and keys. Those clients go to the group while it is Up.
+        /// Reserve the group for clients with these networks and keys. Those clients go to the
+        /// group while it is Up.
         ///
-        /// A key may begin or end with `*`. With `key = "tls-server-name"` this routes by name. The
-        /// closest entry wins.
+        /// A key may begin or end with `*`. With `key = "tls-server-name"` this routes by host
+        /// name. If several entries match a client, the most specific one wins.
         clients: Vec<ClientPattern> =
             list(4096, r#"a network such as "10.9.0.0/16" or a key such as "*.lab.example.net", or a list of them"#),
             Empty("[]", "anybody"), r#"["10.9.0.0/16"]"#, Live;
     }
     and {
-        /// N of `[groups.N]`, or an id that follows from its service and name.
+        /// The N of `[groups.N]`, or else a hash of the group's service and name.
         id: GroupId = place.0;
-        /// How the file gives it.
+        /// The way in which the configuration file defines the group.
         origin: Origin = place.1;
-        /// With `key = "everybody"`: where the file has it. Otherwise 0, as the order does not matter.
+        /// The group's byte offset in the file if its service has `key = "everybody"`, where the
+        /// order of groups matters. Otherwise 0.
         position: usize = 0;
-        /// The service that it belongs to.
+        /// The settings of the service that the group belongs to.
         service: Arc<ServiceSettings> = Arc::clone(service);
-        /// The target for each listened UDP port, never a Unix socket; `targets` has those for TCP.
+        /// The target for each listened UDP port, which is never a Unix socket. The TCP targets are
+        /// in `targets`.
         udp_targets: PortTargets = portmap.udp;
-        /// In the order of the file.
+        /// The group's health checks in file order, starting with those of its service.
         healthchecks: Vec<HealthCheck> = checks;
     }
 }
 
 impl GroupSettings {
-    /// The target for each listened port of a protocol.
+    /// Returns the group's target for each listened port of `protocol`.
     pub fn targets_of(&self, protocol: Protocol) -> &PortTargets {
         match protocol {
             Protocol::Tcp => &self.targets,
@@ -209,7 +223,7 @@ impl GroupSettings {
         self.origin == Origin::Numbered
     }
 
-    /// Its address, if `discover` has found it.
+    /// Returns the group's IP address if the group was created by `discover`, and otherwise `None`.
     pub fn discovered_ip(&self) -> Option<IpAddr> {
         match self.origin {
             Origin::Discovered { ip, .. } => Some(ip),
@@ -217,7 +231,8 @@ impl GroupSettings {
         }
     }
 
-    /// Whether its address has left the name of `discover`.
+    /// Returns whether this is a discovered group whose address has been removed from the DNS name
+    /// in `discover`.
     pub fn has_left(&self) -> bool {
         self.presence() >= Presence::Left
     }
@@ -226,7 +241,8 @@ impl GroupSettings {
         self.presence() == Presence::Gone
     }
 
-    /// A group of the file counts as listed.
+    /// Returns whether the DNS name in `discover` still resolves to this group's address. Groups
+    /// written in the file are always `Listed`.
     pub fn presence(&self) -> Presence {
         match self.origin {
             Origin::Discovered { presence, .. } => presence,
@@ -234,8 +250,12 @@ impl GroupSettings {
         }
     }
 
-    /// A check that notices a break of a server that is no longer listed, whatever checks the file has. It asks
-    /// one port, as others may be closed at times: one that a check names, or else the first.
+    /// Returns an extra health check for a discovered server that DNS no longer lists, so that an
+    /// outage is noticed whatever checks the file has. Returns `None` for other groups, and once
+    /// the server is `Gone`.
+    ///
+    /// The check probes only one port, because other ports may be closed at times. It uses a target
+    /// port that a configured check names, or else the first port.
     pub fn watch_check(&self) -> Option<HealthCheck> {
         if !matches!(self.presence(), Presence::Last | Presence::Left) {
             return None;
@@ -266,7 +286,9 @@ impl GroupSettings {
         !self.clients.is_empty()
     }
 
-    /// The closest entry of `clients` for a client with this address, or with this part of a first message.
+    /// Returns the most specific match in the group's `clients` setting for a client, or `None` if
+    /// no entry matches. `message` is the part of the client's first message that identifies the
+    /// client.
     pub fn lists(&self, address: Option<IpAddr>, message: Option<&[u8]>) -> Option<Closeness> {
         let entries = self.clients.iter();
         entries
@@ -274,13 +296,14 @@ impl GroupSettings {
             .max()
     }
 
-    /// Whether a health check can take it out.
+    /// Returns whether the group has a health check whose failure changes the group's status.
     pub fn has_deciding_check(&self) -> bool {
         let mut checks = self.healthchecks.iter();
         checks.any(|it| it.fall_action != FallAction::Up)
     }
 
-    /// Sorts the groups in the order in which everybody uses them. Numbered ones go by their numbers.
+    /// Returns a sort key for the order in which a service with `key = "everybody"` tries its
+    /// groups. Numbered groups come first, by number, then the others in file order.
     pub fn place_in_file(&self) -> impl Ord + use<> {
         let number = self.is_numbered().then_some(self.id);
         (
@@ -291,7 +314,8 @@ impl GroupSettings {
         )
     }
 
-    /// Its place in the file: `groups.0`, `services.mail.groups.alder`, `servers."192.0.2.1"`.
+    /// Returns the group's path in the file: `groups.0`, `services.mail.groups.alder`,
+    /// `servers."192.0.2.1"`.
     pub fn path(&self) -> String {
         let prefix = self.service.prefix();
         let name = self.name.as_deref().unwrap_or_default();
@@ -303,13 +327,15 @@ impl GroupSettings {
         }
     }
 
-    /// Its name, after that of its service: `mail/alder`.
+    /// Returns the group's name, prefixed by the name of its service if the service has one:
+    /// `mail/alder`. Returns `None` for an unnamed group.
     pub fn full_name(&self) -> Option<String> {
         let (name, service) = (self.name.as_ref()?, self.service.name.as_ref());
         Some(service.map_or_else(|| name.clone(), |service| format!("{service}/{name}")))
     }
 
-    /// How commands and log fields name it: its number, or else its full name.
+    /// Returns the word by which commands and log fields refer to the group: its number, or else
+    /// its full name.
     pub fn handle(&self) -> String {
         let name = self.full_name().filter(|_| !self.is_numbered());
         name.unwrap_or_else(|| self.id.to_string())

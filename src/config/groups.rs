@@ -1,5 +1,5 @@
-//! The groups of a service: its tables `[groups.N]` and `[groups.NAME]`, the entries of `servers`, and
-//! the addresses that `discover` finds.
+//! Reads the groups of a service from its tables `[groups.N]` and `[groups.NAME]` and from
+//! `servers`. Also creates the groups for the addresses that `discover` finds.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::net::{IpAddr, SocketAddr};
@@ -8,7 +8,7 @@ use std::sync::Arc;
 use super::addresses::{Host, TargetAddr};
 use super::certificates::CertificateFiles;
 use super::client_key::{ClientKey, ClientPattern};
-use super::group_checks::{check_group, same_name, same_server};
+use super::group_checks::{check_group, warn_of_same_name, warn_of_same_server};
 use super::group_settings::{GroupId, GroupSettings, Origin, Presence};
 use super::healthchecks::HealthCheck;
 use super::portmap::{Listened, Portmap};
@@ -20,10 +20,10 @@ use super::slips;
 use super::table::{Entry, Table};
 use crate::util::stable_hash;
 
-/// Groups in one configuration.
+/// The maximum number of groups in one configuration.
 pub(crate) const MAX_GROUPS: usize = 4096;
 
-/// Targets of all groups together.
+/// The maximum number of targets of all groups together.
 const MAX_TARGETS: usize = 1_000_000;
 
 const EXPECTED_GROUPS: &str = "tables of groups such as [groups.0], at least one";
@@ -32,13 +32,14 @@ const EXPECTED_GROUPS: &str = "tables of groups such as [groups.0], at least one
 #[derive(Default)]
 pub(super) struct GroupReader {
     groups: Vec<GroupSettings>,
-    /// The groups of `discover`, with the name as their target.
+    /// One template group for each service with `discover`. A template has the DNS name as its
+    /// target, and is copied for each discovered address.
     models: Vec<GroupSettings>,
     targets: usize,
     certificates: CertificateFiles,
 }
 
-/// The place of one group in the file.
+/// The TOML table and target entry that define one group, before its settings are read.
 struct Source<'a> {
     table: Table<'a>,
     portmap: Option<Entry<'a>>,
@@ -79,11 +80,11 @@ impl GroupReader {
             let Some(group) = self.read_group(source, service, process, config, key) else {
                 continue;
             };
-            same_name(&source.table, &group, &mut names);
+            warn_of_same_name(&source.table, &group, &mut names);
             source
                 .portmap
                 .iter()
-                .for_each(|it| same_server(it, &group, &self.groups, &mut servers));
+                .for_each(|it| warn_of_same_server(it, &group, &self.groups, &mut servers));
             self.groups.push(group);
         }
         if let Some(source) = discovered(service, config) {
@@ -147,7 +148,7 @@ impl GroupReader {
         Some(group)
     }
 
-    /// The groups of a service so far, and the model of those that it discovers.
+    /// Returns the groups read so far for `service`, and its template group if it has `discover`.
     pub fn of(&self, service: ServiceId) -> Vec<&GroupSettings> {
         let all = self.groups.iter().chain(&self.models);
         all.filter(|group| group.service.id == service).collect()
@@ -159,7 +160,8 @@ impl GroupReader {
     }
 }
 
-/// The tables of `groups` and the entries of `servers`.
+/// Returns the definitions of a service's groups: its tables under `groups`, and the entries of
+/// `servers`.
 fn sources<'a>(service: &Table<'a>, config: &ServiceSettings) -> Vec<Source<'a>> {
     let mut sources = Vec::new();
     let has_others = ["servers", "discover"]
@@ -188,7 +190,7 @@ fn sources<'a>(service: &Table<'a>, config: &ServiceSettings) -> Vec<Source<'a>>
     let servers = service.with_keys(ServiceSettings::KEYS).get("servers");
     for element in servers.iter().flat_map(Entry::one_or_more) {
         let Some(text) = element.text() else { continue };
-        let name = plain_server(text);
+        let name = canonical_server(text);
         let table = tables.get(&name).or(tables
             .get(text)
             .filter(|&&at| sources[at].portmap.is_none()));
@@ -196,7 +198,7 @@ fn sources<'a>(service: &Table<'a>, config: &ServiceSettings) -> Vec<Source<'a>>
 _ if !listed.insert(name.clone()) => element.error(format!(
 "the service has this server already; list each once, or set weight in [{}groups.{name:?}]", config.prefix())),
 Some(Source { portmap: Some(_), .. }) => element.error("the service has this server already, as a group; remove it here, or remove that group's portmap"),
-// The table has further settings for this server.
+// A table `[groups.NAME]` without a `portmap` adds settings to the server of that name.
 Some(source) => (source.portmap, source.origin, source.name) = (Some(element), Origin::Listed, Some(name)),
 None => sources.push(of_entry(element, Origin::Listed, Some(name), service, config)),
 }
@@ -246,7 +248,8 @@ fn of_table<'a>(
     })
 }
 
-/// A group that has nothing but an address, and the settings of its service.
+/// Returns the definition of a group that has no table, only an address in `servers` or `discover`.
+/// The group takes all other settings from its service.
 fn of_entry<'a>(
     entry: Entry<'a>,
     origin: Origin,
@@ -273,8 +276,9 @@ fn in_service<'a>(group: &Table<'a>, service: &Table<'a>, config: &ServiceSettin
         .with_keys(GroupSettings::KEYS)
 }
 
-/// The one spelling of a server's address.
-fn plain_server(text: &str) -> String {
+/// Returns the canonical spelling of a server's address or host name, so that equal servers compare
+/// equal.
+fn canonical_server(text: &str) -> String {
     match (Host::parse(text), TargetAddr::parse(text)) {
         (Some(Host::Ip(ip)), _) => ip.to_canonical().to_string(),
         (_, Some(TargetAddr::Socket(address))) if !text.contains('%') => address.to_string(),
@@ -284,7 +288,7 @@ fn plain_server(text: &str) -> String {
 }
 
 fn discovered<'a>(service: &Table<'a>, config: &ServiceSettings) -> Option<Source<'a>> {
-    let name = config.discover.as_deref().map(plain_server)?;
+    let name = config.discover.as_deref().map(canonical_server)?;
     Some(of_entry(
         service.get("discover")?,
         Origin::Listed,
@@ -294,14 +298,15 @@ fn discovered<'a>(service: &Table<'a>, config: &ServiceSettings) -> Option<Sourc
     ))
 }
 
-/// Whether a text is a host name, with a port or without.
+/// Returns whether `text` is a valid value of `discover`: a host name, optionally with a port.
 pub(super) fn is_discoverable(text: &str) -> bool {
     matches!(Host::parse(text), Some(Host::Name(_)))
         || matches!(TargetAddr::parse(text), Some(TargetAddr::Name { .. }))
 }
 
 impl GroupSettings {
-    /// The group for one address of the name that this model has as its target.
+    /// Creates the group for one discovered address, by copying this template group and replacing
+    /// its DNS name with `ip`.
     fn at(&self, ip: IpAddr, presence: Presence) -> GroupSettings {
         let mut group = self.clone();
         for target in group
@@ -323,10 +328,12 @@ impl GroupSettings {
     }
 }
 
-/// Ids from here on follow from a group's service and name, so they are the same on all nodes.
+/// The lowest group id that is derived from a hash of the group's service and name. Derived ids are
+/// the same on all nodes.
 const FIRST_DERIVED_ID: u32 = 1 << 31;
 
-/// The ids to try in turn for a name with this hash. The greatest id stands for a group that is gone.
+/// Returns the candidate ids for a group whose name has this hash, in the order to try them.
+/// `u32::MAX` is left out, because it marks a removed group.
 pub(crate) fn derived_ids(hash: u64) -> impl Iterator<Item = u32> {
     let ids = FIRST_DERIVED_ID..u32::MAX;
     let first = ids.start + (hash % u64::from(ids.end - ids.start)) as u32;
@@ -334,16 +341,18 @@ pub(crate) fn derived_ids(hash: u64) -> impl Iterator<Item = u32> {
 }
 
 impl GroupId {
-    /// Whether it may follow from a name.
+    /// Returns whether this id is in the range of ids that are hashed from group names. The file
+    /// may also use such a number explicitly.
     pub(crate) fn may_be_derived(self) -> bool {
         self.0 >= FIRST_DERIVED_ID
     }
 }
 
-/// The groups of a file.
+/// Methods that find and add groups.
 impl ProcessSettings {
-    /// The same file with a group for each of these addresses of a service, in place of those that it
-    /// has discovered before.
+    /// Returns a copy of these settings with one discovered group for each of `addresses`,
+    /// replacing all earlier discovered groups. An address is skipped if the file already has a
+    /// group of that name.
     pub fn with_discovered(
         &self,
         addresses: impl Iterator<Item = (ServiceId, IpAddr, Presence)>,
@@ -360,12 +369,14 @@ impl ProcessSettings {
         config
     }
 
-    /// The model of the groups that a service discovers.
+    /// Returns the template from which a service's discovered groups are copied, or `None` if the
+    /// service has no `discover`.
     pub fn group_model(&self, service: ServiceId) -> Option<&GroupSettings> {
         self.group_models.iter().find(|it| it.service.id == service)
     }
 
-    /// Gives ids to the groups that have no number. The order of the file makes no difference.
+    /// Adds groups to the configuration, and derives ids for those without a number. The ids do not
+    /// depend on the order of the groups in the file.
     fn add_groups(&mut self, mut groups: Vec<GroupSettings>) {
         let mut taken: HashSet<GroupId> = self.groups.iter().map(|it| it.id).collect();
         groups.sort_by_cached_key(|it| (!it.is_numbered(), it.service.id, it.name.clone()));
@@ -386,9 +397,10 @@ impl ProcessSettings {
 }
 
 impl ServiceSettings {
-    /// The host name that it discovers its servers by.
+    /// Returns the host name in the service's `discover` setting without its port, or `None` if
+    /// `discover` is not set.
     pub fn discovered_name(&self) -> Option<String> {
-        let name = plain_server(self.discover.as_deref()?);
+        let name = canonical_server(self.discover.as_deref()?);
         Some(name.split(':').next()?.to_owned())
     }
 }

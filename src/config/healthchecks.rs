@@ -1,4 +1,4 @@
-//! The settings of a health check, declared like those in `settings`.
+//! The settings of a health check. They are declared with the `settings!` macro.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -21,82 +21,85 @@ use super::table::{Entry, Table};
 use super::value::{self, Setting, Show, Value};
 use crate::util::counted;
 
-/// [`HealthCheck::rise`] for `"manual"`.
+/// The value of [`HealthCheck::rise`] that represents `rise = "manual"`.
 const MANUAL_RISE: u32 = 0;
 const DEFAULT_RISE: u32 = 5;
 
 settings! {
-    /// One `[[groups.N.healthchecks]]`.
+    /// The settings of one health check, from a table `[[groups.N.healthchecks]]`.
     pub struct HealthCheck in "groups.N.healthchecks[].", read(table, portmap: &Portmap) {
-        /// Failures in a row until the check is failing.
+        /// Number of consecutive failures after which the check is failing.
         fall: u32 = integer(1, 1000), Toml("3"), "2", Live;
-        /// Successes in a row until it is passing again. With `"manual"`, a server that has passed and
-        /// then fails stays out until `tcpffee enable`.
+        /// Number of consecutive successes after which the check is passing again. With `"manual"`,
+        /// a server that has passed and then fails stays out of service until `tcpffee enable`.
         ///
-        /// A server that comes back too early does more harm than one that is late.
+        /// A server that comes back too early does more harm than one that comes back late.
         rise: u32 =
             other("integer or string", r#"an integer from 1 to 1000, or "manual""#), Toml("5"), "2", Live,
             by table.get("rise").and_then(|it| rise(&it)).unwrap_or(DEFAULT_RISE);
-        /// Status of the group while the check is failing; `"Up"` only watches.
+        /// Status of the group while the check is failing. With `"Up"`, the result is only
+        /// reported.
         ///
-        /// `"Draining"` suits servers that recover and hold their clients' state, `"Disabled"`
-        /// those that can replace each other.
+        /// `"Draining"` suits servers that recover and keep their clients' state. `"Disabled"`
+        /// suits servers that can replace each other.
         fall_action: FallAction =
             Choice(FallAction::WORDS), Toml(r#""Draining""#), r#""Disabled""#, Live;
-        /// Time between two runs.
+        /// Time between two runs of the check.
         interval: Duration = seconds(10, DAY_MS), Toml("5"), "1", Live;
-        /// Time until a run without an answer fails; at most `interval`.
+        /// Time after which a run of the check fails if the server has not responded; at most
+        /// `interval`.
         timeout: Duration =
             seconds(1, DAY_MS), Unset("half of `interval`"), "0.5", Live,
             by timeout(table, interval);
-        /// Port to check instead of the targets' own. Not for Unix sockets.
+        /// Port to check instead of the targets' own ports. Not for Unix sockets.
         port: Option<u16> =
             PORT, Unset("the group's single ports, or all ports if it has only ranges"), "8080",
             Live;
-        /// PROXY protocol header before the check.
+        /// Version of the PROXY protocol header that the check sends first.
         send_proxy: CheckHeader =
             Choice(SEND_PROXY), Unset("that of the group; off if `port` is set"), r#""v1""#,
             Live;
         /// Whether the TCP or the UDP targets are checked.
         ///
-        /// Without `steps`, a UDP check fails only at an ICMP error, so it may miss a host that is
+        /// Without `steps`, a UDP check fails only on an ICMP error, so it may miss a host that is
         /// switched off.
         protocol: Protocol =
             Choice(Protocol::WORDS),
             Unset("tcp; udp if the group has only UDP targets, unless the check has `tls`, an `http_` key or another `port`"),
             r#""udp""#, Live, by protocol(table, port.flatten(), portmap);
-        /// What to send and expect, in order, all within `timeout`. Not with `http_` keys.
+        /// Data that the check sends and expects, in order, all within `timeout`. Cannot be
+        /// combined with `http_` keys.
         steps: Vec<Step> =
             other("array", "up to 32 tables, each with one of the keys send, expect and expect_regex"),
             Empty("[]", "none"), r#"[{ send = "ping" }, { expect = "pong" }]"#, Live;
         /// Program to run for each target, with its arguments. It must exit with 0, and its output must
         /// match any `steps`.
         ///
-        /// No shell is used. The environment has only `PATH` and the target: `TARGET_HOST` as
-        /// configured, `TARGET_ADDRESS`, `TARGET_PORT` and `TARGET_PROTOCOL`. In an argument,
-        /// `${TARGET_HOST}` and the like stand for their values. At `timeout` the program is killed,
-        /// with its process group.
+        /// No shell is used. The environment has only `PATH` and these variables for the target:
+        /// `TARGET_HOST` as configured, `TARGET_ADDRESS`, `TARGET_PORT` and `TARGET_PROTOCOL`. In
+        /// an argument, `${TARGET_HOST}` and the like are replaced by their values. After
+        /// `timeout`, the program and its process group are killed.
         command: Option<CheckCommand> =
             other("array", "an array of a program's absolute path and up to 255 arguments"),
             Unset("none"), r#"["/bin/true", "${TARGET_ADDRESS}"]"#, Live;
     }
     and {
-        /// An HTTP check if there is any `http_` key.
+        /// The HTTP settings if the check has any `http_` key, which makes it an HTTP check.
         http: Option<HttpCheck> = is_http(table).then(|| HttpCheck::read(table)).flatten();
-        /// Whether and how it uses TLS, by its `tls` or `http_tls` keys.
+        /// The check's TLS settings, merged from its `tls` and `http_tls` keys.
         tls: TlsCheck = TlsCheck::read(table)?;
     }
 }
 
 impl HealthCheck {
-    /// A plain check that runs every second, and changes no status.
+    /// Creates a plain check of `port` that runs every second and never changes the group's status.
     pub(super) fn watching(protocol: Protocol, port: u16) -> HealthCheck {
         HealthCheck {
             fall: 1,
             rise: 1,
             fall_action: FallAction::Up,
             interval: Duration::from_secs(1),
-            timeout: Duration::from_secs(2), // one lost packet is no break
+            timeout: Duration::from_secs(2), // long enough to survive one lost packet
             port: Some(port),
             send_proxy: CheckHeader::AsConnections,
             protocol,
@@ -117,17 +120,19 @@ impl HealthCheck {
         }
     }
 
-    /// Whether a server that fails stays out until an operator enables it.
+    /// Returns whether `rise = "manual"` is set, so that a failed server stays out of service until
+    /// an operator enables it.
     pub(crate) fn rises_manually(&self) -> bool {
         self.rise == MANUAL_RISE
     }
 
-    /// Successes in a row until the check itself is passing again.
+    /// Returns the number of consecutive successes after which the check is passing again. This is
+    /// 1 for `rise = "manual"`.
     pub(crate) fn successes_needed(&self) -> u32 {
         self.rise.max(1)
     }
 
-    /// Its name in the log: `TCP`, `UDP with 2 steps`, `HTTP GET /health`.
+    /// Returns the check's name for the log: `TCP`, `UDP with 2 steps`, `HTTP GET /health`.
     pub fn title(&self) -> String {
         if let Some(command) = &self.command {
             return format!("command {command}");
@@ -145,7 +150,9 @@ impl HealthCheck {
         }
     }
 
-    /// Gives `tls` and `http_tls`, and their likes, the value that the file has for either.
+    /// Merges each TLS setting of an HTTP check with its alias, such as `tls` with `http_tls`, so
+    /// that both fields have the configured value. Reports an error if both keys are set to
+    /// different values.
     pub(super) fn join_tls_keys(&mut self, table: &Table<'_>) {
         fn join<T: Clone + PartialEq>(
             table: &Table<'_>,
@@ -178,8 +185,9 @@ impl HealthCheck {
         }
     }
 
-    /// The targets of a group that it asks: those of its protocol. If there are none, it asks its own
-    /// `port` at the hosts of the others.
+    /// Returns the targets of `group` that this check probes, which are those of the check's
+    /// protocol. If the group has none, returns the targets of the other protocol, whose hosts are
+    /// probed at the check's own `port`.
     pub(crate) fn targets_in<'g>(&self, group: &'g GroupSettings) -> &'g PortTargets {
         match group.targets_of(self.protocol) {
             none if none.is_empty() => group.targets_of(self.protocol.other()),
@@ -187,7 +195,8 @@ impl HealthCheck {
         }
     }
 
-    /// The header before this check of a group whose connections begin with `group_header`.
+    /// Returns the PROXY protocol header that this check sends, if any. `group_header` is the
+    /// group's `send_proxy` setting.
     pub fn header(&self, group_header: Option<ProxyHeader>) -> Option<ProxyHeader> {
         match (self.send_proxy, self.port) {
             (CheckHeader::Given(header), _) => header,
@@ -197,7 +206,8 @@ impl HealthCheck {
     }
 }
 
-/// The protocol of a check. By default, a server that has only UDP ports is not asked for them by TCP.
+/// Returns the protocol of a health check. The default is TCP. It is UDP if the group has only UDP
+/// targets, unless the check uses HTTP, TLS, or a `port` that no UDP target has.
 fn protocol(check: &Table<'_>, port: Option<u16>, portmap: &Portmap) -> Protocol {
     let is_asked = port.map_or(!portmap.udp.is_empty(), |it| portmap.udp.leads_to(it));
     let needs_tcp = is_http(check) || check.get("tls").is_some();
@@ -225,60 +235,64 @@ fn timeout(check: &Table<'_>, interval: Option<Duration>) -> Duration {
 }
 
 settings! {
-    /// The `http_` keys of a health check.
+    /// The settings of an HTTP health check: the keys that begin with `http_`.
     pub struct HttpCheck in "groups.N.healthchecks[].", read(table) {
-        /// Path to request. Any `http_` key makes an HTTP check.
+        /// Path that the check requests. Any `http_` key makes the check an HTTP check.
         ///
-        /// Choose a fast page that tests what the server depends on. `OPTIONS` also takes `"*"`.
+        /// Choose a fast page that tests what the server depends on. With `OPTIONS`, the path may
+        /// also be `"*"`.
         target as "http_target": String =
             text(r#"a path that begins with "/", with a query or not, other characters percent-encoded as in a URL"#,
                 is_request_target),
             Toml(r#""/""#), r#""/health""#, Live;
-        /// Method of the request.
+        /// Method of the check's HTTP request.
         method as "http_method": HttpMethod =
             Choice(HttpMethod::WORDS), Toml(r#""GET""#), r#""POST""#, Live;
-        /// Headers of the request.
+        /// Headers of the check's HTTP request.
         ///
-        /// The default Host is the target, or `localhost` at a Unix socket.
+        /// The Host header defaults to the target, or to `localhost` for a Unix socket.
         headers as "http_headers": BTreeMap<String, String> =
             other("table", r#"a table of header name = "value""#), Empty("{}", "none"),
             r#"{ Content-Type = "text/plain" }"#, Live;
-        /// Body of the request.
+        /// Body of the check's HTTP request.
         body as "http_body": Option<String> = text("a string", |_| true), Unset("none"), r#""ping""#, Live;
-        /// Statuses of a healthy server's answer, or of an interim one (1xx).
+        /// HTTP status codes that make the check pass. An interim status (1xx) may be listed too.
         ///
         /// Redirections are not followed.
         statuses as "http_status": HttpStatuses =
             list(64, r#"an integer from 100 to 599, a range such as "200-399", or a list of them"#),
             Toml("200"), r#"[204, "300-399"]"#, Live;
-        /// Text that the first 64 KiB of the answer's body must contain.
+        /// Text that the first 64 KiB of the response body must contain.
         expect as "http_expect": Option<Pattern> =
             text("a text of 1 to 4,096 bytes", is_pattern), Unset("any body"), r#""ready""#, Live;
-        /// Regular expression that the first 64 KiB of the body must match.
+        /// Regular expression that the first 64 KiB of the response body must match.
         expect_regex as "http_expect_regex": Option<Pattern> =
             text("a regular expression of 1 to 4,096 bytes", is_pattern), Unset("any body"),
             r#""green|yellow""#, Live;
-        /// The same as `tls`.
+        /// Another name for `tls`.
         tls as "http_tls": bool = Bool, Toml("false"), "true", Live;
-        /// The same as `tls_name`.
+        /// Another name for `tls_name`.
         tls_name as "http_tls_name": Option<String> =
             HOST, Unset("that of the Host header, else of the target"), r#""app.example.net""#, Live;
-        /// The same as `tls_ca_file`.
+        /// Another name for `tls_ca_file`.
         tls_ca_file as "http_tls_ca_file": Option<PathBuf> =
             FILE, Unset("the system's authorities"), r#""/etc/tcpffee/ca.pem""#, Live;
-        /// The same as `tls_verify`.
+        /// Another name for `tls_verify`.
         tls_verify as "http_tls_verify": bool = Bool, Toml("true"), "false", Live;
     }
     and {
-        /// The lowest of `statuses`. If it is set to another one, that alone is expected.
+        /// The lowest status code in `statuses`. If a caller sets this field to a different code,
+        /// the check expects only that code and ignores `statuses`.
         status: u16 = statuses.as_ref()?.lowest();
-        /// The same as in [`HealthCheck::tls`].
+        /// The trusted CA certificates. This is a copy of the field `authorities` in
+        /// [`HealthCheck::tls`].
         authorities: Option<Arc<Authorities>> = None;
     }
 }
 
 impl HttpCheck {
-    /// `http_target` without its query, which often has a token.
+    /// Returns `http_target` for display, with its query string hidden, because queries often
+    /// contain a token.
     pub(crate) fn shown_target(&self) -> String {
         self.target
             .split_once('?')
@@ -293,7 +307,8 @@ impl HttpCheck {
         }
     }
 
-    /// What the body of the answer must contain.
+    /// Returns the patterns that the response body must match, from `http_expect` and
+    /// `http_expect_regex`.
     pub(crate) fn patterns(&self) -> impl Iterator<Item = &Pattern> {
         self.expect.iter().chain(&self.expect_regex)
     }
@@ -303,37 +318,40 @@ const HOST: ValueType = text("a host name or an IP address", is_host);
 const FILE: ValueType = text("the path of a file", is_path);
 
 settings! {
-    /// The `tls` keys of a health check.
+    /// The TLS settings of a health check: the keys that begin with `tls`.
     pub struct TlsCheck in "groups.N.healthchecks[].", read(table) {
-        /// Use TLS 1.2 or 1.3, for `steps`, for HTTP, or for a handshake alone.
+        /// Use TLS 1.2 or 1.3 for the check: for its `steps`, for its HTTP request, or for just a
+        /// handshake.
         is_on as "tls": bool = Bool, Toml("false"), "true", Live;
-        /// Name for SNI, the certificate, and the default Host header.
+        /// Server name that is sent as SNI, expected in the certificate, and used as the default
+        /// Host header.
         name as "tls_name": Option<String> =
             HOST, Unset("that of the Host header, else of the target"), r#""app.example.net""#, Live;
-        /// PEM file with the only authorities, or self-signed certificates, to trust. Read at each
-        /// reload.
+        /// PEM file with the certificate authorities or self-signed certificates to trust, instead
+        /// of the system's. It is read at each reload.
         ///
         /// Use an absolute path that tcpffee can read. `SSL_CERT_FILE` and `SSL_CERT_DIR` replace
         /// the system's authorities.
         ca_file as "tls_ca_file": Option<PathBuf> =
             FILE, Unset("the system's authorities"), r#""/etc/tcpffee/ca.pem""#, Live;
-        /// Verify the certificate's authority, name and dates.
+        /// Verify the authority, name and dates of the server's certificate.
         ///
-        /// A certificate that all servers share takes all groups out when it expires.
+        /// If all servers share one certificate, its expiry takes all groups out of service.
         verify as "tls_verify": bool = Bool, Toml("true"), "false", Live;
-        /// PEM file with a client certificate, followed by its chain. Read at each reload.
+        /// PEM file with a client certificate, followed by its chain. It is read at each reload.
         cert_file as "tls_cert_file": Option<PathBuf> =
             FILE, Unset("none"), r#""/etc/tcpffee/check.pem""#, Live;
-        /// PEM file with the private key of that certificate, without a password.
+        /// PEM file with the private key for `tls_cert_file`. The key must not have a password.
         key_file as "tls_key_file": Option<PathBuf> =
             FILE, Unset("`tls_cert_file`"), r#""/etc/tcpffee/check.key""#, Live;
     }
     and {
-        /// The trusted certificates, if the check verifies any. They are read after all settings.
+        /// The trusted CA certificates, or `None` if the check does not verify the server. They are
+        /// loaded after the check's settings have been read.
         authorities: Option<Arc<Authorities>> = None;
-        /// The contents of `tls_cert_file` and `tls_key_file`.
+        /// The client certificate and private key, loaded from `tls_cert_file` and `tls_key_file`.
         certificate: Option<Arc<ClientCertificate>> = None;
-        /// What the file puts before the names of the keys: `http_`, or nothing.
+        /// The prefix of the TLS keys as the file spells them, for messages: `http_` or empty.
         key_prefix: &'static str = "";
     }
 }
@@ -347,8 +365,8 @@ fn is_http(check: &Table<'_>) -> bool {
     keys.any(|key| key.get_ref().starts_with("http_"))
 }
 
-/// Whether a text has only the characters of a path and a query: pchar, "/" and "?" of RFC 3986,
-/// sections 3.3 and 3.4. A fragment is never sent.
+/// Returns whether `text` is `*`, or a path with an optional query. Only pchar, "/" and "?" of RFC
+/// 3986, sections 3.3 and 3.4, are allowed. `#` is rejected, because a fragment is never sent.
 fn is_request_target(text: &str) -> bool {
     let is_good =
         |byte: u8| byte.is_ascii_alphanumeric() || b"-._~!$&'()*+,;=:@%/?".contains(&byte);

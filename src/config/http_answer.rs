@@ -1,4 +1,5 @@
-//! What an HTTP check expects of the answer: `http_status`, `http_expect` and `http_expect_regex`.
+//! The settings for the response that an HTTP check expects: `http_status`, `http_expect` and
+//! `http_expect_regex`.
 
 use std::fmt;
 use std::ops::RangeInclusive;
@@ -9,7 +10,7 @@ use super::value::{Show, Value, show_as_displayed};
 
 const ALL_STATUSES: RangeInclusive<u16> = 100..=599;
 
-/// The statuses of a healthy server, at least one. Displays as `200, 300-399`.
+/// The HTTP status codes that make a check pass. There is at least one. Displays as `200, 300-399`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HttpStatuses(Vec<u16>);
 
@@ -56,7 +57,7 @@ fn read_statuses(entry: &Entry<'_>) -> Option<RangeInclusive<u16>> {
     Some(status as u16..=status as u16)
 }
 
-/// `204`, `200-399` or `2xx`.
+/// Parses `204`, `200-399` or `2xx` into a range of HTTP status codes.
 fn status_range(text: &str) -> Option<RangeInclusive<u16>> {
     let status = |text: &str| {
         text.trim()
@@ -71,7 +72,8 @@ fn status_range(text: &str) -> Option<RangeInclusive<u16>> {
     Some(status(first)?..=status(last)?).filter(|range| !range.is_empty())
 }
 
-/// The text is taken as it stands: bodies are text, and JSON has backslashes of its own.
+/// Reads `http_expect` or `http_expect_regex`. Backslash escapes in `http_expect` are not
+/// processed, because response bodies are text and JSON has its own backslashes.
 impl Value for Pattern {
     fn read(entry: &Entry<'_>) -> Option<Pattern> {
         let text = String::read(entry)?;

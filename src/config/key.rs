@@ -1,37 +1,40 @@
-//! What is known of a key of the file, and how settings are declared.
+//! The description of a configuration key, and the macro that declares settings.
 //!
-//! [`settings!`] turns one declaration into a field, the code that reads it, the text that logs and
-//! reloads show, and the [`Key`] that error messages, documentation and tests use.
+//! [`settings!`] turns one declaration into a struct field, the code that reads it, and the text
+//! that logs and reloads show. It also generates the [`Key`] that error messages, documentation and
+//! tests use.
 
-/// The longest time that a setting takes: 365 days, in milliseconds.
+/// 365 days, which is the longest time that any setting accepts.
 pub(super) const YEAR_MS: u64 = 365 * DAY_MS;
 pub(super) const DAY_MS: u64 = 24 * HOUR_MS;
 pub(super) const HOUR_MS: u64 = 3600 * 1000;
 
-/// One key of the configuration file.
+/// The description of one key of the configuration file: its path, type, default and documentation.
 #[derive(Clone, Copy, Debug)]
 pub struct Key {
-    /// Its path, with `N` for a group's id and `[]` for the elements of an array.
+    /// The key's path, with `N` for a group's id and `[]` for the elements of an array.
     pub pattern: &'static str,
-    /// The values that it takes.
+    /// The type and range of the values that the key accepts.
     pub takes: ValueType,
-    /// What applies if the key is missing.
+    /// The default that applies if the file does not set the key.
     pub default: Absent,
-    /// A value that it takes, in TOML.
+    /// An example of a valid value, in TOML.
     pub example: &'static str,
-    /// When a reload applies a change.
+    /// When a change of this key takes effect.
     pub takes_effect: TakesEffect,
-    /// What it does and, after an empty line, advice. In Markdown.
+    /// The key's text in the manual, in Markdown. The first paragraph describes the key, and any
+    /// further paragraph gives advice.
     pub about: &'static str,
 }
 
 impl Key {
-    /// Its name in its table.
+    /// Returns the last component of the key's path, such as `weight` for `groups.N.weight`.
     pub fn name(&self) -> &'static str {
         self.pattern.rsplit('.').next().unwrap_or(self.pattern)
     }
 
-    /// Whether its value may be a secret of the checked servers, which no log and no page shows.
+    /// Returns whether the key's value may contain credentials for the checked servers. Logs and
+    /// statistics pages never show such values.
     pub(super) fn is_secret(&self) -> bool {
         ["http_headers", "http_body", "steps", "command"].contains(&self.name())
     }
@@ -40,11 +43,11 @@ impl Key {
 /// When a changed setting takes effect at a reload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum TakesEffect {
-    /// At once.
+    /// The change applies immediately.
     Live,
-    /// For connections accepted from then on.
+    /// The change applies to connections that are accepted after the reload.
     NewConnections,
-    /// At the next start: a reload that changes it is refused.
+    /// The change needs a restart. A reload that changes the setting is refused.
     Restart,
 }
 
@@ -58,31 +61,34 @@ impl std::fmt::Display for TakesEffect {
     }
 }
 
-/// How a service gets a key. A key of a service is `Inherited` by default. A key of a group needs a
-/// scope only if a service can set it for all its groups.
+/// Whether a named service inherits a setting from the top level of the file. Service settings are
+/// `Inherited` by default. A group setting has a scope only if a service can set it for all its
+/// groups.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Scope {
-    /// Each service has it for itself.
+    /// The setting is not inherited. Each service sets its own value.
     Own,
-    /// A named service takes it from the top level, unless it sets it.
+    /// A named service uses the top level's value, unless it sets its own.
     Inherited,
 }
 
-/// What applies if a key is missing.
+/// The default that applies if the configuration file does not set a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Absent {
-    /// Nothing: the key is required.
+    /// There is no default. The key is required.
     Required,
-    /// This value, in TOML.
+    /// The default is this value, written in TOML.
     Toml(&'static str),
-    /// An empty list or table, in TOML, and what it means.
+    /// The default is an empty list or table. The fields are its TOML text and a description of its
+    /// meaning.
     Empty(&'static str, &'static str),
-    /// Something that no value in the file can express.
+    /// No TOML value can express the default. The text describes it for the manual.
     Unset(&'static str),
 }
 
 impl Absent {
-    /// The default in TOML, if there is one.
+    /// Returns the default as TOML text, or `None` if there is no default or TOML cannot express
+    /// it.
     pub fn toml(self) -> Option<&'static str> {
         match self {
             Absent::Toml(value) | Absent::Empty(value, _) => Some(value),
@@ -91,60 +97,60 @@ impl Absent {
     }
 }
 
-/// The values that a key takes.
+/// The type and range of the values that a configuration key accepts.
 #[derive(Clone, Copy, Debug)]
 pub enum ValueType {
     /// `true` or `false`.
     Bool,
     /// A whole number.
     Integer {
-        /// Smallest.
+        /// The smallest accepted value.
         min: u64,
-        /// Largest.
+        /// The largest accepted value.
         max: u64,
     },
     /// A time in seconds, fractions allowed.
     Seconds {
-        /// Shortest, in milliseconds.
+        /// The shortest accepted time, in milliseconds.
         min_ms: u64,
-        /// Longest, in milliseconds.
+        /// The longest accepted time, in milliseconds.
         max_ms: u64,
     },
     /// A time in whole seconds.
     WholeSeconds {
-        /// Shortest, in seconds.
+        /// The shortest accepted time, in seconds.
         min: u64,
-        /// Longest, in seconds.
+        /// The longest accepted time, in seconds.
         max: u64,
     },
     /// A rate per second, fractions allowed.
     PerSecond {
-        /// Lowest, in thousandths.
+        /// The lowest accepted rate, in thousandths of an event per second.
         min_thousandths: u64,
-        /// Highest, in thousandths.
+        /// The highest accepted rate, in thousandths of an event per second.
         max_thousandths: u64,
     },
-    /// One of these words.
+    /// A string that must be one of the listed words.
     Choice(&'static [&'static str]),
-    /// A string.
+    /// A string that a function validates.
     Text {
-        /// What it must be, to complete "expected …".
+        /// A description of the valid strings. Error messages print it after "expected".
         expected: &'static str,
-        /// Whether a string is that.
+        /// Returns whether a string is a valid value.
         is_valid: fn(&str) -> bool,
     },
-    /// One value or a list.
+    /// A single value, or a list of values.
     List {
-        /// Longest list.
+        /// The maximum number of elements in the list.
         max: usize,
-        /// The values, to complete "expected …".
+        /// A description of the valid values. Error messages print it after "expected".
         expected: &'static str,
     },
-    /// Anything else.
+    /// A value that fits none of the other variants, and is described only in words.
     Other {
-        /// Type in TOML.
+        /// The name of the TOML type in the manual, such as `string or table`.
         name: &'static str,
-        /// The values, to complete "expected …".
+        /// A description of the valid values. Error messages print it after "expected".
         expected: &'static str,
     },
 }
@@ -170,7 +176,7 @@ pub(super) const fn other(name: &'static str, expected: &'static str) -> ValueTy
 }
 
 impl ValueType {
-    /// Its name in the documentation.
+    /// Returns the name of the TOML type for the manual, such as `integer`.
     pub fn name(&self) -> &'static str {
         match self {
             ValueType::Bool => "boolean",
@@ -182,7 +188,7 @@ impl ValueType {
         }
     }
 
-    /// The values in a table of the documentation.
+    /// Describes the accepted values for the manual's table of settings, such as `1 to 1024`.
     pub fn range(&self) -> String {
         match *self {
             ValueType::Bool => "`true`, `false`".to_owned(),
@@ -200,7 +206,7 @@ impl ValueType {
         }
     }
 
-    /// The values, to complete "expected …".
+    /// Describes the accepted values for error messages, which print the result after "expected".
     pub fn expected(&self) -> String {
         match *self {
             ValueType::Bool => "true or false".to_owned(),
@@ -224,7 +230,8 @@ impl ValueType {
     }
 }
 
-/// Words as the file has them: `"v1", "v2"`, each within `mark`.
+/// Formats words as a list of TOML strings, such as `"v1", "v2"`. Each string is also wrapped in
+/// `mark`.
 fn list_of_words(words: &[&str], mark: &str) -> String {
     let quoted: Vec<String> = words
         .iter()
@@ -233,7 +240,7 @@ fn list_of_words(words: &[&str], mark: &str) -> String {
     quoted.join(", ")
 }
 
-/// Thousandths as a decimal number: 1500 is `1.5`, 5000 is `5`.
+/// Formats a number of thousandths as a decimal number: 1500 becomes `1.5`, and 5000 becomes `5`.
 pub(super) fn thousandths(number: u64) -> String {
     let (whole, rest) = (number / 1000, number % 1000);
     if rest == 0 {
@@ -243,19 +250,23 @@ pub(super) fn thousandths(number: u64) -> String {
     format!("{whole}.{}", fraction.trim_end_matches('0'))
 }
 
-/// Declares a table of settings:
+/// Declares a struct whose fields are the settings of one TOML table. A field is declared like
+/// this:
 ///
 /// ```text
 /// /// Event-loop threads.
 /// workers: Option<usize> = integer(1, 1024), Unset("one for each CPU"), "4", Restart;
 /// ```
 ///
-/// The comment is the manual's text: its first paragraph goes to `docs/CONFIGURATION.md`, and all of
-/// it to tcpffee.toml(5). After `=` come the values that the key takes, its default, an example, and
-/// when a reload applies a change. `as "name"` names a key that is not called like its field.
-/// `scope` gives a key of a service or group its [`Scope`].
-/// `by EXPRESSION` reads one that its type alone cannot read; it may use the parameters of `read` and
-/// the fields above. Fields under `and` are not keys.
+/// The doc comment is the manual's text. Its first paragraph goes to `docs/CONFIGURATION.md`, and
+/// the whole comment to tcpffee.toml(5). After `=` come the accepted values, the default, an
+/// example, and when a change takes effect.
+///
+/// - `as "name"` gives the key a name that differs from the field's name.
+/// - `scope` sets the [`Scope`] of a service or group setting.
+/// - `by EXPRESSION` replaces the type's usual way of reading the value. The expression may use the
+///   parameters of `read` and the fields declared earlier.
+/// - Fields under `and` are computed, and have no key in the file.
 macro_rules! settings {
     (
         $(#[$attribute:meta])*
@@ -282,7 +293,7 @@ macro_rules! settings {
         }
 
         impl $struct {
-            /// Its keys, in the order of the documentation.
+            /// The descriptions of this table's keys, in the order of the documentation.
             pub(super) const KEYS: &'static [Key] = &[$(Key {
                 pattern: concat!($path, settings!(@name $field $($name)?)),
                 takes: $takes,
@@ -292,13 +303,13 @@ macro_rules! settings {
                 about: concat!($($about, "\n"),+).trim_ascii(),
             }),+];
 
-            /// The name and the scope of each key.
-            #[allow(dead_code)] // only services and groups have scopes
+            /// The name of each key, with its scope if the declaration gives one.
+            #[allow(dead_code)] // only service and group settings use `SCOPES`
             pub(super) const SCOPES: &'static [(&'static str, Option<$crate::config::key::Scope>)] =
                 &[$((settings!(@name $field $($name)?), settings!(@scope $($scope)?))),+];
 
-            /// Reads the table. A bad value is reported and replaced by the default; `None` if a
-            /// required one is missing or bad.
+            /// Reads the settings from a TOML table. An invalid value is reported and replaced by
+            /// its default. Returns `None` if a required setting is missing or invalid.
             pub(super) fn read($table: &Table<'_> $(, $given: $given_type)*) -> Option<$struct> {
                 let $table = &$table.with_keys($struct::KEYS);
                 $(let $field: Option<$type> =
@@ -307,7 +318,8 @@ macro_rules! settings {
                 Some($struct { $($field: $field?,)+ $($($other,)+)? })
             }
 
-            /// Its settings, each with its value; `path` is the prefix of their names.
+            /// Returns every setting with its value as text. `path` is prepended to each key's
+            /// name.
             pub(super) fn settings(&self, path: &str) -> Vec<Setting> {
                 let values: &[&dyn Show] = &[$(&self.$field),+];
                 let keys = $struct::KEYS.iter().zip(values);
@@ -324,7 +336,7 @@ macro_rules! settings {
         $table.setting($name, &DEFAULT)
     }};
     (@read $struct:ident, $table:ident, $type:ty, $name:expr, $read:expr) => {{
-        let read = || Some($read); // a `?` leaves only this key out
+        let read = || Some($read); // in a closure, so that a `?` fails only this key
         read()
     }};
 }

@@ -1,33 +1,34 @@
-//! What identifies a client.
+//! The values of `TCPFFEE_KEY_TYPE`, which defines what identifies a client.
 
 use std::ops::Range;
 
-/// `TCPFFEE_KEY_TYPE` with its bounds. A slice is the bytes `start..end` of what the client sends
-/// first, with `start < end <= 4096`.
+/// What identifies a client, as set by `TCPFFEE_KEY_TYPE`. A slice is the bytes `start..end` of the
+/// client's first message, with `start < end <= 4096`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum KeyType {
-    /// Its address.
+    /// The client is identified by its IP address.
     Ip,
-    /// Its address and a slice.
+    /// The client is identified by its IP address and a slice of its first message.
     IpWithFirstMessageSlice {
-        /// First byte, from 0.
+        /// The offset of the slice's first byte, counted from 0.
         start: usize,
-        /// One past the last byte.
+        /// The offset just past the slice's last byte.
         end: usize,
     },
-    /// A slice, from whichever address.
+    /// The client is identified by a slice of its first message, regardless of its address.
     FirstMessageSlice {
-        /// First byte, from 0.
+        /// The offset of the slice's first byte, counted from 0.
         start: usize,
-        /// One past the last byte.
+        /// The offset just past the slice's last byte.
         end: usize,
     },
-    /// Nothing: everybody is one client.
+    /// All clients share one key, so they are treated as a single client.
     None,
 }
 
 impl KeyType {
-    /// Every type, with these bounds. Saved stick tables name a type by its place in this list.
+    /// Returns all key types, with the given slice bounds. The order must not change, because saved
+    /// stick tables store a type as its index in this array.
     pub fn all(Range { start, end }: Range<usize>) -> [KeyType; 4] {
         [
             KeyType::Ip,
@@ -37,7 +38,7 @@ impl KeyType {
         ]
     }
 
-    /// The value of `TCPFFEE_KEY_TYPE`.
+    /// Returns the value of `TCPFFEE_KEY_TYPE` that selects this type.
     pub fn name(self) -> &'static str {
         match self {
             KeyType::Ip => "IP",
@@ -47,7 +48,8 @@ impl KeyType {
         }
     }
 
-    /// The bounds of the slice, if keys have one.
+    /// Returns the byte range of the first message that is part of the key, or `None` if the key
+    /// has no slice.
     pub fn slice(self) -> Option<Range<usize>> {
         match self {
             KeyType::IpWithFirstMessageSlice { start, end }

@@ -1,4 +1,4 @@
-//! Settings that are addresses, or lists of ports and addresses.
+//! Reads and shows the settings that are addresses, or lists of ports or addresses.
 
 use std::collections::btree_map::Entry as Slot;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -17,7 +17,7 @@ use super::value::{Show, Value, show_as_displayed};
 
 show_as_displayed!(SocketAddr, MacAddress);
 
-/// The address of a listener.
+/// Reads the address of a listener. Port 0 and multicast addresses are rejected.
 impl Value for SocketAddr {
     fn read(entry: &Entry<'_>) -> Option<SocketAddr> {
         entry.parsed(|text| {
@@ -43,7 +43,7 @@ impl Value for MacAddress {
     }
 }
 
-/// A list of ports and ranges, in ascending order.
+/// Reads a list of ports and port ranges, and returns all ports in ascending order.
 impl Value for Vec<u16> {
     fn read(entry: &Entry<'_>) -> Option<Vec<u16>> {
         const EXPECTED: &str = "a port from 1 to 65535 or a range such as \"6000-6099\"";
@@ -55,7 +55,7 @@ impl Value for Vec<u16> {
         if elements.is_empty() && !entry.may_be_empty() {
             entry.reject_for("at least one port");
         }
-        // Each port with the element that lists it.
+        // Maps each port to the index of the element that lists it, for reporting duplicates.
         let mut ports: BTreeMap<u16, usize> = BTreeMap::new();
         for (at, element) in elements.iter().enumerate() {
             if entry.report.is_full() {
@@ -64,7 +64,7 @@ impl Value for Vec<u16> {
             let Some((first, last)) = port_range(element) else {
                 match element.value.get_ref().is_str() {
                     true => element.reject_for(EXPECTED),
-                    // Reports the type or the bounds.
+                    // Call `integer_within` only to report the wrong type or range.
                     false => drop(element.integer_within(1, 65535, EXPECTED)),
                 }
                 continue;
@@ -94,7 +94,7 @@ impl Show for Vec<u16> {
     }
 }
 
-/// `ports`, which may be empty or missing if there are UDP ports.
+/// Reads the `ports` setting. It may be empty or missing if the service has UDP ports.
 pub(super) fn tcp_ports(top: &Table<'_>) -> Vec<u16> {
     let is_empty = |key| {
         let entry = top.get(key);
@@ -113,12 +113,13 @@ fn report_repeated(element: &Entry<'_>, earlier: &Entry<'_>, value: impl Display
     ));
 }
 
-/// Whether a list of ports is written without brackets.
+/// Returns whether the value is a single port or range instead of an array.
 fn is_one_port(entry: &Entry<'_>) -> bool {
     entry.value.get_ref().is_integer() || port_range(entry).is_some()
 }
 
-/// The ports of an element: `6000` or `"6000-6099"`.
+/// Returns the first and last port of an element such as `6000` or `"6000-6099"`, or `None` if it
+/// is invalid.
 fn port_range(element: &Entry<'_>) -> Option<(u16, u16)> {
     match element.value.get_ref() {
         DeValue::String(text) => addresses::port_or_range(text),
@@ -141,21 +142,21 @@ fn port_ranges<'a>(
     elements.filter_map(|element| port_range(&element).map(|range| (element, range)))
 }
 
-/// The element of `ports` that lists a port.
+/// Returns the element of `ports` that contains `port`, for reporting its position.
 pub(super) fn element_with_port<'a>(top: &Table<'a>, port: u16) -> Option<Entry<'a>> {
     let mut ranges = port_ranges(top, Protocol::Tcp);
     let found = ranges.find(|(_, (first, last))| (*first..=*last).contains(&port));
     found.map(|(element, _)| element)
 }
 
-/// The listened ports that are listed separately, not in a range.
+/// Returns the listened ports that the file lists individually instead of in a range.
 pub(super) fn single_ports(top: &Table<'_>, protocol: Protocol) -> BTreeSet<u16> {
     let singles = port_ranges(top, protocol).filter(|(_, (first, last))| first == last);
     singles.map(|(_, (port, _))| port).collect()
 }
 
-/// The values of a list in which each may stand once.
-fn each_once<T: Copy + Eq + Hash + Display>(
+/// Reads a list with `read`, and reports an error for each value that appears more than once.
+fn read_without_duplicates<T: Copy + Eq + Hash + Display>(
     entry: &Entry<'_>,
     noun: &str,
     read: impl Fn(&Entry<'_>) -> Option<T>,
@@ -175,10 +176,10 @@ fn each_once<T: Copy + Eq + Hash + Display>(
     values
 }
 
-/// Addresses of listeners.
+/// Reads a list of local IP addresses, such as `bind_addr`.
 impl Value for Vec<IpAddr> {
     fn read(entry: &Entry<'_>) -> Option<Vec<IpAddr>> {
-        Some(each_once(entry, "address", |element| {
+        Some(read_without_duplicates(entry, "address", |element| {
             element.parsed(listener_address)
         }))
     }
@@ -190,14 +191,15 @@ fn listener_address(text: &str) -> Option<IpAddr> {
     (!ip.is_multicast()).then(|| ip.to_canonical())
 }
 
-/// The interfaces of the link-local addresses in `bind_addr`.
+/// Returns the interface index of each link-local address in `bind_addr`.
 pub(super) fn bind_scopes(table: &Table<'_>) -> BTreeMap<IpAddr, u32> {
     let texts = texts(table, "bind_addr");
     let scoped = texts.iter().filter_map(|text| addresses::link_local(text));
     scoped.map(|(ip, scope)| (ip.into(), scope)).collect()
 }
 
-/// The strings of a list, in ascending order. Nothing is reported.
+/// Returns the strings in the list `key`, sorted and without duplicates. Other values are skipped
+/// without an error.
 pub(super) fn texts(table: &Table<'_>, key: &str) -> Vec<String> {
     let elements = table
         .get(key)
@@ -207,7 +209,7 @@ pub(super) fn texts(table: &Table<'_>, key: &str) -> Vec<String> {
     texts.collect::<BTreeSet<_>>().into_iter().collect()
 }
 
-/// The element of `bind_addr` that lists an address.
+/// Returns the element of `bind_addr` that contains `ip`, for reporting its position.
 pub(super) fn element_with_address<'a>(top: &Table<'a>, ip: IpAddr) -> Option<Entry<'a>> {
     let entry = top.get("bind_addr")?;
     let elements = entry.elements().unwrap_or_else(|| vec![entry]);
@@ -220,7 +222,7 @@ pub(super) fn element_with_address<'a>(top: &Table<'a>, ip: IpAddr) -> Option<En
 
 impl Value for Vec<IpNetwork> {
     fn read(entry: &Entry<'_>) -> Option<Vec<IpNetwork>> {
-        Some(each_once(entry, "network", |element| {
+        Some(read_without_duplicates(entry, "network", |element| {
             let network = addresses::network(element.text()?);
             network
                 .map_err(|expected| element.reject_for(expected))
@@ -229,7 +231,7 @@ impl Value for Vec<IpNetwork> {
     }
 }
 
-/// Addresses that connections to targets come from.
+/// Reads `bind_source`: the source addresses for connections to targets.
 impl Value for Vec<IpRange> {
     fn read(entry: &Entry<'_>) -> Option<Vec<IpRange>> {
         let mut ranges: Vec<IpRange> = Vec::new();
@@ -266,7 +268,7 @@ impl Value for Vec<IpRange> {
     }
 }
 
-/// Names of the statistics server.
+/// Reads `stats_hosts`: the host names under which the statistics may be requested.
 impl Value for Vec<HostPattern> {
     fn read(entry: &Entry<'_>) -> Option<Vec<HostPattern>> {
         let mut hosts: Vec<HostPattern> = Vec::new();
@@ -296,7 +298,8 @@ impl Value for Vec<HostPattern> {
     }
 }
 
-/// Rejects a text that is no host name, with the name in it if there is one.
+/// Reports an invalid element of `stats_hosts`. If the text contains a host name, as a URL does,
+/// the error suggests that name.
 fn reject_host_pattern(element: &Entry<'_>, text: &str) {
     let rest = text.split_once("://").map_or(text, |(_, rest)| rest);
     let name = rest.split([':', '/']).next().unwrap_or(rest);

@@ -1,4 +1,4 @@
-//! From a file to a [`ProcessSettings`], or to everything that is wrong with it.
+//! Reads a configuration file into [`ProcessSettings`], or into a list of all its problems.
 
 use std::collections::BTreeMap;
 use std::fs::OpenOptions;
@@ -16,25 +16,26 @@ use super::table::Table;
 use super::unknown_names::report_unknown_keys;
 use super::{services, slips, text};
 
-/// The largest file that is read, in bytes.
+/// The maximum size of a configuration file or a PEM file.
 pub const MAX_FILE_BYTES: u64 = 4 << 20;
 
-/// Up to this size a file is searched for all syntax errors, beyond it only for the first, in bytes.
+/// Files up to this size are searched for all their syntax errors. For larger files, only the first
+/// error is reported.
 const ALL_SYNTAX_ERRORS_BYTES: usize = 256 << 10;
 
-/// A configuration that can be used.
+/// A configuration that has passed validation, with its warnings.
 #[derive(Clone, Debug)]
 pub(crate) struct Checked {
     pub config: ProcessSettings,
-    /// Warnings about it and about the environment.
+    /// Warnings about the configuration file and the environment variables.
     pub warnings: Vec<Problem>,
 }
 
 /// Reads and checks a configuration file.
 ///
 /// # Errors
-/// If the file cannot be read, is larger than [`MAX_FILE_BYTES`], or is neither UTF-8 nor UTF-16 with
-/// a byte order mark; and as [`read_text`].
+/// Fails if the file cannot be read, is larger than [`MAX_FILE_BYTES`], or is neither UTF-8 nor
+/// UTF-16 with a byte-order mark. Also fails for the same reasons as [`read_text`].
 pub(crate) fn read_file(path: &Path, env: &Environment) -> Result<Checked, Problems> {
     read_draft(&file_text(path)?, path, env)
 }
@@ -44,12 +45,14 @@ pub(crate) fn file_text(path: &Path) -> Result<String, Problems> {
     Ok(text::decode(bytes).map_err(|error| error.in_file(path))?)
 }
 
-/// [`read_file`] for a text that is read already.
+/// Validates a configuration like [`read_file`], but takes the file's text instead of reading
+/// `path`.
 pub(crate) fn read_draft(text: &str, path: &Path, env: &Environment) -> Result<Checked, Problems> {
     load_with(text, path, env, OutgoingPorts::of_this_host().as_ref())
 }
 
-/// Changes whenever a file is written or replaced.
+/// A file's inode, size and change time. The stamp changes whenever the file is written or
+/// replaced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct FileStamp {
     inode: u64,
@@ -76,7 +79,7 @@ fn read_bytes(path: &Path) -> Result<Vec<u8>, String> {
         io::ErrorKind::IsADirectory => "is a directory, expected a TOML file".to_owned(),
         _ => format!("cannot be read: {error}"),
     };
-    // Without this flag, a pipe that nobody writes to would block.
+    // Open with `O_NONBLOCK`, because opening a pipe without a writer would block.
     let file = OpenOptions::new()
         .read(true)
         .custom_flags(rustix::fs::OFlags::NONBLOCK.bits().cast_signed())
@@ -101,15 +104,17 @@ pub(super) fn too_large() -> String {
     format!("is larger than {mib} MiB, expected a smaller file")
 }
 
-/// Checks the text of a configuration file; problems name it as `file`.
+/// Parses and validates the text of a configuration file. `file` is the name used in error
+/// messages.
 ///
 /// # Errors
-/// All problems of the text, at least one of them an error.
+/// Returns all errors and warnings if the text has at least one error.
 pub(crate) fn read_text(text: &str, file: &Path, env: &Environment) -> Result<Checked, Problems> {
     load_with(text, file, env, None)
 }
 
-/// As [`read_text`]; also warns if the configuration listens on any of the `outgoing` ports.
+/// Works like [`read_text`], and also warns if the configuration listens on a port in `outgoing`,
+/// the kernel's ephemeral ports.
 pub(super) fn load_with(
     text: &str,
     file: &Path,
@@ -139,14 +144,15 @@ pub(super) fn load_with(
     Ok(Checked { config, warnings })
 }
 
-/// The configuration in a valid text.
+/// Parses a configuration for a test. Panics if the text has errors.
 #[cfg(test)]
 pub(crate) fn valid(text: &str) -> ProcessSettings {
     let loaded = read_text(text, Path::new("test.toml"), &Environment::default());
     loaded.expect("a valid configuration").config
 }
 
-/// The parsed text. Only the first syntax error of each line is reported: the others follow from it.
+/// Parses the text as TOML, or reports the syntax errors and returns `None`. Only the first error
+/// of each line is reported, because later errors in the line are usually caused by it.
 fn parse<'t>(text: &'t str, report: &Report<'_>) -> Option<DeTable<'t>> {
     let first = match DeTable::parse(text) {
         Ok(table) => return Some(table.into_inner()),

@@ -6,15 +6,17 @@ use std::net::IpAddr;
 use super::addresses::plain_name;
 use crate::util::stable_hash;
 
-/// The first byte of an id that follows from a host. It marks a multicast address, which no interface has.
+/// The first byte of a node id that is derived from a peer's `host`. It has the multicast bit set,
+/// so no real interface has such an address.
 const OF_HOST: u8 = 0x03;
 
-/// Six bytes that identify an interface.
+/// A MAC address. In a cluster, it serves as the id of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct MacAddress(pub [u8; 6]);
 
 impl MacAddress {
-    /// The id of a peer without `mac_address`. Nodes store it, so it must never change.
+    /// Derives the node id from `host`, for a peer without `mac_address`. Nodes store this id on
+    /// disk, so the derivation must never change.
     pub(super) fn of_host(host: &str) -> MacAddress {
         let address = host
             .parse::<IpAddr>()
@@ -24,13 +26,14 @@ impl MacAddress {
         MacAddress([OF_HOST, a, b, c, d, e])
     }
 
-    /// Whether the peer with this id finds itself by its `host`.
+    /// Returns whether this id was derived from a peer's `host`. Such a node recognises its own
+    /// `[[peers]]` entry by the host instead of by a MAC address.
     pub(crate) fn is_of_host(self) -> bool {
         self.0[0] == OF_HOST
     }
 
-    /// A MAC address, and whether an empty part of it was ignored: the original project's example
-    /// has `00:00:00:00:00::01`.
+    /// Parses a MAC address. The `bool` is true if an empty part was ignored. Empty parts are
+    /// tolerated because the original project's example has `00:00:00:00:00::01`.
     pub(crate) fn parse(text: &str) -> Option<(MacAddress, bool)> {
         let separator = if text.contains(':') { ':' } else { '-' };
         let parts = || text.split(separator).filter(|part| !part.is_empty());

@@ -1,55 +1,55 @@
-//! The configuration: the file, the environment, and error messages about both.
+//! The configuration: the file, the environment variables, and error messages about both.
 //!
-//! `read_file` takes a file to `ProcessSettings` that need no further checks, or to everything that is wrong
-//! with it:
+//! `read_file` turns a file into fully validated `ProcessSettings`, or into a list of all its
+//! problems. These modules do the steps:
 //!
-//! 1. `text`: bytes to text, in whatever encoding an editor saved them.
-//! 2. `table`: the parsed file, its values read by type.
-//! 3. `settings`, `service_settings` and `group_settings`: every setting, declared once. A declaration
-//!    makes the field, the code that reads and shows it, and its row in the [`mod@reference`].
-//! 4. `services` and `groups`: each service with its groups, and the defaults that they inherit.
-//! 5. `checks` and `sockets`: settings that do not go together.
+//! 1. `text` decodes the bytes, in whichever encoding an editor saved them.
+//! 2. `table` gives typed access to the values of the parsed TOML.
+//! 3. `settings`, `service_settings` and `group_settings` declare every setting once. A declaration
+//!    generates the field, the code that reads and shows it, and its row in the [`mod@reference`].
+//! 4. `services` and `groups` read each service with its groups, and apply inherited defaults.
+//! 5. `checks` and `sockets` find settings that conflict with each other.
 //!
-//! Each step adds to one list of `problems`. `changes` lists what a reload changes.
+//! All steps report to one list of `problems`. `changes` lists what a reload changes.
 
 pub(crate) mod addresses; // ports, hosts, targets, networks
-mod certificates; // the PEM files of checks over TLS
+mod certificates; // the PEM files of TLS health checks
 mod check_command; // the program that a health check runs
-mod checks; // settings that depend on each other
+mod checks; // validates process settings that depend on each other
 mod choices; // settings with a fixed choice of words
 mod client_key; // what identifies the clients of a service
-mod defaults_file; // /etc/default/tcpffee
+mod defaults_file; // reads /etc/default/tcpffee
 mod diff; // what a reload changes
 pub mod environment; // environment variables
-mod group_checks; // settings of a group that depend on each other
+mod group_checks; // validates group settings that depend on each other
 pub(crate) mod group_settings; // the settings of a group
-mod groups; // [groups.N], servers, discover
+mod groups; // reads the groups from `[groups.N]`, `servers` and `discover`
 mod healthchecks; // the settings of a health check
-mod http_answer; // what an HTTP check expects
-mod key; // what is known of a key; the macro that declares settings
-mod key_type; // TCPFFEE_KEY_TYPE
+mod http_answer; // the status and body that an HTTP check expects
+mod key; // the description of a configuration key, and the `settings!` macro
+mod key_type; // the values of TCPFFEE_KEY_TYPE
 mod lists; // lists of ports and addresses
-mod load; // from a file to its settings
+mod load; // reads a file into validated settings
 mod mac_address; // the ids of nodes
 pub(crate) mod peer_settings; // the settings of peers
-mod peers; // this node's place among the [[peers]]
-mod port_targets; // the targets of a group, in ranges
-mod portmap; // the targets of a group
-mod problems; // error messages with their place
-pub mod reference; // every key, for messages, documentation and tests
-mod scopes; // which keys a service can have
-mod service_checks; // settings of a service that depend on each other
+mod peers; // finds this node's own entry among the `[[peers]]`
+mod port_targets; // stores a group's targets as port ranges
+mod portmap; // parses and shows a group's `portmap`
+mod problems; // errors and warnings, with their position in the file
+pub mod reference; // the list of all configuration keys, for messages, manual and tests
+mod scopes; // which configuration keys a service can set or inherit
+mod service_checks; // validates service settings that depend on each other
 mod service_settings; // the settings of a service
-mod services; // the top level and [services.NAME], read by the same code
+mod services; // reads the services: the top level and each `[services.NAME]`
 mod settings; // the settings of the process
-mod slips; // values without quotes, times in milliseconds
-mod sockets; // listeners that collide, or whose port may be taken
-mod state_dir; // --state: one folder for all files that the process writes
+mod slips; // hints for common mistakes: missing quotes, times in milliseconds
+mod sockets; // finds listeners that collide, or whose port may be in use
+mod state_dir; // where the process keeps its files: `--state` and `--name`
 mod steps; // what a health check sends and expects
-mod table; // a table of the parsed file
-mod text; // encodings, and characters that look like others
+mod table; // typed access to the tables and values of the parsed file
+mod text; // text encodings, and look-alike characters
 mod unknown_names; // unknown keys and variables, with suggestions
-mod value; // how each type is read and shown
+mod value; // how each type of setting is read and shown
 mod variables; // every environment variable, declared once
 
 pub(crate) use addresses::common_prefix;

@@ -1,4 +1,5 @@
-//! The settings of a cluster's peers and sockets, declared like those in `settings`.
+//! The settings of a cluster's peers and Raft sockets. They are declared with the `settings!`
+//! macro.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::LazyLock;
@@ -12,29 +13,30 @@ use super::table::Table;
 use super::value::{self, Setting, Show, Value};
 
 settings! {
-    /// The sockets between peers.
+    /// The addresses of the four sockets on which this node listens for its peers.
     #[derive(Copy, Eq)]
     pub struct RaftSockets in "", read(table) {
-        /// Raft messages of the health checks.
+        /// Socket for the Raft messages about health checks.
         ///
-        /// All peers, and only they, must reach this socket and the next three. Loopback is an
-        /// error if a peer is on another machine.
+        /// All peers, and nobody else, must be able to reach this socket and the next three. A
+        /// loopback address is an error if a peer is on another machine.
         healthchecks_logs as "raft_healthchecks_logs_bind_socket": SocketAddr =
             SOCKET, Toml(r#""127.0.0.1:2341""#), r#""192.0.2.10:2341""#, Restart;
-        /// Raft messages of the stick table.
+        /// Socket for the Raft messages about the stick table.
         stick_table_logs as "raft_stick_table_logs_bind_socket": SocketAddr =
             SOCKET, Toml(r#""127.0.0.1:2342""#), r#""192.0.2.10:2342""#, Restart;
-        /// Proposals for the health checks.
+        /// Socket for the other nodes' Raft proposals about health checks.
         healthchecks_proposals as "raft_healthchecks_proposals_bind_socket": SocketAddr =
             SOCKET, Toml(r#""127.0.0.1:2343""#), r#""192.0.2.10:2343""#, Restart;
-        /// Proposals for the stick table.
+        /// Socket for the other nodes' Raft proposals about the stick table.
         stick_table_proposals as "raft_stick_table_proposals_bind_socket": SocketAddr =
             SOCKET, Toml(r#""127.0.0.1:2344""#), r#""192.0.2.10:2344""#, Restart;
     }
 }
 
 impl RaftSockets {
-    /// Moves the sockets that the file does not set to this address.
+    /// Sets the IP address of each socket that the file does not configure to `address`, the value
+    /// of `raft_bind_addr`.
     pub(super) fn at(mut self, address: IpAddr, table: &Table<'_>) -> RaftSockets {
         let sockets = [
             &mut self.healthchecks_logs,
@@ -50,7 +52,7 @@ impl RaftSockets {
         self
     }
 
-    /// Each socket with its key.
+    /// Returns each socket's address together with the name of its configuration key.
     pub fn with_keys(&self) -> [(&'static str, SocketAddr); 4] {
         let sockets = [
             self.healthchecks_logs,
@@ -61,7 +63,7 @@ impl RaftSockets {
         std::array::from_fn(|at| (RaftSockets::KEYS[at].pattern, sockets[at]))
     }
 
-    /// The keys of the sockets that no other host can reach.
+    /// Returns the configuration keys of the sockets that are bound to a loopback address.
     pub fn on_loopback(&self) -> Vec<&'static str> {
         let sockets = self.with_keys().into_iter();
         let local = sockets.filter(|(_, socket)| socket.ip().to_canonical().is_loopback());
@@ -70,7 +72,9 @@ impl RaftSockets {
 }
 
 impl ProcessSettings {
-    /// The keys to change so that other hosts reach this node.
+    /// Returns the configuration keys that bind Raft sockets to a loopback address, where other
+    /// hosts cannot reach them. Returns only `raft_bind_addr` if all four sockets take their
+    /// address from it.
     pub fn keys_on_loopback(&self) -> Vec<&'static str> {
         let (keys, sockets) = (
             self.raft_sockets.on_loopback(),
@@ -90,33 +94,35 @@ impl ProcessSettings {
 }
 
 settings! {
-    /// One `[[peers]]`.
+    /// The settings of one cluster node, from a table `[[peers]]`.
     #[derive(Eq)]
     pub(crate) struct PeerSettings in "peers[].", read(table) {
-        /// Where the other nodes reach this one: not the virtual address.
+        /// Address or host name at which the other nodes reach this peer. Do not use the virtual
+        /// IP.
         host: String =
             text("an IP address or a host name", is_host), Required, r#""proxy-a.example""#, Live;
         /// The node's id: the MAC address of one of its interfaces, or its `TCPFFEE_MAC_ADDRESS`.
         ///
-        /// It must never change. Without it the id follows from `host`, and the node finds itself by
-        /// its host name or its addresses, see docs/CLUSTER.md.
+        /// The id must never change. Without this key, the id is derived from `host`, and the node
+        /// recognises its own entry by its host name or its addresses, see docs/CLUSTER.md.
         mac_address: MacAddress =
             other("string", r#"a MAC address such as "02:00:00:00:00:01""#), Unset("follows from `host`"),
             r#""02:00:00:00:00:01""#, Live, by peer_id(table, host.as_deref())?;
         /// The node only votes and keeps the log: it has no proxied ports, groups or health checks.
         ///
-        /// With a witness, a pair keeps its majority when one proxy is lost. Its file may be that of
-        /// the proxies, or have only the keys of the cluster.
+        /// With a witness, a pair of proxies keeps its majority when one proxy is lost. The witness
+        /// may use the same file as the proxies, or a file with only the cluster's keys.
         witness: bool = Bool, Toml("false"), "true", Live;
     }
     and {
-        /// Ports that differ from this node's own.
+        /// The peer's Raft ports, for those that differ from this node's own.
         ports: PeerPorts = peer_ports(table);
     }
 }
 
 settings! {
-    /// One `[peers.ports]`.
+    /// The Raft ports of one peer, from its table `[peers.ports]`. An unset port is the same as
+    /// this node's.
     #[derive(Copy, Default, Eq)]
     pub struct PeerPorts in "peers[].ports.", read(table) {
         /// The peer's port of `raft_healthchecks_logs_bind_socket`.

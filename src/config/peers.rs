@@ -1,4 +1,4 @@
-//! This node's place among the `[[peers]]`.
+//! Finds this node's own entry among the `[[peers]]`.
 
 use mac_address::{MacAddressError, MacAddressIterator};
 
@@ -6,24 +6,26 @@ use super::environment::Environment;
 use super::mac_address::MacAddress;
 use super::table::{Entry, Table};
 
-/// The addresses of this host's network interfaces, in ascending order.
+/// Returns the MAC addresses of this host's network interfaces, in ascending order.
 pub(crate) fn interface_macs() -> Result<Vec<MacAddress>, MacAddressError> {
     let all = MacAddressIterator::new()?.map(|mac| MacAddress(mac.bytes()));
-    // Loopback and some tunnels have the address 0.
+    // Skip the all-zero address, which loopback and some tunnel interfaces have.
     let mut found: Vec<MacAddress> = all.filter(|mac| mac.0 != [0; 6]).collect();
     found.sort_unstable();
     found.dedup();
     Ok(found)
 }
 
-/// The entries that are tables. Others are reported when the peers are read.
+/// Returns the elements of `[[peers]]` that are tables. Other elements are skipped here, and
+/// reported when the peers' settings are read.
 fn tables<'a>(top: &Table<'a>) -> Vec<Table<'a>> {
     let peers = top.get("peers").and_then(|entry| entry.elements());
     peers.iter().flatten().filter_map(Entry::as_table).collect()
 }
 
-/// Whether this node's own entry has `witness = true`. If it finds itself by `host`, the start gives
-/// `env` its id. Until then, a file without ports counts as that of a witness.
+/// Returns whether this node's own `[[peers]]` entry has `witness = true`. A node that is
+/// identified by `host` gets its id in `env` only during startup. Until then, it is taken for a
+/// witness if the file lists a witness and has no ports.
 pub(super) fn is_witness(top: &Table<'_>, env: &Environment) -> bool {
     let has_ports = ["ports", "udp_ports", "services"]
         .iter()

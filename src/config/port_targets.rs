@@ -1,17 +1,19 @@
-//! The targets of a group for one protocol. A range of ports is one entry, however long it is.
+//! Stores the targets of a group for one protocol. A range of ports takes one entry, however long
+//! it is.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::addresses::TargetAddr;
 
-/// Listened ports in a row that lead to one host.
+/// Consecutive listened ports that are all forwarded to the same host.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct PortRange {
     pub first: u16,
     pub last: u16,
-    /// The target of `first`.
+    /// The target of the listened port `first`.
     pub target: TargetAddr,
-    /// Whether each further port leads to the next port of the target, not to the same one.
+    /// Whether the target port increases along with the listened port. If false, the whole range
+    /// has the same target port.
     pub counts_up: bool,
 }
 
@@ -29,7 +31,7 @@ impl PortRange {
         usize::from(self.last - self.first) + 1
     }
 
-    /// The target's port for one of its listened ports.
+    /// Returns the target port for the listened `port`, which must be in this range.
     pub fn target_port(&self, port: u16) -> u16 {
         self.target.port().unwrap_or(0) + if self.counts_up { port - self.first } else { 0 }
     }
@@ -47,14 +49,15 @@ impl PortRange {
         }
     }
 
-    /// The host, if each target has the same port as its listener.
+    /// Returns the target host if every listened port in the range maps to the same port number,
+    /// and otherwise `None`.
     pub fn host(&self) -> Option<String> {
         self.target
             .host_for(self.first)
             .and(self.at(self.last).host_for(self.last))
     }
 
-    /// The first listened port that leads to this target.
+    /// Returns the first listened port in this range that maps to `target`, if there is one.
     pub fn port_of(&self, target: &TargetAddr) -> Option<u16> {
         let offset = target
             .port()
@@ -65,7 +68,8 @@ impl PortRange {
             .filter(|&port| port <= self.last && self.at(port) == *target)
     }
 
-    /// Takes in the next port, if its target continues the range.
+    /// Extends the range by the listened `port` if both that port and `target` continue the range.
+    /// Returns whether it was extended.
     fn extend_to(&mut self, port: u16, target: &TargetAddr) -> bool {
         let last = self.target_port(self.last);
         let counts_up = target
@@ -81,12 +85,14 @@ impl PortRange {
     }
 }
 
-/// In ascending order, each range as long as possible.
+/// A group's target for each listened port of one protocol. The ranges are sorted by port, and each
+/// is as long as possible.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct PortTargets(Vec<PortRange>);
 
 impl PortTargets {
-    /// `target` is either the same for all these ascending ports, or has the same port.
+    /// Builds the targets for ascending `ports` that all go to one host. `target` must either
+    /// return the same target for every port, or keep each port's number.
     pub(super) fn of_host(ports: &[u16], target: impl Fn(u16) -> TargetAddr) -> PortTargets {
         let ranges = ports.chunk_by(|&one, &next| next - one == 1).map(|row| {
             let (first, last) = (row[0], row[row.len() - 1]);
@@ -104,7 +110,7 @@ impl PortTargets {
         &self.0
     }
 
-    /// The ranges, with each of the `singles` as one of its own.
+    /// Returns the ranges, split so that each port in `singles` forms its own range.
     pub fn split_at(&self, singles: &BTreeSet<u16>) -> Vec<PortRange> {
         let mut parts = Vec::new();
         for range in &self.0 {
@@ -125,7 +131,7 @@ impl PortTargets {
         parts
     }
 
-    /// The first target of each range, so at least one of each host.
+    /// Returns the first target of each range. Every target host appears at least once.
     pub fn firsts(&self) -> impl DoubleEndedIterator<Item = &TargetAddr> {
         self.0.iter().map(|it| &it.target)
     }
@@ -139,14 +145,14 @@ impl PortTargets {
         (range.first <= port).then(|| range.at(port))
     }
 
-    /// Whether some target has this port.
+    /// Returns whether any target has `port` as its server-side port.
     pub fn leads_to(&self, port: u16) -> bool {
         self.0
             .iter()
             .any(|it| (it.target_port(it.first)..=it.target_port(it.last)).contains(&port))
     }
 
-    /// Every listened port with its target.
+    /// Returns every listened port with its target, in ascending order.
     pub fn iter(&self) -> impl Iterator<Item = (u16, TargetAddr)> {
         self.0
             .iter()
@@ -162,7 +168,7 @@ impl PortTargets {
     }
 }
 
-/// From ascending ports.
+/// Collects listened ports and their targets into ranges. The ports must be in ascending order.
 impl FromIterator<(u16, TargetAddr)> for PortTargets {
     fn from_iter<I: IntoIterator<Item = (u16, TargetAddr)>>(targets: I) -> PortTargets {
         let mut ranges: Vec<PortRange> = Vec::new();

@@ -1,4 +1,4 @@
-//! `groups.N.portmap`: the target for each listened TCP and UDP port.
+//! Reads and shows a group's `portmap`, which gives the target for each listened TCP and UDP port.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -9,7 +9,7 @@ use super::port_targets::{PortRange, PortTargets};
 use super::table::Entry;
 use super::value::Show;
 
-/// How the path of a Unix socket begins; no host name does.
+/// The prefix of a Unix socket target. No host name begins like this.
 const UNIX: &str = "unix:/";
 
 const EXPECTED_PORTS: &str = "a listened port from 1 to 65535 or a range such as \"6000-6099\", \
@@ -21,10 +21,10 @@ const EXPECTED_RANGE: &str = "a host with as many ports, such as \"192.0.2.20:70
 const EXPECTED_UNIX: &str = "a Unix socket's path of at most 107 bytes, without white space, such \
                              as \"unix:/run/app/server.sock\"";
 
-/// Targets by listened port.
+/// Maps each listened port to its target.
 type Targets = BTreeMap<u16, TargetAddr>;
 
-/// The listened ports, in ascending order.
+/// The TCP and UDP ports that a service listens on, each list in ascending order.
 #[derive(Clone, Copy)]
 pub(super) struct Listened<'a> {
     pub tcp: &'a [u16],
@@ -32,8 +32,8 @@ pub(super) struct Listened<'a> {
 }
 
 impl<'a> Listened<'a> {
-    /// Whether all ports have the same number, as those of a name server have.
-    fn has_one_number(self) -> bool {
+    /// Returns whether all listened ports have the same number, such as TCP 53 and UDP 53 for DNS.
+    fn has_single_port_number(self) -> bool {
         let mut ports = self.tcp.iter().chain(self.udp);
         let first = ports.next();
         ports.all(|port| Some(port) == first)
@@ -81,7 +81,8 @@ impl Portmap {
     }
 }
 
-/// One host or Unix socket for all ports.
+/// Reads a `portmap` that is a single string: one host or Unix socket for all listened ports.
+/// Reports an invalid value and returns `None`.
 fn one_host(entry: &Entry<'_>, listened: Listened<'_>) -> Option<Portmap> {
     let for_all = |target: &dyn Fn(u16) -> TargetAddr| {
         let [tcp, udp] =
@@ -95,7 +96,7 @@ fn one_host(entry: &Entry<'_>, listened: Listened<'_>) -> Option<Portmap> {
     let is_portmap = entry.path.ends_with("portmap");
     match TargetAddr::parse(text) {
         Some(unix @ TargetAddr::Unix(_)) => return for_all(&|_| unix.clone()),
-        Some(target) if listened.has_one_number() => return for_all(&|_| target.clone()),
+        Some(target) if listened.has_single_port_number() => return for_all(&|_| target.clone()),
         Some(_) if !is_portmap => entry.reject_for(
             "a host without a port, as there are several ports; only the portmap of a group can map each of them",
         ),
@@ -113,16 +114,17 @@ fn one_host(entry: &Entry<'_>, listened: Listened<'_>) -> Option<Portmap> {
     None
 }
 
-/// One entry of the table.
+/// One line of a `portmap` table: a range of listened ports and its target.
 struct Mapping<'a> {
     entry: Entry<'a>,
-    /// `None`: both.
+    /// The protocol that this line applies to, or `None` for both TCP and UDP.
     protocol: Option<Protocol>,
     first: u16,
     last: u16,
-    /// The target of `first`.
+    /// The target of the listened port `first`.
     target: TargetAddr,
-    /// Whether each further port leads to the next port of the target, not to the same one.
+    /// Whether the target is a range, so that the target port increases along with the listened
+    /// port. If false, all listened ports have the same target port.
     is_to_range: bool,
 }
 
@@ -167,7 +169,7 @@ impl<'a> Mapping<'a> {
         self.protocol.is_none_or(|own| own == protocol)
     }
 
-    /// Its targets for those of these ports that it covers.
+    /// Returns each of the listened `ports` that this `portmap` line covers, with its target.
     fn targets(&self, ports: &[u16]) -> impl Iterator<Item = (u16, TargetAddr)> {
         let from_first = ports[ports.partition_point(|&port| port < self.first)..].iter();
         let covered = from_first.take_while(|&&port| port <= self.last);
@@ -178,7 +180,8 @@ impl<'a> Mapping<'a> {
     }
 }
 
-/// A key of the table: `5060`, `5060-5070`, `udp/5060`.
+/// Parses a key of a `portmap` table, such as `5060`, `5060-5070` or `udp/5060`. Returns the
+/// protocol if one is given, and the first and last port.
 fn listened_ports(name: &str) -> Option<(Option<Protocol>, u16, u16)> {
     let (protocol, ports) = match name.split_once('/') {
         Some((word, ports)) => {
@@ -192,7 +195,8 @@ fn listened_ports(name: &str) -> Option<(Option<Protocol>, u16, u16)> {
     Some((protocol, first, last))
 }
 
-/// A value of the table: its first target, and the number of its ports.
+/// Parses a value of a `portmap` table, such as `db:7000` or `db:7000-7099`. Returns the first
+/// target and the number of target ports.
 fn target_ports(text: &str) -> Option<(TargetAddr, u16)> {
     if let Some(target) = TargetAddr::parse(text) {
         return Some((target, 1));
@@ -209,7 +213,8 @@ fn by_port(entry: &Entry<'_>, listened: Listened<'_>) -> Portmap {
         entry.reject_for("a table with at least one listened port");
     }
     let mut mappings: Vec<Mapping<'_>> = members.into_iter().filter_map(Mapping::read).collect();
-    // Entries for one protocol come last, so they override those for both.
+    // Sort the lines for a single protocol last, so that they override the lines for both
+    // protocols.
     mappings.sort_by_key(|mapping| (mapping.protocol, mapping.first));
     mappings.dedup_by(|next, earlier| {
         let overlaps = next.protocol == earlier.protocol && next.first <= earlier.last;
@@ -228,7 +233,8 @@ fn by_port(entry: &Entry<'_>, listened: Listened<'_>) -> Portmap {
         }
         targets
     });
-    // An error may be why something is missing.
+    // Skip these warnings after an error, because a rejected line or port may be what caused the
+    // gap.
     if !entry.report.has_errors() {
         warn_of_gaps(entry, Protocol::Tcp, listened.tcp, &tcp);
         warn_of_gaps(entry, Protocol::Udp, listened.udp, &udp);
@@ -284,7 +290,8 @@ impl Show for PortTargets {
     }
 }
 
-/// Targets by listened port: only the host if it is the same for all, else the first few targets.
+/// Formats a group's targets. Shows only the host if all ports go to one host under their own
+/// numbers. Otherwise shows the first few mappings.
 pub(super) fn show_targets(tcp: &PortTargets, udp: &PortTargets) -> String {
     const SHOWN: usize = 4;
     let mut hosts = tcp.ranges().iter().chain(udp.ranges()).map(PortRange::host);
@@ -305,17 +312,20 @@ pub(super) fn show_targets(tcp: &PortTargets, udp: &PortTargets) -> String {
     parts.join(", ")
 }
 
-/// Listened ports and their targets as a table would list them: `6000-6099` and `db:7000-7099`.
+/// Formats listened ports and their targets as pairs of texts, joining consecutive ports into
+/// ranges: `6000-6099` with `db:7000-7099`.
 pub fn show_ranges<'t>(
     targets: impl IntoIterator<Item = (&'t u16, &'t TargetAddr)>,
 ) -> Vec<(String, String)> {
-    /// Fewer ports in a row are easier to read one by one.
+    /// The minimum number of consecutive ports that are shown as a range. Fewer ports are easier to
+    /// read one by one.
     const SHORTEST_RANGE: usize = 4;
     let targets: Vec<_> = targets.into_iter().collect();
     let mut rest = &targets[..];
     let mut shown = Vec::new();
     while let Some(&(&first, target)) = rest.first() {
-        // How many ports in a row lead to ports of this target that are `step` apart.
+        // Counts the consecutive listened ports from `first` whose target port grows by `step` each
+        // time, on the same host.
         let in_a_row = |step: u16| {
             let follows = |&(&(&port, other), at): &(&(&u16, &TargetAddr), u16)| {
                 let expected = target.port().unwrap_or(0).checked_add(at * step);

@@ -1,4 +1,4 @@
-//! What is wrong with a configuration, and where: error messages and warnings for operators.
+//! Errors and warnings about a configuration, with their position in the file.
 
 use std::cell::{Cell, RefCell};
 use std::fmt;
@@ -12,27 +12,27 @@ use super::text::OddCharacter;
 /// Whether a configuration can be used in spite of a problem.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Severity {
-    /// It cannot.
+    /// The configuration is rejected.
     Error,
-    /// It can.
+    /// The configuration can be used, but probably contains a mistake.
     Warning,
 }
 
 /// Where a problem was found.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Place {
-    /// A file as a whole.
+    /// The problem concerns this file as a whole.
     File(PathBuf),
-    /// A character of a file.
+    /// The problem is at a specific character of a file.
     Position {
-        /// The file.
+        /// The path of the file that has the problem.
         file: PathBuf,
-        /// From 1.
+        /// The line number, counted from 1.
         line: usize,
-        /// From 1, in characters.
+        /// The column in characters, counted from 1.
         column: usize,
     },
-    /// The environment of the process.
+    /// The problem is in an environment variable of the process.
     Environment,
 }
 
@@ -48,34 +48,35 @@ impl fmt::Display for Place {
     }
 }
 
-/// Known names that a problem lists if none looks like the unknown one.
+/// The maximum number of valid names that the error about an unknown name lists when it has no
+/// suggestion.
 const MAX_SHOWN_NAMES: usize = 10;
 
-/// What is wrong.
+/// The kind of mistake that a configuration problem reports, with the details for its message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Fault {
     /// A value has the wrong type, is out of range or cannot be read.
     Value {
-        /// The value, and its type if that is wrong.
+        /// The value as the message shows it, preceded by its type if the type is wrong.
         found: String,
-        /// What is accepted instead.
+        /// A description of the accepted values.
         expected: String,
     },
-    /// A name is not known.
+    /// The name of a key or an environment variable is not recognised.
     Unknown {
-        /// What it names: `key`, `variable`.
+        /// The kind of name: `key` or `variable`.
         what: &'static str,
-        /// What was probably meant: `"a"`, `"a" or "b"`.
+        /// The names that were probably meant, formatted as `"a"` or `"a" or "b"`.
         suggestion: Option<String>,
-        /// All names known at that place.
+        /// All names that are valid in this position.
         known: Vec<&'static str>,
     },
-    /// Something required is missing.
+    /// A required key or variable is missing.
     Missing {
-        /// What to add.
+        /// A description of what the operator should add.
         expected: String,
     },
-    /// Anything else, as a sentence.
+    /// Any other mistake, described by a ready-made message.
     Other(String),
 }
 
@@ -109,19 +110,19 @@ impl fmt::Display for Fault {
 /// (`{:#}`).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Problem {
-    /// Error or warning.
+    /// Whether the problem is an error or a warning.
     pub severity: Severity,
-    /// File, line and column.
+    /// Where the problem is: a position in a file, a whole file, or the environment.
     pub place: Place,
     /// Path of the key, such as `groups.1.healthchecks[0].interval`, or name of the variable;
     /// `None` if the problem is not about a single key.
     pub key: Option<String>,
-    /// What is wrong with it.
+    /// The kind of mistake, with the details for the message.
     pub fault: Fault,
 }
 
 impl Problem {
-    /// An error about a file as a whole.
+    /// Creates an error that concerns a file as a whole.
     pub(super) fn of_file(file: &Path, sentence: impl Into<String>) -> Problem {
         Problem {
             severity: Severity::Error,
@@ -147,20 +148,20 @@ impl fmt::Display for Problem {
     }
 }
 
-/// All problems of a configuration that cannot be used, in the order of the file. Displays as one
-/// line for each, with its severity.
+/// All errors and warnings of a rejected configuration, in file order. Displays one line per
+/// problem, with its severity.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Problems(pub Vec<Problem>);
 
 impl Problems {
-    /// How many of the problems are errors.
+    /// Returns the number of errors, not counting warnings.
     pub fn error_count(&self) -> usize {
         self.iter()
             .filter(|problem| problem.severity == Severity::Error)
             .count()
     }
 
-    /// Errors and warnings, in the order of the file.
+    /// Returns the errors and warnings in file order.
     pub fn iter(&self) -> std::slice::Iter<'_, Problem> {
         self.0.iter()
     }
@@ -184,10 +185,10 @@ impl fmt::Display for Problems {
 
 impl std::error::Error for Problems {}
 
-/// Problems kept of one file; further ones are only counted.
+/// The maximum number of problems that are stored for one file. Further problems are only counted.
 const MAX_PROBLEMS: usize = 200;
 
-/// A part of the text, in bytes.
+/// A range of byte offsets in the configuration file's text.
 pub(super) type Span = Range<usize>;
 
 /// Collects the problems of one file while it is read.
@@ -226,7 +227,8 @@ impl<'a> Report<'a> {
         self.errors.get() > 0
     }
 
-    /// Whether further problems are only counted, so that they need no explanation.
+    /// Returns whether `MAX_PROBLEMS` problems are stored. Further problems are only counted, so
+    /// callers can skip building their messages.
     pub fn is_full(&self) -> bool {
         self.problems.borrow().len() >= MAX_PROBLEMS
     }
@@ -247,14 +249,15 @@ impl<'a> Report<'a> {
             key: (!key.is_empty()).then(|| key.to_owned()),
             fault,
         };
-        // A value that several services or groups inherit is read once for each.
+        // Drop duplicates, which occur because an inherited value is read once for each service or
+        // group that inherits it.
         let (mut problems, found) = (self.problems.borrow_mut(), (span.start, problem));
         if !problems.contains(&found) {
             problems.push(found);
         }
     }
 
-    /// Line and column of a place in the text, both from 1.
+    /// Converts a byte offset in the file into a line and a column, both counted from 1.
     pub fn line_and_column(&self, offset: usize) -> (usize, usize) {
         let offset = offset.min(self.text.len());
         let line = self.line_starts.partition_point(|start| *start <= offset);
@@ -263,25 +266,27 @@ impl<'a> Report<'a> {
         (line, before.chars().count() + 1)
     }
 
-    /// A part of the text, as written.
+    /// Returns the file's text in `span`, exactly as written.
     pub fn source(&self, span: Span) -> &'a str {
         self.text.get(span).unwrap_or_default()
     }
 
-    /// The text of a line, from 1.
+    /// Returns the text of the line with this number, counted from 1.
     pub fn line(&self, line: usize) -> &'a str {
         let start = self.line_starts[line - 1];
         let end = self.line_starts.get(line).copied();
         &self.text[start..end.unwrap_or(self.text.len())]
     }
 
-    /// The first character in a part of the text that looks like another one, or like none.
+    /// Returns the first invisible or look-alike character in `span`, such as a typographic quote,
+    /// with its byte offset.
     pub fn odd_character(&self, span: Span) -> Option<(usize, OddCharacter)> {
         let mut characters = self.text.get(span.clone())?.char_indices();
         characters.find_map(|(at, c)| Some((span.start + at, OddCharacter::of(c)?)))
     }
 
-    /// The warnings, or all problems if there is an error; in the order of the file.
+    /// Returns the warnings, or fails with all problems if there is any error. Both lists are in
+    /// file order.
     pub fn finish(self) -> Result<Vec<Problem>, Problems> {
         let mut problems = self.problems.take();
         problems.sort_by_key(|(offset, _)| *offset);
@@ -297,7 +302,7 @@ impl<'a> Report<'a> {
     }
 }
 
-/// Characters of a value or key that a problem repeats.
+/// The maximum number of characters of a value or key that an error message quotes.
 const MAX_SHOWN_CHARS: usize = 60;
 
 fn shortened(text: &str) -> String {
@@ -307,7 +312,7 @@ fn shortened(text: &str) -> String {
     }
 }
 
-/// A key as TOML writes it.
+/// Formats a key's name for a message: shortened, and in quotes if TOML needs them.
 pub(super) fn shown_key(name: &str) -> String {
     let is_bare = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-' || byte == b'_';
     if !name.is_empty() && name.bytes().all(is_bare) {
@@ -317,7 +322,7 @@ pub(super) fn shown_key(name: &str) -> String {
     }
 }
 
-/// A value, short and on one line.
+/// Formats a TOML value for a message, shortened and on one line.
 pub(super) fn shown(value: &DeValue<'_>) -> String {
     match value {
         DeValue::String(text) => format!("{:?}", shortened(text)),
@@ -332,7 +337,7 @@ pub(super) fn shown(value: &DeValue<'_>) -> String {
     }
 }
 
-/// A value with its type.
+/// Formats a TOML value for a message, together with its type: `the string "a"`.
 pub(super) fn shown_with_type(value: &DeValue<'_>) -> String {
     match value {
         DeValue::Array(_) | DeValue::Table(_) => shown(value),

@@ -12,8 +12,9 @@ use super::settings::ProcessSettings;
 pub use super::key::{Absent, Key, TakesEffect};
 pub use super::scopes::{INHERITED_KEYS, OWN_KEYS};
 
-/// The documentation goes by topics, so it mixes the keys of the process with those of services. Each of
-/// these keys is followed by those that are declared after it, up to the next one in this list.
+/// The order of topics in the documentation, which mixes process and service settings. Each entry
+/// starts a run of keys: the key itself and those declared after it, up to the next key that is in
+/// this list.
 const ORDER: &[&str] = &[
     "bind_addr",
     "listen_backlog",
@@ -33,7 +34,8 @@ const ORDER: &[&str] = &[
     "peer_secret_file",
 ];
 
-/// Every key. The tables of the file stand between the keys at its top.
+/// All keys of the configuration file, in the order of the documentation. The keys of nested tables
+/// appear between the top-level keys.
 pub static KEYS: LazyLock<Vec<Key>> = LazyLock::new(|| {
     let declared = [
         ServiceSettings::KEYS,
@@ -53,13 +55,14 @@ pub static KEYS: LazyLock<Vec<Key>> = LazyLock::new(|| {
     runs.concat()
 });
 
-/// The place of a key in [`KEYS`].
+/// Returns the index of `key` in [`KEYS`].
 pub(super) fn position(key: &Key) -> Option<usize> {
     KEYS.iter().position(|it| it.pattern == key.pattern)
 }
 
-/// The names known directly below a pattern (`""` for the top of the file, `groups.N`,
-/// `peers[]`), in the order of the documentation.
+/// Returns the key names that are valid directly in the table `pattern`, in the order of the
+/// documentation. `pattern` is `""` for the top of the file, or a path such as `groups.N` or
+/// `peers[]`.
 pub(super) fn names_below(pattern: &str) -> Vec<&'static str> {
     let mut names = Vec::new();
     match pattern {
@@ -86,8 +89,9 @@ pub(super) fn names_below(pattern: &str) -> Vec<&'static str> {
     names
 }
 
-/// The pattern of a key in the table with this pattern. A service has the tables of the top level, and
-/// both have the health checks of a group.
+/// Returns the path under which the reference lists the key `name` of the table `pattern`. The
+/// tables of a named service map to the top level's, and a service's `healthchecks` map to
+/// `groups.N.healthchecks`.
 pub(super) fn pattern_below(pattern: &str, name: &str) -> String {
     match (pattern, name) {
         ("" | "services.N", "healthchecks") => "groups.N.healthchecks".to_owned(),

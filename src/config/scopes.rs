@@ -1,25 +1,27 @@
-//! Which keys a service can have. The lists follow from the declarations of the settings.
+//! Lists the keys that a service can set or inherit. The lists are generated from the declarations
+//! of the settings.
 
 use super::group_settings::GroupSettings;
 use super::key::Scope;
 use super::service_settings::ServiceSettings;
 
-/// The keys that each service has for itself.
+/// The configuration keys that each service sets for itself, and never inherits from the top level.
 pub const OWN_KEYS: &[&str] = OWN.names.split_at(OWN.count).0;
 
-/// The keys that a named service takes from the top level, unless it sets them.
+/// The configuration keys that a named service inherits from the top level, unless it sets them.
 pub const INHERITED_KEYS: &[&str] = INHERITED.names.split_at(INHERITED.count).0;
 
 const OWN: Names = Names::with(Scope::Own);
 const INHERITED: Names = Names::with(Scope::Inherited);
 
-/// The tables in a service.
+/// The nested tables of a service, with their scopes. They have no `settings!` declaration of their
+/// own.
 const TABLES: &[(&str, Option<Scope>)] = &[
     ("groups", Some(Scope::Own)),
     ("healthchecks", Some(Scope::Own)),
 ];
 
-/// A list of keys that is made at compile time.
+/// A list of key names that is built at compile time. Only the first `count` names are used.
 struct Names {
     names: [&'static str; ServiceSettings::KEYS.len() + TABLES.len() + GroupSettings::KEYS.len()],
     count: usize,
@@ -55,13 +57,14 @@ impl Names {
     }
 }
 
-/// Whether a named service can set this key of a group for all its groups.
+/// Returns whether a named service can set the group setting `key` as a default for all its groups.
 pub(super) fn is_for_all_groups(key: &str) -> bool {
     let mut scopes = GroupSettings::SCOPES.iter();
     scopes.any(|(name, scope)| *name == key && scope.is_some())
 }
 
-/// The same for the top level, where `max_connections` limits the process.
+/// Returns whether the top level can set the group setting `key` as a default for all its groups.
+/// `max_connections` is excluded, because at the top level it limits the whole process.
 pub(super) fn is_for_all_groups_at_top(key: &str) -> bool {
     is_for_all_groups(key) && key != "max_connections"
 }

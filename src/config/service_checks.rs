@@ -1,4 +1,5 @@
-//! Checks of the settings of one service that depend on each other, as `checks` has them for the process.
+//! Validates the settings of one service that depend on each other. The module `checks` does this
+//! for the settings of the process.
 
 use std::net::Ipv6Addr;
 use std::time::Duration;
@@ -12,7 +13,7 @@ use super::service_settings::ServiceSettings;
 use super::settings::ProcessSettings;
 use super::table::{Entry, Table};
 
-/// Checks the settings of one service, which may be the top level.
+/// Reports conflicts among the settings of one service, which may be the top level.
 pub(super) fn check_service(
     table: &Table<'_>,
     process: &ProcessSettings,
@@ -26,7 +27,7 @@ pub(super) fn check_service(
     first_message(table, config, key);
     srv_name(table, config);
     unused_settings(table, config);
-    if let Some(entry) = uninherited(table, "ipv6_only")
+    if let Some(entry) = entry_unless_inheritable(table, "ipv6_only")
         && config.ipv6_only
         && !config.bind_addrs.contains(&Ipv6Addr::UNSPECIFIED.into())
     {
@@ -85,8 +86,13 @@ fn srv_name(table: &Table<'_>, config: &ServiceSettings) {
     }
 }
 
-/// A service's `deny` and `allow` replace those of the top level, which people take for additions.
-pub(super) fn replaced_lists(table: &Table<'_>, config: &ServiceSettings, top: &ServiceSettings) {
+/// Warns if a service's own `allow` or `deny` admits clients that the top level's lists reject. A
+/// service's lists replace the top level's, but operators often expect them to be added.
+pub(super) fn warn_of_replaced_access_lists(
+    table: &Table<'_>,
+    config: &ServiceSettings,
+    top: &ServiceSettings,
+) {
     let has = |list: &[IpNetwork], network: &IpNetwork| list.iter().any(|it| it.covers(network));
     let gets_in = |network: &&IpNetwork| {
         let overlaps = |it: &IpNetwork| it.covers(network) || network.covers(it);
@@ -109,8 +115,10 @@ pub(super) fn replaced_lists(table: &Table<'_>, config: &ServiceSettings, top: &
     }
 }
 
-/// `udp_responses = 0` for the top level's own ports would drop the answers of another service too.
-pub(super) fn inherited_silence(
+/// Warns if a non-sticky UDP service inherits `udp_responses = 0` from a top level that has its own
+/// UDP ports. The value was probably meant for those ports only, and would drop this service's
+/// responses.
+pub(super) fn warn_of_inherited_udp_responses(
     table: &Table<'_>,
     config: &ServiceSettings,
     top: &ServiceSettings,
@@ -124,7 +132,8 @@ pub(super) fn inherited_silence(
     }
 }
 
-/// Datagrams without a key can only follow the latest key of their address.
+/// Warns if some UDP datagrams of the service do not contain its key. Such a datagram follows the
+/// latest key seen from its address, so it may reach the wrong server.
 fn datagrams_without_key(table: &Table<'_>, config: &ServiceSettings, key: &ClientKey) {
     let (Some(part), Some(entry)) = (
         &key.message,
@@ -157,13 +166,15 @@ fn datagrams_without_key(table: &Table<'_>, config: &ServiceSettings, key: &Clie
     }
 }
 
-/// The table's own value for a key. If named services inherit it, it may have an effect there.
-fn uninherited<'a>(table: &Table<'a>, key: &str) -> Option<Entry<'a>> {
+/// Returns the entry that `table` itself sets for `key`, for a "without effect" warning. Returns
+/// `None` if named services can inherit the value, because it may have an effect there.
+fn entry_unless_inheritable<'a>(table: &Table<'a>, key: &str) -> Option<Entry<'a>> {
     let is_passed_on = table.own("services").is_some() && INHERITED_KEYS.contains(&key);
     table.own(key).filter(|_| !is_passed_on)
 }
 
-/// `accept_proxy_from`, `allow` and `deny`.
+/// Warns about unsafe or contradictory networks in `accept_proxy_from`,
+/// `accept_proxy_optional_from`, `allow` and `deny`.
 pub(super) fn networks(top: &Table<'_>, config: &ServiceSettings) {
     let is_denied = |network: &IpNetwork| config.deny.iter().any(|deny| deny.covers(network));
     for (key, networks) in [
@@ -214,7 +225,8 @@ fn is_whole_family(network: &IpNetwork) -> bool {
     network.prefix == 0
 }
 
-/// Limits that are never reached, and a `queue_timeout` that has no effect or is too long.
+/// Warns about a `max_connections_per_client` that is never reached, and about a `queue_timeout`
+/// that has no effect or exceeds `expiration`.
 fn limits(
     top: &Table<'_>,
     process: &ProcessSettings,
@@ -233,7 +245,7 @@ fn limits(
     }
     let has_queue = groups.iter().any(|it| it.max_connections.is_some());
     let queue_timeout = top.get("queue_timeout");
-    if let (Some(entry), false) = (uninherited(top, "queue_timeout"), has_queue) {
+    if let (Some(entry), false) = (entry_unless_inheritable(top, "queue_timeout"), has_queue) {
         entry.warn("without effect: no group has max_connections, so no connection waits");
     }
     if let Some(entry) = queue_timeout.or(top.get("expiration"))
@@ -250,7 +262,7 @@ fn limits(
     }
 }
 
-/// Settings that only change another one, which is not set.
+/// Warns about settings that have no effect because the setting that they modify is not set.
 fn unused_settings(top: &Table<'_>, config: &ServiceSettings) {
     let has_optional = !config.accept_proxy_optional_from.is_empty();
     for (key, needed, is_set) in [
@@ -265,13 +277,14 @@ fn unused_settings(top: &Table<'_>, config: &ServiceSettings) {
             has_optional,
         ),
     ] {
-        if let Some(entry) = uninherited(top, key).filter(|_| !is_set) {
+        if let Some(entry) = entry_unless_inheritable(top, key).filter(|_| !is_set) {
             entry.warn(format!("without effect: {needed} is not set"));
         }
     }
 }
 
-/// Settings of the message that has the key.
+/// Warns if `first_message_timeout` or `first_message_ports` has no effect, because the key needs
+/// no first message or the ports are not listened on.
 fn first_message(top: &Table<'_>, config: &ServiceSettings, key: &ClientKey) {
     if key.message.is_none() {
         let why = match config.key {
@@ -279,7 +292,7 @@ fn first_message(top: &Table<'_>, config: &ServiceSettings, key: &ClientKey) {
             None => format!("TCPFFEE_KEY_TYPE is {}", key.key_type().name()),
         };
         for name in ["first_message_timeout", "first_message_ports"] {
-            if let Some(entry) = uninherited(top, name) {
+            if let Some(entry) = entry_unless_inheritable(top, name) {
                 entry.warn(format!(
                     "without effect: {why}, so no slice of the first message is read"
                 ));

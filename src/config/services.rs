@@ -1,8 +1,8 @@
-//! Services: each is ports, groups and a kind of key.
+//! Reads the services. Each service has its own ports, groups and kind of client key.
 //!
-//! The top level of the file is the service without a name. `[services.NAME]` is read by the same
-//! code, from a table that takes what it lacks from the top level. The groups of all services are in
-//! one list, as the process has one stick table.
+//! The top level of the file is the unnamed service. The same code reads each `[services.NAME]`,
+//! from a table that falls back to the top level for missing keys. The groups of all services are
+//! kept in one list, because the process has one stick table.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -25,17 +25,19 @@ use crate::util::stable_hash;
 
 const MAX_SERVICES: usize = 256;
 
-/// The longest name of a service, which is a part of its clients' keys.
+/// The maximum length of a service's name in bytes. The name is stored in the stick table key of
+/// each client.
 pub(crate) const MAX_SERVICE_NAME: usize = 64;
 
-/// A service, the same on all nodes. It is stored as a part of keys.
+/// The id of a service. It is a hash of the service's name, so it is the same on all nodes. It is
+/// stored as part of stick table keys.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
 pub struct ServiceId(pub(crate) u32);
 
 impl ServiceId {
-    /// The top level of the file.
+    /// The id of the unnamed service, which is the top level of the file.
     pub(crate) const UNNAMED: ServiceId = ServiceId(0);
 
     pub(crate) fn of(name: &str) -> ServiceId {
@@ -43,20 +45,23 @@ impl ServiceId {
     }
 }
 
-/// Whether a text can be the name of a service: it stands in keys, commands and log fields.
+/// Returns whether `name` is a valid service name. Only plain characters are allowed, because the
+/// name appears in stick table keys, commands and log fields.
 pub(crate) fn is_service_name(name: &str) -> bool {
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
     (1..=MAX_SERVICE_NAME).contains(&name.len()) && name.bytes().all(is_plain)
 }
 
-/// Reads and checks the file with all its services.
+/// Reads and validates the whole file with all its services. Problems go to the table's report,
+/// even if `Some` is returned.
 pub(super) fn read(top: &Table<'_>, env: &Environment) -> Option<ProcessSettings> {
     let is_witness = peers::is_witness(top, env);
     let mut tables = vec![(None, top.clone())];
     if !is_witness {
         tables.extend(named_tables(top));
     }
-    // Without ports, the top level only has settings for the process and for named services.
+    // The top level serves clients unless the file has named services and the top level has none of
+    // these keys. It then only holds process settings and defaults.
     let serving_keys = ["ports", "udp_ports", "servers", "discover", "groups"];
     let top_has_ports = !is_witness
         && (top.get("services").is_none() || serving_keys.iter().any(|key| top.get(key).is_some()));
@@ -65,7 +70,8 @@ pub(super) fn read(top: &Table<'_>, env: &Environment) -> Option<ProcessSettings
     for (name, table) in &tables {
         let mut service = ServiceSettings::read(table, *name, has_ports(name))?;
         if name.is_some() {
-            // `TCPFFEE_KEY_TYPE` is for the top level.
+            // A named service's key defaults to the address. `TCPFFEE_KEY_TYPE` applies only to the
+            // top level.
             service.key.get_or_insert(ClientKey::ADDRESS);
         }
         services.push((Arc::new(service), table));
@@ -90,7 +96,8 @@ pub(super) fn read(top: &Table<'_>, env: &Environment) -> Option<ProcessSettings
             .with_keys(ServiceSettings::KEYS)
             .missing_setting("expiration");
     }
-    // The top level's also applies to the sticks of removed services.
+    // If the top level has no `expiration`, give it the longest of all services, because its value
+    // also applies to the sticks of removed services.
     let longest = expiring.iter().map(|(it, _)| it.expiration).max();
     if let Some(longest) = longest.filter(|_| !services[0].0.has_expiration) {
         Arc::make_mut(&mut services[0].0).expiration = longest;
@@ -103,8 +110,8 @@ pub(super) fn read(top: &Table<'_>, env: &Environment) -> Option<ProcessSettings
         if has_ports(&service.name.as_deref()) {
             groups.read(table, &config, service, &key);
             service_checks::check_service(table, &config, service, &key, &groups.of(service.id));
-            service_checks::replaced_lists(table, service, &services[0].0);
-            service_checks::inherited_silence(table, service, &services[0].0);
+            service_checks::warn_of_replaced_access_lists(table, service, &services[0].0);
+            service_checks::warn_of_inherited_udp_responses(table, service, &services[0].0);
         } else if !is_witness {
             warn_of_unused(table);
         }
@@ -117,7 +124,8 @@ pub(super) fn read(top: &Table<'_>, env: &Environment) -> Option<ProcessSettings
     Some(config)
 }
 
-/// The tables of the named services, with the top level's values as defaults.
+/// Returns the name and table of each `[services.NAME]`. Each table falls back to the top level for
+/// inherited keys.
 fn named_tables<'a>(top: &Table<'a>) -> Vec<(Option<&'a str>, Table<'a>)> {
     const EXPECTED: &str = "tables of services such as [services.mail], at least one";
     let Some(entry) = top.get("services") else {
@@ -159,30 +167,32 @@ fn warn_of_unused(top: &Table<'_>) {
     }
 }
 
-/// The services of a file.
+/// Methods that look up services, or combine the settings of all services.
 impl ProcessSettings {
     pub fn service(&self, id: ServiceId) -> Option<&Arc<ServiceSettings>> {
         let at = self.services.binary_search_by_key(&id, |it| it.id);
         Some(&self.services[at.ok()?])
     }
 
-    /// The service without a name. Ask for it only where a format or a page has room for just one.
+    /// Returns the unnamed service at the top level of the file. Use this only where a stored
+    /// format or a statistics page has room for just one service.
     pub fn top_level(&self) -> &ServiceSettings {
         &self.services[0]
     }
 
-    /// In ascending order of their ids.
+    /// Returns the services from `[services.NAME]`, in ascending order of their ids.
     pub fn named_services(&self) -> &[Arc<ServiceSettings>] {
         &self.services[1..]
     }
 
-    /// The service that listens at an address, or at a wildcard address that covers it.
+    /// Returns the service that listens at `address`, directly or through a wildcard address.
     pub fn service_at(&self, protocol: Protocol, address: SocketAddr) -> Option<&ServiceSettings> {
         let mut services = self.services.iter().map(Arc::as_ref);
         services.find(|it| it.has_port(protocol, address.port()) && it.covers(address.ip()))
     }
 
-    /// The groups of a service, and the model of those that `discover` makes.
+    /// Returns the groups of a service, followed by the template for its discovered groups if it
+    /// has `discover`.
     pub fn groups_and_model(&self, service: ServiceId) -> impl Iterator<Item = &GroupSettings> {
         let all = self
             .groups
@@ -192,8 +202,9 @@ impl ProcessSettings {
         all.filter(move |it| it.service.id == service)
     }
 
-    /// Whether each datagram of a service is balanced by itself. That is so if no server answers, and no
-    /// stick, hash or key ties a sender to one of them.
+    /// Returns whether each UDP datagram of the service is balanced separately. This requires
+    /// `udp_responses = 0` for all its groups, and that no stick, hash or key pattern ties a sender
+    /// to one group.
     pub fn balances_datagrams(&self, service: &ServiceSettings) -> bool {
         !service.sticky
             && service.balance != Balance::Hash
@@ -206,25 +217,26 @@ impl ProcessSettings {
             })
     }
 
-    /// Whether more than one service has ports.
+    /// Returns whether more than one service listens on any port.
     pub fn has_several_services(&self) -> bool {
         self.named_services().len() + usize::from(self.top_level().has_ports()) > 1
     }
 
-    /// Whether any service has ports of this protocol.
+    /// Returns whether any service listens on a port of `protocol`.
     pub fn has_ports(&self, protocol: Protocol) -> bool {
         self.services
             .iter()
             .any(|it| !it.ports_of(protocol).is_empty())
     }
 
-    /// The ports of all services.
+    /// Returns the listened ports of all services for `protocol`.
     pub fn all_ports(&self, protocol: Protocol) -> BTreeSet<u16> {
         let ports = self.services.iter().flat_map(|it| it.ports_of(protocol));
         ports.copied().collect()
     }
 
-    /// The [listeners](ServiceSettings::listeners) of all services.
+    /// Returns the [listeners](ServiceSettings::listeners) of all services: each address, and
+    /// whether it is IPv6-only.
     pub fn listeners(&self, protocol: Protocol) -> Vec<(SocketAddr, bool)> {
         self.services
             .iter()
@@ -232,19 +244,21 @@ impl ProcessSettings {
             .collect()
     }
 
-    /// Every address and port to listen on.
+    /// Returns every socket address on which any service listens for `protocol`.
     pub fn listen_addresses(&self, protocol: Protocol) -> Vec<SocketAddr> {
         let listeners = self.listeners(protocol).into_iter();
         listeners.map(|(address, _)| address).collect()
     }
 
-    /// How the keys of the top level are stored. `variable`: `TCPFFEE_KEY_TYPE`.
+    /// Returns the `KeyType` under which the top level's client keys are stored. `variable`, the
+    /// value of `TCPFFEE_KEY_TYPE`, applies if the top level has no `key`.
     pub fn key_type(&self, variable: KeyType) -> KeyType {
         let key = self.top_level().key.as_ref();
         key.map_or(variable, ClientKey::key_type)
     }
 
-    /// For each named service with sticks, a hash of the settings that make its keys.
+    /// Returns, for each named sticky service, a hash of the settings that determine its client
+    /// keys: `key` and the two `accept_proxy` lists.
     pub fn service_keys(&self) -> Vec<(ServiceId, u64)> {
         let hash = |service: &ServiceSettings| {
             let key = service.client_key(KeyType::Ip);
@@ -259,7 +273,8 @@ impl ProcessSettings {
         sticky.map(|it| (it.id, hash(it))).collect()
     }
 
-    /// Warns of each service with sticks that has lost a port to another service in `new`.
+    /// Returns a warning for each sticky service that loses a port to another service in `new`, as
+    /// happens when a service is renamed.
     pub fn renamed_services(&self, new: &ProcessSettings) -> Vec<String> {
         let sticky = self.services.iter().filter(|it| it.sticky);
         let line = |old: &Arc<ServiceSettings>| {
@@ -274,7 +289,8 @@ impl ProcessSettings {
         sticky.filter_map(line).collect()
     }
 
-    /// A port of an earlier file's service that belongs to another service in this file.
+    /// Finds a port of `old`, a service of an earlier configuration, that now belongs to a
+    /// different service. Returns the port and its new service.
     pub fn moved_port(&self, old: &ServiceSettings) -> Option<(u16, &ServiceSettings)> {
         Protocol::ALL.into_iter().find_map(|protocol| {
             old.listeners(protocol).find_map(|(address, _)| {

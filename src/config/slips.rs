@@ -1,12 +1,14 @@
-//! Slips that come from other programs' files: values without quotes, and times in milliseconds.
+//! Hints for mistakes that come from the habits of other programs' configuration files: values
+//! without quotes, and times in milliseconds.
 
 use toml::de::DeValue;
 
 use super::table::Entry;
 
-/// What to write instead, if a syntax error at this place is a usual one, such as an address without quotes.
+/// Returns a hint on what to write instead if the TOML syntax error at byte offset `at` is a common
+/// mistake, such as an address without quotes.
 pub(super) fn correction(text: &str, at: usize) -> Option<String> {
-    /// Longer words are no addresses, and may be secrets.
+    /// Longer words are not repeated in a hint, because they are not addresses and may be secrets.
     const MAX_WORD_BYTES: usize = 80;
     let is_part = |it: char| it.is_ascii_alphanumeric() || ".:/-_%*".contains(it);
     let (before, after) = text.split_at_checked(at)?;
@@ -55,7 +57,9 @@ pub(super) fn correction(text: &str, at: usize) -> Option<String> {
         .then(|| format!("{word} needs quotes: write \"{word}\""))
 }
 
-/// The address in `[groups.10.0.0.11]`, which TOML reads as four tables. `name` is the first of them.
+/// Returns the IPv4 address in a header such as `[groups.10.0.0.11]`, which TOML reads as four
+/// nested tables. `name` and `entry` are the outermost of them. Returns `None` if the tables do not
+/// spell an address.
 pub(super) fn dotted_address(name: &str, entry: &Entry<'_>) -> Option<String> {
     let (mut address, mut table) = (name.to_owned(), entry.as_table()?);
     for _ in 0..3 {
@@ -68,10 +72,12 @@ pub(super) fn dotted_address(name: &str, entry: &Entry<'_>) -> Option<String> {
         .then_some(address)
 }
 
-/// What to say about a number of seconds that looks like HAProxy's milliseconds.
-pub(super) fn milliseconds_meant(key: &str, value: &DeValue<'_>) -> Option<String> {
+/// Returns a hint if the number of seconds in `key` looks as if milliseconds were meant, as in
+/// HAProxy.
+pub(super) fn milliseconds_hint(key: &str, value: &DeValue<'_>) -> Option<String> {
     let number: u64 = value.as_integer()?.as_str().parse().ok()?;
-    // A round number of milliseconds that is no round number of hours or days.
+    // A value is suspicious if it would be a round number of milliseconds, but is not a whole
+    // number of hours or days.
     let is_suspect = match key {
         "interval"
         | "timeout"

@@ -1,4 +1,5 @@
-//! Listeners that cannot be open together, or whose port an outgoing connection may have taken.
+//! Finds listeners that collide with each other, or whose port the kernel may give to an outgoing
+//! connection.
 
 use std::fs;
 use std::net::{IpAddr, SocketAddr};
@@ -12,7 +13,8 @@ use super::service_settings::ServiceSettings;
 use super::settings::ProcessSettings;
 use super::table::Table;
 
-/// The listeners besides those for clients, each with its key. Only a cluster opens those of Raft.
+/// Returns the statistics socket and, in a cluster, the four Raft sockets, each with its
+/// configuration key.
 fn sockets(config: &ProcessSettings) -> Vec<(&'static str, SocketAddr)> {
     let mut sockets = vec![("stats_bind_socket", config.stats_bind_socket)];
     if !config.peers.is_empty() {
@@ -21,7 +23,8 @@ fn sockets(config: &ProcessSettings) -> Vec<(&'static str, SocketAddr)> {
     sockets
 }
 
-/// Reports every two listeners that collide. `services`: each with its table.
+/// Reports every pair of listeners that cannot both be bound. `services` holds each service with
+/// its TOML table.
 pub(super) fn report_conflicts(
     top: &Table<'_>,
     config: &ProcessSettings,
@@ -48,7 +51,8 @@ pub(super) fn report_conflicts(
     }
 }
 
-/// Two services may have the same port at different addresses.
+/// Reports ports that two services both listen on at overlapping addresses. The same port at
+/// different addresses is allowed.
 fn between_services(table: &Table<'_>, service: &ServiceSettings, earlier: &ServiceSettings) {
     let addresses =
         |it: &ServiceSettings| Vec::from_iter(it.bind_addrs.iter().map(|&ip| (ip, it.is_v6only())));
@@ -75,16 +79,17 @@ fn between_services(table: &Table<'_>, service: &ServiceSettings, earlier: &Serv
     }
 }
 
-/// Whether an address is one of IPv6 that accepts no IPv4 connections.
+/// True for an IPv6 listener that does not accept IPv4 connections (`IPV6_V6ONLY`).
 type V6Only = bool;
 
-/// Whether a port cannot be bound at both addresses.
+/// Returns whether listeners at these two addresses would collide if they used the same port.
 fn overlap(a: (IpAddr, V6Only), b: (IpAddr, V6Only)) -> bool {
     let (a_ip, b_ip) = (a.0.to_canonical(), b.0.to_canonical());
     a_ip == b_ip || covers(a_ip, a.1, b_ip) || covers(b_ip, b.1, a_ip)
 }
 
-/// A wildcard address covers its IP family, the one of IPv6 both families unless it is IPv6-only.
+/// Returns whether `wildcard` is a wildcard address that includes `other`. `0.0.0.0` includes all
+/// IPv4 addresses. `::` includes all IPv6 addresses, and IPv4 too unless `v6_only` is set.
 fn covers(wildcard: IpAddr, v6_only: V6Only, other: IpAddr) -> bool {
     wildcard.is_unspecified()
         && (wildcard.is_ipv4() == other.is_ipv4() || (wildcard.is_ipv6() && !v6_only))
@@ -156,7 +161,8 @@ fn with_client_listener(
     }
 }
 
-/// A socket with its key, and where it is set.
+/// Describes a socket for an error message: its configuration key, its address, and the line that
+/// sets it.
 fn described(top: &Table<'_>, (key, address): &(&'static str, SocketAddr)) -> String {
     let origin = match top.get(key) {
         Some(entry) => format!("line {}", top.report.line_and_column(entry.span().start).0),
@@ -165,13 +171,16 @@ fn described(top: &Table<'_>, (key, address): &(&'static str, SocketAddr)) -> St
     format!("{key} {address} ({origin})")
 }
 
-/// Reserving the listened ports is good advice only if one in so many outgoing ports is left.
+/// The warning advises reserving the listened ports only if at least 1 in this many ephemeral ports
+/// stays free. Otherwise it advises moving the ephemeral range.
 const MIN_OUTGOING_SHARE: usize = 4;
-/// No range is advised below this port, as many other programs listen there.
+/// The lowest port of an ephemeral range that the warning may suggest. Many other programs listen
+/// below this port.
 const LOWEST_OUTGOING_PORT: u16 = 10_000;
 
-/// The longest range of free ports that could serve outgoing connections.
-fn longest_run(is_free: impl Fn(&u16) -> bool) -> Option<RangeInclusive<u16>> {
+/// Returns the longest range of free ports from `LOWEST_OUTGOING_PORT` up, as a candidate for the
+/// ephemeral port range.
+fn longest_free_range(is_free: impl Fn(&u16) -> bool) -> Option<RangeInclusive<u16>> {
     let free = Vec::from_iter((LOWEST_OUTGOING_PORT..=u16::MAX).filter(is_free));
     let run = free
         .chunk_by(|one, next| one + 1 == *next)
@@ -179,9 +188,9 @@ fn longest_run(is_free: impl Fn(&u16) -> bool) -> Option<RangeInclusive<u16>> {
     Some(*run.first()?..=*run.last()?)
 }
 
-/// Ports that the kernel gives to outgoing connections: `net.ipv4.ip_local_port_range` without
-/// `net.ipv4.ip_local_reserved_ports`, also for IPv6. A listener among them may find its port in use at
-/// the next start.
+/// The kernel's ephemeral ports for outgoing connections: `net.ipv4.ip_local_port_range` minus
+/// `net.ipv4.ip_local_reserved_ports`. Both apply to IPv6 too. A listener on such a port may find
+/// it in use at the next start.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct OutgoingPorts {
     range: RangeInclusive<u16>,
@@ -189,14 +198,15 @@ pub(super) struct OutgoingPorts {
 }
 
 impl OutgoingPorts {
-    /// Those of this host; `None` if they cannot be read.
+    /// Reads this host's ephemeral ports from `/proc`. Returns `None` if the range cannot be read.
     pub fn of_this_host() -> Option<OutgoingPorts> {
         let range = fs::read_to_string("/proc/sys/net/ipv4/ip_local_port_range").ok()?;
         let reserved = fs::read_to_string("/proc/sys/net/ipv4/ip_local_reserved_ports");
         OutgoingPorts::parse(&range, &reserved.unwrap_or_default())
     }
 
-    /// From the contents of the two files: `32768 60999`, and `8080,9000-9010` or nothing.
+    /// Parses the values of the two sysctls. `range` looks like `32768 60999`. `reserved` looks
+    /// like `8080,9000-9010`, or is empty.
     fn parse(range: &str, reserved: &str) -> Option<OutgoingPorts> {
         let mut bounds = range.split_whitespace().map(|bound| bound.parse().ok());
         let (first, last) = (bounds.next()??, bounds.next()??);
@@ -218,13 +228,14 @@ impl OutgoingPorts {
         self.reserved.iter().any(|range| range.contains(&port))
     }
 
-    /// Those that any service listens on, in ascending order.
+    /// Returns the ephemeral ports on which any service listens, in ascending order.
     fn among(&self, config: &ProcessSettings, protocol: Protocol) -> Vec<u16> {
         let ports = config.all_ports(protocol).into_iter();
         ports.filter(|&port| self.has(port)).collect()
     }
 
-    /// Warns if the configuration listens on any of them, or if there are none.
+    /// Warns if the configuration listens on an ephemeral port, or if all ephemeral ports are
+    /// reserved.
     pub fn warn(&self, top: &Table<'_>, config: &ProcessSettings) {
         let mut taken = self.among(config, Protocol::Tcp);
         let mut key = (!taken.is_empty()).then_some("ports");
@@ -272,7 +283,7 @@ impl OutgoingPorts {
             ),
         };
         let is_scarce = left * MIN_OUTGOING_SHARE < self.range.len();
-        let other_range = is_scarce.then(|| longest_run(is_free)).flatten();
+        let other_range = is_scarce.then(|| longest_free_range(is_free)).flatten();
         let advice = match other_range.filter(|it| it.len() > left) {
             Some(range) => format!(
                 "too few are left, so listen on fewer ports, or move that range with this line in \
@@ -293,7 +304,8 @@ impl OutgoingPorts {
         top.report.warning(span, key, sentence);
     }
 
-    /// The setting that reserves these ports as well as those that are reserved already.
+    /// Returns a value for `net.ipv4.ip_local_reserved_ports` that adds `ports` to the ports
+    /// already reserved.
     fn reserved_with(&self, ports: Vec<u16>) -> String {
         let mut all: Vec<u16> = self.reserved.iter().cloned().flatten().collect();
         all.extend(ports);

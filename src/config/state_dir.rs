@@ -1,5 +1,5 @@
-//! Where a process has its files. The process and the commands that talk to it find them in the same
-//! way: by `--state`, by `--name`, or by the environment alone.
+//! Locates the files of a tcpffee process. The process and the commands that talk to it use the
+//! same rules: `--state`, `--name`, or the environment variables.
 
 use std::ffi::OsString;
 use std::fs::DirBuilder;
@@ -13,24 +13,27 @@ use super::environment::{DEFAULTS_FILE, Environment, Sources, running_pid_paths_
 use super::problems::Problems;
 use super::variables::{CONFIG_PATH, STATE_DIR};
 
-/// The mode of a new state folder, as in the package: only for its user and group.
+/// The permissions of a new state folder. As in the Debian package, only the owner and the group
+/// have access.
 const STATE_DIR_MODE: u32 = 0o750;
 
-/// The longest name of an instance. The path of its control socket must fit into 107 bytes.
+/// The maximum length of an instance's name. It is limited because the path of the control socket
+/// must fit into 107 bytes.
 const MAX_NAME_BYTES: usize = 64;
 
-/// The unit of an instance and its folders have this before its name.
+/// The prefix before an instance's name in the names of its systemd unit and its folders.
 const INSTANCE_PREFIX: &str = "tcpffee@";
 
-/// One of several services on a machine: `--name licences`, or the unit `tcpffee@licences`.
+/// The name of one of several tcpffee processes on a machine, as in `--name licences` or the
+/// systemd unit `tcpffee@licences`.
 ///
-/// Its folders lie beside those of the main service, not in them: systemd removes `/run/tcpffee` when
-/// that service stops.
+/// An instance's folders are next to those of the main service instead of inside them, because
+/// systemd removes `/run/tcpffee` when the main service stops.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Instance(String);
 
 impl Instance {
-    /// The instances that have a folder in `/run`, sorted by name.
+    /// Returns the instances that have a folder in `/run`, sorted by name.
     pub fn with_runtime_dir() -> Vec<Instance> {
         let entries = std::fs::read_dir("/run").into_iter().flatten().flatten();
         let mut instances: Vec<Instance> = entries
@@ -41,12 +44,13 @@ impl Instance {
         instances
     }
 
-    /// The name of its systemd unit.
+    /// Returns the name of the instance's systemd unit, `tcpffee@NAME`.
     pub fn unit(&self) -> String {
         format!("{INSTANCE_PREFIX}{self}")
     }
 
-    /// Its PID file. No variable moves it, so a command with `--name` never reaches another process.
+    /// Returns the path of the instance's PID file. No environment variable can change it, so a
+    /// command with `--name` never reaches a different process.
     pub fn pid_path(&self) -> PathBuf {
         self.runtime_dir().join("tcpffee.pid")
     }
@@ -63,7 +67,8 @@ impl Instance {
         Path::new(DEFAULTS_FILE).with_file_name(self.unit())
     }
 
-    /// The default of a variable, if it is not the main service's.
+    /// Returns this instance's own default for an environment variable. Only the configuration path
+    /// and the state folder have one.
     pub(super) fn default_of(&self, variable: &str) -> Option<PathBuf> {
         if variable == CONFIG_PATH.name {
             return Some(Path::new(CONFIG_PATH.default).with_file_name(format!("{self}.toml")));
@@ -115,20 +120,20 @@ pub struct StateDirError {
     error: io::Error,
 }
 
-/// Where the command line places the files of the process.
+/// How the command line selects the location of the process's files.
 #[derive(Clone, Debug, Default)]
 pub enum StateDir {
-    /// No option is given, so the environment decides.
+    /// Neither `--state` nor `--name` is given, so the environment variables set the paths.
     #[default]
     FromEnvironment,
-    /// `--state`
+    /// `--state` gives one folder for all files that the process writes.
     Folder(PathBuf),
-    /// `--name`
+    /// `--name` selects an instance, which has its own folders.
     OfInstance(Instance),
 }
 
 impl StateDir {
-    /// The instance of `--name`.
+    /// Returns the instance selected by `--name`, if that option was given.
     pub fn instance(&self) -> Option<&Instance> {
         match self {
             StateDir::OfInstance(instance) => Some(instance),
@@ -136,7 +141,7 @@ impl StateDir {
         }
     }
 
-    /// An environment variable of this process.
+    /// Returns an environment variable of this process. `--state` overrides `TCPFFEE_STATE_DIR`.
     fn variable(&self, name: &str) -> Option<OsString> {
         match self {
             StateDir::Folder(directory) if name == STATE_DIR.name => Some(directory.into()),
@@ -159,32 +164,32 @@ impl StateDir {
         self.sources(Some(DefaultsFile::read(&file)))
     }
 
-    /// The environment of this process, for `run`.
+    /// Reads and validates this process's environment variables, for `tcpffee run`.
     ///
     /// # Errors
-    /// As [`Environment::from_vars`].
+    /// Fails like [`Environment::from_vars`].
     pub fn environment(&self) -> Result<Environment, Problems> {
         self.sources(None).environment().map(with_warnings)
     }
 
-    /// The environment for commands: variables that this process lacks are taken from the
-    /// service's.
+    /// Reads and validates the environment variables for commands other than `run`. Variables that
+    /// this process lacks are taken from the service's file in `/etc/default`.
     ///
     /// # Errors
-    /// As [`Environment::for_subcommand_from`].
+    /// Fails like [`Environment::for_subcommand_from`].
     pub fn environment_for_subcommand(&self) -> Result<Environment, Problems> {
         self.sources_for_subcommand()
             .environment()
             .map(with_warnings)
     }
 
-    /// The configuration file for commands, unless it is the main service's usual one. Errors in other
-    /// variables do not matter.
+    /// Returns the path of the configuration file for commands other than `run`, or `None` if the
+    /// main service's default path applies. Errors in other variables are ignored.
     pub fn config_path_for_subcommand(&self) -> Option<PathBuf> {
         self.sources_for_subcommand().path(&CONFIG_PATH)
     }
 
-    /// Where the running process may have its PID file, the likeliest path first.
+    /// Returns the paths at which the running process may have its PID file, the likeliest first.
     pub fn running_pid_paths(&self) -> Vec<PathBuf> {
         match self.instance() {
             Some(instance) => vec![instance.pid_path()],
@@ -192,7 +197,8 @@ impl StateDir {
         }
     }
 
-    /// The folders that [`StateDir::create`] creates.
+    /// Returns the state folder if one is set, and an instance's folder in `/run`.
+    /// [`StateDir::create`] creates these folders.
     pub(crate) fn folders(&self) -> impl Iterator<Item = PathBuf> {
         let state = self.sources(None).path(&STATE_DIR);
         state
@@ -200,10 +206,10 @@ impl StateDir {
             .chain(self.instance().map(Instance::runtime_dir))
     }
 
-    /// Creates the folder if it is missing, and the one for the PID file of an instance.
+    /// Creates the state folder, and the folder for an instance's PID file, if they are missing.
     ///
     /// # Errors
-    /// When one cannot be created.
+    /// Fails if a folder cannot be created.
     pub fn create(&self) -> Result<(), StateDirError> {
         self.folders().try_for_each(|directory| {
             let created = DirBuilder::new()

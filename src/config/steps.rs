@@ -1,4 +1,4 @@
-//! `groups.N.healthchecks[].steps`: what a check sends and expects.
+//! The `steps` setting of a health check: the data that the check sends and expects.
 
 use std::fmt;
 
@@ -8,37 +8,41 @@ use super::table::Entry;
 use super::value::{Show, Value};
 use crate::util::counted;
 
-/// The most steps of one check.
+/// The maximum number of steps in one health check.
 const MAX_STEPS: usize = 32;
-/// The most bytes of one step.
+/// The maximum number of bytes that one step of a health check sends or expects.
 pub(super) const MAX_STEP_BYTES: usize = 4096;
-/// The most memory for a compiled regular expression. It limits the time of a search too.
+/// The memory limit for a health check's compiled regular expression. It also bounds the time that
+/// a search takes.
 const MAX_REGEX_BYTES: usize = 64 * 1024;
-/// The most bytes that [`quoted_bytes`] shows.
+/// The maximum number of bytes that [`quoted_bytes`] shows.
 const MAX_SHOWN_BYTES: usize = 160;
 
 const EXPECTED_STEP: &str = "a table with exactly one of the keys send, expect and expect_regex";
 
-/// One step of a check. Displays without the bytes that are sent, which may contain a password.
+/// One step of a health check. `Display` omits the bytes that are sent, because they may contain a
+/// password.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Step {
-    /// Sends these bytes; over UDP as one datagram.
+    /// Sends these bytes. Over UDP, they are sent as one datagram.
     Send(Vec<u8>),
-    /// Reads until this is found.
+    /// Reads from the server until this pattern matches.
     Expect(Pattern),
 }
 
-/// What a check looks for in an answer. It never matches an empty one.
+/// A pattern that a health check looks for in the server's response. It never matches an empty
+/// response.
 #[derive(Clone, Debug)]
 pub enum Pattern {
-    /// `expect`
+    /// Literal bytes, from the key `expect`.
     Bytes(Vec<u8>),
-    /// `expect_regex` as written, and compiled for texts with one character for each byte.
+    /// A regular expression from the key `expect_regex`: its source text, and its compiled form.
+    /// The compiled form matches Latin-1 text, in which each byte is one character.
     Regex(String, Regex),
 }
 
 impl Pattern {
-    /// Its key in a step, and its value.
+    /// Returns the pattern's key in the file (`expect` or `expect_regex`), and its value as bytes.
     pub(crate) fn key_and_bytes(&self) -> (&'static str, &[u8]) {
         match self {
             Pattern::Bytes(bytes) => ("expect", bytes),
@@ -46,7 +50,8 @@ impl Pattern {
         }
     }
 
-    /// The end of the first match.
+    /// Returns the byte offset just past the first match in `answer`, or `None` if there is no
+    /// match.
     pub fn end_in(&self, answer: &[u8]) -> Option<usize> {
         match self {
             Pattern::Bytes(bytes) => {
@@ -61,7 +66,7 @@ impl Pattern {
     }
 }
 
-/// One character for each byte, as the library searches only text.
+/// Converts each byte to one character, because `regex_lite` can search only strings.
 fn latin1(bytes: &[u8]) -> String {
     bytes.iter().copied().map(char::from).collect()
 }
@@ -92,7 +97,8 @@ impl fmt::Display for Pattern {
 }
 
 impl Step {
-    /// Its key in the file, and its value.
+    /// Returns the step's key in the file (`send`, `expect` or `expect_regex`), and its value as
+    /// bytes.
     pub fn key_and_bytes(&self) -> (&'static str, &[u8]) {
         match self {
             Step::Send(bytes) => ("send", bytes),
@@ -110,7 +116,8 @@ impl fmt::Display for Step {
     }
 }
 
-/// The first bytes as one line of ASCII in quotes, with the escapes that steps take.
+/// Formats bytes as one quoted line of ASCII, with the escapes that health check steps accept. Long
+/// input is truncated.
 pub fn quoted_bytes(bytes: &[u8]) -> String {
     let (shown, rest) = bytes.split_at(bytes.len().min(MAX_SHOWN_BYTES));
     match rest.is_empty() {
@@ -129,7 +136,7 @@ impl Value for Vec<Step> {
             ));
             return None;
         }
-        // Every step is read, so that all errors are reported.
+        // Read all steps before failing, so that every error is reported.
         let steps: Vec<Option<Step>> = elements.iter().map(read_step).collect();
         steps.into_iter().collect()
     }
@@ -143,7 +150,8 @@ fn read_step(element: &Entry<'_>) -> Option<Step> {
         return None;
     };
     let text = value.text_for(|| "a string")?;
-    // Within double quotes, TOML has already turned \xff into a character of two bytes.
+    // Detect `\x80` to `\xff` in a double-quoted string. TOML has already turned such an escape
+    // into a two-byte character, instead of the single byte that was meant.
     let source = value.report.source(value.span());
     let was_escaped = |c| ('\u{80}'..='\u{ff}').contains(&c) && !source.contains(c);
     let step = match *key {
@@ -203,7 +211,8 @@ fn unescaped(text: &str) -> Result<Vec<u8>, String> {
     Ok(bytes)
 }
 
-/// Reads what follows a backslash.
+/// Decodes the escape sequence after a backslash. Returns `None` for an unknown or incomplete
+/// escape.
 fn escaped_byte(rest: &mut impl Iterator<Item = u8>) -> Option<u8> {
     match rest.next()? {
         b'r' => Some(b'\r'),

@@ -1,7 +1,7 @@
-//! A table of the parsed file and its values, read by type.
+//! Typed access to the tables and values of the parsed configuration file.
 //!
-//! Bad values go to the [`Report`] with their position. The reader gets `None` and continues, so that
-//! one pass finds every problem.
+//! An invalid value is recorded in the [`Report`] with its position. The caller gets `None` and
+//! continues, so that one pass finds every problem.
 
 use std::rc::Rc;
 use std::sync::LazyLock;
@@ -16,28 +16,29 @@ use super::problems::{Fault, Report, Span, shown, shown_key, shown_with_type};
 use super::slips;
 use super::value::Value;
 
-/// One table of the file.
+/// One TOML table of the configuration file, with the context needed to report problems in it.
 #[derive(Clone)]
 pub(super) struct Table<'a> {
     pub report: &'a Report<'a>,
     pub values: &'a DeTable<'a>,
-    /// Where the table begins.
+    /// The position of the table's header, at which missing keys are reported.
     span: Span,
-    /// As in the file: `groups.1`; empty at the top.
+    /// The table's path in the file, such as `groups.1`. It is empty for the top level.
     path: String,
-    /// What is known of its keys.
+    /// The declarations of the keys that are read from this table.
     keys: &'static [Key],
     defaults: Option<Rc<Defaults<'a>>>,
 }
 
-/// The table that has the values of some missing keys.
+/// A fallback table that supplies missing keys, such as the top level for a named service. `has`
+/// returns whether a key may be taken from it.
 struct Defaults<'a> {
     table: Table<'a>,
     has: fn(&str) -> bool,
 }
 
 impl<'a> Table<'a> {
-    /// The whole file.
+    /// Creates the top-level table of the file.
     pub fn top(report: &'a Report<'a>, values: &'a DeTable<'a>) -> Table<'a> {
         Table {
             report,
@@ -49,7 +50,7 @@ impl<'a> Table<'a> {
         }
     }
 
-    /// The same table, with the keys that are read from it.
+    /// Returns a copy of this table that validates its values against the declarations in `keys`.
     pub fn with_keys(&self, keys: &'static [Key]) -> Table<'a> {
         Table {
             keys,
@@ -57,7 +58,8 @@ impl<'a> Table<'a> {
         }
     }
 
-    /// The same table, in which a missing key has its value in `table`, if `has` says so.
+    /// Returns a copy of this table that looks up missing keys in `table`. Only keys for which
+    /// `has` returns true are looked up there.
     pub fn with_defaults(&self, table: &Table<'a>, has: fn(&str) -> bool) -> Table<'a> {
         let table = table.clone();
         Table {
@@ -66,12 +68,14 @@ impl<'a> Table<'a> {
         }
     }
 
-    /// [`Table::get`] without the defaults.
+    /// Returns the entry for `name` only if this table itself sets it. Unlike [`Table::get`], this
+    /// ignores inherited values.
     pub fn own(&self, name: &str) -> Option<Entry<'a>> {
         self.get(name).filter(|_| self.values.contains_key(name))
     }
 
-    /// The value of a key, if the file has it.
+    /// Returns the entry for `name` from this table or, if the key is inherited, from the fallback
+    /// table. Returns `None` if neither sets it.
     pub fn get(&self, name: &str) -> Option<Entry<'a>> {
         let known = self.keys.iter().find(|key| key.name() == name);
         let Some((key, value)) = self.values.get_key_value(name) else {
@@ -91,7 +95,7 @@ impl<'a> Table<'a> {
         })
     }
 
-    /// All values, by name.
+    /// Returns the name and entry of every key that this table itself sets.
     pub fn entries(&self) -> impl Iterator<Item = (&'a str, Entry<'a>)> {
         self.values.iter().map(|(key, value)| {
             let name = key.get_ref().as_ref();
@@ -106,8 +110,8 @@ impl<'a> Table<'a> {
         })
     }
 
-    /// The value of a setting, or its default if it is missing or bad. A setting without a default is
-    /// required.
+    /// Reads the setting `name`, and returns `default` if it is missing or invalid. If `default` is
+    /// `None`, the setting is required, and its absence is reported.
     pub fn setting<T: Value + Clone>(&self, name: &str, default: &Option<T>) -> Option<T> {
         let entry = self.get(name);
         if entry.is_none() && default.is_none() {
@@ -124,7 +128,7 @@ impl<'a> Table<'a> {
         self.missing(name, format!("a line such as {name} = {example}"));
     }
 
-    /// Reports that something required is missing.
+    /// Reports that the key `name` is missing from this table. `expected` describes what to add.
     pub fn missing(&self, name: &str, expected: impl Into<String>) {
         let expected = expected.into();
         let path = join(&self.path, name);
@@ -133,7 +137,7 @@ impl<'a> Table<'a> {
     }
 }
 
-/// A time with units: `500ms`, `1.5 h`, `1h30m`.
+/// Parses a time with units, such as `500ms`, `1.5 h` or `1h30m`, into milliseconds.
 pub(crate) fn milliseconds(text: &str) -> Option<u64> {
     let (mut rest, mut sum) = (text.trim(), 0.0);
     loop {
@@ -144,7 +148,7 @@ pub(crate) fn milliseconds(text: &str) -> Option<u64> {
         let unit_ms = match unit.to_ascii_lowercase().as_str() {
             "ms" => 1,
             "s" | "sec" => 1_000,
-            // For systemd, "M" is a month.
+            // Reject an upper-case "M" as ambiguous, because systemd uses it for months.
             "m" | "min" if unit != "M" => 60_000,
             "h" => HOUR_MS,
             "d" => DAY_MS,
@@ -166,21 +170,23 @@ fn join(path: &str, name: &str) -> String {
     }
 }
 
-/// One value of the file.
+/// One value in the configuration file, with the context needed to report problems about it.
 #[derive(Clone)]
 pub(super) struct Entry<'a> {
     pub report: &'a Report<'a>,
     pub value: &'a Spanned<DeValue<'a>>,
-    /// The position of its key.
+    /// The position of the value's key in the file.
     key_span: Span,
-    /// As in the file: `groups.1.weight`, `ports[2]`.
+    /// The value's path in the file, such as `groups.1.weight` or `ports[2]`.
     pub path: String,
-    /// `None` for tables.
+    /// The declaration of the setting. It is `None` for entries without a declaration, such as
+    /// nested tables.
     key: Option<&'static Key>,
 }
 
 impl<'a> Entry<'a> {
-    /// A value that is not from a file, such as a default.
+    /// Creates an entry for a value that does not come from the configuration file, such as a
+    /// default.
     pub fn of_key(
         key: &'static Key,
         value: &'a Spanned<DeValue<'a>>,
@@ -195,7 +201,8 @@ impl<'a> Entry<'a> {
         }
     }
 
-    /// The values that its key takes.
+    /// Returns the type and range of values that this entry's setting accepts. Panics if the entry
+    /// has no declaration.
     pub fn takes(&self) -> &'static ValueType {
         let key = self.key.expect("every setting that is read is declared");
         &key.takes
@@ -205,12 +212,12 @@ impl<'a> Entry<'a> {
         self.value.span()
     }
 
-    /// Reports that its key does not take this value.
+    /// Reports the value as invalid, with the setting's general description of the accepted values.
     pub fn reject(&self) {
         self.reject_for(self.takes().expected());
     }
 
-    /// Reports that the value is not what is expected.
+    /// Reports the value as invalid. `expected` describes what would be valid.
     pub fn reject_for(&self, expected: impl Into<String>) {
         if let Some(interface) = self.value.get_ref().as_str().and_then(missing_interface) {
             return self.error(format!(
@@ -229,7 +236,7 @@ impl<'a> Entry<'a> {
         self.report.error(self.span(), &self.path, fault);
     }
 
-    /// Reports that the name in front of the value is not what is expected.
+    /// Reports that the entry's key `name` is invalid, as opposed to its value.
     pub fn reject_name(&self, name: &str, expected: impl Into<String>) {
         let (found, expected) = (format!("{name:?}"), expected.into());
         self.fault_at_key(Fault::Value { found, expected });
@@ -239,7 +246,8 @@ impl<'a> Entry<'a> {
         self.report.error(self.key_span.clone(), &self.path, fault);
     }
 
-    /// The value as a problem repeats it: problems are logged, and shown by the statistics.
+    /// Formats the value for an error message. Values that may be secret are hidden, because
+    /// problems are logged and appear in the statistics.
     fn found(&self, show: fn(&DeValue<'_>) -> String) -> String {
         let value = self.value.get_ref();
         let has_query = |key: &Key| {
@@ -255,7 +263,8 @@ impl<'a> Entry<'a> {
         }
     }
 
-    /// A misleading character in the value, with its place.
+    /// Returns a note that names the first invisible or look-alike character in the value, with its
+    /// position. Returns an empty string if there is none.
     fn odd_character(&self) -> String {
         let Some((offset, character)) = self.report.odd_character(self.span()) else {
             return String::new();
@@ -273,12 +282,14 @@ impl<'a> Entry<'a> {
         self.report.warning(self.span(), &self.path, sentence);
     }
 
-    /// An error about a whole table or array, at its key.
+    /// Reports an error at the position of the entry's key. Use this for errors about a whole table
+    /// or array.
     pub fn error_at_key(&self, sentence: impl Into<String>) {
         self.fault_at_key(Fault::Other(sentence.into()));
     }
 
-    /// A warning about a whole table or array, at its key.
+    /// Reports a warning at the position of the entry's key. Use this for warnings about a whole
+    /// table or array.
     pub fn warn_at_key(&self, sentence: impl Into<String>) {
         let span = self.key_span.clone();
         self.report.warning(span, &self.path, sentence);
@@ -292,7 +303,8 @@ impl<'a> Entry<'a> {
         value
     }
 
-    /// An integer within the bounds of its key.
+    /// Reads an integer within the setting's declared bounds. Reports any other value and returns
+    /// `None`.
     pub fn integer(&self) -> Option<u64> {
         let takes = self.takes();
         let (ValueType::Integer { min, max } | ValueType::WholeSeconds { min, max }) = *takes
@@ -317,12 +329,13 @@ impl<'a> Entry<'a> {
         value
     }
 
-    /// A time within the bounds of its key, rounded to milliseconds.
+    /// Reads a time within the setting's declared bounds, rounded to milliseconds. Reports any
+    /// other value and returns `None`.
     pub fn seconds(&self) -> Option<Duration> {
         let takes = self.takes();
         match *takes {
             ValueType::Seconds { min_ms, max_ms } => {
-                let Some(hint) = slips::milliseconds_meant(self.key?.name(), self.value.get_ref())
+                let Some(hint) = slips::milliseconds_hint(self.key?.name(), self.value.get_ref())
                 else {
                     return self.seconds_within(min_ms, max_ms, &takes.expected());
                 };
@@ -361,7 +374,8 @@ impl<'a> Entry<'a> {
         None
     }
 
-    /// A number, in thousandths and within bounds in thousandths.
+    /// Reads an integer or float, and returns it in thousandths. `min` and `max` are in thousandths
+    /// too. Reports any other value and returns `None`.
     pub fn thousandths_within(&self, min: u64, max: u64, expected: &str) -> Option<u64> {
         let number: f64 = match self.value.get_ref() {
             DeValue::Integer(integer) => i128::from_str_radix(integer.as_str(), integer.radix())
@@ -384,7 +398,8 @@ impl<'a> Entry<'a> {
         self.text_for(|| self.takes().expected())
     }
 
-    /// A string; `expected` says what it must contain.
+    /// Reads a string. For any other type, reports an error with the description from `expected`
+    /// and returns `None`.
     pub fn text_for<T: Into<String>>(&self, expected: impl FnOnce() -> T) -> Option<&'a str> {
         let text = self.value.get_ref().as_str();
         if text.is_none() {
@@ -393,7 +408,8 @@ impl<'a> Entry<'a> {
         text
     }
 
-    /// A string that a parser understands.
+    /// Reads a string and converts it with `parse`. Reports the value as invalid if `parse` returns
+    /// `None`.
     pub fn parsed<T>(&self, parse: impl FnOnce(&str) -> Option<T>) -> Option<T> {
         let value = parse(self.text()?);
         if value.is_none() {
@@ -402,7 +418,7 @@ impl<'a> Entry<'a> {
         value
     }
 
-    /// The value as a table, if it is one.
+    /// Returns the value as a table, or `None` if it is not one. Nothing is reported.
     pub fn as_table(&self) -> Option<Table<'a>> {
         Some(Table {
             report: self.report,
@@ -414,7 +430,7 @@ impl<'a> Entry<'a> {
         })
     }
 
-    /// A table without values in the place of this one.
+    /// Returns an empty table that has this entry's path and position, for use in error messages.
     pub fn as_empty_table(&self) -> Table<'a> {
         static EMPTY: LazyLock<DeTable<'static>> = LazyLock::new(DeTable::new);
         Table {
@@ -424,7 +440,7 @@ impl<'a> Entry<'a> {
         }
     }
 
-    /// The value as a table; anything else is reported.
+    /// Returns the value as a table. For any other type, reports an error and returns `None`.
     pub fn expect_table(&self, expected: &str) -> Option<Table<'a>> {
         let table = self.as_table();
         if table.is_none() {
@@ -433,7 +449,8 @@ impl<'a> Entry<'a> {
         table
     }
 
-    /// The values of a table, by name; anything else is reported.
+    /// Returns the names and entries in this value, which must be a table. For any other type,
+    /// reports an error and returns an empty list.
     pub fn members(&self, expected: &str) -> Vec<(&'a str, Entry<'a>)> {
         let table = self.expect_table(expected);
         let members = table.iter().flat_map(Table::entries);
@@ -444,7 +461,7 @@ impl<'a> Entry<'a> {
         members.map(with_key).collect()
     }
 
-    /// The elements of the value, if it is an array.
+    /// Returns the elements of the value, or `None` if it is not an array. Nothing is reported.
     pub fn elements(&self) -> Option<Vec<Entry<'a>>> {
         let array = self.value.get_ref().as_array()?;
         let element = |(at, value): (usize, &'a Spanned<DeValue<'a>>)| Entry {
@@ -457,7 +474,8 @@ impl<'a> Entry<'a> {
         Some(array.iter().enumerate().map(element).collect())
     }
 
-    /// The elements of the value, which must be an array; anything else is reported.
+    /// Returns the elements of the value. If it is not an array, reports an error and returns
+    /// `None`.
     pub fn expect_array(&self) -> Option<Vec<Entry<'a>>> {
         let elements = self.elements();
         if elements.is_none() {
@@ -466,12 +484,14 @@ impl<'a> Entry<'a> {
         elements
     }
 
-    /// A list may be empty if that is its default.
+    /// Returns whether this setting accepts an empty list, which is the case if its default is
+    /// `[]`.
     pub fn may_be_empty(&self) -> bool {
         self.key.is_some_and(|key| key.default.toml() == Some("[]"))
     }
 
-    /// The elements of a list, or the value itself as the only one.
+    /// Returns the elements of an array, or the value itself if it is not an array. An array that
+    /// is too long, or empty when it must not be, is reported and gives no elements.
     pub fn one_or_more(&self) -> Vec<Entry<'a>> {
         let max = match *self.takes() {
             ValueType::List { max, .. } => max,
@@ -489,7 +509,8 @@ impl<'a> Entry<'a> {
         }
     }
 
-    /// The elements of an array of tables; anything else is reported.
+    /// Returns the tables in an array of tables. Reports an error if the value is not an array, and
+    /// for each element that is not a table.
     pub fn tables(&self, expected: &str) -> Vec<Table<'a>> {
         let Some(elements) = self.elements() else {
             self.reject_type(expected);

@@ -1,21 +1,22 @@
-//! From the bytes of a file to its text, and characters that are there by mistake.
+//! Decodes the bytes of a file into text, and finds characters that are there by mistake.
 //!
-//! Files are read in UTF-8, or in UTF-16 with a byte-order mark, as Windows editors write it. Any
-//! other encoding is refused by name. Text from web pages and word processors brings characters that
-//! look like others, or like nothing; error messages name them.
+//! Files may be UTF-8, or UTF-16 with a byte-order mark, as Windows editors write it. Any other
+//! encoding is rejected with an error that names it. Text copied from web pages and word processors
+//! often contains invisible or look-alike characters, and error messages name those too.
 
 use std::fmt;
 use std::path::Path;
 
 use super::problems::{Fault, Place, Problem, Severity};
 
-/// What editors put in front of a text to mark its encoding.
+/// The character that some editors put at the start of a file to mark its encoding.
 pub(super) const BYTE_ORDER_MARK: char = '\u{feff}';
 
-/// Why bytes are not read as text. Displays as a sentence with the place in it.
+/// The reason why a file's bytes cannot be decoded as text. `Display` includes the line and column,
+/// if known.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct EncodingError {
-    /// Line and column from 1; `None`: the file as a whole.
+    /// The line and column of the error, counted from 1, or `None` if it concerns the whole file.
     place: Option<(usize, usize)>,
     sentence: String,
 }
@@ -28,7 +29,7 @@ impl EncodingError {
         }
     }
 
-    /// The same as a problem of a file.
+    /// Converts this error into a configuration `Problem` in `file`.
     pub fn in_file(self, file: &Path) -> Problem {
         let file = file.to_path_buf();
         Problem {
@@ -53,16 +54,17 @@ impl fmt::Display for EncodingError {
     }
 }
 
-/// The text of a file, without its byte-order mark.
+/// Decodes a file's bytes into text, and removes the byte-order mark.
 ///
 /// # Errors
-/// If the file is neither UTF-8 nor marked UTF-16.
+/// Fails if the file is neither UTF-8 nor UTF-16 with a byte-order mark.
 pub(crate) fn decode(bytes: Vec<u8>) -> Result<String, EncodingError> {
     let text = match bytes.as_slice() {
         [0xff, 0xfe, 0, 0, ..] | [0, 0, 0xfe, 0xff, ..] => return Err(not_utf8(&bytes)),
         [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes)?,
         [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes)?,
-        // UTF-16 without a mark may be valid UTF-8, full of zeros.
+        // Reject a zero in the first two bytes. It indicates UTF-16 without a byte-order mark,
+        // which could otherwise pass as valid UTF-8.
         [0, ..] | [_, 0, ..] => return Err(not_utf8(&bytes)),
         _ => String::from_utf8(bytes).map_err(|error| not_utf8(error.as_bytes()))?,
     };
@@ -70,7 +72,7 @@ pub(crate) fn decode(bytes: Vec<u8>) -> Result<String, EncodingError> {
         Some(text) => text.to_owned(),
         None => text,
     };
-    // Old Macintosh line ends.
+    // Convert the line ends of classic Mac OS, which are a lone carriage return.
     match text.contains('\r') && !text.contains('\n') {
         true => Ok(text.replace('\r', "\n")),
         false => Ok(text),
@@ -101,7 +103,8 @@ fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, EncodingError
     }
 }
 
-/// What is wrong with bytes that are not UTF-8, or contain a zero.
+/// Builds the error for bytes that are not UTF-8 or contain a zero. The message names the likely
+/// encoding.
 pub(super) fn not_utf8(bytes: &[u8]) -> EncodingError {
     let saved_as = |name| EncodingError::of_file(format!("is saved as {name}; save it as UTF-8"));
     match bytes {
@@ -132,7 +135,7 @@ pub(super) fn not_utf8(bytes: &[u8]) -> EncodingError {
     }
 }
 
-/// Line and column after a text.
+/// Returns the line and column just past the end of `text`, both counted from 1.
 fn end_of(text: &str) -> (usize, usize) {
     let text = text.strip_prefix(BYTE_ORDER_MARK).unwrap_or(text);
     let line_start = text.rfind('\n').map_or(0, |at| at + 1);
@@ -140,9 +143,10 @@ fn end_of(text: &str) -> (usize, usize) {
     (line, 1 + text[line_start..].chars().count())
 }
 
-/// The character of a byte above ASCII in the code page of Western Windows.
+/// Returns the Windows-1252 character for a byte above 0x7F. Returns `None` for ASCII and for
+/// unassigned bytes.
 fn windows_1252(byte: u8) -> Option<char> {
-    // 0x80 to 0x9F; a space where there is none.
+    // The characters for the bytes 0x80 to 0x9F. A space marks an unassigned byte.
     const HIGH: &str = "€ ‚ƒ„…†‡ˆ‰Š‹Œ Ž  ‘’“”•–—˜™š›œ žŸ";
     match byte {
         0x80..=0x9f => {
@@ -154,8 +158,8 @@ fn windows_1252(byte: u8) -> Option<char> {
     }
 }
 
-/// A character that looks like another, or like nothing. Displays as `a non-breaking space
-/// (U+00A0)`.
+/// A character that is invisible or looks like an ASCII character, and is probably there by
+/// mistake. Displays as `a non-breaking space (U+00A0)`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct OddCharacter {
     character: char,
@@ -170,7 +174,7 @@ enum Lookalike {
     DoubleQuote,
     SingleQuote,
     Dash,
-    /// With the ASCII character that it looks like.
+    /// A full-width form of the given ASCII character.
     FullWidth(char),
 }
 
@@ -199,7 +203,7 @@ impl OddCharacter {
         })
     }
 
-    /// What to do about it.
+    /// Returns advice on how to fix this character, such as `type a plain space instead`.
     pub fn remedy(self) -> String {
         let plain = match self.looks_like {
             Lookalike::Invisible => return "remove it".to_owned(),
@@ -232,8 +236,8 @@ impl fmt::Display for OddCharacter {
     }
 }
 
-/// The first character of each line that TOML accepts only in quotes and comments: its place in bytes,
-/// and what is wrong with it.
+/// Finds the first non-ASCII character outside quotes and comments in each line, which TOML does
+/// not allow. Returns the byte offset of each such character, with an error message.
 pub(super) fn characters_outside_quotes(text: &str) -> Vec<(usize, String)> {
     let mut found = Vec::new();
     let mut part = Part::Plain;
@@ -274,15 +278,16 @@ pub(super) fn characters_outside_quotes(text: &str) -> Vec<(usize, String)> {
     found
 }
 
-/// The part of a TOML file that a character belongs to.
+/// The lexical context of a character in a TOML file.
 #[derive(Clone, Copy)]
 enum Part {
-    /// Outside quotes and comments.
+    /// The character is outside any string or comment.
     Plain,
     Comment,
-    /// In quotes of this kind, which end with the line at the latest.
+    /// Inside a one-line string that was opened with this quote character. The string ends with the
+    /// line at the latest.
     Quoted(char),
-    /// In three quotes of this kind, over any number of lines.
+    /// Inside a multi-line string that was opened with three of this quote character.
     TripleQuoted(char),
 }
 
@@ -366,7 +371,7 @@ mod tests {
     #[test]
     fn outside_them_the_first_of_each_line_is_found() {
         assert_eq!(places("a\u{a0}=\u{a0}1\nb = 1\nc =\u{a0}1"), [1, 17]);
-        // A quote that is not closed ends with its line.
+        // An unclosed string ends with its line, so the character in the next line is found.
         assert_eq!(places("a = \"x\n\u{a0}"), [7]);
         assert_eq!(places("a = \"\"\"x\"\"\"\u{a0}"), [11]);
     }

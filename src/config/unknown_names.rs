@@ -1,4 +1,5 @@
-//! Unknown keys and variables, and what was probably meant.
+//! Reports unknown configuration keys and environment variables, and suggests what was probably
+//! meant.
 
 use super::choices::{nearest, normalized};
 use super::problems::Fault;
@@ -6,12 +7,13 @@ use super::reference::{KEYS, names_below, pattern_below};
 use super::table::Table;
 use super::variables::{RUST_LOG, VARIABLES};
 
-/// Keys that one suggestion names at most.
+/// The maximum number of names in one "did you mean" suggestion.
 const MAX_SUGGESTED: usize = 3;
 
-/// Names that other programs use for a setting: the table of the file, the names, and tcpffee's keys of
-/// that table, or with their whole pattern.
-const USUAL_NAMES: &[(&str, &str, &[&str])] = &[
+/// Names that other programs use for tcpffee's settings. Each row has the table in which the names
+/// may appear, the foreign names separated by spaces, and the tcpffee keys to suggest. A key of a
+/// different table is given with its full path.
+const FOREIGN_NAMES: &[(&str, &str, &[&str])] = &[
     (
         "",
         "address addr bind bind_address host hostname interface ip listen_addr listen_address",
@@ -137,15 +139,15 @@ const USUAL_NAMES: &[(&str, &str, &[&str])] = &[
     ("peers[]", "port", &["ports"]),
 ];
 
-/// Reports every key that the reference does not have in this table and the tables in it. `pattern` is
-/// the path of the table in the reference: `groups.N`, empty at the top of the file.
+/// Reports every unknown key in `table` and in its nested tables. `pattern` is the table's path in
+/// the reference, such as `groups.N`, and is empty for the top level.
 pub(super) fn report_unknown_keys(table: &Table<'_>, pattern: &str) {
     let known = names_below(pattern);
     if known.is_empty() {
-        return; // the names in this table are values, such as ports
+        return; // the table has arbitrary keys, such as the ports in `portmap`
     }
     for (name, entry) in table.entries() {
-        // Groups and services have numbers or names in the file.
+        // "N" matches any name, because the operator chooses the names of groups and services.
         let Some(found) = known.iter().find(|&&known| known == name || known == "N") else {
             if pattern == "services.N" && name != "services" && names_below("").contains(&name) {
                 entry.error_at_key(
@@ -153,7 +155,8 @@ pub(super) fn report_unknown_keys(table: &Table<'_>, pattern: &str) {
                 );
                 continue;
             }
-            // Problems that are only counted need no explanation.
+            // Skip the search for a suggestion if the report is full, because the problem will only
+            // be counted.
             let is_shown = !table.report.is_full();
             entry.fault_at_key(Fault::Unknown {
                 what: "key",
@@ -180,7 +183,8 @@ pub(super) fn report_unknown_keys(table: &Table<'_>, pattern: &str) {
     }
 }
 
-/// What is wrong with the name of a variable; `None`: it is known.
+/// Returns the fault to report for an unknown environment variable, or `None` if `name` is a known
+/// variable.
 pub(super) fn unknown_variable(name: &str) -> Option<Fault> {
     let known: Vec<&str> = VARIABLES.iter().map(|variable| variable.name).collect();
     (!known.contains(&name)).then(|| Fault::Unknown {
@@ -190,7 +194,8 @@ pub(super) fn unknown_variable(name: &str) -> Option<Fault> {
     })
 }
 
-/// What an unknown key of a table was probably meant to be: `"a"`, `"a" or "b"`.
+/// Suggests what the unknown key `name` in `table` was meant to be, formatted as `"a"` or
+/// `"a" or "b"`. Returns `None` if nothing is similar.
 fn suggested_key(name: &str, table: &str) -> Option<String> {
     let here = names_below(table);
     let plain = normalized(name);
@@ -198,7 +203,7 @@ fn suggested_key(name: &str, table: &str) -> Option<String> {
         return Some(quoted(&[known]));
     }
     let like = if table == "services.N" { "" } else { table };
-    let mut usual = USUAL_NAMES.iter().filter(|(of, _, _)| *of == like);
+    let mut usual = FOREIGN_NAMES.iter().filter(|(of, _, _)| *of == like);
     if let Some((_, _, keys)) = usual.find(|(_, names, _)| names.split(' ').any(|it| it == plain)) {
         return Some(quoted(keys));
     }
@@ -219,7 +224,8 @@ fn suggested_key(name: &str, table: &str) -> Option<String> {
     key_of_other_table(name, |known| known == near)
 }
 
-/// The variable for a setting that other programs have in their file.
+/// Returns the environment variable to suggest for an unknown key, such as `RUST_LOG` for
+/// `log_level`.
 fn variable_for_key(plain: &str) -> Option<&'static str> {
     const LOG: [&str; 6] = [
         "debug",
@@ -248,7 +254,8 @@ fn suggested_variable(name: &str, known: &[&str]) -> Option<String> {
     (!similar.is_empty()).then(|| quoted(&similar))
 }
 
-/// A key with the right name in another table: it stands below the wrong header.
+/// Suggests a key from another table whose name satisfies `is_meant`. The operator has probably put
+/// the key under the wrong table header.
 fn key_of_other_table(name: &str, is_meant: impl Fn(&str) -> bool) -> Option<String> {
     let found = KEYS.iter().find(|key| is_meant(key.name()))?;
     let is_at_top = found.name() == found.pattern;
@@ -263,8 +270,8 @@ fn key_of_other_table(name: &str, is_meant: impl Fn(&str) -> bool) -> Option<Str
     )
 }
 
-/// Known names that begin with this one, then those that contain it or are a part of it; the shortest
-/// first.
+/// Returns a few known names that contain `plain`, or that `plain` contains. Names that begin with
+/// `plain` come first, and shorter names before longer ones.
 fn names_with_part<'k>(plain: &str, known: &[&'k str]) -> Vec<&'k str> {
     const SHORTEST_PART: usize = 3;
     let has_word = |text: &str, part: &str| {
@@ -298,7 +305,7 @@ mod tests {
 
     #[test]
     fn usual_names_lead_to_existing_keys() {
-        for (table, names, keys) in USUAL_NAMES {
+        for (table, names, keys) in FOREIGN_NAMES {
             let here = names_below(table);
             for key in *keys {
                 let is_known =

@@ -1,4 +1,4 @@
-//! The types of settings: how each is read from the file, and how logs and reloads show it.
+//! The types of settings: how each type is read from the file, and how logs and reloads show it.
 
 use std::collections::BTreeMap;
 use std::num::NonZeroU64;
@@ -12,29 +12,33 @@ use super::problems::Report;
 use super::table::Entry;
 use crate::util::clock::in_ms;
 
-/// A type that a setting can have in the file.
+/// A type that can be read from a value in the configuration file.
 pub(super) trait Value: Sized {
-    /// The value of an entry. Anything wrong is reported.
+    /// Reads the entry's value, and reports anything invalid. Returns `None` if there is no usable
+    /// value.
     fn read(entry: &Entry<'_>) -> Option<Self>;
 
-    /// What a missing key means if no value in the file says the same.
+    /// Returns the value for a missing key whose default cannot be written in TOML
+    /// (`Absent::Unset`). Returns `None` if the type has no such value.
     fn absent() -> Option<Self> {
         None
     }
 }
 
-/// A value that can be shown.
+/// A setting's value that can be formatted for logs and for comparing configurations.
 pub(super) trait Show {
-    /// All of it, in one line; `None`: the same as a missing key.
+    /// Returns the complete value as one line, or `None` if the value is equivalent to not setting
+    /// the key.
     fn text(&self) -> Option<String>;
 
-    /// What logs show if the whole is too long or secret.
+    /// Returns a shortened or redacted text for logs if the complete value is too long or secret.
+    /// `None` means that no special text is needed.
     fn excerpt(&self) -> Option<String> {
         None
     }
 }
 
-/// What applies if a key is missing; `None` if it is required.
+/// Returns the default value of the key `name`, or `None` if the key is required.
 pub(super) fn default<T: Value>(keys: &'static [Key], name: &str) -> Option<T> {
     let key = keys.iter().find(|key| key.name() == name)?;
     let text = match key.default {
@@ -47,15 +51,16 @@ pub(super) fn default<T: Value>(keys: &'static [Key], name: &str) -> Option<T> {
     T::read(&Entry::of_key(key, &value, &report))
 }
 
-/// One setting of a configuration, with its value.
+/// One setting of a configuration, with its value as text.
 #[derive(Clone, Debug)]
 pub(super) struct Setting {
-    /// As in the file: `groups.1.weight`.
+    /// The setting's path in the file, such as `groups.1.weight`.
     pub path: String,
     pub key: &'static Key,
-    /// The whole value, to compare it; `None`: as if the key was missing.
+    /// The complete value, used for comparing configurations. `None` means that the setting is not
+    /// set.
     pub value: Option<String>,
-    /// What logs and pages may show of it.
+    /// The value as logs and statistics pages may show it: shortened, and without secrets.
     pub shown: String,
 }
 
@@ -80,7 +85,7 @@ impl Setting {
         }
     }
 
-    /// A setting that does not apply.
+    /// Creates a setting without a value, for a key that does not apply. It is shown as `none`.
     pub fn none(table: &str, key: &'static Key) -> Setting {
         Setting {
             path: format!("{table}{}", key.name()),
@@ -91,7 +96,7 @@ impl Setting {
     }
 }
 
-/// Types that are shown as they display.
+/// Implements `Show` for the given types by using their `Display` output.
 macro_rules! show_as_displayed {
     ($($type:ty),+) => {$(
         impl Show for $type {
@@ -122,7 +127,7 @@ impl Value for bool {
     }
 }
 
-/// An optional setting: without its key it is not set.
+/// Reads an optional setting, which is `None` if its key is missing.
 impl<T: Value> Value for Option<T> {
     fn read(entry: &Entry<'_>) -> Option<Option<T>> {
         T::read(entry).map(Some)
@@ -155,7 +160,7 @@ impl Show for Duration {
     }
 }
 
-/// The shortest and the longest election timeout (`raft_election_timeout`).
+/// Reads `raft_election_timeout`: the shortest and the longest election timeout.
 impl Value for (Duration, Duration) {
     fn read(entry: &Entry<'_>) -> Option<(Duration, Duration)> {
         const EXPECTED: &str = "seconds as a number from 0.01 to 60";
@@ -215,21 +220,21 @@ impl Value for PerSecond {
     }
 }
 
-/// A rate: at least one event in a thousand seconds.
+/// A rate of events per second. The lowest possible rate is 0.001.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PerSecond {
     thousandths: NonZeroU64,
 }
 
 impl PerSecond {
-    /// A rate in thousandths per second; 0 counts as 1.
+    /// Creates a rate from thousandths of an event per second. 0 is raised to 1.
     pub fn from_thousandths(thousandths: u64) -> PerSecond {
         PerSecond {
             thousandths: NonZeroU64::new(thousandths).unwrap_or(NonZeroU64::MIN),
         }
     }
 
-    /// Time between two events, in nanoseconds.
+    /// Returns the time between two events at this rate, in nanoseconds.
     pub fn interval_ns(self) -> u64 {
         1_000_000_000_000 / self.thousandths
     }
@@ -241,7 +246,7 @@ impl std::fmt::Display for PerSecond {
     }
 }
 
-/// Headers of a request. They may contain secrets.
+/// Reads `http_headers`, the request headers of an HTTP check. Their values may be secrets.
 impl Value for BTreeMap<String, String> {
     fn read(entry: &Entry<'_>) -> Option<BTreeMap<String, String>> {
         const EXPECTED_NAME: &str = "a header's name: letters, digits and !#$%&'*+-.^_`|~";

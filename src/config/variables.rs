@@ -1,22 +1,25 @@
 //! Every environment variable, declared once.
 //!
-//! To add one, declare it here and read it in [`Environment`](super::Environment). A test asks for
-//! its line in `packaging/debian/tcpffee.default`, and `UPDATE_DOCS=1` writes the manual.
+//! To add a variable, declare it here and read it in [`Environment`](super::Environment). A test
+//! requires a line for it in `packaging/debian/tcpffee.default`, and running the tests with
+//! `UPDATE_DOCS=1` updates the manual.
 
-/// One environment variable.
+/// The description of one environment variable, for parsing and for the manual.
 #[derive(Clone, Copy, Debug)]
 pub struct Variable {
-    /// Its name.
+    /// The variable's name, such as `TCPFFEE_PID_PATH`.
     pub name: &'static str,
-    /// The values that it takes.
+    /// A description of the accepted values, for the manual.
     pub values: &'static str,
-    /// What applies if it is unset or empty.
+    /// The default that applies if the variable is unset or empty: a value, or a description in
+    /// words.
     pub default: &'static str,
-    /// What it does and, after an empty line, advice. In Markdown.
+    /// The variable's text in the manual, in Markdown. The first paragraph describes the variable,
+    /// and any further paragraph gives advice.
     pub about: &'static str,
 }
 
-/// How the names of tcpffee's own variables begin.
+/// The prefix of the names of tcpffee's own environment variables.
 pub(super) const PREFIX: &str = "TCPFFEE_";
 
 macro_rules! variables {
@@ -28,35 +31,38 @@ macro_rules! variables {
             about: concat!($($about, "\n"),+).trim_ascii(),
         };)+
 
-        /// Every environment variable.
+        /// All environment variables that configure tcpffee.
         pub static VARIABLES: &[Variable] = &[$($variable),+];
     };
 }
 
 variables! {
-    /// The configuration file; `--config` takes precedence.
+    /// Path of the configuration file; `--config` takes precedence.
     CONFIG_PATH = "TCPFFEE_CONFIG_PATH", "path", "/etc/tcpffee/tcpffee.toml";
-    /// One folder for all files that the process writes. `--state` takes precedence, and the next
-    /// four variables over both.
+    /// One folder for all files that the process writes. `--state` overrides it, and the next four
+    /// variables override both.
     STATE_DIR = "TCPFFEE_STATE_DIR", "path", "none";
-    /// The PID file. If unset, commands first try the systemd unit's, `/run/tcpffee/tcpffee.pid`.
+    /// Path of the PID file. If it is unset, commands first try the systemd unit's PID file,
+    /// `/run/tcpffee/tcpffee.pid`.
     PID_PATH = "TCPFFEE_PID_PATH", "path", "/run/tcpffee.pid";
     /// Where the states of health checks are saved.
     HEALTHCHECK_SAVE_PATH = "TCPFFEE_HEALTHCHECK_SAVE_PATH", "path", "/var/lib/tcpffee/healthcheck_state";
     /// Where a standalone node saves its stick table.
     STICK_TABLE_SAVE_PATH = "TCPFFEE_STICK_TABLE_SAVE_PATH", "path", "/var/lib/tcpffee/stick_table";
-    /// Directory of the cluster's logs.
+    /// Directory of the cluster's Raft logs.
     RAFT_PATH = "TCPFFEE_RAFT_PATH", "path", "/var/lib/tcpffee/raft";
-    /// This node's id among the `[[peers]]`, for containers and addresses that may change.
+    /// This node's id among the `[[peers]]`. Set it in containers, or if the host's MAC addresses
+    /// may change.
     MAC_ADDRESS = "TCPFFEE_MAC_ADDRESS", "MAC address", "found on the interfaces";
-    /// What identifies a client, see docs/SERVICES.md. The same on all nodes.
+    /// What identifies a client, see docs/SERVICES.md. It must be the same on all nodes.
     ///
-    /// A slice of the first message tells users behind one address apart. With `NONE` everybody is
-    /// one client, so one server is active.
+    /// A slice of the first message distinguishes users behind one address. With `NONE`, everybody
+    /// is one client, so only one server is active.
     KEY_TYPE = "TCPFFEE_KEY_TYPE", "`IP`, `IP_WITH_FIRST_MESSAGE_SLICE`, `FIRST_MESSAGE_SLICE`, `NONE`", "IP";
-    /// First byte of the slice, from 0. Required for keys with a slice.
+    /// Offset of the first byte of the key's slice of the first message, counted from 0. Required
+    /// for key types with a slice.
     SLICE_START = "TCPFFEE_KEY_FIRST_MESSAGE_SLICE_START", "0 to 4095", "none";
-    /// One past the last byte of the slice. Required for keys with a slice.
+    /// Offset just past the last byte of the key's slice. Required for key types with a slice.
     SLICE_END = "TCPFFEE_KEY_FIRST_MESSAGE_SLICE_END", "1 to 4096, greater than the start", "none";
     /// Log levels by module, see docs/LOG.md.
     ///

@@ -1,4 +1,4 @@
-//! What is read as a port, a host, a target, a network or a MAC address, and what is not.
+//! Tests which texts are accepted as a port, a host, a target, a network or a MAC address.
 
 use super::*;
 use crate::config::MacAddress;
@@ -104,7 +104,8 @@ fn ipv4_addresses_written_as_ipv6_are_read_as_ipv4() {
         ("::ffff:10.0.0.0/104", "10.0.0.0/8"),
         ("::ffff:192.0.2.7", "192.0.2.7/32"),
         ("::ffff:0:0/96", "0.0.0.0/0"),
-        // More than the IPv4 addresses is a network of IPv6.
+        // A prefix shorter than /96 covers more than the IPv4-mapped addresses, so the network
+        // stays IPv6.
         ("::fffe:0:0/95", "::fffe:0:0/95"),
         ("::/0", "::/0"),
     ] {
