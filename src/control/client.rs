@@ -16,62 +16,65 @@ use crate::control::command::Command;
 use crate::control::order::Order;
 use crate::control::pid_file::{self, Holder};
 
-/// The limit for connecting and for sending the request.
+/// The timeout for connecting to the control socket, and for sending the request.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long to wait for a process that is stopped (SIGSTOP) to continue.
 const STOPPED_TIMEOUT: Duration = Duration::from_secs(1);
-/// Between looks at a process that is stopped.
+/// The polling interval while waiting for a stopped (SIGSTOP) process to continue.
 const STOPPED_POLL: Duration = Duration::from_millis(50);
-/// After this time without a response, check whether the process responds to anything at all.
+/// After this time without a response, the client sends a probe request to check whether the
+/// process hangs.
 const PROBE_AFTER: Duration = Duration::from_secs(2);
-/// The limit for a response. A stop has none: it takes `shutdown_grace`, and reports its progress.
+/// The timeout for a command's final response. It does not apply to `stop`, which may take all of
+/// `shutdown_grace` and reports its progress.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long the process may take to exit after its last response.
+/// How long the process may take to exit after its final response to `stop`.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
-/// Between looks at the PID file while the process exits.
+/// The interval for polling the PID file while waiting for the process to exit.
 const EXIT_POLL: Duration = Duration::from_millis(20);
-/// The longest line of a response: room for a group with the last results of 4,000 checked targets.
+/// The maximum length of a response line. It leaves room for the status of a group with health
+/// check results for 4,000 targets.
 const MAX_RESPONSE_BYTES: usize = 16 * 1024 * 1024;
 
 /// The result of a command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Outcome {
-    /// The process that answered, if its PID file has the id.
+    /// The PID of the process that responded, or `None` if its PID file contains no PID.
     pub pid: Option<u32>,
-    /// Its last response: `done` or `failed`.
+    /// The final response to the command, whose kind is `done` or `failed`.
     pub response: Response,
 }
 
-/// Why a command has no result.
+/// The reason why a command got no final response from the running process.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum RequestError {
-    /// No PID file.
+    /// No PID file exists at any of the expected paths.
     #[error(
         "no running tcpffee found: there is no PID file {}; \
          if it was started with --state or TCPFFEE_PID_PATH, give the same here",
         list(.paths)
     )]
     NoProcess {
-        /// Where one was looked for.
+        /// The paths at which a PID file was looked for.
         paths: Vec<PathBuf>,
     },
-    /// A PID file that no process has locked.
+    /// A PID file exists but is not locked, so its process has ended.
     #[error(
         "no running tcpffee found: {path} is left over from a process that has ended{}",
         with_pid(*.pid)
     )]
     Stale {
-        /// The PID file.
+        /// The path of the leftover PID file.
         path: PathBuf,
-        /// The id in it.
+        /// The PID in the leftover file, if it has one.
         pid: Option<u32>,
     },
-    /// A PID file that cannot be read.
+    /// A PID file exists but cannot be read.
     #[error("cannot read the PID file {path}: {error}")]
     Unreadable {
-        /// The PID file.
+        /// The path of the unreadable PID file.
         path: PathBuf,
-        /// The error.
+        /// The error from reading the PID file.
         error: io::Error,
     },
     /// A process runs, but its control socket cannot be used.
@@ -80,55 +83,55 @@ pub(crate) enum RequestError {
         with_pid(*.pid), remedy(.error)
     )]
     Unreachable {
-        /// The id of the process.
+        /// The PID of the running process, if its PID file has one.
         pid: Option<u32>,
-        /// Its control socket.
+        /// The path of the control socket.
         socket: PathBuf,
-        /// The error.
+        /// The error from connecting or writing to the control socket.
         error: io::Error,
     },
-    /// The connection ended before the response.
+    /// The connection to the control socket ended before the final response arrived.
     #[error("tcpffee{} received `{command}`, but the connection ended before it responded: {reason}",
         with_pid(*.pid))]
     CutOff {
-        /// The id of the process.
+        /// The PID of the process, if its PID file has one.
         pid: Option<u32>,
         /// The command that was sent.
         command: Command,
-        /// Why, as far as known.
+        /// A description of why the connection ended, for the error message.
         reason: String,
     },
-    /// The process responds to nothing.
+    /// The process is stopped or hangs, and responds to no request at all.
     #[error(
         "tcpffee{} does not answer: {state}{}",
         with_pid(*.pid), still_pending(.sent.as_ref())
     )]
     Hung {
-        /// The id of the process.
+        /// The PID of the process, if its PID file has one.
         pid: Option<u32>,
-        /// Its state, as far as known.
+        /// A description of the process's state according to `/proc`, for the error message.
         state: String,
-        /// The command that it has received; `None`: it was not sent.
+        /// The command that was already sent to the process, or `None` if nothing was sent.
         sent: Option<Command>,
     },
-    /// No response in time.
+    /// The process responds to probes, but did not finish the command in time.
     #[error("tcpffee{} received `{command}`, but has not responded for {} s; see its log",
         with_pid(*.pid), .limit.as_secs())]
     TimedOut {
-        /// The id of the process.
+        /// The PID of the process, if its PID file has one.
         pid: Option<u32>,
         /// The command that was sent.
         command: Command,
-        /// The time limit.
+        /// How long the client waited for the response.
         limit: Duration,
     },
-    /// The process reported that it stops, but did not exit.
+    /// The process confirmed a `stop` command, but did not exit in time.
     #[error("tcpffee{} reported that it stops, but is still running {} s later; see its log",
         with_pid(*.pid), .limit.as_secs())]
     StillRunning {
-        /// The id of the process.
+        /// The PID of the process, if its PID file has one.
         pid: Option<u32>,
-        /// The time limit.
+        /// How long the client waited for the process to exit.
         limit: Duration,
     },
 }
@@ -166,12 +169,12 @@ fn remedy(error: &io::Error) -> &'static str {
     }
 }
 
-/// Sends a command to the running process that has locked the first of these PID files, passes each
-/// `progress` to `on_progress`, and returns the last response. After a successful `stop` it returns
-/// only when the process has exited.
+/// Sends a command to the running process and returns its final response. The process is the holder
+/// of the first locked file in `pid_paths`. Each progress response is passed to `on_progress`.
+/// After a successful `stop`, this returns only when the process has exited.
 ///
 /// # Errors
-/// When there is no such process, it cannot be reached, or it does not respond.
+/// Fails if no process is running, or if the process cannot be reached or does not respond.
 pub(crate) fn request(
     pid_paths: &[PathBuf],
     command: Command,
@@ -185,7 +188,8 @@ pub(crate) fn request(
         error,
     };
     let stream = connect(&socket).map_err(unreachable)?;
-    // A stopped process would carry out the command much later, when nobody expects it.
+    // Do not send the command to a stopped (SIGSTOP) process. The process would carry it out much
+    // later, when nobody expects it.
     if stays_stopped(pid) {
         return Err(RequestError::Hung {
             pid,
@@ -224,7 +228,7 @@ fn find_process(pid_paths: &[PathBuf]) -> Result<(&Path, Option<u32>), RequestEr
 
 fn connect(socket: &Path) -> io::Result<UnixStream> {
     let unconnected = Socket::new(Domain::UNIX, Type::STREAM, None)?;
-    // This also limits the connect, which waits while the backlog is full.
+    // The write timeout also limits `connect`, which blocks while the listener's backlog is full.
     unconnected.set_write_timeout(Some(CONNECT_TIMEOUT))?;
     unconnected.connect(&SockAddr::unix(socket)?)?;
     Ok(UnixStream::from(OwnedFd::from(unconnected)))
@@ -234,15 +238,16 @@ fn send(mut stream: &UnixStream, command: &Command) -> io::Result<()> {
     let mut line = serde_json::to_vec(&Request { command })?;
     line.push(b'\n');
     match stream.write_all(&line) {
-        // The process rejected the connection and closed it; the reason can still be read.
+        // Ignore a broken pipe: the process has rejected and closed the connection, and the caller
+        // can still read the reason.
         Err(error) if error.kind() == ErrorKind::BrokenPipe => Ok(()),
         result => result,
     }
 }
 
-/// Whether the process responds to a request that no version knows: it does so at once if it works.
-/// An error other than a timeout means that the process is exiting, which the pending request will
-/// show.
+/// Sends an invalid request as a probe, which a working process of any version rejects at once.
+/// Returns `false` only if the probe times out. Any other error means that the process is exiting,
+/// which the pending command will notice.
 fn is_responsive(socket: &Path) -> bool {
     let probe = || -> io::Result<()> {
         let mut stream = connect(socket)?;
@@ -314,7 +319,8 @@ fn await_response(
     }
 }
 
-/// A stop succeeds only when the process has exited, whatever it responded.
+/// Completes a `stop` command by waiting for the process to exit, because the response alone does
+/// not prove that it has. Does not wait if the stop was refused or the process hangs.
 fn await_exit(
     response: Result<Response, RequestError>,
     pid_path: &Path,
@@ -340,7 +346,8 @@ fn await_exit(
     }
 }
 
-/// Waits for the end of the stream, then for the lock of the PID file to be released.
+/// Waits until the process has closed the control connection and released the lock on its PID file.
+/// Fails after `EXIT_TIMEOUT`.
 fn wait_for_exit(
     stream: &UnixStream,
     pid_path: &Path,
@@ -351,7 +358,8 @@ fn wait_for_exit(
     while let Ok(Some(_)) = rest.next(Some(deadline)) {}
     loop {
         match pid_file::look(pid_path) {
-            // With another id, the process has exited and a new one has started.
+            // Keep waiting while the same process holds the lock. A different PID means that the
+            // process has exited and a new one has started.
             Ok(Holder::Running { pid: found }) if found.is_none() || found == pid => {}
             _ => return Ok(()),
         }
@@ -363,7 +371,8 @@ fn wait_for_exit(
     }
 }
 
-/// Whether the process is stopped and does not continue within [`STOPPED_TIMEOUT`].
+/// Returns whether the process is stopped (SIGSTOP or a debugger) and does not continue within
+/// [`STOPPED_TIMEOUT`].
 fn stays_stopped(pid: Option<u32>) -> bool {
     let deadline = Instant::now() + STOPPED_TIMEOUT;
     while matches!(state_letter(pid), Some('T' | 't')) {
@@ -375,7 +384,7 @@ fn stays_stopped(pid: Option<u32>) -> bool {
     false
 }
 
-/// Why a process does not respond, as far as `/proc` tells.
+/// Describes why a process does not respond, based on its state in `/proc`.
 fn process_state(pid: Option<u32>) -> String {
     match (pid, state_letter(pid)) {
         (Some(pid), Some('T')) => {
@@ -387,8 +396,8 @@ fn process_state(pid: Option<u32>) -> String {
     }
 }
 
-/// The state in `/proc/PID/stat`; `None` for a process that is not a tcpffee: the id may come from
-/// another container.
+/// Returns the process's state letter from `/proc/PID/stat`. Returns `None` if the PID is unknown
+/// or does not belong to tcpffee, which happens if the PID file was written in another container.
 fn state_letter(pid: Option<u32>) -> Option<char> {
     let stat = fs::read_to_string(format!("/proc/{}/stat", pid?)).ok()?;
     let (_, rest) = stat.split_once(" (tcpffee) ")?;

@@ -1,4 +1,5 @@
-//! What a client can send to the running process, and who answers the commands that only read.
+//! The commands that a client can send to the running process, and the trait that responds to the
+//! read-only commands.
 
 use std::net::IpAddr;
 
@@ -9,7 +10,7 @@ use super::order::Order;
 use super::stick_line::ExportPosition;
 use super::{ConnectionsFilter, Response, SticksQuery, UNKNOWN_COMMAND};
 
-/// What a client can send.
+/// A command that a client can send over the control socket.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(
     rename_all = "snake_case",
@@ -17,47 +18,51 @@ use super::{ConnectionsFilter, Response, SticksQuery, UNKNOWN_COMMAND};
     expecting = "this version of tcpffee does not know the command, or not in this form"
 )]
 pub(crate) enum Command {
-    /// Report the node's state: `{"group": ...}` for each group, and `{"overview": ..., "health":
-    /// ..., "cluster": {"raft": ..., "peers": ...}}` at the end.
+    /// Report the node's state. The response has one progress line `{"group": ...}` per group, and
+    /// ends with `{"overview": ..., "health": ..., "cluster": {"raft": ..., "peers": ...}}`.
     Status,
     /// Return a page of the stick table.
     Sticks(SticksQuery),
-    /// Return a page of `sticks export`.
+    /// Return one page of the output of `tcpffee sticks export`.
     SticksExport { after: Option<ExportPosition> },
     /// Return a page of this node's connections.
     Connections {
-        /// Which ones.
+        /// Selects the connections to return, by address or group.
         filter: ConnectionsFilter,
-        /// The `next` of the page before.
+        /// The cursor `next` from the previous page, or `None` for the first page.
         after: Option<String>,
     },
     /// Report which clients a group still has, in the whole cluster.
     Remaining {
         /// The group's id, or its name.
         group: String,
-        /// From an earlier response. By it the group is found if it has got another id, or is gone.
+        /// The group's stick id from an earlier response. It identifies the group even after a
+        /// reload has renumbered or removed it.
         stick_id: Option<u32>,
     },
     /// Report why a client can or cannot connect.
     Explain(ExplainQuery),
-    /// Return the groups with a target on a machine, as orders name them.
+    /// Return the groups that have a target on the given machine, each by the number or name that
+    /// commands accept.
     GroupsAt {
         host: String,
         addresses: Vec<IpAddr>,
     },
-    /// Return the filter of the log, after setting it if one is given. It need not wait for the supervisor.
+    /// Set the log filter if one is given, and return the current filter. This command bypasses the
+    /// supervisor's queue.
     Log { filter: Option<String> },
-    /// Change something.
+    /// Change something in the process. The supervisor carries out these commands one at a time.
     #[serde(untagged)]
     Order(Order),
 }
 
-/// What `tcpffee explain` asks.
+/// The arguments of `tcpffee explain`: the client to examine, and optional filters.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, clap::Args)]
 #[serde(deny_unknown_fields)]
 #[command(about = None, long_about = None)]
 pub(crate) struct ExplainQuery {
-    /// An address, a key as `tcpffee sticks` shows it, or a name such as an MQTT client id
+    /// The client: an address, a key as `tcpffee sticks` shows it, or a name such as an MQTT client
+    /// id
     #[arg(value_hint = ValueHint::Other)]
     pub client: String,
     /// Only this listened port, such as 5280 or udp/53
@@ -74,7 +79,7 @@ impl From<Order> for Command {
     }
 }
 
-/// As typed on the command line.
+/// Formats the command as it is typed on the command line.
 impl std::fmt::Display for Command {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
@@ -91,36 +96,37 @@ impl std::fmt::Display for Command {
     }
 }
 
-/// Answers the commands that only read, from any thread.
+/// Provides the responses to the read-only commands of the control socket. It may be called from
+/// any thread.
 pub(crate) trait StatusSource: Send + Sync {
-    /// The response to [`Command::Status`], `done` or `failed` last. Each line is computed when it
-    /// is about to be sent.
+    /// Returns the response lines for [`Command::Status`], ending with a `done` or `failed` line.
+    /// The iterator computes each line just before it is sent.
     fn status(&self) -> Box<dyn Iterator<Item = Response> + '_>;
 
-    /// The response to [`Command::Sticks`]: entries, and where the next page begins.
+    /// Returns one page of sticks for [`Command::Sticks`], with the cursor of the next page.
     fn sticks(&self, query: &SticksQuery) -> Response;
 
-    /// The response to [`Command::SticksExport`].
+    /// Returns one page of export lines for [`Command::SticksExport`].
     fn export(&self, _after: Option<&ExportPosition>) -> Response {
         Response::failed(UNKNOWN_COMMAND)
     }
 
-    /// The response to [`Command::Connections`].
+    /// Returns one page of open connections for [`Command::Connections`].
     fn connections(&self, _filter: &ConnectionsFilter, _after: Option<&str>) -> Response {
         Response::failed(UNKNOWN_COMMAND)
     }
 
-    /// The response to [`Command::Explain`].
+    /// Returns why a client can or cannot connect, for [`Command::Explain`].
     fn explanation(&self, _query: &ExplainQuery) -> Response {
         Response::failed(UNKNOWN_COMMAND)
     }
 
-    /// The response to [`Command::GroupsAt`].
+    /// Returns the groups that have a target on the given machine, for [`Command::GroupsAt`].
     fn groups_at(&self, _host: &str, _addresses: &[IpAddr]) -> Response {
         Response::failed(UNKNOWN_COMMAND)
     }
 
-    /// The response to [`Command::Remaining`].
+    /// Returns the sticks and connections that a group still has, for [`Command::Remaining`].
     fn remaining(&self, _group: &str, _stick_id: Option<u32>) -> Response {
         Response::failed(UNKNOWN_COMMAND)
     }

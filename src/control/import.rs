@@ -1,7 +1,8 @@
-//! The requests of one `tcpffee sticks import`, and their answers.
+//! The requests that `tcpffee sticks import` sends to the running process, and their responses.
 //!
-//! The command has all lines checked, and only then applied, some thousands in each request. The process keeps
-//! nothing between them, so other orders get their turn, and a command that is interrupted can be repeated.
+//! The command first has all lines checked, and only then has them applied, a few thousand lines
+//! per request. The process keeps no state between requests. Other orders can therefore run in
+//! between, and an interrupted import can be repeated.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -13,30 +14,34 @@ use super::stick_line::StickLine;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum ImportStep {
-    /// Find a group for each list of another balancer's servers. The answer is [`Matches`].
+    /// Find the matching groups for each list of another load balancer's servers. The response is
+    /// [`Matches`].
     Match {
         servers: Vec<Vec<ForeignServer>>,
         service: Option<String>,
     },
-    /// The answer has a [`CheckedLine`] for each line.
+    /// Validate these lines without changing anything. The response has a [`CheckedLine`] for each
+    /// line.
     Check(Vec<StickLine>),
-    /// The answer is a [`Tally`].
+    /// Write these sticks into the stick table. The response is a [`Tally`].
     Apply(Vec<StickLine>),
-    /// Save the table, and report the sum of all tallies.
+    /// Save the stick table and report the result. The value is the sum of the tallies of all
+    /// earlier requests.
     Finish(Tally),
 }
 
-/// The key as the table has it, or what is wrong with the line.
+/// The result of validating one import line: the key as the stick table spells it, or an error
+/// message.
 pub(crate) type CheckedLine = Result<String, String>;
 
-/// A server of another balancer.
+/// A server of the load balancer (HAProxy) from which sticks are imported.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ForeignServer {
     pub name: String,
-    /// `None` for a Unix socket, or a host name that is not resolved.
+    /// The server's IP address, or `None` for a Unix socket or an unresolved host name.
     pub ip: Option<IpAddr>,
     pub host: Option<String>,
-    /// `None`: the port that the client has used.
+    /// The server's port, or `None` if the server uses the port to which the client connected.
     pub port: Option<u16>,
 }
 
@@ -53,12 +58,14 @@ impl std::fmt::Display for ForeignServer {
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Matches {
-    /// For each list of servers, the groups that fit best. They all belong to one service.
+    /// For each list of servers in the request, the groups that match it best. All these groups
+    /// belong to one service.
     pub groups: Vec<Vec<String>>,
     pub key: KeyForm,
 }
 
-/// What the keys of a service consist of.
+/// Which parts make up the client keys of a service: the address, a part of the first message,
+/// both, or neither.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum KeyForm {
     Address,
@@ -67,14 +74,14 @@ pub(crate) enum KeyForm {
     Everybody,
 }
 
-/// What has become of the sticks.
+/// The counts of imported and skipped sticks, and the warnings of an import.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Tally {
     pub new: u64,
     pub moved: u64,
-    /// The client had the group already.
+    /// The number of clients that already had the imported group.
     pub unchanged: u64,
-    /// By reason: how many, and the key of the first.
+    /// For each reason to skip a stick: the number of skipped sticks, and the key of the first one.
     pub skipped: BTreeMap<String, (u64, String)>,
     pub warnings: BTreeSet<String>,
 }

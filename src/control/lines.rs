@@ -12,7 +12,7 @@ pub(super) struct Lines<'a> {
 }
 
 impl<'a> Lines<'a> {
-    /// Lines of at most `max_bytes`, line end not counted.
+    /// Creates a reader for lines of at most `max_bytes`, not counting the line end.
     pub fn new(stream: &'a UnixStream, max_bytes: usize) -> Lines<'a> {
         let buffered = Vec::new();
         Lines {
@@ -22,12 +22,12 @@ impl<'a> Lines<'a> {
         }
     }
 
-    /// The next line without its line end. The last one may lack a line end. `None`: the stream has
-    /// ended.
+    /// Returns the next line without its line end, or `None` at the end of the stream. The last
+    /// line may lack a line end.
     ///
     /// # Errors
-    /// `TimedOut` after the deadline, `InvalidData` for a line that is too long, and errors of the
-    /// stream.
+    /// Returns `TimedOut` after the deadline, `InvalidData` for a line that is too long, and any
+    /// error of the stream.
     pub fn next(&mut self, deadline: Option<Instant>) -> io::Result<Option<Vec<u8>>> {
         let mut seen = 0;
         loop {

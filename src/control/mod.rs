@@ -5,22 +5,23 @@
 //! end of the stream. `tcpffee disable 2` sends `{"command":{"disable":{"group":"2"}}}` and gets
 //! `{"kind":"done","text":"group 2 (cedar): Up -> Disabled","lines":["this applies …"],"exit":0}`.
 //!
-//! - An `Order` changes something. It goes into the supervisor's queue and is carried out in
-//!   turn.
-//! - The other commands only read. The client's own thread answers them
-//!   from a `StatusSource`, so they work while the supervisor is busy.
+//! - An `Order` changes something. It goes into the supervisor's queue, and the supervisor carries
+//!   out one order at a time.
+//! - The other commands only read. The thread that serves the client responds to them from a
+//!   `StatusSource`, so they work while the supervisor is busy.
 //!
-//! Clients and processes of different versions talk to each other during an upgrade. To add a
-//! command, add a variant; a process that does not know it answers [`UNKNOWN_COMMAND`].
+//! During an upgrade, clients and processes of different versions talk to each other. To add a
+//! command, add a variant to `Command` or `Order`. An older process responds to it with
+//! [`UNKNOWN_COMMAND`].
 
-pub(crate) mod client; // the side of the command line
-pub(crate) mod command; // what a client can send
-pub(crate) mod import; // the steps of an import
-mod lines; // lines from a stream, with limits
-pub(crate) mod order; // what an operator can order
+pub(crate) mod client; // sends commands to the control socket
+pub(crate) mod command; // the commands that a client can send
+pub(crate) mod import; // the requests of `tcpffee sticks import`
+mod lines; // reads lines from a stream, with a length limit and a deadline
+pub(crate) mod order; // the commands that change something in the process
 pub mod pid_file; // finds the running process, and keeps a second one from starting
-mod server;
-pub(crate) mod stick_line; // a stick in an export or an import // the side of the running process
+mod server; // the control socket of the running process
+pub(crate) mod stick_line; // the line format of stick exports and imports
 
 use std::path::{Path, PathBuf};
 
@@ -36,69 +37,70 @@ pub use server::{ControlError, ControlSocket};
 #[cfg(not(test))]
 pub use crate::released::control::{Command, Order, PendingOrder, StatusSource, request};
 
-/// The start of the response to an unknown command.
+/// The text with which the response to an unknown command begins.
 pub const UNKNOWN_COMMAND: &str = "no such request";
-/// A witness's response to commands about groups and sticks.
+/// The error text with which a witness node responds to commands about groups and sticks.
 pub(crate) const WITNESS_REFUSAL: &str =
     "this node is a witness, and has no groups; use one of the proxies";
 
 /// The exit code of a client whose command failed.
 pub const EXIT_FAILED: u8 = 1;
-/// The exit code of a client that was rejected because too many are connected, and of one that
-/// found no process.
+/// The exit code of a command that found no running process, got no response, or was rejected
+/// because the control socket has too many clients.
 pub const EXIT_NO_ANSWER: u8 = 4;
 /// The exit code of the process, and of `tcpffee stop`, when open connections were cut.
 pub const EXIT_CONNECTIONS_CUT: u8 = 5;
 /// The exit code of `tcpffee upgrade` if it failed, and the old process continues.
 pub const EXIT_UPGRADE_FAILED: u8 = 6;
-/// The same if trying again will not help: only a restart can do it.
+/// The exit code of `tcpffee upgrade` if only a restart can install the new version or
+/// configuration, so that retrying will not help.
 pub const EXIT_NEEDS_RESTART: u8 = 7;
 
-/// A page of the stick table.
+/// A request for one page of the stick table, with optional filters.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct SticksQuery {
-    /// The `next` of the page before; `None`: the first page.
+    /// The cursor `next` from the previous page, or `None` for the first page.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub after: Option<String>,
-    /// Only entries of this group: its id or its name.
+    /// If set, only sticks of this group are returned. The group is given by its id or its name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub group: Option<String>,
-    /// Only entries of this address, or of this network (`192.0.2.0/24`).
+    /// If set, only sticks of this address or network (`192.0.2.0/24`) are returned.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ip: Option<String>,
 }
 
-/// The line that a client sends.
+/// The single JSON line that a client sends to the control socket.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Request<C> {
     command: C,
 }
 
-/// One line of the response.
+/// One JSON line of the response on the control socket.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Response {
-    /// Whether it is the last line, and how the command ended.
+    /// Whether this line reports progress, or is the last line and reports success or failure.
     pub kind: ResponseKind,
-    /// What happened, in one sentence.
+    /// A one-sentence message for the operator.
     pub text: String,
-    /// Details, one each: changes, warnings, problems.
+    /// Detail lines that are printed below `text`, such as changes, warnings or problems.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub lines: Vec<String>,
-    /// The exit code for the client; unused in `progress`.
+    /// The code with which the command-line client exits. It is unused in `progress` lines.
     #[serde(default)]
     pub exit: u8,
-    /// The data that a reading command asked for.
+    /// The machine-readable result of a command such as `status`, if it has one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub data: Option<Value>,
 }
 
-/// The kind of a line of the response.
+/// The kind of a response line on the control socket: progress, success or failure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ResponseKind {
-    /// More lines follow.
+    /// The command is still running, and more lines follow.
     Progress,
     /// The last line: the command succeeded.
     Done,
@@ -107,7 +109,7 @@ pub enum ResponseKind {
 }
 
 impl Response {
-    /// A line with data.
+    /// Creates a response line that carries `data` and has no text.
     pub fn data(kind: ResponseKind, data: Value) -> Response {
         Response {
             data: Some(data),
@@ -115,7 +117,7 @@ impl Response {
         }
     }
 
-    /// The command failed.
+    /// Creates the last response line of a failed command, with exit code 1.
     pub fn failed(text: impl Into<String>) -> Response {
         Response {
             exit: EXIT_FAILED,
@@ -134,10 +136,10 @@ impl Response {
     }
 }
 
-/// The control socket of the process with this PID file: the same name, ending in `.sock`.
+/// Returns the path of the control socket for a PID file: the same path with the extension `.sock`.
 pub fn socket_path(pid_path: &Path) -> PathBuf {
     if pid_path.extension().is_some_and(|end| end == "sock") {
-        // The PID file itself has this ending.
+        // The PID file itself ends in `.sock`, so append a second `.sock` to get a different path.
         return with_suffix(pid_path, ".sock");
     }
     pid_path.with_extension("sock")

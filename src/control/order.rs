@@ -1,7 +1,8 @@
-//! What an operator can order the running process to do.
+//! The commands that change something in the running process.
 //!
-//! [`Order`] is the only definition of these commands: the command line parses it, it travels over
-//! the control socket as JSON, and the supervisor carries it out. Signals become orders too.
+//! [`Order`] is the only definition of these commands. It is parsed from the command line, sent
+//! over the control socket as JSON, and carried out by the supervisor. Signals are turned into
+//! orders too.
 
 use clap::ValueHint;
 use crossbeam_channel::{Receiver, Sender, bounded};
@@ -14,10 +15,11 @@ use crate::proxy::Selection;
 use crate::stick_table::AddressFilter;
 use crate::util::node_hosts::with_hosts;
 
-/// Orders that wait for the supervisor. When the queue is full, senders wait.
+/// The capacity of the supervisor's queue of orders. When the queue is full, senders wait.
 pub const MAX_PENDING_ORDERS: usize = 64;
 
-/// Responses that wait to be written to a client. Progress messages beyond that are dropped.
+/// The maximum number of responses that wait to be written to one client. Further progress messages
+/// are dropped.
 pub(super) const MAX_PENDING_RESPONSES: usize = 64;
 
 /// Shown at the end of the help of `disable` and `enable`.
@@ -27,19 +29,19 @@ Examples:
   tcpffee disable 1 --keep       by id, until `tcpffee enable`
   tcpffee enable birch           undo either of them";
 
-/// A command that changes something in the running process. The doc comments are the command line's
-/// help.
+/// A command that changes something in the running process. The doc comments of the variants are
+/// the command line's help.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, clap::Subcommand)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub(crate) enum Order {
-    /// `tcpffee reload` without options, in the form that all versions read.
+    /// `tcpffee reload` without options. This form is understood by processes of all versions.
     #[command(skip)]
     Reload,
     /// Apply the changed configuration file, and print what changed
     #[command(name = "reload")]
     ReloadWith {
-        /// Only print what would change, and how many clients would get another server; exit with 1 if
-        /// the reload would be refused. With --config, for a file that is not in place yet
+        /// Only print what would change, and how many clients would get another server; exit with 1
+        /// if the reload would be refused. Add --config to test a file that is not installed yet
         #[arg(long)]
         dry_run: bool,
         #[arg(skip)]
@@ -48,39 +50,40 @@ pub(crate) enum Order {
     /// Replace the running program by the installed one; no connection is cut or refused
     ///
     /// The new process reads the configuration file, and takes over listeners, open connections,
-    /// sticks, orders and statistics. If it cannot, the old process continues, and the exit code is
-    /// 6, or 7 if only a restart can do it.
+    /// sticks, orders and statistics. If that fails, the old process continues. The exit code is
+    /// then 6, or 7 if a restart is required.
     Upgrade,
     /// Move the virtual IP and its open connections to another node
     ///
-    /// It needs `movable_addresses`, and keepalived. It prints how many connections have moved, how
-    /// long they paused, and which could not move. If it fails, this node goes on. A stop does the
-    /// same first.
+    /// This needs `movable_addresses` and keepalived. The command prints how many connections have
+    /// moved, how long they paused, and which could not move. If the move fails, this node
+    /// continues to serve. `tcpffee stop` also tries this move first.
     Evacuate {
-        /// A host of the cluster; by default the first one that can take them
+        /// Host of the node to move to; by default the first node that can take the connections
         #[arg(long, value_name = "HOST", value_hint = ValueHint::Hostname)]
         to: Option<String>,
-        /// Only say whether it would work now, and what could not move
+        /// Only print whether the move would work now, and which connections could not move
         #[arg(long)]
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         dry_run: bool,
     },
     /// Stop the running process, and print how it ended
     Stop,
-    /// `tcpffee drain`. Its command line also has options for the client alone.
+    /// `tcpffee drain`: send no new clients to a group. Its command line is defined separately,
+    /// because options such as `--wait` concern only the command-line client.
     #[command(skip)]
     Drain {
         /// The group's id, or its name.
         group: String,
-        /// Keep it so through reloads and restarts, until `tcpffee enable`.
+        /// Whether the drain survives reloads and restarts, until `tcpffee enable`.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         keep: bool,
     },
     /// Send no clients to a group; its clients get another group when they connect next
     ///
     /// The group becomes Disabled. Open connections are cut only if the group has
-    /// `on_disabled = "reset"`. This holds until the next successful reload, or a restart; with
-    /// --keep, until `tcpffee enable`.
+    /// `on_disabled = "reset"`. The group stays Disabled until the next successful reload or
+    /// restart. With --keep, it stays Disabled until `tcpffee enable`.
     #[command(after_help = GROUP_HELP)]
     Disable {
         /// The group's id, or its name
@@ -90,16 +93,16 @@ pub(crate) enum Order {
         #[arg(long, value_name = "ADDRESS", conflicts_with = "group", value_hint = ValueHint::Hostname)]
         #[serde(skip)]
         host: Option<String>,
-        /// Keep it so through reloads and restarts, until `tcpffee enable`
+        /// Keep the group disabled through reloads and restarts, until `tcpffee enable`
         #[arg(long)]
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         keep: bool,
     },
     /// Undo `drain` and `disable`, even if they are set in the configuration file
     ///
-    /// A failing health check still applies: the group stays out until the check passes, and the
-    /// response says so. The configuration applies again after the next successful reload, or a
-    /// restart.
+    /// A failing health check still applies: the group stays out of service until the check passes,
+    /// and the output mentions this. The configuration file applies again after the next successful
+    /// reload or restart.
     #[command(after_help = GROUP_HELP)]
     Enable {
         /// The group's id, or its name
@@ -110,46 +113,49 @@ pub(crate) enum Order {
         #[serde(skip)]
         host: Option<String>,
     },
-    /// `tcpffee sticks remove`: remove an entry from the stick table.
+    /// `tcpffee sticks remove`: remove a client's stick from the stick table.
     #[command(skip)]
     SticksRemove {
-        /// The entry's key, as `tcpffee sticks` prints it.
+        /// The client's key, as `tcpffee sticks` prints it.
         key: String,
     },
-    /// `tcpffee sticks move`: give a client a group.
+    /// `tcpffee sticks move`: assign a client to a group.
     #[command(skip)]
     SticksMove {
         /// The client's key, as `tcpffee sticks` prints it.
         key: String,
         /// The group's id, or its name.
         group: String,
-        /// Close the client's connections to other groups first.
+        /// Whether to close the client's connections to other groups first.
         close: bool,
     },
     /// One step of `tcpffee sticks import`.
     #[command(skip)]
     SticksImport(ImportStep),
-    /// `tcpffee connections close`.
+    /// `tcpffee connections close`: reset this node's connections that match the filter.
     #[command(skip)]
     ConnectionsClose(ConnectionsFilter),
-    /// `tcpffee cluster form`: create a cluster by hand where none forms by itself.
+    /// `tcpffee cluster form`: form a cluster by hand if it cannot form by itself.
     #[command(skip)]
     ClusterForm {
-        /// Do it; otherwise only report what it would do.
+        /// Whether to really form the cluster. If false, the process only reports what would
+        /// happen.
         yes: bool,
     },
 }
 
-/// A configuration file that is not in place yet.
+/// A configuration file that is not installed yet, sent to the process by
+/// `reload --dry-run --config`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Draft {
-    /// Its path, for messages.
+    /// The file's path, used only in messages.
     pub name: String,
     pub text: String,
 }
 
 impl Order {
-    /// The same order in its simplest form.
+    /// Converts a `ReloadWith` without `--dry-run` into `Reload`, which all versions understand.
+    /// Returns other orders unchanged.
     pub fn plain(self) -> Order {
         match self {
             Order::ReloadWith { dry_run: false, .. } => Order::Reload,
@@ -158,7 +164,7 @@ impl Order {
     }
 }
 
-/// As typed on the command line.
+/// Formats the order as it is typed on the command line.
 impl std::fmt::Display for Order {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let option = |is_set: &bool, text| if *is_set { text } else { "" };
@@ -189,7 +195,7 @@ impl std::fmt::Display for Order {
     }
 }
 
-/// Which connections a command is about.
+/// The options `--ip` and `--group`, which select the connections that a command lists or closes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, clap::Args)]
 #[serde(deny_unknown_fields)]
 #[command(about = None, long_about = None)]
@@ -217,7 +223,7 @@ impl ConnectionsFilter {
     }
 }
 
-/// As typed on the command line, each option after a space.
+/// Formats the options as they are typed on the command line, each preceded by a space.
 impl std::fmt::Display for ConnectionsFilter {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         self.ip.iter().try_for_each(|ip| write!(f, " --ip {ip}"))?;
@@ -227,12 +233,12 @@ impl std::fmt::Display for ConnectionsFilter {
     }
 }
 
-/// The value of `--ip` that a client has sent.
+/// Parses the value of `--ip` that a command has sent to the running process.
 pub(crate) fn address_filter(text: &str) -> Result<AddressFilter, String> {
     AddressFilter::parse(text).map_err(|expected| format!("{text:?} found, expected {expected}"))
 }
 
-/// Checks the value of `--ip` on the command line.
+/// Validates the value of `--ip` on the command line, and returns it unchanged.
 pub(crate) fn address_or_network(text: &str) -> Result<String, String> {
     match AddressFilter::parse(text) {
         Ok(_) => Ok(text.to_owned()),
@@ -243,14 +249,14 @@ pub(crate) fn address_or_network(text: &str) -> Result<String, String> {
 /// An order in the supervisor's queue.
 #[derive(Debug)]
 pub(crate) struct PendingOrder {
-    /// What to do.
+    /// The command that the supervisor must carry out.
     pub order: Order,
-    /// Where the result goes.
+    /// The channel for sending progress and the result back to the client.
     pub reply: Reply,
 }
 
 impl PendingOrder {
-    /// An order that came as a signal.
+    /// Wraps an order that was triggered by a signal, so that no client waits for its result.
     pub fn from_signal(order: Order) -> PendingOrder {
         PendingOrder {
             order,
@@ -259,11 +265,11 @@ impl PendingOrder {
     }
 }
 
-/// Takes progress messages and one result for the client that gave an order. If it is dropped
-/// without a result, the client gets an error. No call here waits for the client.
+/// Sends progress messages and one final result to the client that gave an order. If a `Reply` is
+/// dropped without a result, the client gets an error. No method blocks on the client.
 #[derive(Debug)]
 pub struct Reply {
-    /// `None`: the order came as a signal.
+    /// The channel to the client's thread, or `None` if the order has no client, as after a signal.
     responses: Option<Sender<Response>>,
     is_finished: bool,
 }
@@ -278,7 +284,8 @@ impl Reply {
         (reply, receiver)
     }
 
-    /// For an order without a client: only the log has its result.
+    /// Creates a reply that discards all messages, for an order without a client. The result then
+    /// appears only in the log.
     pub fn to_nobody() -> Reply {
         Reply {
             responses: None,
@@ -286,32 +293,35 @@ impl Reply {
         }
     }
 
-    /// Whether the order came as a signal, so that nobody waits for a result.
+    /// Returns whether no client waits for the result, as is the case for an order triggered by a
+    /// signal.
     pub fn is_from_signal(&self) -> bool {
         self.responses.is_none()
     }
 
-    /// Reports progress.
+    /// Sends a progress message to the client. The message is dropped if the client's queue is
+    /// full.
     pub fn progress(&self, text: impl Into<String>) {
-        // The last place is reserved for the result.
+        // Keep the last place in the channel free for the final result.
         let is_room = |responses: &Sender<_>| responses.len() < MAX_PENDING_RESPONSES - 1;
         if self.responses.as_ref().is_some_and(is_room) {
             self.send(ResponseKind::Progress, text.into(), Vec::new(), 0);
         }
     }
 
-    /// Success; the client exits with 0.
+    /// Reports success. The client prints `text` and `lines`, and exits with 0.
     pub fn done(self, text: impl Into<String>, lines: Vec<String>) {
         self.done_with_exit(0, text, lines);
     }
 
-    /// Success with a drawback, which the exit code indicates.
+    /// Reports success, but makes the client exit with `exit`, for example because a stop has cut
+    /// connections.
     pub fn done_with_exit(mut self, exit: u8, text: impl Into<String>, lines: Vec<String>) {
         self.is_finished = true;
         self.send(ResponseKind::Done, text.into(), lines, exit);
     }
 
-    /// Success, with an answer that the client does not print.
+    /// Reports success with a JSON result, which the client processes instead of printing it.
     pub(crate) fn data(mut self, data: serde_json::Value) {
         self.is_finished = true;
         if let Some(responses) = &self.responses {
@@ -319,12 +329,12 @@ impl Reply {
         }
     }
 
-    /// Failure; the client exits with 1.
+    /// Reports failure. The client prints `text` and `lines`, and exits with 1.
     pub fn failed(self, text: impl Into<String>, lines: Vec<String>) {
         self.failed_with_exit(EXIT_FAILED, text, lines);
     }
 
-    /// A failure that has its own exit code.
+    /// Reports failure, and makes the client exit with `exit`.
     pub fn failed_with_exit(mut self, exit: u8, text: impl Into<String>, lines: Vec<String>) {
         self.is_finished = true;
         self.send(ResponseKind::Failed, text.into(), lines, exit);
@@ -332,7 +342,7 @@ impl Reply {
 
     fn send(&self, kind: ResponseKind, text: String, lines: Vec<String>, exit: u8) {
         if let Some(responses) = &self.responses {
-            // An error means that the client has disconnected.
+            // Ignore a send error, which means that the client has disconnected.
             let _ = responses.try_send(Response {
                 kind,
                 text: with_hosts(text),

@@ -1,7 +1,7 @@
-//! The PID file: tells which process runs, and keeps a second one from starting.
+//! The PID file, which identifies the running process and keeps a second process from starting.
 //!
-//! The lock (`flock`) counts, not the file: the kernel releases it when the process ends in any
-//! way, so a file without a lock is a leftover.
+//! Only the lock (`flock`) proves that a process is running. The kernel releases the lock however
+//! the process ends, so an unlocked file is a leftover.
 
 use std::fs::{self, File, OpenOptions, Permissions};
 use std::io::{self, Read, Seek};
@@ -14,35 +14,38 @@ use std::{process, thread};
 use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
 
-/// How long to retry the lock: [`look`] holds it for a moment.
+/// How long to retry locking the PID file. Retries are needed because [`look`] takes the lock
+/// briefly.
 const LOCK_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Only the process's user and group may read it.
+/// The permissions of the PID file. Only the process's user and group may read it.
 const MODE: u32 = 0o640;
 
-/// The longest content that is taken for a PID.
+/// The maximum size of a file whose content is accepted as a PID.
 const MAX_PID_BYTES: u64 = 32;
 
-/// The longest file of zeros that is taken for a lost PID: one block.
+/// The maximum size of an all-zero file that is treated as a PID file whose last write was lost.
+/// This is one disk block.
 const MAX_ZEROS_BYTES: u64 = 4096;
 
-/// Between attempts at the lock.
-const RETRY: Duration = Duration::from_millis(10);
+/// The pause between two attempts to lock the PID file.
+const LOCK_RETRY_PAUSE: Duration = Duration::from_millis(10);
 
-/// The PID file of this process: locked until this is dropped, then removed.
+/// The locked PID file of this process. Dropping it removes the file and releases the lock.
 #[derive(Debug)]
 pub struct PidFile {
     path: PathBuf,
     file: File,
-    /// False while the other process of an upgrade is in charge of it.
+    /// Whether this process owns the file and removes it on drop. False while the other process of
+    /// an upgrade owns it.
     is_own: bool,
-    is_unwritten: bool,
+    has_write_failed: bool,
 }
 
-/// The PID file could not be taken.
+/// The reason why the PID file could not be acquired.
 #[derive(Debug, thiserror::Error)]
 pub enum PidFileError {
-    /// Another process has locked it.
+    /// Another running process has locked the PID file.
     #[error(
         "tcpffee is running already{}: it holds the PID file {path}; \
          stop it with `tcpffee stop` (and the same --state, if it was started with one), or start this \
@@ -50,31 +53,31 @@ pub enum PidFileError {
         by(*.pid)
     )]
     Running {
-        /// The PID file.
+        /// The path of the locked PID file.
         path: PathBuf,
-        /// The id in it, if readable.
+        /// The PID of the other process, if it can be read from the file.
         pid: Option<u32>,
     },
-    /// The file is something else.
+    /// The file at this path contains something other than a PID, so it is not overwritten.
     #[error(
         "{path} is not a PID file and is left unchanged: it contains more than a number; \
          remove it, or set TCPFFEE_PID_PATH to another path"
     )]
     Foreign {
-        /// The path of the PID file.
+        /// The configured path of the PID file.
         path: PathBuf,
     },
-    /// The file or its directory cannot be used.
+    /// The PID file or its directory cannot be used.
     #[error(
         "cannot {action} the PID file {path}: {error}; \
          its directory must exist and be writable, or set TCPFFEE_PID_PATH to another path"
     )]
     Unusable {
-        /// The PID file.
+        /// The configured path of the PID file.
         path: PathBuf,
-        /// What was attempted.
+        /// The operation that failed: `open`, `read` or `lock`.
         action: &'static str,
-        /// The error.
+        /// The error of the failed operation.
         error: io::Error,
     },
 }
@@ -88,7 +91,8 @@ impl PidFile {
     /// overwritten.
     ///
     /// # Errors
-    /// When another process has locked it, or it cannot be opened or locked.
+    /// Fails if another process has locked the file, if it contains something other than a PID, or
+    /// if it cannot be opened or locked.
     pub fn acquire(path: &Path) -> Result<PidFile, PidFileError> {
         let unusable = |action| {
             move |error: io::Error| PidFileError::Unusable {
@@ -106,16 +110,20 @@ impl PidFile {
                         let path = path.to_owned();
                         return Err(PidFileError::Foreign { path });
                     }
-                    // Despite the umask, everybody who may use the control socket can read it, and nobody else
-                    // can lock it. This fails for another user's file, which keeps its mode.
+                    // Set the mode regardless of the umask. Everybody who may use the control
+                    // socket can then read the file, and nobody else can lock it. Ignore errors: a
+                    // file of another user keeps its mode.
                     let _ = file.set_permissions(Permissions::from_mode(MODE));
                     let mut pid_file = PidFile::shared(path, file.into());
                     pid_file.take_over();
                     return Ok(pid_file);
                 }
-                // Its process removed it after this one opened it.
+                // Try again. Either the call was interrupted, or the previous owner removed the
+                // file after this process had opened it.
                 Ok(()) | Err(Errno::INTR) => {}
-                Err(Errno::WOULDBLOCK) if Instant::now() < deadline => thread::sleep(RETRY),
+                Err(Errno::WOULDBLOCK) if Instant::now() < deadline => {
+                    thread::sleep(LOCK_RETRY_PAUSE)
+                }
                 Err(Errno::WOULDBLOCK) => {
                     return Err(PidFileError::Running {
                         path: path.to_owned(),
@@ -127,7 +135,8 @@ impl PidFile {
         }
     }
 
-    /// Checks that no other kind of file is at `path`. Nothing is changed.
+    /// Fails if the file at `path` contains something other than a PID. Changes nothing, and
+    /// accepts a missing or unreadable file.
     pub(crate) fn check_content(path: &Path) -> Result<(), PidFileError> {
         match File::open(path).and_then(|file| has_only_a_pid(&file)) {
             Ok(false) => Err(PidFileError::Foreign {
@@ -137,44 +146,47 @@ impl PidFile {
         }
     }
 
-    /// The file of the old process of an upgrade. Both share its lock, so no third process can start
-    /// in between.
+    /// Wraps the PID file descriptor received from the old process of an upgrade. Both processes
+    /// share its lock, so no third process can start during the upgrade.
     pub fn shared(path: &Path, file: OwnedFd) -> PidFile {
         PidFile {
             path: path.to_owned(),
             file: file.into(),
             is_own: false,
-            is_unwritten: false,
+            has_write_failed: false,
         }
     }
 
-    /// Writes this process's id into a shared file.
+    /// Makes this process the owner of the PID file, and writes its PID into the file.
     pub fn take_over(&mut self) {
         self.is_own = true;
-        // The lock counts, so the process runs without its id in the file, as on a full disk.
+        // If the write fails, as on a full disk, only log the error. The process can run without
+        // its PID in the file, because the lock is what keeps other processes out.
         if let Err(error) = write_pid(&self.file) {
             log::error!("cannot write the PID file {}: {error}", self.path.display());
-            self.is_unwritten = true;
+            self.has_write_failed = true;
         }
     }
 
-    /// Repeats a failed write. Returns whether the file has this process's id.
+    /// Writes the PID again if the last write failed. Returns whether the file now contains this
+    /// process's PID.
     pub(crate) fn retry(&mut self) -> bool {
-        self.is_unwritten = self.is_unwritten && write_pid(&self.file).is_err();
-        !self.is_unwritten
+        self.has_write_failed = self.has_write_failed && write_pid(&self.file).is_err();
+        !self.has_write_failed
     }
 
-    /// Leaves the file to the process that shares it.
+    /// Closes the PID file without removing it, so that the new process of an upgrade keeps the
+    /// file and its lock.
     pub fn hand_over(mut self) {
         self.is_own = false;
     }
 
-    /// The path of the file.
+    /// Returns the path of the PID file.
     pub fn path(&self) -> &Path {
         &self.path
     }
 
-    /// Removes the file, then releases the lock. Dropping does the same.
+    /// Removes the PID file and then releases its lock, just as dropping the value does.
     pub fn release(self) {}
 }
 
@@ -186,8 +198,8 @@ impl AsFd for PidFile {
 
 impl Drop for PidFile {
     fn drop(&mut self) {
-        // Before the lock is released, so that the next process to lock it sees that the file is
-        // gone.
+        // Remove the file before the lock is released, so that the next process that gets the lock
+        // sees that the file is gone.
         if self.is_own
             && is_still_at(&self.file, &self.path)
             && let Err(error) = fs::remove_file(&self.path)
@@ -200,11 +212,13 @@ impl Drop for PidFile {
     }
 }
 
-/// Whether the file is empty or contains only a number or zeros, so that it may be overwritten.
+/// Returns whether the file is empty, or contains only a number or zero bytes. Such a file may be
+/// overwritten.
 fn has_only_a_pid(file: &File) -> io::Result<bool> {
     let mut bytes = Vec::new();
     let length = file.take(MAX_ZEROS_BYTES).read_to_end(&mut bytes)?;
-    // After a crash or on a full disk, some file systems have zeros in the place of the last write.
+    // Accept zero bytes, because some file systems leave zeros in place of the last write after a
+    // crash or on a full disk.
     let is_zeros = bytes.iter().all(|byte| *byte == 0);
     bytes.retain(|byte| *byte != 0);
     let is_number =
@@ -212,19 +226,20 @@ fn has_only_a_pid(file: &File) -> io::Result<bool> {
     Ok(is_number || (is_zeros && file.metadata()?.len() <= MAX_ZEROS_BYTES))
 }
 
-/// What a PID file says about its process.
+/// The state of a PID file: missing, left over, or locked by a running process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Holder {
-    /// No file.
+    /// The PID file does not exist.
     Absent,
-    /// Nobody has locked the file: its process ended without removing it.
+    /// The PID file exists but is not locked. Its process ended without removing it.
     Gone {
-        /// The id of that process.
+        /// The PID of the process that has ended, if the file contains one.
         pid: Option<u32>,
     },
-    /// A process is running.
+    /// A running process has locked the PID file.
     Running {
-        /// Its id; `None` between lock and write.
+        /// The PID of the running process, or `None` if it has locked the file but not yet written
+        /// its PID.
         pid: Option<u32>,
     },
 }
@@ -232,7 +247,7 @@ pub enum Holder {
 /// Reads a PID file and checks whether a process has locked it.
 ///
 /// # Errors
-/// When the file exists but cannot be read.
+/// Fails if the file exists but cannot be read.
 pub fn look(path: &Path) -> io::Result<Holder> {
     let mut file = match File::open(path) {
         Ok(file) => file,
@@ -259,10 +274,11 @@ fn open(path: &Path) -> io::Result<File> {
         .open(path)
 }
 
-/// Writes this process's id. A reader never finds the file empty, and one that had an id needs no space.
+/// Overwrites the file with this process's PID. The file is not truncated first, so readers never
+/// find it empty, and replacing an earlier PID needs no free disk space.
 fn write_pid(file: &File) -> io::Result<()> {
     let pid = format!("{}\n", process::id());
-    // Blanks cover the rest of a longer id until the file is cut.
+    // Pad with spaces, which hide the rest of a longer old PID until the file is truncated.
     file.write_all_at(format!("{pid:<12}").as_bytes(), 0)?;
     file.set_len(pid.len() as u64)
 }
@@ -274,7 +290,8 @@ fn read_pid(file: &mut File) -> Option<u32> {
     text.trim().parse().ok()
 }
 
-/// Whether `path` names the open `file`, not another one of the same name.
+/// Returns whether `path` still refers to the open `file`, which is not the case if the file was
+/// removed or replaced.
 fn is_still_at(file: &File, path: &Path) -> bool {
     match (file.metadata(), fs::metadata(path)) {
         (Ok(ours), Ok(theirs)) => ours.dev() == theirs.dev() && ours.ino() == theirs.ino(),

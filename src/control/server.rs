@@ -1,5 +1,5 @@
-//! The control socket of the running process. One thread accepts, and each client gets a
-//! short-lived thread.
+//! The server side of the control socket. One thread accepts connections, and each client gets its
+//! own short-lived thread.
 
 use std::io::{self, ErrorKind, Write};
 use std::os::fd::OwnedFd;
@@ -19,18 +19,20 @@ use super::{EXIT_NO_ANSWER, Reply, Request, Response, ResponseKind, UNKNOWN_COMM
 use crate::control::command::{Command, StatusSource};
 use crate::control::order::{Order, PendingOrder};
 
-/// Clients at once. Further ones are rejected, and told to try again.
+/// The maximum number of simultaneous clients of the control socket. Further clients get an error
+/// that tells the operator to try again.
 const MAX_CLIENTS: usize = 16;
-/// The longest request has the text of a configuration file, in JSON.
+/// The maximum length of a request. The longest request contains a whole configuration file as a
+/// JSON string.
 pub(super) const MAX_REQUEST_BYTES: usize = 2 * crate::config::MAX_FILE_BYTES as usize + 32 * 1024;
-/// The limit for receiving a request, for one write to a client, and for a place in the
+/// The timeout for receiving a request, for each write to a client, and for waiting for room in the
 /// supervisor's queue.
 const CLIENT_TIMEOUT: Duration = Duration::from_secs(5);
 /// How often to check whether a client that waits for its response has disconnected.
 const DISCONNECT_POLL: Duration = Duration::from_millis(500);
 /// The pause after a failed accept, such as for lack of descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
-/// Only the process's user and group may connect.
+/// The permissions of the control socket. Only the process's user and group may connect.
 const MODE: u32 = 0o660;
 
 /// The control socket could not be opened.
@@ -51,29 +53,31 @@ fn advice(error: &io::Error) -> &'static str {
     }
 }
 
-/// The open control socket. It is removed when this is closed or dropped.
+/// The listening control socket. Closing or dropping it removes the socket file.
 pub struct ControlSocket {
     path: PathBuf,
     server: Arc<Server>,
-    /// `path` leads to this socket.
-    has_name: bool,
+    /// Whether the file at `path` is still this socket and must be removed at shutdown. False once
+    /// an upgrade has left the path to the new process.
+    owns_path: bool,
 }
 
 struct Server {
     listener: UnixListener,
     clients: Arc<Clients>,
-    /// The supervisor's queue.
+    /// The sender for the supervisor's queue of orders.
     orders: Sender<PendingOrder>,
-    /// Set at the end of the start.
+    /// Provides the responses to read-only commands. It is unset until the process has finished
+    /// starting.
     status_source: OnceLock<Arc<dyn StatusSource>>,
 }
 
 impl ControlSocket {
-    /// Opens the socket beside the PID file and serves its clients. The PID file's lock guarantees
-    /// that an existing socket is a leftover, which is replaced.
+    /// Opens the control socket next to the PID file, and starts serving clients. An existing
+    /// socket file is replaced, because holding the PID file's lock proves that it is a leftover.
     ///
     /// # Errors
-    /// When the socket cannot be made or its thread cannot be started.
+    /// Fails if the socket cannot be created or its thread cannot be started.
     pub(crate) fn listen(
         pid_file: &PidFile,
         orders: Sender<PendingOrder>,
@@ -81,19 +85,22 @@ impl ControlSocket {
         ControlSocket::open_at(socket_path(pid_file.path()), orders)
     }
 
-    /// Opens the socket under another name, as the old process of an upgrade still has its own.
+    /// Opens the control socket under a temporary name, because the old process of an upgrade still
+    /// uses the real name. `take_over` renames it later.
     ///
     /// # Errors
-    /// As [`ControlSocket::listen`].
+    /// Fails like [`ControlSocket::listen`].
     pub(crate) fn listen_beside(
         pid_file: &PidFile,
         orders: Sender<PendingOrder>,
     ) -> Result<ControlSocket, ControlError> {
-        // No longer than the final name: the length of the path is limited.
+        // Keep the temporary name as short as the final name, because socket paths have a length
+        // limit.
         ControlSocket::open_at(socket_path(pid_file.path()).with_extension("soc~"), orders)
     }
 
-    /// Checks that the socket could have its path beside this PID file. Nothing is changed.
+    /// Checks that the control socket could be created next to this PID file: the path is short
+    /// enough, and no other kind of file is there. Changes nothing.
     pub(crate) fn check_path(pid_path: &Path) -> Result<(), ControlError> {
         let path = socket_path(pid_path);
         let checked = SockAddr::unix(&path).and_then(|_| has_leftover(&path));
@@ -102,7 +109,8 @@ impl ControlSocket {
             .map_err(|error| ControlError { path, error })
     }
 
-    /// Takes the place of the old process's socket in one step.
+    /// Renames this socket from its temporary name to the real name, which atomically replaces the
+    /// socket of the upgrade's old process.
     pub fn take_over(&mut self, pid_file: &PidFile) {
         let path = socket_path(pid_file.path());
         match fs::rename(&self.path, &path) {
@@ -111,12 +119,13 @@ impl ControlSocket {
         }
     }
 
-    /// Leaves the socket's name to the new process of an upgrade.
+    /// Leaves the socket's path to the new process of an upgrade, so that this process does not
+    /// remove the file when it exits.
     pub fn hand_over(&mut self) {
-        self.has_name = false;
+        self.owns_path = false;
     }
 
-    /// Whether any client is being served.
+    /// Returns whether any client of the control socket is being served.
     pub fn has_clients(&self) -> bool {
         self.server.clients.state().count > 0
     }
@@ -139,19 +148,20 @@ impl ControlSocket {
             Ok(server) => Ok(ControlSocket {
                 path,
                 server,
-                has_name: true,
+                owns_path: true,
             }),
             Err(error) => Err(ControlError { path, error }),
         }
     }
 
-    /// Answers the commands that only read from now on. Call it once.
+    /// Sets the source of the responses to read-only commands, which fail until this is called.
+    /// Only the first call has an effect.
     pub(crate) fn answer_from(&self, source: Arc<dyn StatusSource>) {
         let _ = self.server.status_source.set(source);
     }
 
-    /// Accepts no more clients, removes the socket, and waits at most `timeout` until pending
-    /// responses are written.
+    /// Stops accepting clients and removes the socket file. Then waits up to `timeout` for pending
+    /// responses to be written.
     pub fn close(self, timeout: Duration) {
         self.shut_down();
         self.server.clients.wait_until_none(timeout);
@@ -159,9 +169,9 @@ impl ControlSocket {
 
     fn shut_down(&self) {
         if self.server.clients.shut_down() {
-            // Wakes the thread that waits in accept.
+            // Shut down the listener to wake the thread that is blocked in `accept`.
             let _ = rustix::net::shutdown(&self.server.listener, rustix::net::Shutdown::Both);
-            if self.has_name {
+            if self.owns_path {
                 let _ = fs::remove_file(&self.path);
             }
         }
@@ -180,7 +190,8 @@ impl Drop for ControlSocket {
     }
 }
 
-/// Only a socket can be a leftover; any other file is in the way.
+/// Returns whether a leftover socket file exists at `path`. Fails if any other kind of file is
+/// there, because it must not be removed.
 fn has_leftover(path: &Path) -> io::Result<bool> {
     match fs::symlink_metadata(path) {
         Ok(found) if found.file_type().is_socket() => Ok(true),
@@ -190,7 +201,8 @@ fn has_leftover(path: &Path) -> io::Result<bool> {
     }
 }
 
-/// Binds, sets the mode, and only then listens, so that nobody can connect under another mode.
+/// Creates a listening Unix socket at `path`, replacing a leftover socket. The permissions are set
+/// before `listen`, so that nobody can connect under the default permissions.
 fn listen(path: &Path) -> io::Result<UnixListener> {
     if has_leftover(path)? {
         fs::remove_file(path)?;
@@ -202,11 +214,11 @@ fn listen(path: &Path) -> io::Result<UnixListener> {
     Ok(UnixListener::from(OwnedFd::from(socket)))
 }
 
-/// Counts the clients being served.
+/// Counts the control socket's clients that are being served.
 #[derive(Debug, Default)]
 struct Clients {
     state: Mutex<ClientsState>,
-    one_left: Condvar,
+    client_finished: Condvar,
 }
 
 #[derive(Debug, Default)]
@@ -220,7 +232,8 @@ impl Clients {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A slot for one more client, released at drop.
+    /// Reserves a slot for one more client until the result is dropped. Returns `None` if
+    /// `MAX_CLIENTS` clients are being served.
     fn enter(self: &Arc<Clients>) -> Option<ClientSlot> {
         let mut state = self.state();
         if state.count >= MAX_CLIENTS {
@@ -230,7 +243,7 @@ impl Clients {
         Some(ClientSlot(Arc::clone(self)))
     }
 
-    /// True for the first caller.
+    /// Marks the control socket as shut down. Returns `true` only for the first call.
     fn shut_down(&self) -> bool {
         !std::mem::replace(&mut self.state().is_shut_down, true)
     }
@@ -242,7 +255,7 @@ impl Clients {
     fn wait_until_none(&self, timeout: Duration) {
         let state = self.state();
         let result = self
-            .one_left
+            .client_finished
             .wait_timeout_while(state, timeout, |state| state.count > 0);
         drop(result.unwrap_or_else(PoisonError::into_inner));
     }
@@ -253,7 +266,7 @@ struct ClientSlot(Arc<Clients>);
 impl Drop for ClientSlot {
     fn drop(&mut self) {
         self.0.state().count -= 1;
-        self.0.one_left.notify_all();
+        self.0.client_finished.notify_all();
     }
 }
 
@@ -282,11 +295,11 @@ impl Server {
             );
             return;
         };
-        // In this order: once the slot is free, the stream is closed too.
+        // Tuple fields are dropped in order, so the stream is closed before the slot becomes free.
         let client = Arc::new((stream, slot));
         let server = Arc::clone(self);
         let serve = move || {
-            // A failure here concerns this client alone.
+            // Only log an error, because it affects no other client.
             if let Err(error) = server.serve(&client.0) {
                 log::debug!("a client of the control socket was not served: {error}");
             }
@@ -355,13 +368,14 @@ impl Server {
                 });
             }
         };
-        // An import has many steps, and logs its result.
+        // Do not log the steps of an import. There are many, and the import logs its own result.
         if !matches!(order, Order::SticksImport(_)) {
             log::info!("`{order}` received by the control socket");
         }
         let (reply, responses) = Reply::new();
         let pending = PendingOrder { order, reply };
-        // If the queue stays full or is closed, the order is dropped, and its reply reports that.
+        // If the queue stays full or is closed, the order is dropped. Dropping its `Reply` sends an
+        // error to the client.
         drop(self.orders.send_timeout(pending, CLIENT_TIMEOUT));
         forward(stream, &responses)
     }
@@ -381,7 +395,7 @@ impl Server {
     }
 }
 
-/// Tells a client why it is not served, without waiting for it.
+/// Sends a rejected client the reason, without blocking.
 fn reject(stream: &UnixStream, text: String) {
     if stream.set_nonblocking(true).is_ok() {
         let mut response = Response::failed(text);
@@ -390,7 +404,8 @@ fn reject(stream: &UnixStream, text: String) {
     }
 }
 
-/// Passes the supervisor's responses on to the client.
+/// Forwards the supervisor's responses to the client, until the final response or until the client
+/// disconnects.
 fn forward(stream: &UnixStream, responses: &Receiver<Response>) -> io::Result<()> {
     loop {
         match responses.recv_timeout(DISCONNECT_POLL) {
@@ -407,15 +422,15 @@ fn forward(stream: &UnixStream, responses: &Receiver<Response>) -> io::Result<()
     }
 }
 
-/// Writes one line of JSON at once.
+/// Writes a response as one line of JSON, in a single `write_all`.
 fn write(mut stream: &UnixStream, response: &Response) -> io::Result<()> {
     let mut line = serde_json::to_vec(response)?;
     line.push(b'\n');
     stream.write_all(&line)
 }
 
-/// Whether the client has closed its socket. A client that only shut down its writing side still
-/// waits for the response.
+/// Returns whether the client has closed its socket. A client that has only shut down its sending
+/// side is still connected, because it waits for the response.
 fn has_disconnected(stream: &UnixStream) -> bool {
     use rustix::event::{PollFd, PollFlags, Timespec, poll};
     let mut watched = [PollFd::new(stream, PollFlags::empty())];

@@ -1,4 +1,4 @@
-//! A line of `tcpffee sticks export` and `sticks import`: `KEY GROUP [SECONDS]`.
+//! The line format of `tcpffee sticks export` and `sticks import`: `KEY GROUP [SECONDS]`.
 
 use std::fmt::{self, Write};
 
@@ -7,24 +7,25 @@ use serde::{Deserialize, Serialize};
 use crate::config::OddCharacter;
 use crate::stick_table::Key;
 
-/// Longer than any service and group name with escapes.
+/// The maximum length of a line's GROUP field. It exceeds any valid service and group name, even
+/// with escapes.
 const MAX_GROUP_BYTES: usize = 1024;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct StickLine {
-    /// As `tcpffee sticks` shows it.
+    /// The client's key, as `tcpffee sticks` shows it.
     pub key: String,
-    /// As commands take it.
+    /// The group's number or name, in the form that commands accept.
     pub group: String,
-    /// The time left. `None`: a full `expiration`.
+    /// The time until the stick expires, or `None` for the service's full `expiration`.
     pub seconds: Option<u64>,
 }
 
-/// A part of an export.
+/// One page of the output of `tcpffee sticks export`.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct ExportPage {
     pub text: String,
-    /// Sticks in the whole table.
+    /// The number of sticks in the whole table, for showing progress.
     pub total: u64,
     pub next: Option<ExportPosition>,
 }
@@ -32,14 +33,16 @@ pub(crate) struct ExportPage {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ExportPosition {
     pub cursor: String,
-    /// The process, and whether it serves alone. If either changes, the sticks are in other places.
+    /// Identifies the table that `cursor` belongs to: the PID, and whether the node serves from its
+    /// own table because it has no leader. If either changes, the cursor is invalid.
     pub table_id: (u32, bool),
 }
 
 impl StickLine {
-    /// `None` for an empty line or a comment.
+    /// Parses one line of an import. Returns `Ok(None)` for an empty line or a comment.
     pub fn parse(line: &str) -> Result<Option<StickLine>, String> {
-        // Joined files have byte-order marks in the middle, and `copy` ends them with Ctrl-Z.
+        // Also trim byte-order marks and Ctrl-Z. Concatenated files have byte-order marks in the
+        // middle, and the Windows `copy` command appends Ctrl-Z.
         let line =
             line.trim_matches(|c: char| c.is_whitespace() || matches!(c, '\u{feff}' | '\u{1a}'));
         let fields = fields(line);
@@ -85,7 +88,8 @@ impl StickLine {
     }
 }
 
-/// Spaces or tabs separate the fields. A spreadsheet writes commas or semicolons instead, and maybe quotes.
+/// Splits a line into at most four fields, separated by spaces or tabs. Also accepts the commas,
+/// semicolons and quotes that spreadsheets write.
 fn fields(line: &str) -> Vec<&str> {
     let separators: &[char] = if line.contains(' ') {
         &[' ', '\t']
@@ -94,7 +98,8 @@ fn fields(line: &str) -> Vec<&str> {
     } else {
         &[',', ';']
     };
-    // Only spaces may be repeated. Otherwise an empty cell would turn the time into the group.
+    // Skip empty fields only in space-separated lines. In other lines, skipping an empty group cell
+    // would turn the seconds into the group.
     let fields = line
         .trim_end_matches(separators)
         .split(separators)
@@ -104,14 +109,15 @@ fn fields(line: &str) -> Vec<&str> {
             .and_then(|it| it.strip_suffix('"'))
             .unwrap_or(it)
     });
-    // A fourth field is an error already.
+    // Stop at a comment, or after four fields, which is enough to detect a line with too many.
     unquoted
         .take_while(|it| !it.starts_with('#'))
         .take(4)
         .collect()
 }
 
-/// The characters of a group's name that are written as escapes. The backslash must be last.
+/// The characters that are escaped in a group's name, each with its escape. The backslash must be
+/// last, so that unescaping does not create new escapes.
 const ESCAPES: [(&str, &str); 4] = [
     ("#", "\\x23"),
     (" ", "\\x20"),

@@ -17,7 +17,8 @@ use crate::control::pid_file::PidFile;
 
 const LONG: Duration = Duration::from_secs(20);
 
-/// A control socket and a PID file in a new directory. The test takes the place of the supervisor.
+/// A control socket and a PID file in a temporary directory. The test plays the role of the
+/// supervisor.
 struct Running {
     pid_path: PathBuf,
     socket: Option<ControlSocket>,
@@ -57,7 +58,8 @@ impl Running {
     }
 }
 
-/// Takes the next order as the supervisor does.
+/// Receives the next order as the supervisor would, asserts that it equals `expected`, and returns
+/// its `Reply`.
 fn take(orders: &Receiver<PendingOrder>, expected: &Order) -> Reply {
     let pending = orders.recv_timeout(LONG).unwrap();
     assert_eq!(pending.order, *expected);
@@ -315,7 +317,8 @@ fn silent_clients_delay_nobody_and_are_bounded() {
             "it waited for silent clients"
         );
     });
-    // All slots are taken: further clients are rejected at once, with a message.
+    // Connect more clients than there are slots. The extra clients must be rejected at once, with a
+    // message.
     let more: Vec<_> = (0..12).map(|_| running.connect()).collect();
     let turned_away = more.iter().any(|stream| {
         stream
@@ -327,7 +330,7 @@ fn silent_clients_delay_nobody_and_are_bounded() {
         text.contains("try again") && text.contains(r#""exit":4"#)
     });
     assert!(turned_away);
-    // The silent ones are cut off after their five seconds.
+    // Wait for the server to close the silent clients, which it does after five seconds.
     for stream in silent {
         let mut rest = Vec::new();
         let _ = (&mut &stream).read_to_end(&mut rest);
@@ -340,10 +343,11 @@ fn a_client_that_leaves_gives_its_place_back() {
     let mut held = Vec::new();
     for _ in 0..40 {
         let deadline = Instant::now() + LONG;
-        // Until there is a place: earlier clients that left are noticed within a second.
+        // Retry until the server has a free slot. It notices within a second that earlier clients
+        // have left.
         loop {
             let mut stream = running.connect();
-            // Fails where the client is turned away at once.
+            // Ignore a write error, which occurs if the server has already rejected this client.
             let _ = stream.write_all(b"{\"command\":\"reload\"}\n");
             if let Ok(event) = orders.recv_timeout(Duration::from_millis(100)) {
                 held.push(event);
@@ -383,7 +387,8 @@ fn the_socket_never_takes_the_place_of_the_pid_file() {
     );
 }
 
-/// Has two groups, and returns the address of a query for sticks.
+/// A fake status source. It reports two groups, and responds to a stick query by echoing its `ip`
+/// filter.
 struct Fake;
 
 impl StatusSource for Fake {
@@ -406,7 +411,7 @@ impl StatusSource for Fake {
 
 #[test]
 fn status_is_answered_while_the_supervisor_is_busy() {
-    // Nobody takes orders.
+    // Never read the order queue, which simulates a busy supervisor.
     let (running, _orders) = Running::start();
     let response = running.ask(Command::Status).0.unwrap().response;
     assert_eq!(response.kind, ResponseKind::Failed);
@@ -469,8 +474,8 @@ fn an_order_reaches_the_supervisor_as_it_was_given() {
     }
 }
 
-/// Processes of released versions must understand these lines, and clients of released versions
-/// send them.
+/// The JSON of these commands must not change, because released versions both send and expect
+/// exactly these lines.
 #[test]
 fn the_protocol_is_the_one_of_released_versions() {
     let group = || "birch".to_owned();
@@ -526,7 +531,7 @@ fn the_protocol_is_the_one_of_released_versions() {
     }
 }
 
-/// A process that hangs: it accepts connections and never responds.
+/// Simulates a hung process with a listener that never responds to its connections.
 #[test]
 #[ignore = "takes long"]
 fn a_process_that_answers_nothing_is_given_up_within_seconds() {
@@ -557,7 +562,8 @@ fn a_process_that_is_busy_is_waited_for() {
     thread::scope(|scope| {
         scope.spawn(|| {
             let reply = take(&orders, &Order::Reload);
-            // Longer than the client's patience without a sign of life.
+            // Delay the result beyond `PROBE_AFTER`, so that the client probes the process and
+            // finds it busy.
             thread::sleep(Duration::from_millis(2_500));
             reply.done("reloaded", Vec::new());
         });
