@@ -1,4 +1,4 @@
-//! `tcpffee log`: the filter of the running process.
+//! Changes the log filter of the running process, for the command `tcpffee log`.
 
 use std::sync::{Arc, OnceLock};
 
@@ -9,15 +9,16 @@ use super::filter::Filter;
 
 const MAX_FILTER_BYTES: usize = 4_096;
 
-/// The filter in force, and that of the start.
+/// The current log filter, and the filter with which the process started.
 static FILTERS: OnceLock<(Arc<ArcSwap<Filter>>, Arc<Filter>)> = OnceLock::new();
 
-/// Lets `tcpffee log` replace this filter.
+/// Registers the logger's filter, so that the command `tcpffee log` can replace it.
 pub(super) fn install(filter: &Arc<ArcSwap<Filter>>) {
     FILTERS.get_or_init(|| (Arc::clone(filter), filter.load_full()));
 }
 
-/// Sets a filter, if there is one. Returns the filter in force, and remarks on the change.
+/// Replaces the log filter with `spec`, or only reads it if `spec` is `None`. Returns the filter
+/// that now applies, and remarks to show to the operator.
 pub(crate) fn change_filter(spec: Option<&str>) -> Result<(String, Vec<String>), String> {
     let (in_force, of_start) = FILTERS.get().ok_or("this process has no log of its own")?;
     let new = match spec.map(str::trim) {
@@ -42,7 +43,8 @@ pub(crate) fn change_filter(spec: Option<&str>) -> Result<(String, Vec<String>),
     Ok((new.spec.clone(), remarks))
 }
 
-/// `RUST_LOG` takes any word for a module, so a mistyped level would switch the log off.
+/// Parses a filter more strictly than `RUST_LOG`: a lone word must be a level or start with
+/// `tcpffee`. Otherwise a mistyped level would be read as a module name and switch the log off.
 fn parse(spec: &str) -> Result<Filter, String> {
     if spec.len() > MAX_FILTER_BYTES {
         return Err(format!(

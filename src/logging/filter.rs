@@ -1,15 +1,15 @@
-//! `RUST_LOG`: levels by module, and after a slash a regular expression for the text, as in
-//! `info,tcpffee::session=info/port=5280`.
+//! Parses and applies `RUST_LOG`. It lists levels by module, optionally followed by a slash and a
+//! regular expression for the message, as in `info,tcpffee::session=info/port=5280`.
 //!
-//! `env_filter` reads the levels. Its own support for expressions needs the large `regex` crates,
-//! which would slow down every build. `regex-lite` takes the same patterns except for Unicode
-//! classes (`\p{…}`).
+//! `env_filter` parses the levels. Its support for regular expressions needs the large `regex`
+//! crates, which would slow down every build, so `regex-lite` is used instead. That crate accepts
+//! the same patterns except for Unicode classes (`\p{…}`).
 
 use log::{LevelFilter, Metadata, Record};
 use regex_lite::Regex;
 
-/// Modules whose messages have moved: the name below `tcpffee::` in earlier versions, and the
-/// present one. Filters with the old name keep working.
+/// Renamed modules, as pairs of old and current path below `tcpffee::`. Log filters that use an old
+/// path are translated, so they keep working.
 const MOVED_MODULES: [(&str, &str); 12] = [
     ("clock", "util::clock"),
     ("demo", "cli::demo"),
@@ -39,14 +39,14 @@ pub struct FilterError {
 /// Decides which records are logged.
 #[derive(Debug)]
 pub(super) struct Filter {
-    /// As it was written.
+    /// The text from which this filter was parsed.
     pub spec: String,
     levels: env_filter::Filter,
     text: Option<Regex>,
 }
 
 impl Filter {
-    /// Reads a value of `RUST_LOG`.
+    /// Parses a value of `RUST_LOG`.
     pub fn parse(spec: &str) -> Result<Filter, FilterError> {
         let refused = |reason: String| FilterError {
             found: spec.to_owned(),
@@ -58,7 +58,7 @@ impl Filter {
             Some((levels, text)) => (levels, Some(text)),
         };
         let levels = env_filter::Builder::new()
-            .try_parse(&with_present_modules(levels))
+            .try_parse(&with_current_module_paths(levels))
             .map_err(|error| refused(error.to_string()))?
             .build();
         let text = text.map(Regex::new).transpose();
@@ -70,25 +70,26 @@ impl Filter {
         })
     }
 
-    /// The most detailed level that any module logs.
+    /// Returns the most detailed level that is enabled for any module.
     pub fn max_level(&self) -> LevelFilter {
         self.levels.filter()
     }
 
-    /// Whether a record of this level and module may be logged.
+    /// Returns whether the record's level is enabled for its module. Ignores the text pattern.
     pub fn enabled(&self, metadata: &Metadata<'_>) -> bool {
         self.levels.enabled(metadata)
     }
 
-    /// Whether this record is logged.
+    /// Returns whether the record passes both the level filter and the text pattern.
     pub fn matches(&self, record: &Record<'_>) -> bool {
         let has_text = |text: &Regex| text.is_match(&record.args().to_string());
         self.enabled(record.metadata()) && self.text.as_ref().is_none_or(has_text)
     }
 }
 
-/// Replaces the names of moved modules, with or without modules below them.
-fn with_present_modules(levels: &str) -> String {
+/// Rewrites filter directives that name a module of `MOVED_MODULES`, or one of its submodules, to
+/// use the module's current path.
+fn with_current_module_paths(levels: &str) -> String {
     let present = |directive: &str| {
         let name = directive.trim_start().strip_prefix("tcpffee::")?;
         let end = name.find([':', '=']).unwrap_or(name.len());

@@ -9,22 +9,23 @@ use time::macros::format_description;
 
 use crate::util::node_hosts::with_hosts;
 
-/// Longer lines are cut. Together with the length of the queue, this limits the log's memory.
+/// Maximum length of a log line; longer lines are cut. Together with the length of the log's queue,
+/// this limits the log's memory.
 pub(super) const MAX_LINE_BYTES: usize = 8_192;
 
-/// Enough for most lines without growing.
+/// Initial capacity of the buffer for one log line. Most lines fit without a reallocation.
 const USUAL_LINE_BYTES: usize = 256;
 
-/// The end of a line that was cut.
+/// The marker that is appended to a log line that was cut for being too long.
 const CUT: &[u8] = b"... (cut)";
 
-/// The format of the lines.
+/// Options for formatting log lines.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Shape {
     /// Colour the level with escape codes.
     pub colours: bool,
-    /// For systemd's journal: with a priority in front, and without the time, which the journal
-    /// adds itself.
+    /// Format lines for systemd's journal: put a priority in front, and omit the time, which the
+    /// journal adds itself.
     pub journal: bool,
 }
 
@@ -33,8 +34,8 @@ impl Shape {
     /// clients cannot forge lines or escape codes.
     pub fn line(self, record: &Record<'_>) -> Vec<u8> {
         let text = Text(Arc::new(Mutex::new(Vec::with_capacity(USUAL_LINE_BYTES))));
-        // A logger for each record costs one allocation, but needs no lock that all threads would
-        // share.
+        // Create a logger for each record. This costs one allocation, but avoids a lock that all
+        // threads would share.
         let logger = WriteLogger::new(LevelFilter::Trace, layout(self), text.clone());
         logger.log(record);
         let raw = String::from_utf8(text.take())
@@ -50,7 +51,7 @@ impl Shape {
     }
 }
 
-/// The line that reports lost ones.
+/// Formats the warning that `count` log lines were lost.
 pub(super) fn loss_report(shape: Shape, count: u64) -> Vec<u8> {
     shape.line(
         &Record::builder()
@@ -105,7 +106,7 @@ impl Text {
 impl Write for Text {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let mut text = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        // One byte more than the limit shows that the line is to be cut.
+        // Keep one byte more than the limit, so that `printable` can detect an overlong line.
         let room = (MAX_LINE_BYTES + 1).saturating_sub(text.len());
         text.extend_from_slice(&bytes[..bytes.len().min(room)]);
         Ok(bytes.len())
@@ -116,8 +117,8 @@ impl Write for Text {
     }
 }
 
-/// Escapes control characters as `\xNN`, and indents the lines after a line end. The result has one
-/// line end at its end.
+/// Makes a log message safe to print: escapes control characters as `\xNN`, indents continuation
+/// lines, and cuts the text at `MAX_LINE_BYTES`. The result ends with one newline.
 fn printable(raw: &[u8]) -> Vec<u8> {
     let cut = raw.len() > MAX_LINE_BYTES;
     let raw = &raw[..raw.len().min(MAX_LINE_BYTES)];
@@ -138,7 +139,7 @@ fn printable(raw: &[u8]) -> Vec<u8> {
     line
 }
 
-/// Colours the level, which has the first brackets of the line.
+/// Colours the level of a formatted log line. The level is in the line's first square brackets.
 fn colour_level(line: &mut Vec<u8>, level: Level) {
     let colour: &[u8] = match level {
         Level::Error => b"\x1b[31m",

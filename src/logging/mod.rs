@@ -1,17 +1,17 @@
-//! The log goes to standard error, and never delays the thread that logs.
+//! Writes the log to standard error, without ever delaying the thread that logs.
 //!
 //! ```text
 //! log::info!(…) → filter → one formatted line → bounded queue → one thread → standard error
 //! ```
 //!
-//! If nobody reads standard error, the queue fills and further lines are dropped. Once lines can be
-//! written again, one of them reports how many were lost.
+//! If nobody reads standard error, the queue fills and further lines are dropped. Once writing
+//! works again, an extra log line reports how many lines were lost.
 
-mod change; // `tcpffee log`
-mod filter; // `RUST_LOG`
+mod change; // replaces the filter at run time, for the command `tcpffee log`
+mod filter; // parses `RUST_LOG` and decides which records are logged
 mod line; // formats one line
 mod panics; // a panic ends the process with a message
-mod queue; // between the threads that log and the one that writes
+mod queue; // carries lines from the threads that log to the writer thread
 mod rate_limit; // logs repeated faults only now and then
 
 use std::io::{self, IsTerminal, Write};
@@ -31,24 +31,24 @@ use queue::Queue;
 pub use queue::lines_lost;
 pub use rate_limit::RateLimit;
 
-/// The filter without `RUST_LOG`: session lines are off.
+/// The log filter that applies if `RUST_LOG` is not set. It turns the per-session lines off.
 pub const DEFAULT_FILTER: &str = "info,tcpffee::session=off";
 
-/// The filter of `tcpffee demo` without `RUST_LOG`: session lines are on.
+/// The log filter of `tcpffee demo` if `RUST_LOG` is not set. It turns the per-session lines on.
 pub const DEMO_FILTER: &str = "info,tcpffee::session=info";
 
-/// Lines that wait for standard error. Further ones are dropped and counted.
+/// Maximum number of log lines that wait to be written. Further lines are dropped and counted.
 const QUEUE_LINES: usize = 8_192;
 
 /// How long dropping a [`LogGuard`] waits until the last lines are written.
 const FLUSH_AT_EXIT: Duration = Duration::from_secs(1);
 
-/// How to start the log.
+/// Settings for starting the log.
 #[derive(Clone, Debug)]
 pub struct Settings {
-    /// The value of `RUST_LOG`; `None` or blank: `default_filter`.
+    /// The value of `RUST_LOG`. If it is `None` or blank, `default_filter` applies.
     pub rust_log: Option<String>,
-    /// The filter if `rust_log` is absent or invalid.
+    /// The log filter that applies if `rust_log` is absent or invalid.
     pub default_filter: &'static str,
 }
 
@@ -60,15 +60,15 @@ pub fn check_filter(rust_log: &str) -> Result<(), FilterError> {
     Filter::parse(rust_log).map(drop)
 }
 
-/// Keeps the log running. Dropping it writes the last lines, for at most one second.
+/// A guard that flushes the log when it is dropped. The flush waits for at most one second.
 #[derive(Debug)]
 pub struct LogGuard {
     queue: Arc<Queue>,
 }
 
 impl LogGuard {
-    /// Waits until every line logged so far is written, for at most `timeout`: standard error may
-    /// be a full pipe that nobody reads. Returns whether all were written.
+    /// Waits until every line logged so far is written. Returns `false` if `timeout` passes first,
+    /// which can happen if standard error is a full pipe that nobody reads.
     pub fn flush(&self, timeout: Duration) -> bool {
         self.queue.flush(timeout)
     }
@@ -80,8 +80,8 @@ impl Drop for LogGuard {
     }
 }
 
-/// Whether standard error goes to systemd's journal: JOURNAL_STREAM contains the device and inode
-/// of the journal's stream (systemd.exec(5)).
+/// Returns whether standard error goes to systemd's journal. In that case `JOURNAL_STREAM` contains
+/// the device and inode of standard error (systemd.exec(5)).
 fn is_journal() -> bool {
     let Ok(stream) = std::env::var("JOURNAL_STREAM") else {
         return false;
@@ -146,7 +146,7 @@ fn wants_colours() -> bool {
     io::stderr().is_terminal() && !set("NO_COLOR") && !dumb
 }
 
-/// Puts records that pass the filter into the queue.
+/// The process's logger. It formats the records that pass the filter and queues them for writing.
 struct QueuedLog {
     filter: Arc<ArcSwap<Filter>>,
     shape: Shape,
@@ -164,14 +164,14 @@ impl Log for QueuedLog {
         }
     }
 
-    /// Waits for the queue like [`LogGuard`]'s drop.
+    /// Waits until the queued lines are written, for at most `FLUSH_AT_EXIT`.
     fn flush(&self) {
         self.queue.flush(FLUSH_AT_EXIT);
     }
 }
 
-/// Standard error without the standard library's lock: if a thread is stuck in a write to a full
-/// pipe, the panic hook can still write, with a time limit.
+/// Writes to standard error without taking the standard library's lock. The panic hook therefore
+/// does not block on that lock while another thread is stuck writing to a full pipe.
 struct StandardError;
 
 impl Write for StandardError {
@@ -179,7 +179,7 @@ impl Write for StandardError {
         let stderr = io::stderr();
         loop {
             match rustix::io::write(stderr.as_fd(), bytes) {
-                // The parent process may have made the descriptor non-blocking.
+                // Wait and retry: the parent process may have made standard error non-blocking.
                 Err(rustix::io::Errno::AGAIN) => wait_writable(None)?,
                 result => return Ok(result?),
             };
@@ -191,7 +191,8 @@ impl Write for StandardError {
     }
 }
 
-/// Waits until standard error accepts at least a page, or has failed. False: `timeout` has passed.
+/// Waits until standard error accepts at least a page of data, or has failed. Returns `false` if
+/// `timeout` passes first.
 fn wait_writable(timeout: Option<Duration>) -> io::Result<bool> {
     use rustix::event::{PollFd, PollFlags, Timespec, poll};
     let timeout = timeout.map(|limit| Timespec {

@@ -1,4 +1,5 @@
-//! A panic in any thread ends the process, with a message that does not depend on the log's thread.
+//! Ends the process after a panic in any thread. The panic message is written directly to standard
+//! error, so it does not depend on the log's writer thread.
 
 use std::backtrace::{Backtrace, BacktraceStatus};
 use std::io::Write;
@@ -13,16 +14,17 @@ use super::{StandardError, wait_writable};
 /// The exit code after a panic, as usual for Rust programs.
 const EXIT_CODE: i32 = 101;
 
-/// The limit for writing the message: standard error may be a full pipe.
+/// Time limit for writing the panic message, because standard error may be a full pipe.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The limit for writing the lines that were logged before.
+/// Time limit for writing the log lines that were queued before a panic.
 const FLUSH_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// A writable pipe accepts this much at once (`PIPE_BUF`).
+/// Size of each write of the panic message. A writable pipe accepts this many bytes without
+/// blocking (`PIPE_BUF`).
 const PIECE_BYTES: usize = 4_096;
 
-/// Installs the hook.
+/// Installs a panic hook that writes the panic message, flushes the log and exits the process.
 pub(super) fn install(queue: Arc<Queue>) {
     panic::set_hook(Box::new(move |info| {
         write_directly(panic_message(info).as_bytes(), WRITE_TIMEOUT);
@@ -39,7 +41,8 @@ fn panic_message(info: &PanicHookInfo<'_>) -> String {
         .or_else(|| payload.downcast_ref::<String>().map(String::as_str))
         .unwrap_or("(no message)");
     let current = thread::current();
-    // A thread that was started in advance has its name only in the kernel.
+    // Fall back on the kernel's name of the thread. A thread that was started in advance and got
+    // its job later has no name in Rust.
     let in_kernel = rustix::thread::name().unwrap_or_default();
     let in_kernel = in_kernel.to_string_lossy();
     let name = current.name().unwrap_or(&in_kernel);
@@ -57,7 +60,7 @@ fn panic_message(info: &PanicHookInfo<'_>) -> String {
     )
 }
 
-/// Writes to standard error without the queue, for at most `limit`.
+/// Writes to standard error, bypassing the log's queue. Gives up after `limit`.
 fn write_directly(text: &[u8], limit: Duration) {
     let deadline = Instant::now() + limit;
     for piece in text.chunks(PIECE_BYTES) {

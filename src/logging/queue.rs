@@ -1,4 +1,4 @@
-//! The bounded queue between the threads that log and the one that writes.
+//! The bounded queue between the threads that log and the thread that writes to standard error.
 
 use std::io::Write;
 use std::sync::Arc;
@@ -7,29 +7,31 @@ use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, Sender, bounded};
 
-/// Lines are collected up to this size for one write.
+/// The writer thread collects log lines until they reach this size, then writes them at once.
 const BATCH_BYTES: usize = 64 * 1024;
 
-/// The interval of reports while lines keep being lost.
+/// Interval between warnings about lost log lines while the log's queue stays busy.
 const LOSS_REPORT_EVERY: Duration = Duration::from_secs(1);
 
-/// What goes through the queue.
+/// A message to the log's writer thread.
 pub(super) enum Item {
-    /// One line, line end included.
+    /// One formatted log line, including its newline.
     Line(Vec<u8>),
-    /// Answered when everything before it is written.
+    /// A flush request. The writer thread replies on this channel once all earlier lines are
+    /// written.
     Flush(Sender<()>),
 }
 
-/// Lines lost since the start of the process.
+/// Number of log lines that were dropped since the process started.
 static LOST: AtomicU64 = AtomicU64::new(0);
 
-/// Log lines that were lost since the start because they could not be written fast enough.
+/// Returns how many log lines were dropped since the process started, because they could not be
+/// written fast enough.
 pub fn lines_lost() -> u64 {
     LOST.load(Ordering::Relaxed)
 }
 
-/// The side of the threads that log.
+/// The sending end of the log's queue, shared by all threads that log.
 #[derive(Debug)]
 pub(super) struct Queue {
     items: Sender<Item>,
@@ -37,19 +39,20 @@ pub(super) struct Queue {
 }
 
 impl Queue {
-    /// A queue for at most `lines`, and its receiver for [`write_lines`].
+    /// Creates a queue that holds at most `lines` log lines, and the receiver for [`write_lines`].
     pub fn new(lines: usize) -> (Queue, Receiver<Item>) {
         let (items, receiver) = bounded(lines);
         let lost = Arc::default();
         (Queue { items, lost }, receiver)
     }
 
-    /// Lines lost since the last report.
+    /// Returns the shared counter of lines that were dropped since the last warning about lost
+    /// lines.
     pub fn lost(&self) -> Arc<AtomicU64> {
         Arc::clone(&self.lost)
     }
 
-    /// Adds a line, or counts it as lost. Never waits.
+    /// Queues a log line, or counts it as lost if the queue is full. Never blocks.
     pub fn push(&self, line: Vec<u8>) {
         if self.items.try_send(Item::Line(line)).is_err() {
             self.lost.fetch_add(1, Ordering::Relaxed);
@@ -57,7 +60,7 @@ impl Queue {
         }
     }
 
-    /// Waits until all lines before are written. False: `timeout` has passed.
+    /// Waits until all lines queued so far are written. Returns `false` if `timeout` passes first.
     pub fn flush(&self, timeout: Duration) -> bool {
         let deadline = Instant::now() + timeout;
         let (written, is_written) = bounded(1);
@@ -68,8 +71,8 @@ impl Queue {
     }
 }
 
-/// Writes the lines of the queue until its sender is dropped. `loss_line` formats the report of
-/// lost lines.
+/// Writes queued log lines to `out` until the queue's sender is dropped. `loss_line` formats the
+/// warning about lost lines from their number.
 pub(super) fn write_lines(
     items: &Receiver<Item>,
     lost: &AtomicU64,
@@ -88,7 +91,7 @@ pub(super) fn write_lines(
                 last_report = Some(Instant::now());
             }
         }
-        // If standard error is closed, the error cannot be reported anywhere.
+        // Ignore a write error: if standard error is closed, there is nowhere to report it.
         let _ = out.write_all(&batch);
         batch.clear();
         for written in flushes {
@@ -97,7 +100,8 @@ pub(super) fn write_lines(
     }
 }
 
-/// Collects a batch of lines. A flush ends the batch, and is returned.
+/// Appends `first` and further queued lines to `batch`, until the batch is full or the queue is
+/// empty. A flush request also ends the batch; its reply channel is then returned.
 fn gather(first: Item, items: &Receiver<Item>, batch: &mut Vec<u8>) -> Vec<Sender<()>> {
     let mut next = Some(first);
     while let Some(item) = next {

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use crate::util::clock::Millis;
 
-/// Decides which occurrences of a fault are logged. Each kind of fault has its own, in a `static`
-/// or beside the data that it concerns. It takes no lock.
+/// Limits how often a repeated fault is logged, without taking a lock. Each kind of fault has its
+/// own `RateLimit`, in a `static` or beside the data that the fault concerns.
 ///
 /// ```
 /// # use tcpffee::{logging::RateLimit, util::clock::Clock};
@@ -20,39 +20,40 @@ use crate::util::clock::Millis;
 #[derive(Debug)]
 pub struct RateLimit {
     every_ms: u64,
-    /// The time of the last line, in [`Millis`]; zero: there was none.
+    /// When the fault was last logged, in [`Millis`]. Zero if it was never logged.
     last_ms: AtomicU64,
     left_out: AtomicU64,
 }
 
 impl RateLimit {
-    /// At most one line per 10 seconds.
+    /// Creates a limit of one log line per 10 seconds.
     pub const fn new() -> RateLimit {
         RateLimit::every(Duration::from_secs(10))
     }
 
-    /// At most one line per `interval`, in whole milliseconds.
+    /// Creates a limit of one log line per `interval`, which is rounded down to milliseconds.
     pub const fn every(interval: Duration) -> RateLimit {
         RateLimit {
-            // No cast can lose here: 584 million years fit.
+            // The cast is safe: a `u64` holds 584 million years in milliseconds.
             every_ms: interval.as_millis() as u64,
             last_ms: AtomicU64::new(0),
             left_out: AtomicU64::new(0),
         }
     }
 
-    /// Registers an occurrence. `Some`: log it, together with the number of occurrences left out
-    /// since the last line.
+    /// Records an occurrence of the fault. Returns `None` if the caller should not log it.
+    /// Otherwise returns how many occurrences were left out since the last logged line.
     pub fn admit(&self, now: Millis) -> Option<LeftOut> {
-        if self.turn(now) {
+        if self.try_start_interval(now) {
             return Some(LeftOut(self.left_out.swap(0, Ordering::Relaxed)));
         }
         self.left_out.fetch_add(1, Ordering::Relaxed);
         None
     }
 
-    /// Whether the interval has passed. True for one caller only.
-    fn turn(&self, now: Millis) -> bool {
+    /// Starts a new interval and returns `true` if the previous interval has passed. If several
+    /// threads call at once, only one of them gets `true`.
+    fn try_start_interval(&self, now: Millis) -> bool {
         let last = self.last_ms.load(Ordering::Relaxed);
         let due = last == 0 || now.0 >= last.saturating_add(self.every_ms);
         let order = Ordering::Relaxed;
@@ -69,8 +70,8 @@ impl Default for RateLimit {
     }
 }
 
-/// The number of occurrences that were not logged. Zero is displayed as nothing, so it can be
-/// appended to any message.
+/// How many occurrences of a fault were not logged. Zero is displayed as an empty string, so the
+/// value can be appended to any log message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LeftOut(pub u64);
 

@@ -25,7 +25,7 @@ fn line_of(shape: Shape, level: Level, message: &str) -> String {
     String::from_utf8(bytes).unwrap()
 }
 
-/// A writer that is stuck until its gate is opened.
+/// A test writer whose writes block until `open` is called.
 #[derive(Clone, Default)]
 struct Gated(Arc<(Mutex<GateState>, Condvar)>);
 
@@ -61,7 +61,7 @@ impl Write for Gated {
     }
 }
 
-/// A log whose writer is `out`, with the given queue length and filter.
+/// Creates a logger that writes to `out`, queues at most `lines` lines, and applies `filter`.
 fn log_to(out: Gated, lines: usize, filter: &str) -> QueuedLog {
     let (queue, items) = Queue::new(lines);
     let lost = queue.lost();
@@ -199,7 +199,8 @@ fn a_blank_filter_means_the_default() {
 fn a_stuck_writer_delays_no_thread_and_lost_lines_are_counted() {
     let out = Gated::default();
     let log = log_to(out.clone(), 8, "info");
-    // The writer takes some lines into its batch, the queue keeps 8, the others are lost.
+    // Log far more lines than fit. The blocked writer holds one batch and the queue holds 8 lines;
+    // all other lines are lost.
     let started = Instant::now();
     for number in 0..10_000 {
         say(&log, "t", Level::Info, &format!("line {number}"));
