@@ -12,14 +12,14 @@ use crate::config::{Protocol, ServiceSettings, UnixPath, show_ports};
     Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, serde::Serialize, serde::Deserialize,
 )]
 pub enum Port {
-    /// One of `ports`.
+    /// A TCP port, from the setting `ports`.
     Tcp(u16),
-    /// One of `udp_ports`.
+    /// A UDP port, from the setting `udp_ports`.
     Udp(u16),
 }
 
 impl Port {
-    /// All ports of one service, ascending.
+    /// Returns all ports of a service in ascending order, TCP before UDP.
     pub(crate) fn of_service(config: &ServiceSettings) -> impl Iterator<Item = Port> {
         let tcp = config.ports.iter().copied().map(Port::Tcp);
         tcp.chain(config.udp_ports.iter().copied().map(Port::Udp))
@@ -32,7 +32,7 @@ impl Port {
         }
     }
 
-    /// Ascending ports as ranges: `21, 80-89, udp/5060`.
+    /// Formats ports, given in ascending order, as ranges: `21, 80-89, udp/5060`.
     pub fn show(ports: impl IntoIterator<Item = Port>) -> String {
         let (udp, tcp): (Vec<Port>, Vec<Port>) = ports.into_iter().partition(|port| port.is_udp());
         let [tcp, udp] = [tcp, udp].map(|ports| show_ports(ports.into_iter().map(Port::number)));
@@ -43,7 +43,7 @@ impl Port {
         tcp.chain(udp).collect::<Vec<_>>().join(", ")
     }
 
-    /// The number without the protocol.
+    /// Returns the port number, without the protocol.
     pub fn number(self) -> u16 {
         let (Port::Tcp(number) | Port::Udp(number)) = self;
         number
@@ -57,7 +57,7 @@ impl Port {
         }
     }
 
-    /// Whether it is one of `udp_ports`.
+    /// Returns whether this is a UDP port.
     pub fn is_udp(self) -> bool {
         matches!(self, Port::Udp(_))
     }
@@ -72,7 +72,7 @@ impl Display for Port {
     }
 }
 
-/// What a connection to a target is made to, after its name is looked up.
+/// The address of a target, after any host name has been resolved.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Endpoint {
     /// An IP address and a port.
@@ -81,7 +81,7 @@ pub enum Endpoint {
     Unix(UnixPath),
 }
 
-/// The address family of sockets for this address.
+/// Returns the address family that a socket needs for this IP address.
 pub fn family(ip: IpAddr) -> AddressFamily {
     match ip {
         IpAddr::V4(_) => AddressFamily::INET,

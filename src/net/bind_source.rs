@@ -1,7 +1,7 @@
 //! `bind_source`: the addresses of this host that connections to targets come from.
 //!
-//! Each client has one of them for all its connections, because servers recognise a session of
-//! several connections by the address (FTP). Health checks use all of them in turn.
+//! All connections of one client use the same source address, because some servers (FTP) recognise
+//! related connections by their address. Health checks rotate through all source addresses.
 
 use std::cmp::Reverse;
 use std::io;
@@ -19,13 +19,13 @@ use crate::net::fault::{Fault, route_socket};
 use crate::net::sys;
 use crate::util::split_mix::mix;
 
-/// The source addresses of a service, by IP family. For a family without any, the kernel
-/// chooses the address.
+/// The `bind_source` addresses of a service, by IP family. If a family has no such address, the
+/// kernel chooses the source address.
 #[derive(Debug, Default)]
 pub struct SourceAddresses {
     v4: Vec<IpAddr>,
     v6: Vec<IpAddr>,
-    /// `movable_addresses`, which health checks avoid.
+    /// The addresses of the setting `movable_addresses`. Health checks avoid connecting from them.
     movable: Vec<IpAddr>,
     exhausted: Exhausted,
 }
@@ -33,26 +33,26 @@ pub struct SourceAddresses {
 /// An address of `bind_source` cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum BindSourceError {
-    /// It does not belong to this host.
+    /// The source address is not assigned to this host.
     #[error(
         "bind_source: this host does not hold {source_ip}; add it (`ip address add`), or remove it here"
     )]
     NotHere {
-        /// The address.
+        /// The address from `bind_source` that this host lacks.
         source_ip: IpAddr,
     },
-    /// Any other error.
+    /// Binding the source address failed for a reason other than a missing address.
     #[error("bind_source: cannot connect from {source_ip}: {error}")]
     Other {
-        /// The address.
+        /// The address from `bind_source` that could not be bound.
         source_ip: IpAddr,
-        /// The error.
+        /// The error from creating or binding the socket.
         error: io::Error,
     },
 }
 
 impl SourceAddresses {
-    /// The source addresses of a service.
+    /// Collects the source addresses of a service from its `bind_source` setting.
     pub(crate) fn new(config: &ProcessSettings, service: &ServiceSettings) -> SourceAddresses {
         let all = service
             .bind_source
@@ -67,7 +67,7 @@ impl SourceAddresses {
         }
     }
 
-    /// The source addresses of a target's IP family, in the order of the configuration.
+    /// Returns the source addresses of the target's IP family, in the order of the configuration.
     pub fn towards(&self, target: SocketAddr) -> &[IpAddr] {
         match target {
             SocketAddr::V4(_) => &self.v4,
@@ -75,18 +75,20 @@ impl SourceAddresses {
         }
     }
 
-    /// How many source addresses a target has at least.
+    /// Returns the smallest number of source addresses that any target can use. This is the count
+    /// of the smaller configured IP family, or 1 without `bind_source`.
     pub(crate) fn fewest_of_a_family(&self) -> usize {
         let counts = [self.v4.len(), self.v6.len()].into_iter();
         counts.filter(|&count| count > 0).min().unwrap_or(1)
     }
 
-    /// Connects a client to a target from the client's own source address. Another one is used only
-    /// while this host cannot use that one. `connect` gets `None` if the kernel is to choose.
+    /// Calls `connect` with the source address that hashing assigns to `client`, or with `None` if
+    /// the kernel should choose. Tries the other source addresses only if this host cannot use the
+    /// assigned address.
     ///
     /// # Errors
-    /// The fault of the last connect. If the client's source has no free port, no other one is
-    /// tried.
+    /// The fault of the last connect, or of the first if all source addresses are unusable. If the
+    /// assigned address has no free port, no other address is tried.
     pub fn connect_client<T>(
         &self,
         client: IpAddr,
@@ -107,8 +109,8 @@ impl SourceAddresses {
         let Err(unusable @ Fault::Source(..)) = first else {
             return first;
         };
-        // The order depends on the client, so that the clients of an unusable source spread over
-        // all others.
+        // Try the other sources in an order that depends on the client. This spreads the clients of
+        // an unusable source over all remaining sources.
         let mut others = sources.to_vec();
         others.sort_by_key(|&ip| Reverse(affinity(client, ip)));
         for source in others.into_iter().skip(1) {
@@ -120,13 +122,13 @@ impl SourceAddresses {
         Err(unusable)
     }
 
-    /// Connects a health check to a target, beginning with source number `turn`. Sources that are
-    /// unusable or have no free port are skipped; any other result is final. `connect` gets `None`
-    /// if the kernel is to choose.
+    /// Connects a health check to a target by calling `connect` with each source address, starting
+    /// at index `turn`. Moves on to the next source only if a source is unusable or has no free
+    /// port. `connect` gets `None` if the kernel should choose.
     ///
     /// # Errors
-    /// The final fault. If all sources were skipped: that one had no free port, or else why the
-    /// first is unusable.
+    /// The fault of the last connect. If all sources were skipped, returns `Fault::NoPort` if any
+    /// source lacked a port, and otherwise the fault of the first source.
     pub fn connect<T>(
         &self,
         target: SocketAddr,
@@ -159,11 +161,11 @@ impl SourceAddresses {
         }
     }
 
-    /// Binds each address once, as a check. With `freebind`, a missing address is only logged: it
-    /// may be a virtual IP that another host has now.
+    /// Checks that each source address can be bound. With `freebind`, an address that this host
+    /// lacks only causes a warning: it may be a virtual IP that another host has now.
     ///
     /// # Errors
-    /// The first that cannot be bound.
+    /// Names the first source address that cannot be bound.
     pub fn probe(&self, freebind: bool) -> Result<(), BindSourceError> {
         for &source_ip in self.v4.iter().chain(&self.v6) {
             match try_bind(source_ip) {
@@ -181,20 +183,21 @@ impl SourceAddresses {
         Ok(())
     }
 
-    /// Whether addresses are configured, and this host holds none of them.
+    /// Returns `true` if source addresses are configured but none of them is assigned to this host.
     pub(crate) fn are_all_gone(&self) -> bool {
         let mut all = self.v4.iter().chain(&self.v6).peekable();
         all.peek().is_some() && all.all(|&source| is_gone(source))
     }
 
-    /// Whether no source address has the IP family of this target, although some are configured.
+    /// Returns `true` if source addresses are configured but none has the IP family of this target.
     pub fn leave_out(&self, target: SocketAddr) -> bool {
         self.towards(target).is_empty() && !(self.v4.is_empty() && self.v6.is_empty())
     }
 }
 
-/// A client uses the source with the highest affinity (rendezvous hashing). This is the same in
-/// every process, and adding or removing a source moves as few clients as possible.
+/// Returns the rendezvous-hashing score of a source address for a client, who uses the source with
+/// the highest score. Scores are equal in every process, and adding or removing a source moves as
+/// few clients as possible.
 fn affinity(client: IpAddr, source: IpAddr) -> u64 {
     let bits = |ip: IpAddr| match ip {
         IpAddr::V4(v4) => v4.to_ipv6_mapped().to_bits(),
@@ -207,29 +210,27 @@ fn affinity(client: IpAddr, source: IpAddr) -> u64 {
         .fold(0, |hash, half| mix(hash ^ half))
 }
 
-/// Binds a socket to a source address. The kernel chooses the port at connect, so that all ports
-/// are available towards each target.
-///
-/// # Errors
-/// When the source cannot be used.
+/// Binds a socket to a source address without choosing a port. The kernel chooses the port at
+/// connect, so each target can use the whole range of local ports.
 pub fn bind(socket: impl AsFd, source: IpAddr) -> Result<(), Fault> {
     sys::bind_without_port(socket, SocketAddr::new(source, 0))
         .map_err(|error| Fault::Source(source, error))
 }
 
-/// Targets towards which no source had a free port. Each such search goes through all ports of all
-/// sources (29,000 times 64 takes the kernel a tenth of a second or more), so the result is
-/// remembered for a moment.
+/// A short-lived cache of the targets for which no source address had a free local port. It avoids
+/// repeating the search, which takes the kernel 0.1 s or more for 64 sources with 29,000 ports
+/// each.
 #[derive(Debug, Default)]
 struct Exhausted {
     targets: Mutex<Vec<(SocketAddr, Instant)>>,
-    /// The number of targets, to be read without the lock. It is nearly always zero.
+    /// The length of `targets`, readable without the lock. It is nearly always zero.
     count: AtomicUsize,
 }
 
-/// Targets that are remembered to be exhausted.
+/// Maximum number of targets that are remembered as having no free local port.
 const MAX_EXHAUSTED: usize = 64;
-/// How long they are remembered. During this time each check tries only one source.
+/// How long a target is remembered as having no free local port. During this time, each health
+/// check of the target tries only one source address.
 const EXHAUSTED_FOR: Duration = Duration::from_millis(500);
 
 impl Exhausted {
@@ -251,7 +252,7 @@ impl Exhausted {
         }
     }
 
-    /// The remembered targets, without expired ones.
+    /// Locks the list of targets without a free local port, drops expired entries, and returns it.
     fn remembered(&self, now: Instant) -> MutexGuard<'_, Vec<(SocketAddr, Instant)>> {
         let mut targets = self.targets.lock().unwrap_or_else(PoisonError::into_inner);
         targets.retain(|&(_, found)| now.saturating_duration_since(found) < EXHAUSTED_FOR);
@@ -260,7 +261,7 @@ impl Exhausted {
     }
 }
 
-/// The address from which the kernel would connect to the target.
+/// Returns the source address that the kernel would choose for a connection to `target`.
 pub(crate) fn usual_source(target: SocketAddr) -> Option<IpAddr> {
     let probe = route_socket(target.ip()).ok()?;
     rustix::net::connect(&probe, &target).ok()?;
@@ -268,8 +269,9 @@ pub(crate) fn usual_source(target: SocketAddr) -> Option<IpAddr> {
     Some(chosen.ok()?.ip())
 }
 
-/// Another address of this host, if the kernel would connect to the target from one of `avoided`. It
-/// may prefer a virtual IPv6 address.
+/// Returns another address of this host if the kernel would connect to `target` from an address in
+/// `avoided`, as it may do with a virtual IPv6 address. Returns `None` if the kernel's choice is
+/// fine, or if no other address fits.
 pub(crate) fn source_besides(avoided: &[IpAddr], target: SocketAddr) -> Option<IpAddr> {
     avoided.iter().find(|it| it.is_ipv4() == target.is_ipv4())?;
     let chosen = usual_source(target)?;
@@ -288,7 +290,7 @@ pub(crate) fn source_besides(avoided: &[IpAddr], target: SocketAddr) -> Option<I
         .min_by_key(|&it| Reverse(common_prefix(chosen, it)))
 }
 
-/// Whether this host does not hold the address.
+/// Returns `true` if the address is not assigned to this host.
 pub(crate) fn is_gone(address: IpAddr) -> bool {
     try_bind(address).is_err_and(|error| error.kind() == io::ErrorKind::AddrNotAvailable)
 }
@@ -320,7 +322,8 @@ mod tests {
         text.parse().expect("an address")
     }
 
-    /// The sources that one connection tries, and the result, with these outcomes.
+    /// Simulates a health check's connect, in which `outcome` gives the result for each source
+    /// address. Returns the sources that were tried, and the final result.
     fn tried(
         sources: &SourceAddresses,
         target: SocketAddr,
@@ -360,7 +363,8 @@ mod tests {
             tried(&sources, target, 0, only_c(unusable)),
             (all.clone(), Ok(()))
         );
-        // Another source does not help if the target fails, or this host lacks resources.
+        // Only one source is tried if the target fails or this host lacks resources, because
+        // another source would not help.
         for fault in [refused, Fault::Local(Errno::MFILE)] {
             let outcome = tried(&sources, target, 2, |_| Err(fault));
             assert_eq!(outcome, (vec![c], Err(fault)));
@@ -394,13 +398,13 @@ mod tests {
             assert_eq!((first.len(), settled), (1, Ok(())));
             let own = first[0];
             clients[all.iter().position(|&ip| ip == own).expect("one of them")] += 1;
-            // Its other connections use the same one.
+            // The client keeps its source address even if that address has no free port.
             let no_port = Fault::NoPort(Some(own));
             assert_eq!(tried(client, &|_| Err(no_port)), (vec![own], Err(no_port)));
             let unusable = |source| Fault::Source(source, Errno::ADDRNOTAVAIL);
             let (in_vain, settled) = tried(client, &|source| Err(unusable(source)));
             assert_eq!((in_vain.len(), settled), (3, Err(unusable(own))));
-            // Without the last address, only its own clients move.
+            // Removing the last source address moves only the clients that used it.
             let fewer = SourceAddresses {
                 v4: all[..2].to_vec(),
                 ..SourceAddresses::default()
@@ -447,7 +451,7 @@ mod tests {
         assert_eq!(first, [a, b, c]);
         let (again, settled) = tried(&sources, one, 1, |source| Err(Fault::NoPort(Some(source))));
         let (elsewhere, _) = tried(&sources, other, 1, |_| Err(Fault::Source(a, Errno::INVAL)));
-        // On a busy machine this may take longer.
+        // Skip the assertion if a busy machine took so long that the cache entry has expired.
         if begun.elapsed() < EXHAUSTED_FOR {
             assert_eq!((again, settled), (vec![b], Err(Fault::NoPort(Some(b)))));
         }
@@ -456,7 +460,7 @@ mod tests {
         let (exhausted, found) = (Exhausted::default(), Instant::now());
         exhausted.note(one, found);
         let later = |ms| found + Duration::from_millis(ms);
-        exhausted.note(one, later(400)); // this does not extend the time
+        exhausted.note(one, later(400)); // does not extend the entry's lifetime
         assert!(exhausted.contains_at(one, later(499)));
         assert!(!exhausted.contains_at(other, later(499)));
         assert!(!exhausted.contains_at(one, later(500)));

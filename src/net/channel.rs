@@ -1,8 +1,10 @@
 //! Messages between two processes, with descriptors and raw bytes attached.
 //!
-//! A frame is three little-endian `u32` (bytes of JSON, attached bytes, attached descriptors), the
-//! JSON, and the attached bytes. The descriptors travel with its first byte (SCM_RIGHTS, unix(7)).
-//! Programs of different versions talk this way during an upgrade, so the frame never changes.
+//! A frame starts with three little-endian `u32`: the length of the JSON, the number of attached
+//! bytes, and the number of attached descriptors. The JSON and the attached bytes follow. The
+//! descriptors are sent with the frame's first byte (SCM_RIGHTS, unix(7)).
+//!
+//! The frame format must never change, because different versions use it during an upgrade.
 
 use std::io::{self, ErrorKind, IoSlice, IoSliceMut, Read, Write};
 use std::mem::MaybeUninit;
@@ -18,22 +20,24 @@ use rustix::net::{
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-/// The most descriptors in one message (the kernel's SCM_MAX_FD).
+/// Maximum number of file descriptors in one message (the kernel's SCM_MAX_FD).
 pub const MAX_DESCRIPTORS: usize = 253;
-/// The most bytes of JSON in one message, and the most attached bytes.
+/// Size limit for a message's JSON, and separately for its attached bytes.
 const MAX_BYTES: usize = 256 << 20;
 const HEAD_BYTES: usize = 12;
 const CONTROL_BYTES: usize = rustix::cmsg_space!(ScmRights(MAX_DESCRIPTORS));
 
-/// Stands in a message for one of its descriptors.
+/// The index of a file descriptor attached to a message. The message's JSON contains this index in
+/// place of the descriptor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Descriptor(usize);
 
-/// Stands in a message for some of its attached bytes.
+/// The start and end of a range within a message's attached bytes. The message's JSON contains this
+/// range in place of the bytes.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct ByteRange(usize, usize);
 
-/// What is sent with a message.
+/// The file descriptors and raw bytes to attach to an outgoing message.
 #[derive(Debug, Default)]
 pub struct Outgoing<'a> {
     descriptors: Vec<BorrowedFd<'a>>,
@@ -41,25 +45,26 @@ pub struct Outgoing<'a> {
 }
 
 impl<'a> Outgoing<'a> {
-    /// Attaches a descriptor. The sender keeps its own.
+    /// Attaches a file descriptor, and returns the index to put into the message. The descriptor
+    /// stays open in the sending process.
     pub fn descriptor(&mut self, descriptor: &'a impl AsFd) -> Descriptor {
         self.descriptors.push(descriptor.as_fd());
         Descriptor(self.descriptors.len() - 1)
     }
 
-    /// Attaches bytes.
+    /// Attaches a copy of `bytes`, and returns the range to put into the message.
     pub fn bytes(&mut self, bytes: &[u8]) -> ByteRange {
         let start = self.bytes.len();
         self.bytes.extend_from_slice(bytes);
         ByteRange(start, self.bytes.len())
     }
 
-    /// A descriptor that was attached.
+    /// Returns the attached file descriptor with this index.
     pub(crate) fn descriptor_at(&self, Descriptor(at): Descriptor) -> BorrowedFd<'a> {
         self.descriptors[at]
     }
 
-    /// Bytes that were attached.
+    /// Returns the attached bytes in this range.
     pub(crate) fn bytes_at(&self, ByteRange(start, end): ByteRange) -> &[u8] {
         &self.bytes[start..end]
     }
@@ -73,7 +78,7 @@ impl<'a> Outgoing<'a> {
     }
 }
 
-/// What was received with a message.
+/// The file descriptors and raw bytes that were attached to a received message.
 #[derive(Debug)]
 pub struct Incoming {
     descriptors: Vec<Option<OwnedFd>>,
@@ -81,7 +86,8 @@ pub struct Incoming {
 }
 
 impl Incoming {
-    /// Bytes whose descriptors are made by the receiver, and [put in](Incoming::put).
+    /// Creates attachments that have only bytes. The receiver creates the file descriptors itself
+    /// and adds them with [`Incoming::put`].
     pub(crate) fn of_bytes(bytes: Vec<u8>) -> Incoming {
         let descriptors = Vec::new();
         Incoming { descriptors, bytes }
@@ -99,30 +105,30 @@ impl Incoming {
         Ok(())
     }
 
-    /// A descriptor that was not taken out.
+    /// Borrows an attached file descriptor. Returns `None` if it is missing or was already taken.
     pub(crate) fn borrow(&self, Descriptor(at): Descriptor) -> Option<&OwnedFd> {
         self.descriptors.get(at)?.as_ref()
     }
 
-    /// Takes a descriptor out.
+    /// Takes ownership of an attached file descriptor. Fails if it is missing or was already taken.
     pub fn descriptor(&mut self, Descriptor(at): Descriptor) -> io::Result<OwnedFd> {
         let descriptor = self.descriptors.get_mut(at).and_then(Option::take);
         descriptor.ok_or_else(|| invalid("a message names a descriptor that it does not have"))
     }
 
-    /// Some of the bytes.
+    /// Returns the attached bytes in this range. Fails if the range is out of bounds.
     pub fn bytes(&self, ByteRange(start, end): ByteRange) -> io::Result<&[u8]> {
         let bytes = self.bytes.get(start..end);
         bytes.ok_or_else(|| invalid("a message names bytes that it does not have"))
     }
 
-    /// All descriptors that were not taken out, and all bytes.
+    /// Returns the attached file descriptors that were not taken yet, and all attached bytes.
     pub fn into_parts(self) -> (Vec<OwnedFd>, Vec<u8>) {
         (self.descriptors.into_iter().flatten().collect(), self.bytes)
     }
 }
 
-/// One end of a channel.
+/// One end of a Unix socket over which two processes exchange JSON messages and file descriptors.
 #[derive(Debug)]
 pub struct Channel(UnixStream);
 
@@ -133,7 +139,7 @@ impl From<UnixStream> for Channel {
 }
 
 impl Channel {
-    /// Makes a call fail with `WouldBlock` if it makes no progress for this long.
+    /// Makes sending and receiving fail with `WouldBlock` after `timeout` without progress.
     pub fn set_timeout(&self, timeout: Duration) -> io::Result<()> {
         self.0.set_read_timeout(Some(timeout))?;
         self.0.set_write_timeout(Some(timeout))
@@ -144,7 +150,7 @@ impl Channel {
         self.send_with(message, &Outgoing::default())
     }
 
-    /// Sends a message. Only one thread at a time may do this.
+    /// Sends a message with attached descriptors and bytes. Only one thread at a time may send.
     pub fn send_with(&self, message: &impl Serialize, attached: &Outgoing<'_>) -> io::Result<()> {
         let (head, json) = encode(message, &attached.bytes, attached.descriptors.len())?;
         let mut space = [MaybeUninit::uninit(); CONTROL_BYTES];
@@ -179,7 +185,7 @@ impl Channel {
         (&self.0).read_exact(&mut head[first.bytes..])?;
         let [json, bytes, expected] = lengths_in(head)?;
         if descriptors.len() < expected {
-            // The kernel drops those that exceed this process's limit.
+            // Report EMFILE: the kernel drops descriptors that exceed this process's limit.
             return Err(io::Error::from_raw_os_error(libc::EMFILE));
         }
         let (json, bytes) = (read(&self.0, json)?, read(&self.0, bytes)?);
@@ -188,7 +194,7 @@ impl Channel {
     }
 }
 
-/// Writes a frame without descriptors to any stream.
+/// Writes a message and its attached bytes to any stream, as one frame without file descriptors.
 pub(crate) fn write_frame(
     to: &mut impl Write,
     message: &impl Serialize,
@@ -199,7 +205,7 @@ pub(crate) fn write_frame(
     to.write_all(bytes)
 }
 
-/// Reads such a frame.
+/// Reads a frame that `write_frame` wrote. Returns the message and its attached bytes.
 pub(crate) fn read_frame<T: DeserializeOwned>(from: &mut impl Read) -> io::Result<(T, Vec<u8>)> {
     let mut head = [0; HEAD_BYTES];
     from.read_exact(&mut head)?;
@@ -208,7 +214,7 @@ pub(crate) fn read_frame<T: DeserializeOwned>(from: &mut impl Read) -> io::Resul
     Ok((message, read(from, bytes)?))
 }
 
-/// The head of a frame, and its JSON.
+/// Serialises a message. Returns the frame's header, which has the three lengths, and the JSON.
 fn encode(
     message: &impl Serialize,
     bytes: &[u8],
@@ -242,12 +248,12 @@ fn check([json, bytes, descriptors]: [usize; 3]) -> io::Result<()> {
     }
 }
 
-/// The error for a message that makes no sense.
+/// Creates the `InvalidData` error for a malformed or unexpected message.
 pub fn invalid(why: impl ToString) -> io::Error {
     io::Error::new(ErrorKind::InvalidData, why.to_string())
 }
 
-/// Whether the error means that the other end is closed.
+/// Returns whether the error means that the other process has closed its end of the channel.
 pub fn is_closed(error: &io::Error) -> bool {
     matches!(
         error.kind(),

@@ -1,4 +1,4 @@
-//! Why a connect failed: by the target's fault or this host's own.
+//! Classifies a failed connect as the target's fault or as this host's fault.
 
 use std::net::{IpAddr, SocketAddr};
 use std::os::fd::{AsFd, OwnedFd};
@@ -8,18 +8,18 @@ use rustix::net::{SocketFlags, SocketType};
 
 use super::address::family;
 
-/// Whose fault a failed connect is. Only [`Fault::Target`] counts against the target.
+/// The cause of a failed connect. Only [`Fault::Target`] is recorded as a failure of the target.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
-    /// The target refuses, does not answer, or cannot be reached. Another group may be better.
+    /// The target refused the connection, timed out, or is unreachable. Another group may work.
     Target(Errno),
     /// This host has no descriptor or memory left.
     Local(Errno),
-    /// This host has no port left towards the target: not at this source address (`bind_source`), or
-    /// not at the one that the kernel would choose.
+    /// This host has no free local port for a connection to the target. Contains the source
+    /// address, or `None` if the kernel chose the source.
     NoPort(Option<IpAddr>),
-    /// The source address (`bind_source`, or the client's if the group is transparent) does not belong
-    /// to this host, or cannot reach the target.
+    /// This source address does not belong to this host, or cannot reach the target. It comes from
+    /// `bind_source`, or is the client's address if the group is transparent.
     Source(IpAddr, Errno),
 }
 
@@ -34,27 +34,27 @@ impl Fault {
             | Errno::ADDRINUSE
             | Errno::AGAIN => Fault::Local(error),
             Errno::ADDRNOTAVAIL => Fault::NoPort(None),
-            // This includes packet filters and routes set to blackhole, unreachable or prohibit: they
-            // close the way to this target only.
+            // Blame the target for all other errors. This includes packet filters and routes set to
+            // blackhole, unreachable or prohibit, because they block only this target.
             _ => Fault::Target(error),
         }
     }
 
-    /// Classifies an error of `connect(2)` from a source address that the kernel did not choose.
+    /// Classifies an error of `connect(2)` on a socket that was explicitly bound to `source`.
     pub fn of_connect_from(source: IpAddr, error: Errno) -> Fault {
         match error {
             Errno::ADDRNOTAVAIL => Fault::NoPort(Some(source)),
-            // For example from a loopback address to another host.
+            // The source cannot reach the target, such as a loopback source and a remote target.
             Errno::INVAL => Fault::Source(source, error),
-            // The socket is bound to the link of its address, and the target is on another link.
+            // A link-local source binds the socket to one link, and the target is on another link.
             Errno::NETUNREACH if is_link_local(source) => Fault::Source(source, error),
             _ => Fault::of(error),
         }
     }
 
-    /// Corrects the fault of a connect to `target` whose source the kernel chose. It reports the same
-    /// error if no port is left and if this host has no address that can reach the target, such as an
-    /// IPv6 target from a host without IPv6. In the second case the target is unreachable.
+    /// Turns `NoPort(None)` into an unreachable target if this host has no address that can reach
+    /// `target`, such as an IPv6 target on a host without IPv6. The kernel reports EADDRNOTAVAIL
+    /// both for that case and for a lack of ports.
     pub fn towards(self, target: SocketAddr) -> Fault {
         match self {
             Fault::NoPort(None) if !has_source_towards(target) => Fault::Target(Errno::NETUNREACH),
@@ -62,7 +62,7 @@ impl Fault {
         }
     }
 
-    /// The system's error.
+    /// Returns the error number of the failed system call.
     pub fn errno(self) -> Errno {
         match self {
             Fault::Target(error) | Fault::Local(error) | Fault::Source(_, error) => error,
@@ -71,13 +71,13 @@ impl Fault {
     }
 }
 
-/// A datagram socket for addresses of this family. Its connect(2) looks up the route and the source
-/// address, and sends nothing (udp(7)).
+/// Creates a UDP socket of the address family of `ip`, for route look-ups. Connecting this socket
+/// finds the route and the source address without sending anything (udp(7)).
 pub fn route_socket(ip: IpAddr) -> Result<OwnedFd, Errno> {
     rustix::net::socket_with(family(ip), SocketType::DGRAM, SocketFlags::CLOEXEC, None)
 }
 
-/// Whether this host has an address that can reach the target.
+/// Returns whether this host has a source address that can reach the target.
 fn has_source_towards(target: SocketAddr) -> bool {
     let connected =
         route_socket(target.ip()).and_then(|socket| rustix::net::connect(&socket, &target));
@@ -88,9 +88,9 @@ fn is_link_local(ip: IpAddr) -> bool {
     matches!(ip, IpAddr::V6(v6) if v6.is_unicast_link_local())
 }
 
-/// Whether a socket is connected to itself. TCP allows it if the socket's own port is the target's and
-/// nobody listens there (simultaneous open, RFC 9293 section 3.5). `has_source`: the kernel did not
-/// choose the source address.
+/// Returns whether a socket is connected to itself. This happens if the socket's local port equals
+/// the target's port and nothing listens there (simultaneous open, RFC 9293 section 3.5). Set
+/// `has_source` if the socket was explicitly bound to a source address.
 pub fn is_connected_to_itself(socket: impl AsFd, target: SocketAddr, has_source: bool) -> bool {
     const LOWEST_EPHEMERAL_PORT: u16 = 1024; // the lowest possible in ip_local_port_range
     target.port() >= LOWEST_EPHEMERAL_PORT
@@ -99,8 +99,8 @@ pub fn is_connected_to_itself(socket: impl AsFd, target: SocketAddr, has_source:
             .is_ok_and(|own| SocketAddr::try_from(own).is_ok_and(|own| own == target))
 }
 
-/// Whether the source address towards the target could equal it. This saves a system call for most
-/// loopback targets.
+/// Returns whether the kernel could choose the target's own IP address as the source address. This
+/// cheap test saves a `getsockname` call for most loopback targets.
 fn may_be_this_host(target: SocketAddr) -> bool {
     match target {
         // The kernel uses 127.0.0.1 as the source for all of 127.0.0.0/8.

@@ -1,10 +1,10 @@
 //! Network basics that the proxy and the health checks need to reach servers.
 
-pub mod address; // what is connected to; one form for each IP address
+pub mod address; // listened ports, and the addresses of servers
 pub mod bind_source; // `bind_source`: the addresses that connections come from
 pub mod channel; // messages and descriptors between two processes
-pub mod fault; // failed connects: the target's fault or this host's
-pub mod first_message; // finds a client's key in what it sends first
+pub mod fault; // decides whether a failed connect is the target's fault or this host's
+pub mod first_message; // finds a client's key in the first bytes that the client sends
 pub(crate) mod movable_source; // which of `movable_addresses` a connection comes from
 pub(crate) mod neighbours; // hosts on the local networks that do not answer ARP
 pub mod proxy_protocol; // PROXY protocol headers

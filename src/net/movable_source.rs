@@ -1,7 +1,8 @@
-//! Which of `movable_addresses` a connection to a server comes from.
+//! Chooses which of `movable_addresses` is the source address of a connection to a server.
 //!
-//! The server's answers must find their way back. The [`Place`] of an address says whether they will, until a
-//! trial knows better. Without a fitting address, the connection is made as if nothing could move.
+//! The server's replies must be routed back to that address. The address's [`Place`] predicts
+//! whether they are, until a trial connection shows the real result. If no address fits, the
+//! connection is made as if `movable_addresses` were not set.
 
 use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr};
@@ -13,21 +14,23 @@ use super::sys;
 use crate::config::common_prefix;
 use crate::util::clock::Millis;
 
-/// How long this host's addresses and routes are remembered.
-const REMEMBERED: Duration = Duration::from_millis(200);
+/// How long this host's addresses and routes are cached.
+const CACHE_TIME: Duration = Duration::from_millis(200);
 
-/// Where a movable address lies, seen from a server.
+/// How a movable address relates to this host's networks, which predicts whether a server's replies
+/// can reach the address. The best case comes first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Place {
-    /// In the network from which this host would connect anyway.
+    /// The address is in the network from which this host would normally connect to the server.
     Near,
-    /// In none of this host's networks, so it is probably routed.
+    /// The address is in none of this host's networks, so it is probably routed to this host.
     Apart,
-    /// In another network of this host, to which the server may have no route.
+    /// The address is in a network of this host other than the one used for the server. The server
+    /// may have no route to that network.
     OtherNetwork,
 }
 
-/// A movable address and a server.
+/// A movable source address, and the IP address of a server to connect to from it.
 pub type Way = (IpAddr, IpAddr);
 
 #[derive(Debug, Default)]
@@ -35,7 +38,7 @@ pub struct MovableSources(Mutex<Known>);
 
 #[derive(Debug, Default)]
 struct Known {
-    /// Whether the server has answered.
+    /// For each pair of source address and server, whether the last trial connection got a reply.
     trials: HashMap<Way, bool>,
     read_at: Option<Millis>,
     own: Vec<(IpAddr, u8)>,
@@ -43,7 +46,8 @@ struct Known {
 }
 
 impl MovableSources {
-    /// Of these addresses, the one that this host has and that fits the server best; the first among equals.
+    /// Returns the best source address for `server` among the `candidates` that this host currently
+    /// has, or `None` if no candidate fits. The earlier candidate wins a tie.
     pub fn choose(
         &self,
         candidates: impl Iterator<Item = IpAddr> + Clone,
@@ -51,7 +55,7 @@ impl MovableSources {
         now: Millis,
     ) -> Option<(IpAddr, Place)> {
         let mut known = self.known();
-        known.refresh(REMEMBERED, now);
+        known.refresh(CACHE_TIME, now);
         let best = known.best(candidates.clone(), server);
         if matches!(best, Some((_, Place::Near)))
             || candidates
@@ -60,7 +64,7 @@ impl MovableSources {
         {
             return best;
         }
-        // A better one may just have arrived.
+        // Read this host's addresses again, because a better candidate may just have been added.
         known.refresh(Duration::ZERO, now);
         known.best(candidates, server)
     }
@@ -69,7 +73,8 @@ impl MovableSources {
         self.known().trials.insert(way, is_answered);
     }
 
-    /// Before a round of trials. The next choice reads the addresses anew.
+    /// Drops the results of trial connections to servers for which `is_kept` is false. Also makes
+    /// the next `choose` read this host's addresses again. Called before each round of trials.
     pub fn keep_servers(&self, is_kept: impl Fn(IpAddr) -> bool) {
         let mut known = self.known();
         known.trials.retain(|way, _| is_kept(way.1));
@@ -86,7 +91,7 @@ impl Known {
         if self.read_at.is_none_or(|at| at + max_age < now) {
             self.read_at = Some(now);
             self.usual_sources.clear();
-            // Without a free descriptor, the last list is better than none.
+            // Keep the previous list if reading fails, for example for lack of file descriptors.
             if let Ok(own) = sys::interface_networks() {
                 self.own = own;
             }

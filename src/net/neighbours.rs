@@ -1,19 +1,20 @@
-//! Hosts on the local networks that do not answer ARP or neighbour discovery, from the kernel's table
-//! of neighbours (RTM_GETNEIGH, rtnetlink(7)).
+//! Finds hosts on the local networks that do not answer ARP or neighbour discovery, by reading the
+//! kernel's neighbour table (RTM_GETNEIGH, rtnetlink(7)).
 
 use std::net::IpAddr;
 
 use rustix::io::Errno;
 use rustix::net::{AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType};
 
-/// `struct nlmsghdr`, and `struct ndmsg` after it.
+/// Size of `struct nlmsghdr`, the header of each netlink message.
 const HEADER_BYTES: usize = 16;
+/// Size of `struct ndmsg`, which follows the netlink header.
 const NEIGHBOUR_BYTES: usize = 12;
-/// The kernel fills at most this much for one read.
+/// Size of the netlink receive buffer. The kernel returns at most this many bytes per read.
 const BUFFER_BYTES: usize = 32 * 1024;
 
-/// The addresses whose link-layer address is being asked for, or was asked for in vain. Never blocks:
-/// the kernel writes its answer during each read.
+/// Returns the IP addresses whose ARP or neighbour discovery is still in progress or has failed.
+/// Never blocks, because the kernel produces its reply during each read.
 pub fn unresolved() -> Result<Vec<IpAddr>, Errno> {
     let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
     let socket = rustix::net::socket_with(AddressFamily::NETLINK, SocketType::RAW, flags, None)?;
@@ -49,7 +50,8 @@ fn unresolved_address(neighbour: &[u8]) -> Option<IpAddr> {
     v4.or(<[u8; 16]>::try_from(address).map(IpAddr::from)).ok()
 }
 
-/// Messages and attributes begin with their length, and are aligned to four bytes.
+/// Splits `bytes` into netlink messages or attributes. Each begins with its own size, which
+/// `length` reads, and is aligned to four bytes.
 fn records(mut bytes: &[u8], length: fn(&[u8]) -> Option<usize>) -> impl Iterator<Item = &[u8]> {
     std::iter::from_fn(move || {
         let record = bytes.get(..length(bytes).filter(|&length| length >= 4)?)?;

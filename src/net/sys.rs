@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use rustix::io::Errno;
 
-/// Bytes in the socket's send queue that the peer has not acknowledged yet (`SIOCOUTQ`, tcp(7)).
+/// Returns how many bytes in the socket's send queue the peer has not acknowledged yet (`SIOCOUTQ`,
+/// tcp(7)).
 pub fn unsent_bytes(socket: impl AsFd) -> io::Result<u32> {
     let mut count: libc::c_int = 0;
     // SAFETY: TIOCOUTQ (the same number as SIOCOUTQ) writes one int to the pointer, which is
@@ -20,15 +21,15 @@ pub fn unsent_bytes(socket: impl AsFd) -> io::Result<u32> {
     }
 }
 
-/// The state of a TCP connection's peer, as known to the kernel (TCP_INFO, tcp(7)).
+/// The kernel's information on whether a TCP connection's peer still responds (TCP_INFO, tcp(7)).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct PeerState {
-    /// Data or the end of the stream is not acknowledged yet, or not even sent.
+    /// Whether some outgoing data or the FIN is still unsent or not yet acknowledged by the peer.
     pub has_unacknowledged: bool,
-    /// Retransmissions and window probes since the peer's last segment. A segment that announces a
-    /// closed window counts as an answer.
+    /// Number of retransmissions and window probes sent since the peer's last segment. Any segment
+    /// resets the count, even one that announces a closed window.
     pub unanswered: u32,
-    /// The time since the peer's last segment.
+    /// Time since the last TCP segment arrived from the peer.
     pub silent: Duration,
 }
 
@@ -36,34 +37,34 @@ pub(crate) fn tcp_info(socket: impl AsFd) -> io::Result<libc::tcp_info> {
     get_option(socket, libc::IPPROTO_TCP, libc::TCP_INFO)
 }
 
-/// The value of a socket option: numbers and raw pointers only.
+/// A type that can be the value of a socket option. It consists only of integers and raw pointers.
 ///
 /// # Safety
-/// Any bytes must be a valid value of the type.
+/// Every bit pattern must be a valid value of the type.
 pub(crate) unsafe trait OptionValue: Sized {}
 
-// SAFETY: a number.
+// SAFETY: every bit pattern is a valid integer.
 unsafe impl OptionValue for libc::c_int {}
-// SAFETY: numbers.
+// SAFETY: every bit pattern is a valid array of integers.
 unsafe impl<const N: usize> OptionValue for [u32; N] {}
-// SAFETY: numbers.
+// SAFETY: the struct contains only integers, for which every bit pattern is valid.
 unsafe impl OptionValue for libc::tcp_info {}
-// SAFETY: a number and a raw pointer.
+// SAFETY: the struct contains an integer and a raw pointer, for which every bit pattern is valid.
 unsafe impl OptionValue for libc::sock_fprog {}
 
-/// Reads a socket option. What an older kernel does not write is zero.
+/// Reads a socket option. If an older kernel fills only a part of the value, the rest is zero.
 pub(crate) fn get_option<T: OptionValue>(
     socket: impl AsFd,
     level: libc::c_int,
     option: libc::c_int,
 ) -> io::Result<T> {
-    // SAFETY: any bytes are a value of it.
+    // SAFETY: `OptionValue` guarantees that every bit pattern, including all zeros, is a valid `T`.
     let mut value: T = unsafe { std::mem::zeroed() };
     let (socket, mut length) = (
         socket.as_fd().as_raw_fd(),
         size_of::<T>() as libc::socklen_t,
     );
-    // SAFETY: the kernel writes at most `length` bytes, which `value` has.
+    // SAFETY: the kernel writes at most `length` bytes, which is the size of `value`.
     let result = unsafe {
         libc::getsockopt(
             socket,
@@ -79,7 +80,8 @@ pub(crate) fn get_option<T: OptionValue>(
     Ok(value)
 }
 
-/// How many connections wait in a listener's queue; 0 also if the kernel does not report it.
+/// Returns how many connections wait in a listener's accept queue, or 0 if the kernel does not
+/// report the number.
 pub fn queued_connections(listener: impl AsFd) -> usize {
     tcp_info(listener).map_or(0, |info| info.tcpi_unacked as usize)
 }
@@ -95,16 +97,19 @@ pub fn peer_state(socket: impl AsFd) -> io::Result<PeerState> {
     })
 }
 
-/// Makes a TCP socket silently drop segments with fewer hops left (IP_MINTTL, and IPV6_MINHOPCOUNT
-/// for IPv6; RFC 5082). A listener does not apply this to handshakes in progress (except with SYN
-/// cookies), and its connections inherit it. 0 removes the limit.
+/// Makes a TCP socket silently drop segments whose TTL or hop limit is below `hops` (IP_MINTTL,
+/// IPV6_MINHOPCOUNT; RFC 5082). A value of 0 removes the limit.
+///
+/// On a listener, the limit does not affect handshakes in progress, except with SYN cookies.
+/// Accepted connections inherit the limit.
 pub fn require_hops_left(socket: impl AsFd, hops: u8) -> io::Result<()> {
     const IPV6_MINHOPCOUNT: libc::c_int = 73; // linux/in6.h; libc has no name for it
     let set = |level, option| set_int(&socket, level, option, libc::c_int::from(hops));
-    // An IPv6 socket may have IPv4 connections.
+    // Set the IPv4 option on every socket, because an IPv6 socket may have IPv4 connections.
     set(libc::IPPROTO_IP, libc::IP_MINTTL)?;
     match set(libc::IPPROTO_IPV6, IPV6_MINHOPCOUNT) {
-        Err(error) if error.raw_os_error() == Some(libc::ENOPROTOOPT) => Ok(()), // an IPv4 socket
+        // IPv4 sockets lack the IPv6 option
+        Err(error) if error.raw_os_error() == Some(libc::ENOPROTOOPT) => Ok(()),
         done => done,
     }
 }
@@ -120,8 +125,8 @@ pub fn set_transparent(socket: impl AsFd, is_ipv6: bool, on: bool) -> io::Result
 }
 
 /// Binds a socket to an address with port 0, without reserving a port (IP_BIND_ADDRESS_NO_PORT,
-/// ip(7); also for IPv6): connect(2) chooses one that is free towards its target, even if it is in
-/// use towards others.
+/// ip(7); also for IPv6). connect(2) later chooses the port, and may reuse a port that is in use
+/// for other destinations.
 pub fn bind_without_port(socket: impl AsFd, address: SocketAddr) -> Result<(), Errno> {
     let socket = socket.as_fd();
     set_int(socket, libc::IPPROTO_IP, libc::IP_BIND_ADDRESS_NO_PORT, 1).map_err(errno_of)?;
@@ -129,16 +134,18 @@ pub fn bind_without_port(socket: impl AsFd, address: SocketAddr) -> Result<(), E
 }
 
 /// Makes a UDP socket report all ICMP errors, each with the datagram that caused it (IP_RECVERR,
-/// ip(7)). Otherwise a connected socket misses "host unreachable", and any other socket misses all.
+/// ip(7)). Without this option, a connected socket misses "host unreachable", and an unconnected
+/// socket misses all ICMP errors.
 pub(crate) fn report_icmp_errors(socket: impl AsFd, is_ipv6: bool) {
-    // Neither fails on a UDP socket. One of IPv6 may have IPv4 peers.
+    // Ignore the results, because neither option can fail on a UDP socket. An IPv6 socket needs the
+    // IPv4 option too, as it may have IPv4 peers.
     let _ = set_int(&socket, libc::IPPROTO_IP, libc::IP_RECVERR, 1);
     if is_ipv6 {
         let _ = set_int(&socket, libc::IPPROTO_IPV6, libc::IPV6_RECVERR, 1);
     }
 }
 
-/// The error number of a failed system call.
+/// Returns the error number of a failed system call, or EIO if the error has no number.
 pub fn errno_of(error: io::Error) -> Errno {
     Errno::from_io_error(&error).unwrap_or(Errno::IO)
 }
@@ -175,12 +182,12 @@ pub(crate) fn set_option<T: OptionValue>(
     }
 }
 
-/// The addresses of all interfaces of this host.
+/// Returns the IP addresses of all interfaces of this host.
 pub fn interface_addresses() -> io::Result<Vec<IpAddr>> {
     Ok(interface_networks()?.into_iter().map(|it| it.0).collect())
 }
 
-/// The same, each with the length of its network's prefix.
+/// Returns the IP addresses of all interfaces of this host, each with its network's prefix length.
 pub(crate) fn interface_networks() -> io::Result<Vec<(IpAddr, u8)>> {
     let mut list: *mut libc::ifaddrs = std::ptr::null_mut();
     // SAFETY: getifaddrs writes a pointer to a list that it allocates.
@@ -192,7 +199,8 @@ pub(crate) fn interface_networks() -> io::Result<Vec<(IpAddr, u8)>> {
     while !at.is_null() {
         // SAFETY: `at` is a node of the list, which lives until freeifaddrs below.
         let node = unsafe { &*at };
-        // SAFETY: each is null or points to a socket address of its family.
+        // SAFETY: `ifa_addr` and `ifa_netmask` are each null or point to a socket address whose
+        // size fits its family.
         let [address, mask] = [node.ifa_addr, node.ifa_netmask].map(|it| unsafe { address_of(it) });
         let prefix = mask.map_or(0, |mask| match mask {
             IpAddr::V4(it) => it.to_bits().count_ones(),
@@ -206,7 +214,7 @@ pub(crate) fn interface_networks() -> io::Result<Vec<(IpAddr, u8)>> {
     Ok(addresses)
 }
 
-/// The IP address in a socket address, `None` for other families.
+/// Returns the IP address in a socket address, or `None` for a null pointer or a non-IP family.
 ///
 /// # Safety
 /// `address` is null or points to a socket address whose size fits its family.
@@ -214,15 +222,15 @@ unsafe fn address_of(address: *const libc::sockaddr) -> Option<IpAddr> {
     if address.is_null() {
         return None;
     }
-    // SAFETY: not null; every socket address begins with its family.
+    // SAFETY: `address` is not null, and every socket address begins with its family.
     match i32::from(unsafe { (*address).sa_family }) {
         libc::AF_INET => {
-            // SAFETY: the family says that this is a sockaddr_in.
+            // SAFETY: the family is AF_INET, so `address` points to a sockaddr_in.
             let v4 = unsafe { &*address.cast::<libc::sockaddr_in>() };
             Some(IpAddr::V4(Ipv4Addr::from(v4.sin_addr.s_addr.to_ne_bytes())))
         }
         libc::AF_INET6 => {
-            // SAFETY: the family says that this is a sockaddr_in6.
+            // SAFETY: the family is AF_INET6, so `address` points to a sockaddr_in6.
             let v6 = unsafe { &*address.cast::<libc::sockaddr_in6>() };
             Some(IpAddr::V6(Ipv6Addr::from(v6.sin6_addr.s6_addr)))
         }
@@ -230,10 +238,11 @@ unsafe fn address_of(address: *const libc::sockaddr) -> Option<IpAddr> {
     }
 }
 
-/// Keeps all descriptors but the standard ones from programs that this process starts. Its own have that
-/// flag already, but not those that it has inherited.
+/// Sets close-on-exec on all descriptors except stdin, stdout and stderr, so that programs started
+/// by this process do not inherit them. Descriptors that this process opens have the flag already,
+/// but inherited descriptors do not.
 pub(crate) fn close_descriptors_at_exec() {
-    // SAFETY: with this flag, close_range(2) closes nothing, and it touches no memory.
+    // SAFETY: with CLOSE_RANGE_CLOEXEC, close_range(2) closes nothing and touches no memory.
     let result = unsafe {
         libc::syscall(
             libc::SYS_close_range,
@@ -243,15 +252,17 @@ pub(crate) fn close_descriptors_at_exec() {
         )
     };
     if result != 0 {
-        // Before Linux 5.11. Inherited descriptors have low numbers.
+        // Linux before 5.11 lacks CLOSE_RANGE_CLOEXEC, so set the flag one by one. The first 1024
+        // are enough, because inherited descriptors have low numbers.
         for descriptor in 3..1024 {
-            // SAFETY: it only sets a flag, and fails for a number that is not open.
+            // SAFETY: F_SETFD only sets a flag, and fails harmlessly if the descriptor is not open.
             unsafe { libc::fcntl(descriptor, libc::F_SETFD, libc::FD_CLOEXEC) };
         }
     }
 }
 
-/// A child of this process that has ended. It is not reaped. rustix's `waitid` does not return the id.
+/// Returns the PID of a child process that has exited, without reaping the child. Uses libc because
+/// rustix's `waitid` does not return the PID.
 pub(crate) fn ended_child() -> Option<rustix::process::Pid> {
     let only_look = libc::WEXITED | libc::WNOHANG | libc::WNOWAIT;
     // SAFETY: zeros are a valid siginfo_t, and waitid(2) writes only to it. The id stays zero if the call

@@ -1,4 +1,5 @@
-//! Checks that hold for every message, for property tests and the fuzz target.
+//! Properties that the first-message parsers must have for any input. Property tests and the fuzz
+//! target check them.
 
 use std::sync::{Arc, LazyLock};
 
@@ -23,10 +24,11 @@ static PARTS: LazyLock<Vec<MessagePart>> = LazyLock::new(|| {
         .collect()
 });
 
-/// Each reader decides about a whole message, and says the same about any beginning of it, or waits.
+/// Checks that every parser gives a final result for the complete message `bytes`. For a prefix of
+/// the message, the parser must give that same result or `NeedMore`.
 ///
 /// # Panics
-/// If one does not.
+/// If a parser violates this.
 pub fn message(bytes: &[u8]) {
     for part in PARTS.iter() {
         let whole = read(part, bytes, true);

@@ -1,7 +1,8 @@
 //! Finds a client's key in its first message.
 //!
-//! Each reader is a function of the bytes so far. It decides as soon as further bytes cannot change the
-//! result, so the result does not depend on how the message was split.
+//! Each protocol's parser is a pure function of the bytes received so far. It returns a result as
+//! soon as further bytes cannot change that result. The key therefore does not depend on how the
+//! message was split into packets.
 
 mod mqtt;
 mod radius;
@@ -20,17 +21,18 @@ use std::net::SocketAddr;
 
 use crate::config::{MAX_SLICE_END, MessagePart};
 
-/// A protocol's key has to be within so many bytes.
+/// How many bytes of a client's first message the protocol parsers search for the key.
 const MAX_MESSAGE_BYTES: usize = 16 * 1024;
 
-/// A longer key is cut. Clients whose keys begin alike then share a group, which harms nobody.
+/// Maximum length of a key from a first message; longer keys are truncated. Clients whose keys have
+/// the same beginning then share a group, which is harmless.
 const MAX_KEY_BYTES: usize = 1024;
 
-/// What a message says about its client.
+/// The routing information that was found in a client's first message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Found<'m> {
     Key(Cow<'m, [u8]>),
-    /// A broker has sent the client to this server.
+    /// The server to which an RDP connection broker has redirected the client.
     Server(SocketAddr),
 }
 
@@ -43,17 +45,17 @@ impl Found<'_> {
     }
 }
 
-/// Why there is no key.
+/// The reason why no key was found in a client's first message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Missing {
-    /// Further bytes may bring one.
+    /// The message is incomplete, and further bytes may contain the key.
     NeedMore,
     None,
 }
 
 type Result<T> = std::result::Result<T, Missing>;
 
-/// The most bytes that [`read`] looks at.
+/// Returns the maximum number of bytes that [`read`] examines for this kind of key.
 pub(crate) fn limit(part: &MessagePart) -> usize {
     match part {
         MessagePart::Slice(slice) => slice.end,
@@ -62,7 +64,7 @@ pub(crate) fn limit(part: &MessagePart) -> usize {
     }
 }
 
-/// Reads the key. `is_whole`: no further bytes can come.
+/// Extracts the key from a client's first message. Set `is_whole` if no further bytes can arrive.
 pub(crate) fn read<'m>(part: &MessagePart, message: &'m [u8], is_whole: bool) -> Result<Found<'m>> {
     let message = &message[..message.len().min(limit(part))];
     let is_whole = is_whole || message.len() == limit(part);
@@ -92,7 +94,7 @@ pub(crate) fn read<'m>(part: &MessagePart, message: &'m [u8], is_whole: bool) ->
     }
 }
 
-/// The rest of a field whose length is known, of which not all may have arrived.
+/// A cursor over a protocol field whose length is known, but whose bytes may not all have arrived.
 struct Field<'m> {
     arrived: &'m [u8],
     left: usize,
@@ -106,7 +108,8 @@ impl<'m> Field<'m> {
         }
     }
 
-    /// The next bytes as a field of their own, which may be skipped before it has arrived.
+    /// Consumes the next `length` bytes and returns them as a nested field. This succeeds even if
+    /// the bytes have not arrived yet, so a parser can skip them.
     fn field(&mut self, length: usize) -> Result<Field<'m>> {
         self.left = self.left.checked_sub(length).ok_or(Missing::None)?;
         let (arrived, rest) = self.arrived.split_at(length.min(self.arrived.len()));
@@ -121,19 +124,20 @@ impl<'m> Field<'m> {
         self.arrived.get(..self.left).ok_or(Missing::NeedMore)
     }
 
-    /// A big-endian number of so many bytes.
+    /// Reads a big-endian integer that is `bytes` bytes long.
     fn number(&mut self, bytes: usize) -> Result<usize> {
         let bytes = self.field(bytes)?.rest()?.iter();
         Ok(bytes.fold(0, |number, &byte| number << 8 | usize::from(byte)))
     }
 
-    /// A field that begins with its length, in so many bytes.
+    /// Reads a length-prefixed field whose big-endian prefix is `bytes` bytes long.
     fn sized(&mut self, bytes: usize) -> Result<Field<'m>> {
         let length = self.number(bytes)?;
         self.field(length)
     }
 
-    /// Passes these bytes. Others end the search as soon as they arrive.
+    /// Consumes `bytes`, which must come next in the message. Fails with `Missing::None` as soon as
+    /// a different byte arrives.
     fn expect(&mut self, bytes: &[u8]) -> Result<()> {
         let field = self.field(bytes.len())?;
         require(bytes.starts_with(field.arrived))?;

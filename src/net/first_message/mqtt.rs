@@ -1,4 +1,4 @@
-//! The client id of a CONNECT packet, in MQTT 3.1, 3.1.1 and 5.
+//! Extracts the client id from an MQTT CONNECT packet (MQTT 3.1, 3.1.1 and 5).
 
 use super::{Field, Missing, Result, require};
 
@@ -15,9 +15,9 @@ pub(super) fn client_id(message: &[u8]) -> Result<&[u8]> {
         _ => return Err(Missing::None),
     };
     packet.expect(name)?;
-    let level = packet.number(1)? & 0x7f; // bridges set the highest bit
+    let level = packet.number(1)? & 0x7f; // MQTT bridges set the highest bit of the level
     require((3..=5).contains(&level))?;
-    packet.field(3)?; // flags and keep-alive
+    packet.field(3)?; // skip flags and keep-alive
     if level == 5 {
         let properties = variable_integer(&mut packet)?;
         packet.field(properties)?;
@@ -25,7 +25,7 @@ pub(super) fn client_id(message: &[u8]) -> Result<&[u8]> {
     packet.sized(2)?.rest()
 }
 
-/// One to four bytes with seven bits each, the lowest first.
+/// Reads an MQTT variable byte integer: one to four bytes of seven bits each, lowest bits first.
 fn variable_integer(field: &mut Field<'_>) -> Result<usize> {
     let mut number = 0;
     for shift in [0, 7, 14, 21] {

@@ -1,5 +1,5 @@
-//! The cookie of an RDP connection request (MS-RDPBCGR, section 2.2.1.1): a user, or a broker's routing
-//! token.
+//! Extracts the cookie from an RDP connection request (MS-RDPBCGR, section 2.2.1.1). The cookie
+//! contains a user name or a connection broker's routing token.
 
 use std::net::SocketAddr;
 
@@ -13,16 +13,16 @@ pub(super) fn cookie(message: &[u8]) -> Result<Found<'_>> {
     packet.expect(&[TPKT_VERSION, 0])?;
     let length = packet.number(2)?.checked_sub(4).ok_or(Missing::None)?;
     let mut request = packet.field(length)?;
-    request.field(1)?; // its length again
+    request.field(1)?; // skip the X.224 length indicator
     require(request.number(1)? & 0xf0 == CONNECTION_REQUEST)?;
-    request.field(5)?; // references and class
+    request.field(5)?; // skip the X.224 references and class
     request.expect(b"Cookie: msts")?;
     let Some(end) = request.arrived.windows(2).position(|it| it == b"\r\n") else {
         return request.rest().and(Err(Missing::None));
     };
     let line = &request.arrived[..end];
     if let Some(user) = line.strip_prefix(b"hash=") {
-        // Windows ignores the case of user names.
+        // Convert the user name to lower case, because Windows ignores its case.
         let lower = str::from_utf8(user).map(|user| user.to_lowercase().into_bytes());
         return Ok(Found::Key(
             lower.unwrap_or_else(|_| user.to_ascii_lowercase()).into(),
@@ -32,7 +32,8 @@ pub(super) fn cookie(message: &[u8]) -> Result<Found<'_>> {
     server.map(Found::Server).ok_or(Missing::None)
 }
 
-/// `201326602.15629.0000`: address and port, each with its lowest byte first.
+/// Parses an RDP routing token such as `201326602.15629.0000`. The first two numbers are the
+/// server's IPv4 address and port, each in little-endian byte order.
 fn server(token: &[u8]) -> Option<SocketAddr> {
     let mut numbers = str::from_utf8(token).ok()?.split('.');
     let ip: u32 = numbers.next()?.parse().ok()?;

@@ -1,4 +1,5 @@
-//! The first match of a regular expression, as soon as further bytes cannot change it.
+//! Finds the first match of a regular expression in a client's first message. The match is returned
+//! as soon as further bytes cannot change it.
 
 use regex_automata::Input;
 use regex_automata::dfa::Automaton;
@@ -7,7 +8,8 @@ use regex_automata::util::primitives::StateID;
 use super::{Missing, Result};
 use crate::config::KeyRegex;
 
-/// The first group that has taken part in the match, or else the whole match.
+/// Returns the first capture group that took part in the first match, or else the whole match.
+/// Fails with `NeedMore` while further bytes could change the result.
 pub(super) fn first_match<'m>(
     regex: &KeyRegex,
     message: &'m [u8],
@@ -32,8 +34,10 @@ pub(super) fn first_match<'m>(
     Ok(&message[span.range()])
 }
 
-/// The automaton reports a match one step late. So the result is certain if all next steps agree on
-/// whether a match has ended here, and none can lead to a later one.
+/// Returns whether further input can no longer change the match, given the DFA's `state`.
+///
+/// The DFA reports a match one byte late, so this looks ahead. All possible next bytes must agree
+/// on whether a match ends here, and none of them may lead to a later match.
 fn is_decided(regex: &KeyRegex, state: StateID) -> bool {
     let automaton = &regex.automaton;
     let steps = |from| {

@@ -1,16 +1,17 @@
-//! The Call-ID of a SIP request or response, and what the message means for its call (RFC 3261, section 7).
+//! Extracts the Call-ID from a SIP request or response, and classifies the message by its effect on
+//! the call (RFC 3261, section 7).
 
 use super::{Missing, Result, require};
 
-/// What a message means for the call, registration or subscription with its Call-ID.
+/// The effect of a SIP message on the call, registration or subscription that has its Call-ID.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Message {
-    /// It begins one, or shows that there is one.
+    /// A request that starts a call, registration or subscription, or shows that one exists.
     Begins,
     CallAnswered,
     Rejected,
     Bye,
-    /// A request outside of any dialog, as phones send to keep a NAT open.
+    /// A request outside any SIP dialog, such as phones send to keep a NAT mapping open.
     KeepAlive,
     Other,
 }
@@ -48,9 +49,9 @@ pub(super) fn call_id(message: &[u8]) -> Result<&[u8]> {
     header(message, &[b"Call-ID", b"i"])
 }
 
-/// The first header with one of these names.
+/// Returns the value of the first SIP header that has one of these names.
 fn header<'m>(message: &'m [u8], names: &[&[u8]]) -> Result<&'m [u8]> {
-    // Empty lines may come first, as keep-alives.
+    // Skip leading empty lines, which SIP clients send as keep-alives.
     let message = message.trim_ascii_start();
     require(message.first().is_none_or(u8::is_ascii_alphabetic))?;
     let lines = message.split_inclusive(|&byte| byte == b'\n');

@@ -6,7 +6,7 @@ use super::*;
 use crate::config::KeyRegex;
 use MessagePart::*;
 
-/// Bytes after their length, in so many bytes.
+/// Returns `bytes` with a big-endian length prefix of `width` bytes.
 fn sized(width: usize, bytes: &[u8]) -> Vec<u8> {
     [
         &bytes.len().to_be_bytes()[size_of::<usize>() - width..],
@@ -15,7 +15,8 @@ fn sized(width: usize, bytes: &[u8]) -> Vec<u8> {
     .concat()
 }
 
-/// A hello with a large key share before the name, in records of at most so many bytes.
+/// Builds a TLS ClientHello with a key share of `share` bytes before the server name. It is split
+/// into records of at most `record` bytes.
 fn tls(name: Option<&str>, share: usize, record: usize) -> Vec<u8> {
     let mut extensions = [&[0, 51][..], &sized(2, &vec![7; share])].concat();
     if let Some(name) = name {
@@ -74,7 +75,8 @@ fn regex(text: &str) -> MessagePart {
     Regex(Arc::new(KeyRegex::new(text).unwrap()))
 }
 
-/// Messages, their keys, and how many bytes at their end are not needed.
+/// Returns test cases. Each has the kind of key, a message, the expected key, and the number of
+/// trailing bytes that the parser does not need.
 fn samples() -> Vec<(MessagePart, Vec<u8>, Option<&'static str>, usize)> {
     let device = radius(&[(1, "Alice"), (31, "02-00-2A"), (44, "s")]);
     vec![

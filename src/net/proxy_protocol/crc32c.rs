@@ -23,7 +23,7 @@ const TABLE: [u32; 256] = {
     table
 };
 
-/// The checksum of all parts together.
+/// Returns the CRC-32C of the concatenation of `parts`.
 pub fn of(parts: &[&[u8]]) -> u32 {
     let bytes = parts.iter().flat_map(|part| part.iter());
     !bytes.fold(u32::MAX, |sum, &byte| {
@@ -38,7 +38,8 @@ mod tests {
 
     #[test]
     fn published_check_values_match() {
-        // From the catalogue of CRC algorithms, and RFC 3720, appendix B.4.
+        // The expected values are from the catalogue of CRC algorithms and from RFC 3720, appendix
+        // B.4.
         assert_eq!(of(&[b"123456789"]), 0xE306_9283);
         assert_eq!(of(&[b"1234", b"", b"56789"]), 0xE306_9283);
         assert_eq!(of(&[&[0; 32]]), 0x8A91_36AA);

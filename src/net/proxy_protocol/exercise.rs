@@ -1,15 +1,18 @@
-//! Checks that must hold for any bytes. The fuzz target and a property test run them.
+//! Properties that the PROXY header parser must have for any input. The fuzz target and a property
+//! test check them.
 
 use super::{MAX_HEADER_BYTES, MAX_LINE_BYTES, read, v1, v2};
 
-/// Reads the bytes, whole and in parts, and writes the header that was read.
+/// Parses `bytes` and its prefixes as a PROXY header, then encodes the parsed header and parses it
+/// again.
 ///
 /// # Panics
-/// If the result changes once it is known, if a header exceeds its limits, or if a written header is
-/// read differently.
+/// If more bytes change a result that was already final, if a header exceeds its size limit, or if
+/// the round trip changes the header.
 pub fn headers(bytes: &[u8]) {
     let whole = read(bytes);
-    // Further bytes must not change the result; a few are enough to test that.
+    // Find the shortest prefix that gives a final result. A few longer prefixes are then enough to
+    // test that further bytes do not change the result.
     let decided = (0..=bytes.len()).find(|&length| read(&bytes[..length]) != Ok(None));
     let Some(decided) = decided else {
         assert_eq!(whole, Ok(None));

@@ -1,4 +1,4 @@
-//! Reads the header at the start of a stream.
+//! Parses the PROXY protocol header at the start of a stream.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
@@ -10,49 +10,49 @@ use super::{
 
 const LINE_START: &[u8] = b"PROXY ";
 
-/// Why there is no valid header.
+/// The reason why a PROXY protocol header is invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Malformed {
-    /// It starts like neither version.
+    /// The stream starts with the signature of neither version 1 nor version 2.
     #[error("it does not start with a PROXY protocol header")]
     NoHeader,
-    /// Version 1: no line end within [`MAX_LINE_BYTES`].
+    /// A version 1 header has no line end within [`MAX_LINE_BYTES`].
     #[error("its version 1 header has no line end within {MAX_LINE_BYTES} bytes")]
     LongLine,
-    /// Version 1: other words than those allowed.
+    /// A version 1 header has an invalid protocol name, address, port or line end.
     #[error(
         "its version 1 header is not `PROXY TCP4`, `TCP6` or `UNKNOWN` with the addresses and \
          ports of a connection"
     )]
     Words,
-    /// Version 2: another version in the binary header.
+    /// A binary header has this version number instead of 2.
     #[error("its binary header is of version {0}, not 2")]
     Version(u8),
-    /// Version 2: neither `LOCAL` nor `PROXY`.
+    /// A version 2 header has this command, which is neither `LOCAL` nor `PROXY`.
     #[error("its version 2 header has the unknown command {0}")]
     Command(u8),
-    /// Version 2: an unknown address family or transport.
+    /// A version 2 header has an unknown address family or transport.
     #[error("its version 2 header has the unknown family and transport {0:#04x}")]
     Family(u8),
-    /// Version 2: longer than [`MAX_HEADER_BYTES`].
+    /// A version 2 header has this many bytes, which is more than [`MAX_HEADER_BYTES`].
     #[error("its version 2 header has {0} bytes, more than {MAX_HEADER_BYTES}")]
     Long(usize),
-    /// Version 2: too short for the addresses of its family.
+    /// A version 2 header is too short for the addresses of its family.
     #[error("its version 2 header is too short for its addresses")]
     Short,
-    /// Version 2: a TLV is longer than the rest.
+    /// A TLV extends beyond the end of its version 2 header.
     #[error("its version 2 header has a TLV beyond its end")]
     Tlv,
-    /// Version 2: the checksum does not match.
+    /// The CRC32C checksum of a version 2 header does not match.
     #[error("its version 2 header has a wrong checksum")]
     Checksum,
 }
 
-/// Reads the header at the start of `bytes`, and returns its length; the rest is the client's data.
-/// `None` if more bytes are needed.
+/// Parses the PROXY header at the start of `bytes`, and returns it with its length in bytes. The
+/// remaining bytes are the client's data. Returns `None` if more bytes are needed.
 ///
 /// # Errors
-/// The header is malformed, whatever follows.
+/// The header is malformed, and further bytes cannot change that.
 pub fn read(bytes: &[u8]) -> Result<Option<(Header, usize)>, Malformed> {
     if is_prefix(bytes, &SIGNATURE) {
         return read_v2(bytes);
@@ -63,12 +63,12 @@ pub fn read(bytes: &[u8]) -> Result<Option<(Header, usize)>, Malformed> {
     Err(Malformed::NoHeader)
 }
 
-/// Whether the bytes begin with the whole signature of either version.
+/// Returns whether `bytes` begins with the complete signature of PROXY protocol version 1 or 2.
 pub fn has_signature(bytes: &[u8]) -> bool {
     bytes.starts_with(&SIGNATURE) || bytes.starts_with(LINE_START)
 }
 
-/// Whether both are equal as far as they go.
+/// Returns whether `bytes` and `start` are equal up to the length of the shorter slice.
 fn is_prefix(bytes: &[u8], start: &[u8]) -> bool {
     let common = bytes.len().min(start.len());
     bytes[..common] == start[..common]
@@ -92,9 +92,10 @@ fn read_v1(bytes: &[u8]) -> Result<Option<(Header, usize)>, Malformed> {
     Ok(Some((header, end + 1)))
 }
 
-/// Reads the line behind `PROXY `, without the line end. `None` if it is malformed.
+/// Parses the part of a version 1 header between `PROXY ` and the line end. Returns `None` if it is
+/// malformed, and `Some(None)` for `UNKNOWN`.
 fn read_words(words: &[u8]) -> Option<Option<Addresses>> {
-    // The rest of the line is ignored (section 2.1).
+    // Ignore whatever follows `UNKNOWN` on the line (section 2.1 of the specification).
     if words == b"UNKNOWN" || words.starts_with(b"UNKNOWN ") {
         return Some(None);
     }
@@ -102,8 +103,9 @@ fn read_words(words: &[u8]) -> Option<Option<Addresses>> {
     if !matches!(words.next()?, "TCP4" | "TCP6") {
         return None;
     }
-    // Each address may have either family, whatever the first word is: nginx sends TCP6 with an IPv4
-    // destination for an IPv6 client that reached it over IPv4, by another load balancer.
+    // Accept either IP family for each address, regardless of `TCP4` or `TCP6`. nginx sends `TCP6`
+    // with an IPv4 destination if an IPv6 client reached nginx over IPv4, through another load
+    // balancer.
     let mut address = || words.next()?.parse::<IpAddr>().ok();
     let (source, destination) = (address()?, address()?);
     let source = SocketAddr::new(source, port(words.next()?)?);
@@ -114,7 +116,7 @@ fn read_words(words: &[u8]) -> Option<Option<Addresses>> {
     }
 }
 
-/// A decimal number without leading zeros.
+/// Parses a port, which must be a decimal number without sign or leading zeros.
 fn port(word: &str) -> Option<u16> {
     let is_plain = word.bytes().all(|byte| byte.is_ascii_digit());
     let leads = word.len() > 1 && word.starts_with('0');
@@ -138,7 +140,8 @@ fn read_v2(bytes: &[u8]) -> Result<Option<(Header, usize)>, Malformed> {
         1 => false,
         command => return Err(Malformed::Command(command)),
     };
-    // The rest of a `LOCAL` header is ignored, including its family (section 2.2).
+    // Validate the family only for `PROXY`: in a `LOCAL` header, it must be ignored (section 2.2 of
+    // the specification).
     if !is_local && (family >> 4 > 3 || family & 0xF > 2) {
         return Err(Malformed::Family(family));
     }
@@ -158,7 +161,8 @@ fn read_block(fixed: &[u8], family: u8, block: &[u8]) -> Result<Header, Malforme
         1 => INET_BYTES,
         2 => INET6_BYTES,
         3 => UNIX_BYTES,
-        _ => return Ok(Header::empty()), // no addresses, so the start of the TLVs is unknown
+        // The family is unspecified, so the start of the TLVs is unknown.
+        _ => return Ok(Header::empty()),
     };
     let (found, tlvs) = block.split_at_checked(length).ok_or(Malformed::Short)?;
     let tlvs = read_tlvs(&[fixed, found], tlvs)?;
@@ -197,7 +201,9 @@ fn inet6(block: &[u8]) -> Option<Addresses> {
     Some(Addresses::new(source.into(), destination.into()))
 }
 
-/// Reads the TLVs to send on. A checksum is verified, which includes the bytes `before` the TLVs.
+/// Parses the TLVs of a version 2 header and returns those that are forwarded to the server.
+/// Verifies a checksum TLV, if present. `before` has the header's fixed part and addresses, which
+/// the checksum covers too.
 fn read_tlvs(before: &[&[u8]; 2], tlvs: &[u8]) -> Result<Tlvs, Malformed> {
     let mut kept = Vec::new();
     let mut is_checksummed = false;
@@ -225,7 +231,8 @@ fn read_tlvs(before: &[&[u8]; 2], tlvs: &[u8]) -> Result<Tlvs, Malformed> {
     })
 }
 
-/// Checks the sum of the whole header, with zeros in place of the sum itself (section 2.2.3).
+/// Verifies the CRC32C in `tlv` against the whole header, with zeros in place of the checksum
+/// itself (section 2.2.3). `ahead` and `behind` are the TLVs before and after `tlv`.
 fn verify(
     [fixed, addresses]: &[&[u8]; 2],
     ahead: &[u8],
@@ -243,7 +250,7 @@ fn verify(
 }
 
 impl Header {
-    /// A header without addresses.
+    /// Returns a header without addresses or TLVs.
     fn empty() -> Header {
         Header {
             addresses: None,

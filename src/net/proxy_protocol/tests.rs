@@ -9,7 +9,8 @@ use super::{
     crc32c, exercise, read, v1, v2,
 };
 
-/// Reads a header with data behind it, and checks its length.
+/// Parses `header` followed by client data, asserts that exactly the header is consumed, and
+/// returns its addresses.
 fn whole(header: &[u8]) -> Result<Option<Addresses>, Malformed> {
     exercise::headers(header);
     let mut stream = header.to_vec();
@@ -36,7 +37,7 @@ fn binary(version_command: u8, family: u8, block: &[u8]) -> Vec<u8> {
     header
 }
 
-/// 192.0.2.1:1000 to 198.51.100.2:443.
+/// The version 2 address block of a connection from 192.0.2.1:1000 to 198.51.100.2:443.
 const INET: [u8; 12] = [192, 0, 2, 1, 198, 51, 100, 2, 3, 232, 1, 187];
 
 fn inet_with(tlvs: &[u8]) -> Vec<u8> {
@@ -94,7 +95,8 @@ fn two_families_are_accepted_and_sent_on_as_one() {
             assert_eq!(addresses.destination.ip(), canonical(destination));
             let sent_on = format!("PROXY {sent_on} 1000 443\r\n");
             assert_eq!(String::from_utf8(v1(addresses)).unwrap(), sent_on);
-            // Version 2 has one length for both addresses, and the family says which.
+            // In version 2, both addresses have the same family, which determines the header's
+            // length.
             let binary = v2(addresses, &Tlvs::default());
             let is_ipv4 = sent_on.starts_with("PROXY TCP4");
             let expected = if is_ipv4 { (0x11, 28) } else { (0x21, 52) };
@@ -139,7 +141,7 @@ fn invalid_lines_are_malformed() {
     long.resize(MAX_LINE_BYTES - 1, b'x');
     assert_eq!(read(&long), Ok(None));
     long.push(b'\r');
-    // It needs no further byte to be malformed.
+    // A line that reaches the limit without a newline is rejected without waiting for more bytes.
     assert_eq!(read(&long), Err(Malformed::LongLine));
     assert_eq!(whole(&long), Err(Malformed::LongLine));
     long.push(b'\n');
@@ -179,10 +181,10 @@ fn some_headers_have_no_address() {
     for header in [
         b"PROXY UNKNOWN\r\n".to_vec(),
         LOCAL_V2.to_vec(),
-        // LOCAL with any data and family.
+        // `LOCAL` headers, whose family and address data are ignored.
         binary(0x20, 0x11, &INET),
         binary(0x20, 0xFF, b"anything"),
-        // UNSPEC, datagrams, Unix sockets.
+        // `PROXY` headers for `UNSPEC`, datagrams and Unix sockets.
         binary(0x21, 0x00, b""),
         binary(0x21, 0x00, b"anything"),
         binary(0x21, 0x12, &INET),
@@ -241,7 +243,8 @@ fn a_checksum_is_verified_at_any_position() {
         let at = header.len() - if at_end { 4 } else { 9 };
         header[at..at + 4].copy_from_slice(&sum);
         assert!(whole(&header).unwrap().is_some());
-        // Except the type: without it there is no checksum to verify.
+        // Damage each byte in turn, except the checksum TLV's type. With another type, there would
+        // be no checksum to verify.
         for byte in (16..header.len()).filter(|&byte| byte != at - 3) {
             let mut damaged = header.clone();
             damaged[byte] ^= 0x40;
@@ -282,13 +285,13 @@ fn written_headers_match_the_specification() {
     let inet = ends("192.0.2.1:1000", "198.51.100.2:443").unwrap();
     assert_eq!(v2(inet, &Tlvs::default()), inet_with(b""));
     assert_eq!(v2(six, &Tlvs::default()).len(), 52);
-    // One IPv6 address makes both IPv6.
+    // If one address is IPv6, the other is written as IPv4-mapped IPv6.
     let mixed = ends("192.0.2.1:1", "[2001:db8::2]:2").unwrap();
     assert_eq!(v1(mixed), b"PROXY TCP6 ::ffff:c000:201 2001:db8::2 1 2\r\n");
     assert_eq!(whole(&v2(mixed, &Tlvs::default())), Ok(Some(mixed)));
 }
 
-/// Bytes that are almost a header, so that they pass the first checks.
+/// Generates valid and nearly valid PROXY headers, which get past the parser's first checks.
 fn near_headers() -> impl Strategy<Value = Vec<u8>> {
     let tlvs = prop::collection::vec(
         (any::<u8>(), prop::collection::vec(any::<u8>(), 0..9)),

@@ -1,4 +1,4 @@
-//! Writes headers.
+//! Builds PROXY protocol headers.
 
 use std::net::{IpAddr, Ipv6Addr};
 
@@ -7,17 +7,18 @@ use super::{
     crc32c,
 };
 
-/// Version 2 for the sender's own connections: the command `LOCAL`. Version 1 has only `UNKNOWN`, which
-/// many receivers reject; send [`v1`] with the connection's own addresses instead.
+/// The version 2 header with the command `LOCAL`, for connections that the proxy makes on its own
+/// behalf. For version 1, send [`v1`] with the connection's own addresses instead, because many
+/// receivers reject `UNKNOWN`.
 pub const LOCAL_V2: &[u8] = b"\r\n\r\n\0\r\nQUIT\n\x20\x00\x00\x00";
 
-const PROXY: u8 = 0x21; // version 2
+const PROXY: u8 = 0x21; // version 2 in the high four bits, the command `PROXY` in the low four
 const IPV4: u8 = 0x10;
 const IPV6: u8 = 0x20;
 const STREAM: u8 = 0x01;
 const DGRAM: u8 = 0x02;
 
-/// The version 1 header of a connection.
+/// Builds the PROXY protocol version 1 header for a TCP connection.
 pub fn v1(addresses: Addresses) -> Vec<u8> {
     let (source, destination) = in_one_family(addresses);
     let family = if source.is_ipv4() { "TCP4" } else { "TCP6" };
@@ -26,8 +27,8 @@ pub fn v1(addresses: Addresses) -> Vec<u8> {
     format!("PROXY {family} {source} {destination} {from} {to}\r\n").into_bytes()
 }
 
-/// An address for version 1, where IPv6 addresses have only hexadecimal digits and colons (section 2.1):
-/// not `::ffff:192.0.2.1`.
+/// Formats an IP address for a version 1 header. An IPv4-mapped address is written in hexadecimal
+/// instead of as `::ffff:192.0.2.1`, because section 2.1 allows no dots in IPv6 addresses.
 fn in_text(address: IpAddr) -> String {
     match address {
         IpAddr::V6(v6) if v6.to_ipv4_mapped().is_some() => {
@@ -38,12 +39,13 @@ fn in_text(address: IpAddr) -> String {
     }
 }
 
-/// The version 2 header of a client's connection. It has a checksum if the received TLVs had one.
+/// Builds the PROXY protocol version 2 header for a client's TCP connection. Adds a checksum if the
+/// header from which `tlvs` were received had a checksum.
 pub fn v2(addresses: Addresses, tlvs: &Tlvs) -> Vec<u8> {
     v2_over(STREAM, addresses, tlvs)
 }
 
-/// The version 2 header of a client's UDP session.
+/// Builds the PROXY protocol version 2 header for a client's UDP session.
 pub fn v2_udp(addresses: Addresses) -> Vec<u8> {
     v2_over(DGRAM, addresses, &Tlvs::default())
 }
@@ -83,7 +85,8 @@ fn v2_over(transport: u8, addresses: Addresses, tlvs: &Tlvs) -> Vec<u8> {
     header
 }
 
-/// Source and destination in one family, as a header needs them: if one is IPv6, the other is mapped.
+/// Returns the source and destination IP in the same family, as a PROXY header requires. If only
+/// one of them is IPv6, the other becomes an IPv4-mapped IPv6 address.
 fn in_one_family(addresses: Addresses) -> (IpAddr, IpAddr) {
     let (source, destination) = (addresses.source.ip(), addresses.destination.ip());
     if source.is_ipv4() == destination.is_ipv4() {

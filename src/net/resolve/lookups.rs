@@ -1,4 +1,4 @@
-//! The threads that look names up, and what they publish.
+//! The resolver's threads, which look up host names and publish the results.
 
 use std::collections::HashSet;
 use std::io::{self, ErrorKind};
@@ -11,10 +11,10 @@ use super::pool::Pool;
 use super::{Change, DISCOVERY_INTERVAL, Entry, ResolvedName, Shared, Table, Use};
 use crate::util::clock::Clock;
 
-/// Further threads without work end.
+/// Maximum number of idle resolver threads. Further idle threads exit.
 const MAX_FREE_THREADS: usize = 4;
 
-/// One look-up.
+/// The data that a resolver thread needs for one look-up of a host name.
 struct Job {
     name: Arc<ResolvedName>,
     used: Use,
@@ -22,7 +22,8 @@ struct Job {
 }
 
 impl Shared {
-    /// Starts a thread if all are busy. It fails only if there is none at all.
+    /// Starts a resolver thread if none is idle. Returns an error only if the thread cannot be
+    /// started and no other resolver thread is running.
     pub(super) fn keep_a_thread_free(self: &Arc<Self>, table: &mut Table) -> io::Result<()> {
         if table.free_threads > 0 {
             return Ok(());
@@ -33,7 +34,7 @@ impl Shared {
         );
         match thread.spawn(move || shared.work()) {
             Ok(_) => table.free_threads += 1,
-            // The running threads do its work too, only later.
+            // Ignore the failure: the running threads will do the pending look-ups, only later.
             Err(error) if !table.busy_threads.is_empty() => {
                 log::debug!("no further thread: {error}")
             }
@@ -53,7 +54,8 @@ impl Shared {
         }
     }
 
-    /// Waits for the next name that is due and marks it busy. `None`: the thread is to end.
+    /// Waits until a host name is due for a look-up, and marks the name as busy. Returns `None` if
+    /// the calling thread should exit.
     fn next_due(self: &Arc<Self>) -> Option<Job> {
         let mut table = self.table();
         loop {
@@ -84,7 +86,9 @@ impl Shared {
                     *busy_threads.entry(job.used).or_default() += 1;
                     table.free_threads -= 1;
                     if table.entries.values().any(|it| !it.busy) {
-                        let _ = self.keep_a_thread_free(&mut table); // this thread is busy, so it cannot fail
+                        // Ignore the result: the call only fails if no thread is busy, and this
+                        // thread is.
+                        let _ = self.keep_a_thread_free(&mut table);
                     }
                     return Some(job);
                 }
@@ -121,7 +125,8 @@ impl Shared {
             *count > 0
         });
         let entry = table.entries.get_mut(&name.host);
-        // The name was removed meanwhile, or removed and added again.
+        // Discard the result if the name was removed during the look-up, even if it has been added
+        // again since.
         let Some(entry) = entry.filter(|entry| Arc::ptr_eq(&entry.name, &name)) else {
             return;
         };
@@ -159,7 +164,8 @@ impl Shared {
                 let (host, from) = (name.host.clone(), before);
                 Some(Change { host, from, to })
             }
-            // One failure is not reported: a packet was lost, or this process was paused.
+            // Retry soon, without a warning, after a single failure. The cause may be just a lost
+            // packet or a pause of this process.
             Err(_) if !before.is_empty() && !has_failed_again => {
                 pause = pause.min(self.settings.suspect);
                 None
@@ -184,8 +190,8 @@ impl Shared {
     }
 }
 
-/// The result of a look-up in a stable order, as name servers shuffle their answers: addresses that
-/// the name had before come first, in their old order, then new ones.
+/// Returns the addresses in `found` in a stable order, because name servers shuffle their answers.
+/// Addresses that are also in `before` come first, in their old order. New addresses follow.
 fn in_stable_order(before: &[IpAddr], found: &[IpAddr]) -> Vec<IpAddr> {
     let mut left: HashSet<_> = found.iter().collect();
     before

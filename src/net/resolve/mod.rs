@@ -1,13 +1,15 @@
 //! Looks up the host names of targets and peers in the background.
 //!
-//! Threads look up whichever name is due next, and publish all its addresses in the
-//! [`ResolvedName`], where the event loops read them. After a failed look-up the last addresses
-//! remain. A look-up that hangs blocks one thread. The targets of a service share a few threads; a
-//! name of `discover` or of a peer waits for no other.
+//! Each thread looks up the name that is due next, and stores its addresses in the
+//! [`ResolvedName`], from which the event loops read them. If a look-up fails, the previous
+//! addresses stay in use.
+//!
+//! A look-up that hangs blocks one thread. The targets of one service share a few threads. The
+//! names of `discover` and of peers never wait for another name's look-up.
 
-mod lookups; // the threads, and what they publish
-mod pool; // names that list only some of their addresses
-mod system; // getaddrinfo
+mod lookups; // the threads that look names up and store the results
+mod pool; // collects all addresses of a name whose DNS answers list only some
+mod system; // calls getaddrinfo
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::io;
@@ -22,39 +24,42 @@ use crate::config::ServiceId;
 use crate::logging::RateLimit;
 use crate::util::clock::Clock;
 
-/// Looks up a name; may block.
+/// A function that resolves a host name to its addresses. It may block.
 pub type Lookup = dyn Fn(&str) -> io::Result<Vec<IpAddr>> + Send + Sync;
 
-/// The same for a name that has had these addresses.
+/// A function that resolves a host name, given the addresses that the name had so far.
 type LookupAgain = dyn Fn(&str, &[IpAddr]) -> io::Result<Vec<IpAddr>> + Send + Sync;
 
-/// Called when the addresses of a name have changed, after they are published.
+/// A callback that runs when the addresses of a host name have changed. The new addresses are
+/// already visible in the [`ResolvedName`].
 pub type OnChange = dyn Fn(&Change) + Send + Sync;
 
-/// New addresses of a name.
+/// A change of the addresses to which a host name resolves.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Change {
-    /// The name.
+    /// The host name whose addresses have changed.
     pub host: String,
-    /// The previous addresses; empty: it was not resolved.
+    /// The previous addresses. Empty if the name had not been resolved before.
     pub from: Vec<IpAddr>,
-    /// The present addresses.
+    /// The addresses to which the name resolves now.
     pub to: Vec<IpAddr>,
 }
 
-/// Addresses of one name that are used; further ones are ignored.
+/// Maximum number of addresses used for a target's host name. Further addresses are ignored.
 const MAX_ADDRESSES: usize = 64;
 
-/// The same for a name whose addresses are servers of their own, and the time between its look-ups.
+/// Maximum number of addresses used for the host name of `discover` or of a peer.
 const MAX_DISCOVERED: usize = 1_024;
+/// Longest interval between look-ups of the host name of `discover` or of a peer.
 pub(crate) const DISCOVERY_INTERVAL: Duration = Duration::from_secs(5);
 
-/// What a name is used for.
+/// The purpose of a host name, which determines how it is looked up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Use {
-    /// Targets of this service.
+    /// The host name belongs to a target of this service.
     Target(ServiceId),
-    /// `discover` or a peer. In containers they get new addresses at each start, so it is looked up often.
+    /// The host name belongs to `discover` or to a peer. Such names are looked up often, because
+    /// containers get new addresses at each start.
     Changing,
 }
 
@@ -67,18 +72,19 @@ impl Use {
     }
 }
 
-/// Intervals and limits.
+/// The intervals between DNS look-ups, and the limit on concurrent look-ups.
 #[derive(Clone, Copy, Debug)]
 pub struct ResolverSettings {
-    /// Between look-ups of a resolved name.
+    /// Interval between look-ups of a name that has been resolved.
     pub resolved: Duration,
-    /// Between look-ups of a name that is not resolved.
+    /// Interval between look-ups of a name that has not been resolved yet.
     pub unresolved: Duration,
-    /// Between look-ups of a name whose addresses seem outdated.
+    /// Interval between look-ups of a name whose addresses may be outdated, because a server or the
+    /// last look-up has failed.
     pub suspect: Duration,
-    /// Between warnings about one name.
+    /// Minimum interval between warnings that the same name cannot be resolved.
     pub warning: Duration,
-    /// Look-ups at the same time for the targets of one service, at least 1.
+    /// Maximum number of concurrent look-ups for the targets of one service. Must be at least 1.
     pub max_threads: usize,
 }
 
@@ -97,14 +103,15 @@ impl Default for ResolverSettings {
 /// A host name and its addresses.
 #[derive(Debug)]
 pub struct ResolvedName {
-    /// The name as configured.
+    /// The host name as it is written in the configuration.
     pub host: String,
-    /// The result of the last successful look-up, at least one address.
+    /// The addresses from the last successful look-up; never an empty list. `None` until the name
+    /// is resolved.
     pub found: ArcSwapOption<Vec<IpAddr>>,
 }
 
 impl ResolvedName {
-    /// A name that is not resolved yet.
+    /// Creates a host name that has no addresses yet.
     pub fn new(host: String) -> ResolvedName {
         ResolvedName {
             host,
@@ -112,26 +119,27 @@ impl ResolvedName {
         }
     }
 
-    /// Its addresses, the preferred one first; empty until it is resolved.
+    /// Returns the name's addresses, with the preferred address first. The list is empty until the
+    /// name is resolved.
     pub fn addresses(&self) -> Vec<IpAddr> {
         let answer = self.found.load();
         answer.as_deref().cloned().unwrap_or_default()
     }
 
-    /// The preferred address.
+    /// Returns the name's preferred address, or `None` until the name is resolved.
     pub fn first(&self) -> Option<IpAddr> {
         let answer = self.found.load();
         answer.as_deref().and_then(|ips| ips.first().copied())
     }
 }
 
-/// Looks up every host name in use, again and again.
+/// Periodically looks up every host name in use, in background threads.
 pub struct Resolver {
     shared: Arc<Shared>,
 }
 
 impl Resolver {
-    /// Uses the system's resolver (`getaddrinfo`). Threads start with the first name.
+    /// Creates a resolver that uses `getaddrinfo`. No thread starts until the first name is added.
     pub fn new(on_change: Box<OnChange>) -> Resolver {
         Resolver::build(
             ResolverSettings::default(),
@@ -140,7 +148,7 @@ impl Resolver {
         )
     }
 
-    /// The same with other settings and another way to look up names.
+    /// Creates a resolver with custom settings and a custom look-up function.
     pub fn with(
         settings: ResolverSettings,
         lookup: Box<Lookup>,
@@ -170,7 +178,8 @@ impl Resolver {
         }
     }
 
-    /// The entry of a name, created if missing. Its first look-up begins at once.
+    /// Returns the shared entry for a host name. A new name is added, and its first look-up begins
+    /// at once.
     ///
     /// # Errors
     /// When no thread could be started.
@@ -178,8 +187,9 @@ impl Resolver {
         self.get_or_add(host, &[])
     }
 
-    /// [`Resolver::get`] for a name whose addresses are `known` from another process. They apply until
-    /// a look-up succeeds, and nobody waits for it.
+    /// Works like [`Resolver::get`], but a new name starts with the addresses `known` from another
+    /// process. Those addresses apply until a look-up succeeds, and `resolve_first` does not wait
+    /// for the name.
     pub(crate) fn get_or_add(&self, host: &str, known: &[IpAddr]) -> io::Result<Arc<ResolvedName>> {
         let mut table = self.shared.table();
         if let Some(entry) = table.entries.get(host) {
@@ -213,11 +223,12 @@ impl Resolver {
         Ok(name)
     }
 
-    /// Says what each name is used for. Call it before the names are added.
+    /// Records the purpose of each host name. Call this before adding the names.
     pub(crate) fn set_uses(&self, uses: BTreeMap<String, Use>) {
         let mut table = self.shared.table();
         for (host, entry) in &mut table.entries {
-            // Other names are about to be removed, unless the reload fails.
+            // Leave names that are not in `uses` unchanged. They are about to be removed, unless
+            // the reload fails.
             if let Some(&used) = uses.get(host)
                 && std::mem::replace(&mut entry.used, used) != used
             {
@@ -231,8 +242,8 @@ impl Resolver {
         self.shared.changed.notify_all();
     }
 
-    /// The last process has found this address for a name that is not added yet. Half an answer does not
-    /// remove it.
+    /// Records that the previous process had found `ip` for `host`, which has not been added yet. A
+    /// DNS answer that lists only some of the name's addresses then does not remove `ip`.
     pub(crate) fn expect(&self, host: String, ip: IpAddr) {
         self.shared
             .table()
@@ -242,12 +253,14 @@ impl Resolver {
             .push(ip);
     }
 
-    /// What a name with [`Use::Changing`] lists, by the last answer. `None` while there are no answers.
+    /// Returns the current addresses of a [`Use::Changing`] name, or an empty list if DNS reports
+    /// that the name has none. Returns `None` before the first answer, and while look-ups fail
+    /// repeatedly.
     pub(crate) fn listing(&self, host: &str) -> Option<Vec<IpAddr>> {
         self.shared.table().entries.get(host)?.listing.clone()
     }
 
-    /// A line for each name that has more addresses than are used.
+    /// Returns a warning for each host name that has more addresses than the limit allows.
     pub(crate) fn warnings(&self) -> BTreeSet<String> {
         let table = self.shared.table();
         let over = table.entries.iter().filter(|(_, entry)| entry.has_too_many);
@@ -260,8 +273,8 @@ impl Resolver {
         over.map(line).collect()
     }
 
-    /// Looks up a name at once because a server at one of its addresses has failed: the name may
-    /// have other addresses now. Its look-ups begin at least [`ResolverSettings::suspect`] apart.
+    /// Schedules an early look-up of `host`, because one of its servers has failed and may have a
+    /// new address. Look-ups of one name still begin at least [`ResolverSettings::suspect`] apart.
     pub fn refresh(&self, host: &str) {
         let mut table = self.shared.table();
         let Some(entry) = table.entries.get_mut(host) else {
@@ -307,8 +320,8 @@ impl Resolver {
         hosts
     }
 
-    /// Keeps only the names in `used`. Older generations of the configuration keep the last
-    /// addresses of theirs.
+    /// Stops looking up the host names that are not in `used`. Older configurations that still
+    /// refer to such a name keep its last addresses.
     pub fn retain(&self, used: &BTreeSet<String>) {
         let mut table = self.shared.table();
         table.entries.retain(|host, _| used.contains(host));
@@ -316,7 +329,8 @@ impl Resolver {
 }
 
 impl Drop for Resolver {
-    /// The threads end by themselves, each after its look-up.
+    /// Signals the resolver's threads to exit after their current look-ups, without waiting for
+    /// them.
     fn drop(&mut self) {
         self.shared.table().ended = true;
         self.shared.changed.notify_all();
@@ -336,7 +350,7 @@ struct Shared {
     on_change: Box<OnChange>,
     clock: Clock,
     table: Mutex<Table>,
-    /// A name was added or looked up, or the resolver has ended.
+    /// Notified when a name is added, rescheduled or looked up, and when the resolver is dropped.
     changed: Condvar,
 }
 
@@ -345,7 +359,7 @@ struct Table {
     entries: HashMap<String, Entry>,
     uses: BTreeMap<String, Use>,
     expected: HashMap<String, Vec<IpAddr>>,
-    /// The threads that are looking up a name.
+    /// Number of threads that are currently looking up a name, for each purpose of names.
     busy_threads: HashMap<Use, usize>,
     free_threads: usize,
     ended: bool,
@@ -354,18 +368,20 @@ struct Table {
 struct Entry {
     name: Arc<ResolvedName>,
     due: Instant,
-    /// When its latest look-up began.
+    /// When the latest look-up of this name began.
     begun: Option<Instant>,
     busy: bool,
     attempted: bool,
-    /// Its addresses became suspect during the present look-up.
+    /// Whether `Resolver::refresh` was called during the running look-up. If so, the next look-up
+    /// is scheduled early.
     suspect: bool,
     used: Use,
-    /// These two are only for [`Use::Changing`].
+    /// The addresses collected from partial DNS answers. Only used for [`Use::Changing`].
     pool: Pool,
+    /// The value that `Resolver::listing` returns for this name. Only used for [`Use::Changing`].
     listing: Option<Vec<IpAddr>>,
     has_too_many: bool,
-    /// Its latest look-up failed.
+    /// Whether the latest look-up of this name failed.
     failed_before: bool,
     warned: RateLimit,
 }

@@ -1,36 +1,44 @@
-//! All addresses of a name whose answers may list only some. Consul lists three at random, Route 53 eight.
+//! Collects all addresses of a host name whose DNS answers may list only some of them. Consul lists
+//! three at random, Route 53 eight.
 //!
-//! An answer that lacks a known address is not believed at once: the name is asked again. The address has left
-//! when so many answers have lacked it that chance is no explanation. For a name that always lists everything,
-//! that takes a fraction of a second.
+//! If an answer lacks a known address, the query is repeated; these queries form one *round*. The
+//! address is dropped once so many answers have lacked it that chance cannot explain it. If the
+//! name always lists all its addresses, this takes a fraction of a second.
 //!
-//! A cache repeats one answer, so asking again shows nothing. That is noticed when addresses that seemed to have
-//! left take the place of others. From then on, each new answer counts once.
+//! A DNS cache repeats one answer, so repeated queries prove nothing. A cache is detected when
+//! addresses that had disappeared come back in place of others. From then on, only changed answers
+//! are counted.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
-/// An address has left if it should have been listed this often by now. Chance does that in 2 of 10^9 cases.
+/// An address is dropped from a pool once it was expected in this many DNS answers but appeared in
+/// none. That happens by chance in 2 of 10^9 cases.
 const ENOUGH_MISSES: f64 = 20.0;
-/// Limits of one round of questions. A large pool needs several rounds to lose an address.
-const MAX_QUESTIONS: usize = 64;
+/// Maximum number of DNS queries in one refresh of a pool. A large pool therefore needs several
+/// refreshes to drop an address.
+const MAX_QUERIES: usize = 64;
+/// Time after which one refresh of a pool starts no further DNS query.
 const MAX_TIME: Duration = Duration::from_secs(2);
-/// An answer that stays the same for so many rounds is whole.
+/// If a DNS answer stays the same for this many refreshes, it is assumed to list all addresses.
 const CACHE_ROUNDS: u32 = 15;
 
-/// The first answers of the last rounds, while they have one size.
+/// The first DNS answer of each recent refresh, used to detect a cache of partial answers. The
+/// history starts anew when the number of addresses per answer changes.
 #[derive(Clone, Debug, Default)]
 struct History {
     last: BTreeSet<IpAddr>,
     earlier: BTreeSet<IpAddr>,
     repeats: u32,
-    has_turns: bool,
+    is_rotating: bool,
 }
 
 impl History {
-    /// Returns whether addresses take turns. A name that moves as a whole and back does not count.
+    /// Records the first DNS answer of a refresh. Returns whether answers rotate through a larger
+    /// set of addresses. A name that switches to entirely different addresses and back is not
+    /// rotating.
     fn add(&mut self, answer: &BTreeSet<IpAddr>) -> bool {
         self.repeats = if *answer == self.last {
             self.repeats + 1
@@ -43,23 +51,25 @@ impl History {
         {
             *self = History::default();
         }
-        self.has_turns |= !answer.is_disjoint(&self.last)
+        self.is_rotating |= !answer.is_disjoint(&self.last)
             && answer
                 .difference(&self.last)
                 .any(|it| self.earlier.contains(it));
         self.earlier
             .extend(std::mem::replace(&mut self.last, answer.clone()));
-        self.has_turns
+        self.is_rotating
     }
 }
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Pool {
-    /// For each address, how often it should have been listed since it last was.
+    /// For each known address, how many DNS answers were expected to list it since it last
+    /// appeared.
     misses: BTreeMap<IpAddr, f64>,
-    /// Answers have lately differed within one round.
+    /// Whether recent DNS answers differed from each other, so that one answer may be incomplete.
     varies: bool,
-    /// They have once changed more often than a cache would allow.
+    /// Whether DNS answers ever changed so often within one refresh that they cannot come from a
+    /// cache.
     is_uncached: bool,
     history: History,
 }
@@ -72,7 +82,9 @@ impl Pool {
         }
     }
 
-    /// One round of questions. `ask` gets the addresses so far. Returns those that the name has now.
+    /// Queries DNS with `ask`, repeatedly if known addresses are missing from the answers. Returns
+    /// all addresses that the name is now assumed to have. `ask` receives the addresses known so
+    /// far.
     pub fn refresh(
         &mut self,
         ask: impl FnMut(&[IpAddr]) -> io::Result<Vec<IpAddr>>,
@@ -91,7 +103,7 @@ impl Pool {
         let (mut seen, mut answers, mut changes, mut has_failed) = (first.clone(), 1, 0, false);
         let mut previous = first.clone();
         while known.iter().any(|it| !seen.contains(it))
-            && answers < MAX_QUESTIONS
+            && answers < MAX_QUERIES
             && Instant::now() < deadline
         {
             let Ok(answer) = ask(&known).map(BTreeSet::from_iter) else {
@@ -103,10 +115,10 @@ impl Pool {
             previous = answer;
             answers += 1;
         }
-        let has_turns = self.history.add(&first);
+        let is_rotating = self.history.add(&first);
         self.is_uncached |= changes > 4;
-        self.varies = changes > 0 || (self.varies && answers < MAX_QUESTIONS);
-        if has_turns && !self.is_uncached {
+        self.varies = changes > 0 || (self.varies && answers < MAX_QUERIES);
+        if is_rotating && !self.is_uncached {
             (self.varies, answers) = (true, changes + usize::from(self.history.repeats == 0));
         }
         let has_moved = known.iter().all(|it| !seen.contains(it));
@@ -128,7 +140,8 @@ impl Pool {
         Ok(listed)
     }
 
-    /// Forgets the addresses that a limit has left out.
+    /// Drops the addresses that are not in `used`, which the limit on addresses per name has cut
+    /// off.
     pub fn keep_only(&mut self, used: &[IpAddr]) {
         let used = BTreeSet::from_iter(used);
         self.misses.retain(|ip, _| used.contains(ip));
@@ -148,7 +161,8 @@ mod tests {
         servers.map(|it| IpAddr::from([192, 0, 2, it])).collect()
     }
 
-    /// One round with a name server that lists `each` of the servers at random.
+    /// Refreshes `pool` once against a fake name server whose answers list `each` of the `servers`,
+    /// chosen at random. Returns the pool's addresses, sorted.
     fn round(pool: &mut Pool, rng: &mut Rng, servers: Range<u8>, each: usize) -> Vec<IpAddr> {
         let ask = |_: &[IpAddr]| {
             let mut rest = all(servers.clone());

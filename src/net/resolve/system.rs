@@ -1,14 +1,16 @@
-//! The system's resolver.
+//! Looks up host names with the system's resolver (`getaddrinfo`).
 
 use std::io::{self, ErrorKind};
 use std::net::IpAddr;
 
 use dns_lookup::{AddrInfoHints, LookupErrorKind, getaddrinfo};
 
-/// The addresses of a name, in the system's order of preference. [`ErrorKind::NotFound`] means that it has none.
+/// Returns the addresses of a host name, in the system's order of preference. Fails with
+/// [`ErrorKind::NotFound`] if the name has no address.
 ///
-/// `getaddrinfo` reports no error if only one of its A and AAAA questions was answered. So if a whole IP family
-/// of the addresses `before` is missing, that family is asked for alone. Without an answer, its addresses stay.
+/// `getaddrinfo` reports no error if only one of its A and AAAA queries was answered. So if an IP
+/// family that occurs in `before` is missing from the result, that family is queried separately. If
+/// that query fails, the family's addresses from `before` are kept.
 pub(super) fn look_up(host: &str, before: &[IpAddr]) -> io::Result<Vec<IpAddr>> {
     let mut found = ask(host, libc::AF_UNSPEC)?;
     for (family, is_ipv4) in [(libc::AF_INET, true), (libc::AF_INET6, false)] {

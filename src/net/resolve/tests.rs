@@ -8,7 +8,7 @@ use std::thread;
 
 const LONG: Duration = Duration::from_secs(20);
 
-/// Short enough to see many rounds, long enough not to spin.
+/// Resolver settings with short intervals, so that a test sees many look-ups without busy looping.
 const FAST: ResolverSettings = ResolverSettings {
     resolved: Duration::from_millis(5),
     unresolved: Duration::from_millis(5),
@@ -17,7 +17,7 @@ const FAST: ResolverSettings = ResolverSettings {
     max_threads: 4,
 };
 
-/// Resolver with answers that the test sets, and the changes they report.
+/// A resolver with a fake DNS zone that the test fills. It records the reported address changes.
 struct Zone {
     answers: Arc<Mutex<HashMap<String, Vec<IpAddr>>>>,
     rounds: Arc<AtomicUsize>,
@@ -54,7 +54,8 @@ impl Zone {
         self.answers.lock().unwrap().remove(host);
     }
 
-    /// Two more rounds: the second began after now.
+    /// Waits until two more look-ups have begun, so that at least one sees the zone's current
+    /// state.
     fn wait_for_rounds(&self) {
         let start = self.rounds.load(Ordering::SeqCst);
         let deadline = Instant::now() + LONG;
@@ -135,7 +136,7 @@ fn a_suspect_name_is_looked_up_at_once_but_not_too_often() {
     let change = zone.changes.recv_timeout(LONG).unwrap();
     assert_eq!(shown(&change.to), "127.0.0.12");
     assert!(begun.elapsed() < settings.resolved, "{:?}", begun.elapsed());
-    // However often it becomes suspect.
+    // Look-ups stay `settings.suspect` apart, however often `refresh` is called.
     let (begun, before) = (Instant::now(), zone.rounds.load(Ordering::SeqCst));
     while begun.elapsed() < settings.suspect * 5 {
         zone.names.refresh("a.test");
@@ -166,7 +167,7 @@ fn a_name_that_becomes_suspect_during_a_look_up_is_looked_up_again() {
         release.send(ip).unwrap();
         assert_eq!(shown(&changes.recv_timeout(LONG).unwrap().to), ip);
     }
-    // Ends the thread that waits in the look-up.
+    // Drop the resolver, so that its thread exits instead of starting another look-up.
     drop(names);
 }
 
