@@ -13,26 +13,29 @@ use super::candidates::{candidates_for, lineup_for};
 use super::key::KeyRef;
 use super::{RouteRequest, rendezvous};
 
-/// Up to so many groups are compared one by one, which is faster than keeping them ranked.
-const FEW: usize = 16;
-/// One new key, in the units of [`Balancer::allowances`].
+/// Largest number of groups that are compared one by one. For so few groups, that is faster than
+/// keeping them ranked in a tree.
+const MAX_UNRANKED: usize = 16;
+/// The fixed-point value that represents one new client in [`Balancer::allowances`].
 const WHOLE_KEY: u64 = 1 << 32;
 
-/// Chooses groups, and remembers what their next turns depend on.
+/// Chooses groups for new clients, and keeps the state of round robin and slow start.
 #[derive(Debug, Default)]
 pub(super) struct Balancer {
     turns: Mutex<Turns>,
-    /// How much of a new key each group in slow start has earned, in [`WHOLE_KEY`]ths.
+    /// For each group in slow start, its accumulated credit for new clients. One client costs
+    /// [`WHOLE_KEY`].
     allowances: Mutex<HashMap<GroupId, u64>>,
-    /// When a group was last chosen, in [`Millis`], for callers without a clock.
-    asked_ms: AtomicU64,
-    /// The policy that is asked for applies whatever `balance` a service has.
-    pub has_one_policy: AtomicBool,
-    /// In a cluster too, as earlier versions do.
+    /// The last time passed to `Balancer::time`, in [`Millis`]. Callers without a clock reuse it.
+    last_time_ms: AtomicU64,
+    /// Ignore each service's `balance` setting, and use the policy that the caller passes.
+    pub ignores_service_balance: AtomicBool,
+    /// Hash the groups' configured numbers instead of their stick ids, even in a cluster. This
+    /// matches the choices of nodes with an earlier version.
     pub hashes_numbers: AtomicBool,
 }
 
-/// A new client, or a connection without an entry.
+/// The inputs for choosing a group, either for a new client or for a connection that gets no stick.
 #[derive(Clone, Copy)]
 pub(super) struct Choice<'g, 'a> {
     pub groups: &'g Groups,
@@ -47,12 +50,14 @@ impl<'g> Choice<'g, '_> {
         candidates_for(self.groups, self.port, self.key, self.tried, self.now)
     }
 
-    /// The group in which the connection has a slot already, if it takes new clients.
+    /// Returns the group `slot_in`, in which the connection already has a slot, if that group may
+    /// take this client.
     fn with_slot(&self, slot_in: Option<GroupId>) -> Option<&'g Group> {
         slot_in.and_then(|id| self.candidates().into_iter().find(|group| group.id == id))
     }
 
-    /// Whether a member of a lineup can take the client at once.
+    /// Returns whether `group` can take the client now: it has a free slot, was not tried yet,
+    /// serves the port, and has not just failed a connect.
     fn accepts(&self, group: &Group) -> bool {
         group.counters.slots.has_room()
             && !self.tried.contains(&group.stick_id)
@@ -63,7 +68,7 @@ impl<'g> Choice<'g, '_> {
     }
 }
 
-/// How one of several groups is chosen.
+/// The rule by which the balancer picks one of several candidate groups.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Rule {
     Least(Measure),
@@ -71,10 +76,10 @@ pub(super) enum Rule {
     FirstInFile,
 }
 
-/// What the tables ask.
+/// The entry points that the stick tables call.
 impl Balancer {
-    /// [`Balancer::choose`] for a connection that may already have a slot in a group (`slot_in`).
-    /// That group is chosen if it takes new clients.
+    /// Works like [`Balancer::choose`], but prefers the group `slot_in`, in which the connection
+    /// already has a slot, if that group may take this client.
     pub fn choose_with<'g>(
         &self,
         policy: Balance,
@@ -95,10 +100,10 @@ impl Balancer {
             .or_else(|| self.choose(policy, groups, port, key, &[], now))
     }
 
-    /// The group for a new key of a connection on a listening port, except those in `tried`.
+    /// Chooses the group for a new client on `port`, skipping the groups in `tried`.
     ///
-    /// Groups with room for a connection (`max_connections`) are preferred. If none has room, one
-    /// is chosen as if all had.
+    /// Groups below their `max_connections` are preferred. If all groups are full, the limit is
+    /// ignored for the choice.
     pub fn choose<'g>(
         &self,
         policy: Balance,
@@ -109,7 +114,8 @@ impl Balancer {
         now: Millis,
     ) -> Option<&'g Group> {
         let of_service = groups.service(key.ip.service()).map(|it| it.balance);
-        let of_service = of_service.filter(|_| !self.has_one_policy.load(Ordering::Relaxed));
+        let of_service =
+            of_service.filter(|_| !self.ignores_service_balance.load(Ordering::Relaxed));
         let rule = self.rule_for_key(of_service.unwrap_or(policy), groups, key);
         self.choose_by(
             rule,
@@ -123,7 +129,7 @@ impl Balancer {
         )
     }
 
-    /// The group that a node without a leader would choose.
+    /// Chooses the group that a node without a leader would choose, which normally means by hash.
     pub fn choose_as_alone<'g>(
         &self,
         groups: &'g Groups,
@@ -143,7 +149,8 @@ impl Balancer {
         )
     }
 
-    /// Everybody gets the first candidate in the file, unless the file asks for the hash.
+    /// Returns the selection rule for `policy`. With `key = "everybody"`, the rule is the first
+    /// candidate in the configuration file, unless the file sets `balance = "hash"`.
     fn rule_for_key(&self, policy: Balance, groups: &Groups, key: KeyRef<'_>) -> Rule {
         let is_everybody = key.ip.is_everybody() && !self.hashes_numbers.load(Ordering::Relaxed);
         match policy {
@@ -151,15 +158,16 @@ impl Balancer {
                 Rule::FirstInFile
             }
             Balance::LeastSticks => Rule::Least(Measure::Sticks),
-            // If clients come one after the other, all groups have no connection. Then
-            // the number of entries decides, or one group would get all clients.
+            // Break ties by the number of sticks. Otherwise one group would get all clients if they
+            // connect one after the other, because every group then has zero connections.
             Balance::LeastConnections => Rule::Least(Measure::ConnectionsThenSticks),
             Balance::RoundRobin => Rule::Least(Measure::Turns),
             Balance::Hash => Rule::Hash,
         }
     }
 
-    /// The group for a connection that gets no entry. Groups with the same load take turns.
+    /// Chooses the group for a connection that gets no stick. Groups with equal load are used in
+    /// round-robin order.
     pub fn choose_for_connection<'g>(
         &self,
         request: &RouteRequest<'g>,
@@ -188,24 +196,25 @@ impl Balancer {
             .or_else(|| self.choose_by(rule, &choice))
     }
 
-    /// `now`, or the last time given here.
+    /// Returns and remembers `now`. If `now` is `None`, returns the last remembered time.
     pub fn time(&self, now: Option<Millis>) -> Millis {
         if let Some(now) = now {
-            self.asked_ms.store(now.0, Ordering::Relaxed);
+            self.last_time_ms.store(now.0, Ordering::Relaxed);
         }
-        now.unwrap_or_else(|| Millis(self.asked_ms.load(Ordering::Relaxed)))
+        now.unwrap_or_else(|| Millis(self.last_time_ms.load(Ordering::Relaxed)))
     }
 
-    /// Number of groups with credits.
+    /// Returns the number of groups for which round-robin state is stored.
     #[cfg(test)]
     pub fn remembered(&self) -> usize {
         self.turns.lock().unwrap().remembered()
     }
 }
 
-/// The rules.
+/// The implementation of the selection rules.
 impl Balancer {
-    /// All groups of the service are looked at only if no member of the lineup can take the client.
+    /// Chooses a group by `rule`. Tries the lineup (the cached list of groups that take new
+    /// clients) first, and scans all groups of the service only if that finds no group.
     pub fn choose_by<'g>(&self, rule: Rule, choice: &Choice<'g, '_>) -> Option<&'g Group> {
         self.choose_in_lineup(rule, choice)
             .or_else(|| self.compare_all(rule, choice, &with_room(choice.candidates())))
@@ -215,8 +224,8 @@ impl Balancer {
         let (pool, lineup) = lineup_for(choice.groups, choice.key, choice.now)?;
         let group = |member| pool.group(choice.groups, member);
         match rule {
-            _ if lineup.members.len() <= FEW => {
-                let (mut few, mut count) = ([group(lineup.members.first()?); FEW], 0);
+            _ if lineup.members.len() <= MAX_UNRANKED => {
+                let (mut few, mut count) = ([group(lineup.members.first()?); MAX_UNRANKED], 0);
                 for accepted in lineup
                     .members
                     .iter()
@@ -262,7 +271,8 @@ impl Balancer {
                 }
                 highest.group
             }
-            Rule::FirstInFile => None, // everybody is new only once
+            // Leave this rule to the full scan. It is rare: `key = "everybody"` has only one stick.
+            Rule::FirstInFile => None,
         }
     }
 
@@ -290,7 +300,8 @@ impl Balancer {
                 let (least, first) = all()
                     .map(|it| (load(it), it))
                     .min_by(|one, other| one.0.total_cmp(&other.0))?;
-                // Other workers may raise the loads meanwhile.
+                // Fall back on `first`, because other workers may have raised all loads above
+                // `least` in the meantime.
                 self.next_in_turn(groups, all().filter(|it| load(it) <= least), now)
                     .or(Some(first))
             }
@@ -303,11 +314,13 @@ impl Balancer {
         }
     }
 
-    /// A group that has just returned has the least load until it has caught up with the others. So
-    /// during its slow start, it is chosen only as often as its rising weight allows.
+    /// Chooses a group with `best`, but picks a group in slow start only as often as its rising
+    /// weight allows. Without this limit, a group that has just come back would get every new
+    /// client, as it has the least load.
     ///
-    /// `among` has at least the candidates in a slow start, and `whole` returns the parts of all. `best` chooses
-    /// among the candidates that it is allowed.
+    /// - `among` must include all candidates that are in slow start.
+    /// - `whole` returns the sum of all candidates' current weights (`Group::parts`).
+    /// - `best` returns the best of the candidates that pass the filter given to it.
     fn with_slow_starts<'g>(
         &self,
         &Choice { groups, now, .. }: &Choice<'g, '_>,
@@ -328,7 +341,7 @@ impl Balancer {
         for group in starting {
             let share = u128::from(group.parts(now)) * u128::from(WHOLE_KEY) / u128::from(whole);
             let allowance = allowances.entry(group.id).or_insert(0);
-            // More than one key is kept, but not enough for a burst.
+            // Cap the credit at two clients, so that the group cannot get a burst of clients.
             *allowance = (2 * WHOLE_KEY).min(*allowance + share as u64);
         }
         let has_one = |group: &Group| allowances.get(&group.id) >= Some(&WHOLE_KEY);
@@ -340,7 +353,8 @@ impl Balancer {
         Some(chosen)
     }
 
-    /// The files of a cluster may number the groups differently, so its nodes hash stick ids.
+    /// Returns a function that selects which id of a group is hashed. Cluster nodes hash the stick
+    /// id, because their configuration files may number the groups differently.
     fn hashed_id(&self, groups: &Groups) -> impl Fn(GroupId, StickId) -> GroupId {
         let by_stick_id = groups.are_of_cluster() && !self.hashes_numbers.load(Ordering::Relaxed);
         move |id, stick_id| {
@@ -363,7 +377,7 @@ impl Balancer {
     }
 }
 
-/// The winner of the hash so far.
+/// Tracks the group with the highest rendezvous-hash score among those seen so far.
 struct HighestScore<'g> {
     key_hash: u64,
     now: Millis,
@@ -400,7 +414,8 @@ fn balance_in_file(groups: &Groups, key: KeyRef<'_>) -> Option<Balance> {
     )
 }
 
-/// The groups that a new client may get. It is one if the choice does not depend on other clients.
+/// Returns the groups that a new client could get. If the choice does not depend on other clients,
+/// as with hashing, the result has at most one group.
 pub(crate) fn possible_groups<'g>(
     policy: Balance,
     groups: &'g Groups,
@@ -416,8 +431,8 @@ pub(crate) fn possible_groups<'g>(
     possible
 }
 
-/// The group that everybody goes to when checks have taken `from` out, even if nobody connects. It has to
-/// pass its own checks at present.
+/// Returns the group to which the stick of `key = "everybody"` moves after health checks have taken
+/// `from` out, even if no client connects. The new group must currently pass its own checks.
 pub(crate) fn successor<'g>(
     groups: &'g Groups,
     from: &Group,
@@ -434,9 +449,9 @@ pub(crate) fn successor<'g>(
     ports.find_map(|(port, _)| balancer.choose(balance, groups, port, key, &passed_over, now))
 }
 
-/// Those with room for a connection, or else all.
+/// Keeps only the candidates that have a free connection slot. If all are full, keeps them all.
 pub(super) fn with_room(mut candidates: Vec<&Group>) -> Vec<&Group> {
-    // Each group is checked once, because other workers take and free slots meanwhile.
+    // Read each group's `has_room` only once, because other workers take and free slots meanwhile.
     let mut with_room = 0;
     for at in 0..candidates.len() {
         if candidates[at].counters.slots.has_room() {
@@ -450,8 +465,8 @@ pub(super) fn with_room(mut candidates: Vec<&Group>) -> Vec<&Group> {
     candidates
 }
 
-/// The candidate with the least load for its weight. If the first measure is equal the second one decides,
-/// then the lower id.
+/// Returns the candidate with the least load relative to its weight. `load` returns a primary
+/// measure and a tie-breaker. If both are equal, the earlier candidate (the lower id) wins.
 fn least<'g>(
     candidates: impl Iterator<Item = &'g Group>,
     load: impl Fn(&Group) -> [u64; 2],

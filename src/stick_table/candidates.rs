@@ -1,7 +1,14 @@
-//! Which groups may take a new client, and whether a known one has a better group than its own.
+//! Finds the groups that may take a new client, and decides whether a known client should move to a
+//! better group.
 //!
-//! The groups of a service are narrowed down in this order: Up, the closest fit by `clients`, trusted by
-//! their first checks, the lowest `backup` rank that has not failed. `balance` chooses among the rest.
+//! The groups of a service are filtered in this order:
+//!
+//! 1. The group is Up.
+//! 2. Its `clients` setting matches the client most closely.
+//! 3. It has passed its health checks at least once, unless no group has.
+//! 4. It has the lowest `backup` rank among the groups that have not just failed.
+//!
+//! `balance` then chooses among the remaining groups.
 
 use std::cmp::Reverse;
 use std::sync::Arc;
@@ -14,10 +21,10 @@ use crate::groups::{FirstCheck, Group, Groups, Lineup, Pool, Status, StickId};
 use crate::net::address::Port;
 use crate::util::clock::Millis;
 
-/// The groups of a client's service that take it as a new client on a listening port, except those in
-/// `tried`, ascending. They may be full.
+/// Returns the groups that may take this new client on `port`, in ascending order of id, without
+/// the groups in `tried`. The result may include full groups.
 ///
-/// Groups whose target has just failed are left out, unless all have failed.
+/// Groups whose target has just failed a connect are left out, unless all have failed.
 pub(crate) fn candidates_for<'g>(
     groups: &'g Groups,
     port: Port,
@@ -34,11 +41,12 @@ pub(crate) fn candidates_for<'g>(
     let mut last_resort = Vec::new();
     while let Some(rank) = up.iter().map(|group| group.backup_rank()).min() {
         let (mut working, mut failed) = (Vec::with_capacity(up.len()), Vec::new());
-        let mut gives_way = true;
+        let mut allows_backup = true;
         for group in up.extract_if(.., |group| group.backup_rank() <= rank) {
             let failure = group.failure_at(port);
-            // A group that was tried without a failure is only full, and backups take no overflow.
-            gives_way &= failure.is_some() && gives_way_without_verdict(group, key);
+            // Move on to the next backup rank only if every group of this rank has failed. A group
+            // that was tried without a failure is merely full, and backups take no overflow.
+            allows_backup &= failure.is_some() && failed_connect_allows_backup(group, key);
             match failure {
                 _ if is_tried(group) => {}
                 Some(failure) if !failure.is_due(now) => failed.push(group),
@@ -51,15 +59,16 @@ pub(crate) fn candidates_for<'g>(
         if last_resort.is_empty() {
             last_resort = failed;
         }
-        if !gives_way {
+        if !allows_backup {
             break;
         }
     }
     last_resort
 }
 
-/// A shortcut to [`candidates_for`]. If any member of this lineup serves the port, was not tried and has not just
-/// failed, such members are the candidates.
+/// Returns the cached list of groups (the lineup) for this client, with its pool. This is a fast
+/// path for [`candidates_for`]: the candidates are the lineup's members that serve the port, were
+/// not tried and have not just failed, provided there is at least one.
 pub(super) fn lineup_for<'g>(
     groups: &'g Groups,
     key: KeyRef<'_>,
@@ -76,7 +85,7 @@ pub(super) fn lineup_for<'g>(
         .peekable();
     while let Some((closeness, pool)) = listing.next() {
         if listing.peek().is_some_and(|(next, _)| *next == closeness) {
-            return None; // two pools share the client
+            return None; // Skip the fast path, because two pools match the client equally well.
         }
         let lineup = pool.lineup(groups, now, keep_first_choice);
         if lineup.has_up || groups.service(service).is_some_and(|it| it.strict_clients) {
@@ -89,7 +98,8 @@ pub(super) fn lineup_for<'g>(
     ))
 }
 
-/// Of groups that are Up and fit alike, keeps the trusted ones with the lowest `backup` rank.
+/// Narrows `up` to the groups that [`trusted`] accepts, and then to those with the lowest `backup`
+/// rank. All groups in `up` must be Up and match the client equally well.
 fn keep_first_choice(up: &mut Vec<&Group>) {
     let wanted = trusted(up);
     up.retain(|group| Some(group.health.first_check()) == wanted);
@@ -97,7 +107,8 @@ fn keep_first_choice(up: &mut Vec<&Group>) {
     up.retain(|group| Some(group.backup_rank()) == rank);
 }
 
-/// The best fit that any group of the client's service can have.
+/// Returns the closest match between the client and the `clients` setting of any group in its
+/// service, whatever the group's status.
 fn best_fit(groups: &Groups, key: KeyRef<'_>) -> Fit {
     let (pools, parts) = (groups.pools_of(key.ip.service()), key.parts());
     let closest = pools.and_then(|it| {
@@ -107,16 +118,18 @@ fn best_fit(groups: &Groups, key: KeyRef<'_>) -> Fit {
     closest.map_or(Fit::ForAnybody, |(it, _)| Fit::Reserved(Reverse(it)))
 }
 
-/// Whether a failed connect to the group is reason enough for a backup. With a check the verdict counts:
-/// one refusal must not start a second writer. And without a check, everybody's `failback` would reset all
-/// connections to find out whether the server is back.
-fn gives_way_without_verdict(group: &Group, key: KeyRef<'_>) -> bool {
+/// Returns whether a failed connect to `group` is enough to send new clients to a backup group.
+///
+/// It is not enough if a health check can take the group out: one refused connect must not make a
+/// second database server take writes. Nor is it enough with `key = "everybody"` and `failback`,
+/// which would have to reset all connections to test whether the server is back.
+fn failed_connect_allows_backup(group: &Group, key: KeyRef<'_>) -> bool {
     let resets_to_return = group.settings.service.failback && key.ip.is_everybody();
     !group.settings.has_deciding_check() && !resets_to_return
 }
 
-/// The groups that are Up and fit the client best. With `strict_clients`, no group stands in for a
-/// closer one that is out.
+/// Returns the groups that are Up, serve the port, and match the client best by their `clients`
+/// setting. With `strict_clients`, the result is empty if all of the best-matching groups are out.
 pub(super) fn up_for<'g>(groups: &'g Groups, port: Port, key: KeyRef<'_>) -> Vec<&'g Group> {
     let of_service = groups.of_service(key.ip.service());
     let up = of_service.filter(|group| group.status() == Status::Up && group.serves(port));
@@ -129,7 +142,8 @@ pub(super) fn up_for<'g>(groups: &'g Groups, port: Port, key: KeyRef<'_>) -> Vec
     up
 }
 
-/// With `strict_clients`: the fit of the only groups that may serve a client that is listed.
+/// With `strict_clients`, returns the match that a group needs in order to serve this client.
+/// Returns `None` without `strict_clients`, or if no group lists the client in `clients`.
 pub(super) fn strict_fit(groups: &Groups, port: Port, key: KeyRef<'_>) -> Option<Fit> {
     let service = groups.service(key.ip.service());
     let of_service = groups.of_service(service.filter(|it| it.strict_clients)?.id);
@@ -138,8 +152,8 @@ pub(super) fn strict_fit(groups: &Groups, port: Port, key: KeyRef<'_>) -> Option
     best.filter(|it| *it < Fit::ForAnybody)
 }
 
-/// Whether `strict_clients` refuses a known client. Its stick has a group that must not stand in for its
-/// own ones, and those are out.
+/// Returns whether `strict_clients` refuses a known client whose stick points to `group`. This
+/// happens if other groups match the client more closely by `clients`, and none of them is Up.
 pub(crate) fn is_refused_strictly(
     groups: &Groups,
     group: &Group,
@@ -151,7 +165,7 @@ pub(crate) fn is_refused_strictly(
         && up_for(groups, port, key).is_empty()
 }
 
-/// How well a group suits a client, the best first.
+/// How well a group's `clients` setting matches a client. Better matches sort first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Fit {
     Reserved(Reverse<Closeness>),
@@ -170,8 +184,11 @@ pub(super) fn fit(group: &Group, key: KeyRef<'_>) -> Fit {
     listed.map_or(Fit::ForOthers, |it| Fit::Reserved(Reverse(it)))
 }
 
-/// Whether a known client is to leave its group for one that suits it better: a reserved one, or with
-/// `failback` one of a lower rank. Everybody leaves an address that has left, as that stick never expires.
+/// Returns whether a better group than `group` is available for a known client: a group that
+/// matches it more closely by `clients`, or, with `failback`, a group of a lower backup rank.
+///
+/// Any other group is better if `discover` has given up the address of `group`. For
+/// `key = "everybody"`, whose stick never expires, this applies as soon as the address leaves DNS.
 pub(crate) fn is_outranked(
     groups: &Groups,
     group: &Group,
@@ -185,8 +202,8 @@ pub(crate) fn is_outranked(
         let backup = it.settings.service.failback.then(|| it.backup_rank());
         (has_left, fit(it, key), backup)
     };
-    // Without a check, only a client can find out that a failed server is back. One may try if it
-    // comes back to its own group otherwise.
+    // Without a health check, only a client's connect can show that a failed server is back. Let
+    // this client try only if it is sure to return to its current group after a failure.
     let may_try = |other: &Group| {
         let is_equal = |it: &&Group| it.status() == Status::Up && rank(it) == rank(group);
         let equals = groups.of_service(group.service).filter(is_equal);
@@ -198,7 +215,7 @@ pub(crate) fn is_outranked(
             .filter(|_| !other.settings.has_deciding_check());
         failure.is_none_or(|it| it.is_due(now) && may_try(other))
     };
-    // A group that has never passed its checks takes no client from one that works.
+    // Never move a client from a working group to one that has not yet passed its health checks.
     let is_better = |other: &&Group| {
         rank(other) < rank(group)
             && other.health.first_check() == FirstCheck::Passed
@@ -211,8 +228,11 @@ pub(crate) fn is_outranked(
             .any(is_better)
 }
 
-/// Whether a known client gets another group although its own is usable. `is_idle`: it has no open connection.
-/// `may_move`: the connection begins a session; a further port of one is no reason to move it.
+/// Returns whether a known client should get another group although its current group is usable.
+///
+/// - `is_idle`: the client has no open connection.
+/// - `may_move`: this connection starts a session. A further connection of a running session, on
+///   another port, does not move the client to a better group.
 pub(crate) fn leaves_group(
     groups: &Groups,
     group: &Group,
@@ -226,20 +246,23 @@ pub(crate) fn leaves_group(
             && is_outranked(groups, group, port, key, now))
 }
 
-/// Whether a new client has to wait for the first results of health checks.
+/// Returns whether a new client has to wait for the groups' first health check results.
 pub(crate) fn awaits_first_checks(groups: &Groups, port: Port, key: KeyRef<'_>) -> bool {
     trusted(&up_for(groups, port, key)).is_none()
 }
 
-/// Which of these groups get new clients: those that have passed their checks once, or all if every one
-/// has failed. `None`: it is too early to say. Backups count only when all groups of lower ranks have
-/// failed, so none wins because its check answers first.
+/// Returns the `FirstCheck` state that a group needs in order to get new clients. This is `Passed`,
+/// or `Failed` if none of `groups` has ever passed its checks. Returns `None` while first results
+/// are still awaited.
+///
+/// Backups are considered only after all groups of lower ranks have failed, so a backup cannot win
+/// just because its check finishes first.
 pub(super) fn trusted(groups: &[&Group]) -> Option<FirstCheck> {
     let mut done: Option<BackupRank> = None;
     let ranks = || groups.iter().map(|group| group.backup_rank());
     while let Some(rank) = ranks().filter(|&it| Some(it) > done).min() {
         let of_rank = groups.iter().filter(|group| group.backup_rank() == rank);
-        // One bit for each result that some group has.
+        // Collect the `FirstCheck` states of this rank's groups as a bit set.
         let found = of_rank.fold(0_u8, |found, it| found | 1 << it.health.first_check() as u8);
         let has = |first: FirstCheck| found & 1 << first as u8 != 0;
         if has(FirstCheck::Passed) && !has(FirstCheck::Running) {

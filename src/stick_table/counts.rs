@@ -1,4 +1,4 @@
-//! What the tables count, in total and per group.
+//! The stick tables' counters, in total and per group.
 
 use std::collections::HashMap;
 use std::ops::AddAssign;
@@ -9,30 +9,33 @@ use arc_swap::ArcSwap;
 
 use crate::groups::{GroupCounters, GroupRegistry, StickId};
 
-/// Counts since the table was created; `entries` is the present number.
+/// Counters of a stick table. `entries` is the current value; all others are totals since the table
+/// was created.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 #[serde(default)]
 pub struct Counts {
-    /// Entries in the table, including expired ones that were not removed yet.
+    /// Number of sticks in the table, including expired sticks that were not removed yet.
     pub entries: u64,
-    /// Keys without a valid entry that were given a group.
+    /// Number of times a client without a valid stick was given a group.
     pub assignments: u64,
-    /// Connections that were sent to the group of a valid entry.
+    /// Number of connections that were routed by an existing valid stick.
     pub hits: u64,
-    /// Valid entries that were given another group because theirs was Disabled, gone or dead.
+    /// Number of valid sticks that were given another group, for example because their group was
+    /// Disabled, removed or dead.
     pub reassignments: u64,
-    /// New entries that were moved because their first connection could not use the group: it was
-    /// unreachable, full, or could not see the client's address (`transparent`).
+    /// Number of new sticks that were moved because their first connection could not use the group.
+    /// The group was unreachable, full, or could not be reached from the client's address
+    /// (`transparent`).
     pub moves: u64,
-    /// Entries that expired.
+    /// Number of sticks that expired.
     pub expiries: u64,
-    /// Entries that were removed before they expired, to make room for a new key.
+    /// Number of sticks that were removed before they expired, to make room for a new client.
     pub evictions: u64,
-    /// Connections that were refused, for any reason.
+    /// Number of connections that the stick table refused, for any reason.
     pub refusals: u64,
 }
 
-/// One shard's part of [`Counts`].
+/// The counters of one shard. The sum over all shards gives the table's [`Counts`].
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct ShardCounts {
     pub assignments: u64,
@@ -42,7 +45,8 @@ pub(super) struct ShardCounts {
     pub expiries: u64,
     pub evictions: u64,
     pub refusals: u64,
-    /// Grows with every change that a save would show, except the passing of time.
+    /// A counter that increases whenever the shard changes in a way that affects the save file. The
+    /// mere passing of time does not increase it.
     pub changes: u64,
 }
 
@@ -58,8 +62,8 @@ impl AddAssign<ShardCounts> for Counts {
     }
 }
 
-/// The number of entries of each group, counted in the group registry. Keeps a copy of the
-/// registry's map, to count without its lock.
+/// Updates each group's number of sticks in the group registry. It caches the registry's map of
+/// counters, so that updates do not need the registry's lock.
 #[derive(Debug)]
 pub(super) struct GroupCounts {
     registry: Arc<GroupRegistry>,

@@ -1,4 +1,4 @@
-//! A stick that `tcpffee sticks import` puts into a table.
+//! Types for adding sticks to a table with `tcpffee sticks import`.
 
 use super::Key;
 use crate::groups::StickId;
@@ -7,16 +7,17 @@ use crate::groups::StickId;
 pub(crate) struct ImportedStick {
     pub key: Key,
     pub group: StickId,
-    /// A table gives it at most a full `expiration`, and never shortens a stick that has this group already.
+    /// The stick's remaining lifetime. The table caps it at `expiration`, and never shortens the
+    /// life of an existing stick with the same group.
     pub left_ms: u64,
 }
 
-/// Why a table has not taken a stick.
+/// The reason why the stick table rejected an imported stick.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum NotImported {
     #[error("the client has open connections to another group")]
     InUse,
-    /// An import evicts nobody.
+    /// The table is full. An import never evicts other sticks.
     #[error("the stick table is full (stick_table_max_entries)")]
     TableFull,
     #[error("the cluster sends no clients to the group")]

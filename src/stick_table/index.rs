@@ -1,33 +1,34 @@
-//! Finds slots by the hash of their key.
+//! A hash index that maps the hash of a key to the storage slot of its stick.
 //!
-//! A search here costs one cache miss. In `hashbrown` it costs two, which is slower with a million entries.
+//! A look-up in this index costs one cache miss. A look-up in `hashbrown` costs two, which is
+//! slower with a million sticks.
 
-/// Cells in a cache line.
+/// Number of index cells that fit in one 64-byte cache line.
 const LINE_CELLS: usize = 8;
 
-/// Slot numbers by hash.
+/// A hash index from key hashes to the numbers of storage slots.
 ///
-/// A hash table that grows moves everything in it, while its shard is locked. So there are many small
-/// ones: with a million entries in one shard (all clients behind one address) the longest insertion
-/// takes 0.2 ms.
+/// The index is split into many small hash tables, because a growing table rehashes all its cells
+/// while the shard is locked. With a million sticks in one shard (all clients behind one address),
+/// the slowest insertion takes 0.2 ms.
 #[derive(Debug, Default)]
 pub(super) struct SlotIndex {
-    /// None before the first insertion.
+    /// The small hash tables that make up the index. Empty until the first insertion.
     parts: Box<[Part]>,
 }
 
 impl SlotIndex {
     const PARTS: usize = 64;
 
-    /// The slot with this hash for which `is_it` is true.
-    pub fn find(&self, hash: u64, is_it: impl Fn(u32) -> bool) -> Option<u32> {
+    /// Returns the storage slot that is indexed under `hash` and that `is_match` accepts.
+    pub fn find(&self, hash: u64, is_match: impl Fn(u32) -> bool) -> Option<u32> {
         let tag = tag_of(hash);
         let part = self.parts.get(part_of(tag))?;
-        let at = part.find(tag, is_it)?;
+        let at = part.find(tag, is_match)?;
         Some(part.cell(at).slot())
     }
 
-    /// Adds a slot that is not in the index.
+    /// Adds a storage slot under `hash`. The slot must not be in the index yet.
     pub fn insert(&mut self, hash: u64, slot: u32) {
         if self.parts.is_empty() {
             self.parts = (0..SlotIndex::PARTS).map(|_| Part::default()).collect();
@@ -40,7 +41,7 @@ impl SlotIndex {
         part.insert(Cell::new(tag, slot));
     }
 
-    /// Replaces `slot` by `with`, which has the same hash.
+    /// Replaces the indexed storage slot `slot` by the slot `with`, which must have the same hash.
     pub fn replace(&mut self, hash: u64, slot: u32, with: u32) {
         let tag = tag_of(hash);
         let part = &mut self.parts[part_of(tag)];
@@ -49,7 +50,7 @@ impl SlotIndex {
         *part.cell_mut(at) = Cell::new(tag, with);
     }
 
-    /// Removes a slot that is in the index.
+    /// Removes a storage slot from the index. Panics if it is not there.
     pub fn remove(&mut self, hash: u64, slot: u32) {
         let tag = tag_of(hash);
         let part = &mut self.parts[part_of(tag)];
@@ -58,25 +59,28 @@ impl SlotIndex {
     }
 }
 
-/// The half of a hash that an index uses. The shard is chosen by the other one.
+/// Returns the upper 32 bits of a hash, which the index uses as a tag. The lower bits choose the
+/// shard.
 fn tag_of(hash: u64) -> u32 {
     (hash >> 32) as u32
 }
 
-/// The highest bits of a tag. The lowest ones choose a line in the part.
+/// Returns which of the index's hash tables holds `tag`, from the tag's highest bits. The lowest
+/// bits choose the cache line within that table.
 fn part_of(tag: u32) -> usize {
     tag as usize >> (u32::BITS - SlotIndex::PARTS.trailing_zeros())
 }
 
-/// A slot and its tag, or nothing. With the tag here, other entries need not be read: neither when a
-/// part is searched nor when it grows.
+/// One cell of the hash index: a storage slot's number and its tag (32 bits of the hash), or empty.
+/// Thanks to the tag, neither a search nor a resize has to read unrelated sticks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Cell(u64);
 
 impl Cell {
     const EMPTY: Cell = Cell(0);
 
-    /// Slots are below `u32::MAX`, so no cell with one is [`Cell::EMPTY`].
+    /// Packs a tag and a slot number into a cell. It stores `slot + 1`, so the result is never
+    /// [`Cell::EMPTY`]; slot numbers are below `u32::MAX`.
     fn new(tag: u32, slot: u32) -> Cell {
         Cell(u64::from(tag) << 32 | (u64::from(slot) + 1))
     }
@@ -90,15 +94,17 @@ impl Cell {
     }
 }
 
-/// The cells of one cache line. A search begins at the first of them, and seldom needs another line.
+/// The index cells of one cache line. A search begins at a line's first cell, and seldom needs a
+/// second line.
 #[derive(Clone, Copy, Debug)]
 #[repr(align(64))]
 struct Line([Cell; LINE_CELLS]);
 
-/// A hash table with linear probing. Some of its cells are always empty.
+/// One of the index's hash tables, with linear probing. It always has empty cells, so every search
+/// terminates.
 #[derive(Debug, Default)]
 struct Part {
-    /// None, or a power of two.
+    /// The hash table's cache lines. Their number is zero or a power of two.
     lines: Box<[Line]>,
     used: usize,
 }
@@ -116,17 +122,17 @@ impl Part {
         &mut self.lines[at / LINE_CELLS].0[at % LINE_CELLS]
     }
 
-    /// The cell where the search for a tag begins.
+    /// Returns the position of the cell at which the search for `tag` begins.
     fn home(&self, tag: u32) -> usize {
         self.wrap(tag as usize * LINE_CELLS)
     }
 
-    /// The first cell follows the last one.
+    /// Wraps a cell position around, so that the first cell follows the last.
     fn wrap(&self, at: usize) -> usize {
         at & self.cells().wrapping_sub(1)
     }
 
-    fn find(&self, tag: u32, is_it: impl Fn(u32) -> bool) -> Option<usize> {
+    fn find(&self, tag: u32, is_match: impl Fn(u32) -> bool) -> Option<usize> {
         if self.lines.is_empty() {
             return None;
         }
@@ -136,14 +142,15 @@ impl Part {
             if cell == Cell::EMPTY {
                 return None;
             }
-            if cell.tag() == tag && is_it(cell.slot()) {
+            if cell.tag() == tag && is_match(cell.slot()) {
                 return Some(at);
             }
             at = self.wrap(at + 1);
         }
     }
 
-    /// At three quarters: then few lines overflow into the next one.
+    /// Returns whether three quarters of the cells are used. Below that load, few cache lines
+    /// overflow into the next line.
     fn is_full(&self) -> bool {
         self.used >= self.cells() / 4 * 3
     }
@@ -170,8 +177,8 @@ impl Part {
         self.used += 1;
     }
 
-    /// Empties a cell and closes the gap (Knuth, TAOCP 6.4, algorithm R): a search ends at the first
-    /// empty cell.
+    /// Empties a cell and moves later cells back to close the gap (Knuth, TAOCP 6.4, algorithm R).
+    /// No gap may remain, because a search stops at the first empty cell.
     fn remove(&mut self, at: usize) {
         let mut gap = at;
         let mut next = at;
@@ -241,7 +248,8 @@ mod tests {
     #[test]
     fn gaps_are_closed_across_the_end_of_the_cells() {
         let mut index = SlotIndex::default();
-        // Two lines. Nine slots belong into the last one, and some into the first in between.
+        // The table has two cache lines. Nine slots hash to the last line, so they wrap around into
+        // the first line, to which the other two slots hash.
         let tags = [1, 0, 1, 1, 1, 0, 1, 1, 1, 1, 1];
         for removed in 0..tags.len() as u32 {
             for (slot, tag) in (0..).zip(tags) {

@@ -1,4 +1,4 @@
-//! Keys: what identifies a client.
+//! The keys of the stick table. A key identifies a client.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -6,8 +6,8 @@ use super::service_key::KeyParts;
 use crate::config::is_service_name;
 use crate::util::bytes::hex_digit;
 
-/// A client's address as the key uses it: IPv4 in its IPv4-mapped form, IPv6 cut to
-/// `key_ipv6_prefix` bits.
+/// A client's IP address in the form used in keys. IPv4 is stored as IPv4-mapped IPv6, and IPv6 is
+/// truncated to `key_ipv6_prefix` bits.
 #[derive(
     Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, serde::Serialize, serde::Deserialize,
 )]
@@ -18,7 +18,8 @@ impl ClientIp {
     /// The unspecified address, which no client has.
     pub const NONE: ClientIp = ClientIp([0; 16]);
 
-    /// The key form of an address; `ipv6_prefix` is 1 to 128.
+    /// Converts an IP address to the form used in keys. Of an IPv6 address, only the first
+    /// `ipv6_prefix` bits (1 to 128) are kept.
     pub fn new(ip: IpAddr, ipv6_prefix: u8) -> ClientIp {
         match ip.to_canonical() {
             IpAddr::V4(v4) => ClientIp(v4.to_ipv6_mapped().octets()),
@@ -30,28 +31,29 @@ impl ClientIp {
         }
     }
 
-    /// From the sixteen bytes that [`ClientIp::octets`] gave.
+    /// Rebuilds an address from the sixteen bytes that [`ClientIp::octets`] returned.
     pub fn from_octets(octets: [u8; 16]) -> ClientIp {
         ClientIp(octets)
     }
 
-    /// Sixteen bytes, IPv4 in IPv4-mapped form.
+    /// Returns the address as sixteen bytes. An IPv4 address is in IPv4-mapped form.
     pub fn octets(self) -> [u8; 16] {
         self.0
     }
 
-    /// From the four bytes of an IPv4 address.
+    /// Creates a client address from the four bytes of an IPv4 address.
     pub(super) fn from_ipv4_octets(octets: [u8; 4]) -> ClientIp {
         ClientIp(Ipv4Addr::from(octets).to_ipv6_mapped().octets())
     }
 
-    /// The four bytes of an IPv4 address; `None` for IPv6.
+    /// Returns the four bytes of an IPv4 address, or `None` for IPv6.
     pub(super) fn ipv4_octets(self) -> Option<[u8; 4]> {
         let ipv4 = Ipv6Addr::from(self.0).to_ipv4_mapped();
         ipv4.map(|ipv4| ipv4.octets())
     }
 
-    /// The address, or with a shorter prefix that of the network.
+    /// Returns the IP address. For an IPv6 address that was truncated to a prefix, this is the
+    /// network's address.
     pub fn ip(self) -> IpAddr {
         IpAddr::V6(Ipv6Addr::from(self.0)).to_canonical()
     }
@@ -81,23 +83,26 @@ impl std::fmt::Debug for ClientIp {
     }
 }
 
-/// A key, borrowed.
+/// A borrowed stick table key, which identifies a client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct KeyRef<'a> {
-    /// The client's address.
+    /// The client's address, or a synthetic address if the key has no address or belongs to a named
+    /// service.
     pub ip: ClientIp,
-    /// The slice of its first message, if the key type has one and it arrived in time.
+    /// The key's bytes from the client's first message. `None` if the key type does not use that
+    /// message, or if the message did not arrive in time.
     pub slice: Option<&'a [u8]>,
 }
 
-/// Stands for the address in a key that has none.
+/// The text that is shown in place of the address for a key without an address.
 const ANY_ADDRESS: &str = "*";
 
 impl<'a> KeyRef<'a> {
-    /// The key of a client at any address.
+    /// Creates a key that identifies a client by `slice` alone, whatever its IP address.
     ///
-    /// Tables are divided by address, so it gets one: a hash of the slice, in the block that is
-    /// never routed (100::/64, RFC 6666). This is stored, and must never change.
+    /// Tables are sharded by address, so the key gets a synthetic address: a hash of the slice in
+    /// the discard block 100::/64 (RFC 6666). That address is stored on disk, so its computation
+    /// must never change.
     pub fn without_address(slice: Option<&'a [u8]>) -> KeyRef<'a> {
         let hash = super::rendezvous::key_hash(KeyRef {
             ip: ClientIp::NONE,
@@ -113,7 +118,7 @@ impl<'a> KeyRef<'a> {
         self.ip != KeyRef::without_address(self.slice).ip
     }
 
-    /// The address as people see it: `*` if the key has none.
+    /// Returns the key's address for display, or `*` if the key has no address.
     pub fn address(&self) -> &dyn std::fmt::Display {
         match self.has_address() {
             true => &self.ip,
@@ -121,7 +126,7 @@ impl<'a> KeyRef<'a> {
         }
     }
 
-    /// The key, owned.
+    /// Copies this borrowed key into an owned [`Key`].
     pub fn to_key(self) -> Key {
         Key {
             ip: self.ip,
@@ -130,17 +135,18 @@ impl<'a> KeyRef<'a> {
     }
 }
 
-/// A key, owned.
+/// An owned stick table key, which identifies a client.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, serde::Serialize, serde::Deserialize)]
 pub struct Key {
-    /// The client's address.
+    /// The client's address, or a synthetic address if the key has no address or belongs to a named
+    /// service.
     pub ip: ClientIp,
-    /// The slice of its first message.
+    /// The key's bytes from the client's first message, if it has any.
     pub slice: Option<Box<[u8]>>,
 }
 
 impl Key {
-    /// The key, borrowed.
+    /// Borrows this key as a [`KeyRef`].
     pub fn as_ref(&self) -> KeyRef<'_> {
         KeyRef {
             ip: self.ip,
@@ -148,14 +154,14 @@ impl Key {
         }
     }
 
-    /// The key of the same client if only the first `ipv6_prefix` bits of an IPv6 address count.
+    /// Returns this key with its IPv6 address truncated to the first `ipv6_prefix` bits.
     pub fn cut_to(self, ipv6_prefix: u8) -> Key {
         let parts = self.as_ref().parts();
         let address = parts.address.map(|it| ClientIp::new(it.ip(), ipv6_prefix));
         KeyParts { address, ..parts }.to_key()
     }
 
-    /// Reads a key as [`KeyRef`] displays it.
+    /// Parses a key from the text form in which [`KeyRef`] is displayed.
     ///
     /// # Errors
     /// If the text has another form, or the slice is longer than a key allows.
@@ -182,40 +188,40 @@ impl Key {
     }
 }
 
-/// Why a text is not a key.
+/// The reason why a text cannot be parsed as a key.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum KeyError {
-    /// There is no address before the first slash.
+    /// The text before the first slash is not an IP address.
     #[error("{0:?} is not an IP address; a key is `ADDRESS` or `ADDRESS/SLICE`")]
     Address(String),
-    /// A byte that has to be escaped.
+    /// The key's slice (the text after the slash) contains a byte that must be written as `\xNN`.
     #[error("byte {at} of the slice has to be written as `\\x{byte:02x}`")]
     Raw {
-        /// Its position in the text of the slice, from 0.
+        /// The byte's position in the text after the slash, counted from 0.
         at: usize,
-        /// The byte.
+        /// The byte that must be escaped.
         byte: u8,
     },
-    /// A backslash that starts no escape sequence.
+    /// The key's slice (the text after the slash) contains a backslash that starts no valid escape.
     #[error(
         "at byte {at} of the slice: expected a second backslash, or `x` and two hexadecimal digits, \
          after the backslash"
     )]
     Escape {
-        /// The position of the backslash in the text of the slice, from 0.
+        /// The backslash's position in the text after the slash, counted from 0.
         at: usize,
     },
-    /// The slice is longer than a key allows.
+    /// The key's slice (the text after the slash) is longer than allowed.
     #[error("the slice has more than {} bytes", crate::config::MAX_SLICE_END)]
     TooLong,
 }
 
-/// As much of the text as an error repeats.
+/// Returns the first 64 characters of `text`, for quoting in an error message.
 fn shown(text: &str) -> String {
     text.chars().take(64).collect()
 }
 
-/// Reads a slice as [`KeyRef`] displays it.
+/// Parses the part of a displayed key after the slash, and decodes its backslash escapes.
 fn parse_slice(text: &str) -> Result<Vec<u8>, KeyError> {
     let mut bytes = Vec::new();
     let mut rest = text.as_bytes();
@@ -241,8 +247,9 @@ fn parse_slice(text: &str) -> Result<Vec<u8>, KeyError> {
     Ok(bytes)
 }
 
-/// `ip`, or `ip/slice`, after `service@` in a named service. In the slice, bytes that are not printable ASCII characters are written as
-/// `\xNN`, and the backslash as `\\`. So a key is one word in a log line.
+/// Formats a key as `ip` or `ip/slice`, with the prefix `service@` for a named service. In the
+/// slice, a backslash becomes `\\`, and a space or unprintable byte becomes `\xNN`. A key is
+/// therefore always one word in a log line.
 impl std::fmt::Display for KeyRef<'_> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let parts = self.parts();

@@ -1,4 +1,4 @@
-//! How long a stick lives after its client has become quiet.
+//! How long a stick lives after its client's last activity.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -8,13 +8,13 @@ use super::ClientIp;
 use crate::config::{LONGEST_EXPIRATION, ProcessSettings, ServiceId};
 use crate::util::clock::in_ms;
 
-/// In milliseconds, for the named services whose `expiration` differs from the top level's.
+/// The `expiration` in milliseconds of each named service whose value differs from the top level's.
 pub(crate) type ServiceExpirations = Arc<BTreeMap<ServiceId, u64>>;
 
 /// The `expiration` of each service.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Expirations {
-    /// That of the top level. It also applies to the sticks of removed services.
+    /// The top-level `expiration`. It also applies to the sticks of removed services.
     pub default_ms: u64,
     pub of_services: ServiceExpirations,
 }
@@ -34,7 +34,7 @@ impl From<&ProcessSettings> for Expirations {
 }
 
 impl Expirations {
-    /// The same for all services.
+    /// Gives all services the same `expiration`.
     pub fn all(default_ms: u64) -> Expirations {
         Expirations {
             default_ms,
@@ -54,7 +54,7 @@ impl Expirations {
         client.lifetime(self.of(client.service()))
     }
 
-    /// Every value, in no order.
+    /// Returns all configured `expiration` values, including the default, in no particular order.
     pub fn values_ms(&self) -> impl Iterator<Item = u64> {
         self.of_services.values().copied().chain([self.default_ms])
     }
@@ -67,13 +67,14 @@ impl Expirations {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Lifetime {
     Limited(Duration),
-    /// That of `key = "everybody"`. Otherwise a quiet night would bring everybody back to the former
-    /// server.
+    /// The stick never expires. This applies to `key = "everybody"`, where an expiry during a quiet
+    /// night would send all clients back to their former server.
     Endless,
 }
 
 impl ClientIp {
-    /// The lifetime of the sticks whose keys begin with this, in a service with this `expiration`.
+    /// Returns the lifetime of the sticks with this key address, given their service's
+    /// `expiration`.
     pub(crate) fn lifetime(self, expiration: Duration) -> Lifetime {
         if self.has_endless_stick() {
             Lifetime::Endless
@@ -82,14 +83,16 @@ impl ClientIp {
         }
     }
 
-    /// Whether their lifetime is endless, which does not depend on `expiration`.
+    /// Returns whether sticks with this key address never expire, which is so for
+    /// `key = "everybody"`.
     pub(crate) fn has_endless_stick(self) -> bool {
         self.is_everybody()
     }
 }
 
 impl Lifetime {
-    /// For formats and pages that have only times. An endless stick counts a year from its last use.
+    /// Returns the lifetime as a duration, for formats and pages that cannot express "endless". An
+    /// endless lifetime is reported as one year.
     pub fn duration(self) -> Duration {
         match self {
             Lifetime::Limited(time) => time,

@@ -1,8 +1,8 @@
-//! Looking at the entries of either table: one key, the entries of an address, or all of them page
-//! by page.
+//! Reads sticks from a standalone or a replicated table: by key, by client address, or all of them
+//! page by page.
 //!
-//! Connections wait for a shard while it is locked. So every search has a limit on the slots that
-//! it passes, and locks one shard at a time, for at most [`SLOTS_PER_LOCK`] of them.
+//! A locked shard blocks connections. Every search therefore limits how many storage slots it
+//! scans. It locks one shard at a time, for at most [`SLOTS_PER_LOCK`] slots.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -19,30 +19,31 @@ use super::replicated::node::Node;
 use super::store::{KeyHasher, SHARDS, SLOTS_PER_LOCK, Store, StoredEntry, shard_of};
 use super::{ClientIp, Counts, Expirations, Key, KeyRef, Settings, Table};
 
-/// Most entries of one address that are looked at to find the latest valid one.
+/// Maximum number of sticks of one client address that are examined to find its latest valid stick.
 const MAX_LATEST: usize = 256;
 
-/// A position in a table, from which a listing continues. It stays valid: entries keep their place,
-/// so an entry that exists throughout a listing is listed once.
+/// A position in the stick table from which a listing continues. A cursor stays valid because
+/// sticks never move in storage: a stick that exists throughout a listing is listed exactly once.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Cursor {
     pub(super) shard: u32,
     pub(super) slot: u32,
 }
 
-/// Most digits of a cursor as a number.
+/// Maximum number of decimal digits in the text form of a cursor.
 const CURSOR_DIGITS: usize = 19;
 
 impl Cursor {
-    /// Before the first entry.
+    /// The position before the table's first stick.
     pub const START: Cursor = Cursor { shard: 0, slot: 0 };
 
-    /// As one number, for a client to send back.
+    /// Encodes the cursor as one number, which an API client sends back to get the next page.
     pub fn to_u64(self) -> u64 {
         u64::from(self.shard) << 32 | u64::from(self.slot)
     }
 
-    /// Reads the number that a client sent back.
+    /// Parses a cursor from the decimal number that an API client sent back. Returns `None` if the
+    /// text is not such a number.
     pub fn parse(text: &str) -> Option<Cursor> {
         let is_plain = text.bytes().all(|byte| byte.is_ascii_digit());
         let number = text.parse().ok();
@@ -50,21 +51,22 @@ impl Cursor {
         number.map(Cursor::from_u64)
     }
 
-    /// From [`Cursor::to_u64`]. Any other number is a position too, maybe after the last entry.
+    /// Decodes a number from [`Cursor::to_u64`]. Every `u64` is a valid cursor, though it may point
+    /// past the last stick.
     pub fn from_u64(number: u64) -> Cursor {
         Cursor {
             shard: (number >> 32) as u32,
-            slot: number as u32, // the lower half
+            slot: number as u32, // keeps the lower 32 bits
         }
     }
 }
 
-/// Whose entries to list.
+/// Restricts a listing of sticks to certain client addresses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AddressFilter {
-    /// One address.
+    /// Matches exactly this client address.
     One(IpAddr),
-    /// All addresses of a network.
+    /// Matches every client address in this network.
     Network(IpNetwork),
 }
 
@@ -78,10 +80,10 @@ impl AddressFilter {
         }
     }
 
-    /// Reads an address, or a network in CIDR notation.
+    /// Parses an IP address, or a network in CIDR notation.
     ///
     /// # Errors
-    /// What was expected, if the text is neither.
+    /// If the text is neither, returns a description of the expected format.
     pub fn parse(text: &str) -> Result<AddressFilter, String> {
         if text.contains('/') {
             return config::network(text).map(AddressFilter::Network);
@@ -91,54 +93,55 @@ impl AddressFilter {
     }
 }
 
-/// Limits of one page. It ends at the first one reached.
+/// Limits for one page of a listing of sticks. The page ends as soon as any limit is reached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PageLimits {
-    /// Most entries.
+    /// Maximum number of sticks on the page.
     pub limit: usize,
-    /// Most bytes of slices, exceeded by at most one entry.
+    /// Maximum total size of the keys' slices on the page. The last stick may exceed this limit.
     pub slice_bytes: usize,
-    /// Most slots to look at, whatever is found in them.
+    /// Maximum number of storage slots to scan for the page, whether or not they hold a matching
+    /// stick.
     pub slots: usize,
 }
 
-/// An entry at one moment.
+/// A snapshot of one stick, for listings.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct EntryView {
-    /// The client.
     pub key: Key,
-    /// Its group.
     pub group: StickId,
-    /// Time until it expires; `None` while connections are open, zero if it has expired and was not
-    /// removed yet.
+    /// Time until the stick expires. `None` while the client has open connections; zero if the
+    /// stick has expired but was not removed yet.
     pub expires_in: Option<Duration>,
-    /// Open connections; in a cluster, nodes that have some.
+    /// Number of the client's open connections. In a cluster, the number of nodes with such
+    /// connections.
     pub connections: u32,
-    /// No connection has reached the group yet.
+    /// Whether the stick is so new that no connection has reached its group yet.
     pub provisional: bool,
 }
 
-/// The time by which a table's entries expire.
+/// The current time and the `expiration` settings, from which the sticks' expiry is computed.
 #[derive(Clone, Debug)]
 pub(super) struct Moment {
-    /// In a cluster, the log's time.
+    /// The current time. In a cluster, this is the time recorded in the Raft log.
     pub now: Millis,
     pub expirations: Expirations,
 }
 
-/// What is shown of an entry.
+/// A stored stick that can be shown in a listing.
 pub(super) trait ListedEntry: StoredEntry {
-    /// [`EntryView::expires_in`]
+    /// Returns the time until the stick expires, or `None` while the client has open connections.
     fn expires_in(&self, at: &Moment) -> Option<Duration>;
-    /// The same if its connections ended now.
+    /// Returns the time until the stick would expire if all its connections ended now.
     fn time_left(&self, at: &Moment) -> Duration {
         self.expires_in(at)
             .unwrap_or_else(|| at.expirations.of(self.key().ip.service()))
     }
 
-    /// [`EntryView::connections`]
+    /// Returns the number of the client's open connections. In a cluster, returns the number of
+    /// nodes with such connections.
     fn connections(&self) -> u32;
-    /// [`EntryView::provisional`]
+    /// Returns whether the stick is so new that no connection has reached its group yet.
     fn is_provisional(&self) -> bool;
 
     fn view(&self, at: &Moment) -> EntryView {
@@ -152,16 +155,18 @@ pub(super) trait ListedEntry: StoredEntry {
     }
 }
 
-/// One shard of a table.
+/// Read access to one shard of a standalone or replicated stick table.
 pub(super) trait Shard {
     type Entry: ListedEntry;
 
     fn store(&self) -> &Store<Self::Entry>;
 
-    /// The slots of an address's entries that have a slice, the latest first.
+    /// Returns the storage slots of this address's sticks whose keys have a first-message slice.
+    /// The most recent stick comes first.
     fn of_address(&self, ip_hash: u64, ip: ClientIp) -> impl Iterator<Item = u32>;
 
-    /// The latest of these entries for which `is_wanted` is true.
+    /// Returns the storage slot of the most recent stick from `of_address` that `is_wanted`
+    /// accepts.
     fn latest(
         &self,
         ip_hash: u64,
@@ -173,7 +178,7 @@ pub(super) trait Shard {
     }
 }
 
-/// A table in [`SHARDS`] shards.
+/// A stick table that is split into [`SHARDS`] separately locked shards.
 pub(super) trait Sharded {
     type Shard: Shard;
 
@@ -181,11 +186,14 @@ pub(super) trait Sharded {
 
     fn lock(&self, shard: usize) -> impl DerefMut<Target = Self::Shard>;
 
-    /// The time by which entries expire; `now` is this process's.
+    /// Returns the time and settings by which this table's sticks expire. `now` is the process's
+    /// clock, which a replicated table replaces by the time in the Raft log.
     fn moment(&self, now: Millis) -> Moment;
 
-    /// Calls `visit` for the used slots from a position on, with their shard locked, until it
-    /// breaks or `most_slots` are passed. Returns how many were, and where to continue: `None` at
+    /// Locks the shard of `from`, and calls `visit` for each used storage slot from there on. Stops
+    /// when `visit` breaks, after `most_slots` slots, or at the end of the shard.
+    ///
+    /// Returns the number of slots scanned and the cursor at which to continue, which is `None` at
     /// the end of the table.
     fn visit(
         &self,
@@ -216,7 +224,7 @@ pub(super) trait Sharded {
         (passed(end), next)
     }
 
-    /// The entry of exactly this key.
+    /// Returns the stick with exactly this key, if there is one.
     fn get(&self, key: KeyRef<'_>, now: Millis) -> Option<EntryView> {
         let at = self.moment(now);
         let ip_hash = self.hasher().ip(key.ip);
@@ -225,8 +233,8 @@ pub(super) trait Sharded {
         Some(shard.store()[slot].view(&at))
     }
 
-    /// Up to `limit` entries from a position on, and where to continue: `None` at the end of the
-    /// table.
+    /// Returns up to `limit` sticks starting at `from`, and the cursor for the next page. That
+    /// cursor is `None` at the end of the table.
     #[cfg(test)]
     fn page(&self, from: Cursor, limit: usize, now: Millis) -> (Vec<EntryView>, Option<Cursor>) {
         let limits = PageLimits {
@@ -237,7 +245,8 @@ pub(super) trait Sharded {
         self.search(from, limits, now, |_, _| true)
     }
 
-    /// [`TableReader::find`]
+    /// Returns one page of the sticks that `is_wanted` accepts, and the cursor for the next page.
+    /// Implements [`TableReader::find`].
     fn search(
         &self,
         from: Cursor,
@@ -250,7 +259,8 @@ pub(super) trait Sharded {
         (page.entries, next)
     }
 
-    /// [`TableReader::find_of_address`]
+    /// Returns one page of the sticks of one client address, and the cursor for the next page.
+    /// Implements [`TableReader::find_of_address`].
     fn search_address(
         &self,
         ip: ClientIp,
@@ -267,8 +277,8 @@ pub(super) trait Sharded {
                 page.restart();
                 Cursor { shard, slot: 0 }
             }
-            // Cursors of this listing are in this shard. Any other shard has no entry of the
-            // address.
+            // Return nothing for a cursor in another shard: all sticks of one address are in the
+            // same shard.
             Some(from) if from.shard != shard => return (Vec::new(), None),
             Some(from) => from,
         };
@@ -277,7 +287,8 @@ pub(super) trait Sharded {
         (page.entries, next)
     }
 
-    /// [`TableReader::last_expiries`]
+    /// Returns, for each of these groups, the time until its last stick expires. Implements
+    /// [`TableReader::last_expiries`].
     fn last_remaining(
         &self,
         groups: &BTreeSet<StickId>,
@@ -307,8 +318,8 @@ pub(super) trait Sharded {
         last
     }
 
-    /// Fills a page with entries from a position on, up to the shard `end`. Returns where to
-    /// continue.
+    /// Fills `page` with sticks, starting at `from` and stopping before shard number `end`. Returns
+    /// the cursor at which to continue, or `None` if `end` was reached.
     fn fill(
         &self,
         page: &mut Page,
@@ -324,14 +335,14 @@ pub(super) trait Sharded {
             let (passed, after) = self.visit(cursor, most_slots, |shard, slot| {
                 page.add(&shard.store()[slot], is_wanted)
             });
-            // An empty shard takes time as well.
+            // Charge at least one slot, because visiting an empty shard takes time too.
             page.slots_left = page.slots_left.saturating_sub(passed.max(1));
             next = after;
         }
         next.filter(|cursor| cursor.shard < end)
     }
 
-    /// Adds all entries of an address to a page. False if they are too many for it.
+    /// Adds all sticks of one client address to `page`. Returns `false` if there are too many.
     fn list_address(
         &self,
         ip: ClientIp,
@@ -345,7 +356,7 @@ pub(super) trait Sharded {
             return false;
         }
         slots.extend(shard.store().find(ip_hash, KeyRef { ip, slice: None }));
-        slots.sort_unstable(); // the order in which pages list them
+        slots.sort_unstable(); // the same order as in a scan of the shard
         slots.into_iter().all(|slot| {
             let has_room = page.has_room();
             if has_room {
@@ -356,7 +367,7 @@ pub(super) trait Sharded {
     }
 }
 
-/// A page being filled.
+/// One page of a listing of sticks, while it is being filled.
 pub(super) struct Page {
     entries: Vec<EntryView>,
     limits: PageLimits,
@@ -384,13 +395,13 @@ impl Page {
         self.entries.len() < self.limits.limit && self.slice_bytes < self.limits.slice_bytes
     }
 
-    /// Removes the entries. The slots that were passed to find them still count.
+    /// Empties the page. The budget of storage slots to scan is not reset.
     fn restart(&mut self) {
         self.entries.clear();
         self.slice_bytes = 0;
     }
 
-    /// Adds an entry if it is wanted. Breaks if the page is full.
+    /// Adds a stick to the page if `is_wanted` accepts it. Returns `Break` once the page is full.
     fn add(
         &mut self,
         entry: &impl ListedEntry,
@@ -408,18 +419,17 @@ impl Page {
     }
 }
 
-/// The stick table for statistics and commands: that of a standalone node, or this node's copy of
-/// the cluster's. Clones read the same table.
+/// Read access to the stick table, for statistics and commands. Clones read the same table.
 #[derive(Clone, Debug)]
 pub enum TableReader {
-    /// Of a standalone node.
+    /// The stick table of a standalone node.
     Standalone(Arc<Table>),
-    /// Of a cluster, as far as this node has applied the log.
+    /// This node's copy of the cluster's stick table, as far as the node has applied the Raft log.
     Replicated(Arc<Node>),
 }
 
 impl TableReader {
-    /// Number of entries, including expired ones that were not removed yet.
+    /// Returns the number of sticks, including expired sticks that were not removed yet.
     pub fn entries(&self) -> u64 {
         match self {
             TableReader::Standalone(table) => table.entries(),
@@ -427,7 +437,7 @@ impl TableReader {
         }
     }
 
-    /// Counts since the start. In a cluster, hits and refusals are this node's.
+    /// Returns the table's counters. In a cluster, `hits` and `refusals` cover only this node.
     pub fn counts(&self) -> Counts {
         match self {
             TableReader::Standalone(table) => table.counts(),
@@ -439,7 +449,8 @@ impl TableReader {
         }
     }
 
-    /// The settings in force. In a cluster, the agreed ones.
+    /// Returns the table's current settings. In a cluster, these are the settings on which the
+    /// nodes have agreed, unless this node is serving without a leader.
     pub fn settings(&self) -> Settings {
         match self {
             TableReader::Standalone(table) => table.settings(),
@@ -458,7 +469,7 @@ impl TableReader {
         }
     }
 
-    /// The entry of exactly this key.
+    /// Returns the stick with exactly this key, if there is one.
     pub(crate) fn stick(&self, key: KeyRef<'_>, now: Millis) -> Option<EntryView> {
         match self {
             TableReader::Standalone(table) => table.get(key, now),
@@ -466,8 +477,9 @@ impl TableReader {
         }
     }
 
-    /// The entries from a position on that are wanted, and where to continue: `None` at the end of
-    /// the table. A page can end before that, even without an entry.
+    /// Returns one page of the sticks that `is_wanted` accepts, starting at `from`. Also returns
+    /// the cursor for the next page, or `None` at the end of the table. A page may be empty even
+    /// though more pages follow.
     pub(crate) fn find(
         &self,
         from: Cursor,
@@ -481,8 +493,8 @@ impl TableReader {
         }
     }
 
-    /// [`TableReader::find`] for the entries of one address. If they are few they are found
-    /// directly, otherwise by a search through their shard.
+    /// Works like [`TableReader::find`], but lists only the sticks of one client address. A few
+    /// sticks are looked up directly; if there are many, the address's shard is scanned.
     pub(crate) fn find_of_address(
         &self,
         ip: ClientIp,
@@ -501,8 +513,8 @@ impl TableReader {
         }
     }
 
-    /// The time until the last entry of each of these groups expires. Nothing if more than
-    /// `most_slots` have to be looked at to know.
+    /// Returns, for each of these groups, the time until its last stick expires. The map is empty
+    /// if more than `most_slots` storage slots would have to be scanned.
     pub(crate) fn last_expiries(
         &self,
         groups: &BTreeSet<StickId>,

@@ -2,36 +2,35 @@
 //!
 //! The proxy uses it through `route::StickTable`, which two tables implement:
 //!
-//! - [`Table`], of a standalone node (`standalone`). It decides by itself: an operation changes
-//!   the entry at once, entries expire by this process's clock, and a save keeps them across
-//!   restarts.
-//! - [`Node`](replicated::node::Node), of a node in a cluster ([`replicated`]). The Raft log
-//!   decides: all nodes apply the same commands to their copies, by the log's time and in an order
-//!   that all of them agree on. A node answers known clients from its copy, and new ones after the
-//!   log has answered.
+//! - [`Table`] is the table of a standalone node (`standalone`). Each operation takes effect at
+//!   once. Sticks expire by this process's clock, and are saved to disk across restarts.
+//! - [`Node`](replicated::node::Node) is the table of a cluster node ([`replicated`]). All nodes
+//!   apply the same Raft log to their copies, and sticks expire by the time recorded in that log. A
+//!   node routes known clients from its own copy. New clients wait until their stick is committed.
 //!
-//! So they differ in who changes an entry and when. Both keep their entries in the same `store`, are
-//! read through `listing`, and choose groups with the policies in `balance`.
+//! Both tables keep their sticks in a `store`, are read through `listing`, and choose groups with
+//! the policies in `balance`. The code also calls a stick an *entry*. A storage *slot* holds one
+//! entry; it is unrelated to a group's connection slots.
 
-mod index; // finds slots by the hash of their key
+mod index; // a hash index from keys to storage slots
 pub mod key; // what identifies a client
-mod lifetime; // how long an entry lives
-pub(crate) mod listing; // reads entries: of one key, of an address, page by page
-pub(crate) mod route; // what the proxy asks, and the answers
+mod lifetime; // how long a stick lives
+pub(crate) mod listing; // reads sticks: by key, by client address, or page by page
+pub(crate) mod route; // the interface between the proxy and a stick table
 mod service_key; // the keys of named services
-mod store; // keeps entries, in shards and slots
+mod store; // stores sticks in shards
 
-mod balance; // which group a new client gets
-mod candidates; // which groups may take a new client
-mod counts; // entries and decisions, in total and per group
-mod import; // a stick from a file or another balancer
-mod open; // what open connections ask and report
-pub(crate) mod question; // what operators ask about all nodes' connections
-mod reasons; // why a group is left out, in words
+mod balance; // chooses the group for a new client
+mod candidates; // finds the groups that may take a new client
+mod counts; // counters of sticks and routing decisions, in total and per group
+mod import; // types for `tcpffee sticks import`
+mod open; // types with which open connections check and update their stick
+pub(crate) mod question; // operators' queries about the open connections of all nodes
+mod reasons; // explains to operators why a client cannot get a group
 mod rendezvous; // a hash by which all nodes choose the same group
-mod shares; // which service gives way in a full table
-mod unsticky; // connections without an entry
-mod visits; // which clients a full table evicts first
+mod shares; // decides which service loses sticks when the table is full
+mod unsticky; // routes connections that have no stick
+mod visits; // ranks clients for eviction from a full table
 
 pub mod replicated; // the table of a cluster
 pub(crate) mod standalone; // the table of a standalone node, and its save files

@@ -1,4 +1,5 @@
-//! What the table tells a connection that is open already, and what it learns from one.
+//! Types with which an open connection checks that its stick is still valid, and reports a silent
+//! server to the stick table.
 
 use std::time::Duration;
 
@@ -7,52 +8,59 @@ use serde::{Deserialize, Serialize};
 use crate::stick_table::route::StickTable;
 use crate::util::clock::Millis;
 
-/// How long [`Standing::Valid`] stays true, if the node has a lease and its [`Position`] stays.
+/// How long a result of [`Standing::Valid`] may be cached, provided that the node keeps its lease
+/// and its [`Position`] does not change.
 pub(super) const VALID_FOR: Duration = Duration::from_millis(100);
 
 /// Whether the client of an open connection still belongs to the connection's group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Standing {
-    /// It does, and no node can give it another group at the moment.
+    /// The client still belongs to the connection's group, and no node can move it at the moment.
     Valid,
-    /// This node cannot tell now: it has no lease, or the cluster is deciding.
+    /// This node cannot tell at the moment, because it has no lease or a cluster decision is
+    /// pending.
     Unknown,
-    /// The connection's entry is gone or unusable: the client may get any group.
+    /// The connection's stick is gone or unusable, so the client may get any group.
     Lost,
-    /// The client has another group.
+    /// The client now belongs to a different group than this connection.
     Moved,
-    /// The same by `tcpffee sticks move --close`.
+    /// An operator has moved the client to another group with `tcpffee sticks move --close`.
     MovedByOperator,
 }
 
-/// The server of an established connection acknowledges nothing. Meanwhile the connection counts as
-/// one that is being made, and does not keep its client from getting another group.
+/// A report to the stick table about an established connection whose server has stopped
+/// acknowledging data. During the silence, the table treats the connection as still connecting, so
+/// it does not prevent its client from moving to another group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Silence {
-    /// If the connection ends from now on, it reports `abandoned`.
+    /// The server has just become silent. If the connection ends during the silence, it must report
+    /// `abandoned` instead of `closed`.
     Begins,
-    /// The entry must not expire: the server may come back.
+    /// The server is still silent. The table renews the stick, because the server may come back.
     Lasts,
-    /// The connection counts as established again.
+    /// The server responds again, so the table treats the connection as established again.
     Ends,
 }
 
-/// How far a node has followed the cluster's decisions about groups and members.
+/// The Raft log index up to which a node has applied the cluster's decisions about groups and
+/// members.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Position(pub(super) u64);
 
-/// What the cluster has decided about the group of a connection. The node may have missed it.
+/// The disables and drains that the cluster has applied to a connection's group. They are reported
+/// even if this node missed them when they happened.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct GroupPast {
     pub(crate) was_disabled: bool,
-    /// The longest time that the connection was open during one drain which has ended.
+    /// The longest time for which the connection was open during any single drain that has ended.
     pub(crate) drained_for: Option<Duration>,
-    /// How long the present drain has lasted, at least.
+    /// A lower bound on how long the group's current drain has lasted. `None` if it is not
+    /// draining.
     pub(crate) draining_for: Option<Duration>,
 }
 
-/// Remembers that a connection's standing was valid, so that it need not lock the table each time it
-/// relays.
+/// Briefly caches that a connection's client still belongs to its group, so that the connection
+/// need not lock the stick table each time it relays data.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Permit {
     position: Position,
@@ -60,14 +68,16 @@ pub(crate) struct Permit {
 }
 
 impl Permit {
-    /// The standing now. `look_up` asks the table.
+    /// Returns whether the connection's client still belongs to its group. Uses the cached result
+    /// while that is valid, and otherwise calls `look_up` to query the table.
     pub fn check(
         &mut self,
         table: &dyn StickTable,
         now: Millis,
         look_up: impl FnOnce() -> Standing,
     ) -> Standing {
-        // In this order: a lease begins only when everything before it is applied.
+        // Read `is_ready` before `position`. A lease begins only after all earlier log entries are
+        // applied, so the position read afterwards includes those entries.
         let (is_ready, position) = (table.is_ready(), table.position());
         if is_ready && position == self.position && now < self.until {
             return Standing::Valid;

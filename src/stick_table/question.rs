@@ -1,20 +1,20 @@
-//! What an operator's command needs to know of the open connections of every node.
+//! Queries that an operator's command sends to every node about its open connections.
 
 use super::Key;
 use crate::groups::StickId;
 
-/// Each node answers with a number of connections.
+/// A query about open connections. Each node replies with a number of connections.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Question {
-    /// How many does this group have?
+    /// Counts the node's open connections to this group.
     InGroup(StickId),
-    /// How many does this client have with other groups?
+    /// Counts one client's open connections to groups other than `group`.
     Elsewhere {
-        /// The client.
+        /// The client whose connections are counted.
         key: Key,
-        /// Its connections with this group do not count.
+        /// The client's connections to this group are not counted.
         group: StickId,
-        /// The node closes them before it answers.
+        /// Whether the node closes the client's connections to other groups before it replies.
         close: bool,
     },
 }

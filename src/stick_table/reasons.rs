@@ -1,4 +1,4 @@
-//! Why `candidates` and `balance` leave a group out, in words for operators.
+//! Explains to operators why a new client cannot get a group.
 
 use std::collections::HashSet;
 
@@ -10,7 +10,7 @@ use crate::groups::{Group, Groups, Status};
 use crate::net::address::Port;
 use crate::util::clock::Millis;
 
-/// Why a new client has no candidate at all.
+/// Returns a message that explains why no group at all can take this new client.
 pub(crate) fn why_no_group(
     groups: &Groups,
     port: Port,
@@ -34,8 +34,9 @@ pub(crate) fn why_no_group(
     }
 }
 
-/// The groups of its service that a new client cannot get, each with the rest of a sentence. Those that would
-/// fit it best come first.
+/// Returns the groups of the client's service that a new client cannot get. Each comes with a
+/// reason that follows the group's name in a sentence, such as "is a backup". The groups that match
+/// the client best come first.
 pub(crate) fn exclusions<'g>(
     groups: &'g Groups,
     port: Port,

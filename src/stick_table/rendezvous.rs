@@ -15,23 +15,24 @@ use crate::util::split_mix::mix;
 
 use super::key::KeyRef;
 
-/// A hash of a key that is the same in every process.
+/// Returns a hash of the key that is the same in every process.
 pub(super) fn key_hash(key: KeyRef<'_>) -> u64 {
     let mut hash = fnv1a(0xcbf2_9ce4_8422_2325, &key.ip.octets());
     if let Some(slice) = key.slice {
-        // An empty slice is another key than none.
+        // Flip a bit first, so that an empty slice hashes differently from no slice.
         hash = fnv1a(hash ^ 1, slice);
     }
     mix(hash)
 }
 
-/// A group's score for a key with this hash.
+/// Returns a group's rendezvous score for the key with this hash. The highest score wins.
 pub(super) fn score(key_hash: u64, group: GroupId, weight: f64) -> f64 {
     weight / negative_ln(hash_of(key_hash, group))
 }
 
-/// Whether [`score`] may be above `highest`. For most groups this spares the logarithm: `-ln(h)` is at least
-/// `1 - h`, and the margin is far above all rounding errors.
+/// Returns `false` if the group's [`score`] is certain not to exceed `highest`. This cheap bound
+/// avoids the logarithm for most groups. It uses `-ln(h) >= 1 - h`, with a margin far above any
+/// rounding error.
 pub(super) fn may_exceed(key_hash: u64, group: GroupId, weight: f64, highest: f64) -> bool {
     let rest = f64::from((!hash_of(key_hash, group) >> 32) as u32) / (1u64 << 32) as f64;
     weight >= highest * (rest - 1e-9)
@@ -41,20 +42,21 @@ fn hash_of(key_hash: u64, group: GroupId) -> u64 {
     mix(key_hash ^ mix(u64::from(group.0)))
 }
 
-/// FNV-1a (Fowler, Noll, Vo), continued from `hash`.
+/// Computes the FNV-1a hash of `bytes`, with `hash` as the initial state.
 fn fnv1a(hash: u64, bytes: &[u8]) -> u64 {
     bytes.iter().fold(hash, |hash, &byte| {
         (hash ^ u64::from(byte)).wrapping_mul(0x0000_0100_0000_01b3)
     })
 }
 
-/// `-ln(hash / 2^64)`, above zero.
+/// Computes `-ln(hash / 2^64)`. The result is always greater than zero.
 fn negative_ln(hash: u64) -> f64 {
     let hash = hash | 1;
     let zeros = hash.leading_zeros();
-    // hash / 2^64 = mantissa / 2^(zeros + 1), the mantissa in [1, 2].
+    // Normalise: hash / 2^64 = mantissa / 2^(zeros + 1), with the mantissa in [1, 2].
     let mantissa = (hash << zeros) as f64 / (1u64 << 63) as f64;
-    // ln(m) = 2 (s + s^3/3 + s^5/5 + …) with s = (m - 1) / (m + 1), at most 1/3.
+    // Sum the series ln(m) = 2 (s + s^3/3 + s^5/5 + …) for the mantissa m, where s = (m - 1) / (m +
+    // 1) is at most 1/3.
     let s = (mantissa - 1.0) / (mantissa + 1.0);
     let square = s * s;
     let mut power = s;

@@ -1,4 +1,5 @@
-//! What the proxy asks a stick table, and the answers.
+//! The interface between the proxy and a stick table: routing requests, their results, and the
+//! [`StickTable`] trait.
 
 use std::time::Duration;
 
@@ -8,36 +9,36 @@ use crate::groups::{Groups, StickId};
 use crate::net::address::Port;
 use crate::util::clock::Millis;
 
-/// A connection asks for its group.
+/// A request to the stick table to find or choose the group for a connection.
 #[derive(Clone, Copy, Debug)]
 pub struct RouteRequest<'a> {
-    /// The client.
+    /// How to look up the connection's client in the stick table.
     pub client: Client<'a>,
-    /// The listening port of the connection.
+    /// The port on which the connection was accepted.
     pub port: Port,
-    /// The groups of the connection's configuration.
+    /// The groups of the configuration that the connection uses.
     pub groups: &'a Groups,
-    /// The group in which the connection already has a slot. A new client gets this group, if it
-    /// takes new clients.
+    /// The group in which the connection already has a slot. A new client gets this group, if the
+    /// group takes new clients.
     pub slot_in: Option<GroupId>,
-    /// Where a later answer goes.
+    /// Identifies the waiting connection, in case the table has to deliver its decision later.
     pub ticket: Ticket,
-    /// The time now.
+    /// The current time.
     pub now: Millis,
 }
 
-/// How the client of a connection is recognised.
+/// How the stick table identifies the client of a connection.
 #[derive(Clone, Copy, Debug)]
 pub enum Client<'a> {
-    /// By this key.
+    /// Use the stick with exactly this key.
     Key(KeyRef<'a>),
-    /// By the address, on ports where no slice is read: by its latest entry that has a slice, or
-    /// the entry without one.
+    /// Use the most recent stick of this address that has a first-message slice in its key, or else
+    /// the stick of the address alone. This applies on ports where no first message is read.
     LatestOf(ClientIp),
 }
 
 impl<'a> Client<'a> {
-    /// The key of an entry that is created for the client.
+    /// Returns the key under which a new stick for this client would be created.
     pub(super) fn new_key(self) -> KeyRef<'a> {
         match self {
             Client::Key(key) => key,
@@ -46,64 +47,66 @@ impl<'a> Client<'a> {
     }
 }
 
-/// Names a waiting connection.
+/// Identifies a connection that waits for a routing decision from the stick table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Ticket {
-    /// Index of its worker.
+    /// The index of the worker thread that owns the connection.
     pub worker: u32,
-    /// Its token in the worker's event loop.
+    /// The connection's token in the worker's event loop.
     pub token: u64,
 }
 
-/// Where a connection goes.
+/// The stick table's decision on where a connection goes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Route {
-    /// Connect to this group. The connection has to report exactly one of `established`,
-    /// `connect_failed`, `cannot_serve` and `abandoned`.
+    /// Connect to this group. Afterwards, the connection must call exactly one of the table's
+    /// methods `established`, `connect_failed`, `cannot_serve` and `abandoned`.
     Group(Assignment),
-    /// There is no group for it, and nothing more to report.
+    /// The connection gets no group. It need not report anything further to the table.
     Refuse(Refusal),
-    /// The answer comes later, with the request's ticket.
+    /// The table will deliver its decision later, to the request's `Ticket`.
     Wait,
 }
 
-/// The group of a connection.
+/// The group and the stick that the table has assigned to a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Assignment {
-    /// The group. A reload may renumber it while the connection is being made.
+    /// The assigned group. It is named by its stick id, because a reload may renumber the group
+    /// during the connect.
     pub group: StickId,
-    /// The client's entry.
+    /// A reference to the client's stick.
     pub stick: EntryRef,
-    /// The entry was created for this connection, which may therefore move it to another group.
+    /// Whether the stick was created for this connection. If so, the connection may move the stick
+    /// to another group.
     pub created: bool,
 }
 
-/// Why a connection gets no group.
+/// The reason why the stick table gives a connection no group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Refusal {
     /// No group is Up with a target for the port.
     NoGroup,
     /// The client's group has no target for the port.
     NoTarget,
-    /// The table is full.
+    /// The stick table is full, so the new client cannot get a stick.
     TableFull,
     /// No leader has answered for `no_quorum_after`, and `no_quorum` is `refuse`.
     NoQuorum,
     /// The cluster has rejected this node.
     Rejected,
-    /// The connection failed, and the client may not change its group.
+    /// The connect to the server failed, and the client cannot get another group.
     ConnectFailed,
 }
 
-/// Names one entry until it is reassigned or removed. After that the reference is stale, and
-/// operations with it do nothing.
+/// A handle to one stick. It becomes stale when the stick is reassigned or removed, and operations
+/// with a stale handle do nothing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct EntryRef {
-    /// The shard.
+    /// The number of the table's shard that stores the stick.
     pub shard: u32,
-    /// The slot in the shard.
+    /// The stick's storage slot within its shard.
     pub slot: u32,
-    /// The entry's version, different for each creation and reassignment.
+    /// The stick's version, which changes each time the stick is created or reassigned.
     pub version: u64,
 }
 
@@ -116,12 +119,12 @@ impl EntryRef {
     };
 }
 
-/// The entry of a connection, as the new process of an upgrade gets it.
+/// A description of a connection's stick, which is handed to the new process during an upgrade.
 #[derive(Clone, Debug, serde::Serialize, serde::Deserialize)]
 pub struct UsedEntry {
     pub(super) key: Key,
     pub(super) group: StickId,
-    /// Its version in the log of a cluster.
+    /// The stick's version in the cluster's Raft log. Zero on a standalone node.
     pub(super) version: u64,
     pub(super) is_provisional: bool,
     pub(super) is_movable: bool,
@@ -135,57 +138,64 @@ impl UsedEntry {
     }
 }
 
-/// The entry has changed while its connection was being made: ask for a group again.
+/// The error that a client's stick changed during the connect. The connection must be routed again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Stale;
 
-/// The stick table as the proxy uses it.
+/// The interface through which the proxy uses a standalone or replicated stick table.
 pub(crate) trait StickTable: Send + Sync {
-    /// Which group a connection goes to.
+    /// Returns the group for a new connection, and creates a stick if the client has none.
     fn route(&self, request: &RouteRequest<'_>) -> Route;
 
-    /// Whether [`Client::LatestOf`] would find an entry.
+    /// Returns whether [`Client::LatestOf`] would find a stick for this address.
     fn knows_address(&self, _ip: ClientIp) -> bool {
         false
     }
 
-    /// Whether `established` would succeed now. Changes nothing.
+    /// Returns whether the stick is still current and its group usable, so that `established` would
+    /// succeed now. Changes nothing.
     fn still_holds(&self, entry: EntryRef, groups: &Groups, now: Millis) -> bool;
 
-    /// [`StickTable::still_holds`] for a UDP session that sends to a server which has not answered.
-    /// The entry must not expire, but stays provisional if it is. A table that cannot extend it at
-    /// once returns false in time, and extends it when the session asks for its group again.
+    /// Renews the stick of a UDP session whose server has not answered yet. A provisional stick
+    /// (one that no connection has confirmed) stays provisional. Returns whether the stick is still
+    /// usable, like [`StickTable::still_holds`].
+    ///
+    /// A table that cannot renew the stick at once returns `false` before the stick expires. It
+    /// then renews the stick when the session is routed again.
     fn prolong(&self, entry: EntryRef, groups: &Groups, now: Millis) -> bool {
         self.still_holds(entry, groups, now)
     }
 
-    /// [`StickTable::prolong`] for a session whose server takes its datagrams, but has not answered.
-    /// The entry stops being provisional, and outlasts the session by `expiration`. The session
-    /// still counts as a connection that is being made, and as no visit. A full table keeps the
-    /// entry while the session lasts; after that, clients that were never answered go first.
+    /// Works like [`StickTable::prolong`], for a UDP session whose server accepts datagrams but has
+    /// not answered. It also confirms a new stick, which then lives for `expiration` after the
+    /// session ends.
+    ///
+    /// The table still treats the session as connecting, and does not raise the client's eviction
+    /// rank. A full table keeps the stick while the session lasts. Afterwards, such unanswered
+    /// clients are evicted first.
     fn note_unanswered(&self, entry: EntryRef, groups: &Groups, now: Millis) -> bool {
         self.prolong(entry, groups, now)
     }
 
-    /// Whether clients of the group are sent to it. In a cluster this follows the agreed status,
-    /// not this node's own.
+    /// Returns whether the group's existing clients are still sent to it. In a cluster, this
+    /// follows the status on which the nodes have agreed, not this node's own status.
     fn is_served(&self, group: StickId, groups: &Groups) -> bool;
 
-    /// Whether the client may still get another group: its entry is new, and no other connection
-    /// uses it.
+    /// Returns whether the client may still be moved to another group, because its stick is new and
+    /// no other connection uses the stick.
     fn is_movable(&self, assignment: Assignment) -> bool;
 
-    /// The connection has reached its target. The entry is active, and does not expire while the
-    /// connection is open.
+    /// Reports that the connection has reached its server. The stick does not expire while the
+    /// connection is open. Fails with `Stale` if the connection must be routed again.
     fn established(&self, entry: EntryRef, groups: &Groups, now: Millis) -> Result<(), Stale>;
 
-    /// The target did not take the connection. `tried` has every group that this connection failed
-    /// to reach, including the one of the assignment.
+    /// Reports that the connect to the assigned group failed, and returns the next group to try.
+    /// `tried` lists every group that this connection failed to reach, including the assigned
+    /// group.
     ///
-    /// A new client gets another group. So does a known client whose server is dead: none of its
-    /// connections is open any more, and failing health checks, nothing else, keep new clients from
-    /// the group. Every other client keeps its group and may try it again: the answer is
-    /// [`Route::Refuse`].
+    /// A new client gets another group. A known client gets another group only if it has no open
+    /// connection and failing health checks are the only reason why its group is out. Any other
+    /// client keeps its group, and the result is [`Route::Refuse`].
     fn connect_failed(
         &self,
         request: &RouteRequest<'_>,
@@ -193,9 +203,12 @@ pub(crate) trait StickTable: Send + Sync {
         tried: &[StickId],
     ) -> Route;
 
-    /// The group can't serve this connection, though its server works: it stays full while another
-    /// one has room, or can't see the client's address (`transparent`). Like
-    /// [`StickTable::connect_failed`], but every known client keeps its group.
+    /// Reports that the assigned group cannot serve this connection although its server works.
+    /// Either the group stays full while another has room, or it cannot be reached from the
+    /// client's address (`transparent`).
+    ///
+    /// Works like [`StickTable::connect_failed`], except that a known client always keeps its
+    /// group.
     fn cannot_serve(
         &self,
         request: &RouteRequest<'_>,
@@ -205,53 +218,62 @@ pub(crate) trait StickTable: Send + Sync {
         self.connect_failed(request, assignment, tried)
     }
 
-    /// The connection ended before it reached its target, which was not at fault.
+    /// Reports that the connection ended before it reached its server, through no fault of the
+    /// server.
     fn abandoned(&self, entry: EntryRef, now: Millis);
 
-    /// An established connection has ended. Its last activity was now.
+    /// Reports that an established connection has ended. `now` becomes the client's last activity.
     fn closed(&self, entry: EntryRef, now: Millis);
 
-    /// [`StickTable::closed`] for a connection that had no data in one direction, or in both. It does
-    /// not help the client to stay in a full table.
+    /// Works like [`StickTable::closed`], for a connection that did not carry data in both
+    /// directions. Such a connection does not raise the client's rank for eviction from a full
+    /// table.
     fn closed_empty(&self, entry: EntryRef, now: Millis) {
         self.closed(entry, now);
     }
 
-    /// Notes that a connection of the client moved data `at` that time. Returns the latest such time
-    /// of all its connections on this node (`idle_timeout_scope`).
+    /// Records that a connection of the client moved data at time `at`. Returns the latest such
+    /// time among all the client's connections on this node, for `idle_timeout_scope`.
     fn share_activity(&self, entry: EntryRef, at: Millis) -> Millis;
 
-    /// Describes a connection's entry for another process; `None` if the reference is stale.
+    /// Describes a connection's stick, so that another process can adopt the connection. Returns
+    /// `None` if the reference is stale.
     fn describe(&self, entry: EntryRef) -> Option<UsedEntry>;
 
-    /// Counts a connection of another process in its entry. `is_open`: it is established.
+    /// Registers a connection taken over from another process with its stick, and returns a
+    /// reference to that stick. Set `is_open` if the connection is already established.
     fn adopt(&self, used: &UsedEntry, is_open: bool, now: Millis) -> EntryRef;
 
-    /// Whether the table can tell yet if an adopted entry still holds.
+    /// Returns whether the table is ready to check the sticks of adopted connections. A cluster
+    /// node is not ready while it starts or waits for a lease.
     fn is_ready(&self) -> bool {
         true
     }
 
-    /// Whether the client of an open connection, with this key, still belongs to this group.
+    /// Checks whether the client of an open connection still belongs to the connection's `group`.
     fn standing(&self, _entry: EntryRef, _key: KeyRef<'_>, _group: StickId) -> Standing {
         Standing::Valid
     }
 
-    /// The server of an established connection is silent, or answers again.
+    /// Reports that the server of an established connection has become silent, is still silent, or
+    /// responds again.
     fn note_silence(&self, _entry: EntryRef, _silence: Silence, _now: Millis) {}
 
-    /// How far this node has followed the cluster.
+    /// Returns the Raft log index up to which this node has applied the cluster's decisions about
+    /// groups and members.
     fn position(&self) -> Position {
         Position::default()
     }
 
-    /// What the cluster has decided about a group after a position, for a connection of this age.
+    /// Returns the disables and drains that the cluster has applied to `group` since the log
+    /// position `after`. `age` is how long the calling connection has been open.
     fn past_of(&self, _group: StickId, _after: Position, _age: Duration) -> GroupPast {
         GroupPast::default()
     }
 
-    /// The last time at which the cluster may have decided without this node. Entries of older
-    /// connections may have changed. `None`: the table is not part of a cluster.
+    /// Returns the last time at which the cluster may have made decisions without this node. The
+    /// sticks of connections opened before then may have changed. Returns `None` for a standalone
+    /// table.
     fn cut_off_at(&self) -> Option<Millis> {
         None
     }

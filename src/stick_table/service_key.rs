@@ -1,9 +1,11 @@
-//! The keys of named services. They are stored, so their form must never change.
+//! Encodes the keys of named services. These keys are stored on disk, so the encoding must never
+//! change.
 //!
-//! Tables know keys only as an address and a slice. In place of the address, such a key has one that
-//! is never routed (101::/16, reserved by the IETF): the id of its service, and a hash of the client's
-//! address or else of its message. So the entries of one client and service are found together, and
-//! apart from all others. The slice has the service's name, the address and the message.
+//! To the tables, every key is an address plus a slice of bytes. The key of a named service has a
+//! synthetic address in 101::/16, which the IETF has reserved and which is never routed. That
+//! address contains the service's id and a hash of the client's address, or of its message if the
+//! key has no address. The sticks of one client in one service thus share an address that no other
+//! stick has. The slice contains the service's name, the real address and the message.
 
 use super::key::{ClientIp, Key, KeyRef};
 use super::rendezvous::key_hash;
@@ -12,26 +14,28 @@ use crate::util::bytes::Reader;
 
 const BLOCK: u128 = 0x101;
 
-/// Flags after the name.
+/// A flag in the byte after the service's name in a key's slice: an IPv4 address follows.
 const IPV4: u8 = 1;
 const IPV6: u8 = 2;
 const MESSAGE: u8 = 4;
 
-/// Further bytes of a message are left out.
+/// Maximum number of message bytes in the key of a named service. Further bytes are dropped.
 const MAX_MESSAGE_BYTES: usize = MAX_SLICE_END - MAX_SERVICE_NAME - 2 - size_of::<ClientIp>();
 
-/// What a key consists of. With neither address nor message, everybody is one client.
+/// The components of a key. A key with neither address nor message treats all clients as one
+/// (`key = "everybody"`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct KeyParts<'k> {
-    /// The name of its service.
+    /// The name of the key's service, or `None` for the top-level service.
     pub service: Option<&'k str>,
     pub address: Option<ClientIp>,
-    /// The part of the client's first message.
+    /// The bytes that were extracted from the client's first message.
     pub message: Option<&'k [u8]>,
 }
 
 impl ClientIp {
-    /// Stands for this client in one service.
+    /// Returns the address under which the tables store this client in `service`. For a named
+    /// service, this is a synthetic address.
     pub(crate) fn in_service(self, service: ServiceId) -> ClientIp {
         if service == ServiceId::UNNAMED {
             return self;
@@ -45,7 +49,8 @@ impl ClientIp {
         ClientIp::from_octets(bits.to_be_bytes())
     }
 
-    /// The service of the keys that begin with this.
+    /// Returns the service that is encoded in this key address. A real IP address belongs to the
+    /// top-level service.
     pub(crate) fn service(self) -> ServiceId {
         let bits = u128::from_be_bytes(self.octets());
         if bits >> 112 == BLOCK {
@@ -55,7 +60,7 @@ impl ClientIp {
         }
     }
 
-    /// Whether it is that of `key = "everybody"`.
+    /// Returns whether this is the synthetic key address of `key = "everybody"`.
     pub(crate) fn is_everybody(self) -> bool {
         match self.service() {
             ServiceId::UNNAMED => {
@@ -78,7 +83,8 @@ impl KeyParts<'_> {
         self.to_key_in(ServiceId::of(name), name)
     }
 
-    /// [`KeyParts::to_key`] for a caller that has the id of the service's name.
+    /// Builds the key for the named service `name`. Unlike [`KeyParts::to_key`], it takes the
+    /// service's id from the caller instead of hashing the name.
     pub fn to_key_in(self, service: ServiceId, name: &str) -> Key {
         let message = self
             .message

@@ -1,6 +1,8 @@
-//! Which service gives way in a full table: the one with the most entries. Both tables follow these rules.
+//! Decides which service loses sticks when the table is full: the service with the most sticks.
+//! Both the standalone and the replicated table follow these rules.
 //!
-//! They are rules of the cluster's log too, so a change needs a new version of its commands.
+//! Cluster nodes use these rules when they apply the Raft log, so a change requires a new version
+//! of the log's commands.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -8,11 +10,13 @@ use std::collections::BTreeMap;
 use crate::config::{ServiceId, StickTableFull};
 use crate::groups::Groups;
 
-/// Unanswered clients may have forged addresses, so they evict no answered one. But one-way senders must
-/// not lose their sticks because another service has filled the table. They may exceed it by one in so many.
+/// The sticks of unanswered UDP clients may exceed the table's limit by `limit / EXCESS_PART`.
+///
+/// Such clients may have forged addresses, so they never evict a client that a server has answered.
+/// The excess lets one-way senders keep their sticks when another service has filled the table.
 const EXCESS_PART: u64 = 8;
 
-/// The entries of one service.
+/// The number of sticks of one service, split by whether a server has answered the client.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Share {
     pub service: ServiceId,
@@ -20,7 +24,8 @@ pub(super) struct Share {
     pub unanswered: u64,
 }
 
-/// The services that may lose an answered client to a new one of `service`, the first choice first.
+/// Returns the services from which a full table may evict an answered client, to make room for a
+/// new client of `service`. The service to try first comes first.
 pub(super) fn giving_way_to(
     service: ServiceId,
     mut shares: Vec<Share>,
@@ -32,13 +37,14 @@ pub(super) fn giving_way_to(
         .map_or(0, |it| it.answered);
     shares.retain(|it| match full {
         StickTableFull::Evict => it.answered > own || it.service == service,
-        // Otherwise two services would take one place from each other for ever.
+        // Require a lead of two sticks. Otherwise two services would keep evicting each other.
         StickTableFull::Refuse => it.answered > own + 1,
     });
     largest_first(shares)
 }
 
-/// With `"refuse"`: whether another service would give way to a new client of this one.
+/// Returns whether a full table would evict a stick of another service for a new client of
+/// `service`, given `stick_table_full = "refuse"`.
 pub(crate) fn can_displace(groups: &Groups, service: ServiceId) -> bool {
     let mut sticks = BTreeMap::<ServiceId, u64>::new();
     for group in groups.iter() {
@@ -52,14 +58,14 @@ pub(crate) fn can_displace(groups: &Groups, service: ServiceId) -> bool {
     !giving_way_to(service, shares.collect(), StickTableFull::Refuse).is_empty()
 }
 
-/// By their answered clients.
+/// Returns the services in descending order of their number of answered clients.
 pub(super) fn largest_first(mut shares: Vec<Share>) -> Vec<ServiceId> {
     shares.sort_by_key(|it| (Reverse(it.answered), it.service));
     shares.iter().map(|it| it.service).collect()
 }
 
-/// If the table has `beyond` entries more than its `limit`: the services that have too many unanswered
-/// clients, and how many.
+/// Returns which services must drop sticks of unanswered UDP clients, and how many each, if the
+/// table exceeds its `limit` by `beyond` sticks.
 pub(super) fn unanswered_surplus(
     shares: &[Share],
     beyond: u64,

@@ -1,5 +1,5 @@
-//! Where both tables keep their entries: in shards by client address, in slots that never move,
-//! found by the hash of the key.
+//! The storage of sticks, for both the standalone and the replicated table. Sticks are sharded by
+//! client address. Each stick stays in one storage slot, which is found by the hash of its key.
 
 use std::hash::{BuildHasher, Hasher};
 use std::ops::{Index, IndexMut};
@@ -11,25 +11,26 @@ use crate::groups::StickId;
 use super::index::SlotIndex;
 use super::key::{ClientIp, KeyRef};
 
-/// Shards of a table. All entries of one address are in one shard.
+/// Number of shards in a stick table. All sticks of one client address are in the same shard.
 pub(super) const SHARDS: usize = 64;
 
-/// Most slots that are looked at while a shard is locked.
+/// Maximum number of storage slots that one operation scans while it holds a shard's lock.
 pub(super) const SLOTS_PER_LOCK: usize = 4096;
 
-/// Slots that are allocated at once. Adding them copies nothing, and those never used cost no
-/// resident memory.
+/// Number of storage slots that are allocated together as one page. Adding a page copies no sticks,
+/// and slots that were never used cost no resident memory.
 pub(super) const PAGE_SLOTS: usize = 1024;
 
-/// In place of a slot number: none.
+/// The slot number that means "no slot", for example at the end of a linked list.
 pub(super) const NO_SLOT: u32 = u32::MAX;
 
-/// Hashes keys and addresses, with a seed of its own in each process.
+/// Hashes keys and client addresses, with a different random seed in each process.
 #[derive(Clone, Debug)]
 pub(super) struct KeyHasher(SeedableRandomState);
 
 impl Default for KeyHasher {
-    /// In unit tests the seed is always the same, so that a failure can be repeated.
+    /// Creates a hasher with a random seed. Unit tests use a fixed seed, so that failures can be
+    /// reproduced.
     fn default() -> KeyHasher {
         KeyHasher(match cfg!(test) {
             true => SeedableRandomState::fixed(),
@@ -45,7 +46,7 @@ impl KeyHasher {
         hasher.finish()
     }
 
-    /// The hash of a key whose address hashes to `ip_hash`.
+    /// Returns the hash of a whole key. `ip_hash` must be the hash of the key's address.
     pub fn key(&self, ip_hash: u64, key: KeyRef<'_>) -> u64 {
         let Some(slice) = key.slice else {
             return ip_hash;
@@ -56,28 +57,29 @@ impl KeyHasher {
         hasher.finish()
     }
 
-    /// [`KeyHasher::key`] if the hash of the address is not known yet.
+    /// Returns the hash of a whole key, for callers that do not have the hash of its address yet.
     pub fn whole_key(&self, key: KeyRef<'_>) -> u64 {
         self.key(self.ip(key.ip), key)
     }
 }
 
-/// The shard of an address with this hash. [`SlotIndex`] uses the other half of the hash.
+/// Returns the shard for an address with this hash, from the hash's low bits. [`SlotIndex`] uses
+/// the upper 32 bits.
 pub(super) fn shard_of(ip_hash: u64) -> usize {
     ip_hash as usize % SHARDS
 }
 
-/// An entry of either table, or a free slot.
+/// The content of a storage slot: either a stick, or a link in the list of free slots.
 pub(super) trait StoredEntry {
-    /// A slot without an entry. `next` is the next free one.
+    /// Creates the content of a free storage slot, which links to the free slot `next`.
     fn free(next: u32) -> Self;
-    /// The next free slot, if this one is free.
+    /// Returns the link to the next free slot if this slot is free, or `None` if it holds a stick.
     fn next_free(&self) -> Option<u32>;
     fn key(&self) -> KeyRef<'_>;
     fn group(&self) -> StickId;
 }
 
-/// The entries of one shard. An entry keeps its slot as long as it exists.
+/// Stores the sticks of one shard. A stick keeps its storage slot as long as it exists.
 #[derive(Debug)]
 pub(super) struct Store<E> {
     pages: Vec<Vec<E>>,
@@ -102,29 +104,30 @@ impl<E: StoredEntry> Store<E> {
         &self.hasher
     }
 
-    /// Slots that hold or once held an entry: every slot number is below this.
+    /// Returns how many storage slots have ever been used. Every slot number is below this value.
     pub fn slots(&self) -> u32 {
         self.used_slots
     }
 
-    /// Slots in pieces of [`PAGE_SLOTS`].
+    /// Returns all storage slots, in pages of [`PAGE_SLOTS`].
     pub fn pages(&self) -> &[Vec<E>] {
         &self.pages
     }
 
-    /// What is in a slot, even if it is free; `None` if there is no such slot.
+    /// Returns the content of a storage slot, even a free one. Returns `None` if the slot does not
+    /// exist.
     pub fn get(&self, slot: u32) -> Option<&E> {
         let page = self.pages.get(slot as usize / PAGE_SLOTS)?;
         page.get(slot as usize % PAGE_SLOTS)
     }
 
-    /// The entry of a key, valid or not.
+    /// Returns the storage slot of the stick with this key, even if the stick has expired.
     pub fn find(&self, ip_hash: u64, key: KeyRef<'_>) -> Option<u32> {
         let hash = self.hasher.key(ip_hash, key);
         self.index.find(hash, |slot| self[slot].key() == key)
     }
 
-    /// The slot that the next new entry gets.
+    /// Returns the storage slot that the next `insert` will use.
     pub fn next_slot(&self) -> u32 {
         match self.first_free {
             NO_SLOT => self.used_slots,
@@ -132,7 +135,7 @@ impl<E: StoredEntry> Store<E> {
         }
     }
 
-    /// Adds an entry whose key has none.
+    /// Adds a stick and returns its storage slot. No stick with the same key may exist yet.
     pub fn insert(&mut self, ip_hash: u64, entry: E) -> u32 {
         debug_assert!(entry.next_free().is_none(), "a free slot is no entry");
         let hash = self.hasher.key(ip_hash, entry.key());
@@ -153,7 +156,7 @@ impl<E: StoredEntry> Store<E> {
         slot
     }
 
-    /// Removes an entry and frees its slot.
+    /// Removes and returns the stick in `slot`, and frees the slot.
     pub fn remove(&mut self, slot: u32) -> E {
         let free = E::free(self.first_free);
         let entry = std::mem::replace(&mut self[slot], free);
@@ -171,7 +174,8 @@ impl<E> Index<u32> for Store<E> {
     }
 }
 
-/// For changes to anything but the key.
+/// Gives mutable access to a storage slot. The caller must not change the stick's key, because the
+/// hash index would not be updated.
 impl<E> IndexMut<u32> for Store<E> {
     fn index_mut(&mut self, slot: u32) -> &mut E {
         &mut self.pages[slot as usize / PAGE_SLOTS][slot as usize % PAGE_SLOTS]
@@ -183,7 +187,7 @@ mod tests {
     use super::*;
     use crate::stick_table::tests::fixtures::key;
 
-    /// A key's number, or the next free slot.
+    /// A minimal slot content for tests: a key, or the number of the next free slot.
     #[derive(Clone, Copy, Debug)]
     enum Numbered {
         Free(u32),

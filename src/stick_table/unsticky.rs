@@ -1,5 +1,6 @@
-//! Connections without an entry: those of a service with `sticky = false`, and those that name their
-//! server. The proxy reports them like all others, and they never reach the table.
+//! Routes connections that have no stick: those of a service with `sticky = false`, and those whose
+//! first message names their server. The proxy reports their events as usual, and [`Sticks`] keeps
+//! those reports from reaching the stick table.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,7 +15,7 @@ use crate::stick_table::route::{Assignment, Route, StickTable};
 use crate::util::clock::Millis;
 
 impl EntryRef {
-    /// The connection has no entry.
+    /// The reference used by a connection that has no stick.
     pub(crate) const NONE: EntryRef = EntryRef {
         slot: 1,
         ..EntryRef::STALE
@@ -31,7 +32,7 @@ impl Assignment {
     }
 }
 
-/// A table, and the connections that need none.
+/// Wraps a stick table, and handles connections without a stick itself.
 pub(crate) struct Sticks {
     table: Arc<dyn StickTable>,
     balancer: Balancer,
@@ -43,7 +44,7 @@ impl Sticks {
         Sticks { table, balancer }
     }
 
-    /// A group for this connection alone.
+    /// Chooses a group for this one connection, without creating a stick.
     pub(crate) fn balance(&self, request: &RouteRequest<'_>, tried: &[StickId]) -> Route {
         let chosen = self.balancer.choose_for_connection(request, tried);
         match chosen {
@@ -53,7 +54,8 @@ impl Sticks {
         }
     }
 
-    /// The table, if the connection has an entry in it.
+    /// Returns the wrapped stick table, or `None` if `entry` belongs to a connection without a
+    /// stick.
     fn of(&self, entry: EntryRef) -> Option<&dyn StickTable> {
         (entry != EntryRef::NONE).then_some(&*self.table)
     }

@@ -1,4 +1,5 @@
-//! What a client has done with its server. A full table evicts entries in this order.
+//! Ranks clients by how much they have used their server. A full stick table evicts the lowest rank
+//! first.
 
 use std::time::Duration;
 
@@ -6,36 +7,41 @@ use serde::{Deserialize, Serialize};
 
 use crate::net::address::Port;
 
-/// A client that connects so long after its last activity has returned. A scanner's connections come
-/// in a burst.
+/// Minimum pause after its last activity for a client to be ranked as a returning client. This
+/// excludes scanners, whose connections come in a burst.
 const RETURN_PAUSE: Duration = Duration::from_secs(1);
 
-/// Only [`Visits::Unanswered`] clients can have forged addresses, so they never displace others. The
-/// next ranks cost a scanner more and more, so that a scan doesn't displace regular clients.
+/// A client's rank for eviction from a full stick table; the lowest rank is evicted first.
 ///
-/// An *exchange* is a connection or session that has ended, and had data in both directions.
+/// Only [`Visits::Unanswered`] clients can have forged addresses, so they never evict other
+/// clients. Each higher rank takes a scanner more effort, so a scan does not evict regular clients.
+///
+/// An *exchange* is a finished connection or UDP session that carried data in both directions.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Visits {
-    /// It has sent datagrams, and no server has answered it.
+    /// The client has sent UDP datagrams, but no server has answered it.
     Unanswered,
-    /// One connection, and no exchange. In a provisional entry: the first one is being made.
+    /// The client has made or is making its first connection. No finished connection has carried
+    /// data in both directions.
     Connected,
-    /// Several connections, and no exchange.
+    /// The client has connected several times, but no finished connection has carried data in both
+    /// directions.
     Reconnected,
-    /// One exchange.
+    /// The client has finished one connection that carried data in both directions.
     #[default]
     Once,
-    /// Several exchanges, without a pause.
+    /// The client has finished several connections with data in both directions, but has not yet
+    /// returned after a pause.
     Twice,
-    /// It has returned after an exchange and a pause.
+    /// The client has exchanged data with its server, and has connected again after `RETURN_PAUSE`.
     Regular,
 }
 
 impl Visits {
-    /// In the order of eviction.
+    /// All ranks, starting with the rank that is evicted first.
     pub const ALL: [Visits; 6] = [
         Visits::Unanswered,
         Visits::Connected,
@@ -44,7 +50,8 @@ impl Visits {
         Visits::Twice,
         Visits::Regular,
     ];
-    /// Those that `stick_table_full` is about, in the same order.
+    /// All ranks except `Unanswered`, starting with the rank that is evicted first. The setting
+    /// `stick_table_full` applies to clients of these ranks.
     pub const ANSWERED: [Visits; 5] = [
         Visits::Connected,
         Visits::Reconnected,
@@ -53,7 +60,7 @@ impl Visits {
         Visits::Regular,
     ];
 
-    /// Of a new client at this port.
+    /// Returns the initial rank of a new client that arrives on `port`.
     pub fn first_at(port: Port) -> Visits {
         if port.is_udp() {
             Visits::Unanswered
@@ -66,12 +73,12 @@ impl Visits {
         self != Visits::Unanswered
     }
 
-    /// After a connection was established.
+    /// Returns the client's rank after one of its connections has been established.
     pub fn answered(self) -> Visits {
         self.max(Visits::Connected)
     }
 
-    /// After an exchange.
+    /// Returns the client's rank after it has finished a connection with data in both directions.
     pub fn exchanged(self) -> Visits {
         match self {
             Visits::Unanswered | Visits::Connected | Visits::Reconnected => Visits::Once,
@@ -80,8 +87,8 @@ impl Visits {
         }
     }
 
-    /// After a further connection, `pause` after the last activity. That proves nothing about an
-    /// unanswered client.
+    /// Returns the client's rank after it connects again, `pause` after its last activity. An
+    /// `Unanswered` client keeps its rank, because its address may still be forged.
     pub fn connected_again(self, pause: Duration) -> Visits {
         match self {
             Visits::Connected => Visits::Reconnected,
@@ -90,10 +97,12 @@ impl Visits {
         }
     }
 
-    /// After a session has delivered datagrams without an answer.
+    /// Returns the client's rank after its UDP session has delivered datagrams without getting an
+    /// answer. Set `is_provisional` if no connection has confirmed the client's stick yet.
     pub fn delivered(self, is_provisional: bool) -> Visits {
         if is_provisional && matches!(self, Visits::Connected | Visits::Once) {
-            Visits::Unanswered // a new client; in older versions it begins as `Once`
+            // Demote the new client. Older versions give a new client the rank `Once`.
+            Visits::Unanswered
         } else {
             self
         }

@@ -1,4 +1,4 @@
-//! Reading the table while entries come and go.
+//! Tests of listing the stick table, also while sticks are added and removed.
 
 use std::cell::Cell;
 use std::collections::{HashMap, HashSet};
@@ -16,7 +16,8 @@ const WIDE: PageLimits = PageLimits {
     slots: 10_000,
 };
 
-/// All pages of a search. Each keeps to its limits.
+/// Fetches all pages of a listing and returns their sticks. Asserts that no page exceeds
+/// `search.limit`.
 fn all(
     search: PageLimits,
     mut page: impl FnMut(Option<Cursor>) -> (Vec<EntryView>, Option<Cursor>),
@@ -110,7 +111,7 @@ fn all_entries_of_an_address_are_found_few_or_many() {
             assert!(found.iter().all(|entry| entry.key.ip == ip(number)));
         }
     }
-    // A cursor in another shard finds nothing.
+    // Whichever shard the cursor points to, no stick of another address is returned.
     for shard in 0..64_u64 {
         let from = Some(Cursor::from_u64(shard << 32));
         let (found, _) = table.search_address(ip(8), from, WIDE, second(1), |_, _| true);
@@ -141,11 +142,11 @@ fn the_last_entry_of_each_group_is_found_or_nothing_is_reported() {
     assert!(table.last_remaining(&ids, 500, second(4)).is_empty());
 }
 
-/// The limits on slots and entries are asserted. Times depend on the machine, so they are only
-/// printed: statistics promise 10 ms for a page, and 1 ms for one lock of a shard.
+/// Asserts the limits on scanned slots and returned sticks. Durations depend on the machine, so
+/// they are only printed. The targets are 10 ms for a page and 1 ms for one lock of a shard.
 #[test]
 fn a_page_of_a_table_of_a_million_entries_looks_at_a_bounded_part_of_it() {
-    const SLICES: u32 = SLOTS_PER_LOCK as u32 - 1; // one more, and they are not listed at once
+    const SLICES: u32 = SLOTS_PER_LOCK as u32 - 1; // the most that is listed without a shard scan
     const BUSY: u32 = 2_000_000;
     let cluster = Cluster::new();
     let table = cluster.table(settings());
@@ -216,7 +217,8 @@ fn a_page_of_a_table_of_a_million_entries_looks_at_a_bounded_part_of_it() {
     measured("all slices of an address, one hold", all, all, &|| {
         of(BUSY, wide)
     });
-    // The entries that were listed in vain, and those found in the shard.
+    // Up to 2,000 sticks are examined: 1,000 by the direct look-up, which overflows the page and is
+    // discarded, and 1,000 by the scan of the shard.
     measured("a page of its slices", 1_000, 2_000, &|| of(BUSY, search));
 }
 
@@ -239,7 +241,7 @@ fn every_entry_that_stays_is_listed_once_while_others_come_and_go() {
         for entry in entries {
             *seen.entry(entry.key).or_insert(0) += 1;
         }
-        table.sweep(second(12)); // a third goes after the first page
+        table.sweep(second(12)); // the first sweep removes a third of the sticks
         for number in new_keys.by_ref().take(20) {
             visit(&table, key(number), &groups, second(12));
         }

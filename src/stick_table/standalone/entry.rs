@@ -1,4 +1,4 @@
-//! One entry of a standalone node's table, in one cache line.
+//! One stick of a standalone node's table. It fits in one cache line.
 
 use std::time::Duration;
 
@@ -8,60 +8,65 @@ use crate::stick_table::store::{NO_SLOT, StoredEntry};
 use crate::stick_table::{ClientIp, Expirations, KeyRef, Lifetime, Visits};
 use crate::util::clock::Millis;
 
-/// Where an entry is in its life.
+/// The stage in the life of a stick.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::stick_table) enum EntryState {
-    /// The slot has no entry.
+    /// The storage slot holds no stick.
     Free,
-    /// New. The connection that created it is still connecting and may move it to another group.
+    /// The stick is new. The connection that created it is still connecting, and may move it to
+    /// another group.
     Provisional,
-    /// Provisional, and given to a second connection as well: it can't be moved any more.
+    /// The stick is new and no connect has succeeded yet. A second connection uses it too, so it
+    /// can no longer be moved to another group.
     Pinned,
-    /// A connection or a session's datagrams have reached the group. On an idle list while
-    /// [`Entry::is_idle`].
+    /// A connection, or a UDP session's datagrams, have reached the stick's group. The stick is on
+    /// an idle list while [`Entry::is_idle`] is true.
     Active,
-    /// Expired while connections were being made on it. It becomes active if one succeeds, and is
-    /// removed if none does. Not on an idle list.
+    /// The stick expired while connects were in progress. It becomes `Active` if one of them
+    /// succeeds, and is removed if all fail. It is on no idle list.
     Lapsed,
 }
 
-/// One entry, or a free slot.
+/// One storage slot of the standalone table, which holds a stick or is free.
 #[derive(Debug)]
-#[repr(align(64))] // one cache line, so that a look-up in a large table misses the cache once
+#[repr(align(64))] // one cache line, so a look-up in a large table has only one cache miss
 pub(in crate::stick_table) struct Entry {
     pub ip: ClientIp,
     pub slice: Option<Box<SliceKey>>,
-    /// When its last connection was closed; while some are open, when one was last established or
-    /// shared its activity. For a provisional entry, when its group was chosen.
+    /// The time from which the stick's expiry is counted, normally when its last connection closed.
+    /// While connections are open, it is when one was last established or reported activity. For a
+    /// new stick, it is when the group was chosen.
     pub last_activity: Millis,
-    /// Different for each creation and reassignment; 0 in a free slot.
+    /// A number that changes each time the stick is created or reassigned. Zero in a free slot.
     pub version: u64,
     pub group: StickId,
-    /// Established connections.
+    /// Number of the client's established connections that use this stick.
     pub open: u32,
-    /// Connections that were given this entry and are still connecting.
+    /// Number of connections that were routed by this stick and are still connecting.
     pub connecting: u32,
-    /// The previous entry on the idle list.
+    /// The storage slot of the previous stick on the idle list.
     pub prev: u32,
-    /// The next entry on the idle list; in a free slot, the next free one.
+    /// The storage slot of the next stick on the idle list. In a free slot, the next free slot.
     pub next: u32,
     pub state: EntryState,
-    /// The save files or the journal queue have this key with this group.
+    /// Whether the stick, with its current group and rank, is already in the save files or queued
+    /// for the journal.
     pub stored: bool,
-    /// The slot is in the journal queue, whichever entry it has when its turn comes.
+    /// Whether this slot's number is in the journal queue. The flag survives reuse of the slot,
+    /// because the journal writes whichever stick the slot holds by then.
     pub queued: bool,
     pub visits: Visits,
 }
 
 const _: () = assert!(size_of::<Entry>() == 64);
 
-/// The slice of a key, with the entry's place among those of its address.
+/// The first-message part of a stick's key, with links to other sticks of the same client address.
 #[derive(Debug)]
 pub(in crate::stick_table) struct SliceKey {
     pub bytes: Box<[u8]>,
-    /// The entry of the same address that was routed next after this one.
+    /// The storage slot of the next more recently routed stick of this address, or `NO_SLOT`.
     pub newer: u32,
-    /// The entry of the same address that was routed last before this one.
+    /// The storage slot of the next less recently routed stick of this address, or `NO_SLOT`.
     pub older: u32,
 }
 
@@ -122,8 +127,8 @@ impl ListedEntry for Entry {
 }
 
 impl Entry {
-    /// Whether the client has to stay with the group. Connections that are only being made don't
-    /// extend this.
+    /// Returns whether the stick has not expired. Established connections keep a stick alive, but
+    /// connections that are still connecting do not.
     pub fn is_valid(&self, now: Millis, expirations: &Expirations) -> bool {
         match self.state {
             EntryState::Free | EntryState::Lapsed => false,
@@ -137,7 +142,7 @@ impl Entry {
         }
     }
 
-    /// Its visits with a connection that begins now.
+    /// Returns the eviction rank that the client would have after a new connection at `now`.
     pub fn visits_with_connection(&self, now: Millis) -> Visits {
         if self.is_provisional() {
             return self.visits;
@@ -145,8 +150,10 @@ impl Entry {
         self.visits.connected_again(now.since(self.last_activity))
     }
 
-    /// Whether it is on an idle list. An unanswered entry is not while sessions use it: in a flood,
-    /// each eviction would have to pass thousands of those. Nor is one that never ends.
+    /// Returns whether the stick belongs on an idle list, from which sticks expire and are evicted.
+    ///
+    /// Sticks that never expire are excluded. So are sticks of unanswered UDP clients that still
+    /// have a session: in a flood, each eviction would have to skip thousands of them.
     pub fn is_idle(&self) -> bool {
         let has_sessions = !self.visits.is_answered() && self.connecting > 0;
         self.state == EntryState::Active

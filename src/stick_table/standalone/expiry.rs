@@ -1,8 +1,9 @@
-//! How entries end: expired ones are removed, and a full table evicts idle ones.
+//! Removes expired sticks, and evicts idle sticks from a full table.
 //!
-//! `stick_table_full` applies when the answered clients alone fill the table. Unanswered ones only
-//! use the room that those leave. While sessions use their entries they may exceed the limit; the
-//! proxy limits the number of such sessions. `shares` says which service gives way.
+//! `stick_table_full` applies only when the clients that a server has answered fill the table by
+//! themselves. Unanswered UDP clients use the remaining room. Their sticks may exceed the limit
+//! while sessions use them; the proxy limits the number of such sessions. The module `shares`
+//! decides which service loses a stick.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -21,8 +22,8 @@ use super::shard::{Expired, Shard};
 use super::{Settings, Table};
 
 impl Table {
-    /// Removes what has expired, and idle unanswered entries beyond the limit. Returns
-    /// the number of removed entries.
+    /// Removes expired sticks, and idle sticks of unanswered UDP clients that exceed the table's
+    /// limit. Returns the number of removed sticks.
     pub fn sweep(&self, now: Millis) -> u64 {
         let before = self.entries();
         for shard in 0..SHARDS {
@@ -32,8 +33,8 @@ impl Table {
         before.saturating_sub(self.entries())
     }
 
-    /// Evicts at most [`SLOTS_PER_LOCK`] idle unanswered entries that exceed the limit. Returns whether
-    /// there may be more.
+    /// Evicts up to [`SLOTS_PER_LOCK`] idle sticks of unanswered UDP clients while the table
+    /// exceeds its limit. Returns whether there may be more to evict.
     pub(super) fn trim_some(&self, now: Millis) -> bool {
         let settings = self.settings();
         (0..SLOTS_PER_LOCK).all(|_| self.trim_one(now, &settings))
@@ -49,7 +50,8 @@ impl Table {
                 .any(remove)
     }
 
-    /// Removes at most [`SLOTS_PER_LOCK`] expired entries of one shard. Returns whether there are more.
+    /// Removes up to [`SLOTS_PER_LOCK`] expired sticks from one shard. Returns whether more expired
+    /// sticks remain.
     pub(super) fn sweep_some(&self, shard: usize, now: Millis) -> bool {
         let mut removed: HashMap<(StickId, Visits), usize> = HashMap::new();
         let mut shard = self.shards[shard].lock();
@@ -75,7 +77,8 @@ impl Table {
         has_more
     }
 
-    /// Counts one entry more, unless there are `max_entries`.
+    /// Reserves room for one new stick by incrementing the table's count. Returns `false`, without
+    /// reserving, if the table already has `max_entries` sticks.
     pub(super) fn reserve(&self, visits: Visits, max_entries: usize) -> bool {
         let others = if visits.is_answered() {
             &self.unanswered
@@ -86,9 +89,11 @@ impl Table {
         count_up_to(self.count_of(visits), room)
     }
 
-    /// Counts one entry more in a full table, if the client may have one, and removes another entry
-    /// if possible. Entries with connections are never removed. Expired ones go first, then
-    /// unanswered ones.
+    /// Reserves room for one new stick in a full table, and removes another stick if possible.
+    /// Returns `false` if the new client must be refused.
+    ///
+    /// Expired sticks are removed first, then sticks of unanswered UDP clients. Sticks with
+    /// connections are never removed.
     pub(super) fn make_room(
         &self,
         service: ServiceId,
@@ -97,7 +102,7 @@ impl Table {
         settings: &Settings,
     ) -> bool {
         if visits.is_answered() && !count_up_to(&self.answered, settings.max_entries) {
-            return self.take_answered(service, self.summaries.shares(), now, settings);
+            return self.evict_answered(service, self.summaries.shares(), now, settings);
         }
         let expiration = self.expirations().of(service);
         let remove_expired = |visits| self.remove_oldest((service, visits), now, Some(expiration));
@@ -119,7 +124,8 @@ impl Table {
         true
     }
 
-    /// A client has got its first answer. If the answered ones exceed the limit now, one gives way.
+    /// Evicts one answered client if such clients now exceed `max_entries`. Called after a UDP
+    /// client of `service` has received its first answer.
     pub(super) fn make_room_for_answered(
         &self,
         service: ServiceId,
@@ -133,15 +139,18 @@ impl Table {
         for own in before.iter_mut().filter(|it| it.service == service) {
             own.answered = own.answered.saturating_sub(1);
         }
-        if self.take_answered(service, before, now, settings) {
+        if self.evict_answered(service, before, now, settings) {
             self.answered.fetch_sub(1, Ordering::Relaxed);
         }
     }
 
-    /// Removes the entry of an answered client for a new one of `service`. Their number stays the same: the
-    /// caller uses the place. Expired ones go first. Then, in the service that gives way, the one with the
-    /// oldest activity among those with the lowest [`Visits`].
-    fn take_answered(
+    /// Removes one stick of an answered client, to make room for a new client of `service`. Returns
+    /// whether a stick was removed. The `answered` count is not decremented, because the caller
+    /// takes the freed place.
+    ///
+    /// Expired sticks are removed first. Otherwise `giving_way_to` chooses a service, which loses
+    /// its least recently active stick of the lowest [`Visits`] rank.
+    fn evict_answered(
         &self,
         service: ServiceId,
         shares: Vec<Share>,
@@ -164,7 +173,8 @@ impl Table {
             || giving_way.iter().any(|&it| take(it, None))
     }
 
-    /// [`Table::take_oldest`], and the entry is not counted any more.
+    /// Removes a stick with [`Table::take_oldest`], and also decrements the table's number of
+    /// sticks. Returns whether a stick was removed.
     fn remove_oldest(
         &self,
         (service, visits): (ServiceId, Visits),
@@ -178,12 +188,13 @@ impl Table {
         is_removed
     }
 
-    /// Removes the entry of these clients with the oldest activity that has no connections. With an
-    /// `expiration`, only if it has expired.
+    /// Removes the least recently active stick that has this service and eviction rank and has no
+    /// connections. If `expiration` is given, removes the stick only if it has expired. Returns
+    /// whether a stick was removed.
     ///
-    /// Which shard has it is known without locks, except that connections may be being made on a
-    /// shard's oldest entries. So the shards are tried in the order of their oldest activity, until
-    /// one has an entry to remove that is older than all that is left in the others.
+    /// Each shard's oldest idle time can be read without a lock, but that stick may be in use by a
+    /// connect. So shards are tried from oldest to newest, until one has a removable stick that is
+    /// older than anything in the remaining shards.
     fn take_oldest(
         &self,
         (service, visits): (ServiceId, Visits),
@@ -191,7 +202,8 @@ impl Table {
         expiration: Option<Duration>,
     ) -> bool {
         let summary = self.summaries.of(service);
-        // Shards that were tried, and the oldest entry to remove in them.
+        // `tried` marks the shards examined so far. `best` is the activity time and the shard of
+        // the oldest removable stick found in them.
         let mut tried = [false; SHARDS];
         let mut best: Option<(Millis, usize)> = None;
         loop {
@@ -237,7 +249,8 @@ impl Table {
     }
 }
 
-/// The two shards with the oldest idle entries of these clients, among those not tried.
+/// Returns the two untried shards with the oldest idle sticks of this eviction rank, each as the
+/// stick's last activity and the shard's number.
 fn two_oldest(summary: &Summary, visits: Visits, tried: &[bool; SHARDS]) -> [(Millis, usize); 2] {
     let mut oldest = [(NEVER, 0); 2];
     for at in (0..SHARDS).filter(|&at| !tried[at]) {
@@ -251,14 +264,14 @@ fn two_oldest(summary: &Summary, visits: Visits, tried: &[bool; SHARDS]) -> [(Mi
     oldest
 }
 
-/// Adds one to a count, unless it has reached `most`.
+/// Increments `count` unless it has reached `most`. Returns whether it was incremented.
 fn count_up_to(count: &AtomicUsize, most: usize) -> bool {
     let add = |count| (count < most).then_some(count + 1);
     let added = count.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add);
     added.is_ok()
 }
 
-/// Whether an idle entry with this last activity has expired.
+/// Returns whether an idle stick whose last activity was at `activity` has expired.
 fn has_expired(activity: Millis, now: Millis, expiration: Duration) -> bool {
     activity != NEVER && now >= activity + expiration
 }

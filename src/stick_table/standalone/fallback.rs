@@ -1,4 +1,5 @@
-//! What a node of a cluster needs in addition, to use this table while it serves alone.
+//! Extra operations for a cluster node, which uses a standalone table as a fallback while it has no
+//! leader.
 
 use std::collections::HashMap;
 use std::ops::ControlFlow;
@@ -11,19 +12,21 @@ use crate::stick_table::store::{SLOTS_PER_LOCK, StoredEntry, shard_of};
 use crate::stick_table::{Client, ClientIp, Cursor, EntryRef, Key, KeyRef, Visits};
 use crate::util::clock::Millis;
 
-/// How a client has used its group.
+/// A snapshot of a stick in the fallback table: its group, and when and how much the client used
+/// it.
 #[derive(Clone, Debug)]
 pub(crate) struct Use {
     pub key: Key,
     pub group: StickId,
     pub visits: Visits,
-    /// Now, while a connection is open.
+    /// The time of the client's last activity, or the current time if a connection is open.
     pub active_at: Millis,
     pub has_expired: bool,
 }
 
 impl Table {
-    /// Adds a client that has a group already, whatever the limit. A key that has an entry keeps it.
+    /// Adds a stick for a client whose group is already decided, ignoring the table's size limit.
+    /// Does nothing if the key already has a stick.
     pub(in crate::stick_table) fn add_known(
         &self,
         key: KeyRef<'_>,
@@ -40,21 +43,22 @@ impl Table {
         }
     }
 
-    /// Makes `balance` apply to named services too.
+    /// Makes the table's own `balance` policy apply to all services, in place of their settings.
     pub(in crate::stick_table) fn with_one_policy(self) -> Table {
         self.balancer
-            .has_one_policy
+            .ignores_service_balance
             .store(true, std::sync::atomic::Ordering::Relaxed);
         self
     }
 
-    /// Whether the hash takes the numbers of groups, and not their stick ids.
+    /// Sets whether balancing by hash uses the groups' configured numbers instead of their stick
+    /// ids.
     pub(in crate::stick_table) fn hash_numbers(&self, hashes_numbers: bool) {
         let setting = &self.balancer.hashes_numbers;
         setting.store(hashes_numbers, std::sync::atomic::Ordering::Relaxed);
     }
 
-    /// Replaces the stick ids of groups.
+    /// Rewrites the group id in every stick according to `new_ids`, which maps old ids to new ids.
     pub(in crate::stick_table) fn change_ids(&self, new_ids: &HashMap<StickId, StickId>) {
         let mut next = Some(Cursor::START);
         while let Some(from) = next {
@@ -70,13 +74,13 @@ impl Table {
         }
     }
 
-    /// Whether the address has an entry with a slice.
+    /// Returns whether this client address has a stick whose key includes a first-message slice.
     pub(in crate::stick_table) fn has_slices(&self, ip: ClientIp) -> bool {
         let key = self.key_of(Client::LatestOf(ip));
         key.is_some_and(|key| key.slice.is_some())
     }
 
-    /// The key of the client's entry, valid or not.
+    /// Returns the key of the client's stick, even if the stick has expired.
     pub(in crate::stick_table) fn key_of(&self, client: Client<'_>) -> Option<Key> {
         let key = client.new_key();
         let ip_hash = self.hasher.ip(key.ip);
@@ -89,7 +93,7 @@ impl Table {
         Some(shard.store[slot].key().to_key())
     }
 
-    /// A stale reference in the client's shard.
+    /// Returns a reference that matches no stick, but has the number of the client's shard.
     pub(in crate::stick_table) fn stale_entry_of(&self, client: Client<'_>) -> EntryRef {
         let shard = shard_of(self.hasher.ip(client.new_key().ip)) as u32;
         EntryRef {
@@ -104,7 +108,8 @@ impl Table {
         Some(use_at(&shard, shard.store.find(ip_hash, key)?, now))
     }
 
-    /// Up to `limit` entries from a position on, and where to continue.
+    /// Returns up to `limit` sticks starting at `from`, and the cursor for the next call. That
+    /// cursor is `None` at the end of the table.
     pub(crate) fn uses(
         &self,
         from: Cursor,

@@ -1,11 +1,12 @@
-//! Copies the table to the new process of an upgrade.
+//! Copies the stick table to the new process during an upgrade.
 //!
-//! Connections must not stand still for as long as a large table takes. So all entries are copied
-//! while the table is in use, and the shards note which keys change meanwhile. Only those are
+//! Copying a large table takes too long to pause connections for it. So all sticks are copied while
+//! the table is in use, and the shards record which keys change meanwhile. Only those keys are
 //! copied again during the pause.
 //!
-//! A record is a key and a byte of flags; with [`ACTIVE`], group and last activity follow.
-//! Provisional entries are not copied: their connections bring them along ([`Table::adopt_entry`]).
+//! A record consists of a key and a byte of flags. If [`ACTIVE`] is set, the group and the time of
+//! the last activity follow. Sticks that no connection has confirmed yet are not copied;
+//! [`Table::adopt_entry`] recreates them from their connections.
 
 use std::collections::HashSet;
 use std::io;
@@ -24,20 +25,22 @@ use crate::stick_table::{Counts, Cursor, EntryRef, Key, KeyRef, UsedEntry, Visit
 use crate::util::bytes::{Malformed, Reader};
 use crate::util::clock::Millis;
 
-/// The key has an active entry.
+/// Record flag: the key has an active stick, whose group and last activity follow.
 const ACTIVE: u8 = 1;
-/// It is a regular client.
+/// Record flag: the client has the rank `Visits::Regular`.
 const RETURNED: u8 = 2;
-/// Of the entries with a slice, it is the one that its address has used last.
+/// Record flag: this is the most recently routed of its address's sticks with a first-message
+/// slice.
 const LATEST: u8 = 4;
-/// No server has answered the client. Builds without this flag ignore it.
+/// Record flag: no server has answered the client. Older builds ignore this flag.
 const UNANSWERED: u8 = 8;
-/// The other [`Visits`], except `Once`. Builds without these flags ignore them.
+/// Record flags for the ranks `Connected`, `Twice` and `Reconnected` of [`Visits`]. The rank `Once`
+/// has no flag. Older builds ignore these flags.
 const CONNECTED: u8 = 16;
 const TWICE: u8 = 32;
 const RECONNECTED: u8 = 48;
 
-/// Records that the new process has received.
+/// The stick records that the new process of an upgrade has received from the old process.
 #[derive(Debug, Default)]
 pub struct TableCopy(Vec<Record>);
 
@@ -63,7 +66,7 @@ impl Record {
 }
 
 impl TableCopy {
-    /// Adds a block of records.
+    /// Decodes a block of stick records from the old process, and adds them to this copy.
     pub fn read(&mut self, block: &[u8]) -> Result<(), Malformed> {
         let mut reader = Reader::new(block);
         while !reader.is_empty() {
@@ -103,9 +106,10 @@ fn put_record(block: &mut Vec<u8>, key: KeyRef<'_>, entry: Option<&Entry>) {
     block.put_u64_le(entry.last_activity.0);
 }
 
-/// The old process.
+/// Methods that the old process calls during an upgrade.
 impl Table {
-    /// Sends all entries in blocks, and notes changes from now on.
+    /// Encodes all sticks and passes them to `send` in blocks. Also starts recording which keys
+    /// change, for [`Table::take_changes`].
     pub fn copy_all(&self, mut send: impl FnMut(&[u8]) -> io::Result<()>) -> io::Result<()> {
         for cell in &self.shards {
             cell.lock().changed = Some(HashSet::new());
@@ -125,8 +129,8 @@ impl Table {
         Ok(())
     }
 
-    /// The block of all keys that have changed since [`Table::copy_all`] began. Changes are no
-    /// longer noted.
+    /// Returns one block of records for all keys that have changed since [`Table::copy_all`] began,
+    /// and stops recording changes.
     pub fn take_changes(&self) -> Vec<u8> {
         let mut block = Vec::new();
         for cell in &self.shards {
@@ -157,11 +161,13 @@ impl Table {
     }
 }
 
-/// The new process.
+/// Methods that the new process calls during an upgrade.
 impl Table {
-    /// Replaces the entries of the copied keys. No connection may use the table yet.
+    /// Inserts the sticks received from the old process, replacing or removing existing sticks with
+    /// the same keys. No connection may be using the table yet.
     pub fn apply_copy(&self, TableCopy(mut records): TableCopy) {
-        records.sort_unstable_by_key(|record| record.activity); // the order of the idle lists
+        // Insert the oldest sticks first, because the idle lists are sorted by activity.
+        records.sort_unstable_by_key(|record| record.activity);
         let locate = |key: &Key| {
             let ip_hash = self.hasher.ip(key.ip);
             let shard = self.shards[shard_of(ip_hash)].lock();
@@ -192,7 +198,8 @@ impl Table {
         }
     }
 
-    /// Continues the counts of the old process.
+    /// Adds the old process's counters to this table's, so that statistics continue after an
+    /// upgrade.
     pub fn continue_counts(&self, before: Counts) {
         let counts = &mut self.shards[0].lock().counts;
         counts.assignments += before.assignments;
@@ -228,7 +235,8 @@ impl Table {
         shard.entry_ref(slot)
     }
 
-    /// Counts an entry whatever the limit: as at a reload, a lower limit removes nothing.
+    /// Increments the table's and the group's number of sticks without checking `max_entries`. As
+    /// with a reload, a lower limit does not remove existing sticks.
     pub(super) fn count_entry(&self, group: StickId, visits: Visits) {
         self.count_of(visits).fetch_add(1, Ordering::Relaxed);
         self.group_counts.add(group, 1);

@@ -1,5 +1,5 @@
-//! The entries that the journal does not have yet, for the thread that writes it
-//! ([`save`](super::save)).
+//! The queue of sticks that still have to be written to the journal by the [`save`](super::save)
+//! thread.
 
 use std::ops::ControlFlow;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -12,16 +12,17 @@ use crate::stick_table::store::{SHARDS, SLOTS_PER_LOCK};
 use super::Table;
 use super::entry::{Entry, EntryState};
 
-/// Wakes the thread that writes the journal, once for any number of entries.
+/// Wakes the thread that writes the journal. Many queued sticks cause only one wake-up.
 #[derive(Debug, Default)]
 pub(super) struct JournalSignal {
-    /// Set from the first new entry until the thread clears it.
+    /// Set when a stick is queued for the journal, and cleared by the journal's thread.
     is_set: AtomicBool,
     thread: Mutex<Option<Thread>>,
 }
 
 impl JournalSignal {
-    /// Something was queued. Costs one load if the signal is set already.
+    /// Wakes the journal's thread because a stick was queued. If the signal is already set, this
+    /// costs only one atomic load.
     pub fn notify(&self) {
         if self.is_set.load(Ordering::Acquire) || self.is_set.swap(true, Ordering::AcqRel) {
             return;
@@ -34,8 +35,8 @@ impl JournalSignal {
 }
 
 impl Table {
-    /// Queues entries for the journal from now on, and unparks `thread` when there are some.
-    /// `None`: queues nothing any more.
+    /// Starts queueing changed sticks for the journal, and unparks `thread` whenever there are
+    /// some. `None` stops the queueing.
     pub(super) fn set_journal_thread(&self, thread: Option<Thread>) {
         let signal = &self.journal_signal;
         let mut current = signal.thread.lock().unwrap_or_else(PoisonError::into_inner);
@@ -45,19 +46,20 @@ impl Table {
         *current = thread;
     }
 
-    /// Whether entries were queued since [`Table::clear_journal_signal`].
+    /// Returns whether sticks were queued for the journal since [`Table::clear_journal_signal`].
     pub(super) fn has_queued(&self) -> bool {
         self.journal_signal.is_set.load(Ordering::Acquire)
     }
 
-    /// To be called before the queue is taken, so that whatever is queued meanwhile sets the signal
-    /// again.
+    /// Clears the signal that sticks are queued. Call this before draining the queue, so that a
+    /// stick queued meanwhile sets the signal again.
     pub(super) fn clear_journal_signal(&self) {
         self.journal_signal.is_set.store(false, Ordering::SeqCst);
     }
 
-    /// Passes the queued entries of one shard to `take`, as they are now, until it breaks or
-    /// [`SLOTS_PER_LOCK`] are taken. Returns whether there are more.
+    /// Drains one shard's journal queue, and passes each active stick in its current state to
+    /// `take`. Stops when `take` breaks or after [`SLOTS_PER_LOCK`] sticks. Returns whether more
+    /// are queued.
     pub(super) fn take_queued(
         &self,
         shard: usize,
@@ -71,7 +73,7 @@ impl Table {
             let entry = &mut shard.store[slot];
             entry.queued = false;
             if entry.state != EntryState::Active {
-                entry.stored = false; // queued again if it becomes active
+                entry.stored = false; // the stick is queued again if it becomes active
             } else if take(entry).is_break() {
                 break;
             }
@@ -79,7 +81,8 @@ impl Table {
         !shard.journal_queue.is_empty()
     }
 
-    /// The removed keys of one shard that have not become active again.
+    /// Takes one shard's list of removed keys, for the journal. Keys that have an active stick
+    /// again are left out.
     pub(super) fn take_removed(&self, shard: usize) -> Vec<Key> {
         let mut removed = std::mem::take(&mut self.shards[shard].lock().removed);
         removed.retain(|key| {
@@ -95,7 +98,8 @@ impl Table {
         removed
     }
 
-    /// Empties the queue because the journal can't be written.
+    /// Drops all sticks and removals that are queued for the journal. Used when the journal cannot
+    /// be written.
     pub(super) fn discard_queued(&self) {
         for shard in 0..SHARDS {
             self.shards[shard].lock().removed = Vec::new();
@@ -103,7 +107,8 @@ impl Table {
         }
     }
 
-    /// A number that grows with every change that a save would show, except the passing of time.
+    /// Returns a counter that increases whenever the table changes in a way that affects the save
+    /// file. The mere passing of time does not increase it.
     pub(super) fn changes(&self) -> u64 {
         let shards = self.shards.iter();
         shards.map(|cell| cell.lock().counts.changes).sum()

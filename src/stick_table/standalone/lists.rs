@@ -1,5 +1,6 @@
-//! The orders in which a shard keeps its entries: idle ones by their last activity, those of one
-//! address by their last route. The lists are linked through the entries.
+//! Linked lists that order a shard's sticks. Idle sticks are ordered by their last activity, and
+//! the sticks of one client address by when they were last routed. The links are stored in the
+//! sticks.
 
 use crate::stick_table::ClientIp;
 use crate::stick_table::index::SlotIndex;
@@ -8,15 +9,17 @@ use crate::util::clock::Millis;
 
 use super::entry::{Entry, SliceKey};
 
-/// [`IdleList::oldest`] of an empty list.
+/// The time that [`IdleList::oldest`] returns for an empty list. It is later than any real time.
 pub(in crate::stick_table) const NEVER: Millis = Millis(u64::MAX);
 
-/// A list through `prev` and `next` of the entries, ordered by `last_activity`.
+/// A doubly linked list of idle sticks, sorted by `last_activity` with the oldest first. The links
+/// are the sticks' `prev` and `next` fields.
 #[derive(Debug)]
 pub(in crate::stick_table) struct IdleList {
     head: u32,
     tail: u32,
-    /// Near the last entry that was added out of order.
+    /// The storage slot at which the search for the next out-of-order insertion starts. It is at or
+    /// near the previous such insertion.
     finger: u32,
     oldest: Millis,
 }
@@ -33,17 +36,18 @@ impl Default for IdleList {
 }
 
 impl IdleList {
-    /// The entry with the oldest activity.
+    /// Returns the storage slot of the stick that has been idle longest.
     pub fn first(&self) -> Option<u32> {
         (self.head != NO_SLOT).then_some(self.head)
     }
 
-    /// The `last_activity` of the first entry, or [`NEVER`].
+    /// Returns the oldest `last_activity` on the list, or [`NEVER`] if the list is empty.
     pub fn oldest(&self) -> Millis {
         self.oldest
     }
 
-    /// Adds an entry at the place of its activity. Except in an import, that is the end.
+    /// Inserts a stick so that the list stays sorted by `last_activity`. Except during an import,
+    /// the stick goes to the end.
     pub fn push(&mut self, store: &mut Store<Entry>, slot: u32) {
         let activity = store[slot].last_activity;
         let (mut prev, mut next) = (self.tail, NO_SLOT);
@@ -66,8 +70,9 @@ impl IdleList {
         (entry.prev, entry.next) = (prev, next);
     }
 
-    /// The entry before which this activity belongs; the last one must be later. An import is sorted by time, so
-    /// the search is short.
+    /// Returns the slot before which a stick with this `activity` must be inserted. The list's last
+    /// stick must be newer than `activity`. The search is short, because imports are sorted by
+    /// time.
     fn successor(&self, store: &Store<Entry>, activity: Millis) -> u32 {
         let mut at = if self.finger == NO_SLOT {
             self.tail
@@ -108,15 +113,17 @@ impl IdleList {
     }
 }
 
-/// The entries with a slice of each address, the most recently routed first.
+/// For each client address, a linked list of its sticks whose keys have a first-message slice. The
+/// most recently routed stick comes first.
 #[derive(Debug, Default)]
 pub(in crate::stick_table) struct RoutedLists {
-    /// The first entry of each address. It links to the others.
+    /// Maps each client address to the storage slot at the head of its list.
     first: SlotIndex,
 }
 
 impl RoutedLists {
-    /// The entries of an address.
+    /// Returns the storage slots on this address's list, starting with the most recently routed
+    /// stick.
     pub fn of<'s>(
         &self,
         store: &'s Store<Entry>,
@@ -130,7 +137,7 @@ impl RoutedLists {
         })
     }
 
-    /// Adds an entry as the first of its address.
+    /// Inserts a stick at the front of its client address's list.
     pub fn push(&mut self, store: &mut Store<Entry>, slot: u32) {
         let ip = store[slot].ip;
         let ip_hash = store.hasher().ip(ip);
@@ -164,7 +171,7 @@ impl RoutedLists {
         }
     }
 
-    /// Moves an entry to the front, because it was just routed.
+    /// Moves a stick that was just routed to the front of its client address's list.
     pub fn move_to_front(&mut self, store: &mut Store<Entry>, slot: u32) {
         if slice_key(store, slot).newer != NO_SLOT {
             self.remove(store, slot);

@@ -1,17 +1,19 @@
-//! The stick table of a standalone node. It decides at once, by its own entries.
+//! The stick table of a standalone node. It makes every routing decision locally and at once.
 //!
-//! An entry's life, and the files that have it:
+//! The life of a stick, by source file:
 //!
-//! 1. `mod.rs`: a connection asks for its group. A new key gets an entry, and the balancer chooses
-//!    the group.
-//! 2. `shard.rs`: connections open and close on the entry (`entry.rs`, `lists.rs`, `services.rs`).
-//! 3. `expiry.rs`: the entry expires, or is evicted from a full table. `operators.rs`: it is removed
-//!    or replaced by hand.
-//! 4. `save/`: the entry is saved, with `journal_queue.rs`, and comes back after a restart with
-//!    `restore.rs`. An upgrade copies it with `handover.rs`.
+//! 1. `mod.rs`: a connection is routed. A new client gets a stick, and the balancer chooses its
+//!    group.
+//! 2. `shard.rs`: the stick's connections open and close (also `entry.rs`, `lists.rs`,
+//!    `services.rs`).
+//! 3. `expiry.rs`: the stick expires, or is evicted from a full table. In `operators.rs`, an
+//!    operator removes or replaces it.
+//! 4. `save/` and `journal_queue.rs` write the stick to disk, and `restore.rs` brings it back after
+//!    a restart. `handover.rs` copies it during an upgrade.
 //!
-//! Each shard has a mutex. It is held for one operation on one entry, or for at most
-//! [`SLOTS_PER_LOCK`](crate::stick_table::store::SLOTS_PER_LOCK) of them. No thread holds two.
+//! Each shard has a mutex. It is held for one operation on one stick, or on at most
+//! [`SLOTS_PER_LOCK`](crate::stick_table::store::SLOTS_PER_LOCK) sticks. No thread locks two shards
+//! at once.
 
 pub(super) mod entry;
 mod expiry;
@@ -55,16 +57,16 @@ pub use restore::Remaining;
 use services::Summaries;
 use shard::Shard;
 
-/// The table's part of the configuration.
+/// The settings of a stick table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Settings {
-    /// How long an entry lives after its last activity, in whole milliseconds.
+    /// How long a stick lives after its client's last activity. Rounded down to milliseconds.
     pub expiration: Duration,
-    /// Most entries.
+    /// Maximum number of sticks in the table.
     pub max_entries: usize,
-    /// What happens to a new key when the table is full.
+    /// Whether a full table evicts a stick for a new client, or refuses that client.
     pub full: StickTableFull,
-    /// How a new key gets its group.
+    /// The policy that chooses the group for a new client.
     pub balance: Balance,
 }
 
@@ -83,12 +85,14 @@ impl From<&ProcessSettings> for Settings {
 #[derive(Debug)]
 pub struct Table {
     pub(super) shards: Box<[CachePadded<ShardCell>]>,
-    /// As last applied. Each shard uses a copy.
+    /// The most recently applied settings. Each shard has its own copy.
     settings: Mutex<(Settings, Expirations)>,
     pub(super) summaries: Arc<Summaries>,
-    /// Number of entries of answered clients, including those that are about to be added.
+    /// Number of sticks whose rank is not `Visits::Unanswered`, including sticks about to be
+    /// inserted.
     answered: AtomicUsize,
-    /// The same of unanswered ones.
+    /// Number of sticks of UDP clients that no server has answered, including sticks about to be
+    /// inserted.
     unanswered: AtomicUsize,
     group_counts: GroupCounts,
     hasher: KeyHasher,
@@ -125,7 +129,7 @@ impl Sharded for Table {
 }
 
 impl Table {
-    /// An empty table. Groups have their counters in `registry`.
+    /// Creates an empty table, which counts each group's sticks in `registry`.
     pub fn new(settings: Settings, registry: Arc<GroupRegistry>) -> Table {
         let hasher = KeyHasher::default();
         let summaries = Arc::<Summaries>::default();
@@ -146,13 +150,14 @@ impl Table {
         }
     }
 
-    /// Applies other settings, also to existing entries: they expire `expiration` after their last
-    /// activity. A lower limit removes no answered client, but keeps new keys out.
+    /// Applies new settings. The new `expiration` also applies to existing sticks, counted from
+    /// their last activity. Lowering `max_entries` keeps new clients out, but removes only sticks
+    /// of UDP clients that were never answered.
     pub fn apply(&self, settings: Settings) {
         self.configure(settings, Expirations::all(in_ms(settings.expiration)));
     }
 
-    /// [`Table::apply`] with an `expiration` for each service.
+    /// Works like [`Table::apply`], but with a separate `expiration` for each service.
     pub(crate) fn configure(&self, settings: Settings, expirations: Expirations) {
         let mut current = self.settings.lock().unwrap_or_else(PoisonError::into_inner);
         for cell in &self.shards {
@@ -162,7 +167,7 @@ impl Table {
         self.summaries.forget_unused();
     }
 
-    /// The settings in force.
+    /// Returns the table's current settings.
     pub fn settings(&self) -> Settings {
         self.settings
             .lock()
@@ -178,12 +183,12 @@ impl Table {
             .clone()
     }
 
-    /// Number of entries, including expired ones that were not removed yet.
+    /// Returns the number of sticks, including expired sticks that were not removed yet.
     pub fn entries(&self) -> u64 {
         (self.answered.load(Ordering::Relaxed) + self.unanswered.load(Ordering::Relaxed)) as u64
     }
 
-    /// The number that counts entries with these visits.
+    /// Returns the counter, `answered` or `unanswered`, that includes sticks of this eviction rank.
     fn count_of(&self, visits: Visits) -> &AtomicUsize {
         if visits.is_answered() {
             &self.answered
@@ -192,8 +197,9 @@ impl Table {
         }
     }
 
-    /// Makes a change that may give an entry other visits, and keeps the numbers in step. Returns
-    /// whether it was the client's first answer.
+    /// Runs `change`, which may alter the eviction rank of the stick in `slot`, and updates the
+    /// counts of answered and unanswered sticks. Returns `true` if the stick went from unanswered
+    /// to answered.
     fn recount(&self, shard: &mut Shard, slot: u32, change: impl FnOnce(&mut Shard)) -> bool {
         let before = shard.store[slot].visits;
         change(shard);
@@ -209,8 +215,8 @@ impl Table {
         after.is_answered()
     }
 
-    /// Releases a shard, and has its new entries written to the journal.
-    fn journal(&self, shard: LockedShard<'_>) {
+    /// Unlocks a shard, and wakes the save thread if the shard has sticks queued for the journal.
+    fn unlock_and_wake_saver(&self, shard: LockedShard<'_>) {
         let is_queued = !shard.journal_queue.is_empty();
         drop(shard);
         if is_queued {
@@ -218,7 +224,7 @@ impl Table {
         }
     }
 
-    /// Counts since the table was created.
+    /// Returns the table's counters, summed over all shards.
     pub fn counts(&self) -> Counts {
         let mut counts = Counts {
             entries: self.entries(),
@@ -230,12 +236,14 @@ impl Table {
         counts
     }
 
-    /// The shard of a reference, if it is one of this table's.
+    /// Locks the shard that `entry` refers to. Returns `None` if the table has no shard with that
+    /// number.
     fn shard_of(&self, entry: EntryRef) -> Option<LockedShard<'_>> {
         Some(self.shards.get(entry.shard as usize)?.lock())
     }
 
-    /// The entry that decides for a client, valid or not.
+    /// Returns the storage slot of the stick that applies to the request's client. The stick may
+    /// have expired.
     fn find(
         &self,
         shard: &Shard,
@@ -254,7 +262,7 @@ impl Table {
         }
     }
 
-    /// Chooses the group for a new key.
+    /// Chooses the group for a client that needs a new assignment.
     fn choose<'g>(
         &self,
         shard: &Shard,
@@ -267,8 +275,8 @@ impl Table {
             .choose_with(balance, request.groups, at, key, now)
     }
 
-    /// Sends a connection to the entry's group. If the entry has expired or its group is not
-    /// usable or is outranked, it gets another group first.
+    /// Routes a connection by the existing stick in `slot`. The stick first gets a new group if it
+    /// has expired, if its group is unusable, or if the client should move to a better group.
     fn route_known(
         &self,
         shard: &mut Shard,
@@ -323,9 +331,10 @@ impl Table {
         group.counters.sticks.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Chooses another group for a connection that could not use the group of its assignment, if
-    /// the client may change its group. `is_server_fault`: the server did not take the connection.
-    fn move_on(
+    /// Chooses another group for a connection that could not use its assigned group. Returns `None`
+    /// if the client must keep its group or no other group is left. Set `is_server_fault` if the
+    /// connect to the server failed.
+    fn choose_other_group(
         &self,
         request: &RouteRequest<'_>,
         failed: Assignment,
@@ -341,14 +350,15 @@ impl Table {
                 .is_some_and(Group::is_out_by_checks);
         let Some(slot) = shard.current(failed.stick) else {
             return match is_dead {
-                true => self.follow(&mut shard, request, tried, now),
+                true => self.join_moved_stick(&mut shard, request, tried, now),
                 false => None,
             };
         };
         let entry = &shard.store[slot];
         let is_provisional = entry.is_provisional();
         let is_its_own = failed.created && entry.state == EntryState::Provisional;
-        // While another connection is open, the client's session still works.
+        // Move a known client only if it has no open connection: while one is open, the client's
+        // session still works.
         let has_lost_its_server = is_dead && entry.open == 0;
         if is_its_own || has_lost_its_server {
             let (balance, key) = (shard.settings.balance, entry.key());
@@ -370,9 +380,9 @@ impl Table {
         None
     }
 
-    /// Sends a connection after another one of its client, which found the server dead first and
-    /// was given another group.
-    fn follow(
+    /// Routes a connection to the group that its client's stick has now. This is used when another
+    /// connection of the same client found the server dead first and has already moved the stick.
+    fn join_moved_stick(
         &self,
         shard: &mut Shard,
         request: &RouteRequest<'_>,
@@ -392,7 +402,8 @@ impl Table {
         Some(assignment(shard, slot, group, false))
     }
 
-    /// An established connection has ended. `is_exchange`: it had data in both directions.
+    /// Records that an established connection has ended. Set `is_exchange` if the connection
+    /// carried data in both directions.
     pub(super) fn close(&self, entry: EntryRef, is_exchange: bool, now: Millis) {
         let Some(mut shard) = self.shard_of(entry) else {
             return;
@@ -403,11 +414,11 @@ impl Table {
                 shard.note_exchange(slot);
             }
             shard.close(slot, now);
-            self.journal(shard);
+            self.unlock_and_wake_saver(shard);
         }
     }
 
-    /// Removes an entry and uncounts it.
+    /// Removes the stick in `slot`, and decrements the table's and the group's number of sticks.
     fn discard(&self, shard: &mut Shard, slot: u32) {
         if shard.store[slot].state == EntryState::Lapsed {
             shard.counts.expiries += 1;
@@ -434,7 +445,7 @@ impl StickTable for Table {
         let visits = Visits::first_at(request.port);
         if !self.reserve(visits, shard.settings.max_entries) {
             let settings = shard.settings;
-            drop(shard); // making room locks other shards
+            drop(shard); // unlock first, because `make_room` locks other shards
             let has_room = self.make_room(key.ip.service(), visits, now, &settings);
             shard = cell.lock();
             let now = shard.advance(now);
@@ -485,7 +496,7 @@ impl StickTable for Table {
             return false;
         };
         self.recount(&mut shard, slot, |shard| shard.note_unanswered(slot, now));
-        self.journal(shard);
+        self.unlock_and_wake_saver(shard);
         true
     }
 
@@ -513,7 +524,7 @@ impl StickTable for Table {
         }
         let is_first_answer = self.recount(&mut shard, slot, |shard| shard.open(slot, now));
         let (settings, service) = (shard.settings, shard.store[slot].ip.service());
-        self.journal(shard);
+        self.unlock_and_wake_saver(shard);
         if is_first_answer {
             self.make_room_for_answered(service, now, &settings);
         }
@@ -526,7 +537,7 @@ impl StickTable for Table {
         assignment: Assignment,
         tried: &[StickId],
     ) -> Route {
-        moved(self.move_on(request, assignment, tried, true))
+        moved(self.choose_other_group(request, assignment, tried, true))
     }
 
     fn cannot_serve(
@@ -535,14 +546,15 @@ impl StickTable for Table {
         assignment: Assignment,
         tried: &[StickId],
     ) -> Route {
-        moved(self.move_on(request, assignment, tried, false))
+        moved(self.choose_other_group(request, assignment, tried, false))
     }
 
     fn share_activity(&self, entry: EntryRef, at: Millis) -> Millis {
         let latest = self.shard_of(entry).and_then(|mut shard| {
             let slot = shard.current(entry)?;
             let entry = &mut shard.store[slot];
-            // Only without connections is it on a list that this time orders.
+            // Update `last_activity` only while connections are open. Otherwise the stick may be on
+            // an idle list, which is sorted by that time.
             if entry.open > 0 {
                 entry.last_activity = entry.last_activity.max(at);
             }
@@ -602,7 +614,7 @@ impl StickTable for Table {
     }
 }
 
-/// The group of an entry, if it serves its clients.
+/// Returns the group with this stick id, if it exists and still serves its existing clients.
 fn usable(groups: &Groups, id: StickId) -> Option<&Group> {
     let group = groups.of_stick(id);
     group.filter(|group| group.status().is_usable())
@@ -616,12 +628,14 @@ fn assignment(shard: &Shard, slot: u32, group: &Group, created: bool) -> Assignm
     }
 }
 
-/// The answer to a connection that could not use its group.
+/// Converts the new assignment after a failed connect to a route, or `None` to a refusal.
+/// none.
 fn moved(to: Option<Assignment>) -> Route {
     to.map_or(Route::Refuse(Refusal::ConnectFailed), Route::Group)
 }
 
-/// A connection that will wait for first checks does not count as refused.
+/// Returns the refusal `NoGroup`. It is counted in `refusals` unless the connection will wait for
+/// the first health check results.
 fn no_group(shard: &mut Shard, request: &RouteRequest<'_>) -> Route {
     shard.counts.refusals += u64::from(!awaits_first_checks(
         request.groups,

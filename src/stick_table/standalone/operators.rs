@@ -1,4 +1,5 @@
-//! Changes without a connection: an entry is removed, or a client gets another group.
+//! Changes to sticks that no connection triggers: removing, importing and moving sticks, and
+//! failover.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -12,9 +13,9 @@ use crate::stick_table::{ImportedStick, KeyRef, NotImported, Visits};
 use crate::util::clock::Millis;
 
 impl Table {
-    /// Removes the entry of exactly this key, even while connections are open, and returns it. The
-    /// client's next connection gets a new assignment. Open connections stay with their target, and
-    /// those being made ask again.
+    /// Removes and returns the stick with exactly this key, even if the client has open
+    /// connections. Those connections stay with their server. Connections that are still
+    /// connecting, and later ones, are routed anew.
     pub(crate) fn remove_stick(&self, key: KeyRef<'_>, now: Millis) -> Option<EntryView> {
         let ip_hash = self.hasher.ip(key.ip);
         let mut shard = self.shards[shard_of(ip_hash)].lock();
@@ -23,7 +24,7 @@ impl Table {
         let expirations = shard.expirations.clone();
         let entry = &shard.store[slot];
         let removed = entry.view(&Moment { now, expirations });
-        // `discard` counts lapsed entries.
+        // Count an expired `Active` stick as an expiry here; `discard` counts only `Lapsed` sticks.
         if entry.state == EntryState::Active && !entry.is_valid(now, &shard.expirations) {
             shard.counts.expiries += 1;
         }
@@ -31,8 +32,8 @@ impl Table {
         Some(removed)
     }
 
-    /// Gives a client the group `to`, if it still has `from`. Open connections keep it there, unless that
-    /// group `is_disabled`.
+    /// Moves a client's stick to the group `to`, if the stick still points to `from`. A client with
+    /// open connections is moved only if `is_disabled`, which means that `from` is Disabled.
     pub(crate) fn fail_over(
         &self,
         key: KeyRef<'_>,
@@ -56,10 +57,12 @@ impl Table {
         self.count_entry(to, Visits::Regular);
         shard.restore(ip_hash, key, to, Visits::Regular, now);
         shard.counts.reassignments += 1;
-        self.journal(shard);
+        self.unlock_and_wake_saver(shard);
     }
 
-    /// Unlike [`Table::place`], this needs no pause of the workers: it leaves an entry alone that they use.
+    /// Adds or renews an imported stick. Fails if the client has connections to another group, or
+    /// if the table is full. Unlike [`Table::place`], it never replaces a stick in use, so the
+    /// workers need not be paused.
     pub(crate) fn import(&self, stick: &ImportedStick, now: Millis) -> Result<(), NotImported> {
         let (key, group, visits) = (stick.key.as_ref(), stick.group, Visits::Regular);
         let ip_hash = self.hasher.ip(key.ip);
@@ -73,7 +76,7 @@ impl Table {
                 if entry.last_activity < activity {
                     shard.prolong(slot, activity);
                 }
-                self.journal(shard);
+                self.unlock_and_wake_saver(shard);
                 return Ok(());
             }
             if entry.open + entry.connecting > 0 {
@@ -87,12 +90,13 @@ impl Table {
             return Err(NotImported::TableFull);
         }
         shard.restore(ip_hash, key, group, visits, activity);
-        self.journal(shard);
+        self.unlock_and_wake_saver(shard);
         Ok(())
     }
 
-    /// Gives a client the group with this stick id. Connections that are being made to another group ask
-    /// again. Returns false if the client is new and the table is full.
+    /// Creates or replaces a client's stick so that it points to `group`. Connections that are
+    /// still connecting to another group are routed again. Returns `false` if the client is new and
+    /// the table is full.
     pub(crate) fn place(&self, key: KeyRef<'_>, group: StickId, now: Millis) -> bool {
         let (ip_hash, settings) = (self.hasher.ip(key.ip), self.settings());
         let (at, visits) = (shard_of(ip_hash), Visits::Regular);
@@ -112,7 +116,8 @@ impl Table {
             entry.group == group && entry.state == EntryState::Active
         };
         if let Some(slot) = found.filter(is_there) {
-            // Its open connections go on holding it.
+            // The stick already points to this group. Only renew it, so that its open connections
+            // stay attached to it.
             self.count_of(visits).fetch_sub(1, Ordering::Relaxed);
             shard.prolong(slot, now);
         } else {
@@ -122,7 +127,7 @@ impl Table {
             self.group_counts.add(group, 1);
             shard.restore(ip_hash, key, group, visits, now);
         }
-        self.journal(shard);
+        self.unlock_and_wake_saver(shard);
         true
     }
 }
@@ -141,7 +146,7 @@ mod tests {
             let (table, start) = (Table::new(settings, crate::groups::GroupRegistry::new(1).into()), Millis(1_000));
             let mut expected = std::collections::HashMap::new();
             for (client, group, left_ms) in lines {
-                // One address, so that all are on one list.
+                // Use the same address for all keys, so that all sticks are on one idle list.
                 let key = Key::parse(&format!("::1/{client}")).unwrap();
                 table.import(&ImportedStick { key, group: StickId(group), left_ms }, start).unwrap();
                 let before = expected.get(&client).filter(|(it, _)| *it == group).map_or(0, |(_, ms)| *ms);

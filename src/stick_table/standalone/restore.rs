@@ -1,4 +1,4 @@
-//! Fills a new table with what an earlier process saved.
+//! Fills a new stick table with the sticks that an earlier process saved.
 
 use std::cmp::Reverse;
 use std::collections::HashMap;
@@ -11,35 +11,33 @@ use crate::util::clock::Millis;
 
 use super::Table;
 
-/// An entry from a save or a journal.
+/// A stick that was read from the stick table's save file or journal.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct RestoredEntry {
-    /// The client.
     pub key: Key,
-    /// Its group.
     pub group: StickId,
-    /// How long it lives from now on.
+    /// How long the stick lives after it is restored.
     pub remaining: Remaining,
-    /// What the client has done, as far as is known.
+    /// The client's rank for eviction, as far as the saved files record it.
     pub visits: Visits,
 }
 
-/// How long a restored entry lives.
+/// The remaining lifetime of a stick that is restored from disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Remaining {
-    /// This long, but at most the expiration in force.
+    /// The stick lives for this long, but at most for the current `expiration`.
     Left(Duration),
-    /// A full expiration.
+    /// The stick lives for a full `expiration`.
     Full,
 }
 
 impl Table {
-    /// Adds entries to a table that is not used yet. Returns how many. Entries with no time left
-    /// are dropped. If there are too many, those are dropped that would be evicted first: clients
-    /// that came only once, then those closest to expiry.
+    /// Adds saved sticks to a table that is not in use yet, and returns how many were added. Sticks
+    /// with no time left are dropped. If there are too many, the surplus is dropped in eviction
+    /// order: lowest `Visits` rank first, then closest to expiry.
     ///
-    /// Entries of groups that no longer exist are restored too. The groups may come back; if not,
-    /// their clients get another one when they connect.
+    /// Sticks of groups that no longer exist are restored too, because the groups may come back.
+    /// Otherwise their clients get another group when they connect.
     pub(crate) fn restore_sticks(&self, mut entries: Vec<RestoredEntry>, now: Millis) -> usize {
         let settings = self.settings();
         entries.retain(|entry| entry.remaining != Remaining::Left(Duration::ZERO));
@@ -47,7 +45,8 @@ impl Table {
         if surplus > 0 {
             entries = in_eviction_order(entries).skip(surplus).collect();
         }
-        entries.sort_by_key(|entry| entry.remaining); // idle lists are in the order of activity
+        // Insert the oldest sticks first, because the idle lists are sorted by activity.
+        entries.sort_by_key(|entry| entry.remaining);
         let mut restored = 0;
         for entry in entries {
             let (key, visits) = (entry.key.as_ref(), entry.visits);
@@ -71,7 +70,9 @@ impl Table {
     }
 }
 
-/// Unanswered clients first. Among both kinds, the service with the most entries first.
+/// Sorts sticks into the order in which a full table would evict them. Unanswered UDP clients come
+/// before all others. Within each of these two classes, the service with the most sticks loses
+/// first.
 fn in_eviction_order(mut entries: Vec<RestoredEntry>) -> impl Iterator<Item = RestoredEntry> {
     entries.sort_by_key(|entry| (entry.visits, entry.remaining));
     let mut counts = HashMap::new();

@@ -1,5 +1,6 @@
-//! The entries by service. Each service has its own idle lists, as it has its own `expiration`, and gives way
-//! by its own number of entries.
+//! Per-service bookkeeping of the standalone table. Each service has its own idle lists, because it
+//! has its own `expiration`. Each also has its own count of sticks, which determines the service
+//! that a full table evicts from.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -15,12 +16,12 @@ use crate::stick_table::store::{SHARDS, Store};
 use crate::stick_table::{Expirations, Visits};
 use crate::util::clock::Millis;
 
-/// What can be read about a service without the lock of a shard.
+/// A service's stick counts and oldest idle times, which can be read without locking a shard.
 #[derive(Debug)]
 pub(super) struct Summary {
-    /// The numbers of unanswered and of answered clients.
+    /// The service's number of sticks: index 0 for unanswered UDP clients, index 1 for all others.
     entries: [AtomicU64; 2],
-    /// The oldest activity on each idle list of each shard.
+    /// The oldest `last_activity` on each of the service's idle lists, by shard and eviction rank.
     oldest: [CachePadded<[AtomicU64; Visits::ALL.len()]>; SHARDS],
 }
 
@@ -39,7 +40,7 @@ impl Summary {
     }
 }
 
-/// The summaries of all services that have had entries since the last reload.
+/// The `Summary` of each service that has had sticks since the last reload.
 #[derive(Debug, Default)]
 pub(in crate::stick_table) struct Summaries(Mutex<BTreeMap<ServiceId, Arc<Summary>>>);
 
@@ -72,7 +73,7 @@ impl Summaries {
     }
 }
 
-/// One shard's part of each service.
+/// One shard's idle lists and stick counts, for each service.
 #[derive(Debug)]
 pub(in crate::stick_table) struct Services {
     shard: usize,
@@ -83,7 +84,7 @@ pub(in crate::stick_table) struct Services {
 #[derive(Debug)]
 struct Part {
     entries: usize,
-    /// For each of [`Visits::ALL`].
+    /// One list of idle sticks for each eviction rank in [`Visits::ALL`].
     idle: [IdleList; Visits::ALL.len()],
     summary: Arc<Summary>,
 }
@@ -113,12 +114,12 @@ impl Services {
         self.parts.retain(|_, part| part.entries > 0);
     }
 
-    /// The idle entry of these clients with the oldest activity.
+    /// Returns the storage slot of the longest-idle stick with this service and eviction rank.
     pub fn first_idle(&self, service: ServiceId, visits: Visits) -> Option<u32> {
         self.parts.get(&service)?.idle[visits as usize].first()
     }
 
-    /// An idle entry that has expired.
+    /// Returns the storage slot of an idle stick that has expired, if there is one.
     pub fn first_expired(&self, now: Millis, expirations: &Expirations) -> Option<u32> {
         self.parts.iter().find_map(|(&service, part)| {
             let list = part.idle.iter().min_by_key(|list| list.oldest())?;

@@ -1,6 +1,6 @@
-//! One shard of the table: its entries and their orders, changed together.
+//! One shard of the standalone stick table. It keeps its sticks and their linked lists consistent.
 //!
-//! A shard knows group ids only. The table keeps the groups' counters in step.
+//! A shard stores only the ids of groups. The `Table` updates the groups' counters.
 
 use std::collections::{HashSet, VecDeque};
 use std::sync::Arc;
@@ -17,22 +17,23 @@ use super::entry::{Entry, EntryState, SliceKey};
 use super::lists::RoutedLists;
 use super::services::{Services, Summaries};
 
-/// What a shard's lock guards.
+/// One shard of the standalone stick table: all the data that one shard mutex protects.
 #[derive(Debug)]
 pub(in crate::stick_table) struct Shard {
     pub store: Store<Entry>,
     pub services: Services,
     pub counts: ShardCounts,
-    /// A copy of the table's settings, so that a route needs no other lock.
+    /// A copy of the table's settings, so that routing needs no lock besides the shard's.
     pub settings: Settings,
     pub expirations: Expirations,
-    /// Slots whose entries are not in the journal yet, in the order in which they became active.
+    /// The storage slots of sticks that still have to be written to the journal, in the order in
+    /// which they were queued.
     pub journal_queue: VecDeque<u32>,
-    /// Keys whose removal is not in the journal yet.
+    /// The keys of removed sticks whose removal still has to be written to the journal.
     pub removed: Vec<Key>,
-    /// Whether a journal is written at all.
+    /// Whether a journal is being written. If not, changes are not queued for it.
     pub has_journal: bool,
-    /// The keys that have changed, while the table is being copied for an upgrade.
+    /// The keys that have changed since an upgrade began to copy the table. `None` at other times.
     pub changed: Option<HashSet<Key>>,
     routed: RoutedLists,
     latest_now: Millis,
@@ -71,7 +72,8 @@ impl Shard {
             changed: None,
             routed: RoutedLists::default(),
             latest_now: Millis(0),
-            // Each shard starts elsewhere and counts in steps of SHARDS: no two share a version.
+            // Offset the versions by the shard's number. They advance in steps of SHARDS, so no two
+            // shards use the same version.
             next_version: SHARDS as u64 + u64::from(number),
             number,
         }
@@ -83,14 +85,16 @@ impl Shard {
         self.counts.changes += 1;
     }
 
-    /// The shard's time. Workers read the clock at different moments, but here it never runs
-    /// backwards. So entries become idle in the order of the idle lists.
+    /// Advances the shard's clock to `now`, and returns the shard's time. That time never runs
+    /// backwards, although workers read the clock at different moments. This keeps the idle lists
+    /// sorted.
     pub fn advance(&mut self, now: Millis) -> Millis {
         self.latest_now = self.latest_now.max(now);
         self.latest_now
     }
 
-    /// The slot that a reference names, if it still has the same assignment.
+    /// Returns the storage slot of the referenced stick, or `None` if the stick has been removed or
+    /// reassigned since.
     pub fn current(&self, entry_ref: EntryRef) -> Option<u32> {
         let entry = self.store.get(entry_ref.slot)?;
         let is_same = entry.version == entry_ref.version && entry.state != EntryState::Free;
@@ -105,7 +109,8 @@ impl Shard {
         }
     }
 
-    /// Adds a provisional entry for a key that has none, with one connection connecting.
+    /// Adds a `Provisional` stick for a key that has no stick, and counts one connection as
+    /// connecting. Returns the stick's storage slot.
     pub fn insert(
         &mut self,
         ip_hash: u64,
@@ -143,15 +148,17 @@ impl Shard {
         slot
     }
 
-    /// Gives an entry to another group: provisional, with a new version and one connection
-    /// connecting. Existing references become stale. `first`: the visits of a new client.
+    /// Points a stick to another group, and makes it `Provisional` with one connection connecting.
+    /// Existing references to the stick become stale. `first` is the eviction rank of a new client,
+    /// which caps the rank of an expired stick.
     pub fn reassign(&mut self, slot: u32, group: StickId, first: Visits, now: Millis) {
         self.note_change(slot);
         self.leave_idle_list(slot);
         let version = self.take_version();
         let entry = &mut self.store[slot];
         if !entry.is_valid(now, &self.expirations) {
-            // It counts as new, but only an answer ends `Visits::Unanswered`.
+            // Treat the client of an expired stick as new. Take the lower rank, because only a
+            // server's answer may raise `Visits::Unanswered`.
             entry.visits = entry.visits.min(first);
         } else {
             entry.visits = entry.visits_with_connection(now);
@@ -166,7 +173,7 @@ impl Shard {
         self.counts.changes += 1;
     }
 
-    /// The group of an entry has got another stick id.
+    /// Updates a stick whose group has been given a different stick id.
     pub fn change_id(&mut self, slot: u32, id: StickId) {
         self.note_change(slot);
         let entry = &mut self.store[slot];
@@ -175,7 +182,8 @@ impl Shard {
         self.queue_for_journal(slot);
     }
 
-    /// Gives an entry to one more connection.
+    /// Routes one more connection by an existing stick. A `Provisional` stick becomes `Pinned`, so
+    /// it can no longer be moved.
     pub fn join(&mut self, slot: u32) {
         self.add_connecting(slot);
         let entry = &mut self.store[slot];
@@ -185,7 +193,7 @@ impl Shard {
         self.note_routed(slot);
     }
 
-    /// Counts one more connection that is being made.
+    /// Counts one more connection as connecting on the stick in `slot`.
     pub fn add_connecting(&mut self, slot: u32) {
         if !self.store[slot].visits.is_answered() {
             self.leave_idle_list(slot);
@@ -193,7 +201,7 @@ impl Shard {
         self.store[slot].connecting += 1;
     }
 
-    /// An entry was just routed: it is the latest of its address.
+    /// Marks the stick in `slot` as the most recently routed stick of its client address.
     pub fn note_routed(&mut self, slot: u32) {
         if self.store[slot].slice.is_some() {
             self.note_change(slot);
@@ -201,13 +209,15 @@ impl Shard {
         }
     }
 
-    /// A connection of the entry is established.
+    /// Records that a connection of this stick has been established, and updates the client's
+    /// eviction rank.
     pub fn open(&mut self, slot: u32, now: Millis) {
         let visits = self.store[slot].visits_with_connection(now);
         self.open_with(slot, visits.answered(), now);
     }
 
-    /// A connection that was established earlier counts as open. This is no further visit.
+    /// Counts a connection that was established earlier as open again. Unlike `open`, this is not
+    /// treated as a new visit for the client's eviction rank.
     pub fn resume(&mut self, slot: u32, now: Millis) {
         self.open_with(slot, self.store[slot].visits.answered(), now);
     }
@@ -227,7 +237,8 @@ impl Shard {
         self.queue_for_journal(slot);
     }
 
-    /// An open connection of the entry has had data in both directions.
+    /// Raises the client's eviction rank, because an open connection has carried data in both
+    /// directions.
     pub fn note_exchange(&mut self, slot: u32) {
         let entry = &self.store[slot];
         if entry.open > 0 {
@@ -236,17 +247,18 @@ impl Shard {
         }
     }
 
-    /// Only for an entry that is on no idle list.
+    /// Sets a stick's eviction rank. The stick must not be on an idle list, as each rank has its
+    /// own list.
     fn set_visits(&mut self, slot: u32, visits: Visits) {
         let entry = &mut self.store[slot];
         if entry.visits != visits {
             entry.visits = visits;
-            entry.stored = false; // the journal does not have this yet
+            entry.stored = false; // the new rank still has to be written to the journal
             self.counts.changes += 1;
         }
     }
 
-    /// Starts the entry's `expiration` anew, without an established connection.
+    /// Restarts the stick's `expiration` from `now`, without requiring an established connection.
     pub fn prolong(&mut self, slot: u32, now: Millis) {
         self.note_change(slot);
         self.leave_idle_list(slot);
@@ -262,7 +274,8 @@ impl Shard {
         self.queue_for_journal(slot);
     }
 
-    /// [`Shard::prolong`] for a session that has delivered datagrams. The entry becomes active.
+    /// Renews the stick of a UDP session that has delivered datagrams but got no answer. A new
+    /// stick becomes `Active`.
     pub fn note_unanswered(&mut self, slot: u32, now: Millis) {
         self.prolong(slot, now);
         let entry = &mut self.store[slot];
@@ -277,7 +290,8 @@ impl Shard {
         }
     }
 
-    /// While its server is silent, an established connection counts as one that is being made.
+    /// Counts an established connection as connecting while its server is silent, and as open again
+    /// when the silence ends.
     pub fn note_silence(&mut self, slot: u32, silence: Silence, now: Millis) {
         match silence {
             Silence::Begins => {
@@ -289,7 +303,7 @@ impl Shard {
         }
     }
 
-    /// An established connection of the entry has ended.
+    /// Records that an established connection of this stick has ended.
     pub fn close(&mut self, slot: u32, now: Millis) {
         self.note_change(slot);
         let entry = &mut self.store[slot];
@@ -306,8 +320,8 @@ impl Shard {
         }
     }
 
-    /// A connection of the entry has ended before it was established. Returns true if nothing needs
-    /// the entry any more: the caller has to remove it.
+    /// Records that a connection of this stick ended before it was established. Returns `true` if
+    /// the stick is no longer needed, in which case the caller must remove it.
     #[must_use]
     pub fn give_up(&mut self, slot: u32) -> bool {
         let entry = &mut self.store[slot];
@@ -315,7 +329,8 @@ impl Shard {
         let was_idle = entry.is_idle();
         entry.connecting = entry.connecting.saturating_sub(1);
         if entry.is_idle() && !was_idle {
-            // The last session of an unanswered client. Its end is the activity that orders the list.
+            // The last session of an unanswered UDP client has ended. Use the current time as the
+            // last activity, by which the idle list is sorted.
             if entry.is_valid(self.latest_now, &self.expirations) {
                 entry.last_activity = self.latest_now;
                 self.services.push_idle(&mut self.store, slot);
@@ -329,7 +344,7 @@ impl Shard {
         !is_needed
     }
 
-    /// Puts an active entry into the journal queue unless the journal has it.
+    /// Queues an active stick for the journal, unless its current state is already saved or queued.
     fn queue_for_journal(&mut self, slot: u32) {
         let entry = &mut self.store[slot];
         if entry.stored || entry.state != EntryState::Active || !self.has_journal {
@@ -342,7 +357,7 @@ impl Shard {
         }
     }
 
-    /// Removes an entry and returns it.
+    /// Removes and returns the stick in `slot`, and queues the removal for the journal.
     pub fn remove(&mut self, slot: u32) -> Entry {
         self.note_change(slot);
         self.leave_idle_list(slot);
@@ -359,8 +374,8 @@ impl Shard {
         entry
     }
 
-    /// Removes an idle entry that has expired. If connections are being made on it, it
-    /// lapses instead. `None` if nothing (more) has expired.
+    /// Removes one idle stick that has expired. If connects are in progress on that stick, marks it
+    /// as `Lapsed` instead. Returns `None` if no stick has expired.
     pub fn expire_first(&mut self, now: Millis) -> Option<Expired> {
         let slot = self.services.first_expired(now, &self.expirations)?;
         if self.store[slot].connecting == 0 {
@@ -373,8 +388,8 @@ impl Shard {
         Some(Expired::Lapsed)
     }
 
-    /// The entry to evict first: of these clients, the idle one with the oldest activity on which
-    /// no connection is being made.
+    /// Returns the storage slot of the longest-idle stick with this service and eviction rank,
+    /// skipping sticks on which a connect is in progress.
     pub fn first_to_evict(&self, service: ServiceId, visits: Visits) -> Option<u32> {
         let idle = std::iter::successors(self.services.first_idle(service, visits), |&slot| {
             let next = self.store[slot].next;
@@ -384,7 +399,8 @@ impl Shard {
         idle.find(|&slot| self.store[slot].connecting == 0)
     }
 
-    /// Adds a saved entry, active and idle. Many entries should come sorted by their activity.
+    /// Adds a stick that is `Active` and has no connections. When adding many sticks, sort them by
+    /// `activity` first, so that inserting them into the idle lists is fast.
     pub fn restore(
         &mut self,
         ip_hash: u64,
@@ -421,11 +437,11 @@ impl Shard {
     }
 }
 
-/// What happened to an expired entry.
+/// What `Shard::expire_first` did with an expired stick.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::stick_table) enum Expired {
-    /// It was removed from this group.
+    /// The stick was removed. It had this group and this eviction rank.
     Removed(StickId, Visits),
-    /// It stays while connections are being made on it.
+    /// The stick was kept, because connects are still in progress on it.
     Lapsed,
 }

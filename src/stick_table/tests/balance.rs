@@ -1,4 +1,4 @@
-//! The balance policies.
+//! Tests of the `balance` policies.
 
 use std::collections::HashMap;
 use std::sync::atomic::Ordering;
@@ -11,7 +11,7 @@ use crate::util::clock::Millis;
 use super::fixtures::*;
 use crate::stick_table::balance::Balancer;
 
-/// Long after the groups were added.
+/// The tests' current time, which is long after the groups were added.
 const NOW: Millis = Millis(1_000_000);
 
 fn choose(balancer: &Balancer, policy: Balance, groups: &Groups, number: u32) -> Option<u32> {
@@ -20,7 +20,8 @@ fn choose(balancer: &Balancer, policy: Balance, groups: &Groups, number: u32) ->
         .map(|group| group.id.0)
 }
 
-/// How many of 60,000 keys each group gets; sticks are counted as they come.
+/// Assigns 60,000 new clients, each of which adds a stick and a connection to its group. Returns
+/// the number of clients per group id.
 fn shares(policy: Balance, groups: &Groups) -> HashMap<u32, u32> {
     let balancer = Balancer::default();
     let mut shares = HashMap::new();
@@ -134,7 +135,7 @@ fn backups_take_keys_only_without_another_candidate() {
     };
     let ordinary = cluster.groups([up(1).backup(), up(2)]);
     assert_eq!(choose(&ordinary, &[]), Some(2));
-    // A failed connect does not bring in the backups: group 2 still is Up.
+    // The backup is not used just because group 2 was tried: group 2 is still Up.
     assert_eq!(choose(&ordinary, &[StickId(2)]), None);
     for other in [
         up(2).status(Status::Draining),
@@ -163,7 +164,8 @@ fn least_connections_spreads_clients_that_come_one_after_the_other() {
     let balancer = Balancer::default();
     let mut shares = HashMap::new();
     for number in 0..400 {
-        // Each connection ends before the next one comes, so all counts are zero.
+        // Add no connection, as if each ended before the next began. All connection counts stay
+        // zero.
         let id = choose(&balancer, Balance::LeastConnections, &groups, number).unwrap();
         let counters = &groups.get(GroupId(id)).unwrap().counters;
         counters.sticks.fetch_add(1, Ordering::Relaxed);
@@ -183,7 +185,7 @@ fn slow_start_reduces_the_share_with_every_policy() {
         let mut returning = Cluster::new().groups([up(1), up(2)]);
         returning.start_slowly(GroupId(2), Duration::from_secs(100));
         let group = returning.get(GroupId(2)).unwrap();
-        // Half of its time has passed: half of its share.
+        // Half of the slow start has passed, so group 2 has half of its weight.
         group.counters.note_up(Millis(NOW.0 - 50_000));
         let shares = shares(policy, &returning);
         let tolerance = if policy == Balance::Hash { 600 } else { 30 };
@@ -194,8 +196,8 @@ fn slow_start_reduces_the_share_with_every_policy() {
     }
 }
 
-/// A group that has returned has fewer sticks than the others for long. That must not raise its
-/// share.
+/// A group that has come back has fewer sticks than the others for a long time. During its slow
+/// start, that must not raise its share of new clients.
 #[test]
 fn slow_start_prevents_a_flood_to_an_empty_group() {
     for policy in [Balance::LeastSticks, Balance::LeastConnections] {
@@ -210,7 +212,7 @@ fn slow_start_prevents_a_flood_to_an_empty_group() {
             counters(id).add_connections(0, 1_000_000 * i64::from(id));
         }
         let mut number = 0;
-        // How many of a thousand keys it gets, this many seconds after its return.
+        // Returns how many of 1,000 new clients group 2 gets, `second` seconds after it came back.
         let mut keys_at = |second: u64| {
             counters(2).note_up(Millis(NOW.0 - second * 1_000));
             let mut keys = 0;
@@ -224,11 +226,11 @@ fn slow_start_prevents_a_flood_to_an_empty_group() {
             keys
         };
         for (second, expected) in [
-            (0, 3),       // 0.01 of 3.01
-            (10, 32),     // 0.1 of 3.1
-            (50, 143),    // 0.5 of 3.5
-            (90, 231),    // 0.9 of 3.9
-            (100, 1_000), // by the policy alone
+            (0, 3),       // weight 0.01 of a total of 3.01
+            (10, 32),     // weight 0.1 of a total of 3.1
+            (50, 143),    // weight 0.5 of a total of 3.5
+            (90, 231),    // weight 0.9 of a total of 3.9
+            (100, 1_000), // the slow start is over, so the least loaded group gets all
         ] {
             let keys = keys_at(second);
             assert!(

@@ -1,4 +1,4 @@
-//! A full table.
+//! Tests of a full stick table: refusal and eviction.
 
 use super::fixtures::*;
 use crate::config::StickTableFull;
@@ -19,7 +19,7 @@ fn a_full_table_refuses_new_keys_and_serves_known_ones() {
     let late = ask(key(9), &groups, second(5));
     assert_eq!(refusal(&table, &late), Refusal::TableFull);
     assert!(!visit(&table, key(1), &groups, second(5)).created);
-    // Expired entries make room, even before a sweep.
+    // Expired sticks make room for a new client, even before a sweep has removed them.
     assert!(visit(&table, key(9), &groups, second(11)).created);
     assert_eq!(table.counts().entries, 3);
     assert_eq!(cluster.sticks(1), 3);
@@ -40,13 +40,13 @@ fn a_full_table_evicts_the_idle_entry_closest_to_expiry() {
         visit(&table, key(number), &groups, second(u64::from(number)));
     }
     let pending = route(&table, key(1), &groups, second(4));
-    // 0 is open, 1 is connecting: 2 is the oldest that can be evicted.
+    // Key 2 is the oldest stick that can be evicted, because key 0 is open and key 1 is connecting.
     visit(&table, key(10), &groups, second(5));
     assert_eq!(table.counts().evictions, 1);
     assert!(!visit(&table, key(3), &groups, second(5)).created);
     assert!(!visit(&table, key(0), &groups, second(5)).created);
     table.abandoned(pending.stick, second(5));
-    // Oldest now: 1 (second 1).
+    // Key 1, last active at second 1, is now the oldest stick that can be evicted.
     assert!(visit(&table, key(2), &groups, second(6)).created);
     assert_eq!(table.counts().evictions, 2);
     assert!(visit(&table, key(1), &groups, second(7)).created);

@@ -1,4 +1,5 @@
-//! Which groups take a new client after failed connects, and by `backup` and `clients`.
+//! Tests of which groups may take a new client, depending on failed connects, `backup` and
+//! `clients`.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -15,7 +16,7 @@ use crate::util::clock::Millis;
 pub(super) const PORT: Port = Port::Tcp(21);
 const CHECKED: &str = "healthchecks = [{}]";
 
-/// Groups 0, 1, … with these keys. Times are in seconds.
+/// A test configuration with groups numbered from 0. Its methods take times in seconds.
 pub(super) struct File(pub Generation);
 
 impl File {

@@ -19,18 +19,19 @@ use crate::stick_table::{
     Client, ClientIp, KeyRef, Refusal, RouteRequest, Settings, Table, Ticket, Visits,
 };
 
-/// The port that every group serves unless a test says otherwise.
+/// The TCP port that every test group serves by default.
 pub const PORT: Port = Port::Tcp(5280);
 
-/// A port that no group serves unless a test says otherwise.
+/// A UDP port that no test group serves by default.
 pub const OTHER_PORT: Port = Port::Udp(5280);
 
-/// Builds groups of successive generations over one registry.
+/// Builds groups and tables for a test. They share one registry, so counters survive when the
+/// groups are rebuilt. It is not a Raft cluster.
 pub struct Cluster {
     pub registry: Arc<GroupRegistry>,
 }
 
-/// One group of a test.
+/// The description of a group that a test wants to build.
 #[derive(Clone, Debug)]
 pub struct Wanted {
     pub id: u32,
@@ -40,7 +41,7 @@ pub struct Wanted {
     pub ports: Vec<Port>,
 }
 
-/// A group that is Up, of weight 1, on [`PORT`].
+/// Describes a group that is Up, has weight 1, and serves [`PORT`].
 pub fn up(id: u32) -> Wanted {
     Wanted {
         id,
@@ -67,7 +68,7 @@ impl Wanted {
         self
     }
 
-    /// It serves [`OTHER_PORT`] too.
+    /// Makes the group serve the UDP port [`OTHER_PORT`] as well as [`PORT`].
     pub fn with_udp(self) -> Wanted {
         self.ports(&[PORT, OTHER_PORT])
     }
@@ -124,7 +125,8 @@ impl Cluster {
     }
 }
 
-/// Ten seconds, plenty of room, least sticks.
+/// Returns the tests' default table settings: sticks expire after 10 s, the table has ample room,
+/// and new clients go to the group with the fewest sticks.
 pub fn settings() -> Settings {
     Settings {
         expiration: Duration::from_secs(10),
@@ -134,13 +136,13 @@ pub fn settings() -> Settings {
     }
 }
 
-/// The address 10.x.y.z of this number.
+/// Returns the client address that is `number` above 10.0.0.0.
 pub fn ip(number: u32) -> ClientIp {
     let address = Ipv4Addr::from_bits(0x0a00_0000 | number);
     ClientIp::new(IpAddr::V4(address), 128)
 }
 
-/// The key of that address alone.
+/// Returns the key that consists only of the address `ip(number)`.
 pub fn key(number: u32) -> KeyRef<'static> {
     KeyRef {
         ip: ip(number),
@@ -148,7 +150,7 @@ pub fn key(number: u32) -> KeyRef<'static> {
     }
 }
 
-/// The key of that address and a slice.
+/// Returns the key that consists of the address `ip(number)` and a first-message `slice`.
 pub fn slice_key(number: u32, slice: &[u8]) -> KeyRef<'_> {
     KeyRef {
         ip: ip(number),
@@ -156,12 +158,12 @@ pub fn slice_key(number: u32, slice: &[u8]) -> KeyRef<'_> {
     }
 }
 
-/// A second of the tests' time.
+/// Returns the time `number` seconds after the start of a test.
 pub fn second(number: u64) -> Millis {
     Millis(1_000_000 + number * 1000)
 }
 
-/// A request on [`PORT`].
+/// Builds a routing request for `key` on [`PORT`].
 pub fn ask<'a>(key: KeyRef<'a>, groups: &'a Groups, now: Millis) -> RouteRequest<'a> {
     RouteRequest {
         client: Client::Key(key),
@@ -176,7 +178,7 @@ pub fn ask<'a>(key: KeyRef<'a>, groups: &'a Groups, now: Millis) -> RouteRequest
     }
 }
 
-/// The assignment of a key.
+/// Routes `key` and returns its assignment. Panics if it gets no group.
 #[track_caller]
 pub fn route(table: &Table, key: KeyRef<'_>, groups: &Groups, now: Millis) -> Assignment {
     group_of(table.route(&ask(key, groups, now)))
@@ -190,7 +192,7 @@ pub fn group_of(route: Route) -> Assignment {
     }
 }
 
-/// Why a request is refused.
+/// Routes a request and returns the reason for its refusal. Panics if it is not refused.
 #[track_caller]
 pub fn refusal(table: &Table, ask: &RouteRequest<'_>) -> Refusal {
     match table.route(ask) {
@@ -199,7 +201,8 @@ pub fn refusal(table: &Table, ask: &RouteRequest<'_>) -> Refusal {
     }
 }
 
-/// Routes a key, connects and closes: an active, idle entry.
+/// Simulates a whole connection: routes `key`, connects and closes. This leaves an active, idle
+/// stick.
 #[track_caller]
 pub fn visit(table: &Table, key: KeyRef<'_>, groups: &Groups, now: Millis) -> Assignment {
     let answer = route(table, key, groups, now);
@@ -208,7 +211,7 @@ pub fn visit(table: &Table, key: KeyRef<'_>, groups: &Groups, now: Millis) -> As
     answer
 }
 
-/// A request on [`OTHER_PORT`].
+/// Builds a routing request for `key` on the UDP port [`OTHER_PORT`].
 pub fn ask_udp<'a>(key: KeyRef<'a>, groups: &'a Groups, now: Millis) -> RouteRequest<'a> {
     RouteRequest {
         port: OTHER_PORT,
@@ -216,7 +219,7 @@ pub fn ask_udp<'a>(key: KeyRef<'a>, groups: &'a Groups, now: Millis) -> RouteReq
     }
 }
 
-/// Begins a session whose server takes its datagrams, and does not answer.
+/// Starts a UDP session whose server accepts its datagrams but does not answer.
 #[track_caller]
 pub fn begin_sending(table: &Table, key: KeyRef<'_>, groups: &Groups, now: Millis) -> Assignment {
     let answer = group_of(table.route(&ask_udp(key, groups, now)));
@@ -224,7 +227,7 @@ pub fn begin_sending(table: &Table, key: KeyRef<'_>, groups: &Groups, now: Milli
     answer
 }
 
-/// Such a session from its beginning to its end.
+/// Simulates a whole UDP session, from start to end, whose server never answers.
 #[track_caller]
 pub fn send(table: &Table, key: KeyRef<'_>, groups: &Groups, now: Millis) -> Assignment {
     let answer = begin_sending(table, key, groups, now);
@@ -232,7 +235,7 @@ pub fn send(table: &Table, key: KeyRef<'_>, groups: &Groups, now: Millis) -> Ass
     answer
 }
 
-/// The visits of a key, if it has an entry.
+/// Returns the eviction rank of the stick with this key, or `None` if there is no such stick.
 pub fn visits_of(table: &Table, key: KeyRef<'_>) -> Option<Visits> {
     let ip_hash = table.hasher().ip(key.ip);
     let shard = table.lock(shard_of(ip_hash));

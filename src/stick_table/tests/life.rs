@@ -1,4 +1,4 @@
-//! The life of an entry, promise by promise.
+//! Tests of a stick's life cycle, with one test for each guarantee.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use super::fixtures::*;
 use crate::stick_table::route::{Assignment, Route, StickTable};
 use crate::stick_table::{Client, Refusal, RouteRequest, Settings, Stale, Table};
 
-/// The answer to a connection that failed, if its client may not change its group.
+/// The table's result for a failed connect if the client may not move to another group.
 const KEEPS_GROUP: Route = Route::Refuse(Refusal::ConnectFailed);
 
 fn fail(table: &Table, groups: &Groups, answer: Assignment, tried: &[u32], now: Millis) -> Route {
@@ -26,14 +26,15 @@ fn a_key_keeps_its_group_until_expiration_after_its_last_close() {
     assert_eq!(first.group, StickId(1));
     assert!(first.created);
 
-    // Group 1 now has more sticks, so a new key would go to group 2.
+    // The known client stays with group 1, although a new client would now go to group 2, which has
+    // fewer sticks.
     let again = visit(&table, key(1), &both, second(9));
     assert_eq!((again.group, again.created), (StickId(1), false));
     let again = visit(&table, key(1), &both, Millis(second(19).0 - 1));
     assert_eq!(again.group, StickId(1));
 
     visit(&table, key(2), &both, second(28));
-    visit(&table, key(3), &both, second(28)); // a tie, so group 1 again
+    visit(&table, key(3), &both, second(28)); // both groups have one stick, so group 1 wins the tie
     let just_before = route(&table, key(1), &both, Millis(second(29).0 - 2));
     assert!(!just_before.created);
     table.abandoned(just_before.stick, second(29));
@@ -92,7 +93,7 @@ fn overlapping_connects_to_a_dead_group_do_not_extend_a_provisional_entry() {
     assert!(fresh.created, "expired: the client counts as new");
     assert_eq!(fail(&table, &groups, last, &[1], second(10)), KEEPS_GROUP);
     let Route::Group(moved) = fail(&table, &groups, fresh, &[1], second(10)) else {
-        // It may have been given group 2 at once.
+        // The connection cannot be moved if the balancer gave it group 2 in the first place.
         assert_eq!(fresh.group, StickId(2));
         return;
     };
@@ -174,7 +175,7 @@ fn a_key_of_a_disabled_or_removed_group_is_assigned_anew() {
     assert_eq!((reassigned.group, reassigned.created), (StickId(2), true));
     assert_eq!((cluster.sticks(1), cluster.sticks(2)), (0, 1));
 
-    // References to the old assignment don't change the new one.
+    // Stale references to the old assignment do not affect the new assignment.
     assert_eq!(
         table.established(held.stick, &disabled, second(1)),
         Err(Stale)
@@ -362,7 +363,8 @@ fn ports_without_a_slice_use_the_latest_slice_entry_of_the_address() {
     visit(&table, slice_key(1, b"a"), &groups, second(4));
     assert_eq!(latest(&groups, second(5)).group, a);
 
-    // Unusable and expired entries are skipped. Without any other, the address alone is the key.
+    // `LatestOf` skips sticks that have expired or whose group is unusable. If none is left, the
+    // key is the address alone.
     let disabled = cluster.groups([up(1).status(Status::Disabled), up(2), up(3)]);
     assert_eq!(latest(&disabled, second(6)).group, c);
     let one_left = latest(&cluster.groups([up(2)]), second(6));
@@ -395,7 +397,7 @@ fn a_late_clock_reading_does_not_disorder_the_shard() {
     assert_eq!(cluster.sticks(1), 0);
 }
 
-/// Two groups. The checks of the first one fail.
+/// Returns groups 1 and 2. A failing health check has set group 1 to Draining.
 fn first_fails(cluster: &Cluster) -> Groups {
     let groups = cluster.groups([up(1), up(2)]);
     let first = groups.of_stick(StickId(1)).unwrap();
@@ -458,7 +460,7 @@ fn only_a_failing_check_lets_a_known_client_change_its_group() {
         assert_eq!(after, KEEPS_GROUP, "{case}");
         assert_eq!(route(&table, key(1), &groups, second(1)).group, StickId(1));
     }
-    // The same with a group that the file drains.
+    // The client also keeps its group if the configuration file drains it and its check fails.
     let cluster = Cluster::new();
     let table = cluster.table(settings());
     visit(&table, key(1), &cluster.groups([up(1)]), second(0));
@@ -573,7 +575,7 @@ fn connections_of_a_removed_entry_do_not_touch_its_successor() {
         table.remove_stick(key(1), second(4)).unwrap().connections,
         1
     );
-    // The new entry gets the same slot.
+    // The client's new stick reuses the storage slot of the removed stick.
     let successor = visit(&table, key(1), &groups, second(5));
     assert_eq!(successor.stick.slot, open.stick.slot);
     let before = table.get(key(1), second(9));

@@ -1,4 +1,5 @@
-//! The choice among groups that are kept ready, with the comparison of all groups as its reference.
+//! Tests of the balancer's fast path for many groups, which uses cached lists and rankings. The
+//! reference is a plain comparison of all groups.
 
 use std::cell::Cell;
 use std::sync::atomic::Ordering;
@@ -33,7 +34,8 @@ const RULES: &[Rule] = &[
     Rule::Least(Measure::ConnectionsThenTurns),
 ];
 
-/// Half of the groups are alike, so that one pool is large.
+/// Generates the settings of up to 79 groups. About half of them are identical, so that one pool of
+/// groups is large.
 fn kinds() -> impl Strategy<Value = Vec<&'static str>> {
     select(KINDS).prop_flat_map(|usual| vec(prop_oneof![Just(usual), select(KINDS)], 1..80))
 }
@@ -96,7 +98,7 @@ fn compare(kinds: &[&str], rule: Rule, is_strict: bool, steps: &[(u32, u8, u8)])
         };
         assert!(candidates.iter().any(|it| it.id == chosen.id));
         match rule {
-            Rule::Least(Measure::Turns) => {} // only the shares are the same
+            Rule::Least(Measure::Turns) => {} // only the long-run shares must match
             Rule::Least(Measure::ConnectionsThenTurns) => assert_eq!(
                 chosen.counters.load() * u64::from(expected.share()),
                 expected.counters.load() * u64::from(chosen.share())
@@ -108,7 +110,7 @@ fn compare(kinds: &[&str], rule: Rule, is_strict: bool, steps: &[(u32, u8, u8)])
     }
 }
 
-/// Assigns so many clients at this second. Returns how many the first group got.
+/// Assigns `clients` new clients at time `second`. Returns how many of them group 0 got.
 fn assign(file: &File, measure: Measure, clients: u32, second: u64) -> u64 {
     let (balancer, before) = (Balancer::default(), file.group(0).counters.sticks());
     let choice = Choice {

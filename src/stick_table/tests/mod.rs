@@ -1,4 +1,5 @@
-//! Tests of the standalone table. Those of one file are beside it.
+//! Tests of the standalone stick table. Tests that concern a single source file are beside that
+//! file.
 
 pub mod fixtures;
 

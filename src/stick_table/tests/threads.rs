@@ -1,11 +1,12 @@
-//! Several threads use one table.
+//! Tests in which several threads use one stick table.
 
 use super::fixtures::*;
 use crate::config::StickTableFull;
 use crate::stick_table::Settings;
 use crate::stick_table::route::{Route, StickTable};
 
-/// When all connections have ended and all entries have expired, nothing is left.
+/// After all connections have ended and all sticks have expired, the table and the groups' counters
+/// must be empty.
 #[test]
 fn concurrent_use_leaves_the_table_consistent() {
     let cluster = Cluster::new();

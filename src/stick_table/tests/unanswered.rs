@@ -1,4 +1,5 @@
-//! Clients whose servers do not answer: they keep their groups, and give way to all others.
+//! Tests of UDP clients whose servers do not answer. Such clients keep their groups, but a full
+//! table evicts them first.
 
 use super::fixtures::*;
 use crate::config::StickTableFull;
@@ -23,7 +24,7 @@ fn roomy() -> (Cluster, Table, Groups) {
     small(100, StickTableFull::Refuse)
 }
 
-/// The clients below 100 that have entries.
+/// Returns the numbers of the clients in 0..100 that have a stick.
 fn known(table: &Table) -> Vec<u32> {
     let has_entry = |&number: &u32| visits_of(table, key(number)).is_some();
     (0..100).filter(has_entry).collect()

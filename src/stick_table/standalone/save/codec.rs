@@ -1,4 +1,4 @@
-//! The format of saves and journals.
+//! The binary format of the stick table's save files and journals.
 //!
 //! ```text
 //! file    = magic (8 bytes) version (u32) frame…
@@ -9,11 +9,13 @@
 //! entry   = form (u8) address (4 or 16 bytes) [length (u16) slice] group (u32) time left (u64, ms)
 //! ```
 //!
-//! Integers are little-endian. Both kinds of file begin with the header frame. A save ends with a
-//! 'Z' frame; a journal ends wherever its process ended. Version 1 does not say which clients came
-//! only once: all of its clients count as returning. Version 2 has no unanswered clients. Since
-//! version 3 the header repeats the version, so that a checksum covers it, and a journal has 'R' frames:
-//! removed entries, of which only the key counts.
+//! Integers are little-endian. Saves and journals both begin with the header frame. A save ends
+//! with a 'Z' frame; a journal ends wherever its process stopped writing.
+//!
+//! - Version 1 stores no eviction rank, so all its clients are read as `Visits::Regular`.
+//! - Version 2 adds the rank `Once`, but has no unanswered clients.
+//! - Version 3 repeats the version in the header, so that a checksum covers it. Its journals have
+//!   'R' frames with removed entries, of which only the key is used.
 
 use crate::config::{KeyType, MAX_SLICE_END, ServiceId};
 use crate::groups::StickId;
@@ -26,22 +28,22 @@ use super::KeyShape;
 
 type Result<T> = std::result::Result<T, Malformed>;
 
-/// The version that this build writes. It reads all up to this one.
+/// The file format version that this build writes. It can also read all earlier versions.
 pub(super) const VERSION: u32 = 3;
 
-/// The first version that the header repeats.
+/// The first format version in which the header frame repeats the version number.
 const REPEATED_SINCE: u32 = 3;
 
-/// Bytes before the first frame.
+/// Size of the magic and the version number, which precede a file's first frame.
 pub(super) const PREAMBLE_BYTES: usize = 12;
 
-/// Bytes before the payload of a frame.
+/// Size of the length and the checksum, which precede a frame's payload.
 pub(super) const FRAME_HEAD_BYTES: usize = 8;
 
-/// A block of entries ends when its payload has this many bytes.
+/// A frame of sticks is finished once it reaches this size.
 pub(super) const BLOCK_BYTES: usize = 256 * 1024;
 
-/// Most bytes of a payload: a block, and one entry with the longest slice.
+/// Maximum size of a frame's payload: `BLOCK_BYTES` plus room for one stick with the longest key.
 pub(super) const MAX_PAYLOAD_BYTES: usize = BLOCK_BYTES + 8 * 1024;
 
 const HEADER: u8 = b'H';
@@ -51,14 +53,15 @@ const END: u8 = b'Z';
 
 const FORM_IPV6: u8 = 1;
 const FORM_SLICE: u8 = 2;
-/// The client's [`Visits`]. Version 1 has only regular clients, and version 2 also `FORM_ONCE`.
+/// Values in a record's `form` byte that encode the client's [`Visits`] rank. Zero means `Regular`.
+/// Format version 1 has only that rank, and version 2 adds `FORM_ONCE`.
 const FORM_ONCE: u8 = 4;
 const FORM_UNANSWERED: u8 = 8;
 const FORM_CONNECTED: u8 = 12;
 const FORM_TWICE: u8 = 16;
 const FORM_RECONNECTED: u8 = 20;
 
-/// The two kinds of file.
+/// Whether a stick table file is a full save or a journal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum FileKind {
     Save,
@@ -66,7 +69,7 @@ pub(super) enum FileKind {
 }
 
 impl FileKind {
-    /// For messages.
+    /// Returns the name of this kind of file, for error messages.
     pub fn name(self) -> &'static str {
         match self {
             FileKind::Save => "save",
@@ -82,31 +85,32 @@ impl FileKind {
     }
 }
 
-/// The first frame of a file.
+/// The content of the first frame of a save or journal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Header {
     pub shape: KeyShape,
-    /// Save: the first journal that applies on top. Journal: its own number.
+    /// In a journal, the journal's own number. In a save, the number of the first journal to replay
+    /// after it.
     pub sequence: u64,
     /// When the file was started, in milliseconds since 1970.
     pub wall_ms: u64,
-    /// Save: nothing came after it.
+    /// Whether this is the final save of a clean stop, after which the table did not change.
     pub clean: bool,
 }
 
-/// The contents of a frame.
+/// The decoded payload of one frame of a save or journal.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Payload<'a> {
     Header(Header),
-    /// To be read with [`entries`].
+    /// A block of encoded sticks. Decode it with [`entries`].
     Entries(&'a [u8]),
-    /// The same, of removed entries.
+    /// A block of encoded sticks that were removed. Decode it with [`entries`].
     Removed(&'a [u8]),
-    /// The number of entries in the file.
+    /// The last frame of a save, with the total number of sticks in the file.
     End(u64),
 }
 
-/// One entry of a file.
+/// One stick as it is stored in a save or journal.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct SavedEntry {
     pub key: Key,
@@ -115,7 +119,7 @@ pub(super) struct SavedEntry {
     pub visits: Visits,
 }
 
-/// The first bytes of a file, including the header frame.
+/// Encodes the start of a save or journal: magic, version and header frame.
 pub(super) fn file_start(kind: FileKind, header: &Header) -> Vec<u8> {
     let slice = header.shape.key_type.slice().unwrap_or_default();
     let mut types = KeyType::all(slice.clone()).into_iter();
@@ -137,17 +141,19 @@ pub(super) fn file_start(kind: FileKind, header: &Header) -> Vec<u8> {
     bytes
 }
 
-/// Starts a frame of entries at the end of `bytes`. Pass the result to [`finish_frame`].
+/// Starts a frame of sticks at the end of `bytes`. Returns the frame's offset, for
+/// [`finish_frame`].
 pub(super) fn begin_entries(bytes: &mut Vec<u8>) -> usize {
     begin_frame(bytes, ENTRIES)
 }
 
-/// The same for a frame of removed entries.
+/// Starts a frame of removed sticks at the end of `bytes`. Returns the frame's offset, for
+/// [`finish_frame`].
 pub(super) fn begin_removed(bytes: &mut Vec<u8>) -> usize {
     begin_frame(bytes, REMOVED)
 }
 
-/// The frame that ends a save.
+/// Encodes the last frame of a save, which has the total number of sticks.
 pub(super) fn end_frame(entries: u64) -> Vec<u8> {
     let mut bytes = Vec::new();
     let frame = begin_frame(&mut bytes, END);
@@ -163,7 +169,8 @@ fn begin_frame(bytes: &mut Vec<u8>, kind: u8) -> usize {
     frame
 }
 
-/// Writes the length and the checksum of the frame that starts at `frame`.
+/// Fills in the length and checksum of the frame that runs from offset `frame` to the end of
+/// `bytes`.
 pub(super) fn finish_frame(bytes: &mut [u8], frame: usize) {
     let payload = frame + FRAME_HEAD_BYTES;
     let length = u32::try_from(bytes.len() - payload).expect("blocks are far below 4 GiB");
@@ -172,12 +179,12 @@ pub(super) fn finish_frame(bytes: &mut [u8], frame: usize) {
     bytes[frame + 4..payload].copy_from_slice(&checksum.to_le_bytes());
 }
 
-/// Adds an entry to the frame at the end of `bytes`.
+/// Appends a stick to the unfinished frame at the end of `bytes`.
 pub(super) fn put_entry(bytes: &mut Vec<u8>, entry: &Entry, left_ms: u64) {
     put(bytes, entry.key(), entry.visits, entry.group, left_ms);
 }
 
-/// Adds a removed entry to the frame at the end of `bytes`.
+/// Appends the key of a removed stick to the unfinished frame at the end of `bytes`.
 pub(super) fn put_removed(bytes: &mut Vec<u8>, key: KeyRef<'_>) {
     put(bytes, key, Visits::Regular, StickId(0), 0);
 }
@@ -213,7 +220,7 @@ fn put(bytes: &mut Vec<u8>, key: KeyRef<'_>, visits: Visits, group: StickId, lef
     bytes.extend(left_ms.to_le_bytes());
 }
 
-/// Reads a payload of a file with this version.
+/// Decodes the payload of one frame. `version` is the format version of the file.
 pub(super) fn payload(bytes: &[u8], version: u32) -> Result<Payload<'_>> {
     let mut reader = Reader::new(bytes);
     let payload = match reader.u8()? {
@@ -251,7 +258,7 @@ fn header(reader: &mut Reader<'_>) -> Result<Header> {
     })
 }
 
-/// Reads a block of entries with keys of this shape.
+/// Decodes a block of sticks from a file whose keys have this `shape`.
 pub(super) fn entries(block: &[u8], shape: KeyShape) -> Result<Vec<SavedEntry>> {
     let mut reader = Reader::new(block);
     let mut entries = Vec::new();

@@ -1,4 +1,4 @@
-//! Reading saves and journals, block by block.
+//! Reads the stick table's saves and journals, one block at a time.
 
 use std::fs::File;
 use std::io::{self, BufReader, Read};
@@ -12,7 +12,7 @@ use super::codec::{
     SavedEntry, VERSION,
 };
 
-/// Why a file cannot be used.
+/// The reason why a save or journal cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Unusable {
     #[error("it cannot be read: {0}")]
@@ -29,7 +29,7 @@ pub(super) enum Unusable {
     CutOff(u64),
 }
 
-/// An open file whose header is good.
+/// An open save or journal whose header has been validated.
 #[derive(Debug)]
 pub(super) struct EntryFile {
     frames: Frames,
@@ -37,7 +37,8 @@ pub(super) struct EntryFile {
 }
 
 impl EntryFile {
-    /// Opens a file. It has to be of this kind, with keys of this shape.
+    /// Opens a save or journal and reads its header. Fails unless the file is of this `kind` and
+    /// its keys have this `shape`.
     pub fn open(path: &Path, kind: FileKind, shape: KeyShape) -> Result<EntryFile, Unusable> {
         let mut frames = Frames::open(path)?;
         let mut start = [0; PREAMBLE_BYTES];
@@ -69,8 +70,8 @@ impl EntryFile {
         self.header
     }
 
-    /// Passes all entries of a save to `take`. After an error the file is incomplete, though some
-    /// entries may have been passed.
+    /// Passes each stick of a save to `take`. An error means that the file is incomplete or
+    /// damaged; `take` may already have received some sticks.
     pub fn read_save(&mut self, mut take: impl FnMut(SavedEntry)) -> Result<(), Unusable> {
         let mut entries = 0;
         loop {
@@ -92,7 +93,7 @@ impl EntryFile {
         Ok(())
     }
 
-    /// Passes the records of a journal to `take`, up to its end or its first bad byte.
+    /// Passes each record of a journal to `take`. Stops with an error at the first damaged frame.
     pub fn read_journal(&mut self, mut take: impl FnMut(Record)) -> Result<(), Unusable> {
         loop {
             match self.block()? {
@@ -104,7 +105,8 @@ impl EntryFile {
         }
     }
 
-    /// All of a block or none: it is one write.
+    /// Reads the next frame as a block. A block is written in one piece, so it is either decoded
+    /// completely or rejected.
     fn block(&mut self) -> Result<Block, Unusable> {
         let shape = self.header.shape;
         let block = match self.frames.next()? {
@@ -118,7 +120,7 @@ impl EntryFile {
     }
 }
 
-/// What a journal says about one key.
+/// One record of the journal: a stick that was added or changed, or a key that was removed.
 pub(super) enum Record {
     Entry(SavedEntry),
     Removed(Key),
@@ -131,15 +133,15 @@ enum Block {
     FileEnd,
 }
 
-/// The frames of a file, one at a time in bounded memory.
+/// Reads the frames of a save or journal one at a time, in bounded memory.
 #[derive(Debug)]
 struct Frames {
     file: BufReader<File>,
-    /// Of the file's format, once it is read.
+    /// The file's format version. It has the default `VERSION` until the start of the file is read.
     version: u32,
-    /// Number of bytes read.
+    /// Number of bytes read from the file so far.
     offset: u64,
-    /// Where the last frame starts.
+    /// The file offset at which the most recently read frame starts.
     frame: u64,
     payload: Vec<u8>,
 }
@@ -155,7 +157,7 @@ impl Frames {
         })
     }
 
-    /// Reads exactly these bytes.
+    /// Fills `bytes` from the file. Fails with `CutOff` if the file ends first.
     fn fill(&mut self, bytes: &mut [u8]) -> Result<(), Unusable> {
         match self.file.read_exact(bytes) {
             Ok(()) => {
@@ -169,7 +171,7 @@ impl Frames {
         }
     }
 
-    /// The next frame; `None` at the end of the file.
+    /// Reads and verifies the next frame. Returns `None` at the end of the file.
     fn next(&mut self) -> Result<Option<Payload<'_>>, Unusable> {
         self.frame = self.offset;
         let mut first = [0; 1];

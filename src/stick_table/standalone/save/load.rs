@@ -1,4 +1,4 @@
-//! Reads the entries that an earlier process saved.
+//! Reads the sticks that an earlier process saved to disk.
 
 use std::collections::HashMap;
 use std::io;
@@ -18,25 +18,26 @@ use super::codec::{FileKind, Header, SavedEntry};
 use super::file::{EntryFile, Record, Unusable};
 use super::paths::Paths;
 
-/// The saved entries.
+/// The result of reading the stick table's save and journals.
 #[derive(Debug, Default)]
 pub(crate) struct Restored {
-    /// For `Table::restore_sticks`.
+    /// The sticks to pass to `Table::restore_sticks`.
     pub entries: Vec<RestoredEntry>,
-    /// The last process stopped cleanly, or there was none. Entries have the time they had left,
-    /// less the downtime. Otherwise each has a full expiration.
+    /// Whether the previous process stopped cleanly, or there was none. If so, each stick has the
+    /// time it had left, minus the downtime. Otherwise each stick gets a full expiration.
     pub clean: bool,
-    /// The lines that were logged.
+    /// The messages that were logged while the files were read.
     pub notes: Vec<String>,
 }
 
-/// Reads the save in `path` and the journals that apply on top of it. `now` is the wall clock.
+/// Reads the stick table's save at `path`, and replays the journals written after it. `now` is the
+/// wall-clock time.
 ///
-/// A damaged or foreign file, or one with another version or key type, is logged as an error and
-/// set aside. The other files are used.
+/// A file that is damaged, is not tcpffee's, or has an unsupported version or another key type is
+/// logged as an error and renamed. The remaining files are still used.
 ///
 /// # Errors
-/// If a file can't be read. It may be intact, so no file is changed then.
+/// A file exists but cannot be read. No file is changed then, because that file may be intact.
 pub(crate) fn load_sticks(
     path: &Path,
     shape: &KeyShape,
@@ -73,7 +74,8 @@ pub(crate) fn load_sticks(
     })
 }
 
-/// The files that [`load_sticks`] would set aside because of their headers, a line each. Changes nothing.
+/// Returns one message for each file that [`load_sticks`] would reject and rename because of its
+/// header. Changes no file.
 pub(crate) fn inspect(path: &Path, shape: KeyShape) -> Result<Vec<String>, LoadError> {
     let paths = Paths::new(path);
     let journals = paths.journals().unwrap_or_default().into_iter();
@@ -105,13 +107,13 @@ pub(crate) fn inspect(path: &Path, shape: KeyShape) -> Result<Vec<String>, LoadE
     path.display()
 )]
 pub struct LoadError {
-    /// The file or folder.
+    /// The file or folder that could not be read.
     pub path: PathBuf,
-    /// The system's error.
+    /// The I/O error from reading the file or folder.
     pub source: io::Error,
 }
 
-/// The last record of each key.
+/// Maps each key to the group and eviction rank from its most recent saved record.
 type Latest = HashMap<Key, (StickId, Visits)>;
 
 struct Loading {
@@ -120,7 +122,7 @@ struct Loading {
     now_ms: u64,
     notes: Vec<String>,
     has_bad_files: bool,
-    /// The first file that could not be read.
+    /// The error for the first file that could not be read. It makes the whole load fail.
     unreadable: Option<LoadError>,
 }
 
@@ -141,7 +143,7 @@ impl Loading {
         }
     }
 
-    /// The numbers of the journals from `first` on.
+    /// Returns the numbers of the existing journals, starting at number `first`.
     fn journals_from(&mut self, first: u64) -> Vec<u64> {
         match self.paths.journals() {
             Ok(mut journals) => {
@@ -157,7 +159,8 @@ impl Loading {
         }
     }
 
-    /// The entries that have time left after the downtime.
+    /// Subtracts the downtime from the sticks of a clean save, and returns those that have time
+    /// left.
     fn after_clean_stop(&mut self, header: &Header, saved: Vec<SavedEntry>) -> Vec<RestoredEntry> {
         // If the wall clock went back, the downtime is unknown and nothing is deducted.
         let downtime_ms = self.now_ms.saturating_sub(header.wall_ms);
@@ -181,7 +184,8 @@ impl Loading {
         entries
     }
 
-    /// The save with the journals applied. Each entry gets a full expiration.
+    /// Replays the journals over the saved sticks after a crash. Each resulting stick gets a full
+    /// expiration.
     fn after_unclean_end(
         &mut self,
         saved: Vec<SavedEntry>,
@@ -216,7 +220,7 @@ impl Loading {
         entries
     }
 
-    /// Applies one journal. Returns the number of its records.
+    /// Replays the journal with this number into `latest`. Returns how many records were read.
     fn read_journal(&mut self, number: u64, latest: &mut Latest) -> u64 {
         let path = self.paths.journal(number);
         let mut records = 0;
@@ -231,7 +235,7 @@ impl Loading {
         });
         match read {
             Ok(()) => {}
-            // The process ended while it was writing.
+            // A truncated journal is no error: the previous process died during a write.
             Err(Unusable::CutOff(at)) => self.note(format!(
                 "{} ends within a record, at byte {at}; the records before it are used",
                 path.display()
@@ -250,7 +254,7 @@ impl Loading {
             return;
         }
         if self.unreadable.is_some() {
-            return; // the start fails: no file is changed
+            return; // leave all files untouched, because the start is going to fail
         }
         let file = path.display();
         let note = match set_aside(path, self.now_ms / 1000) {

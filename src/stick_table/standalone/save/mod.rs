@@ -1,37 +1,38 @@
-//! Keeps the table of a standalone node across restarts: full saves, and a journal in between.
+//! Keeps a standalone node's stick table across restarts, with full saves and a journal of the
+//! changes in between.
 //!
 //! | file | contents |
 //! | --- | --- |
-//! | `<path>` | the last full save: every active entry with the time it had left |
+//! | `<path>` | the last full save: every active stick with the time it had left |
 //! | `<path>.new` | a full save being written; renamed when it is complete and on disk |
-//! | `<path>.journal.<n>` | keys that became active, were answered or returned since, with their groups; removed keys |
+//! | `<path>.journal.<n>` | sticks that were added, changed or removed since the full save |
 //! | `<path>.lock` | locked by the process that uses the path |
 //! | `….set-aside-<unix seconds>` | a file that could not be used, kept for inspection |
 //!
-//! A full save names the number of the first journal that applies on top of it. That journal is
-//! opened before the save starts, so an entry that becomes active during the save is in one of the
-//! two. Older journals are deleted only after the rename. So the files give the right table after a
-//! crash at any moment.
+//! A full save contains the number of the first journal to replay after it. That journal is opened
+//! before the save starts, so a stick that becomes active during the save is in the save or in the
+//! journal. Older journals are deleted only after the new save is renamed. The files therefore give
+//! the right table after a crash at any moment.
 //!
-//! Once per `stick_table_save_interval` the changes are made safe from a power loss. A small table is
-//! saved for that. Of a large one only the journal is synced, until it has about as many records as the
-//! table has entries. So the bytes written follow the changes.
+//! Once per `stick_table_save_interval`, the changes are synced to disk. A small table gets a full
+//! save. For a large table only the journal is synced, until it has about as many records as the
+//! table has sticks. The amount written is thus proportional to the number of changes.
 //!
-//! A journal record has the entry as it is when it is *written*, not when it was queued. So the
-//! last record of a key is never older than the save.
+//! A journal record contains the stick as it is when the record is *written*, not when it was
+//! queued. So the last record of a key is never older than the save.
 //!
-//! After a clean stop there is one save, marked clean, and no journal that applies to it. After a
-//! crash every entry gets a full expiration, because nobody knows how long its connections stayed
-//! open. So renewals need no journal record. A client's first answer and
-//! first return do, because they decide which entries are evicted first.
+//! A clean stop leaves one save, marked clean, and no journal to replay. After a crash, every stick
+//! gets a full expiration, because it is unknown how long its connections stayed open. Renewals
+//! therefore need no journal record. Changes of a client's eviction rank do, because they decide
+//! which sticks are evicted first.
 
-mod codec; // the format of both files
-mod file; // reads one file
-pub(crate) mod load; // reads all files at start
+mod codec; // the binary format of saves and journals
+mod file; // reads one save or journal
+pub(crate) mod load; // reads the save and its journals at start
 mod paths; // file names
-mod saver; // the handle
-mod thread; // what is done when
-mod write; // writes both files
+mod saver; // `TableSaver`, which starts and stops the save threads
+mod thread; // the threads that schedule and write saves
+mod write; // writes saves and journals
 
 #[cfg(test)]
 mod tests;
@@ -47,12 +48,13 @@ pub use saver::{SaveCounts, SaveStatus, StartError, StopError, TableSaver};
 #[cfg(not(test))]
 pub use crate::released::stick_table::{Restored, load};
 
-/// How keys are formed. Saved entries are useless if this has changed.
+/// The settings that determine how keys are formed. Saved sticks cannot be used if these settings
+/// have changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct KeyShape {
-    /// The key type with its bounds.
+    /// The kind of key, including the byte range of its first-message slice.
     pub key_type: KeyType,
-    /// `key_ipv6_prefix`, 1 to 128.
+    /// The setting `key_ipv6_prefix`: how many bits of an IPv6 address are in the key, 1 to 128.
     pub ipv6_prefix: u8,
 }
 

@@ -1,4 +1,4 @@
-//! The names of the files of one save path.
+//! The file names of the stick table's save and journals.
 
 use std::ffi::OsStr;
 use std::fs;
@@ -8,7 +8,8 @@ use std::path::{Path, PathBuf};
 
 use crate::util::state_file::{self, with_suffix};
 
-/// A save path, and the files beside it.
+/// Derives the paths of the journals and the temporary save from the path of the stick table's
+/// save.
 #[derive(Clone, Debug)]
 pub(super) struct Paths {
     save: PathBuf,
@@ -21,27 +22,27 @@ impl Paths {
         }
     }
 
-    /// The full save.
+    /// Returns the path of the last complete save.
     pub fn save(&self) -> &Path {
         &self.save
     }
 
-    /// A full save being written.
+    /// Returns the temporary path to which a full save is written before it is renamed.
     pub fn new_save(&self) -> PathBuf {
         state_file::new_path(&self.save)
     }
 
-    /// The journal of this number.
+    /// Returns the path of the journal with this number.
     pub fn journal(&self, sequence: u64) -> PathBuf {
         with_suffix(&self.save, &format!(".journal.{sequence}"))
     }
 
-    /// The folder of all these files.
+    /// Returns the folder that contains the save and its journals.
     pub fn directory(&self) -> &Path {
         state_file::directory(&self.save)
     }
 
-    /// The numbers of the existing journals, ascending.
+    /// Returns the numbers of the existing journal files, in ascending order.
     pub fn journals(&self) -> io::Result<Vec<u64>> {
         let mut prefix = self.save.file_name().unwrap_or_default().to_owned();
         prefix.push(".journal.");
@@ -53,7 +54,7 @@ impl Paths {
         Ok(numbers)
     }
 
-    /// Deletes the journals below this number.
+    /// Deletes the journal files whose numbers are below `sequence`.
     pub fn delete_journals_before(&self, sequence: u64) -> io::Result<()> {
         for number in self.journals()? {
             if number < sequence {
@@ -64,7 +65,8 @@ impl Paths {
     }
 }
 
-/// The number in a journal's name: digits only, as [`Paths::journal`] writes them.
+/// Parses the number that follows `prefix` in a journal's file name. Accepts only the form that
+/// [`Paths::journal`] writes, without sign or leading zeros.
 fn journal_number(name: &OsStr, prefix: &OsStr) -> Option<u64> {
     let digits = name.as_bytes().strip_prefix(prefix.as_bytes())?;
     let number: u64 = std::str::from_utf8(digits).ok()?.parse().ok()?;

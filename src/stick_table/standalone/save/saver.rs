@@ -1,4 +1,4 @@
-//! Saves the table of a standalone node: the handle to the thread that does it.
+//! The handle to the thread that saves a standalone node's stick table.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -16,10 +16,10 @@ use super::KeyShape;
 use super::paths::Paths;
 use super::thread::{NAME, SaveThread, SaveWriter, WRITER_NAME};
 
-/// Saves a table while the process runs, and removes its expired entries.
+/// Runs background threads that save a stick table to disk and remove its expired sticks.
 ///
-/// [`TableSaver::stop`] ends it with a clean save. Dropping it is like a crash: nothing more is
-/// written, and after the next start every entry gets a full expiration.
+/// [`TableSaver::stop`] writes a final, clean save. Dropping the saver instead acts like a crash:
+/// nothing more is written, and every stick gets a full expiration at the next start.
 #[derive(Debug)]
 pub struct TableSaver {
     shared: Arc<Shared>,
@@ -27,89 +27,90 @@ pub struct TableSaver {
     result: crossbeam_channel::Receiver<Result<(), StopError>>,
 }
 
-/// What the thread and its owner share.
+/// The state that the save thread shares with its `TableSaver`.
 #[derive(Debug)]
 pub(super) struct Shared {
-    /// One of [`RUN`], [`STOP`], [`ABANDON`], [`HAND_OVER`].
+    /// What the save thread should do: [`RUN`], [`STOP`], [`ABANDON`] or [`HAND_OVER`].
     pub phase: AtomicU8,
     pub save_interval_ms: AtomicU64,
     pub saves: AtomicU64,
     pub save_failures: AtomicU64,
     pub records: AtomicU64,
     pub journal_failures: AtomicU64,
-    /// Why the last full save failed, if it did.
+    /// The error of the last full save, or `None` if it succeeded.
     pub last_error: Mutex<Option<String>>,
-    /// Each waits for the result of a save or a sync that begins from now on.
+    /// Reply channels of pending `save_now` calls. Each gets the result of the next save or sync to
+    /// start.
     pub requests: Mutex<Vec<SaveRequest>>,
 }
 
 pub(super) const RUN: u8 = 0;
-/// Save the table and end.
+/// Makes the save thread write a final, clean save and exit.
 pub(super) const STOP: u8 = 1;
-/// End without a save.
+/// Makes the save thread exit without writing anything more.
 pub(super) const ABANDON: u8 = 2;
-/// Complete the journal and end.
+/// Makes the save thread write the queued changes to the journal and exit, for an upgrade.
 pub(super) const HAND_OVER: u8 = 3;
 
-/// Counts of saves since the start.
+/// Counters for the saving of the stick table, since the process started.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 #[serde(default)]
 pub struct SaveCounts {
-    /// Full saves written.
+    /// Number of full saves that were written.
     pub saves: u64,
-    /// Full saves that failed.
+    /// Number of full saves that failed.
     pub save_failures: u64,
-    /// Journal records written.
+    /// Number of records written to journals.
     pub records: u64,
-    /// Journals that could not be created or written.
+    /// Number of failures to create or write a journal.
     pub journal_failures: u64,
 }
 
-/// Saving could not be started.
+/// The reason why saving of the stick table could not be started.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    /// The folder does not exist and can't be created.
+    /// The folder for the save files does not exist and cannot be created.
     #[error(
         "cannot create the folder {} for the stick table: {source}; create it, writable for this user",
         folder.display()
     )]
     Folder {
-        /// The folder.
+        /// The folder that could not be created.
         folder: PathBuf,
-        /// The system's error.
+        /// The I/O error from creating the folder.
         source: io::Error,
     },
-    /// The system gave no thread.
+    /// A thread for saving could not be started.
     #[error("cannot start the thread {name:?} that saves the stick table: {source}")]
     Thread {
-        /// The thread's name.
+        /// The name of the thread that could not be started.
         name: &'static str,
-        /// The system's error.
+        /// The error from spawning the thread.
         source: io::Error,
     },
 }
 
-/// The save at the end failed. The last good save and its journals are still there: the next start
-/// finds every entry and gives it a full expiration.
+/// The final save of the stick table at shutdown failed. The last good save and its journals
+/// remain, so the next start finds every stick and gives it a full expiration.
 #[derive(Debug, thiserror::Error)]
 #[error(
     "cannot save the stick table in {} at the end: {source}; earlier saves and the journal are kept",
     path.display()
 )]
 pub struct StopError {
-    /// The save path.
+    /// The path of the save file that could not be written.
     pub path: PathBuf,
-    /// The system's error.
+    /// The I/O error that made the final save fail.
     pub source: io::Error,
 }
 
 pub(super) type SaveRequest = crossbeam_channel::Sender<Result<(), String>>;
 
-/// How long an operator waits for a save.
+/// How long `TableSaver::save_now` waits for the save to finish.
 const SAVE_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl TableSaver {
-    /// Returns when the table, as it is now, is safe on the disk.
+    /// Blocks until the table's current contents are synced to disk. Fails after `SAVE_TIMEOUT`.
     pub(crate) fn save_now(&self) -> Result<(), String> {
         let (request, result) = crossbeam_channel::bounded(1);
         self.shared.requests().push(request);
@@ -118,8 +119,8 @@ impl TableSaver {
         result.unwrap_or_else(|_| Err("the disk does not answer".to_owned()))
     }
 
-    /// Saves `table` in `path`, which the caller has locked: once now, and every `save_interval` in
-    /// which something changed.
+    /// Starts saving `table` to `path`: once now, and then every `save_interval` if something has
+    /// changed. The caller must hold the lock file of `path`.
     pub fn start(
         table: Arc<Table>,
         path: &Path,
@@ -158,7 +159,7 @@ impl TableSaver {
         })
     }
 
-    /// Changes the time after which changes are safe from a power loss.
+    /// Sets the interval at which the table's changes are synced to disk.
     pub fn set_save_interval(&self, interval: Duration) {
         let interval_ms = in_ms(interval);
         self.shared
@@ -169,17 +170,20 @@ impl TableSaver {
         }
     }
 
-    /// Counts and errors, also after the end.
+    /// Returns a handle to the saver's counters and last error. It stays usable after the saver
+    /// stops.
     pub fn status(&self) -> SaveStatus {
         SaveStatus(Arc::clone(&self.shared))
     }
 
-    /// Writes a clean save and ends the thread. The table may not be used any more.
+    /// Writes a final save, marked as clean, and stops the save threads. The table must not be used
+    /// afterwards.
     pub fn stop(mut self) -> Result<(), StopError> {
         self.end(STOP).unwrap_or(Ok(()))
     }
 
-    /// Completes the journal and ends the thread. Another process saves the table from now on.
+    /// Writes the queued changes to the journal and stops the save threads, so that another process
+    /// can take over the files.
     pub fn hand_over(mut self) {
         self.end(HAND_OVER);
     }
@@ -204,7 +208,7 @@ impl Shared {
         self.requests.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Notes how the last full save ended.
+    /// Records the result of a full save. `error` is `None` if the save succeeded.
     pub fn note_save(&self, error: Option<String>) {
         let counter = match error {
             None => &self.saves,
@@ -216,12 +220,12 @@ impl Shared {
     }
 }
 
-/// How saving goes, for any thread.
+/// A handle from which any thread can read the counters and the last error of a [`TableSaver`].
 #[derive(Clone, Debug)]
 pub struct SaveStatus(Arc<Shared>);
 
 impl SaveStatus {
-    /// Counts since the start.
+    /// Returns the numbers of saves, journal records and failures since the process started.
     pub fn counts(&self) -> SaveCounts {
         SaveCounts {
             saves: self.0.saves.load(Ordering::Relaxed),
@@ -231,7 +235,8 @@ impl SaveStatus {
         }
     }
 
-    /// Continues the counts of another process.
+    /// Adds the old process's counters to this saver's, so that statistics continue after an
+    /// upgrade.
     pub fn continue_counts(&self, before: SaveCounts) {
         let add = |count: &AtomicU64, more| count.fetch_add(more, Ordering::Relaxed);
         add(&self.0.saves, before.saves);
@@ -240,7 +245,7 @@ impl SaveStatus {
         add(&self.0.journal_failures, before.journal_failures);
     }
 
-    /// Why the last full save failed, if it did.
+    /// Returns the error of the last full save, or `None` if that save succeeded.
     pub fn last_error(&self) -> Option<String> {
         let error = self.0.last_error.lock();
         error.unwrap_or_else(PoisonError::into_inner).clone()

@@ -1,5 +1,5 @@
-//! The thread that removes expired entries and writes the journal, and the one that writes full
-//! saves.
+//! The two threads that save the stick table. `SaveThread` removes expired sticks, writes the
+//! journal and schedules saves. `SaveWriter` writes the full saves.
 
 use std::fs::File;
 use std::io;
@@ -24,28 +24,30 @@ use super::paths::Paths;
 use super::saver::{ABANDON, HAND_OVER, STOP, SaveRequest, Shared, StopError};
 use super::write::{Journal, write_save};
 
-/// Names of the two threads.
+/// The name of the thread that writes the journal and schedules saves.
 pub(super) const NAME: &str = "stick-saver";
 pub(super) const WRITER_NAME: &str = "stick-writer";
 
-/// How long new entries are collected before they are written: well below the 100 ms that a crash
-/// may lose.
+/// How long new sticks are batched before they are written to the journal. This is well below the
+/// 100 ms of new sticks that a crash is allowed to lose.
 const JOURNAL_DELAY: Duration = Duration::from_millis(20);
 
-/// Between two sweeps.
+/// The shortest interval between two sweeps for expired sticks.
 const MIN_SWEEP_INTERVAL: Duration = Duration::from_millis(50);
 const MAX_SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A table is written anew when it has at most so many entries more than the journal has records.
+/// A full save replaces a mere sync of the journal if the table's sticks outnumber the journal's
+/// records by at most this many.
 const CHEAP_SAVE_ENTRIES: u64 = 2_000;
 
-/// The longest time between two attempts while new sticks do not reach the disk.
+/// The longest interval between save attempts after a failed save, or while no journal can be
+/// written.
 const RETRY: Duration = Duration::from_secs(5);
 
-/// Between two log lines about the same problem with the disk.
+/// Minimum interval between log messages about repeated failures to write a save or journal.
 const ERROR_LINE_INTERVAL: Duration = Duration::from_secs(60);
 
-/// The thread that removes expired entries, writes the journal, and starts full saves.
+/// The thread that removes expired sticks, writes the journal, and starts full saves.
 #[derive(Debug)]
 pub(super) struct SaveThread {
     table: Arc<Table>,
@@ -55,14 +57,15 @@ pub(super) struct SaveThread {
     clock: Clock,
     writer: SaveWriter,
     journal: Option<Journal>,
-    /// Above the number of every existing journal.
+    /// The number for the next new journal. It is higher than that of every existing journal.
     next_sequence: u64,
-    /// [`Table::changes`] before the save that is being written.
+    /// The value of [`Table::changes`] when the save in progress began.
     saving_changes: u64,
-    /// [`Table::changes`] before the last good save.
+    /// The value of [`Table::changes`] when the last successful save began. `None` before the first
+    /// save and after a journal error, which forces a full save.
     saved_changes: Option<u64>,
     last_save_failed: bool,
-    /// They wait for the save that is being written.
+    /// Reply channels of the `save_now` calls that wait for the save in progress.
     requests: Vec<SaveRequest>,
     next_sweep: Millis,
     /// When the last save was started.
@@ -100,7 +103,7 @@ impl SaveThread {
         }
     }
 
-    /// Runs until [`Shared::phase`] says to end.
+    /// Runs the save thread's loop until [`Shared::phase`] requests an exit.
     pub fn run(mut self, watched_loops: &WatchedLoops) -> Result<(), StopError> {
         let this = thread::current();
         self.table.set_journal_thread(Some(this.clone()));
@@ -109,7 +112,7 @@ impl SaveThread {
             watched.alive();
             match self.shared.phase.load(Ordering::Acquire) {
                 STOP => {
-                    drop(watched); // the last save may take long
+                    drop(watched); // leave the watchdog, because the final save may take long
                     return self.finish();
                 }
                 phase @ (ABANDON | HAND_OVER) => {
@@ -120,23 +123,25 @@ impl SaveThread {
                     self.writer.finish();
                     return Ok(());
                 }
-                _ => self.turn(&watched),
+                _ => self.run_once(&watched),
             }
         }
     }
 
-    /// Does what is due, then sleeps until the next task or the next new entry.
-    fn turn(&mut self, watched: &WatchedLoop) {
+    /// Runs one iteration: sweeps, saves and writes the journal as far as these are due. Then
+    /// sleeps until the next task is due or a new stick is queued.
+    fn run_once(&mut self, watched: &WatchedLoop) {
         let now = self.clock.now();
         if now >= self.next_sweep {
             self.sweep(now, watched);
             let interval = self.table.expirations().shortest() / 8;
             self.next_sweep = now + interval.clamp(MIN_SWEEP_INTERVAL, MAX_SWEEP_INTERVAL);
         }
-        // A slow disk is reported as such. It is no reason for the watchdog to end the process.
+        // Exempt the disk operations from the watchdog. A slow disk is reported separately, and is
+        // no reason to end the process.
         let disk = watched.busy(Duration::MAX);
         if let Some(saved) = self.writer.result() {
-            self.saved(saved);
+            self.handle_save_result(saved);
         }
         if !self.writer.is_busy() {
             self.requests = std::mem::take(&mut self.shared.requests());
@@ -153,7 +158,7 @@ impl SaveThread {
         let next = if is_awaited {
             now + JOURNAL_DELAY
         } else if self.writer.is_busy() {
-            self.next_sweep // the result is looked at then
+            self.next_sweep // poll the writer's result at the next sweep
         } else {
             self.next_sweep.min(self.next_save())
         };
@@ -161,21 +166,22 @@ impl SaveThread {
         thread::park_timeout(next.since(self.clock.now()));
     }
 
-    /// Removes expired and surplus entries in small steps, so that the journal need not wait for a
-    /// long sweep.
+    /// Removes expired and surplus sticks in small steps. The journal is written between the steps,
+    /// so a long sweep does not delay it.
     fn sweep(&mut self, now: Millis, watched: &WatchedLoop) {
         for shard in 0..SHARDS {
             while self.table.sweep_some(shard, now) {
-                self.pause_sweep(watched);
+                self.write_journal_during_sweep(watched);
             }
         }
         while self.table.trim_some(now) {
-            self.pause_sweep(watched);
+            self.write_journal_during_sweep(watched);
         }
-        self.pause_sweep(watched); // removals do not wake this thread
+        // Write the removals to the journal now, because they do not wake this thread.
+        self.write_journal_during_sweep(watched);
     }
 
-    fn pause_sweep(&mut self, watched: &WatchedLoop) {
+    fn write_journal_during_sweep(&mut self, watched: &WatchedLoop) {
         watched.alive();
         let _disk = watched.busy(Duration::MAX);
         self.write_journal();
@@ -190,8 +196,8 @@ impl SaveThread {
         self.last_save.map_or(Millis(0), |last| last + interval)
     }
 
-    /// Starts to make the changes durable, if there are any: by a sync of the journal, or by a full save.
-    /// The journal that applies on top of that is opened first.
+    /// Starts making the table's changes durable, if there are any, by a sync of the journal or by
+    /// a full save. Before a full save, it opens the journal that will follow that save.
     fn begin_save(&mut self, now: Millis) {
         self.last_save = Some(now);
         let changes = self.table.changes();
@@ -206,11 +212,11 @@ impl SaveThread {
             }
             let is_short = journal.records() + CHEAP_SAVE_ENTRIES < self.table.entries();
             if let Some(file) = journal
-                .share()
+                .clone_file()
                 .filter(|_| is_short && self.paths.save().exists())
             {
                 self.saving_changes = changes;
-                return self.writer.begin(SaveOrder {
+                return self.writer.begin(SaveJob {
                     header: self.header(journal.sequence(), false),
                     now,
                     only_sync: Some(file),
@@ -223,18 +229,18 @@ impl SaveThread {
             None => self.next_sequence,
         };
         self.saving_changes = changes;
-        self.writer.begin(SaveOrder {
+        self.writer.begin(SaveJob {
             header: self.header(sequence, false),
             now,
             only_sync: None,
         });
     }
 
-    /// Starts a new journal, which applies on top of the next save.
+    /// Starts the new journal that will follow the next full save.
     ///
-    /// If the last save failed, the present journal goes on: it is still needed with the old save,
-    /// so repeated failures don't pile up journals. A broken journal is always replaced: its last
-    /// record of a key may be older than the save.
+    /// The current journal is kept if it is empty. It is also kept if the last save failed: the old
+    /// save still needs that journal, and repeated failures must not pile up journals. A broken
+    /// journal is always replaced, because its last record of a key may be older than the save.
     fn rotate_journal(&mut self, now: Millis) {
         let can_stay = |journal: &Journal| {
             !journal.is_broken() && (journal.is_empty() || self.last_save_failed)
@@ -242,7 +248,7 @@ impl SaveThread {
         if self.journal.as_ref().is_some_and(can_stay) {
             return;
         }
-        // An empty journal is replaced under its own number.
+        // Reuse the number of the current journal if that journal has no records.
         let sequence = match &self.journal {
             Some(journal) if journal.is_empty() => journal.sequence(),
             _ => self.next_sequence,
@@ -263,7 +269,7 @@ impl SaveThread {
     fn write_journal(&mut self) {
         self.table.clear_journal_signal();
         let Some(journal) = &mut self.journal else {
-            self.table.discard_queued(); // the next full save has them
+            self.table.discard_queued(); // the next full save will include these sticks
             return;
         };
         match journal.append_queued(&self.table) {
@@ -290,7 +296,7 @@ impl SaveThread {
         }
     }
 
-    fn saved(&mut self, saved: SaveResult) {
+    fn handle_save_result(&mut self, saved: SaveResult) {
         let sequence = saved.order.header.sequence;
         let deleted = saved.entries.and_then(|entries| {
             let Some(entries) = entries else {
@@ -301,7 +307,7 @@ impl SaveThread {
             self.paths.delete_journals_before(sequence)
         });
         for request in self.requests.drain(..) {
-            // The operator may have stopped waiting.
+            // Ignore a send error: the caller of `save_now` may have timed out.
             let _ = request.send(deleted.as_ref().copied().map_err(ToString::to_string));
         }
         match deleted {
@@ -326,10 +332,10 @@ impl SaveThread {
         }
     }
 
-    /// Writes the clean save, on top of which no journal applies.
+    /// Writes the final save at shutdown, marked as clean, and deletes the journals.
     fn finish(mut self) -> Result<(), StopError> {
         self.table.set_journal_thread(None);
-        self.write_journal(); // in case the save fails
+        self.write_journal(); // keeps the latest changes in case the final save fails
         let now = self.clock.now();
         let header = self.header(self.next_sequence, true);
         self.writer.finish();
@@ -357,7 +363,8 @@ impl SaveThread {
     }
 }
 
-/// A number above those of all existing journals and of the one that the save names.
+/// Returns the number for the first new journal. It is higher than the number of every existing
+/// journal, and than the journal number in the save's header.
 fn first_sequence(paths: &Paths, shape: KeyShape) -> u64 {
     let journals = paths.journals().unwrap_or_default();
     let save = EntryFile::open(paths.save(), FileKind::Save, shape);
@@ -365,26 +372,28 @@ fn first_sequence(paths: &Paths, shape: KeyShape) -> u64 {
     journals.last().map_or(0, |&last| last).max(named) + 1
 }
 
-/// A full save to write.
+/// A job for the `SaveWriter` thread: write a full save, or only sync the journal.
 #[derive(Debug)]
-pub(super) struct SaveOrder {
+pub(super) struct SaveJob {
     header: Header,
     now: Millis,
-    /// A journal that has all changes since the last save. It is synced instead.
+    /// If set, the writer syncs this journal instead of writing a full save. The journal contains
+    /// all changes since the last save.
     only_sync: Option<File>,
 }
 
 #[derive(Debug)]
 pub(super) struct SaveResult {
-    order: SaveOrder,
-    /// The number of saved entries; `None` after a sync.
+    order: SaveJob,
+    /// The number of sticks in the full save, or `None` if only the journal was synced.
     entries: io::Result<Option<u64>>,
 }
 
-/// The thread that writes full saves, one at a time, so that the journal never waits for them.
+/// The handle to the thread that writes full saves, one at a time. A separate thread is used so
+/// that journal writes never wait for a full save.
 #[derive(Debug)]
 pub(super) struct SaveWriter {
-    orders: Sender<SaveOrder>,
+    orders: Sender<SaveJob>,
     results: Receiver<SaveResult>,
     thread: JoinHandle<()>,
     is_busy: bool,
@@ -392,7 +401,7 @@ pub(super) struct SaveWriter {
 
 impl SaveWriter {
     pub fn start(table: Arc<Table>, paths: Paths) -> io::Result<SaveWriter> {
-        let (orders, incoming) = bounded::<SaveOrder>(1);
+        let (orders, incoming) = bounded::<SaveJob>(1);
         let (outgoing, results) = bounded(1);
         let write_all = move || {
             for order in incoming {
@@ -401,7 +410,7 @@ impl SaveWriter {
                     None => write_save(&table, &paths, &order.header, order.now).map(Some),
                 };
                 if outgoing.send(SaveResult { order, entries }).is_err() {
-                    return; // nobody waits for it any more
+                    return; // exit, because the receiver of the results is gone
                 }
             }
         };
@@ -418,25 +427,27 @@ impl SaveWriter {
         self.is_busy
     }
 
-    /// Starts a save. Not while another one is being written.
-    fn begin(&mut self, order: SaveOrder) {
+    /// Passes a job to the writer thread. Panics if the previous job's result has not been
+    /// collected.
+    fn begin(&mut self, order: SaveJob) {
         assert!(!self.is_busy, "one save at a time");
         self.is_busy = self.orders.try_send(order).is_ok();
         debug_assert!(self.is_busy, "the thread lives as long as `orders`");
     }
 
-    /// The result of the last save, once.
+    /// Takes the result of the finished save, without blocking. Returns `None` if no new result is
+    /// ready.
     fn result(&mut self) -> Option<SaveResult> {
         let result = self.results.try_recv().ok()?;
         self.is_busy = false;
         Some(result)
     }
 
-    /// Waits for the save that is being written, if any, and ends the thread.
+    /// Waits for the save in progress, if there is one, and stops the writer thread.
     fn finish(self) {
         drop(self.orders);
         self.results.iter().for_each(drop);
-        // It can only have ended: a panic ends the process.
+        // Ignore the result: `join` fails only after a panic, and a panic ends the whole process.
         let _ = self.thread.join();
     }
 }

@@ -1,4 +1,4 @@
-//! Writes full saves and journals.
+//! Writes the stick table's full saves and journals.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
@@ -15,8 +15,8 @@ use crate::util::state_file;
 use super::codec::{self, BLOCK_BYTES, FileKind, Header};
 use super::paths::Paths;
 
-/// Writes every active entry that has not expired at `now`, then replaces the last save. Returns
-/// the number of entries. After an error the last save is unchanged.
+/// Writes all active, unexpired sticks to a new file, which then replaces the previous save.
+/// Returns the number of sticks written. After an error, the previous save is unchanged.
 pub(super) fn write_save(
     table: &Table,
     paths: &Paths,
@@ -25,7 +25,7 @@ pub(super) fn write_save(
 ) -> io::Result<u64> {
     let result = write_new_save(table, paths, header, now);
     if result.is_err() {
-        // If it can't be removed, the next save overwrites it.
+        // Remove the partial file. If that fails too, the next save overwrites the file.
         let _ = fs::remove_file(paths.new_save());
     }
     result
@@ -63,10 +63,11 @@ fn write_entries(table: &Table, file: &mut File, now: Millis) -> io::Result<u64>
     Ok(entries)
 }
 
-/// Adds an entry to the block, if it belongs into a save.
+/// Appends a stick to `block` if it is active and has not expired. Returns whether it was appended.
 fn save_entry(block: &mut Vec<u8>, entry: &mut Entry, at: &Moment) -> bool {
     if entry.state != EntryState::Active || !entry.is_valid(at.now, &at.expirations) {
-        // If a connection makes it active later, the journal has to say so.
+        // Mark the stick as unsaved, so that it is written to the journal if a connection makes it
+        // active later.
         entry.stored = false;
         return false;
     }
@@ -82,8 +83,8 @@ fn until_full(block: &[u8]) -> ControlFlow<()> {
     }
 }
 
-/// An open journal. After a failed write it takes no more records: what follows a torn record can't
-/// be read, and without a missing record an older one of its key would count.
+/// An open journal file. After a failed write it accepts no more records. Records after a torn
+/// write could not be read, and a gap would make an outdated record of a key look current.
 #[derive(Debug)]
 pub(super) struct Journal {
     file: File,
@@ -93,7 +94,7 @@ pub(super) struct Journal {
 }
 
 impl Journal {
-    /// Creates the journal that the header names. One that exists is emptied.
+    /// Creates the journal with the number `header.sequence`. An existing file is truncated.
     pub fn create(paths: &Paths, header: &Header) -> io::Result<Journal> {
         let mut file = OpenOptions::new()
             .write(true)
@@ -122,13 +123,14 @@ impl Journal {
         self.records
     }
 
-    /// The file, for another thread to sync. `None` if somebody has deleted it.
-    pub fn share(&self) -> Option<File> {
+    /// Returns a second handle to the journal file, so that another thread can sync it. Returns
+    /// `None` if the file has been deleted or the handle cannot be duplicated.
+    pub fn clone_file(&self) -> Option<File> {
         let exists = self.file.metadata().ok()?.nlink() > 0;
         self.file.try_clone().ok().filter(|_| exists)
     }
 
-    /// Whether a write failed.
+    /// Returns whether a write has failed, after which the journal accepts no more records.
     pub fn is_broken(&self) -> bool {
         self.is_broken
     }
@@ -140,9 +142,11 @@ impl Journal {
         self.file = full.unwrap();
     }
 
-    /// Writes the table's removals, then its queued entries. Returns the number of records.
+    /// Appends the table's queued removals to the journal, then its queued sticks. Returns the
+    /// number of records written.
     ///
-    /// There is no `fsync` here: the records survive the end of the process.
+    /// It does not call `fsync`, so the records survive a crash of the process but not yet a power
+    /// loss.
     pub fn append_queued(&mut self, table: &Table) -> io::Result<u64> {
         let before = self.records;
         let mut block = Vec::new();
@@ -181,7 +185,8 @@ impl Journal {
     fn append(&mut self, block: &mut Vec<u8>, records: &mut u64) -> io::Result<()> {
         if *records > 0 && !self.is_broken {
             codec::finish_frame(block, 0);
-            // After an error, part of the block may be in the file.
+            // Leave the journal marked as broken if the write fails, because part of the block may
+            // then be in the file.
             self.is_broken = true;
             self.file.write_all(block)?;
             self.is_broken = false;

@@ -1,4 +1,4 @@
-//! What has to be true after every step.
+//! The invariants that the model test checks after every step.
 
 use std::time::Duration;
 
@@ -19,7 +19,8 @@ impl World {
         self.check_idle_lists();
     }
 
-    /// The listing, the single views and the model agree.
+    /// Asserts that the table's listing, its look-ups by key, and the model all have the same
+    /// sticks.
     fn check_entries(&self) {
         let (listed, next) = self.table.page(Cursor::START, usize::MAX, Millis(self.now));
         assert_eq!(next, None);
@@ -57,7 +58,7 @@ impl World {
         }
     }
 
-    /// Each group's counter is the number of its entries, also for groups that are gone.
+    /// Asserts that each group's counter equals its number of sticks, even for removed groups.
     fn check_sticks(&self) {
         for id in 1..=GROUPS {
             let entries = self.entries.values().filter(|entry| entry.group == id);
@@ -69,8 +70,9 @@ impl World {
         }
     }
 
-    /// On the idle lists are the active entries without an open connection, in order. Those of
-    /// unanswered clients have no session either.
+    /// Asserts that the idle lists are sorted by activity, and contain exactly the active sticks
+    /// without an open connection. Sticks of unanswered UDP clients are listed only if they have no
+    /// session.
     fn check_idle_lists(&self) {
         for cell in &self.table.shards {
             let shard = cell.lock();

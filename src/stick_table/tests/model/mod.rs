@@ -1,4 +1,4 @@
-//! Random histories of a table, compared with a simple model.
+//! Runs random sequences of operations on a stick table, and compares it with a simple model.
 
 mod invariants;
 mod steps;
@@ -26,12 +26,13 @@ enum Op {
         client: Asking,
         port: Port,
     },
-    /// Of the connections that are still connecting, this one (modulo their number)…
+    /// Establishes a connecting connection. In this and the next three variants, the value is an
+    /// index into the connecting connections, modulo their number.
     Established(usize),
     Unanswered(usize),
     Failed(usize),
     Abandoned(usize),
-    /// Of the established ones.
+    /// Closes the established connection with this index, modulo the number of such connections.
     Closed(usize),
     Pass(u64),
     Sweep,

@@ -1,4 +1,5 @@
-//! The steps of a history. Table and model take each one, and have to agree.
+//! The operations of the model test. Each is applied to both the real table and the model, and the
+//! results must agree.
 
 use super::super::fixtures::*;
 use super::Asking;
@@ -51,9 +52,9 @@ impl World {
                 if is_new && self.entries.len() >= self.settings.max_entries {
                     let is_full = self.answered() >= self.settings.max_entries;
                     if is_full && !(port.is_udp() && self.evicts()) {
-                        self.find_who_gave_way(self.answered_that_gives_way());
+                        self.expect_evicted(self.answered_to_evict());
                     } else {
-                        self.find_who_gave_way(self.other_that_gives_way());
+                        self.expect_evicted(self.other_to_evict());
                     }
                 }
                 self.assign(key, port, answer, self.routes);
@@ -63,13 +64,14 @@ impl World {
         }
     }
 
-    /// Equally old entries can be evicted in any order. The table has to have evicted one of them.
-    pub fn find_who_gave_way(&mut self, first: Option<Rank>) {
+    /// Asserts that the table evicted exactly one stick of the rank `first`, or none if `first` is
+    /// `None`, and drops that stick from the model. Any stick of that rank is accepted.
+    pub fn expect_evicted(&mut self, first: Option<Rank>) {
         let gone = self.take_gone();
         assert_eq!(gone, Vec::from_iter(first), "one of the first to evict");
     }
 
-    /// Removes the entries that the table does not have any more. Returns their ranks, in order.
+    /// Drops the model's sticks that the real table no longer has. Returns their ranks, sorted.
     fn take_gone(&mut self) -> Vec<Rank> {
         let keys = self.entries.keys().copied();
         let gone: Vec<PlainKey> = keys.filter(|key| self.view(key).is_none()).collect();
@@ -118,7 +120,8 @@ impl World {
         });
     }
 
-    /// The model's entry of a connection, if it still has the same assignment.
+    /// Returns the key of the connection's stick in the model, or `None` if that stick has been
+    /// removed or reassigned.
     pub fn entry_of(&mut self, connection: &Connection) -> Option<PlainKey> {
         let found = self
             .entries
@@ -157,7 +160,7 @@ impl World {
         entry.last_activity = now;
         self.established.push(connection);
         if is_first_answer && self.answered() > self.settings.max_entries {
-            self.find_who_gave_way(self.answered_that_gives_way());
+            self.expect_evicted(self.answered_to_evict());
         }
     }
 
@@ -287,7 +290,7 @@ impl World {
 }
 
 impl Plain {
-    /// Its visits with a connection that begins now.
+    /// Returns the `Visits` value that the client would have after a new connection at `now`.
     fn with_connection(&self, now: u64) -> Visits {
         match self.visits {
             same if !self.is_active => same,

@@ -1,4 +1,4 @@
-//! The model: the table's promises in their simplest form.
+//! A simple reference model of the stick table, for the model test.
 
 use std::collections::{BTreeMap, HashSet};
 use std::time::Duration;
@@ -13,14 +13,14 @@ use crate::stick_table::route::Assignment;
 use crate::stick_table::{Key, Refusal, Settings, Table, Visits};
 use crate::util::clock::Millis;
 
-/// A key of the model: number of the address, byte of the slice.
+/// A key in the model: the number of the client's address, and an optional one-byte slice.
 pub type PlainKey = (u32, Option<u8>);
 
-/// One entry of the model.
+/// A stick in the reference model.
 #[derive(Clone, Debug)]
 pub struct Plain {
     pub group: u32,
-    /// Number of the assignment. Each creation and reassignment has its own.
+    /// A serial number that changes each time the stick is created or reassigned.
     pub assignment: u64,
     pub is_active: bool,
     pub shared: bool,
@@ -29,7 +29,7 @@ pub struct Plain {
     pub open: usize,
     pub pending: usize,
     pub last_activity: u64,
-    /// Number of its last route.
+    /// The value of `World::routes` when this stick was last routed.
     pub routed: u64,
 }
 
@@ -39,10 +39,11 @@ impl Plain {
     }
 }
 
-/// `None` for an expired entry.
+/// A stick's place in the eviction order: its `Visits` and last activity. An expired stick has
+/// `None`, which sorts first.
 pub type Rank = Option<(Visits, u64)>;
 
-/// A connection, with the table's answer and the model's assignment.
+/// A simulated connection, with the real table's assignment and the model's serial number for it.
 #[derive(Clone, Debug)]
 pub struct Connection {
     pub key: Key,
@@ -66,7 +67,7 @@ pub struct World {
     pub routes: u64,
 }
 
-/// What the model expects of a route.
+/// The result that the model predicts for a routing request.
 #[derive(Debug, PartialEq)]
 pub enum Expected {
     Known(PlainKey),
@@ -100,7 +101,7 @@ impl World {
 
     pub fn groups(&self) -> Groups {
         let wanted = self.statuses.iter().map(|(&id, &status)| {
-            // Group 1 serves the other port too.
+            // Only group 1 also serves the UDP port `OTHER_PORT`.
             let ports: &[Port] = if id == 1 {
                 &[PORT, OTHER_PORT]
             } else {
@@ -127,7 +128,7 @@ impl World {
         up.map(|(&id, _)| id).collect()
     }
 
-    /// Fewest sticks, lower id among equals.
+    /// Returns the candidate group with the fewest sticks. The lower id wins a tie.
     pub fn lightest(&self, port: Port, tried: &[StickId]) -> Option<u32> {
         let sticks = |id: &u32| {
             self.entries
@@ -147,7 +148,7 @@ impl World {
         entry.open > 0 || (!entry.lapsed && self.now < entry.last_activity + self.expiration_ms())
     }
 
-    /// The key whose entry decides for the client.
+    /// Returns the key of the stick by which this client is routed.
     pub fn answering(&self, asking: Asking) -> PlainKey {
         match asking {
             Asking::Key(ip, slice) => (ip, slice),
@@ -179,7 +180,7 @@ impl World {
         }
         if known.is_none() && self.answered() >= self.settings.max_entries {
             let is_admitted = port.is_udp() && self.evicts();
-            if !is_admitted && self.answered_that_gives_way().is_none() {
+            if !is_admitted && self.answered_to_evict().is_none() {
                 return Expected::Refused(Refusal::TableFull);
             }
         }
@@ -195,26 +196,27 @@ impl World {
         entries.filter(|entry| entry.visits.is_answered()).count()
     }
 
-    /// The order of eviction: expired entries, then by visits and activity.
+    /// Returns the stick's place in the eviction order: expired sticks first, then by `Visits` and
+    /// last activity.
     pub fn rank(&self, entry: &Plain) -> Rank {
         self.is_valid(entry)
             .then_some((entry.visits, entry.last_activity))
     }
 
-    /// The first rank of the idle entries that `may_go`.
+    /// Returns the lowest eviction rank among the idle sticks for which `may_go` is true.
     fn first_rank(&self, may_go: impl Fn(&Plain) -> bool) -> Option<Rank> {
         let entries = self.entries.values();
         let idle = entries.filter(|entry| entry.is_idle() && may_go(entry));
         idle.map(|entry| self.rank(entry)).min()
     }
 
-    /// The rank of the entry that goes if answered clients alone fill the table.
-    pub fn answered_that_gives_way(&self) -> Option<Rank> {
+    /// Returns the rank of the stick to remove if answered clients fill the table by themselves.
+    pub fn answered_to_evict(&self) -> Option<Rank> {
         self.first_rank(|it| it.visits.is_answered() && (self.evicts() || !self.is_valid(it)))
     }
 
-    /// The rank of the entry that goes if no answered client has to.
-    pub fn other_that_gives_way(&self) -> Option<Rank> {
+    /// Returns the rank of the stick to remove if only expired or unanswered sticks may be removed.
+    pub fn other_to_evict(&self) -> Option<Rank> {
         self.first_rank(|it| !it.visits.is_answered() || !self.is_valid(it))
     }
 

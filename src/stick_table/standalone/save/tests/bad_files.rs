@@ -1,9 +1,10 @@
-//! Files that are damaged, truncated, foreign or of another version.
+//! Tests with save files that are damaged, truncated, foreign or of another version.
 
 use super::super::codec::{FileKind, VERSION, file_start};
 use super::*;
 
-/// A save and a journal of some keys, small enough to be damaged everywhere.
+/// Creates a save and a journal with two sticks each. They are small enough to damage every byte in
+/// turn.
 fn small_files() -> ByHand {
     let mut by_hand = ByHand::new();
     by_hand.visit(key(1), second(0));
@@ -19,7 +20,8 @@ fn small_files() -> ByHand {
     by_hand
 }
 
-/// Loads copies of the folder in which one file was changed.
+/// Copies all files to a new folder, replaces the copy of `file` with `content`, and loads the
+/// result.
 fn load_with(by_hand: &ByHand, file: &Path, content: &[u8]) -> Restored {
     let folder = tempfile::tempdir().unwrap();
     for name in files(&by_hand.folder) {
@@ -82,7 +84,7 @@ fn a_file_cut_off_anywhere_adds_nothing() {
         let mut longer = content.clone();
         longer.push(0);
         let restored = load_with(&by_hand, file, &longer);
-        // Bytes after the end make a save invalid. In a journal they count as a torn record.
+        // Trailing bytes make a save invalid. In a journal, they are ignored as a torn record.
         assert_eq!(
             groups_of(&restored).len(),
             if file == &save { 2 } else { 4 }
@@ -151,7 +153,7 @@ fn foreign_files_are_set_aside_and_the_start_continues() {
 fn an_unreadable_file_prevents_the_start_and_is_not_changed() {
     let folder = tempfile::tempdir().unwrap();
     let path = sticks_path(&folder);
-    fs::create_dir(&path).unwrap(); // opens, and cannot be read
+    fs::create_dir(&path).unwrap(); // a directory can be opened but not read
     let error = super::super::load_sticks(&path, &SLICES, wall(0)).unwrap_err();
     assert_eq!(error.path, path);
     assert!(error.to_string().contains("move it away"), "{error}");

@@ -1,4 +1,4 @@
-//! What the files contain at each moment, and what is loaded from them.
+//! Tests of what the save and the journals contain at each moment, and of what is loaded from them.
 
 use std::net::{IpAddr, Ipv6Addr};
 
@@ -35,7 +35,8 @@ fn a_clean_stop_keeps_every_key_with_its_group_and_time_left() {
         .map(|entry| (name(&entry.key), entry.remaining))
         .collect();
     for (at, key) in (0..).zip(keys) {
-        // Ten seconds from its last activity, at 5 s when saved, less 2 s of downtime.
+        // The stick expires 10 s after its activity at `at`. Subtract the 5 s until the save, and 2
+        // s of downtime.
         let expected = Remaining::Left(Duration::from_secs(10 + at - 5 - 2));
         assert_eq!(left[key.to_string().as_bytes()], expected);
     }
@@ -46,7 +47,7 @@ fn downtime_is_deducted_unless_the_clock_went_back() {
     let by_hand = ByHand::new();
     by_hand.visit(key(1), second(0));
     by_hand.visit(key(2), second(8));
-    by_hand.save_clean(second(8)); // 2 s and 10 s left
+    by_hand.save_clean(second(8)); // key 1 has 2 s left, and key 2 has 10 s
     fs::remove_file(by_hand.paths.journal(1)).unwrap();
     for (downtime, alive) in [(1, 2), (2, 1), (9, 1), (10, 0), (1_000_000, 0)] {
         let restored = load(by_hand.paths.save(), &SLICES, wall(downtime));
@@ -80,27 +81,27 @@ fn every_state_of_the_files_around_a_full_save_loads_completely() {
     let mut by_hand = ByHand::new();
     by_hand.visit(key(1), second(0));
     by_hand.journal();
-    by_hand.expect_all(second(0)); // journal 1 alone, before the first save
+    by_hand.expect_all(second(0)); // only journal 1 exists; there is no save yet
     by_hand.save(second(0));
-    by_hand.expect_all(second(0)); // save names 1, journal 1
+    by_hand.expect_all(second(0)); // the save points to journal 1, which exists
     by_hand.visit(key(2), second(0));
     by_hand.journal();
     by_hand.expect_all(second(0));
 
     by_hand.rotate();
-    by_hand.expect_all(second(0)); // save names 1, journals 1 and 2
+    by_hand.expect_all(second(0)); // the save points to journal 1; journals 1 and 2 exist
     by_hand.visit(key(3), second(0));
     by_hand.journal();
     by_hand.expect_all(second(0));
     fs::write(by_hand.paths.new_save(), b"TCPF").unwrap();
-    by_hand.expect_all(second(0)); // and half a save beside
+    by_hand.expect_all(second(0)); // a half-written new save also exists
     by_hand.save(second(0));
-    by_hand.expect_all(second(0)); // save names 2, journals 1 and 2
+    by_hand.expect_all(second(0)); // the save points to journal 2; journals 1 and 2 exist
     by_hand.visit(key(4), second(0));
     by_hand.journal();
     by_hand.expect_all(second(0));
     by_hand.paths.delete_journals_before(2).unwrap();
-    by_hand.expect_all(second(0)); // save names 2, journal 2
+    by_hand.expect_all(second(0)); // the save points to journal 2, the only journal
 
     by_hand.save_clean(second(0));
     let stopped = by_hand.load();
@@ -110,7 +111,7 @@ fn every_state_of_the_files_around_a_full_save_loads_completely() {
     assert!(by_hand.load().clean);
     by_hand.expect_all(second(0));
 
-    // The next process has created its journal, but no save yet.
+    // Simulate the next process, which has created its journal but has not written a save yet.
     by_hand.rotate();
     by_hand.rotate();
     assert!(!by_hand.load().clean);
@@ -189,7 +190,7 @@ fn a_revived_entry_that_is_not_in_the_save_is_journalled() {
     }
 }
 
-/// Which clients count as returning after a load.
+/// Returns, for each restored key, whether its rank shows that the client connected more than once.
 fn returned(restored: &Restored) -> BTreeMap<Vec<u8>, bool> {
     let entries = restored.entries.iter();
     entries
@@ -212,7 +213,7 @@ fn clients_that_came_only_once_are_known_after_a_stop_and_after_a_crash() {
     }
     by_hand.save(second(0));
     by_hand.journal();
-    by_hand.visit(key(3), second(1)); // after the save: the journal has it
+    by_hand.visit(key(3), second(1)); // this visit is only in the journal, not in the save
     by_hand.journal();
     let expected: BTreeMap<_, _> = [(1, false), (2, true), (3, true)]
         .map(|(number, returned)| (key(number).to_string().into_bytes(), returned))
@@ -238,7 +239,7 @@ fn clients_in_files_of_version_1_count_as_returning() {
     by_hand.save(second(1));
     by_hand.visit(key(4), second(1));
     by_hand.journal();
-    by_hand.set_version(1); // entries of returning clients have the same bytes
+    by_hand.set_version(1); // records of returning clients are identical in version 1
     by_hand.expect_all(second(1));
     assert!(returned(&by_hand.load()).values().all(|&returned| returned));
 }
@@ -254,7 +255,7 @@ fn clients_in_files_of_version_2_count_as_answered() {
         by_hand.visit(key(number), second(at));
     }
     by_hand.journal();
-    by_hand.set_version(2); // entries of answered clients have the same bytes
+    by_hand.set_version(2); // records of these ranks are identical in version 2
     let expected = [Visits::Once, Visits::Regular, Visits::Once, Visits::Regular];
     assert_eq!(by_hand.restored_visits(), expected.map(Some));
 }
@@ -267,7 +268,7 @@ fn unanswered_clients_are_known_after_a_stop_and_after_a_crash() {
     by_hand.journal();
     by_hand.rotate();
     by_hand.save(second(0));
-    by_hand.visit(key(2), second(0)); // its first answer is in the journal
+    by_hand.visit(key(2), second(0)); // key 2's first answer is only in the journal
     by_hand.send(key(3));
     begin_sending(&by_hand.table, key(4), &by_hand.groups, second(0));
     assert_eq!(by_hand.journal(), 3);

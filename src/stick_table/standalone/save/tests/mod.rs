@@ -1,4 +1,5 @@
-//! Round trips, crashes at every point, and damaged or foreign files.
+//! Tests of saving the stick table: round trips, crashes at every point, and damaged or foreign
+//! files.
 
 mod bad_files;
 mod files;
@@ -35,7 +36,7 @@ const IPS: KeyShape = KeyShape {
 /// A save interval that is longer than any test.
 const NEVER: Duration = Duration::from_secs(100_000);
 
-/// Wall clock of the hand-made files, in seconds since 1970.
+/// The wall-clock time written into the test files' headers, in seconds since 1970.
 const WALL_SECS: u64 = 1_700_000_000;
 
 fn wall(secs: i64) -> SystemTime {
@@ -51,7 +52,7 @@ fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
     }
 }
 
-/// Loads files that can all be read.
+/// Loads the save at `path` and its journals. Panics if a file is unreadable.
 fn load(path: &Path, shape: &KeyShape, now: SystemTime) -> Restored {
     super::load_sticks(path, shape, now).expect("readable files")
 }
@@ -71,7 +72,7 @@ fn name(key: &Key) -> Vec<u8> {
     key.as_ref().to_string().into_bytes()
 }
 
-/// Every active entry with its group.
+/// Returns the group of each stick in the table that is not provisional, by the key's text.
 fn active(table: &Table, now: Millis) -> BTreeMap<Vec<u8>, u32> {
     let mut found = BTreeMap::new();
     let mut next = Some(Cursor::START);
@@ -94,7 +95,7 @@ fn files(folder: &TempDir) -> Vec<String> {
     names
 }
 
-/// A table whose files the test writes step by step.
+/// A stick table whose save and journals the test writes step by step, without a save thread.
 struct ByHand {
     folder: TempDir,
     paths: Paths,
@@ -138,7 +139,7 @@ impl ByHand {
         send(&self.table, key, &self.groups, second(0));
     }
 
-    /// The visits of the clients 1 to 4 in a table that is restored from the files.
+    /// Restores a new table from the files, and returns the eviction ranks of clients 1 to 4.
     fn restored_visits(&self) -> [Option<Visits>; 4] {
         let loaded = super::load_sticks(self.paths.save(), &SLICES, wall(0));
         let table = Cluster::new().table(settings());
@@ -146,7 +147,7 @@ impl ByHand {
         [1, 2, 3, 4].map(|number| visits_of(&table, key(number)))
     }
 
-    /// Gives the save and the first journal the beginning of an older version.
+    /// Rewrites the headers of the save and of journal 1 to an older format `version`.
     fn set_version(&self, version: u8) {
         const OLD_HEADER_END: usize = PREAMBLE_BYTES + FRAME_HEAD_BYTES + 28;
         for path in [self.paths.save().to_owned(), self.paths.journal(1)] {
@@ -182,7 +183,7 @@ impl ByHand {
         load(self.paths.save(), &SLICES, wall(0))
     }
 
-    /// Loads the files and expects every active entry.
+    /// Asserts that loading the files gives exactly the table's active sticks, with their groups.
     #[track_caller]
     fn expect_all(&self, now: Millis) {
         assert_eq!(groups_of(&self.load()), active(&self.table, now));

@@ -1,4 +1,4 @@
-//! Running savers, stopped and killed.
+//! Tests with a running `TableSaver` that is stopped cleanly or dropped as in a crash.
 
 use std::sync::Arc;
 
@@ -9,7 +9,7 @@ use crate::stick_table::Settings;
 use crate::util::clock::Clock;
 use crate::util::watched_loops::WatchedLoops;
 
-/// A process: its table, filled from the files, and its saver.
+/// A simulated process: a stick table restored from the files, and its running saver.
 struct Process {
     table: Arc<Table>,
     cluster: Cluster,
@@ -87,7 +87,7 @@ fn entries_survive_a_stop_and_a_crash() {
         second.saver.status().counts().records >= 100
     });
     let before = second.active();
-    drop(second.saver); // as kill -9
+    drop(second.saver); // dropping the saver simulates `kill -9`
 
     let third = Process::start(&path, long_lived(), NEVER);
     assert!(!third.clean);
@@ -95,7 +95,7 @@ fn entries_survive_a_stop_and_a_crash() {
     wait_until("journals to go", || {
         third.saver.status().counts().saves == 1
     });
-    drop(third.saver); // what it saved by itself is enough
+    drop(third.saver); // crash again; the third process's own save must suffice
     let fourth = Process::start(&path, long_lived(), NEVER);
     assert_eq!(fourth.active(), before);
 }
@@ -119,7 +119,7 @@ fn nothing_is_lost_while_saves_run_under_traffic() {
         for own_keys in [0, 1_000_000] {
             let (process, enough) = (&process, &enough);
             scope.spawn(move || {
-                // Some keys return at once, others after they have expired.
+                // Visit keys that come back before they expire, and keys that come back afterwards.
                 for number in 0u32.. {
                     process.visit(own_keys + number % 100);
                     process.visit(own_keys + number % 40_000);
@@ -135,12 +135,13 @@ fn nothing_is_lost_while_saves_run_under_traffic() {
     });
     assert!(enough(), "{:?}", process.saver.status().counts());
 
-    // Known, expired and new keys while saves go on. After that no save can make up for a missing
-    // record.
+    // Visit known, expired and new keys while saves still run. Then stop the saves, so that no
+    // later save can hide a missing journal record.
     let last_visits: Vec<(u32, Millis, StickId)> = (0..500)
         .chain(20_000..20_500)
         .chain(5_000_000..5_000_500)
-        // The time comes first: after a stall, an entry must not seem younger than it is.
+        // Read the time before the visit, so that a stall cannot make a stick seem younger than it
+        // is.
         .map(|number| (number, process.clock.now(), process.visit(number)))
         .collect();
     process.saver.set_save_interval(NEVER);
@@ -155,7 +156,7 @@ fn nothing_is_lost_while_saves_run_under_traffic() {
     drop(process.saver);
     let found = on_disk();
     for (number, at, group) in last_visits {
-        // An entry that had expired by then may be missing.
+        // Check only the sticks that had not expired at the last save; the others may be missing.
         if last_save < at + expiration {
             let name = key(number).to_string().into_bytes();
             assert_eq!(found.get(&name), Some(&group.0), "key {number}");
@@ -196,17 +197,18 @@ fn a_large_table_is_written_anew_only_when_its_journal_is_as_large() {
     (0..3_000).for_each(|number| _ = first.visit(number));
     first.saver.stop().unwrap();
 
-    // Each new client evicts another one, which must not come back after a crash.
+    // Each new client evicts another client, which must not come back after a crash.
     let second = start();
     let counts = || second.saver.status().counts();
     for round in 1..=20 {
         second.visit(10_000 + round);
-        // A client has a second record if the journal is written between its connection and its answer.
+        // Wait for at least two records per round: the eviction and the new stick. The new stick
+        // gets an extra record if the journal is written while its connection is open.
         wait_until("two records", || counts().records >= 2 * u64::from(round));
     }
     assert_eq!(counts().saves, 1);
     let expected = second.active();
-    second.saver.hand_over(); // leaves the files of a crash, with the journal complete
+    second.saver.hand_over(); // leaves files as after a crash, but with a complete journal
     assert_eq!(load(&path, &IPS, SystemTime::now()).entries.len(), 3_000);
     let third = start();
     assert_eq!(third.active(), expected);
@@ -279,7 +281,7 @@ fn without_a_journal_saves_go_on_and_the_journal_is_retried() {
         process.visit(keys.next().unwrap());
         counts().records > records
     });
-    // A later save may have deleted the journal.
+    // Check only that the directory is gone, because a later save may have deleted the journal.
     assert!(!in_the_way.is_dir());
 }
 
