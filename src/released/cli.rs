@@ -1,4 +1,4 @@
-//! The command line.
+//! Released command-line types and functions, kept for compatibility.
 
 use std::process::ExitCode;
 
@@ -18,7 +18,7 @@ use crate::control::ConnectionsFilter;
 unchanged!(ConfigFile, Drain, SticksFilter);
 
 mirror! {
-    /// What to do.
+    /// The subcommand that was given on the command line.
     #[derive(Clone, Debug, PartialEq, Eq)]
     pub enum Task = arguments::Task {
         Run(file: ConfigFile),
@@ -34,7 +34,7 @@ mirror! {
 }
 
 mirror! {
-    /// Changes to the stick table.
+    /// A subcommand of `tcpffee sticks` that changes the stick table.
     #[derive(Clone, Debug, PartialEq, Eq)]
     pub enum SticksTask = arguments::SticksTask {
         Remove { key: String },
@@ -43,13 +43,13 @@ mirror! {
 }
 
 mirror! {
-    /// Changes to open connections.
+    /// A subcommand of `tcpffee connections` that acts on open connections.
     #[derive(Clone, Debug, PartialEq, Eq)]
     pub enum ConnectionsTask = arguments::ConnectionsTask { Close(filter: ConnectionsFilter), }
 }
 
 mirror! {
-    /// Commands for clusters.
+    /// A subcommand of `tcpffee cluster`.
     #[derive(Clone, Copy, Debug, PartialEq, Eq)]
     pub enum ClusterTask = arguments::ClusterTask { Form { yes: bool }, }
 }
@@ -61,7 +61,8 @@ pub(super) fn later_command() -> clap::Error {
     )
 }
 
-/// Has clap read these types as it reads the private ones.
+/// Implements clap's parsing for each released type, by parsing its private counterpart and
+/// converting the result.
 macro_rules! subcommands {
     ($($type:ident),+) => {$(
         impl clap::FromArgMatches for $type {
@@ -97,13 +98,13 @@ pub(super) use subcommands;
 subcommands!(Task, SticksTask, ConnectionsTask, ClusterTask);
 
 impl Arguments {
-    /// What to do.
+    /// Returns the chosen subcommand. Exits with a usage error if [`Task`] cannot represent it.
     pub fn task(&self) -> Task {
         Task::released(self.chosen_task()).unwrap_or_else(|| later_command().exit())
     }
 }
 
-/// Prints the state of the node; with `watch`, every second until Ctrl-C.
+/// Prints the state of the node. With `watch`, prints it again every second until Ctrl-C.
 pub fn status(state: &StateDir, json: bool, watch: bool) -> ExitCode {
     crate::cli::show_status(state, &Default::default(), json, watch)
 }
@@ -113,7 +114,7 @@ pub fn send(state: &StateDir, command: Command) -> ExitCode {
     client::send(state, command.private())
 }
 
-/// The running servers of `tcpffee demo`, and what to start the proxy with.
+/// The running servers of `tcpffee demo`, with the configuration and environment for its proxy.
 #[derive(Debug)]
 pub struct Demo {
     pub loaded: Loaded,
@@ -122,7 +123,7 @@ pub struct Demo {
 }
 
 impl Demo {
-    /// Creates the directory and starts the servers.
+    /// Creates the demo's directory and starts the demo's servers.
     pub fn start(environment: Environment) -> Result<Demo, DemoError> {
         let servers = DemoServers::start(environment)?;
         Ok(Demo {
@@ -132,7 +133,7 @@ impl Demo {
         })
     }
 
-    /// What to try, with the commands.
+    /// Returns the text that suggests commands to try with the demo.
     pub fn instructions(&self) -> String {
         self.servers.instructions()
     }

@@ -1,4 +1,4 @@
-//! The functions of a cluster that take a `Config`.
+//! Released cluster functions that take the released `Config` type, kept for compatibility.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -22,7 +22,7 @@ use crate::proxy::{Completer, Statuses, View};
 use crate::util::event_log::EventLog;
 use crate::util::watched_loops::WatchedLoops;
 
-/// What a node of a cluster needs.
+/// The configuration and shared components that are needed to start a cluster node.
 pub struct Parts<'a> {
     pub config: &'a Config,
     pub environment: &'a Environment,
@@ -50,12 +50,12 @@ impl Parts<'_> {
 }
 
 impl PreparedCluster {
-    /// Checks all that can be checked without starting Raft.
+    /// Prepares a cluster node, and validates everything that can be checked without starting Raft.
     pub fn new(parts: &Parts<'_>) -> Result<PreparedCluster, StartError> {
         PreparedCluster::prepare(&parts.private(&parts.config.private()))
     }
 
-    /// Starts both Raft groups. Connections wait until [`Cluster::attach_proxy`].
+    /// Starts both Raft groups. Client connections wait until [`Cluster::attach_proxy`] is called.
     pub fn start(self, parts: Parts<'_>) -> Result<Cluster, StartError> {
         self.join(parts.private(&parts.config.private()))
     }
@@ -64,7 +64,8 @@ impl PreparedCluster {
 type HealthStatuses = Box<dyn Fn() -> Option<Vec<(GroupId, Status, String)>> + Send>;
 
 impl Cluster {
-    /// The proxy runs: answers the connections that wait, and applies what the cluster agrees on.
+    /// Connects the running proxy to the cluster. From now on, waiting connections are routed, and
+    /// the cluster's decisions are applied to the proxy.
     pub fn attach_proxy(
         &mut self,
         completer: Completer,
@@ -94,17 +95,18 @@ impl Cluster {
         self.reload(&new.private());
     }
 
-    /// Call this after a peer's host name may have got another address.
+    /// Updates the peers' addresses. Call this when a peer's host name may resolve differently.
     pub fn refresh_peers(&self, config: &Config) {
         self.follow_names(&config.private());
     }
 
-    /// Waits a moment until the cluster has applied this node's configuration and orders.
+    /// Waits, for a short time at most, until the cluster has applied this node's configuration and
+    /// its drain and disable orders.
     pub fn wait_until_applied(&self, generation: &Generation) {
         self.await_applied(&generation.private);
     }
 
-    /// Calls `act` with both Raft groups, for [`form`](cluster::form).
+    /// Calls `act` with both Raft groups, in the shape that [`form`](cluster::form) takes.
     pub fn with_raft_groups<T>(
         &mut self,
         config: &Config,
@@ -115,13 +117,15 @@ impl Cluster {
 }
 
 impl Requirements {
-    /// Checks the configuration of the new process.
+    /// Checks that the new process of an upgrade, with this configuration, meets these
+    /// requirements.
     pub fn check(&self, config: &Config, key_type: KeyType) -> Result<(), String> {
         self.are_met_by(&config.private(), key_type)
     }
 }
 
-/// The id of this node, if it has to find itself by `host`. `wait` returns whether to try again.
+/// Returns this node's id, found through the `host` of its entry in `[[peers]]`. Returns `None` if
+/// the node is not identified by host. After a failed attempt, `wait` returns whether to try again.
 pub fn find_by_host(
     config: &Config,
     environment: &Environment,
@@ -130,17 +134,17 @@ pub fn find_by_host(
     cluster::own_id_by_host(&config.private(), environment, wait)
 }
 
-/// The hosts of these peers by node.
+/// Returns the `host` of each peer, by node id.
 pub fn hosts_by_id(peers: &[Peer]) -> BTreeMap<NodeId, String> {
     cluster::peer_hosts(&Peer::private(peers))
 }
 
-/// The peers' host names, which have to be resolved.
+/// Returns the peers' host names that need a DNS look-up.
 pub fn names_to_resolve(config: &Config) -> BTreeSet<String> {
     cluster::peer_names(&config.private())
 }
 
-/// The peer that this node is.
+/// Returns the entry of `peers` that describes this node, found by this host's MAC addresses.
 pub fn own_peer<'p>(peers: &'p [Peer], own: &LocalMacs) -> Result<&'p Peer, NodeIdError> {
     let id = identity::find_own(&Peer::private(peers), own)?.mac_address;
     let peer = peers.iter().find(|peer| peer.mac_address == id);

@@ -1,4 +1,5 @@
-//! The commands in the stick table's log, and their results, up to version 3.
+//! Released types for the commands in the stick table's Raft log and for their results. They cover
+//! the command format up to version 3.
 
 use std::net::IpAddr;
 
@@ -32,13 +33,14 @@ unchanged!(
 unchanged!(Box<Claim>, ClientKey, Discovered, GroupName, GroupOrder);
 
 mirror! {
-    /// Operations of one node, applied one after the other at one index of the log.
+    /// Operations that one node proposed together. They are applied in order, as one Raft log
+    /// entry.
     #[derive(Clone, Debug, PartialEq)]
     pub struct Batch = ops::Batch { from: NodeId, boot: u64, ops: Vec<Op>, }
 }
 
 mirror! {
-    /// One operation.
+    /// One operation on the replicated stick table.
     #[derive(Clone, Debug, PartialEq)]
     pub enum Op = ops::Op {
         Assign { client: ClientKey, group: Option<GroupId> },
@@ -76,7 +78,8 @@ mirror! {
 }
 
 mirror! {
-    /// The stick table's part of a node's configuration, including its operators' orders.
+    /// The part of a node's configuration that the replicated stick table needs, including
+    /// operators' drain and disable orders.
     #[derive(Clone, Debug, PartialEq, Default)]
     pub struct MemberConfig = ops::MemberConfig {
         expiration_ms: u64, max_entries: u64, full: StickTableFull, groups: Vec<MemberGroup>, + service_expirations,
@@ -90,7 +93,7 @@ mirror! {
 }
 
 mirror! {
-    /// The status of a group by its health checks.
+    /// The status that a group's health checks give it, with the reason.
     #[derive(Clone, Debug, PartialEq, Eq)]
     pub struct HealthStatus = ops::HealthStatus { group: GroupId, status: Status, reason: String, }
 }
@@ -102,13 +105,13 @@ mirror! {
 }
 
 mirror! {
-    /// The result of one operation.
+    /// The result of applying one [`Op`] to the replicated stick table.
     #[derive(Clone, Debug, PartialEq, Eq)]
     pub enum Outcome = ops::Outcome { Entry(entry: AssignedEntry), Done, Stale, NotUp, Full, Fenced, }
 }
 
 mirror! {
-    /// An entry that a node may use.
+    /// A stick that the Raft log returns to a node, which may then route the client by it.
     #[derive(Clone, Debug, PartialEq, Eq)]
     pub struct AssignedEntry = ops::AssignedEntry {
         slice: Option<Box<[u8]>>, group: GroupId, version: Index, expires: LogTime, created: bool,
@@ -116,49 +119,49 @@ mirror! {
     }
 }
 
-/// An operation or outcome that the released types lack.
+/// The error for a decoded operation or outcome that the released types cannot represent.
 const NEWER: Malformed = Malformed::UnknownVersion(VERSION);
 
 impl Batch {
-    /// Reads what `encode` wrote.
+    /// Decodes a batch from the command bytes of a Raft log entry.
     pub fn decode(bytes: &[u8]) -> Result<Batch, Malformed> {
         Batch::released(ops::Batch::decode(bytes)?).ok_or(NEWER)
     }
 }
 
 impl BatchResult {
-    /// As bytes.
+    /// Encodes this result as bytes.
     pub fn encode(&self) -> Bytes {
         self.clone().private().encode()
     }
 
-    /// Reads what [`BatchResult::encode`] wrote.
+    /// Decodes the bytes that [`BatchResult::encode`] produced.
     pub fn decode(bytes: &[u8]) -> Result<BatchResult, Malformed> {
         BatchResult::released(ops::BatchResult::decode(bytes)?).ok_or(NEWER)
     }
 }
 
 impl Op {
-    /// The first version that has it.
+    /// Returns the first version of the command format that supports this operation.
     pub fn version(&self) -> u16 {
         self.clone().private().version()
     }
 
-    /// Most bytes of the key that the operation or its outcome contains.
+    /// Returns an upper bound on the bytes of client key in this operation or its outcome.
     pub fn key_bytes(&self) -> usize {
         self.clone().private().key_bytes()
     }
 }
 
 impl MemberConfig {
-    /// One group.
+    /// Returns the group with this stick id, or `None` if the node's configuration lacks it.
     pub fn group(&self, id: GroupId) -> Option<&MemberGroup> {
         self.groups.iter().find(|group| group.id == id)
     }
 }
 
 impl HealthStatus {
-    /// A status; a longer reason is cut.
+    /// Creates a group's health status. A `reason` longer than [`MAX_REASON_BYTES`] is truncated.
     pub fn new(group: GroupId, status: Status, reason: &str) -> HealthStatus {
         released(ops::HealthStatus::new(group.private(), status, reason))
     }

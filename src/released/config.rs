@@ -1,4 +1,5 @@
-//! `Config`, which has the settings of the process and of a service in one type, and its parts.
+//! The released `Config` type and its parts, kept for compatibility. `Config` combines the settings
+//! of the process and of one service in a single struct.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -14,17 +15,20 @@ use crate::net::address::Port;
 use crate::net::bind_source::SourceAddresses;
 use crate::{health, stick_table};
 
-/// The source of values that were not read from a file.
+/// The settings of a minimal configuration. They supply defaults for values that a released type
+/// lacks and that no file has provided.
 static DEFAULTS: LazyLock<Arc<ProcessSettings>> = LazyLock::new(|| {
     let text = "ports = 1\nexpiration = 9\ngroups.0.portmap = '192.0.2.1'\npeers = [{ host = '127.0.0.1' }]";
     let checked = read_text(text, Path::new("defaults"), &Environment::default());
     Arc::new(checked.expect("a valid configuration").config)
 });
 
-/// Declares a struct whose fields stand in private structs under the same names.
+/// Declares a released struct that combines fields of several private structs, under the same
+/// names.
 ///
-/// Each `from NAME: TYPE` block has the fields of one of those. `copy_of` takes the private structs and
-/// the other fields, and the method `NAME` writes the fields into a private struct.
+/// Each `from NAME: TYPE` block lists the fields taken from one private struct, and the `and` block
+/// lists additional fields. The generated `copy_of` builds the released struct from all of these.
+/// The generated method `NAME` copies the block's fields back into a private struct.
 macro_rules! flattened {
     (
         $(#[$attribute:meta])*
@@ -53,7 +57,7 @@ macro_rules! flattened {
 }
 
 flattened! {
-    /// A checked configuration: what the file says, and defaults for the rest.
+    /// A validated configuration: the values from the file, and defaults for the rest.
     pub struct Config
     from process_settings: ProcessSettings {
         listen_backlog: u32,
@@ -126,7 +130,7 @@ flattened! {
 }
 
 flattened! {
-    /// One `[groups.N]`.
+    /// The settings of one `[groups.N]` table of the configuration file.
     pub struct GroupConfig
     from group_settings: GroupSettings {
         targets: BTreeMap<u16, TargetAddr>,
@@ -151,7 +155,7 @@ flattened! {
 }
 
 flattened! {
-    /// One `[[peers]]`.
+    /// The settings of one `[[peers]]` entry of the configuration file.
     #[derive(Eq)]
     pub struct Peer
     from peer_settings: PeerSettings {
@@ -162,20 +166,21 @@ flattened! {
     and {}
 }
 
-/// The keys of `[groups.N]` that say how its servers use UDP.
+/// The UDP settings of one `[groups.N]` table of the configuration file.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct GroupUdp {
     pub responses: Option<u32>,
     pub header: Option<UdpHeader>,
 }
 
-/// What a node of `[[peers]]` does.
+/// The role of a node in `[[peers]]`: a witness, or a node that serves clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PeerRole {
     pub witness: bool,
 }
 
-/// The file that a `Config` was read from. It has the settings that the released types lack.
+/// The complete settings from which a `Config` was made. They preserve newer settings for which the
+/// released types have no field.
 #[derive(Clone)]
 struct Source(Arc<ProcessSettings>);
 
@@ -191,7 +196,7 @@ impl std::fmt::Debug for Source {
     }
 }
 
-/// Where a group stands in the file, and whom it serves.
+/// A group's service, its origin in the configuration file, and its `clients` patterns.
 #[derive(Clone, Debug, PartialEq)]
 pub struct GroupPlace {
     service: ServiceId,
@@ -217,7 +222,7 @@ impl GroupPlace {
     }
 }
 
-/// The model of the groups that `discover` makes.
+/// The template for the groups that `discover` creates.
 #[derive(Clone, Debug, PartialEq)]
 pub struct WholeGroup(GroupSettings, Source);
 
@@ -266,7 +271,8 @@ impl Config {
     pub(super) fn private(&self) -> ProcessSettings {
         let source = self.source();
         let mut file = self.process_settings(source.clone());
-        // `Config` has the `expiration` that a cluster states.
+        // Clear the flag, because `Config::expiration` already has the value that the node reports
+        // to its cluster and needs no further adjustment.
         file.is_for_everybody = false;
         (file.services, file.group_models) = (Vec::new(), Vec::new());
         for config in [self].into_iter().chain(&self.services) {
@@ -306,7 +312,9 @@ impl Config {
         file
     }
 
-    /// Only types that no program can build have room for it, so a file without groups has the defaults.
+    /// Returns the complete settings from which this `Config` was made, or the defaults if it has
+    /// no groups. The settings are stored in `GroupPlace` and `WholeGroup`, because only those
+    /// types have private fields and could be extended compatibly.
     fn source(&self) -> &ProcessSettings {
         let of_groups = self.group_places.values().map(|it| &it.source);
         let services = [self].into_iter().chain(&self.services);
@@ -329,7 +337,7 @@ impl Config {
         }
     }
 
-    /// The listened ports of a protocol, in ascending order.
+    /// Returns the listened ports of a protocol, in ascending order.
     pub fn ports_of(&self, protocol: Protocol) -> &[u16] {
         match protocol {
             Protocol::Tcp => &self.ports,
@@ -337,7 +345,7 @@ impl Config {
         }
     }
 
-    /// Those of them that are listed separately, not in a range.
+    /// Returns the listened ports of a protocol that the file lists individually, not in a range.
     pub fn single_ports_of(&self, protocol: Protocol) -> &BTreeSet<u16> {
         match protocol {
             Protocol::Tcp => &self.single_ports,
@@ -345,22 +353,23 @@ impl Config {
         }
     }
 
-    /// Every address and TCP port to listen on, of all services.
+    /// Returns every TCP address and port to listen on, for all services.
     pub fn listen_addresses(&self) -> Vec<SocketAddr> {
         self.private().listen_addresses(Protocol::Tcp)
     }
 
-    /// Every address and UDP port to listen on.
+    /// Returns every UDP address and port to listen on, for all services.
     pub fn udp_listen_addresses(&self) -> Vec<SocketAddr> {
         self.private().listen_addresses(Protocol::Udp)
     }
 
-    /// The UDP settings of a group.
+    /// Returns the UDP settings of a group, or the defaults if the group is unknown.
     pub fn udp_of(&self, group: GroupId) -> GroupUdp {
         self.group_udp.get(&group).copied().unwrap_or_default()
     }
 
-    /// Whether IPv6 listeners accept no IPv4 connections: if there are IPv4 listeners too.
+    /// Returns whether IPv6 listeners refuse IPv4 connections, which they do if there are IPv4
+    /// listeners too.
     pub fn is_v6only(&self) -> bool {
         self.private_service(self.source()).is_v6only()
     }
@@ -374,7 +383,7 @@ impl GroupConfig {
         }
     }
 
-    /// The target for each listened port of a protocol.
+    /// Returns this group's target for each listened port of a protocol.
     pub fn targets_of(&self, protocol: Protocol) -> &BTreeMap<u16, TargetAddr> {
         match protocol {
             Protocol::Tcp => &self.targets,
@@ -390,7 +399,7 @@ impl Peer {
     }
 }
 
-/// A configuration that can be used.
+/// A validated configuration, with the warnings that were found while reading it.
 #[derive(Clone, Debug)]
 pub struct Loaded {
     pub config: Config,
@@ -409,23 +418,25 @@ pub fn read(path: &Path, env: &Environment) -> Result<Loaded, Problems> {
     read_file(path, env).map(Loaded::of)
 }
 
-/// Checks the text of a configuration file; problems name it as `file`.
+/// Parses and validates the text of a configuration file. `file` is the path shown in errors.
 pub fn load(text: &str, file: &Path, env: &Environment) -> Result<Loaded, Problems> {
     read_text(text, file, env).map(Loaded::of)
 }
 
-/// What a reload from one configuration to another changes.
+/// Returns the changes that a reload from `old` to `new` would make.
 pub fn diff(old: &Config, new: &Config) -> Changes {
     changes(&old.private(), &new.private())
 }
 
-/// Every setting that applies except `ports`, as logs and pages may show it.
+/// Returns the name and value of each setting in effect except `ports`, in a form that is fit for
+/// logs and status pages.
 pub fn shown_settings(config: &Config) -> Vec<(String, String)> {
     config.private().shown()
 }
 
 impl HealthCheck {
-    /// The targets of a group that it asks.
+    /// Returns the group's targets that this check probes. These are the targets of the check's
+    /// protocol, or of the other protocol if there are none.
     pub fn targets<'g>(&self, group: &'g GroupConfig) -> &'g BTreeMap<u16, TargetAddr> {
         match group.targets_of(self.protocol) {
             none if none.is_empty() => group.targets_of(self.protocol.other()),
@@ -435,12 +446,12 @@ impl HealthCheck {
 }
 
 impl Port {
-    /// All ports of one service, ascending.
+    /// Returns all ports of one service in ascending order, TCP before UDP.
     pub fn all_of(config: &Config) -> impl Iterator<Item = Port> {
         Vec::from_iter(Port::of_service(&config.private_service(&DEFAULTS))).into_iter()
     }
 
-    /// All targets of a group, with their ports.
+    /// Returns all TCP and UDP targets of a group, each with its listened port.
     pub fn targets_of(group: &GroupConfig) -> impl Iterator<Item = (Port, &TargetAddr)> {
         let tcp = group
             .targets
@@ -456,7 +467,7 @@ impl Port {
 }
 
 impl SourceAddresses {
-    /// The source addresses of a configuration.
+    /// Collects the source addresses from the `bind_source` setting of `config`.
     pub fn of(config: &Config) -> SourceAddresses {
         SourceAddresses::new(&config.private(), &config.private_service(&DEFAULTS))
     }

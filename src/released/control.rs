@@ -1,4 +1,5 @@
-//! The commands of the control socket, and the queue of orders.
+//! Released types for the control socket's commands and the supervisor's queue of orders, kept for
+//! compatibility.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -39,7 +40,7 @@ mirror! {
 subcommands!(Order);
 
 mirror! {
-    /// What a client can send.
+    /// A command that can be sent to the running process over the control socket.
     #[derive(Clone, Debug, PartialEq, Eq)]
     pub enum Command = command::Command {
         Status,
@@ -88,14 +89,15 @@ pub struct PendingOrder {
 }
 
 impl PendingOrder {
-    /// An order that came as a signal.
+    /// Wraps an order that was triggered by a signal. Its reply is discarded.
     pub fn from_signal(order: Order) -> PendingOrder {
         let reply = Reply::to_nobody();
         PendingOrder { order, reply }
     }
 }
 
-/// A queue whose orders a thread passes on to this one.
+/// Returns a sender for private orders. A new thread converts each order to the released type and
+/// forwards it to `released`. Orders that the released type lacks are rejected.
 pub(super) fn private_sender(released: Sender<PendingOrder>) -> Sender<order::PendingOrder> {
     let (sender, receiver) = bounded::<order::PendingOrder>(0);
     std::thread::spawn(move || {
@@ -112,7 +114,8 @@ pub(super) fn private_sender(released: Sender<PendingOrder>) -> Sender<order::Pe
     sender
 }
 
-/// A queue that gets the orders of this one from a thread.
+/// Returns a receiver of private orders. A new thread reads each order from `released`, converts
+/// it, and forwards it to that receiver.
 pub(super) fn private_receiver(released: Receiver<PendingOrder>) -> Receiver<order::PendingOrder> {
     let (sender, receiver) = bounded(crate::control::MAX_PENDING_ORDERS);
     std::thread::spawn(move || {
@@ -126,7 +129,7 @@ pub(super) fn private_receiver(released: Receiver<PendingOrder>) -> Receiver<ord
     receiver
 }
 
-/// Answers the commands that only read, from any thread.
+/// Handles the control socket's read-only commands. It may be called from any thread.
 pub trait StatusSource: Send + Sync {
     fn status(&self) -> Box<dyn Iterator<Item = Response> + '_>;
     fn sticks(&self, query: &SticksQuery) -> Response;
@@ -138,7 +141,8 @@ pub trait StatusSource: Send + Sync {
     }
 }
 
-/// Implements one of the two traits by the other.
+/// Implements `$trait` for `$type` by forwarding each call to `$other`. This connects the released
+/// and the private `StatusSource` trait.
 macro_rules! status_source {
     ($trait:path, $type:ty, |$this:ident| $source:expr, $other:path) => {
         impl $trait for $type {
@@ -169,7 +173,7 @@ status_source!(
 );
 
 impl ControlSocket {
-    /// Opens the socket beside the PID file. Orders go to this queue.
+    /// Opens the control socket beside the PID file. Received orders are sent to `orders`.
     pub fn open(
         pid_file: &PidFile,
         orders: Sender<PendingOrder>,
@@ -177,7 +181,8 @@ impl ControlSocket {
         ControlSocket::listen(pid_file, private_sender(orders))
     }
 
-    /// The same while the old process of an upgrade still has the socket.
+    /// Works like [`ControlSocket::open`], for use during an upgrade while the old process still
+    /// owns the control socket.
     pub fn open_beside(
         pid_file: &PidFile,
         orders: Sender<PendingOrder>,
@@ -185,13 +190,13 @@ impl ControlSocket {
         ControlSocket::listen_beside(pid_file, private_sender(orders))
     }
 
-    /// Sets who answers the commands that only read.
+    /// Sets the handler for the control socket's read-only commands.
     pub fn set_status_source(&self, source: Arc<dyn StatusSource>) {
         self.answer_from(Arc::new(source));
     }
 }
 
-/// Why a command got no answer.
+/// The reason why a command sent to the running process got no response.
 #[derive(Debug, thiserror::Error)]
 #[error(transparent)]
 pub struct RequestError(client::RequestError);

@@ -1,4 +1,5 @@
-//! Methods of groups and their checks that take a `Config`, or a `GroupId` for a stick id.
+//! Released methods of groups and health checks, kept for compatibility. They take the released
+//! `Config`, or use a `GroupId` where the program now uses a `StickId`.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -15,7 +16,7 @@ use crate::health::{HealthView, Plan};
 use crate::net::address::Port;
 
 impl Group {
-    /// A group as configured, with its targets by listened port.
+    /// Creates a group from its configuration and its target for each listened port.
     pub fn new(
         config: &GroupConfig,
         targets: BTreeMap<Port, Target>,
@@ -30,7 +31,7 @@ impl Group {
         )
     }
 
-    /// Its targets by listened port.
+    /// Returns the group's target for each listened port.
     pub fn targets(&self) -> &BTreeMap<Port, Target> {
         let made = |port| Some((port, self.targets.get(port)?.clone()));
         self.targets.by_port.get_or_init(|| {
@@ -41,12 +42,12 @@ impl Group {
         })
     }
 
-    /// Its id in the stick table.
+    /// Returns the id under which the stick table stores this group.
     pub fn stick_id(&self) -> GroupId {
         self.stick_id.as_number()
     }
 
-    /// The same group once more, with the same counters, health and orders.
+    /// Returns a copy of this group that shares its counters, health status and operator's orders.
     pub(super) fn copy(&self) -> Group {
         Group {
             name: self.name.clone(),
@@ -61,41 +62,41 @@ impl Group {
 }
 
 impl Groups {
-    /// The group with this stick id.
+    /// Returns the group that the stick table stores under this id.
     pub fn by_stick_id(&self, id: GroupId) -> Option<&Group> {
         self.of_stick(id.private())
     }
 
-    /// The id to show for a stick id.
+    /// Converts a group's id in the stick table to the id that operators see.
     pub fn id_for_stick_id(&self, id: GroupId) -> GroupId {
         self.number_for(id.private())
     }
 }
 
 impl GroupCounters {
-    /// Its id in the stick table, if it differs from the configured one.
+    /// Returns the group's id in the stick table, if that differs from its configured id.
     pub fn stick_id(&self) -> Option<GroupId> {
         released(self.stick_id)
     }
 }
 
 impl GroupRegistry {
-    /// Ends the draining of groups that are `gone`.
+    /// Ends the drain of each group for whose stick id `gone` returns `true`.
     pub fn forget_draining(&self, gone: impl Fn(GroupId) -> bool) {
         self.end_draining(|id| gone(id.as_number()));
     }
 
-    /// Sets the stick ids of renumbered groups, by their configured ids.
+    /// Sets the stick-table ids of renumbered groups. The map's keys are the configured ids.
     pub fn renumber(&self, stick_ids: HashMap<GroupId, GroupId>) {
         self.set_stick_ids(private_ids(&stick_ids));
     }
 
-    /// The counters of the group with this stick id, created if missing.
+    /// Returns the counters of the group with this stick-table id, and creates them if necessary.
     pub fn counters(&self, id: GroupId) -> Arc<GroupCounters> {
         self.counters_of(id.private())
     }
 
-    /// Open connections with the group with this stick id.
+    /// Returns the number of open connections to the group with this stick-table id.
     pub fn connections(&self, id: GroupId) -> u64 {
         self.connections_of(id.private())
     }
@@ -108,7 +109,7 @@ fn private_ids(ids: &HashMap<GroupId, GroupId>) -> HashMap<GroupId, StickId> {
 }
 
 impl Plan {
-    /// Sets the groups' ids in the stick table, if they differ from those in the file.
+    /// Sets the stick-table ids of renumbered groups. The map's keys are the configured ids.
     #[must_use]
     pub fn with_stick_ids(self, stick_ids: &HashMap<GroupId, GroupId>) -> Plan {
         self.with_standalone_ids(&private_ids(stick_ids))
@@ -116,7 +117,8 @@ impl Plan {
 }
 
 impl HealthView {
-    /// The groups that are not Up because of their checks, each with the reason.
+    /// Returns the stick-table id, status and reason of each group that is not Up because of its
+    /// health checks.
     pub fn statuses(&self) -> Vec<(GroupId, Status, String)> {
         let groups = self.groups_not_up().into_iter();
         groups
@@ -126,42 +128,46 @@ impl HealthView {
 }
 
 impl OwnListeners {
-    /// The TCP listeners of a configuration, on the addresses that this host has now.
+    /// Collects the addresses on which `config` listens for TCP, given this host's current IPs.
     pub fn of(config: &Config) -> OwnListeners {
         OwnListeners::new(&config.private(), Protocol::Tcp)
     }
 
-    /// The same for UDP.
+    /// Collects the addresses on which `config` listens for UDP, given this host's current IPs.
     pub fn of_udp(config: &Config) -> OwnListeners {
         OwnListeners::new(&config.private(), Protocol::Udp)
     }
 }
 
 impl SavedGroups {
-    /// Finds the present groups in another configuration, without changing anything yet.
+    /// Matches the current groups with those of a new configuration, without changing anything yet.
     pub fn compare(&self, config: &Config) -> GroupUpdate {
         self.update_for(&config.private())
     }
 
-    /// Sets the stick ids and lasting orders for the next generation of the configuration in force.
+    /// Writes the groups' stick-table ids and saved orders into `registry`, from which the groups
+    /// are next rebuilt. `config` is the configuration currently in use.
     pub fn register(&self, config: &Config, registry: &GroupRegistry) {
         self.apply_to(&config.private(), registry);
     }
 }
 
 impl GroupUpdate {
-    /// The stick ids that differ from the configured ids, on a standalone node.
+    /// Returns the stick-table ids that a standalone node uses for renumbered groups, keyed by
+    /// configured id.
     pub fn stick_ids(&self) -> HashMap<GroupId, GroupId> {
         let ids = self.standalone_ids().into_iter();
         ids.map(|(number, id)| (number, id.as_number())).collect()
     }
 
-    /// Converts a stick id of a standalone node's table to that of a cluster that takes over the table.
+    /// Converts a group's id in a standalone node's stick table to its id in the cluster that takes
+    /// over that table.
     pub fn number_for_cluster(&self, stick_id: GroupId) -> Option<GroupId> {
         released(self.id_in_cluster(stick_id.private()))
     }
 
-    /// Sets the stick ids and lasting orders for the next generation of the compared configuration.
+    /// Writes the groups' stick-table ids and saved orders into `registry`, from which the groups
+    /// are next rebuilt. `config` is the configuration that was passed to `SavedGroups::compare`.
     pub fn register(&self, config: &Config, registry: &GroupRegistry) {
         self.apply_to(&config.private(), registry);
     }

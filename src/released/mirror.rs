@@ -12,11 +12,13 @@ pub(super) trait Mirror: Sized {
 
     fn private(self) -> Self::Private;
 
-    /// `None` if the value has a variant that the released type lacks.
+    /// Converts a private value to the released type. Returns `None` if the value contains an enum
+    /// variant that the released type lacks.
     fn released(private: Self::Private) -> Option<Self>;
 }
 
-/// [`Mirror::released`] for a type without enums.
+/// Converts a private value to its released type. Use this only for types that contain no enum, for
+/// which [`Mirror::released`] cannot fail.
 pub(super) fn released<T: Mirror>(private: T::Private) -> T {
     T::released(private).expect("only an enum can lack a variant")
 }
@@ -25,7 +27,7 @@ pub(super) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }
 
-/// Where a mirrored type has a `GroupId`, it means the stick id.
+/// A `GroupId` in a released type corresponds to a `StickId` in the private type.
 impl Mirror for GroupId {
     type Private = StickId;
 
@@ -98,7 +100,8 @@ impl<T: Mirror<Private: Clone> + Clone> Mirror for Arc<T> {
     }
 }
 
-/// Types that the program still uses as they were released.
+/// Implements `Mirror` as the identity, for types that the program still uses as they were
+/// released.
 macro_rules! unchanged {
     ($($type:ty),+ $(,)?) => {$(
         impl $crate::released::mirror::Mirror for $type {
@@ -125,10 +128,14 @@ unchanged!(
     std::time::Duration
 );
 
-/// `pub struct Released = Private { … }`, or the same with `enum`. The one field of a tuple variant needs
-/// a name here: `Passed(index: Index)`. `+ field,` at the end of a struct is one that only the private type has.
-/// `; not flag` says the same of a variant, which is released only while that field has its default.
-/// `, after method` simplifies a private value first.
+/// Declares a released struct or enum and implements `Mirror` for it. Write
+/// `pub struct Released = Private { … }`, or the same with `enum`.
+///
+/// - The single field of a tuple variant needs a name: `Passed(index: Index)`.
+/// - `+ field,` at the end of a struct names a field that only the private struct has.
+/// - `; not flag` names a field that only the private variant has. The variant converts to the
+///   released type only if that field has its default value.
+/// - `, after method` calls `method` on the private value to simplify it before the conversion.
 macro_rules! mirror {
     ($(#[$attribute:meta])* pub struct $name:ident = $private:ty { $($field:ident: $type:ty,)+ $(+ $new:ident,)* }) => { $(#[$attribute])* pub struct $name {
             $(pub $field: $type,)+

@@ -1,16 +1,18 @@
 //! The public items of released versions that the program no longer uses.
 //!
-//! What has compiled against a release must keep compiling and working, so a released type never gets a
-//! new field or variant. When it needs one, the program gets a private type, and the released one moves
-//! here. It is re-exported at its old path, and converts to the private one and back. A released method
-//! with such a type in its signature moves here too, and calls the private one, which has another name.
+//! Code that compiled against a release must keep compiling and working, so a released type never
+//! gets a new field or variant. When a type has to grow, the program switches to a private type,
+//! and the released type moves here. The released type is re-exported at its old path, and converts
+//! to the private type and back. A released method with such a type in its signature moves here
+//! too. It calls the private method, which has another name.
 //!
-//! A `Config` that was read from a file keeps the settings that it has no field for. Other later features
-//! are not available here.
+//! A `Config` that was read from a file also preserves newer settings for which it has no field.
+//! Other newer features are not available through these items.
 
-// The released versions have the documentation of fields and variants.
+// Allow undocumented fields and variants here: the released versions have their documentation.
 #![allow(missing_docs)]
-// A private type may still have the same fields and variants as its released one.
+// Allow these lints, which fire while a private type has exactly the same fields and variants as
+// its released counterpart.
 #![allow(clippy::needless_update, unreachable_patterns)]
 
 pub mod cli;

@@ -1,4 +1,5 @@
-//! `Generation`, which has the top level's service in its own fields, and the methods that take it.
+//! The released `Generation` type and the proxy's methods that use it, kept for compatibility. This
+//! `Generation` has the top-level service's data in its own fields.
 
 use std::sync::Arc;
 
@@ -23,7 +24,8 @@ use crate::util::clock::Clock;
 use crate::util::event_log::EventLog;
 use crate::util::watched_loops::WatchedLoops;
 
-/// One configuration in force.
+/// An immutable snapshot of the running configuration, with its groups. Each reload creates a new
+/// one.
 #[derive(Debug)]
 pub struct Generation {
     pub number: u64,
@@ -53,7 +55,7 @@ impl Generation {
         }
     }
 
-    /// Builds the groups and their targets.
+    /// Builds a generation from `config`, including its groups and their targets.
     pub fn new(
         number: u64,
         config: Config,
@@ -68,7 +70,8 @@ impl Generation {
         }
     }
 
-    /// A generation with the same groups, which keep their health and their operators' orders.
+    /// Builds a new generation with the same groups as this one. The groups keep their health
+    /// status and their operators' orders.
     pub fn rebuilt(
         &self,
         number: u64,
@@ -85,18 +88,18 @@ impl Generation {
         }
     }
 
-    /// Probable mistakes in the targets.
+    /// Returns warnings about probable mistakes in the configured targets.
     pub fn warnings(&self) -> Vec<String> {
         self.private.warnings()
     }
 
-    /// The id in this generation of the group that had `id` in `before`.
+    /// Returns this generation's id for the group that had `id` in the generation `before`.
     pub fn number_of(&self, id: GroupId, before: &Generation) -> GroupId {
         let group = before.groups.get(id);
         group.map_or(id, |group| self.groups.number_for(group.stick_id))
     }
 
-    /// Whether the top level has the port.
+    /// Returns whether the top-level service listens on this port.
     pub fn listens_on(&self, port: Port) -> bool {
         self.config
             .ports_of(port.protocol())
@@ -120,14 +123,15 @@ pub struct Parts {
 }
 
 impl Completer {
-    /// Delivers the answer to the connection that the ticket names. Never blocks.
+    /// Delivers the stick table's delayed routing decision to the connection that `ticket`
+    /// identifies. Never blocks.
     pub fn complete(&self, ticket: Ticket, route: Route) {
         self.deliver(ticket, route.private());
     }
 }
 
 impl Proxy {
-    /// Starts the workers, and opens every port. Clients wait until [`Proxy::resume`].
+    /// Starts the workers and opens every port. Clients wait until [`Proxy::resume`] is called.
     pub fn start(
         config: Config,
         parts: Parts,
@@ -150,7 +154,7 @@ impl Proxy {
         Proxy::open(config.private(), parts, health, lookup)
     }
 
-    /// Applies a new configuration. If that fails, the one in force stays.
+    /// Applies a new configuration. If that fails, the current configuration stays in use.
     pub fn reload(
         &mut self,
         config: Config,
@@ -160,26 +164,27 @@ impl Proxy {
         self.apply(config.private(), health, lookup)
     }
 
-    /// A copy of the generation in force.
+    /// Returns a copy of the current generation (the running configuration and its groups).
     pub fn generation(&self) -> Arc<Generation> {
         Arc::new(Generation::of(self.in_force()))
     }
 }
 
 impl View {
-    /// A copy of the generation in force.
+    /// Returns a copy of the current generation (the running configuration and its groups).
     pub fn generation(&self) -> Arc<Generation> {
         Arc::new(Generation::of(self.in_force()))
     }
 
-    /// Connections of all groups that a generation does not have, without those that are open now.
+    /// Returns the total traffic of all groups that are not in `generation`. Connections that are
+    /// still open are not included.
     pub fn other_groups(&self, generation: &Generation) -> GroupTraffic {
         self.groups_except(&generation.groups)
     }
 }
 
 impl<'a> Adoption<'a> {
-    /// No session yet.
+    /// Begins to take over sessions from another process. No session is adopted yet.
     pub fn new(proxy: &'a Proxy, _: Lookup<'a>) -> Adoption<'a> {
         Adoption::begin(proxy)
     }

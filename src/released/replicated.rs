@@ -1,4 +1,5 @@
-//! The stick table of a cluster, with `GroupId` for stick ids.
+//! Released types of the cluster's replicated stick table, kept for compatibility. They use
+//! `GroupId` where the program now uses `StickId`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -28,7 +29,7 @@ use crate::util::clock::Millis;
 unchanged!(AgreedGroup);
 
 mirror! {
-    /// What is agreed on after one index of the log.
+    /// The settings, groups and members on which the cluster has agreed, as of one Raft log index.
     #[derive(Clone, Debug, Default, PartialEq)]
     pub struct Agreed = agreed::Agreed {
         index: Index, expiration_ms: u64, max_entries: u64, full: StickTableFull,
@@ -38,7 +39,7 @@ mirror! {
 }
 
 mirror! {
-    /// A member of the cluster that has sent its configuration.
+    /// A cluster member that has registered its configuration in the Raft log.
     #[derive(Clone, Debug, PartialEq)]
     pub struct AgreedMember = agreed::AgreedMember {
         boot: u64, present: bool, unregistered_at: Index, is_registered: bool, config: Arc<MemberConfig>,
@@ -46,7 +47,7 @@ mirror! {
 }
 
 mirror! {
-    /// An entry as a node's copy of the table has it.
+    /// A stick as it is stored in one node's copy of the replicated table.
     #[derive(Clone, Copy, Debug, PartialEq, Eq)]
     pub struct ReplicaEntry = replica::ReplicaEntry {
         group: GroupId, version: Index, expires: LogTime, made_by: Option<NodeId>, removed: bool,
@@ -55,50 +56,51 @@ mirror! {
 }
 
 impl Agreed {
-    /// Whether the group serves its clients.
+    /// Returns whether the group's existing clients are still sent to it.
     pub fn is_usable(&self, group: GroupId) -> bool {
         self.clone().private().is_usable(group.private())
     }
 
-    /// Whether failing health checks alone keep the group from getting new clients.
+    /// Returns whether failing health checks are the only reason why the group gets no new clients.
     pub fn is_out_by_checks(&self, group: GroupId) -> bool {
         self.clone().private().is_out_by_checks(group.private())
     }
 
-    /// Whether the group gets new clients.
+    /// Returns whether the group may receive new clients.
     pub fn takes_new(&self, group: GroupId) -> bool {
         self.clone().private().takes_new(group.private())
     }
 }
 
 impl Replica {
-    /// The entry of exactly this key.
+    /// Returns the stick with exactly this key, if there is one.
     pub fn entry(&self, key: KeyRef<'_>) -> Option<ReplicaEntry> {
         released(self.stick(key))
     }
 
-    /// The latest valid entry of an address that has a slice and a usable group.
+    /// Returns the most recent valid stick of this client address, among the sticks that have a
+    /// usable group and a key with a first-message slice.
     pub fn latest_of(&self, ip: ClientIp) -> Option<(Key, ReplicaEntry)> {
         released(self.latest_stick(ip))
     }
 
-    /// A copy of what is agreed on.
+    /// Returns a copy of the settings, groups and members on which the cluster has agreed.
     pub fn agreed(&self) -> Arc<Agreed> {
         released(self.load_agreed())
     }
 
-    /// The same.
+    /// Returns the value of [`Replica::agreed`], wrapped in an `arc_swap` guard.
     pub fn agreed_ref(&self) -> Guard<Arc<Agreed>> {
         Guard::from_inner(self.agreed())
     }
 }
 
-/// Writes a batch as a command of the log.
+/// Encodes a batch of operations as a command for the Raft log.
 pub fn encode(batch: &Batch) -> Bytes {
     codec::encode(&batch.clone().private())
 }
 
-/// The state that a cluster begins with, from the sticks of a standalone node.
+/// Builds the initial Raft snapshot of a new cluster from the sticks of a standalone node.
 pub fn seed(
     entries: impl Iterator<Item = (Key, GroupId)> + Send + 'static,
     expiration_ms: u64,
@@ -109,7 +111,7 @@ pub fn seed(
     )
 }
 
-/// Follows what the state machine applies.
+/// Receives notifications from the stick table's Raft state machine.
 pub trait Listener: Send {
     fn agreed_changed(&mut self, agreed: &Arc<Agreed>);
     fn became_leader(&mut self);
@@ -117,7 +119,7 @@ pub trait Listener: Send {
     fn applied(&mut self, index: Index, time: LogTime);
 }
 
-/// Ignores everything.
+/// A listener that ignores all notifications.
 impl Listener for () {
     fn agreed_changed(&mut self, _: &Arc<Agreed>) {}
     fn became_leader(&mut self) {}
@@ -143,7 +145,7 @@ impl state_machine::Listener for Box<dyn Listener> {
     }
 }
 
-/// The state machine of the stick table, which writes to `replica`.
+/// Creates the stick table's Raft state machine, which applies log entries to `replica`.
 pub fn machine(
     replica: Arc<Replica>,
     own: NodeId,
@@ -152,7 +154,8 @@ pub fn machine(
     state_machine::machine(replica, own, Box::new(listener))
 }
 
-/// What a node needs from the process around it: clocks, Raft, the proxy, the log.
+/// The services that a cluster node needs from its process: clocks, Raft proposals, the proxy and
+/// logging.
 pub trait Runtime: Send + Sync {
     fn boot_time(&self) -> NodeTime;
     fn running_time(&self) -> Millis;
@@ -203,7 +206,7 @@ impl runtime::Runtime for Box<dyn Runtime> {
 }
 
 impl Node {
-    /// A node whose log does not know this process yet.
+    /// Creates a cluster node for a process that is not registered in the Raft log yet.
     pub fn new(
         identity: Identity,
         replica: Arc<Replica>,
@@ -222,26 +225,27 @@ impl Node {
         )
     }
 
-    /// Proposes operations at once, even before the log knows this process.
+    /// Proposes operations to Raft at once, even if this process is not registered in the log yet.
     pub fn submit(&self, ops: Vec<Op>) -> Submission {
         self.submit_ops(ops.private())
     }
 
-    /// What the log says about this process, if it is registered and counts.
+    /// Returns this process's member record, or `None` unless the Raft log lists the process as
+    /// registered and present.
     pub fn own_registration<'a>(&self, agreed: &'a Agreed) -> Option<&'a AgreedMember> {
         agreed.clone().private().registration_of(self.identity())?;
         agreed.members.get(&self.identity().node)
     }
 }
 
-/// Submits this node's configuration, one at a time.
+/// Keeps this node's configuration registered in the Raft log, with at most one proposal pending.
 #[derive(Debug, Default)]
 pub struct RegistrationSync {
     pending: Sending,
 }
 
 impl RegistrationSync {
-    /// Makes sure that the log has this node's configuration.
+    /// Proposes `wanted` as this node's configuration, unless the Raft log already has it.
     pub fn set_config(&mut self, node: &Node, agreed: &Agreed, wanted: MemberConfig) {
         let own = node.own_registration(agreed);
         node.set_stated(own.is_some());
@@ -252,14 +256,15 @@ impl RegistrationSync {
     }
 }
 
-/// Submits the leader's duties, one batch at a time. Drop it when this node no longer leads.
+/// Proposes the operations that only the leader writes, one batch at a time. Drop this value when
+/// the node is no longer the leader.
 #[derive(Debug, Default)]
 pub struct LeaderDuties {
     pending: Sending,
 }
 
 impl LeaderDuties {
-    /// Submits what is due, unless an earlier batch is still pending.
+    /// Proposes the operations that `due` returns, unless an earlier batch is still pending.
     pub fn submit(&mut self, node: &Node, due: impl FnOnce() -> Vec<Op>) {
         if self.pending.is_free() {
             self.pending.send(node, due().private());
@@ -267,7 +272,7 @@ impl LeaderDuties {
     }
 }
 
-/// What the leader has to put into the log.
+/// Returns the operations that the leader should now propose to the Raft log.
 pub fn leader_duties(
     agreed: &Agreed,
     leader: NodeId,

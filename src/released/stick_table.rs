@@ -1,4 +1,5 @@
-//! The stick table, with `GroupId` both for a group's number and for its stick id.
+//! Released stick table types, kept for compatibility. They use `GroupId` both for a group's
+//! configured number and for its id in the stick table.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -22,20 +23,21 @@ use crate::util::clock::Millis;
 unchanged!(EntryRef, Key, Refusal);
 
 mirror! {
-    /// Where a connection goes. An answer that comes later names its group by the stick id, any other
-    /// by its number.
+    /// The stick table's decision on where a connection goes. A decision that is returned directly
+    /// names the group by its configured number. A decision that is delivered after `Wait` uses the
+    /// group's stick id.
     #[derive(Clone, Copy, Debug, PartialEq, Eq)]
     pub enum Route = route::Route { Group(assignment: Assignment), Refuse(refusal: Refusal), Wait, }
 }
 
 mirror! {
-    /// The group of a connection.
+    /// The group and the stick that the table has assigned to a connection.
     #[derive(Clone, Copy, Debug, PartialEq, Eq)]
     pub struct Assignment = route::Assignment { group: GroupId, stick: EntryRef, created: bool, }
 }
 
 mirror! {
-    /// An entry at one moment.
+    /// A snapshot of one stick, for listings.
     #[derive(Clone, Debug, PartialEq, Eq)]
     pub struct EntryView = listing::EntryView {
         key: Key, group: GroupId, expires_in: Option<Duration>, connections: u32, provisional: bool,
@@ -43,7 +45,7 @@ mirror! {
 }
 
 mirror! {
-    /// What an operator's command asks every node about its connections.
+    /// A query about open connections, which an operator's command sends to every node.
     #[derive(Clone, Debug, PartialEq, Eq)]
     pub enum Question = question::Question {
         InGroup(group: GroupId),
@@ -95,7 +97,7 @@ fn numbers(ids: &[StickId], groups: &Groups) -> Vec<GroupId> {
     ids.iter().map(|&id| groups.number_for(id)).collect()
 }
 
-/// The stick table as the proxy uses it.
+/// The released interface through which the proxy uses a stick table.
 pub trait StickTable: Send + Sync {
     fn route(&self, request: &RouteRequest<'_>) -> Route;
     fn still_holds(&self, entry: EntryRef, groups: &Groups, now: Millis) -> bool;
@@ -148,8 +150,8 @@ pub trait StickTable: Send + Sync {
     }
 }
 
-/// The methods that are the same in the released trait and the private one. They go to the `$table` that
-/// `self` stands for.
+/// Generates the methods that have the same signature in the released and the private `StickTable`
+/// trait. Each method forwards to `self.other_side()`, which has the type `$table`.
 macro_rules! same_methods {
     ($table:ty) => {
         same_methods! { $table,
@@ -177,7 +179,8 @@ macro_rules! same_methods {
     )+};
 }
 
-/// A table as the other one of the two traits has it.
+/// Gives access to a stick table through the opposite `StickTable` trait: the private trait when
+/// implementing the released one, and vice versa.
 trait OtherSide<T: ?Sized> {
     fn other_side(&self) -> &T;
 }
@@ -229,7 +232,8 @@ macro_rules! released_trait_for {
 }
 released_trait_for!(Table, Node);
 
-/// A table of another program, for the proxy.
+/// Adapts an external implementation of the released `StickTable` trait to the private trait that
+/// the proxy uses.
 pub(super) struct OtherTable(pub Arc<dyn StickTable>);
 
 impl OtherSide<dyn StickTable> for OtherTable {
@@ -294,7 +298,8 @@ impl route::StickTable for OtherTable {
     }
 }
 
-/// The groups of the top level that take any new client on a listening port, except those in `tried`.
+/// Returns the groups of the top-level service that accept any new client on `port`, except the
+/// groups in `tried`.
 pub fn candidates<'g>(groups: &'g Groups, port: Port, tried: &[GroupId]) -> Vec<&'g Group> {
     let (ip, slice) = (ClientIp::NONE, None);
     let tried = tried
@@ -311,12 +316,13 @@ pub fn candidates<'g>(groups: &'g Groups, port: Port, tried: &[GroupId]) -> Vec<
 }
 
 impl TableReader {
-    /// The entry of exactly this key.
+    /// Returns the stick with exactly this key, if there is one.
     pub fn get(&self, key: KeyRef<'_>, now: Millis) -> Option<EntryView> {
         released(self.stick(key, now))
     }
 
-    /// The entries from a position on that are wanted, and where to continue.
+    /// Returns one page of the sticks that `is_wanted` accepts, starting at `from`. Also returns
+    /// the cursor for the next page, or `None` at the end of the table.
     pub fn search(
         &self,
         from: Cursor,
@@ -329,7 +335,7 @@ impl TableReader {
         (released(entries), next)
     }
 
-    /// [`TableReader::search`] for the entries of one address.
+    /// Works like [`TableReader::search`], but lists only the sticks of one client address.
     pub fn search_address(
         &self,
         ip: ClientIp,
@@ -344,7 +350,8 @@ impl TableReader {
         (released(entries), next)
     }
 
-    /// The time until the last entry of each of these groups expires.
+    /// Returns, for each of these groups, the time until its last stick expires. The map is empty
+    /// if more than `most_slots` table slots would have to be scanned.
     pub fn last_remaining(
         &self,
         groups: &BTreeSet<GroupId>,
@@ -356,7 +363,7 @@ impl TableReader {
     }
 }
 
-/// An entry from a save or a journal.
+/// A stick that was read from the stick table's save file or journal.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RestoredEntry {
     pub key: Key,
@@ -392,23 +399,24 @@ impl Mirror for RestoredEntry {
 }
 
 mirror! {
-    /// The saved entries.
+    /// The sticks that were read from the save files of an earlier process.
     #[derive(Debug, Default)]
     pub struct Restored = save::load::Restored { entries: Vec<RestoredEntry>, clean: bool, notes: Vec<String>, }
 }
 
-/// Reads the save in `path` and the journals that apply on top of it. `now` is the wall clock.
+/// Reads the stick table's save file at `path`, and replays the journals written after it. `now` is
+/// the wall-clock time.
 pub fn load(path: &Path, shape: &KeyShape, now: SystemTime) -> Result<Restored, LoadError> {
     save::load_sticks(path, shape, now).map(released)
 }
 
 impl Table {
-    /// Adds entries to a table that is not used yet. Returns how many.
+    /// Adds saved sticks to a table that is not in use yet. Returns how many were added.
     pub fn restore(&self, entries: Vec<RestoredEntry>, now: Millis) -> usize {
         self.restore_sticks(entries.private(), now)
     }
 
-    /// Removes an entry, and returns it.
+    /// Removes the stick with exactly this key, and returns it.
     pub fn remove(&self, key: KeyRef<'_>, now: Millis) -> Option<EntryView> {
         released(self.remove_stick(key, now))
     }

@@ -1,4 +1,5 @@
-//! Starts the process from a `Config`, and with the released queue of orders.
+//! Released functions that start the process from a `Config` and use the released order types. They
+//! are kept for compatibility.
 
 use std::path::PathBuf;
 
@@ -13,7 +14,7 @@ use crate::supervisor::systemd::ServiceManager;
 use crate::supervisor::upgrade::{OldProcess, Program};
 use crate::supervisor::{Launch, StartError, Supervisor};
 
-/// What the process is started with.
+/// The arguments of [`Supervisor::start`].
 pub struct Start {
     pub config: Config,
     pub environment: Environment,
@@ -38,13 +39,14 @@ impl Supervisor {
         Supervisor::launch(launch, old)
     }
 
-    /// Carries out orders until one ends the process. Returns the exit code.
+    /// Carries out the commands from `orders` until one of them ends the process. Returns the exit
+    /// code.
     pub fn run(self, orders: Receiver<PendingOrder>) -> u8 {
         self.serve(private_receiver(orders))
     }
 }
 
-/// Catches signals from now on, and sends them as orders. Call it once.
+/// Installs signal handlers that turn signals into commands on `orders`. Call this only once.
 pub fn listen(orders: Sender<PendingOrder>) -> Result<(), SignalError> {
     signals::send_as_orders(private_sender(orders))
 }
