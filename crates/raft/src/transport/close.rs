@@ -1,5 +1,5 @@
-//! Closes connections: reports the reason to the peer, the owner and the log, and schedules the next
-//! attempt.
+//! Closes connections, reports the reason to the peer, the transport's owner and the log, and
+//! schedules the next attempt to connect.
 
 use std::io;
 use std::net::Shutdown;
@@ -15,11 +15,12 @@ use crate::wire::Purpose;
 use crate::wire::error::ProtocolError;
 use crate::wire::rejection::Rejection;
 
-/// The most events that wait for the owner. Further rejections are left out, because they are
-/// repeated anyway.
+/// The number of pending events at which no more `Rejected` events are queued. Dropping them is
+/// harmless, because a rejection recurs with each attempt to connect.
 const MAX_EVENTS: usize = 1024;
 
-/// How long the other side has to read why it is rejected.
+/// How long a connection stays open after a failed handshake, so that the other side can read the
+/// reason.
 const CLOSING_MS: u64 = 1_000;
 
 /// Why a connection is closed, or could not be opened.
@@ -60,20 +61,24 @@ impl CloseReason {
     }
 }
 
-/// A closed connection, or a failed attempt to connect.
+/// The facts about a closed connection, or a failed attempt to connect, that are needed to report
+/// it.
 struct Closed {
-    /// `None`: it never had a slot.
+    /// The connection's index in `Connections`. `None` if the attempt failed before it was added
+    /// there.
     slot: Option<usize>,
     origin: Origin,
     purpose: Purpose,
     peer: Option<NodeId>,
-    /// How long it was open. `None`: it never was.
+    /// How long the connection was open after its handshake. `None` if it never completed the
+    /// handshake.
     open_ms: Option<u64>,
     counters: Counters,
 }
 
 impl Transport {
-    /// Closes connections that take too long to open or to close.
+    /// Closes connections that have missed their deadline for connecting, for the handshake, or for
+    /// closing.
     pub(super) fn close_overdue(&mut self) {
         for slot in 0..self.connections.len() {
             let Some(connection) = self.connections.get(slot) else {
@@ -91,7 +96,8 @@ impl Transport {
         }
     }
 
-    /// Closes a connection. If the handshake has failed, the peer gets the reason first.
+    /// Closes the connection in `slot`. If its handshake has failed with a protocol error, the
+    /// reason is sent to the peer first.
     pub(super) fn close(&mut self, slot: usize, reason: CloseReason) {
         let Some(connection) = self.connections.get_mut(slot) else {
             return;
@@ -122,7 +128,8 @@ impl Transport {
         }
     }
 
-    /// An attempt to connect has failed before there was a socket.
+    /// Reports an attempt to connect to peer `id` that failed before a socket was registered, and
+    /// schedules the next attempt.
     pub(super) fn connect_failed(&mut self, id: NodeId, purpose: Purpose, reason: &CloseReason) {
         let closed = Closed {
             slot: None,
@@ -135,8 +142,8 @@ impl Transport {
         self.report(&closed, reason);
     }
 
-    /// Sends what the handshake has to say, and closes the connection after the other side has closed
-    /// it, or after [`CLOSING_MS`].
+    /// Sends the remaining output of a failed handshake, such as a rejection. The connection is
+    /// removed when the other side closes it, or after [`CLOSING_MS`].
     fn close_after_reply(&mut self, slot: usize) {
         let deadline = self.now.plus(CLOSING_MS);
         if let Some(connection) = self.connections.get_mut(slot) {
@@ -149,7 +156,8 @@ impl Transport {
         if connection.stream.shutdown(Shutdown::Write).is_err() {
             self.remove(slot);
         } else if !connection.queued {
-            // It may have been closed by the other side already.
+            // Read the connection in the next pass, because the other side may have closed it
+            // already.
             connection.queued = true;
             self.next_turn.push(slot);
         }
@@ -157,14 +165,15 @@ impl Transport {
 
     fn remove(&mut self, slot: usize) {
         if let Some(mut connection) = self.connections.remove(slot) {
-            // If this fails, closing the socket has the same effect.
+            // Ignore an error: closing the socket also removes it from the poll.
             let _ = self.registry.deregister(&mut connection.stream);
         }
         self.ready.retain(|ready| *ready != slot);
         self.next_turn.retain(|waiting| *waiting != slot);
     }
 
-    /// Updates the peer's link, and tells the owner and the log.
+    /// Records a closed connection in the peer's `Link`, queues events for the transport's owner,
+    /// and logs the reason.
     fn report(&mut self, closed: &Closed, reason: &CloseReason) {
         let what = self.describe(closed);
         if self.update_link(closed, reason) {
@@ -198,7 +207,9 @@ impl Transport {
         self.log(self.subject(closed), reason.log_level(), &line);
     }
 
-    /// Updates what is kept of the peer. Returns whether to try the next secret at once.
+    /// Stores the counters and the error of a closed connection in the peer's `Link`. For an
+    /// outgoing connection, also schedules the next attempt. Returns `true` if the peer has
+    /// rejected the secret and the next secret will be tried immediately.
     fn update_link(&mut self, closed: &Closed, reason: &CloseReason) -> bool {
         let keys = self.local.secrets.keys().len();
         let Some(peer) = closed.peer.and_then(|id| self.peers.get_mut(&id)) else {

@@ -1,4 +1,4 @@
-//! What a transport is started with.
+//! The settings and limits of a transport, and the errors of opening one.
 
 use std::io;
 use std::net::SocketAddr;
@@ -8,39 +8,40 @@ use crate::wire::Purpose;
 use crate::wire::hello::{MAX_GROUP_BYTES, SharedSettings};
 use crate::wire::secrets::Secrets;
 
-/// What a transport is started with.
+/// The settings for [`Transport::open`](super::Transport::open).
 #[derive(Clone, Debug)]
 pub struct TransportConfig {
-    /// This node.
+    /// The id of this node.
     pub id: NodeId,
     /// The name of the Raft group, at most 64 bytes.
     pub group: String,
-    /// This node's incarnation.
+    /// This node's incarnation, which identifies its store and this run of its process.
     pub incarnation: Incarnation,
-    /// The node's cluster, if it has joined one.
+    /// The id of this node's cluster. `None` if the node has not joined a cluster yet.
     pub cluster: Option<ClusterId>,
     /// The settings that must be the same on all nodes.
     pub shared_settings: SharedSettings,
-    /// The secrets that all nodes share.
+    /// The shared secrets that authenticate and encrypt the connections between nodes.
     pub secrets: Secrets,
-    /// The address for Raft messages. With port 0, the system chooses a free one.
+    /// The address on which to listen for Raft messages. With port 0, the system chooses a free
+    /// port.
     pub listen_logs: SocketAddr,
-    /// The address for proposals.
+    /// The address on which to listen for proposals.
     pub listen_proposals: SocketAddr,
-    /// The other nodes. This node is ignored if it is among them.
+    /// The other nodes and their addresses. An entry with this node's own id is ignored.
     pub peers: Vec<PeerAddress>,
-    /// Limits and timeouts.
+    /// The transport's limits and timeouts.
     pub limits: Limits,
 }
 
-/// Where a peer listens.
+/// The id of a peer, and the two addresses on which the peer listens.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct PeerAddress {
-    /// The peer.
+    /// The peer's node id.
     pub id: NodeId,
-    /// Its address for Raft messages.
+    /// The address on which the peer listens for Raft messages.
     pub logs: SocketAddr,
-    /// Its address for proposals.
+    /// The address on which the peer listens for proposals.
     pub proposals: SocketAddr,
 }
 
@@ -53,26 +54,29 @@ impl PeerAddress {
     }
 }
 
-/// Limits and timeouts.
+/// The limits and timeouts of a transport.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Limits {
-    /// Bytes in the send queue of one connection, without snapshots. More is dropped and counted.
+    /// The maximum size of one connection's send queue, not counting snapshot chunks. Messages that
+    /// do not fit are dropped and counted.
     pub queue_bytes: usize,
-    /// The same for snapshots.
+    /// The maximum total size of the snapshot chunks that are queued on one connection. Chunks that
+    /// do not fit are dropped and counted.
     pub snapshot_queue_bytes: usize,
-    /// Incoming connections that have not completed the handshake. One more replaces the oldest.
+    /// The maximum number of incoming connections with an unfinished handshake. At the limit, a new
+    /// connection replaces the oldest of them.
     pub handshakes: usize,
-    /// The same for one source address.
+    /// The maximum number of incoming connections with an unfinished handshake from one IP address.
     pub handshakes_per_source: usize,
-    /// The timeout for connecting, and again for the handshake.
+    /// The timeout for the TCP connect. The handshake that follows gets the same time again.
     pub handshake_ms: u64,
-    /// Bytes read from one connection in one turn.
+    /// The maximum number of bytes read from one connection in one pass of the event loop.
     pub turn_bytes: usize,
-    /// The shortest wait before another attempt to connect to a peer. It doubles with each failure.
+    /// The initial delay before reconnecting to a peer. The delay doubles with each failure.
     pub reconnect_min_ms: u64,
-    /// The longest wait before another attempt.
+    /// The maximum delay before reconnecting to a peer.
     pub reconnect_max_ms: u64,
-    /// A connection is closed if the peer's host does not acknowledge anything for this time.
+    /// A connection is closed if the peer's host acknowledges no TCP packet for this long.
     pub dead_peer_ms: u64,
 }
 
@@ -95,27 +99,27 @@ impl Default for Limits {
 /// Why a transport cannot be opened.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
-    /// It cannot listen on an address.
+    /// A listening socket cannot be opened.
     #[error("raft {group}: cannot listen on {address} for {purpose}: {error}")]
     Listen {
-        /// The address.
+        /// The address on which the transport tried to listen.
         address: SocketAddr,
-        /// What the listener is for.
+        /// Whether the listener is for Raft messages or for proposals.
         purpose: Purpose,
-        /// The Raft group.
+        /// The name of the Raft group.
         group: String,
-        /// The reason.
+        /// The error that the operating system returned.
         error: io::Error,
     },
-    /// The system's poll cannot be used.
+    /// The handle for registering sockets with the poll cannot be duplicated.
     #[error("raft {group}: cannot poll sockets: {error}")]
     Poll {
-        /// The Raft group.
+        /// The name of the Raft group.
         group: String,
-        /// The reason.
+        /// The error that the operating system returned.
         error: io::Error,
     },
-    /// The name of the group is too long.
+    /// The name of the Raft group is too long. Contains its length in bytes.
     #[error("the name of a Raft group has {0} bytes, the limit is {MAX_GROUP_BYTES}")]
     LongName(usize),
 }

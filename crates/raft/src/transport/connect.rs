@@ -1,5 +1,5 @@
-//! New connections: this node connects to its peers, and accepts connections from anyone. Both
-//! continue with the handshake.
+//! Opens connections to peers, and accepts connections from any host. Each new connection then
+//! starts its handshake.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -18,30 +18,33 @@ use crate::ids::{NodeId, NodeTime};
 use crate::wire::Purpose;
 use crate::wire::protocol::Protocol;
 
-/// Connections accepted from one listener in one turn.
+/// The maximum number of connections accepted from one listener in one pass of the event loop.
 const TURN_ACCEPTS: usize = 16;
 
-/// The wait after an accept has failed for lack of resources, such as file descriptors.
+/// How long a listener pauses after `accept` has failed for lack of resources, such as file
+/// descriptors.
 const OUT_OF_RESOURCES_MS: u64 = 100;
 
-/// Connections that the kernel keeps until they are accepted.
+/// The backlog of listen(2): how many connections may wait to be accepted.
 const BACKLOG: i32 = 128;
 
-/// The kernel's receive buffer for Raft messages. Its size is fixed: otherwise the kernel buffers
-/// many MB of a snapshot for a slow reader, and the next heartbeat has to wait behind them. It allows
-/// 200 MB/s with a round trip of 1 ms.
+/// The size of the kernel's receive buffer on connections for Raft messages. Without a fixed size,
+/// the kernel buffers many MB of a snapshot for a slow reader, and the next heartbeat waits behind
+/// that data. This size allows 200 MB/s at a round trip of 1 ms.
 const RECEIVE_BUFFER_BYTES: usize = 256 * 1024;
 
-/// The kernel takes nothing more to send while this much is unsent, for the same reason.
+/// The limit on unsent data in a socket's kernel buffer (`TCP_NOTSENT_LOWAT`). It keeps a heartbeat
+/// from waiting behind many MB of a snapshot.
 const UNSENT_BYTES: u32 = 128 * 1024;
 
-/// A listener.
+/// A listening socket for connections from peers.
 #[derive(Debug)]
 pub(super) struct Listener {
     socket: TcpListener,
-    /// There may be a connection to accept.
+    /// Whether a connection may be waiting to be accepted.
     pub readable: bool,
-    /// Nothing is accepted before this time.
+    /// The earliest time for the next `accept`. It is set when `accept` fails for lack of
+    /// resources.
     pub accept_at: NodeTime,
 }
 
@@ -67,7 +70,7 @@ impl Listener {
 }
 
 impl Transport {
-    /// Connects to all peers for which it is time.
+    /// Starts each missing outgoing connection whose reconnect delay has passed.
     pub(super) fn connect_peers(&mut self) {
         let mut due = Vec::new();
         for (id, peer) in &self.peers {
@@ -104,7 +107,8 @@ impl Transport {
         Ok(self.add(connection)?)
     }
 
-    /// Checks a socket that is connecting, after an event.
+    /// Checks after a poll event whether the TCP connect in `slot` has finished. Starts the
+    /// handshake on success, and closes the connection on failure.
     pub(super) fn check_connecting(&mut self, slot: usize) {
         let Some(connection) = self.connections.get_mut(slot) else {
             return;
@@ -119,7 +123,7 @@ impl Transport {
         }
     }
 
-    /// Accepts connections, as far as a turn allows.
+    /// Accepts waiting connections, at most `TURN_ACCEPTS` per listener.
     pub(super) fn accept(&mut self) {
         for purpose in Purpose::ALL {
             for _ in 0..TURN_ACCEPTS {
@@ -139,7 +143,7 @@ impl Transport {
         let listener = &mut self.listeners[purpose as usize];
         match error.kind() {
             io::ErrorKind::WouldBlock => listener.readable = false,
-            // This connection is gone. There may be others.
+            // Keep accepting: these errors affect only one call or one connection.
             io::ErrorKind::Interrupted
             | io::ErrorKind::ConnectionAborted
             | io::ErrorKind::ConnectionReset => {}
@@ -162,7 +166,8 @@ impl Transport {
         let options = set_options(&stream, &self.limits);
         let connection = Connection::new(stream, protocol, origin, phase, &self.limits);
         if options.and_then(|()| self.add(connection)).is_err() {
-            // The socket is closed. A peer connects again.
+            // The socket could not be set up and is now closed. If it came from a peer, that peer
+            // will reconnect.
             self.totals.rejected += 1;
         }
     }
@@ -180,7 +185,8 @@ impl Transport {
         registered.map(|()| id.slot())
     }
 
-    /// Incoming connections in their handshake: deadline, slot and source.
+    /// Returns the deadline, slot and source address of each incoming connection that has not
+    /// completed its handshake.
     pub(super) fn handshakes(&self) -> impl Iterator<Item = (NodeTime, usize, IpAddr)> {
         self.connections.iter().filter_map(|(slot, connection)| {
             let Origin::Incoming(source) = connection.origin else {
@@ -190,8 +196,9 @@ impl Transport {
         })
     }
 
-    /// Closes the oldest handshake if there are too many. A peer needs only two round trips, so only
-    /// a flood of thousands of connections within that time can keep it out.
+    /// Makes room for a new connection from `source`: closes the oldest unfinished handshake if the
+    /// limit per source or the total limit is reached. A real peer's handshake takes only two round
+    /// trips, so only a flood of thousands of connections within that time can keep the peer out.
     fn make_room(&mut self, source: IpAddr) {
         let from_source = || self.handshakes().filter(|(_, _, from)| *from == source);
         if from_source().count() >= self.limits.handshakes_per_source {
@@ -219,10 +226,11 @@ pub(super) fn listen(address: SocketAddr, purpose: Purpose) -> io::Result<TcpLis
     Ok(TcpListener::from_std(socket.into()))
 }
 
-/// Checks that a transport could listen on an address. It takes no connection.
+/// Checks that a transport could listen on `address`, by binding a socket and closing it again. No
+/// connection is accepted.
 ///
 /// # Errors
-/// Those of bind(2).
+/// Returns the error of bind(2).
 pub fn try_bind(address: SocketAddr) -> io::Result<()> {
     bind(address).map(drop)
 }
@@ -239,10 +247,11 @@ fn bind(address: SocketAddr) -> io::Result<Socket> {
     Ok(socket)
 }
 
-/// Starts to connect.
+/// Starts a non-blocking TCP connect to `address`, and sets the socket's options.
 pub(super) fn connect(address: SocketAddr, limits: &Limits) -> io::Result<TcpStream> {
     let stream = TcpStream::connect(address)?;
-    // The kernel has chosen the local port. A listener of the proxy may need it later (socket(7)).
+    // Set SO_REUSEADDR, so that a listener of the proxy can later bind the local port that the
+    // kernel has chosen for this socket (socket(7)).
     SockRef::from(&stream).set_reuse_address(true)?;
     set_options(&stream, limits)?;
     Ok(stream)
@@ -254,7 +263,8 @@ fn set_options(stream: &TcpStream, limits: &Limits) -> io::Result<()> {
     socket.set_tcp_notsent_lowat(UNSENT_BYTES)?;
     let dead = Duration::from_millis(limits.dead_peer_ms.max(1));
     socket.set_tcp_user_timeout(Some(dead))?;
-    // In whole seconds, at least one (tcp(7)). TCP_USER_TIMEOUT also limits the probes.
+    // The keepalive interval must be in whole seconds, and at least 1 s (tcp(7)). TCP_USER_TIMEOUT
+    // also limits how long keepalive probes are sent.
     let interval = Duration::from_secs((dead.as_secs() / 4).max(1));
     let keepalive = TcpKeepalive::new()
         .with_time(interval)
@@ -262,16 +272,18 @@ fn set_options(stream: &TcpStream, limits: &Limits) -> io::Result<()> {
     socket.set_tcp_keepalive(&keepalive.with_retries(3))
 }
 
-/// Whether a socket is connected, after it was reported as writable.
+/// Returns whether a non-blocking connect has completed. Call it after the poll has reported the
+/// socket as writable.
 ///
 /// # Errors
-/// If it cannot connect.
+/// Fails if the connect has failed.
 pub(super) fn connected(stream: &TcpStream) -> io::Result<bool> {
     if let Some(error) = stream.take_error()? {
         return Err(error);
     }
     match (stream.peer_addr(), stream.local_addr()) {
-        // A socket can connect to itself if the kernel chooses the port that it connects to.
+        // Treat a socket that has connected to itself as refused. This can happen if the kernel
+        // picks the destination port as the local port.
         (Ok(peer), Ok(local)) if peer == local => Err(io::ErrorKind::ConnectionRefused.into()),
         (Ok(_), _) => Ok(true),
         (Err(error), _) if error.kind() == io::ErrorKind::NotConnected => Ok(false),

@@ -1,4 +1,5 @@
-//! One socket with its protocol and buffers, and the table of all of them.
+//! Defines `Connection`, one socket with its protocol state and buffers, and `Connections`, the
+//! table of all connections.
 
 use std::io::{self, Read, Write};
 use std::net::IpAddr;
@@ -12,23 +13,24 @@ use super::status::Counters;
 use crate::ids::{NodeId, NodeTime};
 use crate::wire::protocol::Protocol;
 
-/// Bytes taken from the send queue at once. Urgent messages have to wait for them if the kernel does
-/// not take all.
+/// About how many bytes are moved from the send queue to the write buffer at once. If the kernel
+/// does not accept them all, even urgent messages wait behind the rest.
 const FILL_BYTES: usize = 128 * 1024;
 
-/// Bytes written to one connection in one turn.
+/// The maximum number of bytes written to one connection in one pass of the event loop.
 const TURN_WRITE_BYTES: usize = 1024 * 1024;
 
-/// Bytes read at once until a connection is open: unknown hosts get little memory.
+/// The size of one read before the handshake is complete. It is small, so that unknown hosts can
+/// use only little memory.
 pub(super) const HANDSHAKE_READ_BYTES: usize = 4 * 1024;
 
-/// Bytes read at once from an open connection.
+/// The size of one read from a connection that has completed its handshake.
 pub(super) const READ_BYTES: usize = 64 * 1024;
 
-/// A larger buffer is freed as soon as it is empty.
+/// The largest write buffer that is kept while empty. A larger buffer is freed.
 const MAX_IDLE_BYTES: usize = 2 * FILL_BYTES;
 
-/// Which side has connected.
+/// Which side has initiated a connection.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Origin {
     /// This node has connected to a peer.
@@ -37,43 +39,45 @@ pub(super) enum Origin {
     Incoming(IpAddr),
 }
 
-/// The phase that a connection is in.
+/// How far a connection has progressed, from the TCP connect to closing.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Phase {
-    /// The kernel is connecting.
+    /// The TCP connect is in progress.
     Connecting { deadline: NodeTime },
-    /// The nodes introduce themselves.
+    /// The two nodes exchange their identities and check each other.
     Handshake { deadline: NodeTime },
-    /// Both have accepted each other.
+    /// Both nodes have accepted each other, and messages can be sent.
     Open { since: NodeTime },
-    /// The handshake has failed. The other side is being told why, and what it still sends is
-    /// ignored. Closing at once could discard what it is told.
+    /// The handshake has failed, and the reason is being sent to the other side. Incoming data is
+    /// ignored. The socket stays open for now, because closing it could discard the reason.
     Closing { deadline: NodeTime },
 }
 
-/// One socket with its protocol and buffers.
+/// One TCP connection with another node: the socket, the protocol state and the buffers.
 #[derive(Debug)]
 pub(super) struct Connection {
     pub stream: TcpStream,
     pub protocol: Protocol,
     pub origin: Origin,
     pub phase: Phase,
-    /// There may be something to read.
+    /// Whether the socket may have data to read.
     pub readable: bool,
-    /// The other side has closed the connection, or it has failed. No other event will report this
-    /// after the remaining data is read.
+    /// Whether the poll has reported that the other side closed the socket, or that it failed. The
+    /// poll reports this only once, so reading must continue until EOF or an error.
     pub ending: bool,
-    /// The kernel may take data.
+    /// Whether the socket may accept more data for sending.
     pub writable: bool,
-    /// It is in [`super::Transport::ready`] or `next_turn`.
+    /// Whether the connection is already in one of the lists of connections to read,
+    /// [`super::Transport::ready`] or `next_turn`.
     pub queued: bool,
-    /// Bytes read in this turn.
+    /// The number of bytes read in the current pass of the event loop.
     pub turn_bytes: usize,
-    /// How many bytes have arrived, as long as they may be the greeting of a side stream.
+    /// The number of bytes received so far, while they all match the start of a side stream's
+    /// `GREETING`. `None` if the connection cannot be a side stream.
     pub greeting_bytes: Option<usize>,
     pub counters: Counters,
     queue: SendQueue,
-    /// Encoded data. The part before `written` has been sent.
+    /// The write buffer, with encoded data. The bytes before index `written` have been sent.
     writing: Vec<u8>,
     written: usize,
 }
@@ -93,7 +97,8 @@ impl Connection {
             phase,
             readable: false,
             ending: false,
-            // A connected socket has an empty buffer.
+            // An accepted socket is already connected and its send buffer is empty, so it is
+            // writable.
             writable: matches!(origin, Origin::Incoming(_)),
             queued: false,
             turn_bytes: 0,
@@ -117,7 +122,8 @@ impl Connection {
         matches!(self.phase, Phase::Closing { .. })
     }
 
-    /// The node that this one has connected to, or the id that an incoming connection claims.
+    /// Returns the id of the node at the other end. For an incoming connection, this is the
+    /// unverified id from its `Hello`, or `None` if no `Hello` has arrived.
     pub fn peer(&self) -> Option<NodeId> {
         match self.origin {
             Origin::Outgoing(peer) => Some(peer),
@@ -143,10 +149,10 @@ impl Connection {
         }
     }
 
-    /// Reads once. Returns the number of bytes, or `None` if there is nothing to read now.
+    /// Reads from the socket once. Returns the number of bytes, or `None` if no data is available.
     ///
     /// # Errors
-    /// If the connection has failed, or the other side has closed it.
+    /// Fails if the connection is broken, or the other side has closed it.
     pub fn read(&mut self, buffer: &mut [u8]) -> Result<Option<usize>, CloseReason> {
         loop {
             match self.stream.read(buffer) {
@@ -154,7 +160,8 @@ impl Connection {
                 Ok(bytes) => {
                     self.turn_bytes += bytes;
                     self.counters.received_bytes += bytes as u64;
-                    // If the buffer is not full, an event reports more data (epoll(7)).
+                    // Stop reading after a short read, because the poll will report new data
+                    // (epoll(7)). If the connection is ending, read on to get the EOF or error.
                     self.readable = self.ending || bytes == buffer.len();
                     return Ok(Some(bytes));
                 }
@@ -168,7 +175,7 @@ impl Connection {
         }
     }
 
-    /// Adds something to the send queue.
+    /// Adds `outgoing` to the send queue. If the queue is full, counts its messages as dropped.
     pub fn push(&mut self, outgoing: Outgoing) -> Result<(), Full> {
         let count = outgoing.count();
         let pushed = self.queue.push(outgoing);
@@ -178,7 +185,7 @@ impl Connection {
         pushed
     }
 
-    /// Whether there is something to write, and the kernel may take it.
+    /// Returns whether there is data to send and the socket may accept it.
     pub fn can_write(&self) -> bool {
         self.writable
             && (self.protocol.has_output()
@@ -186,8 +193,8 @@ impl Connection {
                 || self.is_open() && !self.queue.is_empty())
     }
 
-    /// Writes queued data, as far as the kernel and the limit for one turn allow. If the kernel takes
-    /// all, this is one system call.
+    /// Writes queued data until the socket would block or `TURN_WRITE_BYTES` are written. If the
+    /// kernel accepts all the data, this takes one system call.
     pub fn write(&mut self) -> Result<(), CloseReason> {
         self.writing.extend(self.protocol.take_output());
         let mut budget = TURN_WRITE_BYTES;
@@ -212,7 +219,7 @@ impl Connection {
         Ok(())
     }
 
-    /// Encodes the next messages of the queue.
+    /// Refills the write buffer by encoding the next messages from the send queue.
     fn fill(&mut self) -> Result<(), CloseReason> {
         self.written = 0;
         self.writing.clear();
@@ -243,7 +250,7 @@ impl Connection {
         Ok(())
     }
 
-    /// Counts the messages in the queue as dropped.
+    /// Empties the send queue, and counts its messages as dropped.
     pub fn drop_queue(&mut self) {
         let dropped = &mut self.counters.dropped_messages;
         while !self.queue.is_empty() {
@@ -252,17 +259,18 @@ impl Connection {
         }
     }
 
-    /// Bytes that wait to be sent.
+    /// Returns the number of unsent bytes in the send queue and the write buffer.
     #[cfg(test)]
     pub fn waiting_bytes(&self) -> usize {
         self.queue.queued_bytes() + self.writing.len() - self.written
     }
 }
 
-/// The bits of a [`ConnectionId`] that contain the slot. The others count how often it was used.
+/// The number of low bits of a [`ConnectionId`] that hold the index in the table of connections.
+/// The higher bits count how often that index has been reused.
 const SLOT_BITS: u32 = 20;
 
-/// One connection of a transport. Never used again for another one, so a late event or reply cannot
+/// Identifies one connection of a transport. An id is never reused, so a late event or reply cannot
 /// reach the wrong connection.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct ConnectionId(pub(super) usize);
@@ -273,7 +281,8 @@ impl ConnectionId {
     }
 }
 
-/// All connections. Each has a slot, which is used again later.
+/// The table of a transport's connections. A connection's index in the table is called its slot,
+/// and is reused after the connection is removed.
 #[derive(Debug, Default)]
 pub(super) struct Connections {
     slots: Vec<Slot>,
@@ -282,7 +291,8 @@ pub(super) struct Connections {
 
 #[derive(Debug, Default)]
 struct Slot {
-    /// Connections that were in this slot before.
+    /// The number of connections that have been removed from this slot. It makes each
+    /// `ConnectionId` unique.
     generation: usize,
     connection: Option<Connection>,
 }
@@ -313,12 +323,12 @@ impl Connections {
         self.slots.get_mut(slot)?.connection.as_mut()
     }
 
-    /// The id of the connection that is in the slot now.
+    /// Returns the id of the connection that currently occupies `slot`.
     pub fn id(&self, slot: usize) -> ConnectionId {
         ConnectionId(slot | self.slots[slot].generation << SLOT_BITS)
     }
 
-    /// The slot of a connection that still exists.
+    /// Returns the slot of the connection `id`, or `None` if that connection has been removed.
     pub fn find(&self, id: ConnectionId) -> Option<usize> {
         let slot = id.slot();
         self.get(slot)?;
@@ -330,12 +340,12 @@ impl Connections {
         slots.filter_map(|(number, slot)| Some((number, slot.connection.as_ref()?)))
     }
 
-    /// The slots that are in use.
+    /// Returns the indexes of all slots that hold a connection.
     pub fn slots(&self) -> Vec<usize> {
         self.iter().map(|(slot, _)| slot).collect()
     }
 
-    /// The number of slots, including free ones.
+    /// Returns the number of slots, including free slots.
     pub fn len(&self) -> usize {
         self.slots.len()
     }

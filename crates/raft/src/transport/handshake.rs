@@ -1,5 +1,5 @@
-//! The end of a handshake: the other node has introduced itself, and fits (`wire` has checked that).
-//! Here it is compared with the other open connections.
+//! Completes a handshake. The `wire` module has already checked the other node's `Hello`. This
+//! module checks that the node does not conflict with connections that are already open.
 
 use super::close::CloseReason;
 use super::connection::{Origin, Phase};
@@ -11,7 +11,7 @@ use crate::wire::hello::Hello;
 use crate::wire::rejection::Rejection;
 
 impl Transport {
-    /// Accepts or rejects a node that has introduced itself.
+    /// Accepts or rejects the node that has sent `hello` on the connection in `slot`.
     pub(super) fn decide(&mut self, slot: usize, hello: &Hello) -> Result<(), CloseReason> {
         let decision = self.check_incarnation(hello);
         let Some(connection) = self.connections.get_mut(slot) else {
@@ -20,11 +20,11 @@ impl Transport {
         Ok(connection.protocol.decide(decision)?)
     }
 
-    /// Rejects a node if another incarnation of it is connected, unless that is an earlier start of
-    /// the same store.
+    /// Rejects the sender of `hello` if a different incarnation (process) with the same node id is
+    /// connected. The exception is a restart: a later start on the same store is accepted.
     fn check_incarnation(&self, hello: &Hello) -> Result<(), Rejection> {
         let new = hello.incarnation;
-        for (_, other) in self.open_with(hello.id) {
+        for (_, other) in self.open_connections_with(hello.id) {
             let connected = other.incarnation;
             let is_later = new.store == connected.store && new.start > connected.start;
             if new != connected && !is_later {
@@ -38,24 +38,26 @@ impl Transport {
         Ok(())
     }
 
-    /// Open connections with a node, in both directions.
-    fn open_with(&self, id: NodeId) -> impl Iterator<Item = (usize, &Hello)> {
+    /// Returns the slot and the peer's `Hello` for each open connection to or from node `id`.
+    fn open_connections_with(&self, id: NodeId) -> impl Iterator<Item = (usize, &Hello)> {
         let open = self.connections.iter().filter(|(_, one)| one.is_open());
         let peers = open.filter_map(|(slot, one)| Some((slot, one.protocol.peer()?)));
         peers.filter(move |(_, hello)| hello.id == id)
     }
 
-    /// Both nodes have accepted each other.
+    /// Marks the connection in `slot` as open, after both nodes have accepted each other. Closes
+    /// the connections that it replaces, such as those with the peer's previous process.
     pub(super) fn opened(&mut self, slot: usize) -> Result<(), CloseReason> {
         let connection = self.connections.get(slot);
         let Some(hello) = connection.and_then(|one| one.protocol.peer()).cloned() else {
             return Ok(());
         };
-        // Another connection may have been opened since the decision.
+        // Check the peer's incarnation again, because another connection with the same node id may
+        // have opened during the handshake.
         self.check_incarnation(&hello)
             .map_err(ProtocolError::PeerRejected)?;
         let earlier = self
-            .open_with(hello.id)
+            .open_connections_with(hello.id)
             .filter(|(_, other)| other.incarnation != hello.incarnation);
         for old in Vec::from_iter(earlier.map(|(old, _)| old)) {
             self.close(old, CloseReason::Replaced);
@@ -84,7 +86,7 @@ impl Transport {
                 (LogSubject::OutgoingOpen(id, purpose), line)
             }
             Origin::Incoming(from) => {
-                peer.has_connected(hello.incarnation, self.now);
+                peer.note_incoming(hello.incarnation, self.now);
                 let link = &mut peer.incoming[purpose as usize];
                 link.last_error = None;
                 if let Some(old) = link.slot.replace(slot) {

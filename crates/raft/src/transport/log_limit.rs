@@ -1,5 +1,5 @@
-//! Limits repeated log lines: a peer that is down is logged at once, then once in 10 seconds with the
-//! number of lines left out.
+//! Rate-limits repeated log lines. For example, a peer that is down is logged immediately, and then
+//! every 10 seconds with the number of suppressed lines.
 
 use std::collections::BTreeMap;
 
@@ -7,14 +7,14 @@ use super::Transport;
 use crate::ids::{NodeId, NodeTime};
 use crate::wire::Purpose;
 
-/// The same line is logged again after this time.
-const REPEAT_MS: u64 = 10_000;
+/// The minimum interval between two identical log lines about one `LogSubject`.
+const SAME_LINE_MS: u64 = 10_000;
 
-/// Another line about the same subject is logged after this time.
-const OTHER_MS: u64 = 1_000;
+/// The minimum interval between two different log lines about one `LogSubject`.
+const DIFFERENT_LINE_MS: u64 = 1_000;
 
-/// What a log line is about. Only configured peers have subjects of their own, so other hosts can
-/// fill neither the log nor the memory.
+/// The topic by which log lines are rate-limited. Only configured peers get separate subjects, so
+/// unknown hosts can fill neither the log nor the memory.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) enum LogSubject {
     /// A failure of a connection to a peer.
@@ -23,13 +23,14 @@ pub(super) enum LogSubject {
     Incoming(NodeId, Purpose),
     /// A failure of a connection from an unknown host.
     Unknown(Purpose),
-    /// A new connection to a peer. Apart from failures, so that neither hides the other.
+    /// A newly opened connection to a peer. This is a separate subject from failures, so that a
+    /// failure does not suppress the line about a success, or the reverse.
     OutgoingOpen(NodeId, Purpose),
-    /// A new connection from a peer.
+    /// A newly opened connection from a peer.
     IncomingOpen(NodeId, Purpose),
 }
 
-/// The last line about each subject.
+/// A rate limiter for log lines. It stores the last line that was logged about each subject.
 #[derive(Debug, Default)]
 pub(super) struct LogLimit(BTreeMap<LogSubject, LastLine>);
 
@@ -37,18 +38,19 @@ pub(super) struct LogLimit(BTreeMap<LogSubject, LastLine>);
 struct LastLine {
     at: NodeTime,
     text: String,
-    /// Lines left out since.
+    /// The number of lines about the same subject that were suppressed since this line was logged.
     left_out: u64,
 }
 
 impl LogLimit {
-    /// Whether to log a line now. Returns the number of lines left out before.
+    /// Decides whether `text` may be logged now. Returns `None` if the line must be suppressed.
+    /// Otherwise returns how many lines about `subject` were suppressed since the last logged line.
     pub fn admit(&mut self, subject: LogSubject, text: &str, now: NodeTime) -> Option<u64> {
         let mut left_out = 0;
         if let Some(last) = self.0.get_mut(&subject) {
             let wait = match last.text == text {
-                true => REPEAT_MS,
-                false => OTHER_MS,
+                true => SAME_LINE_MS,
+                false => DIFFERENT_LINE_MS,
             };
             if now.since(last.at) < wait {
                 last.left_out += 1;
@@ -65,7 +67,7 @@ impl LogLimit {
         Some(left_out)
     }
 
-    /// Forgets a removed peer.
+    /// Drops the rate-limiting state of a peer that has been removed.
     pub fn forget(&mut self, peer: NodeId) {
         self.0.retain(|subject, _| match subject {
             LogSubject::Unknown(_) => true,
@@ -78,7 +80,8 @@ impl LogLimit {
 }
 
 impl Transport {
-    /// Logs a line about this Raft group, within the limits.
+    /// Logs `text` with the name of the Raft group, unless the rate limit for `subject` suppresses
+    /// it.
     pub(super) fn log(&mut self, subject: LogSubject, level: log::Level, text: &str) {
         let group = &self.local.group;
         match self.log_limit.admit(subject, text, self.now) {

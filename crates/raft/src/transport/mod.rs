@@ -1,62 +1,64 @@
-//! Connections between the nodes of one Raft group.
+//! Manages the TCP connections between the nodes of one Raft group.
 //!
-//! A node connects to each peer twice: once for Raft messages, once for proposals. It accepts the
-//! same two connections from each peer. The side that connects sends; on a connection for proposals,
-//! replies come back the same way.
+//! A node connects to each peer twice: once for Raft messages, once for proposals. The node also
+//! accepts two such connections from each peer. Messages and proposals are sent by the side that
+//! has connected. Replies to proposals come back on the same connection.
 //!
-//! The files follow a connection: `connect`, `handshake`, `receive`, `send`, `close`.
-//! `wire` has the protocol itself, without sockets.
+//! The modules follow the life of a connection: `connect`, `handshake`, `receive`, `send`, `close`.
+//! The `wire` module implements the protocol itself, without sockets.
 //!
 //! # How to use it
 //!
-//! There are no threads in here, and nothing blocks: the owner calls, in a loop:
+//! The transport starts no threads and never blocks. Its owner runs these steps in a loop:
 //!
-//! 1. poll, at most until [`Transport::next_deadline`]; [`Transport::handle`] for each event;
-//! 2. [`Transport::tick`];
-//! 3. [`Transport::next_event`] until it returns `None`, and in response [`Transport::send`],
-//!    [`Transport::propose`] or [`Transport::reply`];
-//! 4. [`Transport::flush`], which sends all that has been queued, in one system call for each
-//!    connection.
+//! 1. Poll, at most until [`Transport::next_deadline`]. Call [`Transport::handle`] for each event.
+//! 2. Call [`Transport::tick`].
+//! 3. Call [`Transport::next_event`] until it returns `None`. Respond to the events with
+//!    [`Transport::send`], [`Transport::propose`] or [`Transport::reply`].
+//! 4. Call [`Transport::flush`], which sends the queued data with one system call per connection.
 //!
 //! # Limits
 //!
-//! - **Received data.** A connection is read only while the owner asks for events. Its buffers
-//!   contain at most one frame (4 MiB) and 64 KiB more, twice that if it is encrypted, and never more
-//!   than has arrived. Only one message is decoded at a time: that takes its size, for an append
-//!   another 1 MiB for the entries, and the memberships in it, which are few
-//!   ([`crate::message::MAX_APPEND_ENTRIES`], [`crate::message::MAX_APPEND_MEMBERSHIPS`]). In one
-//!   turn of the loop, at most 256 KiB are read from a connection, so that all get their turn.
-//! - **Queued data.** Each connection has a limit ([`Limits::queue_bytes`],
-//!   [`Limits::snapshot_queue_bytes`]). More is dropped and counted: Raft repeats what matters.
-//! - **Connections.** There are at most four open connections for each configured peer. Others are
-//!   limited to [`Limits::handshakes`], with 10 KiB each and [`Limits::handshake_ms`] to complete the
-//!   handshake. One more replaces the oldest.
+//! - **Received data.** A connection is read only during [`Transport::next_event`]. Its buffers
+//!   hold at most one frame (4 MiB) plus 64 KiB, or twice as much with encryption, and never more
+//!   than has arrived. Only one message is decoded at a time. Decoding needs as much memory as the
+//!   message has bytes. An append needs another 1 MiB for its entries, and room for a few
+//!   memberships ([`crate::message::MAX_APPEND_ENTRIES`],
+//!   [`crate::message::MAX_APPEND_MEMBERSHIPS`]). Each pass of the loop reads at most 256 KiB from
+//!   a connection, so that no connection starves the others.
+//! - **Queued data.** Each send queue is limited ([`Limits::queue_bytes`],
+//!   [`Limits::snapshot_queue_bytes`]). Further messages are dropped and counted. Raft resends the
+//!   messages that are still needed.
+//! - **Connections.** There are at most four open connections for each configured peer. At most
+//!   [`Limits::handshakes`] incoming connections may be in their handshake. Each of these gets 10
+//!   KiB of memory, and [`Limits::handshake_ms`] to finish. At the limit, a new connection replaces
+//!   the oldest unfinished handshake.
 //!
 //! # Order
 //!
 //! On one connection, appends, replies and other normal messages arrive in the order in which they
-//! were sent. Votes and heartbeats overtake them, and all overtake snapshots. What is lost with a
-//! connection is not sent again.
+//! were sent. Votes and heartbeats overtake normal messages. Every other message overtakes snapshot
+//! chunks. The transport does not resend messages that are lost when a connection closes.
 //!
 //! # Two nodes with one id
 //!
-//! All open connections with a peer are with one incarnation of it. A later start of the same store
-//! replaces the earlier one. Any other incarnation is rejected while the first one is connected, and
-//! both sides log an error.
+//! All open connections with a peer belong to one incarnation of that peer, which is one run of its
+//! process on one store. A later start on the same store replaces the connected incarnation. Any
+//! other incarnation is rejected while the first is connected, and both sides log an error.
 
-mod close; // ends connections, and reports why
-mod connect; // connects to peers, and accepts connections
-mod handshake; // accepts or rejects the other node
-mod receive; // reads connections, one after the other
+mod close; // closes connections, and reports the reason
+mod connect; // connects to peers, and accepts incoming connections
+mod handshake; // accepts or rejects the other node at the end of the handshake
+mod receive; // reads the connections in turn, and returns their messages as events
 mod send; // queues messages for a peer
 
-mod config; // what a transport is started with
-mod connection; // one socket with its buffers
+mod config; // the settings and limits of a transport
+mod connection; // one socket with its buffers, and the table of all connections
 mod log_limit; // limits repeated log lines
-mod peers; // what is kept of a peer between connections
-mod send_queue; // urgent messages first, snapshots last
-mod side_stream; // connections for the owner
-mod status; // for statistics
+mod peers; // the state of each peer that outlasts its connections
+mod send_queue; // the send queue of a connection: urgent messages first, snapshots last
+mod side_stream; // encrypted byte streams for the application, through the Raft ports
+mod status; // connection states and counters, for statistics
 #[cfg(test)]
 mod tests;
 
@@ -87,28 +89,30 @@ use connection::{Connection, Connections, READ_BYTES};
 use log_limit::LogLimit;
 use peers::Peer;
 
-/// After a pause of the process, every connection has at least this much time left.
+/// The minimum time that is left until each connection's deadline after the process was paused.
 const GRACE_MS: u64 = 200;
 
-/// The first tokens belong to the two listeners.
+/// The number of listeners. They use the transport's first poll tokens; connections use later
+/// tokens.
 const LISTENERS: usize = 2;
 
-/// Connections between the nodes of one Raft group.
+/// Manages this node's connections to and from the other nodes of one Raft group.
 #[derive(Debug)]
 pub struct Transport {
     local: Arc<LocalNode>,
     limits: Limits,
     registry: Registry,
     token_base: usize,
-    /// By purpose.
+    /// The listeners for Raft messages and for proposals, indexed by `Purpose`.
     listeners: [Listener; LISTENERS],
     connections: Connections,
     peers: BTreeMap<NodeId, Peer>,
-    /// Events that are returned before anything else is read.
+    /// Pending events, which `next_event` returns before it reads any connection.
     events: VecDeque<TransportEvent>,
-    /// Connections that may have something to read.
+    /// The slots of the connections that may have data to read in this pass of the event loop.
     ready: VecDeque<usize>,
-    /// Connections that have been read enough in this turn.
+    /// The slots of the connections that are not read again until the next `tick`, usually because
+    /// they have reached `Limits::turn_bytes`.
     next_turn: Vec<usize>,
     buffer: Box<[u8]>,
     log_limit: LogLimit,
@@ -118,11 +122,12 @@ pub struct Transport {
 }
 
 impl Transport {
-    /// Opens the listeners. The first tick connects to the peers. The transport uses the tokens from
-    /// `token_base` on ([`Transport::owns`]).
+    /// Creates a transport and opens its listeners. The first [`Transport::tick`] connects to the
+    /// peers. The transport uses all poll tokens from `token_base` upwards ([`Transport::owns`]).
     ///
     /// # Errors
-    /// If it cannot listen on an address.
+    /// Fails if an address cannot be bound, the poll cannot be used, or the group's name is too
+    /// long.
     pub fn open(
         config: TransportConfig,
         registry: &Registry,
@@ -188,38 +193,39 @@ impl Transport {
         Ok(transport)
     }
 
-    /// The address of a listener.
+    /// Returns the local address of the listener for `purpose`.
     ///
     /// # Errors
-    /// If the operating system does not return it.
+    /// Fails if the operating system cannot return the socket's address.
     pub fn local_address(&self, purpose: Purpose) -> io::Result<SocketAddr> {
         self.listeners[purpose as usize].local_address()
     }
 
-    /// Whether events with this token belong to the transport.
+    /// Returns whether poll events with this token must be passed to [`Transport::handle`].
     pub fn owns(&self, token: Token) -> bool {
         token.0 >= self.token_base
     }
 
-    /// Sets the node's cluster. All connections are closed and opened again: what is on its way may
-    /// be lost.
+    /// Sets the id of the cluster that this node belongs to. If the id changes, all connections are
+    /// closed and reopened, so messages in flight may be lost.
     pub fn set_cluster(&mut self, cluster: Option<ClusterId>) {
         self.change_local_node(|local| local.cluster = cluster);
     }
 
-    /// Sets the settings that must be the same on all nodes. Connections as in
-    /// [`Transport::set_cluster`].
+    /// Sets the settings that must be the same on all nodes. If they change, all connections are
+    /// closed and reopened, so messages in flight may be lost.
     pub fn set_shared_settings(&mut self, settings: SharedSettings) {
         self.change_local_node(|local| local.shared_settings = settings);
     }
 
-    /// Sets the node's incarnation, which changes when it starts with another store. Connections as
-    /// in [`Transport::set_cluster`].
+    /// Sets this node's incarnation, which changes when the node starts on another store. A change
+    /// closes and reopens all connections, so messages in flight may be lost.
     pub fn set_incarnation(&mut self, incarnation: Incarnation) {
         self.change_local_node(|local| local.incarnation = incarnation);
     }
 
-    /// Sets the secrets. Connections as in [`Transport::set_cluster`].
+    /// Sets the shared secrets that authenticate and encrypt connections. If they change, all
+    /// connections are closed and reopened, so messages in flight may be lost.
     pub fn set_secrets(&mut self, secrets: Secrets) {
         if secrets.is_none() && !self.local.secrets.is_none() {
             log::warn!(
@@ -248,7 +254,7 @@ impl Transport {
         }
     }
 
-    /// Handles an event of the poll.
+    /// Records a poll event on the listener or connection that owns the event's token.
     pub fn handle(&mut self, event: &Event, now: NodeTime) {
         self.now = self.now.max(now);
         let Some(number) = event.token().0.checked_sub(self.token_base) else {
@@ -274,8 +280,8 @@ impl Transport {
         self.queue_if_readable(slot);
     }
 
-    /// Excludes a pause of the whole process from all timeouts. What has arrived meanwhile is read
-    /// before any peer counts as silent.
+    /// Extends all connection deadlines by `ms`, the time for which the whole process was paused.
+    /// Data that arrived during the pause is thus read before any connection times out.
     pub fn exclude_pause(&mut self, ms: u64) {
         let earliest = self.now.plus(ms + GRACE_MS);
         for slot in self.connections.slots() {
@@ -286,8 +292,8 @@ impl Transport {
         }
     }
 
-    /// Starts a turn: closes connections that took too long, accepts new ones, and connects to
-    /// peers.
+    /// Starts a pass of the event loop: closes connections that have missed their deadline, accepts
+    /// new connections, and connects to peers.
     pub fn tick(&mut self, now: NodeTime) {
         self.now = self.now.max(now);
         self.start_reading_turn();
@@ -296,7 +302,8 @@ impl Transport {
         self.connect_peers();
     }
 
-    /// The latest time for the next [`Transport::tick`]. A time in the past means: at once.
+    /// Returns the latest time at which [`Transport::tick`] must be called. A time in the past
+    /// means immediately. Returns `None` if nothing is scheduled.
     pub fn next_deadline(&self) -> Option<NodeTime> {
         let is_busy = !self.events.is_empty()
             || !self.ready.is_empty()

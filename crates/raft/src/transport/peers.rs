@@ -1,4 +1,5 @@
-//! What is kept of each peer from one connection to the next, and changes of the peer list.
+//! Keeps the state of each peer that outlasts a connection, such as the reconnect delay, and
+//! applies changes of the peer list.
 
 use std::collections::BTreeMap;
 
@@ -10,34 +11,36 @@ use super::status::Counters;
 use crate::ids::{Incarnation, NodeId, NodeTime};
 use crate::wire::Purpose;
 
-/// A connection that was open for this time was a success: the next failure counts as the first.
-const SUCCESS_MS: u64 = 2_000;
+/// A connection that stays open for this long resets the reconnect delay to its minimum.
+const BACKOFF_RESET_MS: u64 = 2_000;
 
-/// One peer.
+/// The address of one configured peer, and the state of the connections to and from it.
 #[derive(Debug)]
 pub(super) struct Peer {
     pub address: PeerAddress,
-    /// By purpose.
+    /// The state of this node's two connections to the peer, indexed by `Purpose`.
     pub outgoing: [Link; 2],
-    /// By purpose.
+    /// The state of the peer's two connections to this node, indexed by `Purpose`.
     pub incoming: [Link; 2],
-    /// The last process of this peer that has connected.
+    /// The incarnation (process) of the peer that most recently connected to this node.
     caller: Option<Incarnation>,
 }
 
-/// The connections of one direction and purpose, one after the other.
+/// The state of the connection with one peer, for one direction and one `Purpose`. It is kept
+/// across reconnects.
 #[derive(Debug, Default)]
 pub(super) struct Link {
-    /// The slot of the present connection. Incoming ones have it once they are open.
+    /// The index of the current connection in `Connections`, if there is one. For an incoming
+    /// connection, it is set only after the handshake.
     pub slot: Option<usize>,
     /// The time of the next attempt to connect.
     pub connect_at: NodeTime,
-    /// Attempts that have failed in a row.
+    /// The number of consecutive failed attempts to connect.
     failures: u32,
-    /// The secret for the next attempt.
+    /// The index of the shared secret to use in the next attempt to connect.
     pub key: usize,
     pub last_error: Option<String>,
-    /// The counters of past connections.
+    /// The summed traffic counters of this link's closed connections.
     pub counters: Counters,
 }
 
@@ -55,8 +58,10 @@ impl Peer {
         }
     }
 
-    /// A process that has just started is called back at once. Until then it gets no answers and no votes.
-    pub fn has_connected(&mut self, incarnation: Incarnation, now: NodeTime) {
+    /// Records an incoming connection from the peer. If the peer's process is new, this node
+    /// connects back without delay, because replies and votes can only be sent on an outgoing
+    /// connection.
+    pub fn note_incoming(&mut self, incarnation: Incarnation, now: NodeTime) {
         if self.caller.replace(incarnation) != Some(incarnation) {
             for link in &mut self.outgoing {
                 link.connect_at = link.connect_at.min(now);
@@ -66,23 +71,25 @@ impl Peer {
 }
 
 impl Link {
-    /// Schedules the next attempt after the connection has ended or could not be opened. `open_ms` is
-    /// how long it was open.
+    /// Schedules the next attempt to connect, with exponential backoff. `open_ms` is how long the
+    /// last connection was open, or 0 if it could not be opened.
     pub fn retry_later(&mut self, now: NodeTime, open_ms: u64, limits: &Limits) {
         self.slot = None;
-        if open_ms >= SUCCESS_MS {
+        if open_ms >= BACKOFF_RESET_MS {
             self.failures = 0;
         }
         let doubled = limits.reconnect_min_ms.max(1) << self.failures.min(20);
         let wait = doubled.min(limits.reconnect_max_ms.max(1));
         self.failures = self.failures.saturating_add(1);
-        // Up to half of the wait is random, so that two nodes don't keep trying at the same time.
+        // Shorten the delay by a random amount of up to half, so that two nodes do not keep
+        // retrying at the same moment.
         let jitter = getrandom::u64().unwrap_or(0) % (wait / 2 + 1);
         self.connect_at = now.plus(wait - jitter);
     }
 
-    /// Tries the next secret at once, after the peer has rejected this one. Returns false if there is
-    /// no other; then the next attempt starts with the first again.
+    /// Switches to the next secret after the peer has rejected the current secret, and schedules an
+    /// immediate attempt. Returns `false` if all `keys` secrets have been tried; the next attempt
+    /// then uses the first secret again.
     pub fn try_next_key(&mut self, keys: usize, now: NodeTime) -> bool {
         self.key += 1;
         let has_next = self.key < keys;
@@ -94,7 +101,7 @@ impl Link {
         has_next
     }
 
-    /// Forgets past failures, and connects at once.
+    /// Resets the backoff and the choice of secret, and schedules an immediate attempt to connect.
     pub fn reset(&mut self, now: NodeTime) {
         self.key = 0;
         self.failures = 0;
@@ -109,7 +116,8 @@ impl Transport {
         let others = peers.iter().filter(|peer| peer.id != own);
         let addresses: BTreeMap<NodeId, PeerAddress> =
             others.map(|peer| (peer.id, *peer)).collect();
-        // First, so that a removed peer cannot connect again while its connections are closed.
+        // Update the set of accepted peers first, so that a removed peer cannot reconnect while its
+        // connections are being closed.
         std::sync::Arc::make_mut(&mut self.local).peers = addresses.keys().copied().collect();
         let before: Vec<NodeId> = self.peers.keys().copied().collect();
         for id in before {

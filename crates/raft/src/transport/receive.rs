@@ -1,4 +1,5 @@
-//! Reads connections, one after the other, and only as fast as the owner asks for events.
+//! Reads the connections in turn, and converts their frames to events. Data is read only when the
+//! transport's owner calls `next_event`.
 
 use super::Transport;
 use super::close::CloseReason;
@@ -11,76 +12,80 @@ use crate::wire::frame::{Frame, FrameType};
 use crate::wire::protocol::ProtocolEvent;
 use crate::wire::{Purpose, message, proposal};
 
-/// Something that has arrived or changed.
+/// A received message or a change of a connection, as returned by [`Transport::next_event`].
 #[derive(PartialEq, Eq, Debug)]
 pub enum TransportEvent {
-    /// A Raft message.
+    /// A Raft message has arrived from a peer.
     Message(Envelope),
-    /// A message about creating a cluster.
+    /// A message about creating a new cluster has arrived from a peer.
     Bootstrap {
-        /// The sender.
+        /// The id of the node that sent the message.
         from: NodeId,
-        /// The sender's incarnation.
+        /// The sender's incarnation, which identifies its store and the run of its process.
         incarnation: Incarnation,
-        /// The message.
+        /// The decoded bootstrap message.
         message: bootstrap::Message,
     },
-    /// Proposals from another node.
+    /// Proposals have arrived from a peer.
     Proposals {
-        /// The connection for [`Transport::reply`].
+        /// The connection on which the proposals arrived. Pass it to [`Transport::reply`].
         connection: ConnectionId,
-        /// The proposals.
+        /// The proposed commands, each with the id that its reply must have.
         proposals: Vec<proposal::ProposalRequest>,
     },
-    /// Replies to proposals of this node.
+    /// Replies to this node's proposals have arrived.
     Replies {
-        /// The sender.
+        /// The id of the node that sent the replies.
         from: NodeId,
-        /// The replies.
+        /// The outcomes, each with the id of the proposal that it belongs to.
         replies: Vec<proposal::ProposalReply>,
     },
-    /// A connection to a peer is open.
+    /// An outgoing connection to a peer has completed its handshake.
     PeerUp {
-        /// The peer.
+        /// The peer's node id.
         peer: NodeId,
-        /// The peer's incarnation.
+        /// The peer's incarnation, which identifies its store and the run of its process.
         incarnation: Incarnation,
-        /// The peer's cluster.
+        /// The id of the peer's cluster. `None` if the peer has not joined a cluster yet.
         cluster: Option<ClusterId>,
-        /// What the connection is for.
+        /// Whether the connection is for Raft messages or for proposals.
         purpose: Purpose,
     },
-    /// A connection to a peer is closed. What was on its way may be lost: messages, proposals, and
-    /// the replies to them.
+    /// An open outgoing connection to a peer has closed. Messages, proposals and replies that were
+    /// in flight may be lost.
     PeerDown {
-        /// The peer.
+        /// The peer's node id.
         peer: NodeId,
-        /// What the connection was for.
+        /// Whether the connection was for Raft messages or for proposals.
         purpose: Purpose,
     },
-    /// One side has rejected the other. This is repeated with each attempt to connect.
+    /// This node has rejected another node in the handshake, or was rejected by it. The event
+    /// recurs with each attempt to connect.
     Rejected {
-        /// The other side, if it is a configured peer or claims to be one.
+        /// The id of the other node, which is unverified on an incoming connection. `None` if the
+        /// handshake failed before that node sent its id.
         peer: Option<NodeId>,
         /// Which side has rejected the other, and why.
         error: ProtocolError,
     },
 }
 
-/// What to do with a connection after it was read once.
+/// What `next_event` does with a connection after one step of reading or decoding.
 enum Next {
-    /// Return the event, and read again later.
+    /// Return this event to the caller, and keep the connection in the list of connections to read.
     Return(TransportEvent),
-    /// Read again.
+    /// Keep the connection in the list of connections to read.
     Continue,
-    /// Wait for the next event of the poll.
+    /// Stop reading the connection until the poll reports it again.
     Wait,
-    /// Wait for the next turn: it has been read enough in this one.
+    /// Stop reading the connection until the next `tick`, because it has reached
+    /// `Limits::turn_bytes`.
     EndTurn,
 }
 
 impl Transport {
-    /// The next event of this turn.
+    /// Reads from the connections, and returns the next event. Returns `None` if there are no more
+    /// events in this pass of the event loop.
     pub fn next_event(&mut self) -> Option<TransportEvent> {
         loop {
             if let Some(event) = self.events.pop_front() {
@@ -106,7 +111,8 @@ impl Transport {
         }
     }
 
-    /// Adds a connection to those that are read, after an event of the poll.
+    /// Adds the connection in `slot` to the list of connections to read, if it is readable and not
+    /// listed yet.
     pub(super) fn queue_if_readable(&mut self, slot: usize) {
         if let Some(connection) = self.connections.get_mut(slot)
             && connection.readable
@@ -117,7 +123,8 @@ impl Transport {
         }
     }
 
-    /// Allows all connections to be read again.
+    /// Resets every connection's read budget for a new pass of the event loop, and resumes the
+    /// connections whose reading was postponed.
     pub(super) fn start_reading_turn(&mut self) {
         self.ready.extend(self.next_turn.drain(..));
         for slot in 0..self.connections.len() {
@@ -127,7 +134,8 @@ impl Transport {
         }
     }
 
-    /// Handles the next event of a connection, or reads more from it.
+    /// Handles the next protocol event of the connection in `slot`. If there is no event, reads
+    /// more bytes from the socket.
     fn advance(&mut self, slot: usize) -> Result<Next, CloseReason> {
         let Some(connection) = self.connections.get_mut(slot) else {
             return Ok(Next::Wait);
@@ -170,7 +178,7 @@ impl Transport {
             return Ok(Next::Wait);
         };
         if !connection.is_closing() {
-            self.receive_or_give_away(slot, bytes)?;
+            self.receive_or_start_side_stream(slot, bytes)?;
         }
         Ok(Next::Continue)
     }

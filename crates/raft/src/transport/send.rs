@@ -1,4 +1,4 @@
-//! Queues messages for a peer, and writes the queues.
+//! Queues messages for peers, and writes the send queues to the sockets.
 
 use bytes::Bytes;
 
@@ -12,42 +12,43 @@ use crate::wire::proposal::{
     ProposalOutcome, ProposalReply, ProposalRequest, RESULT_TOO_LARGE, fits_in_frame, split_batches,
 };
 
-/// Why something was not sent.
+/// Why a message, proposal or reply was not queued for sending.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum SendError {
     /// There is no connection to the peer. Try again later.
     #[error("there is no connection to {0}")]
     NotConnected(NodeId),
-    /// The connection of the proposals is closed.
+    /// The replies cannot be sent, because the connection on which the proposals arrived has
+    /// closed.
     #[error("the connection of these proposals is closed")]
     ConnectionClosed,
-    /// The send queue is full. Try again later. If there were several batches, the first ones may be
-    /// in the queue.
+    /// The send queue is full. Try again later. If the proposals or replies were split into several
+    /// batches, the first batches may have been queued.
     #[error("the send queue is full")]
     Full,
-    /// It is too large for a frame.
+    /// The message or proposal is too large for one frame.
     #[error("{bytes} bytes are too large for a frame, the limit is {limit}")]
     TooLarge {
-        /// The size.
+        /// The size of the message or proposal.
         bytes: usize,
-        /// The limit.
+        /// The maximum size of the frame's body, in bytes.
         limit: usize,
     },
 }
 
 impl Transport {
-    /// Sends a Raft message with the next [`Transport::flush`]. If there is no connection, or its
-    /// queue is full, the message is dropped and counted.
+    /// Queues a Raft message for the next [`Transport::flush`]. If the peer is not connected, or
+    /// the send queue is full, the message is dropped and counted.
     pub fn send(&mut self, envelope: Envelope) {
         let outgoing = Outgoing::Message(envelope.term, envelope.message);
-        // Raft repeats what still matters.
+        // Ignore a dropped message, because Raft resends the messages that are still needed.
         let _ = self.push(envelope.to, outgoing);
     }
 
-    /// Sends a message about creating a cluster, of at most 64 KiB.
+    /// Queues a message about creating a new cluster. `body` may have at most 64 KiB.
     ///
     /// # Errors
-    /// If it cannot be sent.
+    /// Fails if `body` is too large, the peer is not connected, or the send queue is full.
     pub fn send_bootstrap(&mut self, to: NodeId, body: Bytes) -> Result<(), SendError> {
         if body.len() > MAX_BOOTSTRAP_BYTES {
             return Err(SendError::TooLarge {
@@ -58,11 +59,13 @@ impl Transport {
         self.push(to, Outgoing::Bootstrap(body))
     }
 
-    /// Sends proposals to the presumed leader. Replies arrive as [`super::TransportEvent::Replies`],
-    /// or never, if [`super::TransportEvent::PeerDown`] arrives first.
+    /// Queues proposals for `to`, the presumed leader. The replies arrive as
+    /// [`super::TransportEvent::Replies`]. They never arrive if [`super::TransportEvent::PeerDown`]
+    /// is reported first.
     ///
     /// # Errors
-    /// If they cannot be sent. If one is too large, none is sent.
+    /// Fails if the peer is not connected, or the send queue is full. If any proposal is too large
+    /// for a frame, fails without queueing any.
     pub fn propose(&mut self, to: NodeId, requests: Vec<ProposalRequest>) -> Result<(), SendError> {
         let mut sizes = requests.iter().map(ProposalRequest::size_bytes);
         if let Some(bytes) = sizes.find(|size| !fits_in_frame(*size)) {
@@ -77,11 +80,11 @@ impl Transport {
         Ok(())
     }
 
-    /// Replies to proposals, on the connection on which they arrived. If a result is too large for a
-    /// frame, a refusal with [`RESULT_TOO_LARGE`] is sent instead.
+    /// Queues replies on the connection `to`, on which the proposals arrived. If a result is too
+    /// large for a frame, a refusal with [`RESULT_TOO_LARGE`] is sent instead.
     ///
     /// # Errors
-    /// If the connection is closed, or its queue is full because the peer does not read.
+    /// Fails if the connection is closed, or its send queue is full because the peer does not read.
     pub fn reply(
         &mut self,
         to: ConnectionId,
@@ -92,7 +95,7 @@ impl Transport {
         let Some(connection) = connection.filter(|one| one.is_open()) else {
             return Err(SendError::ConnectionClosed);
         };
-        let replies = replies.into_iter().map(limit_size).collect();
+        let replies = replies.into_iter().map(refuse_if_too_large).collect();
         for batch in split_batches(replies, ProposalReply::size_bytes) {
             let pushed = connection.push(Outgoing::Replies(batch));
             pushed.map_err(|_| SendError::Full)?;
@@ -115,8 +118,8 @@ impl Transport {
         }
     }
 
-    /// Writes all queues, as far as the kernel takes it, and at most 1 MiB for each connection. The
-    /// next turn writes the rest.
+    /// Writes each connection's send queue to its socket, until the socket would block or 1 MiB is
+    /// written. A later call writes the rest.
     pub fn flush(&mut self) {
         for slot in 0..self.connections.len() {
             if self
@@ -136,7 +139,8 @@ impl Transport {
         }
     }
 
-    /// Writes once more before this node closes a connection.
+    /// Makes a last attempt to write the queued data of a connection that this node is about to
+    /// close.
     pub(super) fn flush_before_close(&mut self, slot: usize) {
         if let Some(connection) = self.connections.get_mut(slot)
             && connection.is_open()
@@ -147,8 +151,8 @@ impl Transport {
     }
 }
 
-/// The reply, or a refusal if it is too large for a frame.
-fn limit_size(reply: ProposalReply) -> ProposalReply {
+/// Returns `reply` unchanged if it fits in a frame, and otherwise a refusal with the same id.
+fn refuse_if_too_large(reply: ProposalReply) -> ProposalReply {
     let bytes = reply.size_bytes();
     if fits_in_frame(bytes) {
         return reply;

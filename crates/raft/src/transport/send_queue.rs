@@ -1,4 +1,4 @@
-//! What waits to be sent on one connection: urgent messages first, snapshots last.
+//! The send queue of one connection. Urgent messages are sent first, and snapshot chunks last.
 
 use std::collections::VecDeque;
 
@@ -11,10 +11,11 @@ use crate::wire::frame::{FrameError, FrameType, put_frame};
 use crate::wire::proposal::{self, ProposalReply, ProposalRequest};
 use crate::wire::{Purpose, message};
 
-/// The longest queue of votes and heartbeats. They are small, and useless if this many wait.
+/// The maximum number of queued urgent messages (votes and heartbeats). They are small, but useless
+/// if this many are already waiting.
 const MAX_URGENT: usize = 1024;
 
-/// The content of one frame.
+/// A queued message or batch, which will be sent as one frame.
 #[derive(Debug)]
 pub(super) enum Outgoing {
     Message(Term, Message),
@@ -61,7 +62,7 @@ impl Outgoing {
         }
     }
 
-    /// Appends the frame.
+    /// Encodes this item as one frame, and appends the frame to `out`.
     pub fn put(&self, out: &mut Vec<u8>) -> Result<(), FrameError> {
         match self {
             Outgoing::Message(term, message) => message::put(out, *term, message),
@@ -73,7 +74,7 @@ impl Outgoing {
         }
     }
 
-    /// The number of messages, proposals or replies in it.
+    /// Returns the number of messages, proposals or replies in this item.
     pub fn count(&self) -> u64 {
         match self {
             Outgoing::Message(..) | Outgoing::Bootstrap(_) => 1,
@@ -82,7 +83,7 @@ impl Outgoing {
         }
     }
 
-    /// The purpose of the connection that it has to be sent on.
+    /// Returns which of the two connections to a peer carries this item.
     pub fn purpose(&self) -> Purpose {
         match self {
             Outgoing::Message(..) | Outgoing::Bootstrap(_) => Purpose::Logs,
@@ -91,11 +92,11 @@ impl Outgoing {
     }
 }
 
-/// The queue is full.
+/// The error that is returned if a send queue has no room for another item.
 #[derive(Debug)]
 pub(super) struct Full;
 
-/// What waits to be sent on one connection.
+/// The items that wait to be sent on one connection, in three queues by priority.
 #[derive(Debug)]
 pub(super) struct SendQueue {
     urgent: VecDeque<Outgoing>,
@@ -126,8 +127,8 @@ impl SendQueue {
         self.urgent.is_empty() && self.normal.items.is_empty() && self.bulk.items.is_empty()
     }
 
-    /// Takes the next items, up to about `bytes`. A piece of a snapshot is taken only if no normal
-    /// message waits, and only one.
+    /// Removes the next items to send, and passes them to `put`: all urgent messages, then about
+    /// `bytes` of normal messages. If no normal message was waiting, one snapshot chunk follows.
     pub fn take(&mut self, bytes: usize, mut put: impl FnMut(Outgoing)) {
         self.urgent.drain(..).for_each(&mut put);
         let mut taken = 0;
@@ -150,7 +151,7 @@ impl SendQueue {
     }
 }
 
-/// A queue with a limit in bytes. If it is empty, it takes an item of any size.
+/// A queue that is limited to `max_bytes`. An empty queue accepts an item of any size.
 #[derive(Debug)]
 struct LimitedQueue {
     items: VecDeque<(usize, Outgoing)>,

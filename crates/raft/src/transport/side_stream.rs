@@ -1,8 +1,10 @@
-//! Encrypted byte streams between the owners of two nodes, through the ports of Raft.
+//! Side streams: encrypted byte streams that the applications on two nodes open through the Raft
+//! ports.
 //!
-//! The connecting side sends [`GREETING`] in place of a preamble. The transport then gives the socket
-//! away, so nothing on it can hold up a heartbeat. The other side repeats the greeting, and the Noise
-//! handshake follows. All calls here block.
+//! The connecting side sends [`GREETING`] instead of the usual preamble. The accepting transport
+//! then hands the socket to the application, so that the stream's data cannot delay a heartbeat.
+//! The accepting side sends the greeting back, and a Noise handshake follows. All I/O on a
+//! [`SideStream`] is blocking.
 
 use std::collections::VecDeque;
 use std::io::{self, ErrorKind, Read, Write};
@@ -14,14 +16,17 @@ use crate::wire::error::ProtocolError;
 use crate::wire::noise::{self, DecryptError, HANDSHAKE_BYTES, Noise};
 use crate::wire::secrets::{Key, Secrets};
 
-/// A release without side streams takes it for an unknown protocol, and closes the connection.
+/// The first bytes that each side sends on a side stream. A release without side streams treats
+/// them as an unknown protocol, and closes the connection.
 pub(super) const GREETING: &[u8; 10] = b"TCPFSIDE\x01\0";
 const READ_BYTES: usize = 256 * 1024;
 
-/// Gets the sockets that have sent the greeting, for [`SideStream::accept`]. It must not block.
+/// A callback that receives each incoming socket that has requested a side stream. The socket and
+/// the secrets are meant for [`SideStream::accept`]. The callback itself must not block.
 pub type SideStreamHandler = Box<dyn FnMut(TcpStream, Secrets) + Send>;
 
-/// The mutex is never locked. It keeps [`Transport`] `Sync`, which a handler need not be.
+/// Holds the handler for incoming side streams. The mutex is never locked: it only keeps
+/// [`Transport`] `Sync`, although the handler need not be `Sync`.
 pub(super) struct Acceptor(Mutex<SideStreamHandler>);
 
 impl std::fmt::Debug for Acceptor {
@@ -30,7 +35,8 @@ impl std::fmt::Debug for Acceptor {
     }
 }
 
-/// One end of a side stream.
+/// One end of an encrypted, blocking byte stream between the applications on two nodes. The stream
+/// uses a Raft port, but has its own TCP connection.
 #[derive(Debug)]
 pub struct SideStream {
     socket: TcpStream,
@@ -40,10 +46,11 @@ pub struct SideStream {
 }
 
 impl SideStream {
-    /// Opens a stream over a socket that is connected to a port of another node.
+    /// Opens a side stream over `socket`, which must be connected to a Raft port of another node.
     ///
     /// # Errors
-    /// `Unsupported` if that node takes no side streams, `PermissionDenied` if it lacks the key.
+    /// Returns `Unsupported` if the other node does not accept side streams, and `PermissionDenied`
+    /// if it does not have `key`.
     pub fn connect(mut socket: TcpStream, key: &Key) -> io::Result<SideStream> {
         let mut answer = [0; GREETING.len()];
         socket.write_all(GREETING)?;
@@ -63,10 +70,10 @@ impl SideStream {
         Ok(SideStream::new(socket, noise))
     }
 
-    /// Completes the handshake on a socket from a [`SideStreamHandler`].
+    /// Completes the handshake on a socket that was passed to a [`SideStreamHandler`].
     ///
     /// # Errors
-    /// The other side has none of the secrets, or is gone.
+    /// Fails if the other side has none of the `secrets`, or has closed the connection.
     pub fn accept(mut socket: TcpStream, secrets: &Secrets) -> io::Result<SideStream> {
         let (mut request, mut response) = ([0; HANDSHAKE_BYTES], Vec::new());
         socket.set_nonblocking(false)?;
@@ -88,7 +95,7 @@ impl SideStream {
         }
     }
 
-    /// For timeouts and other options.
+    /// Returns the underlying socket, so that the caller can set timeouts and other options.
     pub fn socket(&self) -> &TcpStream {
         &self.socket
     }
@@ -138,9 +145,10 @@ impl Transport {
         self.side_streams = Some(Acceptor(Mutex::new(handler)));
     }
 
-    /// Passes the `length` bytes in the buffer to the connection's protocol. Bytes that may still become
-    /// the greeting are held back, and after the whole greeting the connection is given away.
-    pub(super) fn receive_or_give_away(
+    /// Passes the first `length` bytes of the read buffer to the protocol of the connection in
+    /// `slot`. Bytes that match the start of a side stream's [`GREETING`] are held back instead.
+    /// When the greeting is complete, the socket is handed to the side stream handler.
+    pub(super) fn receive_or_start_side_stream(
         &mut self,
         slot: usize,
         length: usize,
@@ -161,7 +169,7 @@ impl Transport {
         if held + length < GREETING.len() {
             connection.greeting_bytes = Some(held + length);
         } else if let Some(mut connection) = self.connections.remove(slot) {
-            // It fails only for a socket that is not watched.
+            // Ignore an error: deregistering fails only if the socket is not registered.
             let _ = self.registry.deregister(&mut connection.stream);
             let handler = handler.get_mut().unwrap_or_else(PoisonError::into_inner);
             handler(connection.stream.into(), self.local.secrets.clone());

@@ -8,19 +8,20 @@ use super::peers::{Link, Peer};
 use crate::ids::{Incarnation, NodeId, NodeTime};
 use crate::wire::Purpose;
 
-/// What was sent and received, including past connections.
+/// Traffic counters of the current and all earlier connections with one peer, for one direction and
+/// purpose.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Counters {
-    /// Bytes that the kernel took.
+    /// The number of bytes written to the socket.
     pub sent_bytes: u64,
-    /// Messages, proposals or replies in them.
+    /// The number of messages, proposals and replies that were sent.
     pub sent_messages: u64,
-    /// Messages that were not sent: there was no connection, the queue was full, or they were lost
-    /// with a connection.
+    /// The number of messages that were not sent, because there was no connection, the send queue
+    /// was full, or the connection closed while they were queued.
     pub dropped_messages: u64,
-    /// Bytes received.
+    /// The number of bytes read from the socket.
     pub received_bytes: u64,
-    /// Frames in them.
+    /// The number of frames received. A batch of proposals or replies is one frame.
     pub received_messages: u64,
 }
 
@@ -34,71 +35,77 @@ impl Counters {
     }
 }
 
-/// The state of a connection.
+/// The state of the connection with one peer, for one direction and purpose.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum LinkState {
     /// There is no connection.
     Down {
-        /// The next attempt. `None` for incoming connections, which the peer opens.
+        /// The time of the next attempt to connect. `None` for incoming connections, which the peer
+        /// opens.
         next_attempt: Option<NodeTime>,
     },
-    /// It is being opened.
+    /// The TCP connect or the handshake is in progress.
     Connecting,
-    /// It is open.
+    /// The connection has completed its handshake, and is open.
     Connected {
-        /// Since when.
+        /// The time at which the handshake was completed.
         since: NodeTime,
-        /// The peer's incarnation.
+        /// The peer's incarnation, which identifies its store and the run of its process.
         incarnation: Incarnation,
     },
 }
 
-/// One direction and purpose.
+/// The status of the connection with one peer, for one direction and purpose.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LinkStatus {
-    /// What it is for.
+    /// Whether the connection is for Raft messages or for proposals.
     pub purpose: Purpose,
-    /// The state of the connection.
+    /// Whether the connection is down, being opened, or open.
     pub state: LinkState,
-    /// Why the last one has ended or could not be opened.
+    /// Why the last connection ended or could not be opened. It is cleared when a new connection
+    /// opens.
     pub last_error: Option<String>,
-    /// What was sent and received.
+    /// The traffic counters of the current and all earlier connections.
     pub counters: Counters,
 }
 
-/// One peer.
+/// The status of the four connections between this node and one peer.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct PeerStatus {
-    /// The peer.
+    /// The peer's node id.
     pub id: NodeId,
-    /// Its addresses: for logs, for proposals.
+    /// The addresses on which the peer listens: first for Raft messages, then for proposals.
     pub addresses: [SocketAddr; 2],
-    /// Connections that this node opens: for logs, for proposals.
+    /// The connections that this node opens to the peer: first for Raft messages, then for
+    /// proposals.
     pub outgoing: [LinkStatus; 2],
-    /// Connections that the peer opens: for logs, for proposals.
+    /// The connections that the peer opens to this node: first for Raft messages, then for
+    /// proposals.
     pub incoming: [LinkStatus; 2],
 }
 
-/// Incoming connections from all hosts.
+/// Counters of the incoming connections from all hosts, whether or not they are peers.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Totals {
-    /// Connections that are in their handshake now.
+    /// The number of incoming connections whose handshake is currently unfinished.
     pub handshakes: usize,
-    /// Connections accepted.
+    /// The number of TCP connections that the listeners have accepted.
     pub accepted: u64,
-    /// Connections closed before they were open, for any reason.
+    /// The number of incoming connections that were closed, for any reason, before their handshake
+    /// was complete.
     pub rejected: u64,
-    /// Of these, connections closed to make room for newer ones.
+    /// The number of incoming connections that were closed during their handshake to make room for
+    /// newer connections. They are included in `rejected`.
     pub replaced: u64,
 }
 
 impl Transport {
-    /// The connections with each peer.
+    /// Returns the status of the connections with each configured peer.
     pub fn status(&self) -> Vec<PeerStatus> {
         self.peers.values().map(|peer| self.peer(peer)).collect()
     }
 
-    /// Incoming connections from all hosts.
+    /// Returns the counters of the incoming connections from all hosts.
     pub fn totals(&self) -> Totals {
         Totals {
             handshakes: self.handshakes().count(),
@@ -106,7 +113,8 @@ impl Transport {
         }
     }
 
-    /// The address from which a peer has a connection open to this node.
+    /// Returns the source address of peer `id`'s open connection to this node for Raft messages, or
+    /// `None` if there is no such connection.
     pub(crate) fn source_of(&self, id: NodeId) -> Option<IpAddr> {
         let slot = self.peers.get(&id)?.incoming[Purpose::Logs as usize].slot?;
         match self.connections.get(slot)?.origin {

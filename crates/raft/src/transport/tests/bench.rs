@@ -1,4 +1,4 @@
-//! Measures the CPU time of proposals.
+//! Measures the CPU time that the transport needs per proposal and reply. Run it with:
 //!
 //! `cargo test -p tcpffee-raft --release -- --ignored --nocapture cpu_time_of_proposals`
 

@@ -1,4 +1,4 @@
-//! Two nodes with one id.
+//! Tests what happens if two processes (incarnations) with the same node id connect to a node.
 
 use super::network::{Host, Network, config, incarnation};
 use crate::ids::{Incarnation, NodeId};
@@ -9,7 +9,7 @@ use crate::wire::fuzz::endpoint::{self, Endpoint};
 use crate::wire::hello::LocalNode;
 use crate::wire::rejection::Rejection;
 
-/// Another node 2 with this incarnation.
+/// Returns the identity of a second process that uses node id 2, with this `incarnation`.
 fn second(incarnation: Incarnation) -> LocalNode {
     LocalNode {
         incarnation,
@@ -74,7 +74,7 @@ fn a_later_start_of_the_same_store_replaces_the_earlier() {
         let state = network.node(1).status(2).incoming[0].state;
         matches!(state, LinkState::Connected { incarnation, .. } if incarnation == later)
     });
-    // The earlier process still runs. Now it is rejected.
+    // The earlier process of node 2 is still running. Node 1 must now reject it.
     let lost = ProtocolError::RejectedByPeer(Rejection::DuplicateId {
         id: NodeId(2),
         connected: later,

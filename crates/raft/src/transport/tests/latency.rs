@@ -1,4 +1,4 @@
-//! Snapshots don't delay heartbeats.
+//! Tests that sending a snapshot does not delay heartbeats.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -12,14 +12,15 @@ use crate::transport::TransportEvent;
 const SNAPSHOT_BYTES: usize = 100 * 1024 * 1024;
 const CHUNK_BYTES: usize = 128 * 1024;
 
-/// The most that may be sent before a heartbeat: the piece that is being written, the kernel's buffers
-/// on both sides, and one read.
+/// The maximum amount of snapshot data that may arrive between sending a heartbeat and receiving
+/// it. It allows for the chunk being written, the kernel's buffers on both sides, and one read.
 const BETWEEN_BYTES: usize = 2 * 1024 * 1024;
 
 #[test]
 fn heartbeats_overtake_a_snapshot_to_a_slow_reader() {
     let mut network = Network::connected(2, |config| {
-        // Much more than BETWEEN_BYTES: without priorities the test would fail.
+        // Queue far more snapshot data than `BETWEEN_BYTES`, so that the test fails if heartbeats
+        // get no priority.
         config.limits.snapshot_queue_bytes = 32 * 1024 * 1024;
         config.limits.turn_bytes = 128 * 1024;
     });
@@ -33,7 +34,7 @@ fn heartbeats_overtake_a_snapshot_to_a_slow_reader() {
     });
     let data = bytes::Bytes::from(vec![7; CHUNK_BYTES]);
     let (mut sent, mut arrived) = (0, 0);
-    // For each heartbeat: when it was sent, and how much of the snapshot had arrived.
+    // For each heartbeat, record when it was sent, and how many snapshot bytes had arrived by then.
     let mut beats: Vec<(Instant, usize)> = Vec::new();
     let (mut worst, mut worst_between) = (Duration::ZERO, 0);
     let mut received_beats = 0;
@@ -71,7 +72,7 @@ fn heartbeats_overtake_a_snapshot_to_a_slow_reader() {
             );
         }
         network.node(1).turn();
-        // About 32 MB/s.
+        // Let node 2 read only every 4 ms, which limits it to about 32 MB/s.
         if Instant::now() >= reads_at {
             reads_at += Duration::from_millis(4);
             network.node(2).turn();

@@ -1,4 +1,4 @@
-//! Limits: more is sent than the other side reads.
+//! Tests the limits that apply if a node sends more than its peer reads.
 
 use super::network::{Network, number_of, numbered, propose};
 use crate::entry::{ClientId, Command, Entry, Payload};
@@ -10,7 +10,7 @@ use crate::wire::Purpose;
 
 const ENTRY_BYTES: usize = 64 * 1024;
 
-/// An append of about 64 KiB, with a number.
+/// Returns an append message of about 64 KiB, whose commit index is `number`.
 fn large(number: u64) -> Message {
     let entry = Entry {
         index: Index(number + 1),
@@ -67,7 +67,8 @@ fn a_peer_that_does_not_read_affects_only_its_own_queue() {
     let lost = dropped(&mut network);
     assert!(lost > 0, "more was sent than fits");
 
-    // There is still room for urgent messages, and for other peers.
+    // Although the normal queue to node 2 is full, urgent messages and messages to other peers must
+    // still be queued.
     network.node(1).send(2, Message::TimeoutNow);
     assert_eq!(dropped(&mut network), lost);
     network.node(1).send(3, numbered(1));
@@ -126,7 +127,7 @@ fn a_peer_that_sends_much_does_not_delay_others() {
     let mut before = read(&mut network);
     network.until("the third node's message arrives", |network| {
         let now = read(network);
-        // The last read of a turn may exceed the limit.
+        // Allow 64 KiB more, because the last read of a pass may exceed `turn_bytes`.
         assert!(now - before <= turn_bytes + 64 * 1024);
         before = now;
         network

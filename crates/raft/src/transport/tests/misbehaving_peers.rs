@@ -1,4 +1,4 @@
-//! Hosts and peers that flood a node, stall, or send invalid data.
+//! Tests a transport against hosts and peers that flood it, stall, or send invalid data.
 
 use super::network::{Host, Network, config, numbered};
 use crate::ids::NodeId;
@@ -7,7 +7,7 @@ use crate::wire::Purpose;
 use crate::wire::frame::{FrameType, HEADER_BYTES, MAX_BODY_BYTES};
 use crate::wire::fuzz::endpoint::{self, Endpoint};
 
-/// Only node 1. The test acts as its peer 2; peer 3 is down.
+/// Creates a network with only node 1. The test itself plays peer 2, and peer 3 is down.
 fn single_node(handshake_ms: u64) -> Network {
     let mut config = config(1);
     config.limits.handshake_ms = handshake_ms;
@@ -28,7 +28,7 @@ fn logs(network: &mut Network) -> std::net::SocketAddr {
     network.node(1).address().logs
 }
 
-/// A host that node 1 accepts as node 2.
+/// Connects to node 1 as node 2, completes the handshake, and returns the connection.
 fn accepted(network: &mut Network, purpose: Purpose) -> Host {
     let address = network.node(1).address();
     let at = match purpose {
@@ -43,7 +43,7 @@ fn accepted(network: &mut Network, purpose: Purpose) -> Host {
         host.turn();
         host.is_open()
     });
-    // The last message of the handshake.
+    // Send the host's final `Accepted` frame, so that the handshake also completes on node 1.
     host.turn();
     host
 }
@@ -178,7 +178,7 @@ fn an_incomplete_frame_uses_no_more_memory_than_a_frame() {
         buffered.sum::<usize>()
     };
     assert_eq!(buffered(&mut network), frame.len());
-    // The last byte, and then more than the node reads.
+    // Stop node 1 from reading. Then send the frame's last byte, followed by many more frames.
     network.node(1).reads = false;
     peer.send_bytes(&[0]);
     let mut sent = 0;
@@ -214,7 +214,7 @@ fn an_unexpected_frame_closes_the_connection() {
 fn a_malformed_message_closes_the_connection() {
     let mut network = single_node(5_000);
     let mut peer = accepted(&mut network, Purpose::Proposals);
-    // A batch that claims to have four billion proposals.
+    // Send a frame whose count field announces four billion proposals, but that contains none.
     peer.send_bytes(&[
         6,
         0,

@@ -1,11 +1,11 @@
-mod bench; // a measurement
-mod incarnations; // two nodes with one id
-mod latency; // snapshots don't delay heartbeats
-mod limits; // more is sent than read
-mod misbehaving_peers; // hosts that flood, stall or send garbage
-mod network; // several transports in one thread
-mod reconnecting; // lost connections, and changes of the configuration
-mod secrets; // peer secrets
-mod side_streams; // connections for the owner
-mod traffic; // all that is sent arrives
-mod units; // parts that need no other node
+mod bench; // a benchmark of the transport
+mod incarnations; // tests with two processes that have the same node id
+mod latency; // tests that snapshots do not delay heartbeats
+mod limits; // tests in which a node sends more than its peer reads
+mod misbehaving_peers; // tests with hosts that flood, stall or send garbage
+mod network; // a test harness that runs several transports in one thread
+mod reconnecting; // tests of lost connections and configuration changes
+mod secrets; // tests of peer secrets
+mod side_streams; // tests of the encrypted byte streams that share the Raft ports
+mod traffic; // tests that everything sent is delivered
+mod units; // unit tests that need no second node

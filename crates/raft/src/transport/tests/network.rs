@@ -1,4 +1,4 @@
-//! Several transports in one thread, connected over loopback addresses.
+//! A test harness that runs several transports in one thread, connected over loopback.
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -20,7 +20,7 @@ use crate::wire::secrets::Secrets;
 
 const TOKEN_BASE: usize = 10;
 
-/// A test fails if it waits longer than this.
+/// The longest time for which `Network::until` waits for a condition before it fails the test.
 const DEADLINE: Duration = Duration::from_secs(30);
 
 pub fn incarnation(id: u64, start: u64) -> Incarnation {
@@ -31,7 +31,7 @@ pub fn incarnation(id: u64, start: u64) -> Incarnation {
     }
 }
 
-/// A configuration for a node without peers.
+/// Returns a transport configuration for node `id`, with free loopback ports and no peers.
 pub fn config(id: u64) -> TransportConfig {
     let any: SocketAddr = "127.0.0.1:0".parse().expect("an address");
     TransportConfig {
@@ -50,9 +50,9 @@ pub fn config(id: u64) -> TransportConfig {
 
 pub struct Node {
     pub transport: Transport,
-    /// All events so far.
+    /// All events that the transport has returned so far.
     pub received: Vec<TransportEvent>,
-    /// Whether it asks for events.
+    /// Whether `turn` calls `next_event`. Tests clear this to simulate a node that does not read.
     pub reads: bool,
     poll: Poll,
     events: Events,
@@ -90,7 +90,8 @@ impl Node {
         }
     }
 
-    /// One turn, as in the driver, but without waiting.
+    /// Runs one pass of the transport's event loop, as the Raft driver does, but without blocking
+    /// in the poll.
     pub fn turn(&mut self) {
         let poll = self.poll.poll(&mut self.events, Some(Duration::ZERO));
         poll.expect("it polls");
@@ -113,7 +114,7 @@ impl Node {
         found.next().expect("a configured peer")
     }
 
-    /// Whether all four connections with the peer are open.
+    /// Returns whether all four connections with `peer` are open.
     pub fn is_connected(&self, peer: u64) -> bool {
         let status = self.status(peer);
         let mut links = status.outgoing.iter().chain(&status.incoming);
@@ -130,7 +131,7 @@ impl Node {
         });
     }
 
-    /// The reasons why connections were rejected.
+    /// Returns the errors of all `Rejected` events that this node has received.
     pub fn rejections(&self) -> Vec<&ProtocolError> {
         let errors = self.received.iter().filter_map(|one| match one {
             TransportEvent::Rejected { error, .. } => Some(error),
@@ -152,7 +153,7 @@ pub struct Network {
 }
 
 impl Network {
-    /// Opens nodes, and makes them peers.
+    /// Opens a node for each configuration, and makes all nodes peers of each other.
     pub fn open(configs: Vec<TransportConfig>) -> Network {
         let mut network = Network {
             nodes: configs.into_iter().map(Node::open).collect(),
@@ -161,7 +162,8 @@ impl Network {
         network
     }
 
-    /// Nodes 1 to `count`, with all connections open.
+    /// Creates nodes 1 to `count`, applies `change` to each configuration, and waits until all
+    /// connections are open.
     pub fn connected(count: u64, change: impl Fn(&mut TransportConfig)) -> Network {
         let configs = (1..=count).map(|id| {
             let mut config = config(id);
@@ -181,7 +183,7 @@ impl Network {
         }
     }
 
-    /// The node with this id.
+    /// Returns the node with this id, or panics if there is none.
     pub fn node(&mut self, id: u64) -> &mut Node {
         let mut nodes = self.nodes.iter_mut();
         nodes.find(|node| node.id() == NodeId(id)).expect("a node")
@@ -191,7 +193,7 @@ impl Network {
         self.nodes.iter_mut().for_each(Node::turn);
     }
 
-    /// Runs all nodes until the condition is true.
+    /// Runs all nodes until `condition` is true. Panics with the text `what` after `DEADLINE`.
     pub fn until(&mut self, what: &str, mut condition: impl FnMut(&mut Network) -> bool) {
         let deadline = Instant::now() + DEADLINE;
         while !condition(self) {
@@ -212,7 +214,7 @@ impl Network {
     }
 }
 
-/// A message with a number.
+/// Returns a small Raft message that carries `number`, which `number_of` reads back.
 pub fn numbered(number: u64) -> Message {
     Message::Appended {
         matched: Index(number),
@@ -243,11 +245,12 @@ pub fn propose(id: u64, body: &[u8]) -> ProposalRequest {
     }
 }
 
-/// A host with a plain socket. It may use the protocol.
+/// A remote host that a test controls through a plain socket. With an `endpoint`, it also performs
+/// the handshake of a real node.
 pub struct Host {
     pub stream: TcpStream,
     pub endpoint: Option<Endpoint>,
-    /// Whether the node has closed the connection.
+    /// Whether the node under test has closed the connection.
     pub closed: bool,
 }
 
@@ -262,7 +265,7 @@ impl Host {
         }
     }
 
-    /// Uses the protocol.
+    /// Connects to the address `at`, and lets `endpoint` perform the handshake on that connection.
     pub fn with_protocol(at: SocketAddr, endpoint: Endpoint) -> Host {
         Host {
             endpoint: Some(endpoint),
@@ -270,7 +273,7 @@ impl Host {
         }
     }
 
-    /// Sends what the protocol has to send, and reads all that has arrived.
+    /// Sends the endpoint's pending handshake bytes, and reads all data that has arrived.
     pub fn turn(&mut self) {
         if let Some(endpoint) = &mut self.endpoint {
             let output = endpoint.take_output();
@@ -291,7 +294,7 @@ impl Host {
         }
     }
 
-    /// Writes as much as the kernel takes, and returns how much.
+    /// Writes `bytes` until the socket would block, and returns the number of bytes written.
     pub fn send_bytes(&mut self, bytes: &[u8]) -> usize {
         let mut written = 0;
         while written < bytes.len() && !self.closed {

@@ -1,4 +1,4 @@
-//! Connections are lost and opened again, and follow changes of the configuration.
+//! Tests that lost connections are reopened, and that connections follow configuration changes.
 
 use super::network::{Network, Node, config, incarnation, number_of, numbered, propose};
 use crate::ids::{ClusterId, NodeId};
@@ -121,7 +121,7 @@ fn a_removed_peer_is_disconnected_and_rejected() {
     });
     assert!(network.node(1).is_connected(2));
     assert_eq!(network.node(1).transport.status().len(), 1);
-    // It is added again.
+    // Add node 3 to node 1's peers again. All nodes must then reconnect.
     network.set_peers();
     network.until_connected();
 }

@@ -1,4 +1,4 @@
-//! Peer secrets: missing, wrong, and replaced while the nodes run.
+//! Tests peer secrets that are missing, wrong, or replaced while the nodes run.
 
 use super::network::{Network, Node, config, number_of, numbered};
 use crate::transport::TransportConfig;
@@ -42,7 +42,8 @@ fn with_a_wrong_or_missing_secret_both_sides_know_why() {
 fn a_secret_can_be_replaced_without_an_interruption() {
     let mut network = Network::open(vec![with(1, &[SECRET]), with(2, &[SECRET])]);
     network.until_connected();
-    // One node at a time. At each step, both know a common secret.
+    // Change the secrets of one node at a time. After each step, both nodes still have a secret in
+    // common.
     let steps: [(u64, &[&[u8]]); 4] = [
         (1, &[OTHER_SECRET, SECRET]),
         (2, &[OTHER_SECRET, SECRET]),

@@ -1,4 +1,5 @@
-//! A side stream is told from a peer's connection, however its first bytes arrive.
+//! Tests that a transport distinguishes a side stream from a peer's connection, however the first
+//! bytes are split into packets.
 
 use std::sync::mpsc;
 
@@ -9,7 +10,8 @@ use crate::transport::side_stream::GREETING;
 use crate::wire::Purpose;
 use crate::wire::fuzz::endpoint::{self, Endpoint};
 
-/// Node 1, whose peer 2 is down, and the sockets that it gives away.
+/// Creates node 1, which accepts side streams and whose peer 2 is down. Also returns a channel with
+/// the sockets that the node passes to its side stream handler.
 fn accepting_node() -> (Network, mpsc::Receiver<std::net::TcpStream>) {
     let nobody = "127.0.0.1:1".parse().expect("an address");
     let mut config = config(1);
@@ -26,7 +28,8 @@ fn accepting_node() -> (Network, mpsc::Receiver<std::net::TcpStream>) {
     (Network { nodes: vec![node] }, sockets)
 }
 
-/// Connects and sends the pieces. The node reads each piece before the next one is sent.
+/// Connects to node 1 and sends the `pieces`. Waits until the node has read each piece before
+/// sending the next.
 fn send_in_pieces<'a>(network: &mut Network, pieces: impl IntoIterator<Item = &'a [u8]>) -> Host {
     let mut host = Host::connect(network.node(1).address().proposals);
     host.stream.set_nodelay(true).expect("a socket");

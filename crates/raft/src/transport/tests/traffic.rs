@@ -1,4 +1,4 @@
-//! All that is sent arrives in order.
+//! Tests that messages, proposals and replies arrive completely and in order.
 
 use bytes::Bytes;
 

@@ -1,4 +1,4 @@
-//! Parts that need no other node.
+//! Unit tests for the parts of the transport that need no second node.
 
 use std::sync::Arc;
 
@@ -27,7 +27,8 @@ fn the_wait_before_connecting_again_doubles_up_to_a_limit() {
         assert!(wait >= limit / 2 && wait <= limit, "{wait} of {limit} ms");
         limit = (limit * 2).min(2_000);
     }
-    // A connection that was open for a moment only counts as a failure.
+    // A connection that was open for only 100 ms is treated as a failure, and does not reset the
+    // backoff.
     link.retry_later(now, 100, &limits);
     assert!(link.connect_at.since(now) >= 1_000);
     link.retry_later(now, 60_000, &limits);
@@ -149,7 +150,7 @@ fn sockets_detect_dead_peers_and_buffer_little() {
             Err(error) => assert_eq!(error.kind(), std::io::ErrorKind::WouldBlock),
         }
     };
-    // The kernel doubles what is asked for (socket(7)).
+    // Allow twice the requested 256 KiB, because the kernel doubles SO_RCVBUF (socket(7)).
     let buffer = socket2::SockRef::from(&accepted).recv_buffer_size();
     assert!(buffer.expect("an option") <= 512 * 1024);
 }
