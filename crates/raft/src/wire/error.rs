@@ -1,4 +1,4 @@
-//! Why the protocol ends a connection.
+//! The errors that end a connection between two nodes.
 
 use super::frame::{FrameError, FrameType};
 use super::noise::DecryptError;
@@ -7,7 +7,7 @@ use super::rejection::Rejection;
 use super::{LOWEST_VERSION, VERSION};
 use crate::codec::Malformed;
 
-/// Why the protocol ends a connection.
+/// An error in the handshake or in received data, which ends a connection between two nodes.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum ProtocolError {
     /// This node rejects the peer.
@@ -16,7 +16,7 @@ pub enum ProtocolError {
     /// The peer rejects this node.
     #[error("the peer rejects this node: {0}")]
     RejectedByPeer(Rejection),
-    /// The other side uses another protocol.
+    /// The other side does not use this crate's protocol.
     #[error(transparent)]
     UnknownProtocol(#[from] UnknownProtocol),
     /// The two nodes have no version of the protocol in common.
@@ -25,32 +25,33 @@ pub enum ProtocolError {
          {LOWEST_VERSION} to {VERSION}: upgrade the older node"
     )]
     Version {
-        /// The oldest version that the peer supports.
+        /// The oldest protocol version that the peer supports.
         lowest: u8,
-        /// The newest version that the peer supports.
+        /// The newest protocol version that the peer supports.
         newest: u8,
     },
-    /// Only this node has a secret.
+    /// This node has a peer secret, but the peer has none.
     #[error("this node has a peer secret, the peer has none: set peer_secret_file on both")]
     SecretOnlyHere,
-    /// Only the peer has a secret.
+    /// The peer has a peer secret, but this node has none.
     #[error("the peer has a peer secret, this node has none: set peer_secret_file on both")]
     SecretOnlyThere,
-    /// The secrets differ.
+    /// The accepting node does not have the peer secret that the connecting node has used.
     #[error("the peer secrets differ: compare peer_secret_file on both")]
     WrongSecret,
     /// Received data cannot be decrypted.
     #[error(transparent)]
     Decrypt(#[from] DecryptError),
-    /// The received bytes are not a frame, or not one that is allowed now.
+    /// The received bytes are not a valid frame, or the frame's type is not allowed at this stage
+    /// of the connection.
     #[error(transparent)]
     Frame(#[from] FrameError),
     /// The body of a frame cannot be decoded.
     #[error("cannot decode a {frame_type:?} frame: {malformed}")]
     Malformed {
-        /// The type of the frame.
+        /// The type of the frame that cannot be decoded.
         frame_type: FrameType,
-        /// What is wrong with it.
+        /// What is wrong with the frame's body.
         malformed: Malformed,
     },
 }
@@ -63,7 +64,8 @@ impl ProtocolError {
         }
     }
 
-    /// Whether an operator has to correct something. Other errors may not occur again.
+    /// Returns `true` if the two nodes do not accept each other, which an operator has to correct.
+    /// Returns `false` for errors that may not recur on the next connection.
     pub fn is_rejection(&self) -> bool {
         match self {
             ProtocolError::PeerRejected(_)

@@ -1,18 +1,20 @@
-//! Fields that only the protocol between nodes has. `codec` has those that are also stored.
+//! Encodes the fields that occur only in the protocol between nodes. Fields that are also stored on
+//! disk are encoded in `codec`.
 
 use bytes::{BufMut, Bytes};
 
 use super::Purpose;
 use crate::codec::{self, Malformed};
 
-/// Writes a text, cut to at most `limit` bytes.
+/// Writes `text` with a length prefix, truncated to at most `limit` bytes.
 pub(super) fn put_text(out: &mut Vec<u8>, text: &str, limit: usize) {
     let text = truncated(text, limit);
     out.put_u16_le(text.len() as u16);
     out.put_slice(text.as_bytes());
 }
 
-/// The first `limit` bytes of a text, or a few less: characters stay whole.
+/// Returns the longest prefix of `text` that has at most `limit` bytes and ends at a character
+/// boundary.
 pub(super) fn truncated(text: &str, limit: usize) -> &str {
     let mut end = limit.min(text.len());
     while !text.is_char_boundary(end) {
@@ -21,8 +23,9 @@ pub(super) fn truncated(text: &str, limit: usize) -> &str {
     &text[..end]
 }
 
-/// Reads a text of at most `limit` bytes. Texts from other nodes end up in the log, so control
-/// characters and invalid UTF-8 are replaced. The result is cut to the limit again.
+/// Reads a length-prefixed string of at most `limit` bytes. Replaces control characters and invalid
+/// UTF-8, because strings from other nodes are logged. Replacements can lengthen the string, so the
+/// result is truncated to `limit`.
 pub(super) fn get_text(body: &mut Bytes, limit: usize) -> Result<String, Malformed> {
     let length = usize::from(codec::get_u16(body)?);
     if length > limit {

@@ -1,36 +1,38 @@
-//! Frames: length, version, type, body.
+//! Writes and reads frames, the units of the protocol between nodes. A frame consists of length,
+//! version, type and body.
 
 use bytes::{Buf, Bytes, BytesMut};
 
-/// Bytes before the body of a frame.
+/// The size of a frame's header, which holds length, version and type.
 pub const HEADER_BYTES: usize = 6;
 
-/// The longest body of all: a batch of entries or proposals, or a piece of a snapshot. With the
-/// default settings, four of the largest commands fit.
+/// The maximum body size of the largest frames: batches of log entries, proposals or replies, and
+/// snapshot chunks. With the default settings, four commands of the maximum size fit.
 pub const MAX_BODY_BYTES: usize = 4 * 1024 * 1024;
 
-/// The longest body of a message about creating a cluster.
+/// The maximum body size of a bootstrap frame, which holds a message about creating a cluster.
 pub const MAX_BOOTSTRAP_BYTES: usize = 64 * 1024;
 
-/// The longest body of all other frames.
+/// The maximum body size of small frames, such as handshake frames, votes and heartbeats.
 pub const MAX_SMALL_BYTES: usize = 2 * 1024;
 
-/// A larger buffer is freed as soon as it is empty.
+/// The largest buffer that a `FrameReader` keeps while empty. A larger buffer is freed.
 const MAX_IDLE_BYTES: usize = 128 * 1024;
 
 macro_rules! frame_types {
     ($($(#[$doc:meta])* $name:ident = $number:literal, $limit:expr;)*) => {
-        /// The type of a frame.
+        /// The type of a frame, which determines the content and the maximum size of its body.
         #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
         pub enum FrameType {
             $($(#[$doc])* $name = $number,)*
         }
 
         impl FrameType {
-            /// All types.
+            /// All frame types.
             pub const ALL: &[FrameType] = &[$(FrameType::$name,)*];
 
-            /// The type with this number.
+            /// Returns the frame type that is encoded as `number`, or `None` if the number is
+            /// unknown.
             pub fn from_number(number: u8) -> Option<FrameType> {
                 match number {
                     $($number => Some(FrameType::$name),)*
@@ -38,7 +40,7 @@ macro_rules! frame_types {
                 }
             }
 
-            /// The longest body.
+            /// Returns the maximum body size for frames of this type.
             pub fn max_body_bytes(self) -> usize {
                 match self {
                     $(FrameType::$name => $limit,)*
@@ -49,58 +51,59 @@ macro_rules! frame_types {
 }
 
 frame_types! {
-    /// A node introduces itself.
+    /// Carries the sender's identity and settings during the handshake.
     Hello = 1, MAX_SMALL_BYTES;
-    /// The other node is accepted.
+    /// Ends the handshake: the sender accepts the receiver.
     Accepted = 2, 0;
-    /// The other node is rejected.
+    /// Ends the handshake: the sender rejects the receiver. The body holds the reason.
     Rejected = 3, MAX_SMALL_BYTES;
-    /// [`crate::message::Message::PreVote`].
+    /// Carries a [`crate::message::Message::PreVote`].
     PreVote = 16, MAX_SMALL_BYTES;
-    /// [`crate::message::Message::PreVoteReply`].
+    /// Carries a [`crate::message::Message::PreVoteReply`].
     PreVoteReply = 17, MAX_SMALL_BYTES;
-    /// [`crate::message::Message::Vote`].
+    /// Carries a [`crate::message::Message::Vote`].
     Vote = 18, MAX_SMALL_BYTES;
-    /// [`crate::message::Message::VoteReply`].
+    /// Carries a [`crate::message::Message::VoteReply`].
     VoteReply = 19, MAX_SMALL_BYTES;
-    /// [`crate::message::Message::Append`].
+    /// Carries a [`crate::message::Message::Append`].
     Append = 20, MAX_BODY_BYTES;
-    /// [`crate::message::Message::Appended`].
+    /// Carries a [`crate::message::Message::Appended`].
     Appended = 21, MAX_SMALL_BYTES;
-    /// [`crate::message::Message::AppendRejected`].
+    /// Carries a [`crate::message::Message::AppendRejected`].
     AppendRejected = 22, MAX_SMALL_BYTES;
-    /// [`crate::message::Message::Heartbeat`].
+    /// Carries a [`crate::message::Message::Heartbeat`].
     Heartbeat = 23, MAX_SMALL_BYTES;
-    /// [`crate::message::Message::HeartbeatReply`].
+    /// Carries a [`crate::message::Message::HeartbeatReply`].
     HeartbeatReply = 24, MAX_SMALL_BYTES;
-    /// [`crate::message::Message::TimeoutNow`].
+    /// Carries a [`crate::message::Message::TimeoutNow`].
     TimeoutNow = 25, MAX_SMALL_BYTES;
-    /// [`crate::message::Message::SnapshotChunk`].
+    /// Carries a [`crate::message::Message::SnapshotChunk`].
     SnapshotChunk = 26, MAX_BODY_BYTES;
-    /// [`crate::message::Message::SnapshotProgress`].
+    /// Carries a [`crate::message::Message::SnapshotProgress`].
     SnapshotProgress = 27, MAX_SMALL_BYTES;
-    /// [`crate::message::Message::Excluded`].
+    /// Carries a [`crate::message::Message::Excluded`].
     Excluded = 28, MAX_SMALL_BYTES;
-    /// A message about creating a cluster.
+    /// Carries a message about creating a new cluster.
     Bootstrap = 48, MAX_BOOTSTRAP_BYTES;
-    /// Commands for the leader.
+    /// Carries a batch of commands that are proposed to the leader.
     Proposals = 64, MAX_BODY_BYTES;
-    /// The results of commands.
+    /// Carries a batch of replies to proposals.
     Replies = 65, MAX_BODY_BYTES;
 }
 
-/// The frames that may be received at a stage of a connection.
+/// The frame types that may be received at one stage of a connection.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum AllowedFrames {
-    /// Frames of the handshake.
+    /// Only `Hello`, `Accepted` and `Rejected` frames are allowed.
     Handshake,
-    /// Raft messages, and messages about creating a cluster.
+    /// Only Raft messages and messages about creating a cluster are allowed.
     Messages,
-    /// Proposals.
+    /// Only proposals are allowed.
     Proposals,
-    /// Replies to proposals.
+    /// Only replies to proposals are allowed.
     Replies,
-    /// None: the accepting side sends nothing on a connection for logs.
+    /// No frame is allowed. This applies to the connecting side of an open connection for Raft
+    /// messages, which only sends.
     Nothing,
 }
 
@@ -120,26 +123,28 @@ impl AllowedFrames {
 /// A received frame.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Frame {
-    /// Its type.
+    /// The type from the frame's header.
     pub frame_type: FrameType,
-    /// Its body, in memory of its own: keeping a part of it keeps nothing else alive.
+    /// The frame's body. It is copied out of the receive buffer, so a slice of the body does not
+    /// keep that buffer alive.
     pub body: Bytes,
 }
 
-/// The bytes are not a frame, or not one that is allowed now.
+/// Why bytes are not a valid frame, or why the frame is not allowed at this stage of the
+/// connection.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum FrameError {
-    /// The length has no room for version and type.
+    /// The length in the header is less than 2, the size of the version and type fields.
     #[error("a frame has an invalid length of {0}")]
     TooShort(u32),
     /// The frame is longer than its type allows.
     #[error("a {frame_type:?} frame has {bytes} bytes, the limit is {limit}")]
     TooLong {
-        /// The type.
+        /// The type of the oversized frame.
         frame_type: FrameType,
-        /// The length, including version and type.
+        /// The frame's length, including the version and type fields.
         bytes: u32,
-        /// The longest length allowed.
+        /// The maximum length for this frame type, in bytes.
         limit: u32,
     },
     /// The frame has an unknown version.
@@ -148,15 +153,15 @@ pub enum FrameError {
     /// The frame has an unknown type.
     #[error("a frame has the unknown type {0}")]
     UnknownType(u8),
-    /// The frame is not allowed at this stage.
+    /// The frame's type is not allowed at this stage of the connection.
     #[error("a {0:?} frame is not allowed at this stage of the connection")]
     Unexpected(FrameType),
 }
 
-/// Appends a frame. `put_body` writes its body.
+/// Appends a frame to `out`. The closure `put_body` writes the frame's body.
 ///
 /// # Errors
-/// If the body is longer than the type allows; `out` is then unchanged.
+/// Fails if the body is longer than `frame_type` allows. In that case `out` is unchanged.
 pub fn put_frame(
     out: &mut Vec<u8>,
     frame_type: FrameType,
@@ -179,15 +184,16 @@ pub fn put_frame(
     Ok(())
 }
 
-/// The largest length in the header of a frame: it includes version and type.
+/// Returns the maximum value of the header's length field for `frame_type`. The length covers
+/// version, type and body.
 fn max_length(frame_type: FrameType) -> u32 {
     frame_type.max_body_bytes() as u32 + 2
 }
 
 /// Splits received bytes into frames.
 ///
-/// Its buffer holds at most one frame and what was fed last, if the caller takes all frames before
-/// it feeds more.
+/// If the caller takes all complete frames before each call to `feed`, the buffer holds at most one
+/// frame plus the bytes of the last call.
 #[derive(Debug)]
 pub struct FrameReader {
     bytes: BytesMut,
@@ -195,7 +201,7 @@ pub struct FrameReader {
 }
 
 impl FrameReader {
-    /// A reader at the start of the first frame.
+    /// Creates an empty reader that accepts only the `allowed` frame types.
     pub fn new(allowed: AllowedFrames) -> FrameReader {
         FrameReader {
             bytes: BytesMut::new(),
@@ -203,31 +209,33 @@ impl FrameReader {
         }
     }
 
-    /// Changes which frames are allowed, from the next one on.
+    /// Sets which frame types are accepted, starting with the next frame.
     pub fn allow(&mut self, allowed: AllowedFrames) {
         self.allowed = allowed;
     }
 
-    /// Adds received bytes.
+    /// Appends received bytes to the reader's buffer.
     pub fn feed(&mut self, bytes: &[u8]) {
         self.bytes.extend_from_slice(bytes);
     }
 
-    /// Bytes in the buffer.
+    /// Returns the number of received bytes that have not been returned in a frame yet.
     pub fn buffered_bytes(&self) -> usize {
         self.bytes.len()
     }
 
-    /// The size of the buffer.
+    /// Returns the allocated size of the reader's buffer.
     #[cfg(test)]
     pub(super) fn capacity_bytes(&self) -> usize {
         self.bytes.capacity()
     }
 
-    /// The next frame, if all of it has arrived.
+    /// Removes the next frame from the buffer and returns it. Returns `None` if the frame has not
+    /// arrived completely.
     ///
     /// # Errors
-    /// If the bytes are not a frame, or not an allowed one. The connection has to be closed.
+    /// Fails if the bytes are not a valid frame, or the frame's type is not allowed. The caller
+    /// must then close the connection.
     pub fn next_frame(&mut self) -> Result<Option<Frame>, FrameError> {
         let Some((length, frame_type)) = self.header()? else {
             return Ok(None);
@@ -244,7 +252,8 @@ impl FrameReader {
         Ok(Some(Frame { frame_type, body }))
     }
 
-    /// Length and type of the next frame, checked.
+    /// Validates the header of the next frame, and returns its length and type. Returns `None` if
+    /// the header has not arrived completely.
     fn header(&self) -> Result<Option<(u32, FrameType)>, FrameError> {
         let Some(&[a, b, c, d, version, number]) = self.bytes.first_chunk::<HEADER_BYTES>() else {
             return Ok(None);

@@ -1,4 +1,5 @@
-//! How a node introduces itself, and whether another node accepts it.
+//! Defines [`Hello`], with which a node identifies itself in the handshake, and the checks that
+//! decide whether the receiver accepts that node.
 
 use std::collections::BTreeSet;
 
@@ -11,27 +12,29 @@ use super::{LOWEST_VERSION, Purpose, VERSION};
 use crate::codec::{self, Malformed, finished};
 use crate::ids::{ClusterId, Incarnation, NodeId};
 
-/// The longest name of a Raft group.
+/// The maximum length of a Raft group's name.
 pub const MAX_GROUP_BYTES: usize = 64;
 
-/// The longest text of [`SharedSettings`]. Longer ones are cut.
+/// The maximum length of [`SharedSettings::text`] in the handshake. A longer text is truncated.
 pub const MAX_SETTINGS_TEXT_BYTES: usize = 512;
 
-/// If two texts are equal, this much of the hashes is shown.
+/// How many bytes of the settings' hash a rejection shows, if the settings of two nodes have
+/// different hashes but the same description.
 const SHOWN_HASH_BYTES: usize = 8;
 
 /// The settings that must be the same on all nodes of a cluster.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct SharedSettings {
-    /// A hash of all of them. Nodes with different hashes reject each other.
+    /// A hash of all the shared settings. Nodes with different hashes reject each other.
     pub hash: [u8; 32],
-    /// The settings in words, for the log.
+    /// A readable description of the shared settings, for log messages.
     pub text: String,
 }
 
 impl SharedSettings {
-    /// The settings in words, for a comparison with `other`. Another release may include more in
-    /// the hash than in the text: if the texts are equal, the hashes are shown too.
+    /// Returns the description of these settings, for an error that shows it beside `other`.
+    /// Appends the start of the hash if both descriptions are equal. They can be equal because
+    /// another release may hash more settings than it describes.
     fn compared_with(&self, other: &SharedSettings) -> String {
         let text = truncated(&self.text, MAX_SETTINGS_TEXT_BYTES);
         if text != truncated(&other.text, MAX_SETTINGS_TEXT_BYTES) {
@@ -47,27 +50,28 @@ impl SharedSettings {
     }
 }
 
-/// How a node introduces itself on a new connection.
+/// The handshake message with which a node identifies itself on a new connection.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Hello {
-    /// The newest version that the node supports. The preamble says the same, but is not
-    /// authenticated.
+    /// The newest protocol version that the sender supports. It is repeated from the preamble,
+    /// because the preamble is not authenticated.
     pub version: u8,
-    /// The oldest version that the node supports.
+    /// The oldest protocol version that the sender supports.
     pub lowest: u8,
-    /// What the connection is for.
+    /// Whether the connection is for Raft messages or for proposals.
     pub purpose: Purpose,
-    /// The name of the Raft group.
+    /// The name of the sender's Raft group.
     pub group: String,
-    /// The node's cluster, if it has joined one.
+    /// The id of the sender's cluster. `None` if the sender has not joined a cluster yet.
     pub cluster: Option<ClusterId>,
-    /// The node.
+    /// The sender's node id.
     pub id: NodeId,
-    /// Its incarnation.
+    /// The sender's incarnation, which identifies its store and the run of its process.
     pub incarnation: Incarnation,
-    /// Its settings that must be the same on both sides.
+    /// The sender's values of the settings that must be the same on all nodes.
     pub shared_settings: SharedSettings,
-    /// The node that it expects on the other side. The accepting side repeats the id that it got.
+    /// The id of the node that the sender expects at the other end. The accepting side fills in the
+    /// id from the `Hello` that it has received.
     pub expected: NodeId,
 }
 
@@ -111,22 +115,23 @@ fn get_hash(body: &mut Bytes) -> Result<[u8; 32], Malformed> {
     bytes.as_ref().try_into().map_err(|_| Malformed::Truncated)
 }
 
-/// This node, as it introduces itself, and the nodes that it accepts.
+/// Everything that a handshake needs about this node: its identity, its secrets, and the peers that
+/// it accepts.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LocalNode {
-    /// The node.
+    /// The id of this node.
     pub id: NodeId,
-    /// Its incarnation.
+    /// This node's incarnation, which identifies its store and this run of its process.
     pub incarnation: Incarnation,
     /// The name of the Raft group, at most [`MAX_GROUP_BYTES`].
     pub group: String,
-    /// The node's cluster, if it has joined one.
+    /// The id of this node's cluster. `None` if the node has not joined a cluster yet.
     pub cluster: Option<ClusterId>,
-    /// Its settings that must be the same on all nodes.
+    /// This node's values of the settings that must be the same on all nodes.
     pub shared_settings: SharedSettings,
-    /// The secrets that all nodes share.
+    /// The shared secrets that authenticate and encrypt the connections between nodes.
     pub secrets: Secrets,
-    /// The nodes that it accepts.
+    /// The ids of the configured peers. Any other node is rejected.
     pub peers: BTreeSet<NodeId>,
 }
 
@@ -145,15 +150,16 @@ impl LocalNode {
         }
     }
 
-    /// Whether this node accepts another one, as far as other connections don't matter.
-    /// `connected_to` is the node that this one meant to reach, if it connected itself.
+    /// Checks whether this node accepts the sender of `hello`. Conflicts with other open
+    /// connections are not checked here. `connected_to` is the peer that this node has tried to
+    /// reach, or `None` on an incoming connection.
     ///
-    /// The first checks find wrong addresses, the later ones wrong nodes. So the reason names what
-    /// to look at first. Stores that may not return are not checked here but in the core, because it
-    /// has to send them a message.
+    /// Wrong addresses are checked before wrong nodes, so that the error names the first thing to
+    /// fix. A peer with a retired store passes this check. The Raft core excludes such a peer, and
+    /// needs the connection to send it a message about that.
     ///
     /// # Errors
-    /// The reason to reject the node.
+    /// Returns the reason for rejecting the sender.
     pub fn check(
         &self,
         hello: &Hello,

@@ -1,6 +1,7 @@
-//! Raft messages as frames.
+//! Encodes and decodes Raft messages as frames.
 //!
-//! The body begins with the term. The connection tells sender, receiver and the sender's incarnation.
+//! The body of each frame begins with the term. Sender, receiver and the sender's incarnation are
+//! not encoded, because the connection's handshake has established them.
 
 use std::sync::Arc;
 
@@ -17,10 +18,11 @@ use crate::message::{
 
 type Result<T> = std::result::Result<T, Malformed>;
 
-/// The shortest encoded entry: length, index, term, time, type.
+/// The minimum size of an encoded log entry: the sum of its length, index, term, time and type
+/// fields.
 const MIN_ENTRY_BYTES: usize = 4 + 8 + 8 + 8 + 1;
 
-/// The type of frame for a message.
+/// Returns the type of the frame that carries `message`.
 pub fn frame_type(message: &Message) -> FrameType {
     match message {
         Message::PreVote { .. } => FrameType::PreVote,
@@ -39,7 +41,7 @@ pub fn frame_type(message: &Message) -> FrameType {
     }
 }
 
-/// The approximate encoded size, for the limits of queues.
+/// Returns the approximate encoded size of `message`, which is used to limit send queues.
 pub fn size_bytes(message: &Message) -> usize {
     const FIXED: usize = 64;
     FIXED
@@ -58,10 +60,10 @@ pub fn size_bytes(message: &Message) -> usize {
         }
 }
 
-/// Appends a message as a frame.
+/// Encodes `term` and `message` as a frame, and appends the frame to `out`.
 ///
 /// # Errors
-/// If it is longer than its frame type allows.
+/// Fails if the message is longer than its frame type allows.
 pub fn put(
     out: &mut Vec<u8>,
     term: Term,
@@ -154,11 +156,11 @@ fn put_body(out: &mut Vec<u8>, message: &Message) {
     }
 }
 
-/// Decodes the message in a frame.
+/// Decodes the term and the Raft message from the body of a frame.
 ///
 /// # Errors
-/// If the body is malformed, contains numbers that contradict each other or the term, or the frame
-/// contains no Raft message.
+/// Fails if the body is malformed, or `frame_type` is not a Raft message. Also fails if the
+/// indexes, terms or times in the message contradict each other.
 pub fn get(frame_type: FrameType, mut body: Bytes) -> Result<(Term, Message)> {
     let term = codec::get_term(&mut body)?;
     let message = get_body(frame_type, &mut body)?;
@@ -257,8 +259,8 @@ fn get_entries(body: &mut Bytes) -> Result<Vec<Entry>> {
     Ok(entries)
 }
 
-/// Whether the leader of `term` can have these entries after `previous`: there is no gap, and
-/// neither terms nor times decrease.
+/// Returns whether a leader of `term` could have `entries` directly after `previous` in its log:
+/// the indexes have no gap, terms and times never decrease, and no term exceeds `term`.
 fn are_consecutive(term: Term, previous: Position, entries: &[Entry]) -> bool {
     let mut before = previous;
     let mut time = None;
@@ -272,7 +274,8 @@ fn are_consecutive(term: Term, previous: Position, entries: &[Entry]) -> bool {
     }) && before.term <= term
 }
 
-/// Whether the leader of `term` can have this snapshot.
+/// Returns whether a leader of `term` could have this snapshot: the snapshot is not from a later
+/// term, and its membership entry is not after its last entry.
 fn is_possible_in(term: Term, snapshot: &SnapshotMeta) -> bool {
     snapshot.last.term <= term && snapshot.membership_index <= snapshot.last.index
 }

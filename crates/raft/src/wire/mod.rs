@@ -1,4 +1,4 @@
-//! The protocol between nodes, as bytes: no sockets, no clock.
+//! Encodes and decodes the protocol between nodes. This module uses no sockets and no clock.
 //!
 //! ```text
 //! connection = preamble  [Noise handshake]  frames
@@ -6,39 +6,40 @@
 //! frame      = length of the rest (u32) version (u8) type (u8) body
 //! ```
 //!
-//! Both sides send a preamble; the side that connected sends it first. Then both introduce
-//! themselves ([`hello`]), and each accepts or rejects the other. Only then do they exchange Raft
+//! Both sides send a preamble, the connecting side first. Next, both sides send their identity
+//! ([`hello`]), and each accepts or rejects the other. Only after that do they exchange Raft
 //! messages ([`message`]) or proposals ([`proposal`]).
 //!
-//! Without a secret, frames are sent as they are. With a secret, each side sends one message of the
-//! handshake `Noise_NNpsk0_25519_ChaChaPoly_BLAKE2s` after its preamble. All frames are then sent
-//! inside Noise messages, each with its length (u16) before it.
+//! Without a shared secret, frames are sent unencrypted. With a secret, each side sends one message
+//! of the handshake `Noise_NNpsk0_25519_ChaChaPoly_BLAKE2s` after its preamble. All frames are then
+//! sent inside Noise messages, each of which is prefixed with its length (u16).
 //!
-//! Integers are little-endian. [`protocol::Protocol`] handles one connection: bytes in; bytes,
-//! frames and errors out. Any unexpected byte is an error that ends the connection. A length is
-//! compared with the limit of its frame type before it is used, and memory grows only with the bytes
-//! that have arrived.
+//! Integers are little-endian. [`protocol::Protocol`] handles one connection: it takes received
+//! bytes, and returns bytes to send, frames and errors. Any unexpected byte is an error that ends
+//! the connection. A frame's length is checked against the limit of its type before it is used, and
+//! buffers grow only as bytes arrive.
 
-pub mod protocol; // one connection, from its first byte on
+pub mod protocol; // the state machine of one connection: handshake, then frames
 
-pub mod error; // why a connection ends
-pub mod hello; // who a node is, and whether it is accepted
-pub mod noise; // encryption
+pub mod error; // the errors that end a connection
+pub mod hello; // a node's identity in the handshake, and the checks on it
+pub mod noise; // encryption with the Noise protocol
 pub mod preamble; // the first bytes of a connection
-pub mod rejection; // why a node rejects another one
+pub mod rejection; // the reasons for rejecting a node in the handshake
 pub mod secrets; // the shared secrets, and the keys made from them
 
-mod fields; // texts, flags and purposes inside frames
-pub mod frame; // length, version, type, body
-pub mod message; // Raft messages as frames
-pub mod proposal; // commands for the leader, and its replies
+mod fields; // encodes strings, booleans and `Purpose` inside frames
+pub mod frame; // splits the byte stream into frames: length, version, type, body
+pub mod message; // encodes Raft messages as frames
+pub mod proposal; // encodes commands for the leader, and the leader's replies
 
-// Other crates' tests use it. Behind a feature, `cargo test` would compile those crates twice.
+// `source` is always compiled, because the tests of other crates use it. If it were behind a
+// feature, `cargo test` would compile those crates twice.
 #[doc(hidden)]
-pub mod source; // values made from bytes
+pub mod source; // generates test values from arbitrary bytes
 
 #[cfg(any(test, feature = "testing"))]
-pub mod fuzz; // what fuzz targets and property tests run
+pub mod fuzz; // the checks that fuzz targets and property tests run
 #[cfg(test)]
 pub(crate) mod tests;
 
@@ -48,18 +49,18 @@ pub const VERSION: u8 = 1;
 /// The oldest version of the protocol that this release supports.
 pub const LOWEST_VERSION: u8 = 1;
 
-/// What a connection is used for. The side that connected sends; on a connection for proposals,
-/// replies come back the same way.
+/// Which kind of traffic a connection between two nodes carries. Messages and proposals are sent by
+/// the side that has connected. Replies to proposals come back on the same connection.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum Purpose {
-    /// Raft messages.
+    /// The connection carries Raft messages.
     Logs,
-    /// Commands for the leader, and its replies.
+    /// The connection carries commands for the leader, and the leader's replies.
     Proposals,
 }
 
 impl Purpose {
-    /// Both purposes. Arrays with one item for each purpose have this order.
+    /// Both purposes, in the order of all arrays that are indexed by purpose.
     pub const ALL: [Purpose; 2] = [Purpose::Logs, Purpose::Proposals];
 }
 

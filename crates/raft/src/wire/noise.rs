@@ -1,8 +1,9 @@
-//! Encryption with the Noise protocol.
+//! Encrypts connections with the Noise protocol.
 //!
-//! The pattern `NNpsk0` has no static keys, one shared secret, and new ephemeral keys for each
-//! connection. So a recorded connection can't be decrypted later, and replaying it fails, because
-//! the other side has a new ephemeral key (Noise specification, revision 34, sections 7.4 and 9).
+//! The pattern `NNpsk0` uses one shared secret, no static keys, and new ephemeral keys for each
+//! connection. A recorded connection therefore cannot be decrypted later. Replaying it fails too,
+//! because the other side uses a new ephemeral key (Noise specification, revision 34, sections 7.4
+//! and 9).
 
 use bytes::{Buf, BytesMut};
 use snow::{Builder, HandshakeState, TransportState};
@@ -12,16 +13,17 @@ use super::secrets::Key;
 
 const PATTERN: &str = "Noise_NNpsk0_25519_ChaChaPoly_BLAKE2s";
 
-/// The longest Noise message (specification, section 3).
+/// The maximum size of a Noise message (Noise specification, section 3).
 const MAX_NOISE_BYTES: usize = 65_535;
 
-/// A message is longer than its content by this much.
+/// The size of the authentication tag that Noise adds to each message.
 const TAG_BYTES: usize = 16;
 
-/// A handshake message: an ephemeral key and the tag of an empty payload.
+/// The size of a Noise handshake message: an ephemeral key, and the authentication tag of an empty
+/// payload.
 pub(crate) const HANDSHAKE_BYTES: usize = 32 + TAG_BYTES;
 
-/// The bytes were encrypted with another key, or changed on the way.
+/// Decryption has failed: the bytes were encrypted with another key, or were changed in transit.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[error(
     "received data cannot be decrypted: it was changed on the way, or is of another connection"
@@ -34,14 +36,15 @@ impl From<snow::Error> for DecryptError {
     }
 }
 
-/// The connecting side's preamble becomes part of what the handshake authenticates.
+/// Prepares a Noise handshake with `key`. The connecting side's `preamble` is used as the prologue,
+/// so that the handshake authenticates it too.
 fn builder<'a>(key: &'a Key, preamble: &'a [u8]) -> Result<Builder<'a>, snow::Error> {
     Builder::new(PATTERN.parse()?)
         .psk(0, &key.0)?
         .prologue(preamble)
 }
 
-/// Starts the handshake on the connecting side. Appends its message to `out`.
+/// Starts the Noise handshake on the connecting side, and appends the request to `out`.
 pub(crate) fn request(
     key: &Key,
     preamble: &[u8],
@@ -52,10 +55,11 @@ pub(crate) fn request(
     Ok(state)
 }
 
-/// Completes the handshake on the accepting side. Appends its message to `out`.
+/// Completes the Noise handshake on the accepting side. Appends the response to `out`, and returns
+/// the encrypted channel.
 ///
 /// # Errors
-/// If the request was made with another key.
+/// Fails if `request` was made with another key.
 pub(crate) fn respond(
     key: &Key,
     preamble: &[u8],
@@ -68,7 +72,7 @@ pub(crate) fn respond(
     Noise::new(state)
 }
 
-/// Completes the handshake on the connecting side.
+/// Completes the Noise handshake on the connecting side, and returns the encrypted channel.
 pub(crate) fn finish(mut state: HandshakeState, response: &[u8]) -> Result<Noise, DecryptError> {
     state.read_message(response, &mut [0; HANDSHAKE_BYTES])?;
     Noise::new(state)
@@ -81,13 +85,14 @@ fn put_handshake(state: &mut HandshakeState, out: &mut Vec<u8>) -> Result<(), De
     Ok(())
 }
 
-/// An encrypted channel.
+/// Encrypts and decrypts the data of one connection, after its Noise handshake.
 #[derive(Debug)]
 pub struct Noise {
     state: TransportState,
-    /// Received bytes that are not decrypted yet: at most one message and what was received last.
+    /// Received bytes that are not decrypted yet: at most one Noise message plus the bytes of the
+    /// last read.
     encrypted: BytesMut,
-    /// Room for one decrypted message.
+    /// A reusable buffer for the plaintext of one Noise message.
     decrypted: Box<[u8]>,
 }
 
@@ -100,10 +105,10 @@ impl Noise {
         })
     }
 
-    /// Encrypts frames and appends them to `out`.
+    /// Encrypts `frames`, and appends the resulting Noise messages to `out`.
     ///
     /// # Errors
-    /// Never before 2^64 messages.
+    /// Fails only after 2^64 Noise messages, when the nonces are used up.
     pub fn encrypt(&mut self, frames: &[u8], out: &mut Vec<u8>) -> Result<(), DecryptError> {
         for piece in frames.chunks(MAX_NOISE_BYTES - TAG_BYTES) {
             let length = piece.len() + TAG_BYTES;
@@ -115,10 +120,10 @@ impl Noise {
         Ok(())
     }
 
-    /// Decrypts received bytes, and passes the result to the reader of frames.
+    /// Decrypts received bytes, and feeds the plaintext to `reader`.
     ///
     /// # Errors
-    /// If a message was not encrypted by the other side, or is not the next one.
+    /// Fails if a Noise message was not encrypted by the other side, or arrives out of order.
     pub fn decrypt(&mut self, bytes: &[u8], reader: &mut FrameReader) -> Result<(), DecryptError> {
         self.decrypt_to(bytes, |plain| reader.feed(plain))
     }

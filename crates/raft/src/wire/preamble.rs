@@ -1,8 +1,9 @@
-//! The first bytes of a connection, unencrypted: what both sides must know to read the rest.
+//! The preamble: the first bytes that each side of a connection sends. It is never encrypted, and
+//! states the protocol versions and whether the rest is encrypted.
 
 use super::{LOWEST_VERSION, VERSION};
 
-/// The length of a preamble.
+/// The length of the preamble, which each side sends at the start of a connection.
 pub const PREAMBLE_BYTES: usize = 10;
 
 const MAGIC: [u8; 6] = *b"TCPFRF";
@@ -10,25 +11,25 @@ const MAGIC: [u8; 6] = *b"TCPFRF";
 /// Whether frames are encrypted.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Encryption {
-    /// Frames are sent as they are.
+    /// Frames are sent unencrypted.
     None,
     /// Frames are sent inside Noise messages, with a shared secret.
     Noise,
 }
 
-/// What the accepting side replies to the preamble of the other. The connecting side always sends
-/// [`PreambleReply::Accepted`].
+/// The accepting side's response to the connecting side's preamble. The connecting side's own
+/// preamble always contains [`PreambleReply::Accepted`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum PreambleReply {
-    /// The handshake continues.
+    /// The preamble is accepted, and the handshake continues.
     Accepted,
-    /// The two have no version in common.
+    /// The two nodes have no protocol version in common.
     UnsupportedVersion,
-    /// The accepting side has a secret, the other none.
+    /// The accepting side has a shared secret, but the connecting side has none.
     SecretRequired,
-    /// The accepting side has no secret, but the other has one.
+    /// The connecting side has a shared secret, but the accepting side has none.
     NoSecret,
-    /// The secret of the connecting side is unknown.
+    /// The accepting side does not have the secret that the connecting side has used.
     WrongSecret,
 }
 
@@ -42,26 +43,28 @@ impl PreambleReply {
     ];
 }
 
-/// The first bytes of a connection.
+/// The first bytes that each side of a connection sends, unencrypted.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Preamble {
-    /// The newest version that the sender supports.
+    /// The newest protocol version that the sender supports.
     pub version: u8,
-    /// The oldest version that the sender supports.
+    /// The oldest protocol version that the sender supports.
     pub lowest: u8,
     /// Whether the sender encrypts frames.
     pub encryption: Encryption,
-    /// The reply of the accepting side.
+    /// The accepting side's response to the preamble that it has received. Always `Accepted` in the
+    /// connecting side's preamble.
     pub reply: PreambleReply,
 }
 
-/// The other side uses another protocol.
+/// The error that is returned if a connection does not start with a valid preamble, because the
+/// other side uses another protocol.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("this is not the protocol of tcpffee: check that address and port are those of a peer")]
 pub struct UnknownProtocol;
 
 impl Preamble {
-    /// The preamble of this release.
+    /// Creates a preamble with the protocol versions that this release supports.
     pub fn new(encryption: Encryption, reply: PreambleReply) -> Preamble {
         Preamble {
             version: VERSION,
@@ -71,7 +74,7 @@ impl Preamble {
         }
     }
 
-    /// Encodes the preamble.
+    /// Returns the preamble as it is sent on the wire.
     pub fn to_bytes(self) -> [u8; PREAMBLE_BYTES] {
         let [a, b, c, d, e, f] = MAGIC;
         let (encryption, reply) = (self.encryption as u8, self.reply as u8);
@@ -83,7 +86,7 @@ impl Preamble {
     /// Decodes a preamble.
     ///
     /// # Errors
-    /// If the bytes are something else.
+    /// Fails if the bytes are not a valid preamble.
     pub fn from_bytes(bytes: &[u8; PREAMBLE_BYTES]) -> Result<Preamble, UnknownProtocol> {
         let &[a, b, c, d, e, f, version, lowest, encryption, reply] = bytes;
         let encryption = match encryption {
@@ -105,13 +108,15 @@ impl Preamble {
         })
     }
 
-    /// Whether the sender and this release have a version in common.
+    /// Returns whether the sender of this preamble and this release have a protocol version in
+    /// common.
     pub fn has_common_version(&self) -> bool {
         self.version >= LOWEST_VERSION && self.lowest <= VERSION
     }
 }
 
-/// Whether `bytes` may be the start of a preamble. Another protocol is detected by its first byte.
+/// Returns whether `bytes` could be the start of a preamble. This detects another protocol as soon
+/// as its first byte arrives.
 pub fn may_be_preamble(bytes: &[u8]) -> bool {
     let compared = bytes.len().min(MAGIC.len());
     bytes[..compared] == MAGIC[..compared]

@@ -1,4 +1,5 @@
-//! Proposals, and the replies to them. A frame contains many.
+//! Encodes and decodes proposals (commands for the leader) and the replies to them. One frame
+//! carries a batch of proposals or replies.
 
 use bytes::{BufMut, Bytes};
 
@@ -8,31 +9,32 @@ use crate::codec::{self, Malformed, finished};
 use crate::entry::Command;
 use crate::ids::NodeId;
 
-/// The longest text of a refusal. Longer ones are cut.
+/// The maximum length of the text in [`ProposalOutcome::Refused`]. A longer text is truncated.
 pub const MAX_REFUSAL_TEXT_BYTES: usize = 256;
 
-/// The code of a refusal: the command was applied, but its result is too large for a frame.
+/// The code in [`ProposalOutcome::Refused`] if the command was applied, but its result is too large
+/// for a frame.
 pub const RESULT_TOO_LARGE: u16 = u16::MAX;
 
-/// A frame with several proposals or replies is not larger than this, so that it doesn't delay
-/// anything urgent.
+/// The maximum size of a batch of several proposals or replies. The limit keeps one frame from
+/// delaying urgent messages.
 pub const BATCH_BYTES: usize = 256 * 1024;
 
-/// A command for the leader.
+/// A command that a node sends to the leader, to have it appended to the log.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ProposalRequest {
-    /// Chosen by the sender. The reply has the same id.
+    /// An id that the sender chooses. The reply carries the same id.
     pub id: u64,
-    /// The command.
+    /// The command to append to the log.
     pub command: Command,
 }
 
 /// The reply to a [`ProposalRequest`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ProposalReply {
-    /// The id of the request.
+    /// The id of the request that this reply belongs to.
     pub id: u64,
-    /// The result.
+    /// Whether the command was applied, with its result or the reason why not.
     pub outcome: ProposalOutcome,
 }
 
@@ -41,16 +43,17 @@ pub struct ProposalReply {
 pub enum ProposalOutcome {
     /// The command was applied. Contains the result of the state machine.
     Applied(Bytes),
-    /// The receiver is not the leader.
+    /// The node that received the proposal is not the leader.
     NotLeader {
-        /// The leader, if the receiver knows one.
+        /// The id of the current leader, if the replying node has that information.
         leader: Option<NodeId>,
     },
     /// The leader refuses the command.
     Refused {
-        /// The reason, for programs. The transport itself uses [`RESULT_TOO_LARGE`].
+        /// A machine-readable reason. The only code that the transport itself sets is
+        /// [`RESULT_TOO_LARGE`].
         code: u16,
-        /// The reason, for people; at most [`MAX_REFUSAL_TEXT_BYTES`].
+        /// A human-readable reason, of at most [`MAX_REFUSAL_TEXT_BYTES`].
         text: String,
     },
 }
@@ -58,7 +61,7 @@ pub enum ProposalOutcome {
 impl ProposalRequest {
     const HEADER_BYTES: usize = 4 + 8 + 42;
 
-    /// The encoded size.
+    /// Returns the encoded size of this request.
     pub fn size_bytes(&self) -> usize {
         Self::HEADER_BYTES + self.command.body.len()
     }
@@ -67,7 +70,7 @@ impl ProposalRequest {
 impl ProposalReply {
     const HEADER_BYTES: usize = 8 + 1 + 4;
 
-    /// The encoded size, or a little more.
+    /// Returns an upper bound for the encoded size of this reply.
     pub fn size_bytes(&self) -> usize {
         Self::HEADER_BYTES
             + match &self.outcome {
@@ -78,7 +81,7 @@ impl ProposalReply {
     }
 }
 
-/// Whether a proposal or reply of this size fits into a frame of its own.
+/// Returns whether a single proposal or reply of this size fits in a frame.
 pub fn fits_in_frame(size_bytes: usize) -> bool {
     const COUNT_BYTES: usize = 4;
     size_bytes + COUNT_BYTES <= MAX_BODY_BYTES
@@ -108,10 +111,10 @@ pub fn split_batches<T>(items: Vec<T>, size_bytes: impl Fn(&T) -> usize) -> Vec<
     batches
 }
 
-/// Appends a frame with proposals.
+/// Encodes `requests` as one frame, and appends the frame to `out`.
 ///
 /// # Errors
-/// If they don't fit into one frame. [`split_batches`] prevents that.
+/// Fails if the requests do not fit in one frame. Use [`split_batches`] to prevent that.
 pub fn put_requests(out: &mut Vec<u8>, requests: &[ProposalRequest]) -> Result<(), FrameError> {
     put_frame(out, FrameType::Proposals, |out| {
         out.put_u32_le(requests.len() as u32);
@@ -143,10 +146,10 @@ pub fn get_requests(mut body: Bytes) -> Result<Vec<ProposalRequest>, Malformed> 
     Ok(requests)
 }
 
-/// Appends a frame with replies.
+/// Encodes `replies` as one frame, and appends the frame to `out`.
 ///
 /// # Errors
-/// As [`put_requests`].
+/// Fails if the replies do not fit in one frame. Use [`split_batches`] to prevent that.
 pub fn put_replies(out: &mut Vec<u8>, replies: &[ProposalReply]) -> Result<(), FrameError> {
     put_frame(out, FrameType::Replies, |out| {
         out.put_u32_le(replies.len() as u32);

@@ -1,4 +1,4 @@
-//! The protocol of one connection, from its first byte on.
+//! The state machine of one connection between two nodes: the handshake, and then frames.
 //!
 //! ```text
 //! connecting side                accepting side
@@ -12,8 +12,8 @@
 //!                  ◀──────────── replies, on a connection for proposals
 //! ```
 //!
-//! With a secret, a node introduces itself only after the other side has shown that it knows the
-//! secret.
+//! If a shared secret is configured, a node sends its `hello` only after the other side has proved
+//! that it has the secret.
 
 use std::sync::Arc;
 
@@ -33,13 +33,13 @@ use super::secrets::Key;
 use crate::codec::finished;
 use crate::ids::NodeId;
 
-/// Something that the owner of a connection has to handle.
+/// An event that [`Protocol::next_event`] returns for the caller to handle.
 #[derive(PartialEq, Eq, Debug)]
 pub enum ProtocolEvent {
-    /// The other side has introduced itself, and has passed [`LocalNode::check`]. Call
-    /// [`Protocol::decide`].
+    /// The other side's `Hello` has arrived, and has passed [`LocalNode::check`]. The caller must
+    /// now accept or reject that node with [`Protocol::decide`].
     Introduced(Box<Hello>),
-    /// Both sides have accepted each other.
+    /// The handshake is complete: both sides have accepted each other.
     Open,
     /// A frame has arrived on an open connection.
     Frame(Frame),
@@ -51,54 +51,59 @@ enum Side {
     Accepting,
 }
 
-/// What the protocol waits for.
+/// The stage of a connection's protocol, named after the input that it waits for.
 #[derive(Debug)]
 enum Stage {
-    /// The preamble of the other side. The connecting side has sent its part of the Noise handshake,
-    /// if it has a secret.
+    /// Waits for the other side's preamble. On a connecting side with a secret, contains the Noise
+    /// handshake, whose request has already been sent.
     Preamble(Option<Box<HandshakeState>>),
-    /// On the connecting side: the response in the Noise handshake.
+    /// The connecting side waits for the response in the Noise handshake.
     NoiseResponse(Box<HandshakeState>),
-    /// On the accepting side: the request in the Noise handshake. Contains the other's preamble.
+    /// The accepting side waits for the request in the Noise handshake. Contains the connecting
+    /// side's preamble.
     NoiseRequest([u8; PREAMBLE_BYTES]),
-    /// The hello of the other side.
+    /// Waits for the other side's `Hello` frame.
     Hello,
-    /// A call of [`Protocol::decide`].
+    /// Waits for the caller to accept or reject the other side with [`Protocol::decide`].
     Decision,
-    /// The other side's decision.
+    /// Waits for the other side's `Accepted` or `Rejected` frame.
     PeerDecision,
-    /// Frames.
+    /// The handshake is complete, and received frames are returned to the caller.
     Open,
-    /// Nothing: the connection has failed.
+    /// The connection has failed, and further input is ignored.
     Failed,
 }
 
-/// The protocol of one connection.
+/// The state machine of one connection between two nodes. It performs the handshake, and then
+/// converts between bytes and frames. It does no I/O.
 #[derive(Debug)]
 pub struct Protocol {
     local: Arc<LocalNode>,
     side: Side,
     purpose: Purpose,
     stage: Stage,
-    /// Received bytes before the first frame: at most what was received last, and 58 bytes.
+    /// Buffers the received preamble and Noise handshake message, which precede the frames. It
+    /// holds at most their 58 bytes plus the bytes of the last read.
     raw: BytesMut,
-    /// `None`: frames are not encrypted.
+    /// The encryption state after the Noise handshake. `None` if frames are not encrypted.
     noise: Option<Box<Noise>>,
     reader: FrameReader,
     peer: Option<Box<Hello>>,
-    /// The preamble is not authenticated, so the peer's hello must state the same versions.
+    /// The preamble that the peer has sent. It is not authenticated, so its versions are later
+    /// compared with those in the peer's `Hello`.
     peer_preamble: Option<Preamble>,
-    /// What the handshake has to send.
+    /// Handshake bytes that wait to be sent.
     output: Vec<u8>,
-    /// Frames before they are encrypted.
+    /// A reusable buffer for outgoing frames before they are encrypted.
     plain: Vec<u8>,
 }
 
 impl Protocol {
-    /// Starts as the connecting side, with one of the secrets, if there are any.
+    /// Starts the handshake as the side that connects to node `to`. With a `key`, the connection is
+    /// encrypted.
     ///
     /// # Errors
-    /// If the operating system returns no random numbers.
+    /// Fails if the operating system cannot supply random numbers.
     pub fn connect(
         local: Arc<LocalNode>,
         to: NodeId,
@@ -114,7 +119,7 @@ impl Protocol {
         Ok(protocol)
     }
 
-    /// Starts as the accepting side.
+    /// Starts the handshake as the side that has accepted the connection.
     pub fn accept(local: Arc<LocalNode>, purpose: Purpose) -> Protocol {
         Protocol::new(local, Side::Accepting, purpose)
     }
@@ -135,38 +140,39 @@ impl Protocol {
         }
     }
 
-    /// What the connection is for.
+    /// Returns whether the connection is for Raft messages or for proposals.
     pub fn purpose(&self) -> Purpose {
         self.purpose
     }
 
-    /// How the other side has introduced itself. It may still be rejected.
+    /// Returns the other side's `Hello`, or `None` if it has not arrived. A `Hello` does not mean
+    /// that the other side is accepted.
     pub fn peer(&self) -> Option<&Hello> {
         self.peer.as_deref()
     }
 
-    /// Received bytes that are in a buffer.
+    /// Returns the number of received bytes that are buffered and not processed yet.
     #[cfg(test)]
     pub(crate) fn buffered_bytes(&self) -> usize {
         self.raw.len() + self.reader.buffered_bytes()
     }
 
-    /// Whether the handshake has something to send.
+    /// Returns whether handshake bytes are waiting to be sent.
     pub fn has_output(&self) -> bool {
         !self.output.is_empty()
     }
 
-    /// Takes what the handshake has to send. There may be something even after an error: it tells
-    /// the other side the reason.
+    /// Removes and returns the handshake bytes that wait to be sent. Call it after an error too,
+    /// because the bytes may give the other side the reason.
     pub fn take_output(&mut self) -> Vec<u8> {
         std::mem::take(&mut self.output)
     }
 
-    /// Takes received bytes. To limit the buffers, call it only after [`Protocol::next_event`] has
-    /// returned `None`.
+    /// Buffers bytes that were received from the other side. To keep the buffers small, call this
+    /// only after [`Protocol::next_event`] has returned `None`.
     ///
     /// # Errors
-    /// If the bytes end the connection.
+    /// Fails if the bytes cannot be decrypted. The caller must then close the connection.
     pub fn receive(&mut self, bytes: &[u8]) -> Result<(), ProtocolError> {
         match self.stage {
             Stage::Preamble(_) | Stage::NoiseResponse(_) | Stage::NoiseRequest(_) => {
@@ -186,10 +192,12 @@ impl Protocol {
         Ok(())
     }
 
-    /// The next event, if enough bytes have arrived.
+    /// Processes the received bytes, and returns the next event. Returns `None` if more input is
+    /// needed.
     ///
     /// # Errors
-    /// If the connection has to be closed.
+    /// Fails if the handshake fails or the bytes are invalid. The caller must then close the
+    /// connection.
     pub fn next_event(&mut self) -> Result<Option<ProtocolEvent>, ProtocolError> {
         let next = self.advance();
         if next.is_err() {
@@ -256,7 +264,8 @@ impl Protocol {
         Some(bytes)
     }
 
-    /// The accepting side has received the preamble.
+    /// On the accepting side, checks the received preamble and returns the next stage. Queues the
+    /// reply, unless it depends on the Noise request that follows.
     fn reply_to_preamble(&mut self, bytes: [u8; PREAMBLE_BYTES]) -> Result<Stage, ProtocolError> {
         let theirs = Preamble::from_bytes(&bytes)?;
         self.peer_preamble = Some(theirs);
@@ -281,7 +290,7 @@ impl Protocol {
         Err(error)
     }
 
-    /// The connecting side has received the reply to its preamble.
+    /// On the connecting side, checks the accepting side's preamble and returns the next stage.
     fn read_preamble_reply(
         &mut self,
         bytes: &[u8; PREAMBLE_BYTES],
@@ -307,7 +316,8 @@ impl Protocol {
         }
     }
 
-    /// Responds in the Noise handshake with the secret that the connecting side has used.
+    /// Tries each of this node's secrets on the Noise `request`, and responds with the secret that
+    /// matches. If none matches, replies with `WrongSecret` and fails.
     fn respond_with_noise(
         &mut self,
         preamble: &[u8; PREAMBLE_BYTES],
@@ -340,7 +350,8 @@ impl Protocol {
         self.output.extend(preamble.to_bytes());
     }
 
-    /// From now on there are only frames. The connecting side introduces itself first.
+    /// Switches to reading frames, after the preambles and any Noise handshake. The connecting side
+    /// also sends its `Hello`, because it goes first.
     fn start_frames(&mut self) -> Result<Stage, ProtocolError> {
         let received = std::mem::take(&mut self.raw);
         self.receive_frames(&received)?;
@@ -404,7 +415,7 @@ impl Protocol {
     /// Accepts or rejects the other side after [`ProtocolEvent::Introduced`].
     ///
     /// # Errors
-    /// If it is rejected: the connection has to be closed.
+    /// Fails if `decision` is a rejection. The caller must then close the connection.
     pub fn decide(&mut self, decision: Result<(), Rejection>) -> Result<(), ProtocolError> {
         let Some(peer) = self.peer.as_ref().map(|hello| hello.id) else {
             return Ok(());
@@ -424,7 +435,8 @@ impl Protocol {
         Ok(())
     }
 
-    /// Tells the other side why it is rejected.
+    /// Queues a `Rejected` frame with `reason` for the other side, and returns the error that ends
+    /// the connection.
     fn reject(&mut self, peer: NodeId, reason: Rejection) -> ProtocolError {
         let sent = match self.side {
             Side::Accepting => self.send_hello(peer),
@@ -456,10 +468,11 @@ impl Protocol {
         Ok(())
     }
 
-    /// Appends frames to `out`, encrypted if the connection is. `put` writes them.
+    /// Appends the frames that the closure `put` writes to `out`. Encrypts them if the connection
+    /// is encrypted.
     ///
     /// # Errors
-    /// If they cannot be encrypted: never before 2^64 messages.
+    /// Fails only if encryption fails, which happens after 2^64 Noise messages.
     pub fn put_frames(
         &mut self,
         out: &mut Vec<u8>,

@@ -1,4 +1,5 @@
-//! Why a node rejects another one. The reason is sent to the rejected node, so that both can log it.
+//! The reasons for rejecting a node in the handshake. The reason is sent to the rejected node, so
+//! that both nodes can log it.
 
 use bytes::{BufMut, Bytes};
 
@@ -8,31 +9,31 @@ use super::hello::{MAX_GROUP_BYTES, MAX_SETTINGS_TEXT_BYTES};
 use crate::codec::{self, Malformed};
 use crate::ids::{ClusterId, Incarnation, NodeId};
 
-/// Why a node rejects another one.
+/// Why a node rejects another node in the handshake.
 ///
-/// `expected` is what the rejecting node has, `found` what the rejected node has. Both nodes log
-/// these texts, so they don't speak of "this node".
+/// In the variants, `expected` is the rejecting node's value, and `found` is the rejected node's
+/// value. Both nodes log the same error text, so the texts avoid the words "this node".
 #[derive(Clone, PartialEq, Eq, Hash, Debug, thiserror::Error)]
 pub enum Rejection {
-    /// The connection is for something else than the port.
+    /// A connection for Raft messages has reached the port for proposals, or the reverse.
     #[error("a connection for {found} reached the port for {expected}: compare the ports of both")]
     Purpose {
-        /// What the connection is for.
+        /// The purpose that the rejected node has stated for the connection.
         found: Purpose,
-        /// What the port is for.
+        /// The purpose that the rejecting node has expected on this port.
         expected: Purpose,
     },
-    /// The two belong to different Raft groups.
+    /// The two nodes belong to different Raft groups.
     #[error(
         "a node of Raft group {found:?} reached one of {expected:?}: compare the ports of both"
     )]
     Group {
-        /// The group of the rejected node.
+        /// The name of the rejected node's Raft group.
         found: String,
-        /// The group of the rejecting node.
+        /// The name of the rejecting node's Raft group.
         expected: String,
     },
-    /// The two belong to different clusters.
+    /// The two nodes belong to different clusters.
     #[error("the rejected node belongs to cluster {found}, the other one to cluster {expected}")]
     Cluster {
         /// The cluster of the rejected node.
@@ -40,42 +41,43 @@ pub enum Rejection {
         /// The cluster of the rejecting node.
         expected: ClusterId,
     },
-    /// Settings that must be the same on all nodes differ.
+    /// The two nodes differ in settings that must be the same on all nodes.
     #[error(
         "settings that must be the same on all nodes differ: {found} on the rejected node, \
          {expected} on the other one"
     )]
     SharedSettings {
-        /// The settings of the rejected node, in words.
+        /// A description of the rejected node's shared settings.
         found: String,
-        /// The settings of the rejecting node, in words.
+        /// A description of the rejecting node's shared settings.
         expected: String,
     },
-    /// The address belongs to another node.
+    /// The address that is configured for a peer leads to a different node.
     #[error("the address of {expected} leads to {found}: check the addresses in [[peers]]")]
     WrongNode {
-        /// The node that should have been reached.
+        /// The node that the connecting side has tried to reach.
         expected: NodeId,
-        /// The node at this address.
+        /// The node that actually listens on the address.
         found: NodeId,
     },
     /// A node has connected to itself.
     #[error("the node has connected to itself: check the addresses in [[peers]]")]
     SameNode,
-    /// Another running node has the id of the rejecting one.
+    /// The rejected node has the same id as the rejecting node.
     #[error("two running nodes have the id {0}: give one of them another id")]
     SameId(NodeId),
-    /// Another incarnation of the node is connected.
+    /// Two running processes have the same node id, and one of them is already connected to the
+    /// rejecting node.
     #[error("two running nodes have the id {id}: {connected} is connected, {rejected} is new")]
     DuplicateId {
-        /// The id.
+        /// The node id that both processes use.
         id: NodeId,
-        /// The incarnation that is connected.
+        /// The incarnation of the process that is already connected.
         connected: Incarnation,
-        /// The incarnation that is rejected.
+        /// The incarnation of the process that is rejected.
         rejected: Incarnation,
     },
-    /// The node is no configured peer.
+    /// The node with this id is not in the rejecting node's list of peers.
     #[error("{0} is missing from the [[peers]] of the node that rejects it")]
     NotAPeer(NodeId),
 }

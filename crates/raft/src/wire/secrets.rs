@@ -5,17 +5,19 @@ use std::sync::Arc;
 
 use sha2::{Digest, Sha256};
 
-/// The shortest secret. Whoever records a connection can try guesses without limit.
+/// The minimum length of a peer secret. A shorter secret is unsafe, because an attacker who records
+/// a connection can test any number of guesses offline.
 pub const MIN_SECRET_BYTES: usize = 16;
 
-/// The number of secrets that may be in use at once: the new one and the one that it replaces.
+/// The maximum number of secrets in use at once: a new secret and the secret that it replaces.
 pub const MAX_SECRETS: usize = 2;
 
-/// Makes the key useless for any other purpose.
+/// A prefix that is hashed with the secret, so that the derived key is useless for any other
+/// purpose.
 const CONTEXT: &[u8] = b"tcpffee peer secret, version 1\0";
 
-/// The key of an encrypted connection: SHA-256 of a fixed text and the secret. Line ends at the end
-/// of the secret don't count.
+/// The pre-shared key for encrypting connections: the SHA-256 hash of a fixed prefix and the peer
+/// secret. Trailing line breaks in the secret are ignored.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Key(pub(super) [u8; 32]);
 
@@ -25,41 +27,49 @@ impl fmt::Debug for Key {
     }
 }
 
-/// The accepted secrets. Without any, connections are neither encrypted nor authenticated.
+/// The peer secrets that this node accepts. Without a secret, connections are neither encrypted nor
+/// authenticated.
 ///
-/// With two, this node connects with the first one, and tries the second one if a peer rejects it.
-/// It accepts both. So a secret can be replaced without an interruption: give each node the old
-/// secret and the new one as the second, then the new one first, then only the new one. (The first
-/// step can be left out; connections between changed and unchanged nodes then need two attempts.)
+/// A node with two secrets accepts both. It connects with the first secret, and tries the second if
+/// a peer rejects the first. This allows replacing a secret without an interruption. Complete each
+/// step on all nodes before the next:
+///
+/// 1. Add the new secret as the second secret.
+/// 2. Move the new secret to the first position.
+/// 3. Remove the old secret.
+///
+/// Step 1 may be skipped, but connections between changed and unchanged nodes then need two
+/// attempts.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Secrets {
     keys: Arc<[Key]>,
 }
 
-/// Why secrets cannot be used.
+/// Why the configured peer secrets cannot be used.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum SecretError {
-    /// A secret is too short.
+    /// A secret is shorter than [`MIN_SECRET_BYTES`]. Contains its length in bytes.
     #[error(
         "the peer secret has {0} bytes, but needs at least {MIN_SECRET_BYTES}: create one with \
          `head -c 32 /dev/urandom | base64`"
     )]
     TooShort(usize),
-    /// There are too many secrets.
+    /// There are more than [`MAX_SECRETS`] secrets. Contains their number.
     #[error("there are {0} peer secrets, but at most {MAX_SECRETS} can be used at once")]
     TooMany(usize),
 }
 
 impl Secrets {
-    /// No secret.
+    /// Returns an empty set of secrets, with which connections are not encrypted.
     pub fn none() -> Secrets {
         Secrets::default()
     }
 
-    /// Takes the contents of secret files. The first one is used to connect.
+    /// Derives the keys from the contents of secret files. Outgoing connections try the first
+    /// secret first.
     ///
     /// # Errors
-    /// If there are too many, or one is too short.
+    /// Fails if there are too many secrets, or a secret is too short.
     pub fn new(contents: &[&[u8]]) -> Result<Secrets, SecretError> {
         if contents.len() > MAX_SECRETS {
             return Err(SecretError::TooMany(contents.len()));
@@ -70,12 +80,12 @@ impl Secrets {
         })
     }
 
-    /// The keys, in the order in which they are tried.
+    /// Returns the keys derived from the secrets, in the order in which they are tried.
     pub fn keys(&self) -> &[Key] {
         &self.keys
     }
 
-    /// Whether there is no secret.
+    /// Returns `true` if no secret is configured.
     pub fn is_none(&self) -> bool {
         self.keys.is_empty()
     }

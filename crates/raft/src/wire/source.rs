@@ -1,26 +1,28 @@
-//! Values made from arbitrary bytes, for fuzz targets and property tests of this and other crates.
+//! Generates values from arbitrary bytes, for the fuzz targets and property tests of this and other
+//! crates.
 
 use crate::wire::fields::truncated;
 
-/// The longest list that [`Source::list`] makes.
+/// The maximum length of a list that [`Source::list`] generates.
 const MAX_ITEMS: u8 = 8;
 
-/// Makes values from bytes. After the last byte, zeros follow.
+/// Generates test values by consuming a slice of arbitrary bytes. When the slice is used up,
+/// further bytes read as zero.
 #[derive(Clone, Debug)]
 pub struct Source<'a>(&'a [u8]);
 
 impl<'a> Source<'a> {
-    /// Makes values from these bytes.
+    /// Creates a generator that consumes `bytes`.
     pub fn new(bytes: &'a [u8]) -> Source<'a> {
         Source(bytes)
     }
 
-    /// Whether only zeros follow.
+    /// Returns whether all input bytes have been consumed.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// The next bytes.
+    /// Returns the next `N` input bytes, padded with zeros if the input ends.
     pub fn array<const N: usize>(&mut self) -> [u8; N] {
         let mut array = [0; N];
         let taken = self.take(N);
@@ -34,51 +36,51 @@ impl<'a> Source<'a> {
         taken
     }
 
-    /// A byte.
+    /// Returns the next input byte, or 0 if the input has ended.
     pub fn byte(&mut self) -> u8 {
         self.array::<1>()[0]
     }
 
-    /// A number of two bytes.
+    /// Generates a `u16` from the next two input bytes.
     pub fn short(&mut self) -> u16 {
         u16::from_le_bytes(self.array())
     }
 
-    /// A number of eight bytes.
+    /// Generates a `u64` from the next eight input bytes.
     pub fn long(&mut self) -> u64 {
         u64::from_le_bytes(self.array())
     }
 
-    /// A boolean.
+    /// Generates a boolean from the next input byte.
     pub fn bool(&mut self) -> bool {
         self.byte() % 2 == 1
     }
 
-    /// Up to `limit` bytes. Their number is the next byte.
+    /// Reads one input byte as a length, and returns that many input bytes, but at most `limit`.
     pub fn slice(&mut self, limit: usize) -> &'a [u8] {
         let length = usize::from(self.byte()).min(limit);
         self.take(length)
     }
 
-    /// A text of at most `limit` bytes, without control characters.
+    /// Generates a string of at most `limit` bytes, without control characters.
     pub fn text(&mut self, limit: usize) -> String {
         let text = String::from_utf8_lossy(self.slice(limit));
         let text: String = text.chars().filter(|c| !c.is_control()).collect();
         truncated(&text, limit).to_owned()
     }
 
-    /// Up to eight values.
+    /// Generates a list of up to eight values, by calling `item` for each.
     pub fn list<T>(&mut self, mut item: impl FnMut(&mut Self) -> T) -> Vec<T> {
         let count = self.byte() % (MAX_ITEMS + 1);
         (0..count).map(|_| item(self)).collect()
     }
 
-    /// A value or `None`.
+    /// Generates either `None` or a value from `item`, depending on the next input byte.
     pub fn option<T>(&mut self, item: impl FnOnce(&mut Self) -> T) -> Option<T> {
         self.bool().then(|| item(self))
     }
 
-    /// A change of some bytes.
+    /// Generates a corruption that can be applied to encoded data.
     pub fn damage(&mut self) -> Damage<'a> {
         Damage {
             at: self.short(),
@@ -88,17 +90,18 @@ impl<'a> Source<'a> {
     }
 }
 
-/// A change of bytes at one place.
+/// A corruption of encoded data at one position: a truncation, an insertion, an overwrite, appended
+/// bytes, or flipped bits.
 #[derive(Clone, Debug)]
 pub struct Damage<'a> {
     at: u16,
     kind: u8,
-    /// Inserted, or written over other bytes.
+    /// The bytes to insert, to append, or to overwrite the original data with.
     bytes: &'a [u8],
 }
 
 impl Damage<'_> {
-    /// The bytes with the change.
+    /// Returns a copy of `bytes` with this corruption applied.
     pub fn apply_to(&self, bytes: &[u8]) -> Vec<u8> {
         let mut bytes = bytes.to_vec();
         let at = usize::from(self.at) % bytes.len().max(1);

@@ -1,4 +1,4 @@
-//! Two ends of a connection without a network.
+//! Simulates both ends of a connection in memory, without a network.
 
 use std::sync::Arc;
 
@@ -11,21 +11,21 @@ use crate::wire::protocol::{Protocol, ProtocolEvent};
 use crate::wire::rejection::Rejection;
 use crate::wire::secrets::Secrets;
 
-/// A valid secret.
+/// A valid peer secret for tests.
 pub const SECRET: &[u8] = b"a secret of many bytes";
 
-/// Another valid secret.
+/// A second valid peer secret for tests, different from [`SECRET`].
 pub const OTHER_SECRET: &[u8] = b"another one of many bytes";
 
-/// Secrets with this content.
+/// Builds [`Secrets`] from the given secret values.
 ///
 /// # Panics
-/// If they are not valid.
+/// Panics if a secret is too short, or there are too many secrets.
 pub fn secrets(contents: &[&[u8]]) -> Secrets {
     Secrets::new(contents).expect("long enough")
 }
 
-/// The first incarnation of a node.
+/// Returns the incarnation of test node `id` at its first start.
 pub fn incarnation(id: u64) -> Incarnation {
     Incarnation {
         store: StoreId(u128::from(id) * 100),
@@ -34,7 +34,7 @@ pub fn incarnation(id: u64) -> Incarnation {
     }
 }
 
-/// A node of a cluster of three.
+/// Returns the identity of node `id` in a test cluster of the nodes 1 to 3, without a secret.
 pub fn local_node(id: u64) -> LocalNode {
     LocalNode {
         id: NodeId(id),
@@ -50,24 +50,24 @@ pub fn local_node(id: u64) -> LocalNode {
     }
 }
 
-/// One end of a connection, and what has happened there.
+/// One simulated end of a connection, with a record of what it has sent and received.
 pub struct Endpoint {
-    /// The protocol.
+    /// The protocol state machine under test.
     pub protocol: Protocol,
-    /// Whether both sides have accepted each other.
+    /// Whether the handshake is complete, because both sides have accepted each other.
     pub open: bool,
-    /// Why it has closed the connection.
+    /// The error that has ended the connection at this end, if any.
     pub error: Option<ProtocolError>,
-    /// Frames received since the connection is open.
+    /// The frames received since the handshake was completed.
     pub frames: Vec<Frame>,
-    /// What it decides about the other side.
+    /// The value that this end passes to `Protocol::decide`, to accept or reject the other side.
     pub decision: Result<(), Rejection>,
-    /// All that it has sent in the handshake.
+    /// All bytes that this end has sent during the handshake.
     pub sent: Vec<u8>,
 }
 
 impl Endpoint {
-    /// An end that accepts any node that fits.
+    /// Wraps `protocol` in an endpoint that accepts any node that passes the protocol's own checks.
     pub fn new(protocol: Protocol) -> Endpoint {
         Endpoint {
             protocol,
@@ -79,10 +79,11 @@ impl Endpoint {
         }
     }
 
-    /// The connecting side. Uses the node's first secret.
+    /// Creates the end that connects to node `to`. It uses the first secret of `local`, if there is
+    /// one.
     ///
     /// # Panics
-    /// If there are no random numbers.
+    /// Panics if the operating system cannot supply random numbers.
     pub fn connecting(local: LocalNode, to: u64, purpose: Purpose) -> Endpoint {
         let local = Arc::new(local);
         let key = local.secrets.keys().first().cloned();
@@ -90,12 +91,12 @@ impl Endpoint {
         Endpoint::new(protocol.expect("random numbers"))
     }
 
-    /// The accepting side.
+    /// Creates the end that accepts a connection.
     pub fn accepting(local: LocalNode, purpose: Purpose) -> Endpoint {
         Endpoint::new(Protocol::accept(Arc::new(local), purpose))
     }
 
-    /// Receives bytes in pieces of this size.
+    /// Feeds `bytes` to the protocol in chunks of `piece` bytes, and stops at the first error.
     pub fn receive(&mut self, bytes: &[u8], piece: usize) {
         for piece in bytes.chunks(piece) {
             if self.error.is_some() {
@@ -117,7 +118,7 @@ impl Endpoint {
         Ok(())
     }
 
-    /// Takes what the handshake has to send.
+    /// Removes and returns the handshake bytes that wait to be sent, and records them in `sent`.
     pub fn take_output(&mut self) -> Vec<u8> {
         let output = self.protocol.take_output();
         self.sent.extend(&output);
@@ -125,13 +126,15 @@ impl Endpoint {
     }
 }
 
-/// Passes bytes between both ends until neither sends any more.
+/// Passes handshake bytes between `a` and `b`, in chunks of `piece` bytes, until neither end has
+/// more to send.
 pub fn exchange(a: &mut Endpoint, b: &mut Endpoint, piece: usize) {
     exchange_with(a, b, piece, |_, _, _| {});
 }
 
-/// As [`exchange`]. `change` may change the bytes on their way. It gets whether `a` has sent them,
-/// and how much the sender has sent before.
+/// Passes handshake bytes between `a` and `b` like [`exchange`], and lets `change` modify them in
+/// transit. The arguments of `change` are whether `a` is the sender, the number of bytes that the
+/// sender has sent earlier, and the bytes.
 pub fn exchange_with(
     a: &mut Endpoint,
     b: &mut Endpoint,

@@ -1,4 +1,4 @@
-//! Makes any valid message of the protocol from arbitrary bytes.
+//! Generates any valid message of the protocol between nodes from arbitrary bytes.
 
 use std::sync::Arc;
 
@@ -25,7 +25,7 @@ impl Source<'_> {
         u128::from_le_bytes(self.array())
     }
 
-    /// A term, index or time.
+    /// Generates a number that is valid as a term, log index or log time.
     fn number(&mut self) -> u64 {
         self.long() & MAX_NUMBER
     }
@@ -116,7 +116,8 @@ impl Source<'_> {
         }
     }
 
-    /// Consecutive entries, and a term in which a leader may send them.
+    /// Generates an `Append` message with consecutive entries, and a term in which a leader could
+    /// send it.
     fn append(&mut self) -> (Term, Message) {
         let previous = Position {
             term: Term(self.number() / 2),
@@ -160,7 +161,7 @@ impl Source<'_> {
         (last.term, chunk)
     }
 
-    /// A Raft message, and the term of its sender.
+    /// Generates any Raft message, together with its sender's term.
     pub(in crate::wire) fn message(&mut self) -> (Term, Message) {
         let message = match self.byte() % 16 {
             0 => Message::PreVote {

@@ -1,4 +1,4 @@
-//! Two nodes connect, and one byte is changed on its way.
+//! A fuzz check that connects two nodes, and corrupts one byte of their handshake.
 
 use super::Source;
 use super::endpoint::{Endpoint, OTHER_SECRET, SECRET, exchange_with, local_node, secrets};
@@ -7,11 +7,13 @@ use crate::wire::Purpose;
 use crate::wire::hello::LocalNode;
 use crate::wire::secrets::Secrets;
 
-/// The most that one side sends in a handshake: two of the longest frames and what comes before.
+/// An upper bound on the bytes that one side sends in a handshake: the preamble, the Noise message,
+/// and two handshake frames of maximum size.
 const MAX_HANDSHAKE_BYTES: usize = 8 * 1024;
 
-/// Generates two nodes and connects them. They must accept each other if and only if they fit
-/// together. With a secret, they must notice any change.
+/// Generates two nodes from `bytes`, and runs their handshake. If no byte is corrupted, the nodes
+/// must accept each other exactly if their configurations match. If a byte is corrupted and a
+/// secret is in use, the handshake must fail.
 pub(super) fn run(bytes: &[u8]) {
     let mut source = Source::new(bytes);
     let (a, b) = (node(1, &mut source), node(2, &mut source));
@@ -44,7 +46,8 @@ pub(super) fn run(bytes: &[u8]) {
     }
 }
 
-/// A node that may differ from the other one.
+/// Generates node `id`, whose secret, Raft group, cluster or shared settings may differ from the
+/// defaults.
 fn node(id: u64, source: &mut Source<'_>) -> LocalNode {
     let [difference, secret] = source.array();
     let mut local = local_node(id);

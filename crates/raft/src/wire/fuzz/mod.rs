@@ -1,12 +1,13 @@
-//! What fuzz targets and property tests run: the protocol reads arbitrary bytes, and values made
-//! from them ([`Source`]). It must not panic, and must not buffer more than it received.
+//! The checks that fuzz targets and property tests run on the protocol between nodes. They feed it
+//! arbitrary bytes, or values generated from those bytes ([`Source`]). The protocol must not panic,
+//! and must not buffer more than it has received.
 //!
-//! Compiled only for tests and with the feature `testing`.
+//! This module is compiled only for tests and with the feature `testing`.
 
-pub mod endpoint; // two ends of a connection without a network
-mod generate; // any message of the protocol, made from bytes
-mod handshake; // two nodes connect while a byte is changed
-mod round_trip; // messages are encoded, damaged and decoded
+pub mod endpoint; // simulates both ends of a connection without a network
+mod generate; // generates any valid protocol message from arbitrary bytes
+mod handshake; // connects two nodes, and corrupts one byte of their handshake
+mod round_trip; // encodes, corrupts and decodes generated messages
 
 use bytes::Bytes;
 
@@ -20,15 +21,16 @@ use endpoint::{Endpoint, OTHER_SECRET, SECRET, local_node, secrets};
 
 pub use super::source::{Damage, Source};
 
-/// If the first byte of an input is at least this, the other bytes are not received as they are:
-/// the test generates its messages or nodes from them.
+/// If the first byte of a fuzz input is at least this value, the remaining bytes are used to
+/// generate valid messages or nodes. Below this value, they are fed to the protocol unchanged.
 pub const GENERATED: u8 = 128;
 
-/// Decodes the input as frames. What can be decoded must be the same after encoding and decoding it
-/// again. The first byte selects the allowed frames, the second one the size of the pieces in which
-/// the rest arrives.
+/// Decodes fuzz input as frames, and checks that each decoded message is unchanged after encoding
+/// and decoding it again. The first input byte selects the allowed frame types. The second byte
+/// selects the size of the pieces in which the remaining bytes arrive.
 ///
-/// From [`GENERATED`] on, a message is generated, encoded and decoded, and then decoded with damage.
+/// If the first byte is at least [`GENERATED`], the function instead generates a message, checks
+/// its round trip, and then decodes a corrupted copy.
 pub fn frames(input: &[u8]) {
     let [allowed, piece, bytes @ ..] = input else {
         return;
@@ -106,15 +108,16 @@ fn decode_body(frame_type: FrameType, body: Bytes) {
     }
 }
 
-/// The body of the only frame in `bytes`.
+/// Returns the body of the single encoded frame in `bytes`.
 fn body_of(bytes: Vec<u8>) -> Bytes {
     Bytes::from(bytes).slice(HEADER_BYTES..)
 }
 
-/// Passes the input to the accepting and to the connecting side of a new connection. The first byte
-/// selects secrets and purpose.
+/// Feeds fuzz input to both the accepting and the connecting side of a new connection. The first
+/// input byte selects the secrets and the connection's purpose.
 ///
-/// From [`GENERATED`] on, two generated nodes connect, and one byte is changed on its way.
+/// If the first byte is at least [`GENERATED`], the function instead connects two generated nodes,
+/// and corrupts one byte of their handshake.
 pub fn handshake(input: &[u8]) {
     let [setting, piece, bytes @ ..] = input else {
         return;
@@ -134,8 +137,8 @@ pub fn handshake(input: &[u8]) {
     Endpoint::connecting(local, 2, purpose).receive(bytes, piece);
 }
 
-/// Receives bytes on an encrypted connection. If the first byte is odd, they are a message of the
-/// other side with a change.
+/// Feeds fuzz input to the receiving end of an encrypted connection. If the first input byte is
+/// odd, the other end first encrypts the input, and one byte of the result may then be corrupted.
 pub fn noise(input: &[u8]) {
     let [setting, piece, bytes @ ..] = input else {
         return;
@@ -166,7 +169,7 @@ pub fn noise(input: &[u8]) {
     assert!(is_unchanged || reader.buffered_bytes() < bytes.len().max(1));
 }
 
-/// Both ends of an encrypted connection.
+/// Performs a Noise handshake in memory, and returns the connecting and the accepting end.
 fn noise_pair(secrets: &Secrets) -> Option<(noise::Noise, noise::Noise)> {
     let key = secrets.keys().first()?;
     let (mut request, mut response) = (Vec::new(), Vec::new());

@@ -1,5 +1,5 @@
-//! Any message is the same after encoding and decoding it. With damage it is decoded to something or
-//! to an error.
+//! A fuzz check that any message is unchanged after encoding and decoding, and that decoding a
+//! corrupted copy does not panic.
 
 use bytes::Bytes;
 
@@ -13,7 +13,7 @@ use crate::wire::proposal::{ProposalReply, ProposalRequest};
 use crate::wire::rejection::Rejection;
 use crate::wire::{message, proposal};
 
-/// The content of one frame.
+/// A generated value of any kind that a frame can carry.
 enum Content {
     Message(Term, Message),
     Bootstrap(bootstrap::Message),
@@ -23,7 +23,8 @@ enum Content {
     Rejected(Rejection),
 }
 
-/// Generates the content of a frame, encodes and decodes it, and decodes it with damage.
+/// Generates a frame's content from `bytes`, and checks that it is unchanged after encoding and
+/// decoding. Then decodes a corrupted copy of the frame.
 pub(super) fn run(bytes: &[u8]) {
     let mut source = Source::new(bytes);
     let (which, piece, at, flip) = (source.byte(), source.byte(), source.short(), source.byte());
@@ -33,7 +34,7 @@ pub(super) fn run(bytes: &[u8]) {
     content.check(&frame);
     let at = usize::from(at) % frame.len();
     match flip {
-        // Many bytes at once: a text in them is no longer UTF-8.
+        // Overwrite a run of bytes with 0xff, so that any string in that run becomes invalid UTF-8.
         0 => {
             let end = frame.len().min(at + usize::from(piece));
             frame[at..end].fill(0xff);
@@ -81,7 +82,7 @@ impl Content {
         put.expect("it is far below the limit");
     }
 
-    /// The frame contains this.
+    /// Asserts that decoding `frame` yields exactly this content.
     fn check(&self, frame: &[u8]) {
         const SAME: &str = "encoded and decoded";
         let mut reader = FrameReader::new(self.allowed());

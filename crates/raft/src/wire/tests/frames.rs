@@ -1,4 +1,4 @@
-//! Limits of frames, and how they are read.
+//! Tests the size limits of frames, and how `FrameReader` splits received bytes.
 
 use proptest::collection::vec;
 use proptest::prelude::*;

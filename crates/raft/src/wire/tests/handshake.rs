@@ -1,4 +1,5 @@
-//! Which nodes accept each other. If one rejects the other, both know the reason.
+//! Tests which nodes accept each other in the handshake, and that both sides get the reason for a
+//! rejection.
 
 use std::collections::BTreeSet;
 
@@ -13,7 +14,8 @@ use crate::wire::fuzz::endpoint::{
 use crate::wire::hello::{Hello, LocalNode};
 use crate::wire::rejection::Rejection;
 
-/// A handshake between two nodes, on a connection for logs.
+/// Runs a handshake for Raft messages, in which `connecting` tries to reach node `to`. Returns the
+/// connecting and the accepting end.
 fn handshake(connecting: LocalNode, to: u64, accepting: LocalNode) -> (Endpoint, Endpoint) {
     let mut a = Endpoint::connecting(connecting, to, Purpose::Logs);
     let mut b = Endpoint::accepting(accepting, Purpose::Logs);
@@ -26,7 +28,7 @@ fn assert_open(a: &Endpoint, b: &Endpoint) {
     assert!(a.open && b.open);
 }
 
-/// A node with a change.
+/// Returns the default test node `id`, modified by `change`.
 fn node_with(id: u64, change: impl FnOnce(&mut LocalNode)) -> LocalNode {
     let mut local = local_node(id);
     change(&mut local);
@@ -64,7 +66,8 @@ fn a_node_without_a_cluster_accepts_nodes_with_and_without_one() {
     assert_open(&a, &b);
 }
 
-/// Both sides know that one has rejected the other, and why.
+/// Asserts that the handshake has failed on both ends, with a rejection whose reason satisfies
+/// `is_it`.
 fn assert_rejected(name: &str, a: &Endpoint, b: &Endpoint, is_it: impl Fn(&Rejection) -> bool) {
     assert!(!a.open && !b.open, "{name}: open");
     for side in [a, b] {
@@ -102,7 +105,8 @@ fn nodes_that_do_not_fit_reject_each_other_and_both_know_why() {
             local_node(2),
             |reason| match reason {
                 Rejection::SharedSettings { found, expected } => {
-                    // Either side may have rejected the other.
+                    // Compare the two descriptions in any order, because either side may have
+                    // rejected the other.
                     let texts = BTreeSet::from([found.as_str(), expected.as_str()]);
                     texts == ["key_type IP", "key_type IP_WITH_FIRST_MESSAGE_SLICE"].into()
                 }
@@ -217,11 +221,13 @@ fn with_different_versions_both_sides_know_what_is_wrong() {
         newest: 7,
     };
     assert_eq!(b.error, Some(newest));
-    // An older node gets the reply of a newer one.
+    // The connecting node gets an `UnsupportedVersion` reply from a newer node that supports only
+    // versions 5 to 7.
     let mut a = Endpoint::connecting(local_node(1), 2, Purpose::Logs);
     a.receive(b"TCPFRF\x07\x05\x00\x01", usize::MAX);
     assert!(matches!(a.error, Some(ProtocolError::Version { .. })));
-    // A newer node that still supports this version.
+    // A newer node is accepted if it still supports this version: its preamble states versions 1 to
+    // 7.
     let mut b = Endpoint::accepting(local_node(2), Purpose::Logs);
     b.receive(b"TCPFRF\x07\x01\x00\x00", usize::MAX);
     assert_eq!(b.error, None);

@@ -1,4 +1,5 @@
-//! Messages that no leader can have sent are errors, and never reach the core.
+//! Tests that the decoder rejects messages that no leader could have sent, so that they never reach
+//! the Raft core.
 
 use std::sync::Arc;
 
@@ -12,7 +13,7 @@ use crate::message::{MAX_APPEND_ENTRIES, MAX_APPEND_MEMBERSHIPS, Message, Snapsh
 use crate::wire::frame::HEADER_BYTES;
 use crate::wire::message;
 
-/// Encodes a message and decodes it.
+/// Encodes `message` with this `term`, and returns the result of decoding it again.
 fn decode(term: u64, message: &Message) -> Result<(Term, Message), Malformed> {
     let mut bytes = Vec::new();
     message::put(&mut bytes, Term(term), message).expect("it fits");

@@ -12,7 +12,8 @@ use proptest::prelude::*;
 
 use super::fuzz::Source;
 
-/// Values that a method of [`Source`] makes from random bytes.
+/// Returns a proptest strategy that builds values by calling `make` on a [`Source`] of random
+/// bytes.
 fn generated<T: Debug>(make: fn(&mut Source<'_>) -> T) -> impl Strategy<Value = T> {
     vec(any::<u8>(), 0..1000).prop_map(move |bytes| make(&mut Source::new(&bytes)))
 }

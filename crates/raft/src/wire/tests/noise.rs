@@ -1,4 +1,4 @@
-//! Encrypted connections: all frames arrive, and attacks fail.
+//! Tests that encrypted connections deliver all frames, and that replaying or tampering fails.
 
 use std::sync::Arc;
 
@@ -16,7 +16,8 @@ fn node(id: u64, keys: &[&[u8]]) -> LocalNode {
     local
 }
 
-/// Both ends of an open connection with a secret.
+/// Returns the connecting and the accepting end of an encrypted connection that has completed its
+/// handshake.
 fn pair() -> (Endpoint, Endpoint) {
     let mut a = Endpoint::connecting(node(1, &[SECRET]), 2, Purpose::Logs);
     let mut b = Endpoint::accepting(node(2, &[SECRET]), Purpose::Logs);
@@ -25,7 +26,7 @@ fn pair() -> (Endpoint, Endpoint) {
     (a, b)
 }
 
-/// An encrypted frame.
+/// Returns a frame with this `body`, encrypted by `side`.
 fn encrypt(side: &mut Endpoint, body: &[u8]) -> Vec<u8> {
     let mut encrypted = Vec::new();
     let put = side.protocol.put_frames(&mut encrypted, |out| {
@@ -65,7 +66,7 @@ fn nothing_is_sent_unencrypted() {
 fn replaying_a_recorded_connection_fails() {
     let (mut a, _) = pair();
     let frame = encrypt(&mut a, b"once");
-    // All that the connecting side has sent is sent again to the same node.
+    // Replay everything that the connecting side has sent, on a new connection to the same node.
     let mut b = Endpoint::accepting(node(2, &[SECRET]), Purpose::Logs);
     b.receive(&a.sent, usize::MAX);
     b.receive(&frame, usize::MAX);
@@ -130,7 +131,7 @@ fn frames_of_another_connection_cannot_be_decrypted() {
 fn a_changed_preamble_is_detected() {
     let mut a = Endpoint::connecting(node(1, &[SECRET]), 2, Purpose::Logs);
     let mut first = a.take_output();
-    // The newest version that the connecting side supports.
+    // Tamper with byte 6 of the preamble, which holds the sender's newest protocol version.
     first[6] += 1;
     let mut b = Endpoint::accepting(node(2, &[SECRET]), Purpose::Logs);
     b.receive(&first, usize::MAX);

@@ -1,4 +1,4 @@
-//! Each test run passes some random inputs to the fuzz targets.
+//! Runs the fuzz targets on some random inputs as part of the normal tests.
 
 use proptest::collection::vec;
 use proptest::prelude::*;
@@ -34,7 +34,8 @@ proptest! {
         reason in generated(|source| source.rejection()),
         changes in vec((any::<prop::sample::Index>(), any::<u8>()), 0..4),
     ) {
-        // The first two bytes are the settings of the fuzz target.
+        // Start each input with the two bytes that `fuzz::frames` reads as settings: the allowed
+        // frame types and the chunk size.
         let mut messages = vec![1, 50];
         message::put(&mut messages, term, &message).expect("it fits");
         let mut proposals = vec![2, 255];
@@ -55,7 +56,8 @@ proptest! {
 }
 
 proptest! {
-    // Few cases: without optimisation, a key pair takes milliseconds.
+    // Run only a few cases, because generating a key pair takes milliseconds in an unoptimised
+    // build.
     #![proptest_config(ProptestConfig::with_cases(32))]
 
     #[test]

@@ -1,4 +1,4 @@
-//! Messages are the same after encoding and decoding them.
+//! Tests that messages are unchanged after encoding and decoding.
 
 use bytes::Bytes;
 use proptest::collection::vec;
@@ -15,7 +15,7 @@ use crate::wire::message;
 use crate::wire::proposal::{self, BATCH_BYTES, ProposalReply, ProposalRequest};
 use crate::wire::rejection::Rejection;
 
-/// Reads bytes that are exactly one frame.
+/// Decodes `bytes` as a frame, and asserts that no bytes are left over.
 fn read_frame(bytes: &[u8], allowed: AllowedFrames) -> Frame {
     let mut reader = FrameReader::new(allowed);
     reader.feed(bytes);
@@ -74,7 +74,8 @@ proptest! {
         message::put(&mut bytes, term, &message).expect("it fits");
         let body = Bytes::from(bytes).slice(HEADER_BYTES..);
         let frame_type = message::frame_type(&message);
-        // A piece of a snapshot has no length of its own: it ends where the frame ends.
+        // Skip snapshot chunks: their data extends to the end of the frame, so a shorter or longer
+        // body can still be valid.
         if frame_type != FrameType::SnapshotChunk {
             let cut = body.slice(..cut.index(body.len()));
             prop_assert!(message::get(frame_type, cut).is_err());
