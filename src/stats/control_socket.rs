@@ -1,5 +1,5 @@
-//! Statistics for the control socket: `tcpffee status`, `sticks` and `connections` get the API's types, line
-//! by line.
+//! Supplies statistics to the control socket. `tcpffee status`, `sticks` and `connections` receive
+//! the same types as the JSON API, as one JSON line per response.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -13,9 +13,9 @@ use crate::control::stick_line::ExportPosition;
 use crate::control::{ConnectionsFilter, Response, ResponseKind, SticksQuery, address_filter};
 use crate::stick_table::Cursor;
 
-/// Sticks or connections in one response.
+/// The maximum number of sticks or connections in one response on the control socket.
 const ENTRIES_PER_PAGE: usize = 1_000;
-/// Groups that are read at once.
+/// The number of groups whose statistics are collected at a time for `tcpffee status`.
 const GROUPS_PER_PAGE: usize = 100;
 
 impl StatusSource for Statistics {

@@ -17,7 +17,8 @@ const PAGE: PageLimits = PageLimits {
 };
 
 impl Statistics {
-    /// It fails rather than leave sticks out, as the result is somebody's backup.
+    /// Returns the page of `tcpffee sticks export` that follows the position `after`. Fails if
+    /// sticks could be missing, because an export may be used as a backup.
     pub(super) fn export_page(&self, after: Option<&ExportPosition>) -> Result<ExportPage, String> {
         let (generation, table) = (self.sources.proxy.in_force(), &self.sources.table);
         if generation.config.is_witness {
@@ -40,7 +41,8 @@ impl Statistics {
         let names = generation.groups.by_lasting_name().into_iter();
         let groups =
             HashMap::<_, _>::from_iter(names.map(|(name, group)| (group.stick_id, (name, group))));
-        // The client of a group that has left the file gets another one anyway.
+        // Format each stick as a line. Skip sticks whose group is no longer configured, because
+        // their clients will get another group anyway.
         let line = |entry: &EntryView| {
             let (name, group) = groups
                 .get(&entry.group)

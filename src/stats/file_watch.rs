@@ -1,7 +1,8 @@
-//! Notices that the configuration file differs from what runs.
+//! Detects that the configuration file differs from the running configuration.
 //!
-//! The file is looked at when somebody asks for the health, and read only if it has changed. A large file takes
-//! time, so that is done on a thread, for which the answer waits only briefly.
+//! Each request for the health page checks whether the file has changed. Only a changed file is
+//! read. A large file takes time to parse, so a separate thread reads it, and the request waits
+//! only briefly for that thread.
 
 use std::path::Path;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
@@ -11,7 +12,7 @@ use crate::config::{self, Environment, FileStamp, ProcessSettings};
 use crate::proxy::generation::Generation;
 use crate::util::{listed, wait_until};
 
-const READ_PATIENCE: Duration = Duration::from_millis(250);
+const READ_TIMEOUT: Duration = Duration::from_millis(250);
 
 #[derive(Default)]
 pub(crate) struct FileWatch(Mutex<Option<Seen>>);
@@ -19,12 +20,15 @@ pub(crate) struct FileWatch(Mutex<Option<Seen>>);
 struct Seen {
     environment: Environment,
     stamp: Option<FileStamp>,
-    /// About the file with that stamp; unset while it is being read.
+    /// The warning about the version of the file that has `stamp`, or `None` if no warning is
+    /// needed. The `OnceLock` is unset while the file is being read.
     warning: Arc<OnceLock<Option<String>>>,
 }
 
 impl FileWatch {
-    /// A start or a reload has read the file with this stamp. A refused reload has a warning of its own.
+    /// Records that a start or reload has read the configuration file with this `stamp`, and clears
+    /// the warning about a changed file. This also applies to a failed reload, which has its own
+    /// warning.
     pub fn note_read(&self, stamp: Option<FileStamp>, environment: &Environment) {
         let (environment, warning) = (environment.clone(), Arc::new(OnceLock::from(None)));
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(Seen {
@@ -60,7 +64,7 @@ impl FileWatch {
             .ok()?;
         (seen.stamp, seen.warning) = (stamp, Arc::clone(&warning));
         drop(guard);
-        wait_until(READ_PATIENCE, || warning.get().is_some());
+        wait_until(READ_TIMEOUT, || warning.get().is_some());
         warning.get()?.clone()
     }
 }

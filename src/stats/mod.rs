@@ -1,26 +1,27 @@
-//! Statistics: a dashboard, a JSON API and Prometheus metrics, read-only over HTTP on
-//! `stats_bind_socket`.
+//! Serves read-only statistics over HTTP on `stats_bind_socket`: a dashboard, a JSON API and
+//! Prometheus metrics.
 //!
 //! ```text
 //! client → server: request head, queue → routes: path → api, metrics, spec, ui: response → client
 //! ```
 //!
-//! To add a statistic, add a field to its type in [`api`], fill it in the function below that type,
-//! and add a row to [`metrics`] if Prometheus should have it too.
+//! To add a statistic, add a field to the response type in [`api`], and fill the field in the
+//! function below that type. If Prometheus should get the value too, also add a row to [`metrics`].
 //!
-//! Tests write the OpenAPI document and the tables of the documentation from these types and rows:
-//! `UPDATE_DOCS=1 cargo test --lib stats::spec` and `UPDATE_DOCS=1 cargo test --test integration stats::metrics`.
+//! Tests generate the OpenAPI document from the response types, and the manual's tables from the
+//! metric rows. Run `UPDATE_DOCS=1 cargo test --lib stats::spec` and `UPDATE_DOCS=1 cargo test
+//! --test integration stats::metrics`.
 
 pub mod api; // the JSON API: one file per path
-mod control_socket; // the same for `tcpffee status` and `tcpffee sticks`
-mod export; // tcpffee sticks export
-mod file_watch; // whether the configuration file differs from what runs
-pub mod metrics; // /metrics for Prometheus
-pub(crate) mod remaining; // which clients a draining group still has
-mod request; // what a request asks for: path parameter, query
-mod response; // what it gets: JSON, a file, an error
-mod routes; // which function answers which path
-mod server; // the HTTP server, which protects them from slow and hostile clients
+mod control_socket; // supplies statistics to commands such as `tcpffee status` and `tcpffee sticks`
+mod export; // supplies the data for `tcpffee sticks export`
+mod file_watch; // detects that the configuration file differs from the running configuration
+pub mod metrics; // the page /metrics, for Prometheus
+pub(crate) mod remaining; // counts the clients that a draining group still has
+mod request; // parses the path parameter and the query of a request
+mod response; // builds HTTP responses: JSON, files and errors
+mod routes; // maps each path to its handler
+mod server; // the HTTP server, which protects the handlers from slow and hostile clients
 mod spec; // the OpenAPI document
 pub mod ui; // files for browsers: the dashboard and the API explorer
 

@@ -1,4 +1,4 @@
-//! Which clients a group still has, in the whole cluster: for `tcpffee drain --wait`.
+//! Counts the clients that a group still has in the whole cluster, for `tcpffee drain --wait`.
 
 use std::collections::BTreeSet;
 
@@ -11,29 +11,31 @@ use crate::proxy::Selection;
 use crate::stick_table::question::Question;
 use crate::stick_table::{Cursor, PageLimits};
 
-/// So many clients are named.
-const MAX_NAMED: usize = 5;
+/// The maximum number of example clients in `Remaining::clients`.
+const MAX_EXAMPLE_CLIENTS: usize = 5;
 
-/// The most slots of the table that are searched for them.
+/// The maximum number of hash table slots that are scanned to find example clients in the stick
+/// table.
 const MAX_SLOTS: usize = 1 << 20;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Remaining {
     pub stick_id: u32,
-    /// It takes new clients.
+    /// Whether the group's status is Up, which means that it still gets new clients.
     pub is_up: bool,
-    /// Those that still lead to it.
+    /// The number of sticks that still route clients to the group.
     pub sticks: u64,
     pub connections: u64,
-    /// Which nodes have them: `2 on NODE`.
+    /// The number of the group's connections on each node that has any, in the form `2 on NODE`.
     pub by_node: Vec<String>,
-    /// The keys of some clients.
+    /// The keys of a few of the group's remaining clients, as examples.
     pub clients: BTreeSet<String>,
-    /// The key of a stick that never expires.
+    /// The key of the stick that all clients share with `key = "everybody"`, if the group has that
+    /// stick. It never expires.
     pub everybody: Option<String>,
-    /// Why there may be more.
+    /// Reasons why the counts may be too low for now, such as a node that has not replied yet.
     pub doubts: Vec<String>,
-    /// What is left out, since waiting would not help.
+    /// Warnings about clients that are not counted, and that waiting longer would not reveal.
     pub warnings: Vec<String>,
 }
 
@@ -49,7 +51,8 @@ impl Statistics {
             None => generation.groups.find(wanted)?.stick_id,
         };
         let group = generation.groups.of_stick(id);
-        // If only its checks fail, its clients come back when they pass.
+        // Count the group's sticks unless the configuration or an order disables it. Ignore failing
+        // health checks, because the clients return when the checks pass again.
         let serving = group.filter(|it| it.intended_status().is_usable());
         let mut remaining = Remaining {
             stick_id: id.0,
@@ -59,7 +62,7 @@ impl Statistics {
         };
         if remaining.sticks > 0 {
             let limits = PageLimits {
-                limit: MAX_NAMED.min(remaining.sticks as usize),
+                limit: MAX_EXAMPLE_CLIENTS.min(remaining.sticks as usize),
                 slice_bytes: usize::MAX,
                 slots: MAX_SLOTS,
             };
@@ -77,7 +80,7 @@ impl Statistics {
         let selection = Selection::from(&Question::InGroup(id));
         if remaining.clients.is_empty() {
             let page = self
-                .connections_page(&selection, None, MAX_NAMED)
+                .connections_page(&selection, None, MAX_EXAMPLE_CLIENTS)
                 .into_iter();
             remaining
                 .clients

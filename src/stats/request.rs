@@ -1,4 +1,4 @@
-//! What a handler gets: the parameters of a path and its query.
+//! The request that an API handler receives, and the parsing of its path parameter and query.
 
 use std::borrow::Cow;
 use std::fmt::Display;
@@ -9,50 +9,52 @@ use super::api::Statistics;
 use super::response::Response;
 use crate::util::bytes::hex_digit;
 
-/// Whether this node is healthy.
+/// The path of the page that reports whether this node is healthy.
 pub const HEALTH_PATH: &str = "/api/v1/health";
-/// Whether this node should get the traffic.
+/// The path of the page that reports whether this node should get the traffic.
 pub const READY_PATH: &str = "/api/v1/ready";
 
-/// Whether a target is one that load balancers ask for: under any host name, also by OPTIONS.
+/// Returns whether the request target is the health or readiness page. Load balancers probe these
+/// pages, so they are served under any host name, and also for the OPTIONS method.
 pub fn is_probe(target: &str) -> bool {
     matches!(target.split('?').next(), Some(HEALTH_PATH | READY_PATH))
 }
 
-/// What a request may see, by its `Host` header.
+/// How much of the statistics a request may see, depending on its `Host` header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Access {
-    /// Everything: it names this server.
+    /// The request may see everything, because its `Host` header names this server.
     Full,
-    /// Only the status of a probe. The `Host` header names another server, so a web page may
-    /// have sent the request (DNS rebinding).
+    /// The request may see only the status of the health or readiness page. Its `Host` header names
+    /// another server, so a web page may have sent it through DNS rebinding.
     StatusOnly,
 }
 
 /// A request for one of the API's paths.
 pub struct Request<'a> {
-    /// What to answer from.
+    /// The source of the data for the response.
     pub statistics: &'a Statistics,
-    /// The part of the path that stands for `{id}` or `{key}`, decoded; otherwise empty.
+    /// The percent-decoded path segment that matches `{id}` or `{key}` in the route. Empty if the
+    /// route has no parameter.
     pub path_parameter: &'a str,
-    /// The text behind the question mark.
+    /// The query string, without the question mark.
     pub query: &'a str,
-    /// What the request may see.
+    /// Whether the request may see everything, or only the health or readiness status.
     pub access: Access,
 }
 
 impl Request<'_> {
-    /// Refuses any query parameter.
+    /// Checks that the request has no query parameters.
     ///
     /// # Errors
-    /// There is one.
+    /// Returns a 400 response if the query has a parameter.
     pub fn expect_no_query(&self) -> Result<(), Response> {
         Query::parse(self.query)?.finish()
     }
 }
 
-/// The parameters of a query. Each is taken by name. Unknown, repeated and invalid parameters are
-/// refused, never ignored.
+/// The parameters of a query string, which a handler takes out by name. Unknown, repeated and
+/// invalid parameters cause a 400 response; they are never ignored.
 #[derive(Debug)]
 pub struct Query<'a> {
     remaining: Vec<(Cow<'a, str>, Cow<'a, str>)>,
@@ -60,10 +62,10 @@ pub struct Query<'a> {
 }
 
 impl<'a> Query<'a> {
-    /// Parses the text behind a question mark.
+    /// Parses a query string, given without the question mark.
     ///
     /// # Errors
-    /// A parameter is repeated or badly encoded.
+    /// Returns a 400 response if a parameter is repeated or badly encoded.
     pub fn parse(text: &'a str) -> Result<Query<'a>, Response> {
         let mut remaining: Vec<(Cow<'a, str>, Cow<'a, str>)> = Vec::new();
         for part in text.split('&').filter(|part| !part.is_empty()) {
@@ -81,10 +83,12 @@ impl<'a> Query<'a> {
         })
     }
 
-    /// Takes a parameter. `parse` returns what it expected if the value is invalid.
+    /// Removes the parameter `name`, and converts its value with `parse`. Returns `None` if the
+    /// parameter is absent. For an invalid value, `parse` must return a description of the valid
+    /// values.
     ///
     /// # Errors
-    /// The value is invalid.
+    /// Returns a 400 response if the value is invalid.
     pub fn take<T>(
         &mut self,
         name: &'static str,
@@ -102,10 +106,10 @@ impl<'a> Query<'a> {
         parse(&value).map(Some).map_err(refused)
     }
 
-    /// Takes a number in this range.
+    /// Removes the parameter `name`, and parses it as an integer. Returns `None` if it is absent.
     ///
     /// # Errors
-    /// The value is not such a number.
+    /// Returns a 400 response if the value is not an integer in `range`.
     pub fn number<N>(
         &mut self,
         name: &'static str,
@@ -123,20 +127,21 @@ impl<'a> Query<'a> {
         })
     }
 
-    /// Takes `limit`, the number of entries on a page.
+    /// Removes the parameter `limit`, the number of entries per page, and returns its value or the
+    /// default.
     ///
     /// # Errors
-    /// The value is out of range.
+    /// Returns a 400 response if the value is out of range.
     pub fn limit(&mut self) -> Result<usize, Response> {
         const MAX: usize = 1_000;
         const DEFAULT: usize = 100;
         Ok(self.number("limit", 1..=MAX)?.unwrap_or(DEFAULT))
     }
 
-    /// Checks that all parameters were taken.
+    /// Checks that the handler has taken every parameter of the query.
     ///
     /// # Errors
-    /// There is an unknown parameter.
+    /// Returns a 400 response that names the first unknown parameter.
     pub fn finish(self) -> Result<(), Response> {
         let Some((name, _)) = self.remaining.first() else {
             return Ok(());
@@ -150,19 +155,19 @@ impl<'a> Query<'a> {
     }
 }
 
-/// What a plus sign means.
+/// How percent-decoding treats a plus sign.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Plus {
-    /// A space, as in queries.
+    /// A plus sign is decoded as a space, as in query strings.
     IsSpace,
-    /// A plus sign, as in paths.
+    /// A plus sign stays a plus sign, as in paths.
     IsPlus,
 }
 
-/// Decodes percent-encoded bytes.
+/// Decodes percent-encoded text.
 ///
 /// # Errors
-/// The encoding is invalid, or the result is not UTF-8.
+/// Returns a 400 response if the encoding is invalid, or the result is not UTF-8.
 pub fn percent_decoded(text: &str, plus: Plus) -> Result<Cow<'_, str>, Response> {
     let is_plain = |byte| byte != b'%' && (byte != b'+' || plus == Plus::IsPlus);
     if text.bytes().all(is_plain) {
@@ -189,7 +194,8 @@ pub fn percent_decoded(text: &str, plus: Plus) -> Result<Cow<'_, str>, Response>
         .map_err(|_| Response::problem(400, "the percent-encoded text is not UTF-8"))
 }
 
-/// A client's text as an error message quotes it: escaped, and shortened if it is long.
+/// Quotes text from a request for use in an error message. The text is escaped, and shortened if it
+/// is long.
 pub fn quoted(text: &str) -> String {
     const MAX_CHARS: usize = 60;
     match text.char_indices().nth(MAX_CHARS) {

@@ -1,4 +1,5 @@
-//! Responses: JSON, files, and errors as problem documents (RFC 9457).
+//! Builds the HTTP responses of the statistics server: JSON, files, and errors as problem documents
+//! (RFC 9457).
 
 use std::borrow::Cow;
 use std::collections::HashMap;
@@ -17,21 +18,21 @@ use utoipa::ToSchema;
 /// Bodies up to this size are not compressed.
 const MIN_COMPRESSED_BYTES: usize = 1_024;
 
-/// The type of JSON.
+/// The `Content-Type` of a JSON response.
 pub const JSON: &str = "application/json";
-/// The type of a problem document.
+/// The `Content-Type` of an error response, which is a problem document (RFC 9457).
 pub const PROBLEM: &str = "application/problem+json";
 
-/// A response.
+/// An HTTP response of the statistics server.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Response {
-    /// The HTTP status.
+    /// The HTTP status code.
     pub status: u16,
-    /// The type of the body.
+    /// The value of the `Content-Type` header.
     pub content_type: &'static str,
-    /// The body.
+    /// The response body. It is borrowed if it is a file that is embedded in the program.
     pub body: Cow<'static, [u8]>,
-    /// Further headers.
+    /// The names and values of the headers other than `Date`, `Content-Type` and `Content-Length`.
     pub headers: Vec<(&'static str, String)>,
 }
 
@@ -39,14 +40,14 @@ pub struct Response {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[cfg_attr(test, derive(ToSchema))]
 pub struct Problem {
-    /// Always `about:blank`: the status says what kind of problem it is.
+    /// Always `about:blank`. The HTTP status identifies the kind of problem.
     #[serde(rename = "type")]
     #[cfg_attr(test, schema(example = "about:blank"))]
     pub kind: String,
-    /// The status in words.
+    /// The reason phrase of the HTTP status.
     #[cfg_attr(test, schema(example = "Not Found"))]
     pub title: String,
-    /// The HTTP status.
+    /// The HTTP status code.
     #[cfg_attr(test, schema(example = 404))]
     pub status: u16,
     /// What is wrong with the request, and what to do.
@@ -54,7 +55,7 @@ pub struct Problem {
 }
 
 impl Response {
-    /// This body with status 200.
+    /// Creates a response with status 200 and this body.
     pub fn ok(content_type: &'static str, body: impl Into<Cow<'static, [u8]>>) -> Response {
         Response {
             status: 200,
@@ -64,25 +65,26 @@ impl Response {
         }
     }
 
-    /// A value as JSON, with status 200.
+    /// Creates a response with status 200 and `value` as its JSON body.
     pub fn json(value: &impl Serialize) -> Response {
         let body = serde_json::to_vec(value).expect("the API's types have string keys only");
         Response::ok(JSON, body)
     }
 
-    /// Changes the status.
+    /// Returns the response with another HTTP status code.
     pub fn with_status(mut self, status: u16) -> Response {
         self.status = status;
         self
     }
 
-    /// Adds a header.
+    /// Returns the response with an additional header.
     pub fn with_header(mut self, name: &'static str, value: impl Into<String>) -> Response {
         self.headers.push((name, value.into()));
         self
     }
 
-    /// An error. `detail` says what is wrong and what to do.
+    /// Creates an error response, whose body is a problem document (RFC 9457). `detail` should
+    /// explain what is wrong and what to do.
     pub fn problem(status: u16, detail: impl Into<String>) -> Response {
         let mut response = Response::json(&Problem {
             kind: "about:blank".to_owned(),
@@ -94,13 +96,13 @@ impl Response {
         response.with_status(status)
     }
 
-    /// A permanent redirect.
+    /// Creates a permanent redirect (308) to the location `to`.
     pub fn moved(to: String) -> Response {
         Response::problem(308, format!("this is at {to}")).with_header("Location", to)
     }
 
-    /// Adds the headers that every response has, and compresses the body if the client accepts that
-    /// and it is large enough.
+    /// Adds the headers that every response has. Also compresses the body, if it is large enough
+    /// and the client accepts gzip.
     pub fn finished(mut self, accepts_gzip: bool) -> Response {
         for (name, value) in [
             ("Server", "tcpffee"),
@@ -114,7 +116,8 @@ impl Response {
             if accepts_gzip {
                 self.body = match self.body {
                     Cow::Borrowed(body) => Cow::Borrowed(compressed_once(body)),
-                    // A better compression is not worth the processor time, which the proxy needs.
+                    // Use the fastest level for generated bodies, to leave the CPU time to the
+                    // proxy.
                     Cow::Owned(body) => Cow::Owned(compressed(&body, Compression::fast())),
                 };
                 self = self.with_header("Content-Encoding", "gzip");
@@ -123,7 +126,8 @@ impl Response {
         self
     }
 
-    /// The response as it is sent; without the body if only the head was asked for.
+    /// Serialises the response as HTTP/1.1. Omits the body if `is_head_only` is set, as for a HEAD
+    /// request.
     pub fn to_bytes(&self, is_head_only: bool) -> Vec<u8> {
         let mut head = format!(
             "HTTP/1.1 {} {}\r\nDate: {}\r\nContent-Type: {}\r\nContent-Length: {}\r\n",
@@ -145,8 +149,8 @@ impl Response {
     }
 }
 
-/// Compresses a file that is part of the program, at the first request for it. There are few, so the
-/// results are kept as long as the process runs.
+/// Returns the gzipped form of a file that is embedded in the program. The first call compresses
+/// the file. The result is cached for the life of the process, as there are few such files.
 fn compressed_once(body: &'static [u8]) -> &'static [u8] {
     type AddressAndLength = (usize, usize);
     static CACHE: Mutex<Option<HashMap<AddressAndLength, &'static [u8]>>> = Mutex::new(None);
@@ -162,7 +166,7 @@ fn compressed(body: &[u8], level: Compression) -> Vec<u8> {
     written.expect("writing to memory does not fail")
 }
 
-/// A status in words (RFC 9110, RFC 6585).
+/// Returns the reason phrase of an HTTP status code (RFC 9110, RFC 6585).
 fn reason_phrase(status: u16) -> &'static str {
     match status {
         200 => "OK",
@@ -180,7 +184,8 @@ fn reason_phrase(status: u16) -> &'static str {
     }
 }
 
-/// A time in HTTP's format: `Sun, 06 Nov 1994 08:49:37 GMT` (RFC 9110, section 5.6.7).
+/// Formats a time as an HTTP date, such as `Sun, 06 Nov 1994 08:49:37 GMT` (RFC 9110, section
+/// 5.6.7).
 fn http_date(time: OffsetDateTime) -> String {
     const FORMAT: &[BorrowedFormatItem<'_>] = format_description!(
         "[weekday repr:short], [day] [month repr:short] [year] [hour]:[minute]:[second] GMT"
@@ -188,7 +193,7 @@ fn http_date(time: OffsetDateTime) -> String {
     time.format(FORMAT).unwrap_or_default()
 }
 
-/// Whether an `Accept-Encoding` header accepts gzip (RFC 9110, section 12.5.3).
+/// Returns whether the value of an `Accept-Encoding` header allows gzip (RFC 9110, section 12.5.3).
 pub fn accepts_gzip(accept_encoding: &str) -> bool {
     let mut accepts_any = false;
     for part in accept_encoding.split(',') {

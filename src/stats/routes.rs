@@ -1,6 +1,6 @@
-//! Which function answers which path.
+//! Maps the path of a request to the function that handles it.
 //!
-//! The server has checked the method and the `Host` header already.
+//! The HTTP server has already checked the request's method and `Host` header.
 
 use super::api::{
     Statistics, config, connections, events, explain, failures, groups, health, healthchecks,
@@ -11,9 +11,10 @@ use super::response::Response;
 use super::server::Handler;
 use super::{metrics, spec, ui};
 
-/// A path of the API. A name in braces at its end stands for a parameter.
+/// A path of the API with its handler. A name in braces at the end of the path, such as `{id}`, is
+/// a placeholder for a parameter.
 pub struct Route {
-    /// The path, as in the OpenAPI document.
+    /// The path pattern, written as in the OpenAPI document.
     pub path: &'static str,
     answer: fn(&Request<'_>) -> Result<Response, Response>,
 }
@@ -25,7 +26,7 @@ const fn route(
     Route { path, answer }
 }
 
-/// Every path but the files for browsers ([`ui`]).
+/// All paths that the server handles, except the static files for browsers ([`ui`]).
 pub static ROUTES: &[Route] = &[
     route("/api/v1/", overview::overview),
     route("/api/v1/services", services::services),
@@ -95,8 +96,9 @@ fn respond(statistics: &Statistics, target: &str, access: Access) -> Result<Resp
     Err(Response::problem(404, detail))
 }
 
-/// The parameter of a path that matches this pattern; empty if the pattern has none. Keys and names may
-/// contain slashes.
+/// Matches `path` against a route's `pattern`, and returns the value of the pattern's parameter.
+/// Returns an empty string if the pattern has no parameter, and `None` if the path does not match.
+/// Stick keys and group names may contain slashes.
 fn path_parameter<'a>(pattern: &str, path: &'a str) -> Option<&'a str> {
     let Some(at) = pattern.find('{') else {
         return (pattern == path).then_some("");
@@ -108,7 +110,8 @@ fn path_parameter<'a>(pattern: &str, path: &'a str) -> Option<&'a str> {
     is_valid.then_some(parameter)
 }
 
-/// The path with a slash added to its end or removed from it, if there is something.
+/// Adds or removes the trailing slash of `path`, for a redirect. Returns the new path only if the
+/// server handles it.
 fn with_slash_changed(path: &str) -> Option<String> {
     let changed = match path.strip_suffix('/') {
         Some(without) => without.to_owned(),

@@ -1,23 +1,25 @@
-//! What the cluster contributes to `/api/v1/health`: why this node cannot serve as it should, and what
-//! needs attention. A standalone node has neither.
+//! Computes the cluster's part of `/api/v1/health`: the reasons why this node is unhealthy, and the
+//! warnings. For a standalone node, both lists are empty.
 
 use super::cluster_node::ClusterNode;
 use super::peers::{Peer, Peers};
 use super::raft::{Raft, RaftGroup, RaftRole};
 use crate::config::NoQuorum;
 
-/// Most settings that are listed one by one.
+/// The maximum number of separate warnings about settings in which this node's file differs from
+/// the cluster.
 const MAX_DIFFERENCES: usize = 20;
-/// The names of the Raft groups in these messages.
+/// The names by which health messages refer to the two Raft groups.
 const STICK_TABLE: &str = "Raft of the stick table";
 const HEALTH_CHECKS: &str = "Raft of the health checks";
 
-/// Why this node is unhealthy.
+/// Returns the cluster-related reasons why this node is unhealthy.
 pub(super) fn reasons(raft: &Raft) -> Vec<String> {
     let mut reasons = Vec::new();
     let stick_table = raft.stick_table.as_ref();
     let trouble = stick_table.and_then(|group| group.trouble.as_ref());
-    // The trouble of the Raft group is reported below.
+    // Report why the cluster rejects this node, unless that text equals the Raft group's `trouble`,
+    // which the loop below reports.
     if let Some(node) = &raft.node
         && let Some(why) = node.barred.as_ref().filter(|why| Some(*why) != trouble)
     {
@@ -31,7 +33,7 @@ pub(super) fn reasons(raft: &Raft) -> Vec<String> {
         }
     }
     if let (Some(node), Some(group)) = (&raft.node, stick_table) {
-        reasons.extend(missing_leader(node, group));
+        reasons.extend(no_leader_reason(node, group));
     }
     if let Some(group) = &raft.healthchecks
         && group.takes_part
@@ -43,7 +45,8 @@ pub(super) fn reasons(raft: &Raft) -> Vec<String> {
     reasons
 }
 
-/// What needs attention.
+/// Returns the cluster-related warnings for the health page: differing settings, Raft trouble that
+/// does not stop this node from taking part, and nodes that reject each other.
 pub(super) fn warnings(raft: &Raft) -> Vec<String> {
     let node = raft.node.as_ref();
     let differences = node.map_or(&[][..], |node| &node.differences);
@@ -71,7 +74,8 @@ pub(super) fn warnings(raft: &Raft) -> Vec<String> {
     warnings
 }
 
-/// Members that this node does not reach, and that no leader has heard from lately.
+/// Returns a warning for each cluster member that is not connected to this node and has not been in
+/// recent contact with a leader either.
 pub(super) fn lost_members(raft: &Raft, peers: &Peers) -> Vec<String> {
     let has_leader = raft.stick_table.as_ref().is_some_and(|it| it.has_lease);
     let lost = peers.peers.iter().filter(|peer| {
@@ -92,8 +96,9 @@ fn groups(raft: &Raft) -> impl Iterator<Item = (&'static str, &RaftGroup)> {
     stick_table.chain(healthchecks.map(|group| (HEALTH_CHECKS, group)))
 }
 
-/// Why clients wait or are served without the leader of the stick table.
-fn missing_leader(node: &ClusterNode, group: &RaftGroup) -> Option<String> {
+/// Returns a reason for the health page if this node is not serving under a leader of the stick
+/// table, so that clients wait or the `no_quorum` policy applies. Otherwise returns `None`.
+fn no_leader_reason(node: &ClusterNode, group: &RaftGroup) -> Option<String> {
     if node.quorum_lost && node.has_lease && node.no_quorum == NoQuorum::Assign {
         let text =
             "this node serves alone until the cluster agrees with it on the groups' statuses";
@@ -113,7 +118,7 @@ fn missing_leader(node: &ClusterNode, group: &RaftGroup) -> Option<String> {
         ));
     }
     if group.cluster.is_none() || !group.takes_part {
-        return None; // reported above
+        return None; // `reasons` already reports both cases
     }
     if !node.has_lease {
         let who = match group.role {

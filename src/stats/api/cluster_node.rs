@@ -1,5 +1,5 @@
-//! `node` of `/api/v1/raft`: how this node serves clients in the cluster, and what the cluster has
-//! agreed on besides the sticks.
+//! Builds the field `node` of `/api/v1/raft`: how this node serves clients in the cluster, and the
+//! replicated state other than the sticks.
 
 use std::time::Duration;
 
@@ -16,118 +16,131 @@ use crate::stick_table::replicated::agreed::Agreed;
 use crate::stick_table::replicated::node::{NodeCounts, NodeStats};
 use crate::util::histogram::Histogram;
 
-/// Most agreed groups that are listed.
+/// The maximum number of groups listed in `AgreedState::groups`.
 const MAX_GROUPS: usize = 200;
 
 /// How this node serves clients in the cluster.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 #[cfg_attr(test, derive(ToSchema))]
 pub struct ClusterNode {
-    /// Whether this node has a lease: it may answer from its own stick table.
+    /// Whether this node has a lease: the leader's permission to answer from its own copy of the
+    /// stick table.
     pub has_lease: bool,
     /// Whether the cluster has recorded this node's configuration. Until then, new clients wait.
     pub stated: bool,
-    /// Whether no leader has answered for `no_quorum_after`, so that `no_quorum` applies.
+    /// Whether no leader has responded for `no_quorum_after`, so that the `no_quorum` policy is in
+    /// effect.
     pub quorum_lost: bool,
-    /// What happens to new clients without a leader.
+    /// The `no_quorum` setting: how clients are treated while there is no leader.
     pub no_quorum: NoQuorum,
-    /// `no_quorum_after` in seconds.
+    /// The `no_quorum_after` setting: how long this node waits for a leader before `no_quorum`
+    /// applies.
     pub no_quorum_after_seconds: f64,
-    /// Why the cluster rejects this node, so that it must not serve clients; null if it does not.
+    /// Why the cluster rejects this node, which then must not serve clients; null if the node is
+    /// not rejected.
     pub barred: Option<String>,
-    /// Operations that wait to be proposed.
+    /// Number of stick table operations that this node has queued and not yet proposed to the
+    /// leader.
     pub operations_waiting: u64,
-    /// Proposed batches of operations without an answer yet.
+    /// Number of batches of operations that this node has proposed and that have no reply yet.
     pub batches_out: u64,
-    /// Sticks for which this node has newer information than its stick table.
+    /// Number of clients about which this node has newer information than its copy of the stick
+    /// table.
     pub records: u64,
-    /// Memory for old versions of changed sticks, which a snapshot in progress still needs.
+    /// Memory used to keep old versions of changed sticks while a snapshot is being written.
     pub snapshot_held_bytes: u64,
-    /// Counters since the start.
+    /// Counters of this node's stick table activity since the process started.
     pub counts: NodeCounts,
-    /// How long batches took from the proposal to the answer, since the start.
+    /// Time from proposing a batch of operations to its reply, measured since the process started.
     pub commit_latency: Latency,
-    /// Where this node's configuration differs from the cluster's; at most 100 lines and the number of
-    /// further ones.
+    /// One line for each difference between this node's configuration and the cluster's. After 100
+    /// lines, a last line gives the number of further differences.
     pub differences: Vec<String>,
-    /// What the cluster has agreed on.
+    /// The settings, groups and members that the cluster has agreed on.
     pub agreed: AgreedState,
 }
 
-/// How long something took.
+/// A summary of measured durations.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 #[cfg_attr(test, derive(ToSchema))]
 pub struct Latency {
-    /// Number of measurements.
+    /// Number of measured durations.
     pub count: u64,
-    /// The median; null without measurements.
+    /// The median duration; null without measurements.
     pub p50_seconds: Option<f64>,
-    /// The 99th percentile; null without measurements.
+    /// The 99th percentile of the durations; null without measurements.
     pub p99_seconds: Option<f64>,
-    /// All measurements.
+    /// The distribution of all measured durations, for the metrics.
     #[serde(skip)]
     pub histogram: Histogram,
 }
 
-/// What the cluster has agreed on, besides the sticks.
+/// The settings, groups and members that the cluster has agreed on. The sticks are not included.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 #[cfg_attr(test, derive(ToSchema), schema(as = Agreed))]
 pub struct AgreedState {
-    /// The log index of the last change.
+    /// The Raft log index at which the agreed state last changed.
     pub index: u64,
-    /// How long a stick is kept after its last activity; 0 before a node has set it.
+    /// How long a stick is kept after its last activity; 0 until the cluster has agreed on a value.
     pub expiration_seconds: f64,
-    /// Most sticks; 0 before a node has set it.
+    /// The maximum number of sticks; 0 until the cluster has agreed on a value.
     pub max_entries: u64,
-    /// What happens to a new client if the table is full: `refuse` or `evict`.
+    /// What happens to a new client if the stick table is full: `refuse` or `evict`.
     pub full: String,
-    /// Number of groups.
+    /// Number of server groups in the cluster.
     pub groups_total: u64,
     /// Number of groups that take new clients.
     pub groups_taking_new: u64,
-    /// The groups by id. Of more than 200, those that take no new clients come first.
+    /// The server groups, sorted by id. If there are more than 200, only 200 are listed, starting
+    /// with the groups that take no new clients.
     pub groups: Vec<AgreedGroup>,
-    /// How many further groups there are.
+    /// Number of groups that are omitted from `groups`.
     pub groups_left_out: u64,
-    /// The nodes that have reported their configuration.
+    /// The nodes that have reported their configuration to the cluster.
     pub members: Vec<AgreedMember>,
-    /// Changes that all nodes must know before the clients concerned get a new group.
+    /// Number of pending changes, such as a disabled group, that must reach every node before the
+    /// affected clients get a new group.
     pub fences: u64,
 }
 
-/// A group, as the cluster has agreed.
+/// A server group with the status and settings that the cluster has agreed on.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[cfg_attr(test, derive(ToSchema))]
 pub struct AgreedGroup {
-    /// N of `[groups.N]`.
+    /// The group's id: the N of `[groups.N]`.
     pub id: u32,
-    /// Which clients it serves: all (`Up`), known ones (`Draining`) or none (`Disabled`).
+    /// Which clients the group serves: all (`Up`), only known clients (`Draining`) or none
+    /// (`Disabled`).
     pub status: Status,
-    /// Whether it takes new clients: it is Up, and all present nodes have it in their configuration.
+    /// Whether the group takes new clients. It must be Up, and configured on every member that is
+    /// `present`.
     pub takes_new: bool,
-    /// Its share of new clients, compared to other groups.
+    /// The group's share of new clients, relative to the other groups.
     pub weight: u32,
-    /// Whether it gets new clients only if no other group is Up.
+    /// Whether the group is a backup, which gets new clients only if no other group is Up.
     pub backup: bool,
-    /// Why it has this status; empty if it is Up.
+    /// The reason for the group's status; empty if the group is Up.
     pub reason: String,
 }
 
-/// A node that has reported its configuration.
+/// A node that has reported its configuration to the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[cfg_attr(test, derive(ToSchema))]
 pub struct AgreedMember {
-    /// Its id, a MAC address.
+    /// The node's id, a MAC address.
     pub node: String,
-    /// Its host name or address, if it is configured.
+    /// The node's host name or address; null if the node is not in `[[peers]]`.
     pub host: Option<String>,
-    /// A random number that its process has chosen at its start.
+    /// A random number that identifies the node's process. It changes with each start.
     pub boot: String,
-    /// Whether its reports count for the status of groups.
+    /// Whether the node's configuration is used to decide the status of groups. False after the
+    /// node has been unreachable for long.
     pub present: bool,
-    /// Whether it may keep sticks for its open connections.
+    /// Whether the node is registered with the cluster, so that its open connections keep their
+    /// sticks from expiring.
     pub has_session: bool,
-    /// The log index at which its session last ended; null if it never did.
+    /// The Raft log index at which the node last lost its registration (`has_session`); null if it
+    /// never did.
     pub session_ended_at: Option<u64>,
 }
 
@@ -159,7 +172,7 @@ impl ClusterNode {
 }
 
 impl Latency {
-    /// The latency of these measurements.
+    /// Summarises the durations in `histogram`.
     pub fn new(histogram: Histogram) -> Latency {
         Latency {
             count: histogram.count(),

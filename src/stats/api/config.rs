@@ -1,4 +1,4 @@
-//! `/api/v1/config`: the configuration in force.
+//! Serves `/api/v1/config`, which shows the running configuration.
 
 use serde::Serialize;
 #[cfg(test)]
@@ -12,9 +12,9 @@ use crate::stats::response::Response;
 use crate::stats::spec::document::{Busy, Refused};
 use crate::util::event_log::Timestamp;
 
-/// The configuration in force
+/// Shows the running configuration
 ///
-/// Every setting with its value, including defaults. Secrets are left out.
+/// Lists every setting with its value, including defaults. Secrets are omitted.
 #[cfg_attr(test, utoipa::path(get, path = "/api/v1/config", tag = "node",
     responses((status = 200, description = "The settings", body = Configuration), Refused, Busy)))]
 pub fn configuration(request: &Request<'_>) -> Result<Response, Response> {
@@ -22,36 +22,38 @@ pub fn configuration(request: &Request<'_>) -> Result<Response, Response> {
     Ok(Response::json(&request.statistics.configuration()))
 }
 
-/// The configuration in force.
+/// The configuration that the process is currently using.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 #[cfg_attr(test, derive(ToSchema))]
 pub struct Configuration {
-    /// Its number: 1 at the start, one more after each reload that changed something, and after each change of a host name's addresses.
+    /// The configuration's sequence number. It starts at 1, and increases with each reload that
+    /// changes something and with each change of a host name's addresses.
     pub generation: u64,
-    /// When it came into force.
+    /// When this configuration took effect.
     #[cfg_attr(test, schema(value_type = String, format = DateTime))]
     pub loaded: Timestamp,
-    /// The configuration file; null for the built-in configuration.
+    /// The path of the configuration file; null for the built-in configuration.
     pub path: Option<String>,
-    /// The listened TCP ports of all services, written as in the file.
+    /// The TCP ports on which the services listen, written as in the configuration file.
     pub ports: String,
-    /// The settings: first the global ones, then those of groups, checks and peers.
+    /// All settings: first the global settings, then the settings of groups, health checks and
+    /// peers.
     pub settings: Vec<Setting>,
 }
 
-/// A setting.
+/// One setting of the running configuration, with its value.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 #[cfg_attr(test, derive(ToSchema))]
 pub struct Setting {
-    /// Its key.
+    /// The setting's full name.
     #[cfg_attr(test, schema(example = "groups.1.weight"))]
     pub key: String,
-    /// Its value as text.
+    /// The setting's value, as text.
     pub value: String,
 }
 
 impl Statistics {
-    /// The configuration in force.
+    /// Returns the running configuration, as `/api/v1/config` shows it.
     pub fn configuration(&self) -> Configuration {
         let generation = self.sources.proxy.in_force();
         let config = &generation.config;

@@ -1,4 +1,4 @@
-//! `/api/v1/connections`: this node's open connections and UDP sessions.
+//! Serves `/api/v1/connections`, which lists this node's open connections and UDP sessions.
 
 use serde::Serialize;
 #[cfg(test)]
@@ -15,10 +15,11 @@ use crate::stats::response::Response;
 use crate::stats::spec::document::{Busy, Refused};
 use crate::stick_table::{AddressFilter, Cursor};
 
-/// Open connections
+/// Lists the open connections
 ///
-/// The TCP connections and UDP sessions of this node, in pages: pass `next` of a page as `after` of the
-/// following one. A connection that stays open is listed exactly once.
+/// Returns this node's TCP connections and UDP sessions in pages. To get the following page, pass
+/// the value of `next` as the parameter `after`. A connection that stays open during paging is
+/// listed exactly once.
 #[cfg_attr(test, utoipa::path(get, path = "/api/v1/connections", tag = "node",
     params(
         ("limit" = Option<u32>, Query, minimum = 1, maximum = 1000,
@@ -50,15 +51,15 @@ pub(in crate::stats) fn connections(request: &Request<'_>) -> Result<Response, R
     })?))
 }
 
-/// A page of connections.
+/// One page of this node's open connections and UDP sessions.
 #[derive(Clone, Debug, Serialize)]
 #[cfg_attr(test, derive(ToSchema))]
 pub(in crate::stats) struct ConnectionPage {
-    /// The connections, at most `limit`.
+    /// The connections on this page, at most `limit`.
     pub entries: Vec<Connection>,
-    /// All open connections of this node.
+    /// Number of all open connections on this node, regardless of filters.
     total: u64,
-    /// `after` for the next page; null on the last page.
+    /// The value to pass as `after` to get the next page; null on the last page.
     next: Option<String>,
 }
 
@@ -69,27 +70,28 @@ pub(in crate::stats) struct Connection {
     /// The client's address and port.
     #[cfg_attr(test, schema(example = "192.0.2.77:51000"))]
     client: String,
-    /// The client's key, as in the stick table.
+    /// The key that identifies the client in the stick table.
     pub key: String,
-    /// `tcp` or `udp`.
+    /// The transport protocol: `tcp` or `udp`.
     protocol: String,
-    /// The listened port.
+    /// The listening port that the client has connected to.
     port: u16,
-    /// The port's service; null for the top level of the file.
+    /// The name of the port's service; null for the service at the top level of the configuration
+    /// file.
     service: Option<String>,
-    /// The group; null until it has one.
+    /// The id of the connection's group; null until a group is chosen.
     group: Option<u32>,
-    /// The name of that group, if it has one.
+    /// The name of the connection's group; null if there is no group yet, or the group has no name.
     group_name: Option<String>,
-    /// The server's address; null until it is connected.
+    /// The server's address; null until the server is connected.
     target: Option<String>,
-    /// Seconds since it began.
+    /// Seconds since the connection began.
     age_seconds: f64,
-    /// Seconds since data last moved.
+    /// Seconds since data was last relayed in either direction.
     idle_seconds: f64,
-    /// Bytes from the client to the server.
+    /// Bytes relayed from the client to the server.
     bytes_in: u64,
-    /// Bytes from the server to the client.
+    /// Bytes relayed from the server to the client.
     bytes_out: u64,
 }
 

@@ -1,4 +1,4 @@
-//! `/api/v1/events`: the newest events.
+//! Serves `/api/v1/events`, which lists recent events such as status changes and reloads.
 
 use serde::Serialize;
 #[cfg(test)]
@@ -11,12 +11,14 @@ use crate::stats::response::Response;
 use crate::stats::spec::document::{Busy, Refused};
 use crate::util::event_log::Event;
 
-/// The largest number of an event: the largest integer that every JSON parser keeps exact.
+/// The largest event number that a query accepts. It is the largest integer that every JSON parser
+/// represents exactly.
 const MAX_NUMBER: u64 = (1 << 53) - 1;
 
-/// The newest events
+/// Lists recent events
 ///
-/// Status changes, reloads, operators' commands and more, newest first. The newest 256 are kept.
+/// Returns status changes, reloads, operators' commands and other events, newest first. The node
+/// keeps the newest 256 events.
 #[cfg_attr(test, utoipa::path(get, path = "/api/v1/events", tag = "node",
     params(
         ("limit" = Option<u32>, Query, minimum = 1, maximum = 1000,
@@ -32,18 +34,19 @@ pub fn events(request: &Request<'_>) -> Result<Response, Response> {
     Ok(Response::json(&request.statistics.events(limit, before)))
 }
 
-/// The newest events.
+/// A list of this node's recent events.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 #[cfg_attr(test, derive(ToSchema))]
 pub struct Events {
     /// The events, newest first.
     pub events: Vec<Event>,
-    /// How many older events were dropped since the start.
+    /// Number of older events that were discarded since the process started.
     pub dropped: u64,
 }
 
 impl Statistics {
-    /// At most `limit` events; only those with smaller numbers than `before`.
+    /// Returns at most `limit` events, newest first. If `before` is given, returns only events with
+    /// smaller numbers.
     pub fn events(&self, limit: usize, before: Option<u64>) -> Events {
         let event_log = &self.sources.event_log;
         Events {

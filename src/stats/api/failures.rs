@@ -1,4 +1,4 @@
-//! `/api/v1/failures`: the last failed connections of this node.
+//! Serves `/api/v1/failures`, which lists this node's most recent failed connections.
 
 use std::collections::HashSet;
 
@@ -15,10 +15,11 @@ use crate::stats::spec::document::{Busy, Refused};
 use crate::stick_table::AddressFilter;
 use crate::util::event_log::Timestamp;
 
-/// Failed connections
+/// Lists failed connections
 ///
-/// The last connections and UDP sessions of this node that were refused, cut or not answered, the newest first.
-/// The node keeps 8 for each client and 16,384 in all, until it is restarted or upgraded.
+/// Returns this node's most recent connections and UDP sessions that were refused, cut or not
+/// answered, newest first. The node keeps 8 failures per client and 16,384 in total, until it is
+/// restarted or upgraded.
 #[cfg_attr(test, utoipa::path(get, path = "/api/v1/failures", tag = "node",
     params(
         ("limit" = Option<u32>, Query, minimum = 1, maximum = 1000, description = "Most failures; 100 by default"),
@@ -39,13 +40,14 @@ pub(in crate::stats) fn failures(request: &Request<'_>) -> Result<Response, Resp
     }))
 }
 
-/// The last failed connections.
+/// A list of this node's most recent failed connections.
 #[derive(Debug, Serialize)]
 #[cfg_attr(test, derive(ToSchema))]
 struct Failures {
     /// The newest failures, at most `limit`.
     entries: Vec<Failure>,
-    /// Addresses that have failures, also beyond `limit`.
+    /// Number of distinct client addresses among all matching failures, including failures beyond
+    /// `limit`.
     clients: u64,
 }
 
@@ -53,30 +55,33 @@ struct Failures {
 #[derive(Debug, Serialize)]
 #[cfg_attr(test, derive(ToSchema))]
 pub(super) struct Failure {
-    /// When it ended.
+    /// When the failed connection ended.
     #[cfg_attr(test, schema(value_type = String, format = DateTime))]
     time: Timestamp,
-    /// Seconds since then.
+    /// Seconds since the failed connection ended.
     ago_seconds: f64,
-    /// How many connections of the client have failed in this way. The other fields describe the last one.
+    /// Number of this client's connections that have failed in the same way. The other fields
+    /// describe the most recent of them.
     count: u64,
     /// The client's address and port.
     client: String,
-    /// The client's key as far as it was known, with at most 128 bytes of its message.
+    /// The client's key, as far as it had been determined. A part taken from the client's first
+    /// message is cut to 128 bytes.
     key: String,
-    /// `tcp` or `udp`.
+    /// The transport protocol: `tcp` or `udp`.
     protocol: String,
-    /// The listened port.
+    /// The listening port that the client connected to.
     port: u16,
-    /// The port's service; null for the top level of the file.
+    /// The name of the port's service; null for the service at the top level of the configuration
+    /// file.
     service: Option<String>,
-    /// The `label` of its last group; null if it had none.
+    /// The `label` of the last group that the connection was assigned to; null if it got no group.
     group: Option<String>,
-    /// The last server that was tried; null if none was.
+    /// The last server that was tried; null if no server was tried.
     target: Option<String>,
-    /// Why it ended, as in the log.
+    /// The reason why the connection ended, as in the `end=` field of the log.
     end: String,
-    /// What went wrong, in words.
+    /// A readable description of what went wrong.
     cause: String,
 }
 

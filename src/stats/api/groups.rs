@@ -1,4 +1,5 @@
-//! `/api/v1/groups`: server groups, their targets, and how far they have drained.
+//! Serves `/api/v1/groups`, which shows the server groups, their targets, and the progress of a
+//! drain.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::PoisonError;
@@ -23,21 +24,25 @@ use crate::stats::response::Response;
 use crate::stats::spec::document::{Busy, Refused};
 use crate::stick_table::KeyParts;
 
-/// A page ends after this many targets; those of health checks count 16 times.
+/// The number of targets after which a page of groups ends. Each target of a health check is
+/// counted as 16 targets.
 const TARGETS_PER_PAGE: usize = 8_192;
-/// Most targets that are listed of one group.
+/// The maximum number of targets listed for one group.
 const MAX_TARGETS: usize = 1_000;
-/// Beyond so many targets, metrics count only those that have failed.
+/// The maximum number of targets that get a connect-failure metric while its value is 0. Further
+/// targets are included only after a connect has failed.
 const MAX_TARGETS_IN_METRICS: usize = 10_000;
-/// How long the result of a search for the last sticks is used.
+/// How long `LastStickExpiries`, the result of scanning the stick table for draining groups, is
+/// cached.
 const EXPIRIES_LIFETIME: Duration = Duration::from_secs(1);
-/// Most slots of the stick table that such a search reads. In a larger table the last stick is assumed
-/// to be new.
+/// The maximum number of hash table slots that are scanned to find when a draining group's last
+/// stick expires. For a larger stick table, the full `expiration` is reported instead.
 const MAX_SEARCHED_SLOTS: usize = 4 << 20;
 
-/// Server groups
+/// Lists the server groups
 ///
-/// An array, by id. If more follow, the `Link` header names the next page (`rel="next"`).
+/// Returns an array, sorted by id. If more groups follow, the `Link` header names the next page
+/// (`rel="next"`).
 #[cfg_attr(test, utoipa::path(get, path = "/api/v1/groups", tag = "groups",
     params(
         ("limit" = Option<u32>, Query, minimum = 1, maximum = 1000,
@@ -62,7 +67,7 @@ pub fn groups(request: &Request<'_>) -> Result<Response, Response> {
     }))
 }
 
-/// One server group
+/// Shows one server group
 #[cfg_attr(test, utoipa::path(get, path = "/api/v1/groups/{id}", tag = "groups",
     params(("id" = String, Path, example = "0", description = "The group's id, its name, or `SERVICE/NAME`")),
     responses(
@@ -86,116 +91,126 @@ pub fn group(request: &Request<'_>) -> Result<Response, Response> {
     }
 }
 
-/// A server group. Counters begin at the start of the process and continue over reloads.
+/// The state and counters of a server group. Counters begin when the process starts, and continue
+/// across reloads.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 #[cfg_attr(test, derive(ToSchema))]
 pub struct Group {
-    /// N of `[groups.N]`.
+    /// The group's id: the N of `[groups.N]`.
     pub id: u32,
-    /// Its name; null if it has none.
+    /// The group's name; null if it has none.
     pub name: Option<String>,
-    /// Which clients it serves: all (`Up`), known ones (`Draining`) or none (`Disabled`).
+    /// Which clients the group serves: all (`Up`), only known clients (`Draining`) or none
+    /// (`Disabled`).
     pub status: Status,
-    /// Why it has this status; empty if it is Up.
+    /// The reason for the group's status; empty if the group is Up.
     pub reason: String,
-    /// Its share of new clients, compared to other groups.
+    /// The group's share of new clients, relative to the other groups.
     pub weight: u32,
-    /// How long its share of new clients still grows (`slow_start`); null once it has its full share.
+    /// Seconds until `slow_start` ends and the group gets its full share of new clients; null if
+    /// the group is not in slow start.
     pub slow_start_seconds_left: Option<f64>,
-    /// Whether it gets new clients only if no other group is Up.
+    /// Whether the group is a backup, which gets new clients only if no other group is Up.
     pub backup: bool,
-    /// Its targets by listened port, at most 1,000.
+    /// The group's target for each listening port, at most 1,000.
     pub targets: Vec<Target>,
-    /// How many further targets there are.
+    /// Number of targets that are omitted from `targets`.
     pub targets_left_out: u64,
-    /// Sticks of this group.
+    /// Number of sticks that point to this group.
     pub sticks: u64,
-    /// Open connections.
+    /// Number of open connections to this group.
     pub connections: u64,
-    /// Most connections through this node (`max_connections`); null without a limit.
+    /// The maximum number of connections to this group through this node (`max_connections`); null
+    /// without a limit.
     pub max_connections: Option<u64>,
-    /// Used connection slots, including connections that are being made; null without a limit. After
-    /// the limit was lowered, this may be more than the limit.
+    /// Number of `max_connections` slots in use, including connections that are still being
+    /// established; null without a limit. It can exceed a limit that was just lowered.
     pub places_taken: Option<u64>,
-    /// Connections that wait for a slot.
+    /// Number of connections that wait because the group has reached `max_connections`.
     pub queued: u64,
-    /// Connections assigned to this group.
+    /// Total number of connections that were assigned to this group.
     pub connections_total: u64,
-    /// Bytes from clients to its targets.
+    /// Bytes relayed from clients to the group's targets.
     pub bytes_in: u64,
-    /// Bytes from its targets to clients.
+    /// Bytes relayed from the group's targets to clients.
     pub bytes_out: u64,
-    /// Its ended connections by reason; only reasons that occurred.
+    /// Number of the group's ended connections for each reason. Only reasons that have occurred are
+    /// listed.
     pub ended: BTreeMap<String, u64>,
-    /// Whether it is out of service with no sticks and connections left, for whatever reason.
+    /// Whether the group is Draining or Disabled, for whatever reason, and has no sticks or
+    /// connections left.
     pub drained: bool,
-    /// How far it has drained; null unless it is Draining.
+    /// The progress of the drain; null unless the group is Draining.
     pub draining: Option<Draining>,
-    /// Its health checks.
+    /// The group's health checks, with their results.
     pub healthchecks: Vec<Check>,
-    /// Seconds until it has its full share of new clients: 0 from then on; null without `slow_start`.
+    /// Seconds until the group gets its full share of new clients, for the metrics. 0 after slow
+    /// start has ended, and `None` if `slow_start` is not set.
     #[serde(skip)]
     pub slow_start_seconds: Option<u64>,
-    /// Failed connects by distinct target. Only filled for metrics.
+    /// The number of failed connects for each distinct target. Filled only for the metrics.
     #[serde(skip)]
     pub connect_failures: BTreeMap<String, u64>,
-    /// The source of its traffic counters, with histograms.
+    /// The group's raw traffic counters and histograms, for the metrics.
     #[serde(skip)]
     pub traffic: GroupTraffic,
 }
 
-/// How far a Draining group has drained.
+/// The progress of a group that is Draining.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 #[cfg_attr(test, derive(ToSchema))]
 pub struct Draining {
-    /// Seconds since it began to drain.
+    /// Seconds since the group began to drain.
     pub for_seconds: f64,
-    /// Sticks that are left.
+    /// Number of sticks that still point to the group.
     pub sticks: u64,
-    /// Connections that are left.
+    /// Number of connections to the group that are still open.
     pub connections: u64,
-    /// When nothing will be left if none of its clients comes back; null if connections may stay open
-    /// for any time, or if it has the stick of `key = "everybody"`.
+    /// The longest time until the group has no sticks or connections, provided that no client
+    /// returns. Null if there is no such bound: connections are open and there is no
+    /// `drain_timeout`, or the group has the stick of `key = "everybody"`, which never expires.
     pub drained_in_at_most_seconds: Option<f64>,
 }
 
-/// Where connections to a listened port go.
+/// The server address to which a group sends the connections of one listening port.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 #[cfg_attr(test, derive(ToSchema))]
 pub struct Target {
-    /// The listened port.
+    /// The listening port that clients connect to.
     pub port: u16,
-    /// Its protocol: `tcp` or `udp`.
+    /// The port's protocol: `tcp` or `udp`.
     #[cfg_attr(test, schema(example = "tcp"))]
     pub protocol: String,
-    /// The target, as configured.
+    /// The server's address, as written in the configuration.
     #[cfg_attr(test, schema(example = "192.0.2.7:5280"))]
     pub target: String,
-    /// The address or Unix socket that is tried first now; null if the name does not resolve, or if
-    /// it resolves to this proxy itself.
+    /// The resolved address or Unix socket that a new connection tries first; null if the host name
+    /// does not resolve, or resolves to this proxy itself.
     pub address: Option<String>,
-    /// Failed connects to this target.
+    /// Number of failed connects to this target.
     pub connect_failures: u64,
 }
 
-/// A group with its service.
+/// A server group, with the name of its service, its label, and whether it is failing.
 #[derive(Clone, Debug, Serialize)]
 #[cfg_attr(test, derive(ToSchema))]
 pub(crate) struct ServiceGroup {
     #[serde(flatten)]
     pub group: Group,
-    /// The name of its service; absent for the top level of the file.
+    /// The name of the group's service; absent for the service at the top level of the
+    /// configuration file.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub service: Option<String>,
-    /// How messages name it: `mail/192.0.2.20`, `1 (birch)`.
+    /// The name by which messages refer to the group, such as `mail/192.0.2.20` or `1 (birch)`.
     label: String,
-    /// Whether its health checks have taken it out, or a client's connect has failed in the last minute and none
-    /// has worked since.
+    /// Whether health checks have taken the group out of service, or a connect to one of its
+    /// targets has failed in the last minute with no success since.
     failing: bool,
 }
 
 impl Statistics {
-    /// The id for a parameter that names a group. The error is what was expected.
+    /// Resolves a request parameter that holds a group's id or name to the group's id. The error
+    /// describes the valid values.
     pub(super) fn group_id(&self, text: &str) -> Result<u32, String> {
         let found = self
             .sources
@@ -227,7 +242,8 @@ impl Statistics {
         }
     }
 
-    /// [`Statistics::groups_page`] as the API shows it.
+    /// Returns the same page as [`Statistics::groups_page`], with the extra fields that the API
+    /// shows for each group. The `bool` is `true` if more groups follow.
     pub(in crate::stats) fn groups_with_services(
         &self,
         limit: usize,
@@ -240,15 +256,15 @@ impl Statistics {
         )
     }
 
-    /// One group.
+    /// Returns the statistics of the group with this id, or `None` if no such group is configured.
     pub fn group(&self, id: u32) -> Option<Group> {
         let generation = self.sources.proxy.in_force();
         let group = generation.groups.get(GroupId(id))?;
         Some(self.whole_group(group, &generation))
     }
 
-    /// At most `limit` groups with larger ids than `after`, and whether more follow. Groups with very
-    /// many targets make a page shorter, but never empty.
+    /// Returns at most `limit` groups with ids above `after`, and whether more groups follow.
+    /// Groups with very many targets make a page shorter, but never empty.
     pub fn groups_page(&self, limit: usize, after: Option<u32>) -> (Vec<Group>, bool) {
         let generation = self.sources.proxy.in_force();
         let groups = generation.groups.iter();
@@ -269,7 +285,7 @@ impl Statistics {
         (page, following.peek().is_some())
     }
 
-    /// All groups with what metrics show of them.
+    /// Returns all groups, with only the fields filled that the metrics need.
     pub(in crate::stats) fn group_counts(&self, generation: &Generation) -> Vec<Group> {
         let groups = generation.groups.iter();
         let mut room = MAX_TARGETS_IN_METRICS;
@@ -310,7 +326,8 @@ impl Statistics {
         }
     }
 
-    /// The fields that are cheap to read; lists and the reason stay empty.
+    /// Returns a group's statistics with only the fields that are cheap to read. The lists and
+    /// `reason` stay empty.
     fn counts_of(&self, group: &groups::Group) -> Group {
         let status = group.status();
         let counters = &group.counters;
@@ -369,7 +386,8 @@ impl Statistics {
             (_, 1..) if self.has_endless_stick(group) => None,
             (0, _) => Some(self.last_stick_expiry(group, generation)),
             (_, 0) => timeout_left,
-            // The entries of connections that are cut live for one more `expiration`.
+            // After `drain_timeout` has cut the connections, their sticks live for another
+            // `expiration`.
             _ => timeout_left.map(|left| left + group.settings.service.expiration),
         };
         Some(Draining {
@@ -380,7 +398,8 @@ impl Statistics {
         })
     }
 
-    /// Whether the group has the stick that all clients of its service share.
+    /// Returns whether the group has the never-expiring stick that all clients of its service share
+    /// with `key = "everybody"`.
     fn has_endless_stick(&self, group: &groups::Group) -> bool {
         let service = group.settings.service.name.as_deref();
         let key = KeyParts {
@@ -396,9 +415,10 @@ impl Statistics {
         stick.is_some_and(|it| it.group == group.stick_id && it.key.ip.has_endless_stick())
     }
 
-    /// When the last stick of a group without connections expires. The table is searched at most
-    /// once a second, for all such groups at once. The age of the result is not subtracted: a client
-    /// may have come back meanwhile, and the API says "at most".
+    /// Returns the time until the last stick of a draining group expires. The stick table is
+    /// scanned at most once a second, for all draining groups together. The age of a cached result
+    /// is not subtracted, because a client may have renewed its stick since, and the API promises
+    /// an upper bound.
     fn last_stick_expiry(&self, group: &groups::Group, generation: &Generation) -> Duration {
         let mut expiries = self
             .last_stick_expiries
@@ -420,7 +440,8 @@ impl Statistics {
     }
 }
 
-/// When the last sticks of Draining groups expire, and when that was found out.
+/// Caches the time until each Draining group's last stick expires, together with the time at which
+/// the stick table was scanned.
 #[derive(Default)]
 pub(super) struct LastStickExpiries(Option<(Instant, BTreeMap<StickId, Duration>)>);
 

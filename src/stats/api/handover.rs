@@ -1,4 +1,5 @@
-//! The statistics that the new process of an upgrade continues, apart from the proxy's own.
+//! Passes the statistics from the old to the new process in an upgrade. The proxy passes on its
+//! traffic counters separately.
 
 use std::sync::atomic::Ordering;
 use std::time::SystemTime;
@@ -12,7 +13,8 @@ use crate::stick_table::save::{SaveCounts, SaveStatus};
 use crate::stick_table::{Counts, TableReader};
 use crate::util::event_log::Timestamp;
 
-/// What the old process has counted.
+/// The counters and the readiness state that the old process sends to the new process in an
+/// upgrade.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct HandedStatistics {
     reloads_succeeded: u64,
@@ -26,7 +28,7 @@ pub struct HandedStatistics {
 }
 
 impl Statistics {
-    /// The counts so far.
+    /// Returns the current counters and readiness state, for the new process of an upgrade.
     pub fn hand_over(&self) -> HandedStatistics {
         let (sources, reloads) = (&self.sources, self.reloads().clone());
         HandedStatistics {
@@ -40,29 +42,31 @@ impl Statistics {
         }
     }
 
-    /// Runs `wait`, in which the new process of an upgrade reads the cluster's logs and finds a leader.
-    /// That is no trouble, and may take longer than keepalived waits for an answer. So meanwhile the
-    /// node is as ready as before, and its health ignores the cluster. Other pages wait, as they would
-    /// show an old state.
+    /// Runs `wait`, during which the new process of an upgrade loads the Raft logs and finds a
+    /// leader. This is normal, but can take longer than keepalived waits for a response. During
+    /// `wait`, the node therefore keeps its previous readiness, and the health page ignores the
+    /// cluster. Requests for other pages are delayed, because they would show stale state.
     pub(crate) fn while_rejoining(&self, wait: impl FnOnce()) {
         self.is_rejoining.store(true, Ordering::Release);
         wait();
         self.is_rejoining.store(false, Ordering::Release);
-        self.decide_ready(); // while the new lease lasts
+        // Update the readiness now, while the newly acquired lease is still valid.
+        self.decide_ready();
     }
 
     pub(in crate::stats) fn is_rejoining(&self) -> bool {
         self.is_rejoining.load(Ordering::Acquire)
     }
 
-    /// Continues the counts of the old process.
+    /// Adopts the counters and readiness state that the old process has sent in an upgrade.
     pub fn take_over(&self, handed: &HandedStatistics) {
         let mut reloads = self.reloads();
         reloads.succeeded = handed.reloads_succeeded;
         reloads.refused = handed.reloads_refused;
         reloads.last = handed.last_reload.map(Timestamp);
         drop(reloads);
-        // The counts of a cluster's table are in its log.
+        // Adopt the stick counters only on a standalone node. A cluster restores them from its Raft
+        // log.
         if let TableReader::Standalone(table) = &self.sources.table {
             table.continue_counts(handed.sticks);
         }

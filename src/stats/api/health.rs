@@ -1,4 +1,4 @@
-//! `/api/v1/health`: whether this node is healthy, why not, and what needs attention.
+//! Serves `/api/v1/health`, which reports whether this node is healthy, with reasons and warnings.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, MutexGuard, PoisonError};
@@ -25,18 +25,22 @@ use crate::util::clock::Millis;
 use crate::util::counted;
 use crate::util::node_hosts::with_hosts;
 
-/// Most lines about one kind of problem. A further line says how many more there are.
+/// The maximum number of lines about one kind of problem. An extra line gives the number of omitted
+/// lines.
 const MAX_LINES: usize = 20;
-/// From this part of `stick_table_max_entries` on, the table is nearly full.
+/// The percentage of `stick_table_max_entries` from which the health page warns that the stick
+/// table is nearly full.
 const NEARLY_FULL_PERCENT: u64 = 95;
-/// How long a problem that is only counted stays a warning.
+/// How long a past event, such as a failed connect or a lost log line, remains a warning on the
+/// health page.
 const RECENT: Duration = Duration::from_secs(60);
 
-/// Whether this node is healthy
+/// Reports whether this node is healthy
 ///
-/// For monitoring. All nodes can be unhealthy at once and still serve clients, so route traffic by
-/// `/api/v1/ready`. It also answers OPTIONS, even at `/`, HAProxy's default check. If the `Host`
-/// header names another server, the response has only the status.
+/// This page is meant for monitoring. All nodes can be unhealthy at once and still serve clients,
+/// so route traffic by `/api/v1/ready` instead. The page is also served for OPTIONS, including
+/// `OPTIONS /`, which is HAProxy's default check. If the `Host` header names another server, the
+/// response has only the status.
 #[cfg_attr(test, utoipa::path(get, path = "/api/v1/health", tag = "node",
     responses(
         (status = 200, description = "It is healthy", body = Health),
@@ -53,13 +57,15 @@ pub fn health(request: &Request<'_>) -> Result<Response, Response> {
     Ok(probe_response(&health, health.status == HealthStatus::Ok))
 }
 
-/// 200 or 503, for programs that read only the status.
+/// Builds the JSON response of the health or readiness page. The HTTP status is 200 if `is_ok`, and
+/// otherwise 503, because load balancers read only the status.
 pub(super) fn probe_response(body: &impl Serialize, is_ok: bool) -> Response {
     let response = Response::json(body).with_status(if is_ok { 200 } else { 503 });
     response.with_header("Allow", "GET, HEAD, OPTIONS")
 }
 
-/// For [`Access::StatusOnly`].
+/// Replaces the reasons with a note that they are hidden. This is for requests with
+/// [`Access::StatusOnly`], whose `Host` header names another server.
 pub(super) fn hide_reasons(reasons: &mut Vec<String>) {
     if !reasons.is_empty() {
         let text = "not shown, because the Host header names another server (see stats_hosts)";
@@ -67,15 +73,15 @@ pub(super) fn hide_reasons(reasons: &mut Vec<String>) {
     }
 }
 
-/// Whether this node is healthy.
+/// Whether this node is healthy, with reasons and warnings.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[cfg_attr(test, derive(ToSchema))]
 pub struct Health {
-    /// `ok` with HTTP status 200, `unhealthy` with 503.
+    /// The node's health: `ok` (HTTP status 200) or `unhealthy` (HTTP status 503).
     pub status: HealthStatus,
-    /// Why it is unhealthy; empty if it is healthy.
+    /// Why the node is unhealthy; empty if the node is healthy.
     pub reasons: Vec<String>,
-    /// What needs attention. Warnings do not change the status.
+    /// Problems that need an operator's attention, but do not make the node unhealthy.
     pub warnings: Vec<String>,
 }
 
@@ -84,14 +90,14 @@ pub struct Health {
 #[cfg_attr(test, derive(ToSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum HealthStatus {
-    /// It is healthy.
+    /// The node is healthy, although it may have warnings.
     Ok,
-    /// It is unhealthy.
+    /// The node is unhealthy. The field `reasons` explains why.
     Unhealthy,
 }
 
 impl Statistics {
-    /// Whether this node is healthy, why not, and what needs attention.
+    /// Returns this node's health status, with the reasons and warnings.
     pub fn health(&self) -> Health {
         let generation = self.sources.proxy.in_force();
         let is_rejoining = self.is_rejoining();
@@ -169,8 +175,8 @@ impl Statistics {
         }
         let table = &self.sources.table;
         warnings.extend(
-            table_limit(table.entries(), table.settings().max_entries as u64).map(|line| {
-                line + &largest_service(generation, |it| {
+            full_table_warning(table.entries(), table.settings().max_entries as u64).map(|line| {
+                line + &largest_service_suffix(generation, |it| {
                     generation
                         .groups
                         .of_service(it.config.id)
@@ -181,12 +187,14 @@ impl Statistics {
         );
         let proxy = &self.sources.proxy;
         let (open, most) = (proxy.connections(), proxy.max_connections());
-        // A new client of the largest service can only displace that service's finished UDP sessions.
+        // Warn if the process has reached `max_connections`. Do not count the answered UDP sessions
+        // of the busiest service, because a new client of that service can replace one of them, but
+        // nothing else.
         let largest = generation.services.iter().max_by_key(|it| it.load.open());
         if open >= most + largest.map_or(0, |it| it.udp_finished() as u64) {
             warnings.push(format!(
                 "max_connections is reached ({open} open connections): new clients wait{}",
-                largest_service(generation, |it| it.load.open() as u64)
+                largest_service_suffix(generation, |it| it.load.open() as u64)
             ));
         }
         warnings.extend(full_services(generation));
@@ -208,7 +216,8 @@ impl Statistics {
         warnings
     }
 
-    /// Reads the counters of recent problems. Must be called once a second.
+    /// Samples the counter of each `RecentProblem`, and records which counters have grown. Must be
+    /// called once a second.
     pub(in crate::stats) fn note_recent_problems(&self) {
         let proxy = &self.sources.proxy;
         let count = |problem| match problem {
@@ -221,7 +230,8 @@ impl Statistics {
         self.recent_problems().update(count, Instant::now());
     }
 
-    /// What was counted so far is no recent problem: it comes from the process before an upgrade.
+    /// Samples the counter of each `RecentProblem` without raising warnings. This is used after an
+    /// upgrade, when the counts so far come from the old process.
     pub(super) fn dismiss_past_problems(&self) {
         self.note_recent_problems();
         for (_, grew_at) in &mut self.recent_problems().0 {
@@ -236,7 +246,8 @@ impl Statistics {
     }
 }
 
-/// Why new clients would be refused on all or some ports.
+/// Returns a reason for the health page if any port has no group that is Up, so that its new
+/// clients would be refused.
 fn unserved_ports(generation: &Generation) -> Option<String> {
     let mut groups = generation.groups.iter();
     if groups.all(|group| group.status() != Status::Up) {
@@ -266,7 +277,8 @@ fn groups_not_up(generation: &Generation) -> Vec<String> {
     limited(not_up, line, "groups are not Up")
 }
 
-/// Whether a group's server fails, by its checks or by the connects of clients.
+/// Returns whether the group's server is failing: it fails its health checks, is on hold, or a
+/// client's connect has failed within `RECENT`.
 pub(super) fn is_failing(group: &Group, now: Millis) -> bool {
     group.fails_checks()
         || group.is_held()
@@ -275,7 +287,8 @@ pub(super) fn is_failing(group: &Group, now: Millis) -> bool {
             .any(|(.., it)| now.since(it.at) < RECENT)
 }
 
-/// Groups with a target that has lately refused a client's connect or not answered it, and has taken none since.
+/// Returns a warning for each group with a target that has recently refused a connect or let it
+/// time out, and has accepted no connection since.
 fn failed_targets(generation: &Generation, now: Millis) -> Vec<String> {
     let line = |group: &Group| {
         let mut recent = group
@@ -304,7 +317,8 @@ fn failed_targets(generation: &Generation, now: Millis) -> Vec<String> {
     )
 }
 
-/// Host names of targets that have never had an address.
+/// Returns a warning for each host name of a target or of `discover` that has not resolved to an
+/// address yet.
 fn unresolved_names(generation: &Generation) -> Vec<String> {
     let mut lines = BTreeSet::new();
     for service in &generation.config.services {
@@ -331,7 +345,7 @@ fn unresolved_names(generation: &Generation) -> Vec<String> {
     limited(lines, |line| line, "names do not resolve")
 }
 
-fn table_limit(entries: u64, most: u64) -> Option<String> {
+fn full_table_warning(entries: u64, most: u64) -> Option<String> {
     if most == 0 {
         return None; // the cluster has not agreed on a limit yet
     }
@@ -350,8 +364,9 @@ fn table_limit(entries: u64, most: u64) -> Option<String> {
     })
 }
 
-/// What a warning about a shared limit adds if the file has several services.
-fn largest_service(generation: &Generation, usage: impl Fn(&Service) -> u64) -> String {
+/// Returns a suffix for a warning about a limit that all services share. The suffix names the
+/// service with the highest `usage`. It is empty if there is only one service.
+fn largest_service_suffix(generation: &Generation, usage: impl Fn(&Service) -> u64) -> String {
     let largest = generation.services.iter().max_by_key(|it| usage(it));
     let Some(service) = largest.filter(|_| generation.config.has_several_services()) else {
         return String::new();
@@ -378,7 +393,7 @@ fn full_services(generation: &Generation) -> Vec<String> {
     )
 }
 
-/// Groups that have reached `max_connections` while connections wait for them.
+/// Returns a warning for each group that has reached `max_connections` and has connections waiting.
 fn full_groups(generation: &Generation) -> Vec<String> {
     let has_waiting = |group: &&Group| group.counters.slots.queued() > 0;
     let line = |group: &Group| {
@@ -393,7 +408,8 @@ fn full_groups(generation: &Generation) -> Vec<String> {
     limited(full, line, "groups are full")
 }
 
-/// A line for each of the first [`MAX_LINES`] items, and one that says how many `more` there are.
+/// Formats the first [`MAX_LINES`] items with `line`. If items are omitted, appends a line with
+/// their number and the text `more`, such as "3 more groups are full".
 pub(super) fn limited<T>(
     items: impl IntoIterator<Item = T>,
     line: impl Fn(T) -> String,
@@ -408,7 +424,8 @@ pub(super) fn limited<T>(
     lines
 }
 
-/// A problem that is only counted. It is a warning for a minute after its counter grew.
+/// A kind of problem that is visible only as a counter. The health page shows a warning for one
+/// minute after the counter has grown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum RecentProblem {
     AcceptPaused,
@@ -452,7 +469,8 @@ impl RecentProblem {
     }
 }
 
-/// The counters of the recent problems, and when each last grew.
+/// For each `RecentProblem`, the last sampled value of its counter and the time at which the
+/// counter last grew.
 #[derive(Default)]
 pub(super) struct RecentProblems([(u64, Option<Instant>); RecentProblem::ALL.len()]);
 

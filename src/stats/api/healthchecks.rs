@@ -1,4 +1,4 @@
-//! `/api/v1/healthchecks`: health checks, their targets and results.
+//! Serves `/api/v1/healthchecks`, which shows the health checks with their targets and results.
 
 use serde::Serialize;
 #[cfg(test)]
@@ -13,18 +13,19 @@ use crate::stats::response::Response;
 #[cfg(test)]
 use crate::stats::spec::document::{Busy, Refused};
 
-/// A page ends after this many targets.
+/// The number of targets after which a page of health checks ends.
 const TARGETS_PER_PAGE: usize = 512;
-/// Most targets that are listed. With their last results these are about 12 MB.
+/// The maximum number of targets listed per health check and per group. With their recent results,
+/// a group's targets then take about 12 MB.
 const TARGET_LIMITS: TargetLimits = TargetLimits {
     per_check: 1_000,
     per_group: 4_000,
 };
 
-/// Health checks
+/// Lists the health checks
 ///
-/// An array, by group and id. `limit` counts groups, not checks. If more follow, the `Link` header names
-/// the next page (`rel="next"`).
+/// Returns an array, sorted by group and check id. `limit` is a number of groups, not of checks. If
+/// more checks follow, the `Link` header names the next page (`rel="next"`).
 #[cfg_attr(test, utoipa::path(get, path = "/api/v1/healthchecks", tag = "groups",
     params(
         ("limit" = Option<u32>, Query, minimum = 1, maximum = 1000,
@@ -48,130 +49,140 @@ pub fn healthchecks(request: &Request<'_>) -> Result<Response, Response> {
     Ok(page_response("/api/v1/healthchecks", page, limit, group_of))
 }
 
-/// A health check of a group.
+/// The settings and the current state of one health check of a group.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 #[cfg_attr(test, derive(ToSchema))]
 pub struct Check {
-    /// The group.
+    /// The id of the group that is checked.
     pub group: u32,
-    /// Its id, a hash of its settings: the same on every node.
+    /// The check's id. It is a hash of the check's settings, and therefore the same on every node.
     pub id: String,
-    /// How it checks.
+    /// The kind of check, such as `tcp` or `http`.
     pub kind: CheckKind,
-    /// The requested path of an HTTP check; otherwise null.
+    /// The path that an HTTP check requests; null for other kinds of check.
     #[cfg_attr(test, schema(example = "/health"))]
     pub path: Option<String>,
-    /// Its `steps`, with only the length of what is sent; empty if it has none.
+    /// The check's `steps`; empty if it has none. For data that is sent, only the length is shown.
     pub steps: Vec<String>,
-    /// The TLS settings of a check over TLS; otherwise null.
+    /// The check's TLS settings; null if the check does not use TLS.
     pub tls: Option<CheckTls>,
     /// Seconds between two checks (`interval`).
     pub interval_seconds: f64,
     /// Seconds after which a check fails (`timeout`).
     pub timeout_seconds: f64,
-    /// How many failures in a row make a target failing.
+    /// Number of consecutive failures after which a target is marked as failing.
     pub fall: u32,
-    /// How many successes in a row make a target passing; 0 for `"manual"`.
+    /// Number of consecutive successes after which a target is marked as passing; 0 for
+    /// `rise = "manual"`.
     pub rise: u32,
-    /// The group's status while the check is failing.
+    /// The status that the group gets while the check is failing.
     #[cfg_attr(test, schema(example = "Disabled"))]
     pub fall_action: String,
-    /// What this node sees: failing if any target is failing.
+    /// The check's state according to this node's own results: failing if any target is failing.
     pub observation: CheckState,
-    /// What applies to the group. In a cluster its nodes vote on it; otherwise it is the observation.
+    /// The check's state that is applied to the group. In a cluster, the nodes vote on it. On a
+    /// standalone node, it equals `observation`.
     pub verdict: CheckState,
-    /// In a cluster, what each node with this check sees; otherwise empty.
+    /// The vote of each cluster node that runs this check; empty on a standalone node.
     pub votes: Vec<CheckVote>,
-    /// The group's distinct targets: at most 1,000, and 4,000 for all checks of a group.
+    /// The distinct targets that are checked. At most 1,000 are listed per check, and 4,000 for all
+    /// checks of a group.
     pub targets: Vec<CheckTarget>,
-    /// How many further targets there are.
+    /// Number of targets that are omitted from `targets`.
     pub targets_left_out: u64,
 }
 
-/// The TLS settings of a check.
+/// The TLS settings of a health check.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 #[cfg_attr(test, derive(ToSchema))]
 pub struct CheckTls {
-    /// Whether the certificate is verified (`tls_verify`).
+    /// Whether the server's certificate is verified (`tls_verify`).
     pub verify: bool,
-    /// `tls_name`; null if the name is that of the Host header or the target.
+    /// The server name for TLS (`tls_name`); null if the name comes from the Host header or the
+    /// target.
     pub name: Option<String>,
-    /// `tls_ca_file`; null for the system's authorities.
+    /// The file with the trusted CA certificates (`tls_ca_file`); null if the system's certificates
+    /// are used.
     pub ca_file: Option<String>,
 }
 
-/// What a node of the cluster sees.
+/// One cluster node's vote on the state of a health check.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 #[cfg_attr(test, derive(ToSchema))]
 pub struct CheckVote {
-    /// The node's id, a MAC address.
+    /// The voting node's id, a MAC address.
     pub node: String,
-    /// What it last reported.
+    /// The state of the check that the node has last reported.
     pub state: CheckState,
-    /// Whether its vote counts: only while the node is connected and has reported since.
+    /// Whether the vote is included in the decision. This requires that the node is connected, and
+    /// has reported since it connected.
     pub counts: bool,
 }
 
-/// How a check checks.
+/// The method by which a health check tests a server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[cfg_attr(test, derive(ToSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum CheckKind {
-    /// It connects, with `tls` or without, and runs its `steps` if it has any.
+    /// The check opens a TCP connection, optionally with TLS, and runs its `steps` if it has any.
     Tcp,
-    /// It sends an HTTP request and checks the response.
+    /// The check sends an HTTP request and validates the response.
     Http,
-    /// The same over TLS.
+    /// The check sends an HTTP request over TLS and validates the response.
     Https,
-    /// It runs its `steps` over UDP, or sends an empty datagram.
+    /// The check runs its `steps` over UDP, or sends an empty datagram.
     Udp,
-    /// It runs a program.
+    /// The check runs an external program.
     Command,
 }
 
-/// A target of a check. Counters begin at the start of the process, or when the target was added.
+/// The state of one target of a health check. Counters begin when the process starts, or when the
+/// target is added.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 #[cfg_attr(test, derive(ToSchema))]
 pub struct CheckTarget {
-    /// The target, as configured.
+    /// The checked server's address, as written in the configuration.
     pub target: String,
-    /// Its state.
+    /// The target's state according to this node's checks.
     pub state: CheckState,
-    /// How many of the last results in a row contradict the state.
+    /// Number of consecutive recent results that contradict `state`. The state changes when this
+    /// reaches `fall` or `rise`.
     pub streak: u32,
-    /// The last result; null before the first check.
+    /// The result of the last check; null before the first check.
     pub last_result: Option<CheckResult>,
-    /// The last error, of the target or of this host; null if there was none.
+    /// The last error, whether the target or this host caused it; null if there was no error.
     pub last_error: Option<String>,
-    /// How long the last check took.
+    /// How long the last check took; null before the first check.
     pub duration_seconds: Option<f64>,
-    /// How long ago the last check ended.
+    /// How long ago the last check ended; null before the first check.
     pub checked_seconds_ago: Option<f64>,
-    /// Passed checks.
+    /// Number of checks that the target has passed.
     pub passed: u64,
-    /// Failed checks.
+    /// Number of checks that the target has failed.
     pub failed: u64,
-    /// Checks that this host could not make. They do not change the state.
+    /// Number of checks that could not run because of a problem on this host. They do not change
+    /// the target's state.
     pub not_run: u64,
-    /// The last results, oldest first, at most 30.
+    /// The most recent results, oldest first, at most 30.
     pub history: Vec<PastResult>,
 }
 
-/// An earlier result.
+/// The result of one past run of a health check.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 #[cfg_attr(test, derive(ToSchema))]
 pub struct PastResult {
-    /// The result.
+    /// Whether the check passed, failed, or could not run.
     pub result: CheckResult,
     /// How long the check took.
     pub duration_seconds: f64,
-    /// How long ago it ended.
+    /// How long ago the check ended.
     pub seconds_ago: f64,
 }
 
 impl Statistics {
-    /// The checks of at most `limit` groups with larger ids than `after`, and whether more follow. Very
-    /// many targets make a page shorter, but a group's checks are always on one page.
+    /// Returns the health checks of at most `limit` groups with ids above `after`, and whether more
+    /// checks follow. Very many targets make a page shorter, but a group's checks are never split
+    /// across pages.
     pub fn checks_page(&self, limit: usize, after: Option<u32>) -> (Vec<Check>, bool) {
         let health = &self.sources.health;
         let (mut page, mut groups, mut targets) = (Vec::new(), 0, 0);
@@ -192,13 +203,14 @@ impl Statistics {
         (page, false)
     }
 
-    /// The checks of a group, by id.
+    /// Returns the health checks of one group, sorted by check id.
     pub(super) fn checks_of(&self, group: GroupId) -> Vec<Check> {
         let checks = self.sources.health.checks_of(group, TARGET_LIMITS);
         checks.into_iter().map(Check::from).collect()
     }
 
-    /// All checks and targets, without their last results.
+    /// Returns all health checks with their targets, but without the history of results. The
+    /// metrics use this.
     pub(in crate::stats) fn check_counts(&self) -> Vec<Check> {
         let checks = self.sources.health.checks();
         checks.into_iter().map(Check::from).collect()

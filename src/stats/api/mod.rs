@@ -1,31 +1,31 @@
-//! The JSON API. Each file has one path: the function that answers it, the types of the response, and
-//! how they are filled.
+//! The JSON API. Each file implements one path: its handler, the response types, and the code that
+//! fills them.
 //!
-//! The doc comments of the types and functions are the descriptions in the OpenAPI document and in
-//! `docs/STATISTICS.md`. Fields may be added; within `v1` none is renamed or removed. A field with
-//! `serde(skip)` is not part of the API: only [`metrics`](super::metrics) shows it.
+//! The doc comments of the handlers and response types become the descriptions in the OpenAPI
+//! document. Fields may be added, but within `v1` no field is renamed or removed. A field with
+//! `serde(skip)` is not part of the API; only [`metrics`](super::metrics) shows it.
 //!
-//! Durations are in seconds, sizes in bytes. Bytes from clients are shown in one way: printable ASCII
-//! as it is, other bytes as `\xNN`, a backslash as `\\`.
+//! Durations are in seconds, sizes in bytes. Bytes from clients are always escaped alike: printable
+//! ASCII is unchanged, a backslash becomes `\\`, and any other byte becomes `\xNN`.
 
-pub mod cluster_health; // what a cluster contributes to /api/v1/health
-pub mod cluster_node; // /api/v1/raft: how this node serves, and what the cluster agreed on
-pub mod config; // /api/v1/config
-pub(super) mod connections; // /api/v1/connections
-pub mod events; // /api/v1/events
-pub(super) mod explain; // /api/v1/explain
-pub(super) mod failures; // /api/v1/failures
-pub mod groups; // /api/v1/groups
-pub mod handover; // no path: the counts that outlive an upgrade
-pub mod health; // /api/v1/health
-pub mod healthchecks; // /api/v1/healthchecks
-pub mod overview; // /api/v1/
-pub mod peers; // /api/v1/peers
-pub mod process; // /api/v1/: what the kernel knows about this process
-pub mod raft; // /api/v1/raft
-pub(crate) mod ready; // /api/v1/ready
-pub(super) mod services; // /api/v1/services
-pub mod stick_table; // /api/v1/stick_table
+pub mod cluster_health; // the cluster's reasons and warnings in /api/v1/health
+pub mod cluster_node; // the field `node` of /api/v1/raft
+pub mod config; // serves /api/v1/config
+pub(super) mod connections; // serves /api/v1/connections
+pub mod events; // serves /api/v1/events
+pub(super) mod explain; // serves /api/v1/explain
+pub(super) mod failures; // serves /api/v1/failures
+pub mod groups; // serves /api/v1/groups
+pub mod handover; // passes the counters to the new process in an upgrade
+pub mod health; // serves /api/v1/health
+pub mod healthchecks; // serves /api/v1/healthchecks
+pub mod overview; // serves /api/v1/
+pub mod peers; // serves /api/v1/peers
+pub mod process; // the field `process` of /api/v1/: memory, descriptors, CPU time
+pub mod raft; // serves /api/v1/raft
+pub(crate) mod ready; // serves /api/v1/ready
+pub(super) mod services; // serves /api/v1/services
+pub mod stick_table; // serves /api/v1/stick_table
 
 use std::path::PathBuf;
 use std::sync::atomic::AtomicBool;
@@ -48,30 +48,30 @@ use health::RecentProblems;
 use overview::Reloads;
 use ready::Readiness;
 
-/// The parts of the process that statistics read.
+/// Handles to the parts of the process from which the statistics are read.
 pub struct Sources {
-    /// The process's clock.
+    /// The process's clock, which supplies the current time for expiries and ages.
     pub clock: Clock,
-    /// What makes a key.
+    /// The process-wide key type: which parts of a connection identify a client.
     pub key_type: KeyType,
-    /// The configuration file; `None` for the built-in configuration.
+    /// The path of the configuration file. `None` if the built-in configuration is used.
     pub config_path: Option<PathBuf>,
-    /// The proxy.
+    /// A view of the proxy's traffic counters, its connections and the current configuration.
     pub proxy: proxy::View,
-    /// The health checks.
+    /// A view of the health checks and their results.
     pub health: HealthView,
-    /// The stick table.
+    /// Read access to the stick table.
     pub table: TableReader,
-    /// The saves of the stick table; `None` in a cluster.
+    /// The results of saving a standalone node's stick table to disk. `None` in a cluster.
     pub saves: Option<save::SaveStatus>,
-    /// The newest events.
+    /// The log of recent events, such as status changes and reloads.
     pub event_log: Arc<EventLog>,
-    /// The cluster; `None` for a standalone node.
+    /// A view of this node's cluster state. `None` for a standalone node.
     pub cluster: Option<cluster::ClusterView>,
 }
 
-/// All statistics. The HTTP server, the command line and the metrics read them here. This works from
-/// any thread, and still works while the process stops.
+/// The source of all statistics for the HTTP API, the command line and the metrics. It can be used
+/// from any thread, also while the process is stopping.
 pub struct Statistics {
     pub(super) sources: Sources,
     started: SystemTime,
@@ -86,7 +86,7 @@ pub struct Statistics {
 }
 
 impl Statistics {
-    /// The statistics of a process that starts now.
+    /// Creates the statistics. The current time is recorded as the start of the process.
     pub fn new(sources: Sources) -> Statistics {
         let started = SystemTime::now();
         Statistics {
@@ -110,8 +110,9 @@ impl std::fmt::Debug for Statistics {
     }
 }
 
-/// One page of a list as a JSON array. If more follow, the `Link` header names the next page, which
-/// begins behind the group of the last entry.
+/// Builds a response with one page of a list, as a JSON array. If more entries follow, adds a
+/// `Link` header for the next page, which starts after the group id that `group_of` returns for the
+/// last entry.
 fn page_response<T: Serialize>(
     path: &str,
     (page, has_more): (Vec<T>, bool),
@@ -128,7 +129,7 @@ fn page_response<T: Serialize>(
     }
 }
 
-/// Seconds, rounded to the millisecond.
+/// Converts a duration to seconds, rounded down to whole milliseconds.
 fn seconds(duration: Duration) -> f64 {
     u32::try_from(duration.as_millis()).map_or_else(
         |_| duration.as_secs_f64(),

@@ -1,4 +1,4 @@
-//! `/api/v1/`: the node as a whole.
+//! Serves `/api/v1/`, which gives an overview of the node: version, uptime and totals.
 
 use std::collections::BTreeMap;
 use std::sync::{MutexGuard, PoisonError};
@@ -20,9 +20,9 @@ use crate::stats::spec::document::{Busy, Refused};
 use crate::stick_table::save;
 use crate::util::event_log::Timestamp;
 
-/// The node as a whole
+/// Shows an overview of the node
 ///
-/// Version, uptime, totals, and links to everything else.
+/// Returns the version, uptime, totals, and links to the other pages.
 #[cfg_attr(test, utoipa::path(get, path = "/api/v1/", tag = "node",
     responses((status = 200, description = "The node", body = NodeOverview), Refused, Busy)))]
 pub fn overview(request: &Request<'_>) -> Result<Response, Response> {
@@ -30,40 +30,42 @@ pub fn overview(request: &Request<'_>) -> Result<Response, Response> {
     Ok(Response::json(&request.statistics.node_overview()))
 }
 
-/// The node as a whole.
+/// An overview of the node: version, uptime and totals.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 #[cfg_attr(test, derive(ToSchema))]
 pub struct Overview {
-    /// The program's version.
+    /// The version of tcpffee.
     #[cfg_attr(test, schema(example = "0.3.0"))]
     pub version: String,
     /// This node's id in its cluster, a MAC address; null for a standalone node.
     #[cfg_attr(test, schema(example = "02:00:00:00:00:01"))]
     pub node: Option<String>,
-    /// What makes a key: `IP`, `IP_WITH_FIRST_MESSAGE_SLICE`, `FIRST_MESSAGE_SLICE` or `NONE`.
+    /// Which parts of a connection form a client's key: `IP`, `IP_WITH_FIRST_MESSAGE_SLICE`,
+    /// `FIRST_MESSAGE_SLICE` or `NONE`.
     pub key_type: String,
     /// When the process started.
     #[cfg_attr(test, schema(value_type = String, format = DateTime))]
     pub started: Timestamp,
-    /// Seconds since the start.
+    /// Seconds since the process started.
     pub uptime_seconds: f64,
-    /// Number of the configuration in force: 1 at the start, one more after each reload that changed something, and after each change of a host name's addresses.
+    /// The sequence number of the running configuration. It starts at 1, and increases with each
+    /// reload that changes something and with each change of a host name's addresses.
     pub generation: u64,
-    /// Totals of all groups and ports.
+    /// Connection and traffic totals across all groups and ports.
     pub totals: Totals,
-    /// The stick table.
+    /// The size and counters of the stick table.
     pub sticks: Sticks,
-    /// Reloads of the configuration.
+    /// The results of configuration reloads.
     pub reloads: Reloads,
-    /// Saves of the stick table.
+    /// The results of saving the stick table to disk.
     pub saves: Saves,
-    /// The process.
+    /// The resources that the process uses.
     pub process: Process,
-    /// Names and paths of everything else.
+    /// The paths of the server's other pages, by name.
     pub links: BTreeMap<String, String>,
 }
 
-/// The node as a whole, with its place in the cluster.
+/// An overview of the node, with its host name and role in the cluster.
 #[derive(Debug, Serialize)]
 #[cfg_attr(test, derive(ToSchema))]
 pub(in crate::stats) struct NodeOverview {
@@ -71,146 +73,155 @@ pub(in crate::stats) struct NodeOverview {
     overview: Overview,
     /// This node's `host` in `[[peers]]`; null for a standalone node.
     host: Option<String>,
-    /// Whether it only votes, and serves no clients.
+    /// Whether this node is a witness, which votes in the cluster but serves no clients.
     witness: bool,
-    /// Connections since the start that were refused, or whose target could not be connected.
+    /// Number of connections since the process started that were refused, or whose server could not
+    /// be connected.
     failed: u64,
 }
 
-/// Totals of the node. Counters begin at the start of the process.
+/// The node's connection and traffic totals. Counters begin when the process starts.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 #[cfg_attr(test, derive(ToSchema))]
 pub struct Totals {
-    /// Open connections.
+    /// Number of open connections.
     pub connections: u64,
-    /// Most open connections (`max_connections`).
+    /// The limit on open connections (`max_connections`).
     pub max_connections: u64,
-    /// Accepted connections.
+    /// Total number of accepted connections.
     pub accepted: u64,
-    /// Ended connections by reason; every reason is listed.
+    /// Number of ended connections for each reason. Every reason is listed, even if its count is 0.
     pub ended: BTreeMap<String, u64>,
-    /// Bytes from clients to targets.
+    /// Bytes relayed from clients to targets.
     pub bytes_in: u64,
-    /// Bytes from targets to clients.
+    /// Bytes relayed from targets to clients.
     pub bytes_out: u64,
-    /// How often accepting paused because descriptors or memory ran out.
+    /// How often the node stopped accepting connections for a moment, because descriptors or memory
+    /// ran out.
     pub accept_pauses: u64,
-    /// Connections whose key slice did not arrive in time; their key is the address alone.
+    /// Number of connections whose first message did not arrive in time to supply its part of the
+    /// key. Their key is only the client's address.
     pub slice_timeouts: u64,
-    /// Failed connects to targets; each retry counts.
+    /// Number of failed connects to targets. Each retry is counted separately.
     pub connect_failures: u64,
-    /// UDP. Its sessions and bytes are part of the other totals too.
+    /// The UDP counters. UDP sessions and their bytes are also included in the other totals.
     pub udp: Udp,
-    /// Configured groups.
+    /// Number of configured groups.
     pub groups: u64,
-    /// Groups that are Up.
+    /// Number of groups that are Up.
     pub groups_up: u64,
-    /// Whether new clients are accepted: until the process begins to stop.
+    /// Whether the node accepts new clients. It is `false` once the process begins to stop.
     #[serde(skip)]
     pub is_accepting: bool,
-    /// Bytes buffered for slow receivers.
+    /// Bytes that are currently buffered for slow receivers.
     #[serde(skip)]
     pub buffered_bytes: u64,
-    /// Most of these bytes (`max_buffered_bytes`).
+    /// The limit on the bytes buffered for slow receivers (`max_buffered_bytes`).
     #[serde(skip)]
     pub max_buffered_bytes: u64,
-    /// How often a connection had to wait because that limit was reached.
+    /// How often a connection had to wait because `max_buffered_bytes` was reached.
     #[serde(skip)]
     pub buffer_limit_reached: u64,
-    /// Clients with open connections, counted for `max_connections_per_client`.
+    /// Number of clients whose open connections are being counted to enforce
+    /// `max_connections_per_client`.
     #[serde(skip)]
     pub clients_tracked: u64,
-    /// Clients whose connection rate was forgotten early because there were too many clients.
+    /// How often the record of a client's connection rate was dropped early, because too many
+    /// clients were being tracked.
     #[serde(skip)]
     pub client_rates_forgotten: u64,
 }
 
-/// UDP sessions and datagrams. Counters begin at the start of the process.
+/// Counters of UDP sessions and datagrams. They begin when the process starts.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 #[cfg_attr(test, derive(ToSchema))]
 pub struct Udp {
-    /// Configured ports (`udp_ports`).
+    /// Number of configured UDP ports (`udp_ports`).
     pub ports: u64,
-    /// Open sessions.
+    /// Number of open UDP sessions.
     pub sessions: u64,
-    /// Open sessions whose server has not answered yet.
+    /// Number of open UDP sessions whose server has not replied yet.
     pub unanswered: u64,
-    /// Datagrams sent to targets.
+    /// Number of datagrams relayed from clients to targets.
     pub datagrams_in: u64,
-    /// Datagrams sent to clients.
+    /// Number of datagrams relayed from targets to clients.
     pub datagrams_out: u64,
-    /// Datagrams that were received and not sent on: their session was refused, or a queue was full.
+    /// Number of received datagrams that were dropped, because their session was refused or a queue
+    /// was full.
     pub datagrams_dropped: u64,
 }
 
-/// The stick table. Counters begin at the start of the process.
+/// The size and counters of the stick table. Counters begin when the process starts.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 #[cfg_attr(test, derive(ToSchema))]
 pub struct Sticks {
-    /// Sticks, including expired ones that are not removed yet.
+    /// Number of sticks, including expired sticks that have not been removed yet.
     pub entries: u64,
-    /// Most sticks (`stick_table_max_entries`).
+    /// The maximum number of sticks (`stick_table_max_entries`).
     pub max_entries: u64,
     /// How long a stick is kept after its last activity (`expiration`).
     pub expiration_seconds: f64,
-    /// Clients without a valid stick that were assigned to a group.
+    /// How often a client without a valid stick was assigned to a group.
     pub assignments: u64,
-    /// Connections whose client had a valid stick.
+    /// Number of connections whose client already had a valid stick.
     pub hits: u64,
-    /// Valid sticks moved to another group because theirs was Disabled, removed or unreachable.
+    /// Number of valid sticks that were moved to another group, because their group was Disabled,
+    /// removed or unreachable.
     pub reassignments: u64,
-    /// New sticks moved to another group because the first one was full, could not be connected, or
-    /// cannot serve this client (`transparent`).
+    /// Number of new sticks that were moved because the first group chosen was full, could not be
+    /// connected, or cannot serve the client (`transparent`).
     pub moves: u64,
-    /// Expired sticks.
+    /// Number of sticks that have expired.
     pub expiries: u64,
-    /// Sticks removed from a full table to make room for a new client.
+    /// Number of sticks that were removed from a full stick table to make room for a new client.
     pub evictions: u64,
-    /// Connections that got no group.
+    /// Number of connections for which the stick table returned no group.
     pub refusals: u64,
 }
 
-/// Reloads of the configuration since the start.
+/// The results of configuration reloads since the process started.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 #[cfg_attr(test, derive(ToSchema))]
 pub struct Reloads {
-    /// Successful reloads, including those that changed nothing.
+    /// Number of successful reloads, including reloads that changed nothing.
     pub succeeded: u64,
-    /// Refused reloads.
+    /// Number of reloads that were refused and left the configuration unchanged.
     pub refused: u64,
-    /// When the last reload was; null before the first.
+    /// The time of the last reload, successful or not; null before the first reload.
     #[cfg_attr(test, schema(value_type = Option<String>, format = DateTime))]
     pub last: Option<Timestamp>,
-    /// Why the last reload was refused; empty if it succeeded.
+    /// Why the last reload was refused; empty if that reload succeeded.
     pub last_problems: Vec<String>,
-    /// When a reload last succeeded, or the start.
+    /// The time of the last successful reload, or of the process's start if there was none.
     #[serde(skip)]
     pub last_success: Timestamp,
-    /// Since when the configuration in force is in force.
+    /// When the running configuration took effect: at the start, or at the last reload that changed
+    /// something.
     #[serde(skip)]
     pub in_force_since: Timestamp,
 }
 
-/// Saves of the stick table since the start.
+/// The results of saving the stick table to disk since the process started.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 #[cfg_attr(test, derive(ToSchema))]
 pub struct Saves {
-    /// Successful saves.
+    /// Number of successful saves of the stick table.
     pub succeeded: u64,
-    /// Failed saves.
+    /// Number of failed saves of the stick table.
     pub failed: u64,
-    /// Why the last save failed; null if it succeeded.
+    /// Why the last save failed; null if that save succeeded.
     pub last_error: Option<String>,
-    /// Records written to the journal, which has the changes since the last save.
+    /// Number of records written to the journal, which holds the stick table's changes since the
+    /// last full save.
     #[serde(skip)]
     pub journal_records: u64,
-    /// Journals that could not be created or written.
+    /// How often a journal of the stick table could not be created or written.
     #[serde(skip)]
     pub journal_failures: u64,
 }
 
 impl Statistics {
-    /// The node as a whole.
+    /// Returns an overview of the node, as `/api/v1/` shows it.
     pub fn overview(&self) -> Overview {
         let sources = &self.sources;
         let generation = sources.proxy.in_force();
@@ -317,7 +328,8 @@ impl Statistics {
         self.reloads.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Counts a reload: with its changes, or with the problems for which it was refused.
+    /// Records the result of a reload. `Ok` holds the changes that were applied, and `Err` the
+    /// problems for which the reload was refused.
     pub fn note_reload(&self, result: Result<&[String], &[String]>) {
         let now = Timestamp(SystemTime::now());
         let mut reloads = self.reloads();
@@ -340,7 +352,7 @@ impl Statistics {
 }
 
 impl Reloads {
-    /// No reload yet.
+    /// Returns the initial value for a process that started at `start` and has not been reloaded.
     pub(super) fn none_since(start: Timestamp) -> Reloads {
         Reloads {
             succeeded: 0,

@@ -1,4 +1,4 @@
-//! `/api/v1/peers`: the nodes of the cluster.
+//! Serves `/api/v1/peers`, which lists the nodes of the cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,9 +17,10 @@ use crate::stats::response::Response;
 use crate::stats::spec::document::{Busy, Refused};
 use crate::stick_table::replicated::agreed::Agreed;
 
-/// The nodes of the cluster
+/// Lists the nodes of the cluster
 ///
-/// Configured peers and members of the cluster, by id, with their progress in both Raft groups.
+/// Returns the configured peers and the cluster's members, sorted by id, with their progress in
+/// both Raft groups.
 #[cfg_attr(test, utoipa::path(get, path = "/api/v1/peers", tag = "cluster",
     responses((status = 200, description = "The nodes; none for a standalone node", body = Nodes), Refused, Busy)))]
 pub fn peers(request: &Request<'_>) -> Result<Response, Response> {
@@ -27,64 +28,69 @@ pub fn peers(request: &Request<'_>) -> Result<Response, Response> {
     Ok(Response::json(&request.statistics.nodes()))
 }
 
-/// The nodes of the cluster; none for a standalone node.
+/// The list of the cluster's nodes. It is empty for a standalone node.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Peers {
-    /// Configured peers and members of the cluster, including this node, by id.
+    /// The configured peers and the cluster's members, including this node, sorted by id.
     pub peers: Vec<Peer>,
 }
 
-/// A node, as this node sees it.
+/// The state of one node of the cluster, from the point of view of the node that responds.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 #[cfg_attr(test, derive(ToSchema))]
 pub struct Peer {
-    /// Its id, a MAC address.
+    /// The peer's node id, a MAC address.
     pub node: String,
-    /// Its host name or address, if it is configured.
+    /// The peer's host name or address; null if the peer is not in `[[peers]]`.
     pub host: Option<String>,
-    /// Whether it is this node.
+    /// Whether this entry describes the responding node itself.
     pub own: bool,
-    /// Whether it is in this node's configuration.
+    /// Whether the peer is listed in this node's `[[peers]]`.
     pub configured: bool,
-    /// Whether it is connected in one of the Raft groups; true for this node.
+    /// Whether the peer is connected to this node in at least one Raft group. Always true for this
+    /// node's own entry.
     pub connected: bool,
-    /// The newest version of commands that it understands; null before it has reported one.
+    /// The newest version of the Raft log's command format that the peer supports; null until it
+    /// has reported a version.
     pub version: Option<u16>,
-    /// Why it and this node refuse each other, as text; null if they do not.
+    /// Why the peer and this node reject each other's connections; null if there is no conflict.
     pub conflict: Option<String>,
-    /// Whether its reports count for the status of groups: it has sent one and was not silent for long.
+    /// Whether the peer's configuration is used to decide the status of groups. This requires that
+    /// the peer has reported its configuration, and has not been unreachable for long.
     pub present: bool,
-    /// Whether it may keep sticks for its open connections.
+    /// Whether the peer is registered with the cluster, so that its open connections keep their
+    /// sticks from expiring.
     pub has_session: bool,
-    /// The node in the Raft group of the stick table.
+    /// The peer's state in the Raft group of the stick table.
     pub stick_table: Member,
-    /// The node in the Raft group of the health checks.
+    /// The peer's state in the Raft group of the health checks.
     pub healthchecks: Member,
 }
 
-/// The nodes of the cluster; none for a standalone node.
+/// The list of the cluster's nodes. It is empty for a standalone node.
 #[derive(Debug, Serialize)]
 #[cfg_attr(test, derive(ToSchema), schema(as = Peers))]
 pub(in crate::stats) struct Nodes {
-    /// Configured peers and members of the cluster, including this node, by id.
+    /// The configured peers and the cluster's members, including this node, sorted by id.
     peers: Vec<PeerWithRole>,
 }
 
-/// A node, and whether it serves clients.
+/// The state of one node of the cluster, and whether that node is a witness.
 #[derive(Debug, Serialize)]
 #[cfg_attr(test, derive(ToSchema))]
 struct PeerWithRole {
     #[serde(flatten)]
     peer: Peer,
-    /// Whether it only votes, by this node's file.
+    /// Whether this node's configuration marks the peer as a witness, which votes but serves no
+    /// clients.
     witness: bool,
 }
 
-/// The host names or addresses of the configured peers, including this node.
+/// The host name or address of each configured peer, including this node.
 pub(super) type HostNames = BTreeMap<NodeId, String>;
 
 impl Statistics {
-    /// The nodes of the cluster.
+    /// Returns the state of each node of the cluster. The list is empty for a standalone node.
     pub fn peers(&self) -> Peers {
         let Some(cluster) = &self.sources.cluster else {
             return Peers { peers: Vec::new() };
@@ -98,7 +104,8 @@ impl Statistics {
         )
     }
 
-    /// [`Statistics::peers`] as the API shows them.
+    /// Returns [`Statistics::peers`] in the form of `/api/v1/peers`, which adds whether each node
+    /// is a witness.
     pub(in crate::stats) fn nodes(&self) -> Nodes {
         let generation = self.sources.proxy.in_force();
         let with_role = |peer: Peer| {

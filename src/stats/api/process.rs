@@ -1,4 +1,4 @@
-//! The process, as the kernel sees it: a part of `/api/v1/`.
+//! Reads the resource usage of this process from the kernel, for the field `process` of `/api/v1/`.
 
 use std::fs;
 use std::sync::{Mutex, PoisonError};
@@ -11,31 +11,32 @@ use utoipa::ToSchema;
 
 /// Clock ticks per second in `/proc` (`USER_HZ`), the same on every Linux.
 const TICKS_PER_SECOND: f64 = 100.0;
-/// How long a count of descriptors is used again, where counting is slow.
+/// How long the number of open descriptors is cached, on kernels that require listing
+/// `/proc/self/fd` to count them.
 const COUNT_LIFETIME: Duration = Duration::from_secs(1);
 
-/// The process. What cannot be read is 0.
+/// The resource usage of the process. A value that cannot be read is 0.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 #[cfg_attr(test, derive(ToSchema))]
 pub struct Process {
-    /// Its id.
+    /// The process id.
     pub pid: u32,
-    /// Resident memory.
+    /// The resident memory (RSS) of the process.
     pub resident_bytes: u64,
-    /// Open descriptors.
+    /// Number of open file descriptors.
     pub open_descriptors: u64,
-    /// Most open descriptors.
+    /// The limit on open file descriptors.
     pub max_descriptors: u64,
-    /// Threads.
+    /// Number of threads in the process.
     pub threads: u64,
-    /// CPU time used.
+    /// The CPU time that the process has used, in user and system mode together.
     pub cpu_seconds: f64,
-    /// Log lines that were lost because the log could not be written fast enough.
+    /// Number of log lines that were lost because the log could not be written fast enough.
     pub log_lines_lost: u64,
 }
 
 impl Process {
-    /// Reads the current values.
+    /// Reads the current resource usage of this process, mostly from `/proc`.
     pub(super) fn now() -> Process {
         let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
         let stat = fs::read_to_string("/proc/self/stat").unwrap_or_default();
@@ -51,8 +52,9 @@ impl Process {
     }
 }
 
-/// Since Linux 6.2 the size of `/proc/self/fd` is the number of open descriptors. Before, the
-/// directory must be listed, which is slow if there are many.
+/// Returns the number of open descriptors. Since Linux 6.2, that number is the size of
+/// `/proc/self/fd`. Older kernels require listing the directory, which is slow with many
+/// descriptors.
 fn open_descriptors() -> u64 {
     match fs::metadata("/proc/self/fd").map_or(0, |fd| fd.len()) {
         0 => recently_listed_descriptors(),
@@ -75,19 +77,21 @@ fn recently_listed_descriptors() -> u64 {
 
 fn listed_descriptors() -> u64 {
     let list = fs::read_dir("/proc/self/fd");
-    // One of them belongs to the listing itself.
+    // Subtract the descriptor that `read_dir` itself has opened.
     list.map_or(0, |list| list.count().saturating_sub(1)) as u64
 }
 
-/// The number in a line of `/proc/self/status`.
+/// Returns the number on the line of `/proc/self/status` that starts with `name`, or 0 if there is
+/// no such line.
 fn status_field(status: &str, name: &str) -> u64 {
     let line = status.lines().find_map(|line| line.strip_prefix(name));
     let number = line.and_then(|rest| rest.split_whitespace().next());
     number.and_then(|number| number.parse().ok()).unwrap_or(0)
 }
 
-/// User and system time: fields 14 and 15 of `/proc/self/stat`. They are counted from the end of the
-/// program's name, which may contain anything.
+/// Returns the user plus system CPU time, from fields 14 and 15 of `/proc/self/stat`. The fields
+/// are counted from the `)` that ends the program's name, because the name may contain any
+/// character.
 fn cpu_ticks(stat: &str) -> u64 {
     let behind_name = stat.rsplit(')').next().unwrap_or_default();
     let times = behind_name.split_whitespace().skip(11).take(2);
@@ -109,7 +113,7 @@ mod tests {
             "{process:?}"
         );
         assert!(process.threads >= 1, "{process:?}");
-        // Other tests open and close some meanwhile.
+        // Allow a difference, because other tests open and close descriptors at the same time.
         let few = 200;
         for count in [process.open_descriptors, recently_listed_descriptors()] {
             assert!(count.abs_diff(listed_descriptors()) < few, "{count}");

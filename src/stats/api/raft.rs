@@ -1,4 +1,4 @@
-//! `/api/v1/raft`: the Raft groups of this node.
+//! Serves `/api/v1/raft`, which shows the state of this node's two Raft groups.
 
 use serde::Serialize;
 use tcpffee_raft::core::{PeerProgress, Role};
@@ -20,7 +20,7 @@ use crate::stats::response::Response;
 use crate::stats::spec::document::{Busy, Refused};
 use crate::util::node_hosts::with_hosts;
 
-/// The Raft groups of this node
+/// Shows the state of this node's Raft groups
 #[cfg_attr(test, utoipa::path(get, path = "/api/v1/raft", tag = "cluster",
     responses((status = 200, description = "The Raft groups; null for a standalone node", body = Raft), Refused, Busy)))]
 pub fn raft(request: &Request<'_>) -> Result<Response, Response> {
@@ -28,7 +28,7 @@ pub fn raft(request: &Request<'_>) -> Result<Response, Response> {
     Ok(Response::json(&request.statistics.raft()))
 }
 
-/// The Raft groups of this node. All fields are null for a standalone node.
+/// The state of this node's two Raft groups. All fields are null for a standalone node.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 #[cfg_attr(test, derive(ToSchema))]
 pub struct Raft {
@@ -40,59 +40,65 @@ pub struct Raft {
     pub node: Option<ClusterNode>,
 }
 
-/// A Raft group, as this node sees it.
+/// The state of one Raft group, from this node's point of view.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 #[cfg_attr(test, derive(ToSchema))]
 pub struct RaftGroup {
     /// The cluster's id; null before this node belongs to a cluster.
     pub cluster: Option<String>,
-    /// Progress of creating or joining the cluster, as text.
+    /// A readable description of this node's progress in creating or joining the cluster.
     pub forming: String,
-    /// This node's role.
+    /// This node's role in the Raft group.
     pub role: RaftRole,
-    /// The newest term that this node knows.
+    /// This node's current Raft term.
     pub term: u64,
-    /// The leader's id; null if this node knows none.
+    /// The leader's node id; null if this node currently has no leader.
     pub leader: Option<String>,
-    /// How often this node has seen a new leader since the start.
+    /// How often this node has seen a new leader since the process started.
     pub leader_changes: u64,
-    /// This node's incarnation: the id of its data directory, and how often it was started.
+    /// This node's incarnation: the id of its data directory, and how often the node has started
+    /// with that directory.
     pub life: String,
-    /// The highest committed index that this node knows.
+    /// This node's commit index.
     pub commit: u64,
-    /// The highest index that this node has applied.
+    /// The highest log index that this node has applied.
     pub applied: u64,
-    /// The highest index that is on this node's disk.
+    /// The highest log index that this node has written to disk.
     pub persisted: u64,
-    /// The index of the first entry in the log.
+    /// The index of the first entry in this node's Raft log.
     pub first: u64,
-    /// The index of the last entry in the log.
+    /// The index of the last entry in this node's Raft log.
     pub last: u64,
-    /// Entries in the log.
+    /// Number of entries in this node's Raft log.
     pub log_entries: u64,
-    /// Bytes of the log in memory.
+    /// The size of the Raft log in memory.
     pub log_bytes: u64,
-    /// The cluster's clock in seconds. It is part of the log, so all nodes have the same time.
+    /// The cluster's clock, in seconds. The time is stored in the Raft log, so it is the same on
+    /// all nodes.
     pub time_seconds: f64,
-    /// The newest version of commands that all members understand.
+    /// The newest version of the Raft log's command format that all members support.
     pub version: u16,
-    /// The last index that the newest snapshot contains; null without a snapshot.
+    /// The last log index that the newest snapshot covers; null without a snapshot.
     pub snapshot: Option<u64>,
-    /// The size of the newest snapshot.
+    /// The size of the newest snapshot; null without a snapshot.
     pub snapshot_bytes: Option<u64>,
-    /// Whether this node has a lease: it may answer from its own copy of the data.
+    /// Whether this node has a lease: the leader's permission to answer from its own copy of the
+    /// data.
     pub has_lease: bool,
-    /// Whether this node takes part in the Raft group; if not, `trouble` says why.
+    /// Whether this node takes part in the Raft group. If not, `trouble` gives the reason.
     pub takes_part: bool,
-    /// What is wrong on this node, as text; null if nothing is.
+    /// A description of this node's problem in the Raft group, such as a hanging disk; null if
+    /// there is no problem.
     pub trouble: Option<String>,
-    /// Proposals of this node that wait to be sent to the leader.
+    /// Number of this node's proposals that wait to be sent to the leader.
     pub proposals_waiting: u64,
-    /// Proposals that wait at this node for the log, while it is the leader.
+    /// Number of proposals from all nodes that wait for their result on this node, because it is
+    /// the leader.
     pub proposals_at_leader: u64,
-    /// Counters since the start.
+    /// Counters of this Raft group since the process started.
     pub counts: RaftCounts,
-    /// Nodes that refuse each other. This node's own id is among them if another node uses it too.
+    /// The nodes that this node rejects, or is rejected by. This node's own id is listed if another
+    /// node uses the same id.
     pub conflicts: Vec<Conflict>,
     /// The members of the cluster, including this node.
     pub members: Vec<Member>,
@@ -103,109 +109,114 @@ pub struct RaftGroup {
 #[cfg_attr(test, derive(ToSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum RaftRole {
-    /// It leads.
+    /// The node is the leader.
     Leader,
-    /// It follows the leader and votes.
+    /// The node follows the leader, and has a vote.
     Follower,
-    /// It is a candidate in an election.
+    /// The node is a candidate in an election.
     Candidate,
-    /// It follows the leader and does not vote yet.
+    /// The node follows the leader, but has no vote yet.
     Learner,
 }
 
-/// Counters of a Raft group since the start of this node.
+/// This node's counters for one Raft group, since the process started.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 #[cfg_attr(test, derive(ToSchema))]
 pub struct RaftCounts {
-    /// Elections won by this node.
+    /// Number of elections that this node has won.
     pub elections_won: u64,
-    /// Received Raft messages.
+    /// Number of Raft messages received.
     pub messages_received: u64,
-    /// Sent Raft messages.
+    /// Number of Raft messages sent.
     pub messages_sent: u64,
-    /// Writes of the log to disk (fsync).
+    /// How often the Raft log was synced to disk (fsync).
     pub syncs: u64,
-    /// Applied entries.
+    /// Number of log entries that this node has applied.
     pub entries_applied: u64,
-    /// Messages of a leader dropped because the log was full.
+    /// Number of append messages from a leader that were dropped because this node's Raft log was
+    /// full.
     pub appends_dropped: u64,
-    /// Snapshots taken.
+    /// Number of snapshots that this node has taken.
     pub snapshots_taken: u64,
-    /// Snapshots that could not be taken.
+    /// Number of failed attempts to take a snapshot.
     pub snapshots_failed: u64,
-    /// Snapshots received from a leader and restored.
+    /// Number of snapshots that this node has received from a leader and restored.
     pub snapshots_restored: u64,
-    /// Commands proposed by this node.
+    /// Number of commands that this node has proposed.
     pub proposed: u64,
-    /// Proposed commands that were answered.
+    /// Number of this node's proposed commands that got a result.
     pub answered: u64,
-    /// Repeated proposals.
+    /// How often this node has resent a proposal.
     pub sent_again: u64,
-    /// Proposed commands without an answer: timed out or refused.
+    /// Number of this node's proposed commands that got no result, because they timed out or were
+    /// refused.
     pub unanswered: u64,
 }
 
-/// Two nodes that refuse each other.
+/// Another node that this node rejects or is rejected by, with the reason.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[cfg_attr(test, derive(ToSchema))]
 pub struct Conflict {
     /// The other node's id, a MAC address.
     pub node: String,
-    /// Its host name or address, if it is configured.
+    /// The other node's host name or address; null if that node is not in `[[peers]]`.
     pub host: Option<String>,
-    /// Why they refuse each other, as text.
+    /// Why the two nodes reject each other's connections.
     pub reason: String,
 }
 
-/// A node of a Raft group. Only the leader knows the progress of the others: those fields are null on
-/// other nodes.
+/// The state of one node in a Raft group. The fields about replication progress are null unless the
+/// responding node is the leader.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 #[cfg_attr(test, derive(ToSchema))]
 pub struct Member {
-    /// The node's id, a MAC address.
+    /// The member's node id, a MAC address.
     pub node: String,
-    /// Its host name or address, if it is configured.
+    /// The member's host name or address; null if the member is not in `[[peers]]`.
     pub host: Option<String>,
-    /// Whether it is this node.
+    /// Whether this entry describes the responding node itself.
     pub own: bool,
-    /// Whether it is a member of the cluster; false for a configured peer that has not joined.
+    /// Whether the node is a member of the cluster; false for a configured peer that has not
+    /// joined.
     pub belongs: bool,
-    /// Whether it votes.
+    /// Whether the member has a vote in elections.
     pub votes: bool,
-    /// Whether it is connected; true for this node.
+    /// Whether the member is connected to this node. Always true for this node's own entry.
     pub connected: bool,
-    /// The highest index up to which its log is known to equal the leader's.
+    /// The highest index up to which the member's log is known to match the leader's log.
     pub matched: Option<u64>,
-    /// The highest index that it has applied.
+    /// The highest log index that the member has applied.
     pub applied: Option<u64>,
-    /// How many entries it is behind the leader's log.
+    /// Number of entries by which the member's log is behind the leader's log.
     pub lag: Option<u64>,
-    /// How the leader sends entries to it.
+    /// How the leader currently sends log entries to the member.
     pub flow: Option<RaftFlow>,
-    /// How much of a snapshot it has received; null unless one is being sent.
+    /// How many bytes of a snapshot the member has received; null unless a snapshot is being sent.
     pub snapshot_bytes: Option<u64>,
-    /// Seconds since its last message.
+    /// Seconds since the leader last received a message from the member.
     pub silent_seconds: Option<f64>,
-    /// Its last known incarnation.
+    /// The member's last known incarnation: the id of its data directory, and how often it has
+    /// started.
     pub life: Option<String>,
-    /// The newest version of commands that it understands; null before it has reported one.
+    /// The newest version of the Raft log's command format that the member supports; null until it
+    /// has reported a version.
     pub version: Option<u16>,
-    /// The connections between it and this node; none for this node itself.
+    /// The connections between the member and this node; empty for this node's own entry.
     pub links: Vec<Link>,
-    /// Why it and this node refuse each other, as text; null if they do not.
+    /// Why the member and this node reject each other's connections; null if there is no conflict.
     pub conflict: Option<String>,
 }
 
-/// How a leader sends entries to a member.
+/// How a leader sends log entries to a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[cfg_attr(test, derive(ToSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum RaftFlow {
-    /// One message at a time, until the leader knows where the logs agree.
+    /// The leader sends one message at a time, until it finds the index at which both logs match.
     Probe,
-    /// As entries arrive, without waiting for acknowledgements.
+    /// The leader sends new entries immediately, without waiting for acknowledgements.
     Replicate,
-    /// No entries: the member needs a snapshot first.
+    /// The leader sends no entries, because the member needs a snapshot first.
     Snapshot,
 }
 
@@ -213,23 +224,25 @@ pub enum RaftFlow {
 #[derive(Clone, Debug, PartialEq, Serialize)]
 #[cfg_attr(test, derive(ToSchema))]
 pub struct Link {
-    /// What it carries.
+    /// Whether the connection carries Raft messages or proposals.
     pub purpose: LinkPurpose,
-    /// Which side connects.
+    /// Whether this node or the peer opens the connection.
     pub direction: LinkDirection,
     /// The address that this node connects to; null for an incoming connection.
     pub address: Option<String>,
-    /// Its state.
+    /// Whether the connection is down, being established, or established.
     pub state: LinkState,
-    /// Seconds since it was established; null unless it is.
+    /// Seconds since the connection was established; null while it is not established.
     pub open_seconds: Option<f64>,
-    /// Why the last connection ended or failed; null if none has.
+    /// Why the last connection ended or could not be opened; null if none has failed, or a new
+    /// connection has opened since.
     pub last_error: Option<String>,
-    /// Sent bytes, including those of earlier connections.
+    /// Bytes sent on this connection and on the earlier connections that it replaced.
     pub sent_bytes: u64,
-    /// Received bytes, including those of earlier connections.
+    /// Bytes received on this connection and on the earlier connections that it replaced.
     pub received_bytes: u64,
-    /// Messages that were not sent: without a connection, with a full queue, or lost with a connection.
+    /// Number of messages that were not sent, because there was no connection, the send queue was
+    /// full, or the connection closed while they were queued.
     pub dropped_messages: u64,
 }
 
@@ -238,20 +251,20 @@ pub struct Link {
 #[cfg_attr(test, derive(ToSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum LinkPurpose {
-    /// Raft messages.
+    /// The connection carries Raft messages.
     Logs,
-    /// Proposals to the leader, and their answers.
+    /// The connection carries proposals to the leader, and the leader's replies.
     Proposals,
 }
 
-/// Which side connects.
+/// Which side opens a connection between two nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[cfg_attr(test, derive(ToSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum LinkDirection {
-    /// This node.
+    /// This node opens the connection.
     Outgoing,
-    /// The peer.
+    /// The peer opens the connection.
     Incoming,
 }
 
@@ -260,16 +273,16 @@ pub enum LinkDirection {
 #[cfg_attr(test, derive(ToSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum LinkState {
-    /// Not connected.
+    /// There is no connection.
     Down,
-    /// Being established.
+    /// The connection is being established.
     Connecting,
-    /// Established.
+    /// The connection is established.
     Connected,
 }
 
 impl Statistics {
-    /// The Raft groups of this node, and how it serves clients.
+    /// Returns the state of this node's Raft groups, as `/api/v1/raft` shows it.
     pub fn raft(&self) -> Raft {
         let Some(cluster) = &self.sources.cluster else {
             return Raft {
@@ -299,7 +312,8 @@ impl Statistics {
 }
 
 impl RaftGroup {
-    /// A Raft group at the time `now` of the node's clock.
+    /// Converts the Raft driver's `status` to the API's form. `now` is the current time on the
+    /// node's Raft clock, and is used to compute how long connections have been open.
     pub(super) fn new(
         status: &Status,
         leader_changes: u64,
@@ -380,12 +394,14 @@ impl RaftCounts {
 }
 
 impl Member {
-    /// A node, whether it is a member or not.
+    /// Describes node `id` in the Raft group with this `status`. The node need not be a member of
+    /// that group.
     pub(super) fn new(status: &Status, id: NodeId, hosts: &HostNames, now: NodeTime) -> Member {
         let is_node = |member: &&PeerProgress| member.id == id;
         let progress = status.members.iter().find(is_node);
         let own = id == status.node;
-        // A leader's own progress is not among that of the others.
+        // If this node is the leader, take its progress from `status` itself, because
+        // `status.members` lists only the other nodes.
         let is_leader = own && status.role == Role::Leader;
         let of_leader = |value: u64| is_leader.then_some(value);
         let matched = progress.map(|member| member.matched.0);

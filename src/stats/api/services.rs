@@ -1,4 +1,4 @@
-//! `/api/v1/services`: one row for each service.
+//! Serves `/api/v1/services`, which shows a summary of each service.
 
 use serde::Serialize;
 #[cfg(test)]
@@ -14,9 +14,10 @@ use crate::stats::response::Response;
 #[cfg(test)]
 use crate::stats::spec::document::{Busy, Refused};
 
-/// Services
+/// Lists the services
 ///
-/// An array, by name. The top level of the file comes first, if it has ports.
+/// Returns an array, sorted by name. The unnamed service at the top level of the configuration file
+/// comes first, if it has ports.
 #[cfg_attr(test, utoipa::path(get, path = "/api/v1/services", tag = "groups",
     responses((status = 200, description = "The services", body = Vec<ServiceSummary>), Refused, Busy)))]
 pub(in crate::stats) fn services(request: &Request<'_>) -> Result<Response, Response> {
@@ -24,30 +25,31 @@ pub(in crate::stats) fn services(request: &Request<'_>) -> Result<Response, Resp
     Ok(Response::json(&request.statistics.services()))
 }
 
-/// A service, with the sums of its groups.
+/// A service, with totals across its groups.
 #[derive(Debug, Default, Serialize)]
 #[cfg_attr(test, derive(ToSchema))]
 pub(in crate::stats) struct ServiceSummary {
-    /// Its name; null for the top level of the file.
+    /// The service's name; null for the service at the top level of the configuration file.
     pub name: Option<String>,
-    /// Its listened ports.
+    /// The ports on which the service listens.
     #[cfg_attr(test, schema(example = "21, 30000-30099, udp/53"))]
     ports: String,
-    /// Its groups.
+    /// Number of groups in the service.
     pub groups: u64,
-    /// Groups that are Up.
+    /// Number of the service's groups that are Up.
     pub groups_up: u64,
-    /// Groups that are `failing`, whatever their status.
+    /// Number of the service's groups that fail their health checks or clients' connects
+    /// (`failing`), whatever their status.
     groups_failing: u64,
-    /// Sticks of its groups.
+    /// Number of sticks that point to the service's groups.
     sticks: u64,
-    /// Open connections and UDP sessions on this node.
+    /// Number of the service's open connections and UDP sessions on this node.
     connections: u64,
-    /// Whether each port has a group that is Up.
+    /// Whether each of the service's ports has a group that is Up.
     takes_new_clients: bool,
 }
 
-/// All groups as those of the top level.
+/// Builds a summary that attributes all of the node's groups to the unnamed top-level service.
 impl From<&Totals> for ServiceSummary {
     fn from(totals: &Totals) -> ServiceSummary {
         ServiceSummary {

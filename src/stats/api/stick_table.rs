@@ -1,4 +1,4 @@
-//! `/api/v1/stick_table`: which client belongs to which group.
+//! Serves `/api/v1/stick_table`, which shows the group of each known client.
 
 use serde::Serialize;
 #[cfg(test)]
@@ -16,17 +16,20 @@ use crate::stats::spec::document::{Busy, Refused};
 use crate::stick_table::listing::EntryView;
 use crate::stick_table::{AddressFilter, ClientIp, Cursor, Key, KeyRef, PageLimits};
 
-/// A page ends after this many bytes of slices. Clients choose them, and each byte may take ten in
-/// JSON.
+/// A page of sticks ends when the slices (the parts of keys taken from first messages) reach this
+/// total size. The limit is needed because clients control the slices, and each byte can take ten
+/// bytes in JSON.
 const SLICE_BYTES_PER_PAGE: usize = 128 * 1_024;
-/// A page ends after this many slots of the table, whether they match or not.
+/// The maximum number of hash table slots that are scanned for one page of sticks, whether or not
+/// they match the filter.
 const SLOTS_PER_PAGE: usize = 131_072;
 
-/// The stick table
+/// Lists the stick table
 ///
-/// Which client belongs to which group, in pages: pass `next` of a page as `after` of the following one.
-/// While sticks come and go, a stick that stays is listed exactly once. With a filter, a page
-/// may be short or empty although more follow.
+/// Returns the group of each known client, in pages. To get the following page, pass the value of
+/// `next` as the parameter `after`. A stick that exists throughout the paging is listed exactly
+/// once, even if other sticks come and go. With a filter, a page may be short or empty although
+/// more sticks follow.
 #[cfg_attr(test, utoipa::path(get, path = "/api/v1/stick_table", tag = "stick table",
     params(
         ("limit" = Option<u32>, Query, minimum = 1, maximum = 1000,
@@ -60,7 +63,7 @@ pub(super) fn parse_cursor(text: &str) -> Result<Cursor, String> {
     Cursor::parse(text).ok_or_else(|| "`next` of the previous page".to_owned())
 }
 
-/// One stick
+/// Shows the stick of one client
 #[cfg_attr(test, utoipa::path(get, path = "/api/v1/stick_table/{key}", tag = "stick table",
     params(("key" = String, Path, example = "192.0.2.77",
         description = "The key as in `Stick.key`, percent-encoded: an address, or an address, a slash and a slice")),
@@ -86,11 +89,12 @@ pub fn stick(request: &Request<'_>) -> Result<Response, Response> {
 #[derive(Clone, Debug, PartialEq, Serialize)]
 #[cfg_attr(test, derive(ToSchema))]
 pub struct StickPage {
-    /// The sticks, at most `limit`. A page may be short or empty although more follow.
+    /// The sticks on this page, at most `limit`. A page may be short or empty although more sticks
+    /// follow.
     pub entries: Vec<Stick>,
-    /// Sticks in the whole table.
+    /// Number of sticks in the whole stick table, regardless of filters.
     pub total: u64,
-    /// `after` for the next page; null on the last page.
+    /// The value to pass as `after` to get the next page; null on the last page.
     pub next: Option<String>,
 }
 
@@ -98,46 +102,51 @@ pub struct StickPage {
 #[derive(Clone, Debug, PartialEq, Serialize)]
 #[cfg_attr(test, derive(ToSchema))]
 pub struct Stick {
-    /// The key: the address, followed by a slash and the slice if it has one. In a named service it begins
-    /// with that name and `@`.
+    /// The client's key: its address, followed by a slash and the `slice` if there is one. In a
+    /// named service, the key begins with the service's name and `@`.
     #[cfg_attr(test, schema(example = "192.0.2.77/LOGIN\\x00"))]
     pub key: String,
-    /// The client's address, or its network with `key_ipv6_prefix`; `*` if the key has none.
+    /// The client's address, or its network if `key_ipv6_prefix` is set; `*` if the key contains no
+    /// address.
     pub ip: String,
-    /// The slice of the client's first message; null if the key is the address alone.
+    /// The part of the key that is taken from the client's first message; null if the key is only
+    /// the address.
     pub slice: Option<String>,
-    /// The client's group.
+    /// The id of the client's group.
     pub group: u32,
-    /// The name of that group, if it has one; otherwise absent.
+    /// The name of the client's group; absent if the group has no name.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub group_name: Option<String>,
-    /// The client's service; absent for the top level of the file.
+    /// The name of the client's service; absent for the service at the top level of the
+    /// configuration file.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub service: Option<String>,
-    /// When the stick expires; null while the client has a connection, 0 if it has expired and is not
-    /// removed yet.
+    /// Seconds until the stick expires. Null while the client has an open connection, and 0 if the
+    /// stick has expired but is not removed yet.
     pub expires_in_seconds: Option<f64>,
-    /// The client's open connections; in a cluster, the number of nodes that have some.
+    /// Number of the client's open connections. In a cluster, this is instead the number of nodes
+    /// on which the client has connections.
     pub connections: u32,
-    /// Whether no connection to the group has succeeded yet.
+    /// Whether the stick is still provisional, which means that none of the client's connections
+    /// has reached the group yet.
     pub provisional: bool,
 }
 
-/// Which sticks a page shows.
+/// The filters, position and size of one page of the stick table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StickSelection {
-    /// Most sticks.
+    /// The maximum number of sticks on the page.
     pub limit: usize,
-    /// Where the page begins; `None` for the first page.
+    /// The position in the stick table at which the page begins. `None` for the first page.
     pub after: Option<Cursor>,
-    /// Only sticks of this group.
+    /// If set, only sticks of the group with this id are listed.
     pub group: Option<u32>,
-    /// Only sticks of these addresses.
+    /// If set, only sticks of this client address or network are listed.
     pub address: Option<AddressFilter>,
 }
 
 impl Statistics {
-    /// A page of the stick table.
+    /// Returns the page of the stick table that `selection` describes.
     pub fn sticks_page(&self, selection: &StickSelection) -> StickPage {
         let (table, now) = (&self.sources.table, self.sources.clock.now());
         let limits = PageLimits {
@@ -157,7 +166,9 @@ impl Statistics {
                 let ip = ClientIp::new(ip, generation.config.key_ipv6_prefix);
                 let is_wanted =
                     |key: KeyRef<'_>, of| key.parts().address == Some(ip) && has_group(of);
-                // Each service has the client's entries in another place.
+                // Look up the address directly only if there are no named services. Otherwise scan
+                // the table, because each service stores the client's sticks at a different
+                // position.
                 if generation.config.named_services().is_empty() {
                     table.find_of_address(ip, selection.after, limits, now, |_, of| has_group(of))
                 } else {
@@ -182,7 +193,8 @@ impl Statistics {
         }
     }
 
-    /// The stick of a key. With `key_ipv6_prefix`, any address of the client's network finds it.
+    /// Returns the stick of `key`, or `None` if there is none. With `key_ipv6_prefix`, any address
+    /// in the client's network finds the stick.
     pub fn stick(&self, key: Key) -> Option<Stick> {
         let generation = self.sources.proxy.in_force();
         let key = key.cut_to(generation.config.key_ipv6_prefix);
@@ -194,7 +206,7 @@ impl Statistics {
 
 pub(super) fn shown(entry: &EntryView, groups: &Groups) -> Stick {
     let key = entry.key.as_ref().to_string();
-    // An address has no slash.
+    // The slice starts after the first slash, because the key's address part contains no slash.
     let slice = key.split_once('/').map(|(_, slice)| slice.to_owned());
     let (parts, group) = (entry.key.as_ref().parts(), groups.of_stick(entry.group));
     Stick {
@@ -212,7 +224,7 @@ pub(super) fn shown(entry: &EntryView, groups: &Groups) -> Stick {
     }
 }
 
-/// A network, in the form in which keys have their addresses.
+/// An IP network as 128 bits and a mask, for comparing it with the addresses in stick keys.
 struct KeyNetwork {
     is_v4: bool,
     bits: u128,
@@ -223,7 +235,8 @@ impl KeyNetwork {
     fn new(network: IpNetwork) -> KeyNetwork {
         let ip = ClientIp::new(network.address, 128);
         let is_v4 = ip.ip().is_ipv4();
-        // An IPv4 address is in the last 32 bits.
+        // Add 96 to an IPv4 prefix length, because an IPv4 address occupies the last 32 of the 128
+        // bits.
         let before = if network.address.is_ipv4() { 96 } else { 0 };
         let host_bits = 128 - (before + u32::from(network.prefix));
         KeyNetwork {

@@ -1,4 +1,4 @@
-//! Health checks.
+//! Defines the metrics of the health checks.
 
 use super::Snapshot;
 use super::format::{MAX_SERIES, Metric, Series, counter, gauge, histogram};
@@ -57,7 +57,8 @@ fn by_check(node: &Snapshot, out: &mut Series<'_>, state: fn(&Check) -> CheckSta
     out.limited(MAX_SERIES, ["group", "check", "kind"], &[], &series, None);
 }
 
-/// Writes one series per target. `parts` calls share [`MAX_SERIES`].
+/// Writes one series for each target of each health check. `parts` is how often the metric calls
+/// this function; the calls share the limit [`MAX_SERIES`] equally.
 fn by_target(
     node: &Snapshot,
     out: &mut Series<'_>,

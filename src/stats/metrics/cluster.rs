@@ -1,11 +1,11 @@
-//! The cluster: the Raft groups of this node, and how it serves clients. A standalone node has no series
-//! here.
+//! Defines the metrics of this node's Raft groups and of its work in the cluster. On a standalone
+//! node, these metrics have no series.
 
 use super::format::{Metric, Text, counter, gauge, histogram};
 use crate::stats::api::cluster_node::ClusterNode;
 use crate::stats::api::raft::{Raft, RaftGroup, RaftRole};
 
-/// Read from each Raft group; the label `raft` has its name.
+/// The metrics that exist once for each Raft group. The label `raft` holds the Raft group's name.
 const RAFT: &[Metric<RaftGroup>] = &[
     gauge(
         "tcpffee_raft_role",

@@ -1,22 +1,25 @@
-//! Prometheus' text format 0.0.4: metrics with HELP and TYPE, series with labels.
+//! Writes Prometheus' text format 0.0.4: metrics with HELP and TYPE lines, and series with labels.
 
 use std::collections::HashMap;
 use std::fmt::{Display, Write};
 
 use crate::util::histogram::Histogram;
 
-/// Most series of a metric by port, target or group. The others are summed in one with the label
-/// value `OTHER`.
+/// The maximum number of series for a metric that has one series per port, target or group. The
+/// remaining series are summed into one, with the label value `other`.
 pub const MAX_SERIES: usize = 1_000;
-/// Stands for all that have no series of their own.
+/// The label value of the series that sums all ports, targets or groups without a series of their
+/// own.
 pub const OTHER: &str = "other";
-/// The longest label value, in characters. Host names are shorter.
+/// The maximum length of a label value, in characters. Longer values are truncated; any host name
+/// fits.
 const MAX_LABEL_CHARS: usize = 512;
 
-/// Names and values of labels.
+/// The labels of a series, as pairs of name and value.
 pub type Labels<'a> = &'a [(&'a str, &'a str)];
 
-/// A metric that is read from a `T`.
+/// The definition of a metric: its type, name and help text, and a function that reads its series
+/// from a `T`.
 pub struct Metric<T: 'static> {
     kind: &'static str,
     name: &'static str,
@@ -24,7 +27,7 @@ pub struct Metric<T: 'static> {
     read: fn(&T, &mut Series<'_>),
 }
 
-/// A value that may fall.
+/// Defines a gauge: a metric whose value can rise and fall.
 pub const fn gauge<T>(
     name: &'static str,
     help: &'static str,
@@ -38,7 +41,8 @@ pub const fn gauge<T>(
     }
 }
 
-/// A value that only grows until the process restarts. Its name ends in `_total`.
+/// Defines a counter: a metric whose value only grows until the process restarts. The name must end
+/// in `_total`.
 pub const fn counter<T>(
     name: &'static str,
     help: &'static str,
@@ -52,7 +56,7 @@ pub const fn counter<T>(
     }
 }
 
-/// Durations, counted in buckets.
+/// Defines a histogram: a metric that counts durations in buckets.
 pub const fn histogram<T>(
     name: &'static str,
     help: &'static str,
@@ -66,7 +70,7 @@ pub const fn histogram<T>(
     }
 }
 
-/// A value of a series. With `None` there is no series.
+/// The value of one series. With `Value::None`, the series is omitted.
 #[derive(Clone, Copy, Debug)]
 pub enum Value {
     Integer(u64),
@@ -98,19 +102,21 @@ impl<T: Into<Value>> From<Option<T>> for Value {
     }
 }
 
-/// The text, while it is written.
+/// A builder for the text of the `/metrics` page.
 #[derive(Debug, Default)]
 pub struct Text {
     out: String,
-    /// Metrics with series that were summed, and how many.
+    /// Each metric that has exceeded its limit on series, with the number of series that were
+    /// summed under `other`.
     left_out: Vec<(&'static str, usize)>,
-    /// By the value of the label `group` or `member`: further labels, which name it for people.
+    /// Extra labels with readable names, such as `name` or `host`. They are added to each series
+    /// whose `group` or `member` label equals the map's key.
     pub names: HashMap<String, Vec<(&'static str, String)>>,
 }
 
 impl Text {
-    /// Writes metrics, each with the series of all `sources`. These have the labels that tell them
-    /// apart.
+    /// Writes each of the `metrics`, with the series that it reads from every source. Each entry of
+    /// `sources` has labels that distinguish its series from those of the other sources.
     pub fn write<T>(&mut self, metrics: &[Metric<T>], sources: &[(Labels<'_>, &T)]) {
         for metric in metrics {
             let Metric {
@@ -129,7 +135,7 @@ impl Text {
         }
     }
 
-    /// Adds which series were summed, and returns the text.
+    /// Appends the metric `tcpffee_metrics_series_left_out`, and returns the complete text.
     pub fn finish(mut self) -> String {
         const LEFT_OUT: &[Metric<Vec<(&str, usize)>>] = &[gauge(
             "tcpffee_metrics_series_left_out",
@@ -150,21 +156,21 @@ impl Text {
     }
 }
 
-/// Takes the series of one metric.
+/// A writer for the series of one metric.
 pub struct Series<'a> {
     text: &'a mut Text,
     name: &'static str,
-    /// Labels that all these series have.
+    /// The labels that are added to every series of this writer.
     labels: Labels<'a>,
 }
 
 impl Series<'_> {
-    /// The only series.
+    /// Writes the value of a metric that has only one series.
     pub fn value(&mut self, value: impl Into<Value>) {
         self.add(&[], value);
     }
 
-    /// One of several series, which differ in these labels.
+    /// Writes one series of the metric, identified by `labels`.
     pub fn add(&mut self, labels: Labels<'_>, value: impl Into<Value>) {
         match value.into() {
             Value::Integer(value) => self.sample("", labels, value),
@@ -173,7 +179,7 @@ impl Series<'_> {
         }
     }
 
-    /// A series of a histogram.
+    /// Writes a histogram of durations: its buckets, sum and count.
     pub fn durations(&mut self, labels: Labels<'_>, histogram: &Histogram) {
         let mut bucket = |bound: &str, count: u64| {
             let bound: (&str, &str) = ("le", bound);
@@ -187,8 +193,10 @@ impl Series<'_> {
         self.sample("_count", labels, histogram.count());
     }
 
-    /// Adds at most `most` series. The others are summed, together with `rest`. `names` are the names
-    /// of the labels, `fixed` are further labels of all series.
+    /// Writes the entries of `series`, each with its label values and its count, as at most `most`
+    /// series. Entries that do not fit, and the count `rest`, are summed into one series labelled
+    /// `other`. `names` are the names of the entries' labels. The labels in `fixed` are added to
+    /// every series.
     pub fn limited<const N: usize>(
         &mut self,
         most: usize,

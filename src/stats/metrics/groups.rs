@@ -1,4 +1,4 @@
-//! Groups and their targets.
+//! Defines the metrics of services, groups and targets.
 
 use super::Snapshot;
 use super::format::{MAX_SERIES, Metric, OTHER, Series, Text, counter, gauge, histogram};
@@ -7,7 +7,7 @@ use crate::proxy::{End, GroupTraffic};
 use crate::stats::api::groups::Group;
 use crate::stats::api::services::ServiceSummary;
 
-/// The label value for connections that ended before they had a group.
+/// The value of the label `group` for connections that ended before they got a group.
 const NO_GROUP: &str = "none";
 
 pub(super) const SERVICES: &[Metric<Vec<ServiceSummary>>] = &[
@@ -138,7 +138,8 @@ pub fn write(node: &Snapshot, text: &mut Text) {
     text.write(TRAFFIC, &sources);
 }
 
-/// The groups that have series of their own, and `others` if there are any.
+/// Returns the value of the `group` label and the traffic for each of the first `MAX_SERIES`
+/// groups. Appends `others`, the sum of the remaining groups, if those have had connections.
 fn traffic_by_group<'a>(
     node: &'a Snapshot,
     others: &'a GroupTraffic,
@@ -149,7 +150,8 @@ fn traffic_by_group<'a>(
     own.chain(others).collect()
 }
 
-/// The traffic of all groups without a series of their own.
+/// Sums the traffic of all groups without their own series: groups that are no longer configured,
+/// and groups beyond `MAX_SERIES`.
 fn others(node: &Snapshot) -> GroupTraffic {
     let mut sum = node.other_groups.clone();
     for group in node.groups.iter().skip(MAX_SERIES) {

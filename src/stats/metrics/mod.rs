@@ -1,13 +1,14 @@
-//! `/metrics`: the statistics for Prometheus, in its text format 0.0.4.
+//! Serves `/metrics`: the statistics in Prometheus' text format 0.0.4.
 //!
-//! Each metric is one row of a table: its name, its meaning, and how it is read from the types of the
-//! [`api`](super::api). `docs/METRICS.md` is written from these rows.
+//! Each metric is one row in a constant table, with a name, a help text, and a function that reads
+//! the value from the types of the [`api`](super::api). `docs/METRICS.md` is generated from these
+//! rows.
 
-mod checks; // health checks
-mod cluster; // the Raft groups, and how this node serves clients in the cluster
-mod format; // the text format, and what a row is
-mod groups; // groups and their targets
-mod node; // the node as a whole
+mod checks; // metrics of the health checks
+mod cluster; // metrics of the Raft groups, and of this node's work in the cluster
+mod format; // writes Prometheus' text format, and defines `Metric`
+mod groups; // metrics of services, groups and targets
+mod node; // metrics of the proxy, the stick table and the process
 
 use std::collections::BTreeMap;
 
@@ -29,7 +30,7 @@ use format::Text;
 
 pub use format::MAX_SERIES;
 
-/// Metrics for Prometheus
+/// Returns the metrics for Prometheus
 #[cfg_attr(test, utoipa::path(get, path = "/metrics", tag = "node",
     responses(
         (status = 200, description = "Prometheus' text format 0.0.4", body = String,
@@ -43,27 +44,29 @@ pub(super) fn metrics(request: &Request<'_>) -> Result<Response, Response> {
     Ok(Response::ok(content_type, text.into_bytes()))
 }
 
-/// Everything that metrics are read from, at one moment.
+/// A copy of the statistics, taken at one moment, from which the metrics are read.
 #[derive(Clone, Debug)]
 pub struct Snapshot {
-    /// `/api/v1/`.
+    /// The node's totals, as `/api/v1/` shows them.
     pub overview: Overview,
-    /// The status of `/api/v1/health`.
+    /// Whether `/api/v1/health` reports the node as healthy.
     pub is_healthy: bool,
-    /// Connections by port. [`OTHER_PORT`](crate::proxy::OTHER_PORT) has the sum of those that are not
-    /// counted one by one.
+    /// The connection counters of each listening port. The entry
+    /// [`OTHER_PORT`](crate::proxy::OTHER_PORT) holds the sum for all ports that are not counted
+    /// separately.
     pub ports: BTreeMap<Port, PortTraffic>,
-    /// Connections that ended before they had a group, in the order of [`End::ALL`].
+    /// The number of connections that ended before they got a group, for each reason in the order
+    /// of [`End::ALL`].
     pub ended_without_group: [u64; End::ALL.len()],
-    /// The groups, without their lists of targets and checks.
+    /// The counters of each group, without its lists of targets and health checks.
     pub groups: Vec<Group>,
-    /// The traffic of groups that are not configured any more.
+    /// The summed traffic of the groups that are no longer configured.
     pub other_groups: GroupTraffic,
-    /// The health checks, without their last results.
+    /// The health checks with their targets, without the history of results.
     pub checks: Vec<Check>,
-    /// How long health checks took.
+    /// Histograms of how long health checks took, for each kind of check.
     pub check_durations: Durations,
-    /// `/api/v1/raft`.
+    /// The state of the Raft groups, as `/api/v1/raft` shows it.
     pub raft: Raft,
 }
 
@@ -84,8 +87,8 @@ impl Snapshot {
         }
     }
 
-    /// The metrics in Prometheus' text format. Readiness is no part of a snapshot, as it depends on
-    /// the past: here a healthy node counts as ready.
+    /// Returns the metrics in Prometheus' text format. `tcpffee_ready` is set from `is_healthy`,
+    /// because real readiness depends on earlier decisions, which a snapshot does not contain.
     pub fn to_text(&self) -> String {
         self.text(self.is_healthy, None)
     }
@@ -113,7 +116,8 @@ impl Snapshot {
     }
 }
 
-/// For [`Text::names`].
+/// Returns the extra labels for [`Text::names`]: the name and service of each group, and the host
+/// of each peer.
 fn names(generation: &Generation) -> Vec<(String, Vec<(&'static str, String)>)> {
     let groups = generation.groups.iter().map(|group| {
         let name = group.name.clone().filter(|_| !group.settings.is_numbered());

@@ -1,4 +1,4 @@
-//! The node as a whole: the proxy, its stick table, its process.
+//! Defines the node-wide metrics of the proxy, the stick table and the process.
 
 use std::time::SystemTime;
 

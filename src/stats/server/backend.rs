@@ -1,9 +1,9 @@
-//! The backend: tiny_http, which calls the handler for each request.
+//! The backend of the statistics server: tiny_http, which calls the handler for each request.
 //!
-//! tiny_http accepts any number of connections, starts a thread for each, and waits for clients
-//! without a limit. So it never meets the network: it listens on a Unix socket in a directory that
-//! only this process's user may enter. As soon as the event loop has its fixed number of connections,
-//! socket and directory are removed.
+//! tiny_http accepts any number of connections, starts a thread for each, and has no timeouts. It
+//! is therefore never exposed to the network. It listens on a Unix socket, in a directory that only
+//! this process's user may enter. As soon as the event loop has opened its fixed number of
+//! connections, the socket and the directory are removed.
 
 use std::borrow::Cow;
 use std::fs::{DirBuilder, File, OpenOptions};
@@ -24,35 +24,41 @@ use crate::stats::request::Access;
 use crate::stats::response::{Response, accepts_gzip};
 use crate::util::threads;
 
-/// Connections from the event loop, and so requests at once. Each has a thread.
+/// The number of connections from the event loop to the backend, and thus of requests handled at
+/// once. Each connection has a handler thread.
 pub const CONNECTIONS: usize = 4;
-/// The header that stands for [`Access::StatusOnly`].
+/// The internal header with which the event loop marks a request to the backend as
+/// [`Access::StatusOnly`].
 pub const STATUS_ONLY: &str = "X-Status-Only";
-/// The most threads that tiny_http starts: one accepts, four wait, and each connection may get another.
+/// The maximum number of threads that tiny_http starts: one that accepts, a pool of four, and
+/// possibly another for each connection.
 const LIBRARY_THREADS: usize = 1 + 4 + CONNECTIONS;
-/// How long they may take to start.
+/// How long to wait for tiny_http's threads to start.
 const START_TIMEOUT: Duration = Duration::from_secs(10);
-/// Names tried for the socket's directory.
+/// How many alternative names are tried for the private directory of the backend's socket, if a
+/// name is taken.
 const MAX_NAMES: u32 = 100;
 
-/// A running tiny_http. Dropping it ends its threads, if its connections are closed already.
+/// A running tiny_http server with its handler threads. Dropping it ends the threads, provided that
+/// the connections to it are already closed.
 pub struct Backend {
-    /// `None` only while it is dropped.
+    /// The tiny_http server. It is `None` only during `drop`.
     server: Option<Arc<tiny_http::Server>>,
     threads: Vec<JoinHandle<()>>,
-    /// The socket, which has no name any more.
+    /// An `O_PATH` handle to the listening socket's file, which has been unlinked. `drop` connects
+    /// through this handle.
     socket: File,
-    /// The removed directory of the socket. tiny_http remembers the socket's path and uses it once
-    /// more when it ends.
+    /// A handle to the socket's removed directory. It stays open because the socket's path may go
+    /// through this descriptor, and tiny_http uses that path again when it shuts down.
     _directory: File,
 }
 
 impl Backend {
-    /// Starts the backend and connects to it. Its socket is in a new directory below `directory`
-    /// meanwhile.
+    /// Starts the backend, and returns it with `CONNECTIONS` streams that are connected to it. The
+    /// backend's socket exists only during this call, in a new directory below `directory`.
     ///
     /// # Errors
-    /// There is no directory, socket or thread for it.
+    /// Fails if the directory, the socket or a thread cannot be created.
     pub fn start(
         handler: &Arc<dyn Handler>,
         directory: &Path,
@@ -103,38 +109,41 @@ impl Drop for Backend {
             }
         }
         for thread in self.threads.drain(..) {
-            // A panic in the thread has ended the process already.
+            // Ignore the result: a panic in the thread would already have ended the process.
             let _ = thread.join();
         }
-        // To end its accepting thread, tiny_http connects to the socket's path, which is gone. So this
-        // connects in its place. Without /proc the thread stays until the process ends.
+        // Connect to the socket through /proc, to wake and end tiny_http's accepting thread.
+        // tiny_http tries that itself when dropped, but uses the socket's path, which no longer
+        // exists. Without /proc, the thread remains until the process ends.
         drop(self.server.take());
         let _ = UnixStream::connect(format!("/proc/self/fd/{}", self.socket.as_raw_fd()));
     }
 }
 
-/// tiny_http starts its threads in the background. It has all of them once it has read a request from
-/// each connection.
+/// Waits until tiny_http has started all its threads, which it does in the background. Sends a
+/// dummy request on each connection: once all requests have been read, all threads exist.
 fn await_threads(server: &tiny_http::Server, streams: &[UnixStream]) -> io::Result<()> {
     for mut stream in streams {
         stream.write_all(b"GET / HTTP/1.1\r\n\r\n")?;
     }
     for _ in streams {
         let request = server.recv_timeout(START_TIMEOUT)?;
-        // Dropping the request itself would send a response.
+        // Discard the request through its writer, because dropping the request itself would send a
+        // response.
         drop(request.ok_or(io::ErrorKind::TimedOut)?.into_writer());
     }
     Ok(())
 }
 
-/// Puts the calling thread below the proxy's workers, unless the system refuses.
+/// Lowers the calling thread's scheduling priority below that of the proxy's workers. A failure is
+/// ignored.
 pub fn lower_priority() {
     const NICENESS: i32 = 5;
     let usual = getpriority_process(Some(getpid()));
     let _ = usual.and_then(|usual| setpriority_process(None, usual + NICENESS));
 }
 
-/// Opens a path only to refer to it.
+/// Opens `path` with `O_PATH`. The descriptor refers to the file, but cannot read or write it.
 fn open_path(path: &Path) -> io::Result<File> {
     OpenOptions::new()
         .read(true)
@@ -142,7 +151,8 @@ fn open_path(path: &Path) -> io::Result<File> {
         .open(path)
 }
 
-/// A directory that only this process's user may enter. It is removed when dropped.
+/// A temporary directory that only this process's user may enter. Dropping this value removes the
+/// directory.
 struct PrivateDirectory(PathBuf);
 
 impl PrivateDirectory {
@@ -163,8 +173,8 @@ impl PrivateDirectory {
         }
     }
 
-    /// The path of the socket. If it is too long for a socket, it leads through the open directory,
-    /// which needs `/proc`.
+    /// Returns the path for the backend's socket in this directory. If the plain path is too long
+    /// for a Unix socket, returns a path through `open_directory` in `/proc/self/fd`.
     fn socket_path(&self, open_directory: &File) -> PathBuf {
         let path = self.0.join("socket");
         if path.as_os_str().len() <= UnixPath::MAX_BYTES {
@@ -193,7 +203,8 @@ fn respond(request: tiny_http::Request, handler: &dyn Handler) {
     };
     let gzip = value("Accept-Encoding").is_some_and(accepts_gzip);
     let response = handler.respond(request.url(), access).finished(gzip);
-    // If the event loop has closed the connection, nobody needs the response.
+    // Ignore a write error: it means that the event loop has closed the connection and no longer
+    // needs the response.
     let _ = request.respond(converted(response));
 }
 
@@ -210,6 +221,7 @@ fn converted(response: Response) -> tiny_http::Response<io::Cursor<Cow<'static, 
         Some(length),
         None,
     );
-    // The event loop needs a Content-Length, so no response may be chunked.
+    // Disable chunked encoding, because the event loop finds the end of a response by its
+    // Content-Length.
     converted.with_chunked_threshold(usize::MAX)
 }

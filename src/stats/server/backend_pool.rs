@@ -1,4 +1,5 @@
-//! The event loop's connections to the backend. If one breaks, the backend is started anew.
+//! Manages the event loop's connections to the backend (tiny_http). If a connection breaks, the
+//! backend is restarted.
 
 use std::io::{self, ErrorKind, Read, Write};
 use std::path::PathBuf;
@@ -15,22 +16,27 @@ use super::request_head::RequestHead;
 use super::request_queue::Priority;
 use crate::stats::request::Access;
 
-/// The largest response. The handlers limit theirs far below.
+/// The maximum size of one response from the backend. The handlers keep their responses far
+/// smaller.
 pub const MAX_RESPONSE_BYTES: usize = 64 << 20;
-/// The token of the first connection's events; those of the others follow.
+/// The poll token of the first backend connection. The other backend connections use the following
+/// tokens.
 pub const FIRST_TOKEN: usize = 2;
-/// Most bytes of one read.
+/// The maximum size of one read from a backend connection.
 const READ_BYTES: usize = 64 * 1_024;
-/// Pause between two starts of the backend.
+/// The minimum interval between two starts of the backend.
 const RESTART_PAUSE: Duration = Duration::from_secs(1);
-/// Pause between two errors in the log: a lasting fault must not fill it.
+/// The minimum interval between two logged backend errors, so that a lasting fault does not fill
+/// the log.
 const LOG_PAUSE: Duration = Duration::from_secs(60);
 
-/// The backend and the connections to it.
+/// Owns the backend (the tiny_http server that runs the handlers) and the event loop's connections
+/// to it.
 pub struct BackendPool {
-    /// Dropped before the backend, whose threads end with their connections.
+    /// The connections to the backend. They must be dropped before `backend`, whose threads end
+    /// only when their connections close.
     connections: Vec<Connection>,
-    /// `None` after it was lost, until the next start.
+    /// The running backend. `None` from a failure until the restart.
     backend: Option<Backend>,
     restart_at: Instant,
     log_again: Option<Instant>,
@@ -39,10 +45,11 @@ pub struct BackendPool {
 }
 
 impl BackendPool {
-    /// Starts a backend for this handler. Its socket is in `directory` for a moment.
+    /// Starts a backend that calls `handler`, and connects to it. The backend's socket is created
+    /// briefly below `directory`.
     ///
     /// # Errors
-    /// The backend cannot be started.
+    /// Fails if the backend cannot be started.
     pub fn start(
         registry: &Registry,
         directory: PathBuf,
@@ -61,7 +68,7 @@ impl BackendPool {
         Ok(pool)
     }
 
-    /// Starts the backend again if it was lost and the pause is over.
+    /// Restarts the backend if it has failed and `RESTART_PAUSE` has passed since its last start.
     pub fn restart_if_due(&mut self, registry: &Registry, now: Instant) {
         if self.backend.is_none()
             && self.restart_at <= now
@@ -71,13 +78,15 @@ impl BackendPool {
         }
     }
 
-    /// When the backend is to be started again; `None` while it runs.
-    pub fn due(&self) -> Option<Instant> {
+    /// Returns the time at which the failed backend should be restarted, or `None` while the
+    /// backend is running.
+    pub fn restart_time(&self) -> Option<Instant> {
         self.backend.is_none().then_some(self.restart_at)
     }
 
-    /// Gives up the backend, and returns the clients that waited for it.
-    pub fn lose(&mut self, error: &io::Error, now: Instant) -> Vec<ClientId> {
+    /// Shuts down the backend after a connection to it has failed with `error`. Returns the clients
+    /// whose requests were in progress.
+    pub fn shut_down_after(&mut self, error: &io::Error, now: Instant) -> Vec<ClientId> {
         let text = format!("the connection to its backend broke; restarting the backend: {error}");
         self.log_error(&text, now);
         let exchanges = self
@@ -90,7 +99,7 @@ impl BackendPool {
         waiting
     }
 
-    /// How many requests are being answered.
+    /// Returns the number of requests that the backend is currently handling.
     pub fn busy(&self) -> usize {
         let connections = self.connections.iter();
         connections
@@ -98,7 +107,8 @@ impl BackendPool {
             .count()
     }
 
-    /// A free connection for a request of this priority. One is reserved for high priority.
+    /// Returns the index of a free backend connection for a request of this priority, or `None` if
+    /// all are busy. The last connection is reserved for high-priority requests.
     pub fn free(&self, priority: Priority) -> Option<usize> {
         let usable = match priority {
             Priority::High => self.connections.len(),
@@ -109,7 +119,7 @@ impl BackendPool {
             .position(Connection::is_free)
     }
 
-    /// One of the connections.
+    /// Returns the backend connection with index `at`, or `None` while the backend is down.
     pub fn connection(&mut self, at: usize) -> Option<&mut Connection> {
         self.connections.get_mut(at)
     }
@@ -150,18 +160,19 @@ impl BackendPool {
 
 impl Drop for BackendPool {
     fn drop(&mut self) {
-        // The backend's threads end only when their connections are closed.
+        // Close the connections before the backend is dropped, because its threads end only when
+        // their connections are closed.
         self.connections.clear();
     }
 }
 
-/// A connection to the backend. It carries one request at a time.
+/// A connection from the event loop to the backend. It carries one request at a time.
 pub struct Connection {
     stream: UnixStream,
     exchange: Option<Exchange>,
 }
 
-/// A request and as much of its response as has arrived.
+/// A request in progress on a backend connection, with the part of the response that has arrived.
 struct Exchange {
     client: ClientId,
     is_head: bool,
@@ -175,7 +186,8 @@ impl Connection {
         self.exchange.is_none()
     }
 
-    /// Sends a request of this client. The connection must be free.
+    /// Prepares this client's request for the backend; `advance` writes it. The connection must
+    /// have no request in progress.
     pub fn send(&mut self, client: ClientId, head: &RequestHead) {
         let method = if head.is_head { "HEAD" } else { "GET" };
         let encoding = match head.accepts_gzip {
@@ -199,10 +211,11 @@ impl Connection {
         });
     }
 
-    /// Writes and reads as far as the socket permits. Returns the response once it is complete.
+    /// Writes the request and reads the response until the socket would block. Once the response is
+    /// complete, returns it with the id of its client.
     ///
     /// # Errors
-    /// The connection is broken, or what arrived is not a response.
+    /// Fails if the connection is broken, or the received data is not a valid response.
     pub fn advance(&mut self) -> io::Result<Option<(ClientId, Vec<u8>)>> {
         let Some(exchange) = &mut self.exchange else {
             return self.check_idle();
@@ -237,7 +250,8 @@ impl Connection {
         Ok(exchange.map(|exchange| (exchange.client, exchange.response)))
     }
 
-    /// Without a request, nothing may arrive.
+    /// Checks a backend connection that has no request in progress. Any received data or EOF is an
+    /// error.
     fn check_idle(&mut self) -> io::Result<Option<(ClientId, Vec<u8>)>> {
         match self.stream.read(&mut [0]) {
             Ok(0) => Err(ErrorKind::UnexpectedEof.into()),
@@ -249,8 +263,8 @@ impl Connection {
     }
 }
 
-/// The length of the whole response that begins with these bytes; `None` while its head is
-/// incomplete.
+/// Returns the total length (head and body) of the HTTP response that starts with these bytes, or
+/// `None` while its head is incomplete.
 fn response_length(response: &[u8], is_head: bool) -> io::Result<Option<usize>> {
     const MAX_HEADERS: usize = 32;
     let mut headers = [httparse::EMPTY_HEADER; MAX_HEADERS];

@@ -1,5 +1,5 @@
-//! One client's connection: reads the request head, waits for the response, writes it. Each of these
-//! has a time limit.
+//! Handles one client connection of the statistics server: reads the request head, waits for the
+//! backend's response, and writes the response. Each phase has a timeout.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::{IpAddr, Shutdown};
@@ -10,62 +10,65 @@ use mio::net::TcpStream;
 use super::request_head::{self, MAX_HEAD_BYTES, MAX_LINE_BYTES, ParseResult, RequestHead};
 use crate::stats::response::Response;
 
-/// Time for a complete request head, from the accept or from its first byte.
+/// The timeout for receiving a complete request head. It starts at the accept, or for later
+/// requests at their first byte.
 const REQUEST_LIMIT: Duration = Duration::from_secs(5);
-/// Time until the response is there.
+/// How long a client's request may wait for the backend's response.
 const WAIT_LIMIT: Duration = Duration::from_secs(10);
-/// Time for the client to read the response.
+/// The time that a client has for reading the whole response.
 const RESPONSE_LIMIT: Duration = Duration::from_secs(10);
-/// How long a connection stays open for the next request.
+/// How long an idle keep-alive connection stays open for the next request.
 const IDLE_LIMIT: Duration = Duration::from_secs(5);
-/// After a refusal, what the client still sends is read and dropped for this long: closing at once
-/// could reset the connection before the client has read the refusal.
+/// How long input from a client is read and discarded after an error response. Closing immediately
+/// could reset the connection before the client has read that response.
 const LINGER_LIMIT: Duration = Duration::from_secs(1);
-/// Most bytes that are dropped so.
+/// The maximum number of bytes that are read and discarded after an error response, before the
+/// connection is closed.
 const LINGER_BYTES: usize = 64 * 1_024;
-/// Most requests over one connection.
+/// The maximum number of requests on one keep-alive connection.
 const MAX_REQUESTS: u32 = 1_000;
 
-/// Identifies a client while it is connected.
+/// Identifies one client connection of the statistics server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ClientId {
-    /// Its slot in the event loop.
+    /// The client's index in `EventLoop::clients`.
     pub slot: usize,
-    /// Its serial number: the slot may have another client by now.
+    /// The client's serial number, which reveals whether another client has taken over the slot.
     pub serial: u64,
 }
 
-/// A client.
+/// One client connection of the statistics server.
 pub struct Client {
-    /// Distinguishes it from other clients in the same slot.
+    /// A unique number that distinguishes this client from earlier clients at the same index in
+    /// `EventLoop::clients`.
     pub serial: u64,
-    /// Its address.
     pub address: IpAddr,
-    /// When its current phase began.
+    /// When the connection entered its current `Phase`.
     pub since: Instant,
-    /// When its current phase must be over.
+    /// When the connection's current `Phase` times out.
     pub deadline: Instant,
     stream: TcpStream,
     phase: Phase,
-    /// What has arrived and is not answered yet.
+    /// Bytes received from the client that have not been parsed into a complete request yet.
     received: Vec<u8>,
-    /// How many of these bytes were there at the last parse.
+    /// The length of `received` at the last attempt to parse it.
     parsed: usize,
     requests: u32,
 }
 
 enum Phase {
-    /// The request head is incomplete.
+    /// The request head is being received.
     Reading,
-    /// The response is not there yet.
+    /// The request is complete, and the client waits for the backend's response.
     Waiting { is_head: bool, keep_alive: bool },
-    /// The response is being sent.
+    /// The response is being written to the client.
     Writing {
         response: Vec<u8>,
         written: usize,
         then: AfterResponse,
     },
-    /// What the client still sends is dropped.
+    /// The last response has been sent, and up to `left` more bytes from the client are discarded
+    /// before closing.
     Lingering { left: usize },
 }
 
@@ -73,33 +76,35 @@ enum Phase {
 enum AfterResponse {
     KeepAlive,
     Close,
-    /// Close after dropping what was sent behind the request.
+    /// Discard any further input from the client for a short time, and then close the connection.
     Linger,
 }
 
-/// What [`Client::advance`] ended with.
+/// The result of [`Client::advance`].
 pub enum Progress {
-    /// The socket is not ready, or the response is not there yet.
+    /// Nothing more can be done now: the socket would block, or the backend's response has not
+    /// arrived.
     Blocked,
-    /// A request is complete.
+    /// A complete request has arrived, and must be queued for the backend.
     Request(RequestHead),
-    /// The connection has ended.
+    /// The connection has ended, and the client must be removed.
     Closed,
 }
 
-/// How far a client is. If there are too many clients, the first stages are closed first.
+/// A coarse state of a client connection, ordered for eviction: if there are too many clients,
+/// clients in an earlier variant are closed first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Stage {
-    /// Its request is incomplete.
+    /// The client has not sent a complete request.
     Request,
-    /// It has not read its whole response.
+    /// The client has not read its whole response yet.
     Response,
-    /// It waits for its response.
+    /// The client waits for the backend's response.
     Waiting,
 }
 
 impl Client {
-    /// A client that was just accepted.
+    /// Creates the state for a connection that has just been accepted.
     pub fn new(stream: TcpStream, address: IpAddr, serial: u64, now: Instant) -> Client {
         Client {
             serial,
@@ -114,17 +119,17 @@ impl Client {
         }
     }
 
-    /// Its socket.
     pub fn stream(&mut self) -> &mut TcpStream {
         &mut self.stream
     }
 
-    /// Whether it has got a response, and has not begun another request.
+    /// Returns whether the connection is idle: the client has received a response, and has not
+    /// begun another request.
     pub fn is_between_requests(&self) -> bool {
         self.stage() == Stage::Request && self.requests > 0 && self.received.is_empty()
     }
 
-    /// How far it is.
+    /// Returns the connection's [`Stage`], which decides which clients are closed first under load.
     pub fn stage(&self) -> Stage {
         match self.phase {
             Phase::Reading | Phase::Lingering { .. } => Stage::Request,
@@ -133,7 +138,8 @@ impl Client {
         }
     }
 
-    /// Bytes of its response in memory.
+    /// Returns the size of the response that is buffered for this client, or 0 if no response is
+    /// being written.
     pub fn response_bytes(&self) -> usize {
         match &self.phase {
             Phase::Writing { response, .. } => response.len(),
@@ -141,8 +147,8 @@ impl Client {
         }
     }
 
-    /// Reads and writes as far as the socket permits. `is_own` tells whether a host name is one of
-    /// this server's.
+    /// Reads and writes until the socket would block, a request is complete, or the connection
+    /// ends. `is_own` returns whether a name in the `Host` header belongs to this server.
     pub fn advance(&mut self, is_own: &dyn Fn(&str) -> bool, now: Instant) -> Progress {
         loop {
             let is_open = match &mut self.phase {
@@ -168,14 +174,17 @@ impl Client {
         }
     }
 
-    /// Sends the response that it waits for, as the backend wrote it.
+    /// Starts sending the backend's raw `response` to the client. Does nothing unless the client is
+    /// waiting for a response.
     pub fn respond(&mut self, response: Vec<u8>, now: Instant) {
         let Phase::Waiting { keep_alive, .. } = self.phase else {
             return;
         };
         self.requests += 1;
         let then = if !self.received.is_empty() {
-            AfterResponse::Linger // pipelining is not supported
+            // Close the connection if the client has sent more data, because pipelining is not
+            // supported.
+            AfterResponse::Linger
         } else if keep_alive && self.requests < MAX_REQUESTS {
             AfterResponse::KeepAlive
         } else {
@@ -184,7 +193,8 @@ impl Client {
         self.send(response, then, now);
     }
 
-    /// Sends an error in place of the response that it waits for, and ends the connection.
+    /// Starts sending the error `response` to a client that waits for the backend. The connection
+    /// is closed afterwards.
     pub fn refuse(&mut self, response: Response, now: Instant) {
         if let Phase::Waiting { is_head, .. } = self.phase {
             let bytes = response.finished(false).to_bytes(is_head);
@@ -249,8 +259,9 @@ impl Client {
         }
     }
 
-    /// Whether the last `count` bytes can have completed the head or made it too long. Parsing after
-    /// every byte would cost the square of the head's size.
+    /// Returns whether to parse the request head again after `count` new bytes. That is the case if
+    /// they may have completed the head, made it too long, or doubled its size. Parsing after every
+    /// byte would take quadratic time.
     fn is_worth_parsing(&self, count: usize) -> bool {
         let length = self.received.len();
         let before = length - count;
@@ -261,7 +272,8 @@ impl Client {
             || has_passed(MAX_HEAD_BYTES)
     }
 
-    /// Writes the response. `None` until it is written; then whether the connection stays open.
+    /// Writes the pending response. Returns `None` if the socket would block, and otherwise whether
+    /// the connection stays open.
     fn write(&mut self, now: Instant) -> Option<bool> {
         let Phase::Writing {
             response,
@@ -292,7 +304,8 @@ impl Client {
         Some(true)
     }
 
-    /// Drops what the client sends. `None` until its side ends; then false, to close the connection.
+    /// Reads and discards input from the client. Returns `None` if the socket would block. Returns
+    /// `Some(false)`, which closes the connection, after EOF, an error, or `LINGER_BYTES` of input.
     fn linger(&mut self) -> Option<bool> {
         let Phase::Lingering { left } = &mut self.phase else {
             return Some(true);
@@ -316,7 +329,7 @@ enum ReadResult {
     Ended,
 }
 
-/// Adds the `Connection` header behind the status line.
+/// Inserts a `Connection` header that matches `then` after the status line of `response`.
 fn with_connection_header(mut response: Vec<u8>, then: AfterResponse) -> Vec<u8> {
     let header: &[u8] = match then {
         AfterResponse::KeepAlive => b"Connection: keep-alive\r\n",

@@ -1,5 +1,5 @@
-//! The server's event loop: accepts clients, passes their requests to the backend, and returns the
-//! responses.
+//! The event loop of the statistics server. It accepts clients, passes their requests to the
+//! backend, and writes the responses back.
 
 use std::io::{self, ErrorKind};
 use std::net::IpAddr;
@@ -21,40 +21,46 @@ use super::{Handler, MAX_CLIENTS};
 use crate::stats::response::Response;
 use crate::util::watched_loops::{WatchedLoop, WatchedLoops};
 
-/// Most bytes of responses in memory, for all clients together.
+/// The maximum total size of the responses that are buffered for all clients.
 const MAX_RESPONSE_BYTES: usize = 32 << 20;
-/// Clients accepted in one turn of the loop.
+/// The maximum number of clients accepted in one pass of the event loop.
 const ACCEPTS_PER_TURN: usize = 64;
-/// Pause after a failed accept, above all without free descriptors.
+/// How long accepting pauses after `accept` has failed, usually because descriptors have run out.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
-/// How often the handler's tick is called; also the longest sleep.
+/// The interval between calls of `Handler::tick`. It is also the longest time for which the event
+/// loop sleeps.
 const TICK: Duration = Duration::from_secs(1);
-/// The longest sleep while requests wait: no event tells that the handler answers all of them again.
+/// The longest sleep of the event loop while requests are queued. The loop has to poll, because no
+/// event signals that `Handler::answers_only_probes` has become false.
 const QUEUE_POLL: Duration = Duration::from_millis(20);
-/// How long requests that are under way may take when the server stops.
-const LAST_REQUESTS: Duration = Duration::from_millis(500);
+/// How long requests in progress may still take after the server is told to stop.
+const STOP_TIMEOUT: Duration = Duration::from_millis(500);
 
 const LISTENER: Token = Token(0);
 const WAKER: Token = Token(1);
-// The connections to the backend have the tokens from FIRST_TOKEN.
+// The poll token of the first client. The tokens from `FIRST_TOKEN` up to this one belong to the
+// backend connections.
 const FIRST_CLIENT: usize = FIRST_TOKEN + CONNECTIONS;
 
-/// The event loop with all clients.
+/// The state of the statistics server's event loop: the listener, the clients, the request queue
+/// and the backend.
 pub struct EventLoop {
     poll: Poll,
     watched: WatchedLoop,
     listener: TcpListener,
     is_accept_due: bool,
     accept_again: Option<Instant>,
-    /// Set when the server stops.
+    /// The deadline for finishing the requests in progress. `None` until the server is told to
+    /// stop.
     ends_at: Option<Instant>,
     clients: Vec<Option<Client>>,
     free_slots: Vec<usize>,
     last_serial: u64,
     queue: RequestQueue,
-    /// Most clients that wait for a response: three quarters of all, so that a newcomer always finds
-    /// a place. The slowest responses take 10 ms of one of three threads, so the last of 192 waits
-    /// for a second.
+    /// The maximum number of clients that may wait for a response. It is three quarters of the
+    /// client limit, so that some client can always be closed to admit a new one. The slowest
+    /// responses occupy one of three threads for 10 ms, so the last of 192 waiting clients waits up
+    /// to about a second.
     max_waiting: usize,
     backend: BackendPool,
     handler: Arc<dyn Handler>,
@@ -63,10 +69,10 @@ pub struct EventLoop {
 }
 
 impl EventLoop {
-    /// An event loop for at most `max_clients`, and what wakes it.
+    /// Creates an event loop for at most `max_clients` clients, and returns it with its waker.
     ///
     /// # Errors
-    /// There is no event loop, or the backend cannot be started.
+    /// Fails if the poll cannot be set up, or the backend cannot be started.
     pub fn new(
         listener: std::net::TcpListener,
         max_clients: usize,
@@ -84,7 +90,8 @@ impl EventLoop {
         let backend = BackendPool::start(poll.registry(), directory, Arc::clone(&handler), now)?;
         let woken = Arc::clone(&waker);
         let watched = watched_loops.register("stats", move |_| {
-            // This fails only without kernel memory; the loop turns within a tick in any case.
+            // Ignore an error: waking fails only if the kernel is out of memory, and the loop wakes
+            // up within `TICK` anyway.
             let _ = woken.wake();
         });
         let mut own_names = HostNames::new();
@@ -109,13 +116,15 @@ impl EventLoop {
         Ok((event_loop, waker))
     }
 
-    /// Waits for a message, for as long as it takes. False: none will come.
+    /// Blocks until a message arrives on `start`, without alarming the watchdog. Returns `false` if
+    /// the sender was dropped, in which case the server must not run.
     pub fn await_start(&self, start: &Receiver<()>) -> bool {
         let _busy = self.watched.busy(Duration::MAX);
         start.recv().is_ok()
     }
 
-    /// Serves clients until `is_stopped` is set, and those with a request under way a moment longer.
+    /// Serves clients until `is_stopped` is set. Requests in progress then get up to
+    /// `STOP_TIMEOUT` to finish.
     pub fn run(mut self, is_stopped: &AtomicBool) {
         lower_priority();
         let mut events = Events::with_capacity(MAX_CLIENTS);
@@ -138,7 +147,7 @@ impl EventLoop {
                 }
             }
             if is_stopped.load(Ordering::Acquire) {
-                self.ends_at.get_or_insert(self.now + LAST_REQUESTS);
+                self.ends_at.get_or_insert(self.now + STOP_TIMEOUT);
                 self.is_accept_due = false;
             }
             self.accept();
@@ -162,7 +171,8 @@ impl EventLoop {
             .is_some_and(|at| self.now >= at || are_answered())
     }
 
-    /// How long the loop may sleep if nothing happens.
+    /// Returns the timeout for the next poll, which is at most the time until the earliest
+    /// deadline.
     fn sleep(&self) -> Duration {
         let deadlines = self.clients.iter().flatten().map(|client| client.deadline);
         let accept = match (self.is_accept_due, self.accept_again) {
@@ -173,9 +183,10 @@ impl EventLoop {
         let first = deadlines
             .chain(accept)
             .chain(self.ends_at)
-            .chain(self.backend.due())
+            .chain(self.backend.restart_time())
             .min();
-        // The poll rounds up to whole milliseconds, so it does not spin before a deadline.
+        // A very short timeout does not cause a busy loop, because the poll rounds it up to whole
+        // milliseconds.
         let until = first.map_or(TICK, |first| first.saturating_duration_since(self.now));
         until.min(if self.queue.len() > 0 {
             QUEUE_POLL
@@ -211,7 +222,9 @@ impl EventLoop {
             self.make_room();
         }
         let Some(slot) = self.free_slots.pop() else {
-            return; // cannot happen: at most `max_waiting` clients are not replaceable
+            // Unreachable: `make_room` spares only clients that wait for a response, and
+            // `max_waiting` keeps their number below the client limit.
+            return;
         };
         let _ = stream.set_nodelay(true);
         self.last_serial += 1;
@@ -224,12 +237,13 @@ impl EventLoop {
             return;
         }
         self.clients[slot] = Some(client);
-        // The request may have arrived with the connection.
+        // Read immediately, because the request may have arrived together with the connection.
         self.advance_client(slot);
     }
 
-    /// Closes the client that has been longest without a complete request; if all have sent one, the
-    /// client that takes longest to read its response.
+    /// Closes one client to make room for a new client. Chooses the client that has gone longest
+    /// without sending a complete request. If all clients have sent a request, chooses the client
+    /// that has been reading its response for the longest time.
     fn make_room(&mut self) {
         let replaceable = self
             .present()
@@ -247,13 +261,14 @@ impl EventLoop {
 
     fn close(&mut self, slot: usize) {
         if let Some(mut client) = self.clients[slot].take() {
-            // Closing the socket removes it from the event loop in any case.
+            // Ignore an error: closing the socket also removes it from the poll.
             let _ = self.poll.registry().deregister(client.stream());
             self.free_slots.push(slot);
         }
     }
 
-    /// Reads from and writes to a client as far as its socket permits.
+    /// Reads from and writes to the client in `slot` until its socket would block. Queues a
+    /// complete request, and removes the client if its connection has ended.
     fn advance_client(&mut self, slot: usize) {
         while let Some(client) = &mut self.clients[slot] {
             let is_own =
@@ -276,7 +291,8 @@ impl EventLoop {
         }
     }
 
-    /// Queues a request for the backend. If too many wait, one of them is refused.
+    /// Queues a request for the backend. If more than `max_waiting` requests are then pending, one
+    /// queued request is refused with status 503.
     fn enqueue(&mut self, request: QueuedRequest) {
         self.queue.push(request);
         if self.queue.len() + self.backend.busy() <= self.max_waiting {
@@ -288,7 +304,7 @@ impl EventLoop {
         }
     }
 
-    /// Tells a waiting client that it gets no response now.
+    /// Sends status 503 with the text `detail` to a client that waits for a response.
     fn refuse(&mut self, id: ClientId, detail: &str) {
         let now = self.now;
         if let Some(client) = self.client(id) {
@@ -298,7 +314,7 @@ impl EventLoop {
         }
     }
 
-    /// Sends queued requests over free connections to the backend.
+    /// Sends queued requests to the backend, as long as backend connections are free.
     fn send_to_backend(&mut self) {
         while let Some(free) = self
             .queue
@@ -318,13 +334,14 @@ impl EventLoop {
         }
     }
 
-    /// The client with this id, if it is still there.
+    /// Returns the client with this id, or `None` if its connection has been closed.
     fn client(&mut self, id: ClientId) -> Option<&mut Client> {
         let client = self.clients.get_mut(id.slot)?.as_mut()?;
         (client.serial == id.serial).then_some(client)
     }
 
-    /// Reads from and writes to a connection to the backend as far as its socket permits.
+    /// Reads from and writes to the backend connection with index `at`, and delivers a completed
+    /// response. If the connection has failed, refuses all requests that the backend was handling.
     fn advance_connection(&mut self, at: usize) {
         let Some(connection) = self.backend.connection(at) else {
             return;
@@ -333,14 +350,14 @@ impl EventLoop {
             Ok(None) => {}
             Ok(Some((id, response))) => self.deliver(id, response),
             Err(error) => {
-                for id in self.backend.lose(&error, self.now) {
+                for id in self.backend.shut_down_after(&error, self.now) {
                     self.refuse(id, "the server failed to answer; try again in a second");
                 }
             }
         }
     }
 
-    /// Passes a response to its client, if that is still there.
+    /// Passes the backend's response to the client `id`, if that client is still connected.
     fn deliver(&mut self, id: ClientId, response: Vec<u8>) {
         let now = self.now;
         if let Some(client) = self.client(id) {
@@ -350,7 +367,8 @@ impl EventLoop {
         }
     }
 
-    /// Closes the slowest readers while all responses together take too much memory.
+    /// Closes the clients that have been reading their response the longest, until the buffered
+    /// responses total at most `MAX_RESPONSE_BYTES`.
     fn limit_response_bytes(&mut self) {
         let bytes = |client: &Client| client.response_bytes();
         while self.clients.iter().flatten().map(bytes).sum::<usize>() > MAX_RESPONSE_BYTES {
@@ -364,7 +382,8 @@ impl EventLoop {
         }
     }
 
-    /// Closes clients that took too long. A client that waits for its response is told so.
+    /// Closes clients that have missed their deadline. A client that is still waiting for the
+    /// backend gets status 503 instead.
     fn close_expired(&mut self) {
         for slot in 0..self.clients.len() {
             let Some(client) = &self.clients[slot] else {
@@ -387,7 +406,8 @@ impl EventLoop {
     }
 }
 
-/// Whether a failed accept concerns one client only, so that the next may be accepted at once.
+/// Returns whether an error of `accept` affects only one connection, so that accepting can continue
+/// immediately.
 fn concerns_one_client(error: &io::Error) -> bool {
     matches!(
         error.kind(),

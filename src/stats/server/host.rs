@@ -1,10 +1,14 @@
-//! Which `Host` headers are accepted: the protection against DNS rebinding.
+//! Decides which `Host` headers are accepted, as a protection against DNS rebinding.
 //!
-//! A web page may send requests to any address that its own name resolves to, and read the responses.
-//! So a page whose owner points its name to 127.0.0.1 could read the stick table. Therefore a request
-//! must name this server in a way that no stranger's name can have: by an address, a name without a
-//! dot (`localhost`, a container's name), a name below a private domain (`tcpffee.monitoring`,
-//! `lb1.lan`), this host's own full name, or one of `stats_hosts`. Browsers always send the header.
+//! A web page may send requests to any address that its own host name resolves to, and read the
+//! responses. An attacker who points such a name to 127.0.0.1 could thus read the stick table.
+//! Browsers always send the `Host` header, so the server requires a value that an attacker's page
+//! cannot have:
+//!
+//! - an IP address;
+//! - a name without a dot (`localhost`, a container's name);
+//! - a name in a private domain (`tcpffee.monitoring`, `lb1.lan`);
+//! - this host's own fully qualified name, or a name in `stats_hosts`.
 
 use std::ffi::{CStr, CString};
 use std::net::{Ipv4Addr, Ipv6Addr};
@@ -14,22 +18,22 @@ use std::time::{Duration, Instant};
 
 /// The top-level domains in which anyone can register a name, from the Public Suffix List.
 const PUBLIC_DOMAINS: &str = include_str!("public_domains.txt");
-/// Pause after a failed look-up of this host's full name.
+/// How long to wait before retrying a failed lookup of this host's fully qualified name.
 const LOOK_UP_PAUSE: Duration = Duration::from_secs(60);
 
-/// What a `Host` header names.
+/// The value of a `Host` header, classified by whether an attacker could register that name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum HostHeader<'h> {
-    /// An address or a private name. No stranger's web page can have it.
+    /// An IP address or a private name. An attacker's web page cannot have such a host.
     Private,
-    /// A name below a public domain, without a trailing dot.
+    /// A name in a public top-level domain, without its trailing dot.
     Public(&'h str),
-    /// Not a host.
+    /// The value is not a valid host name or address.
     Invalid,
 }
 
 impl HostHeader<'_> {
-    /// Parses the header's value, with or without a port.
+    /// Parses and classifies the value of a `Host` header, with or without a port.
     pub fn parse(host: &str) -> HostHeader<'_> {
         if host.is_empty() {
             return HostHeader::Private;
@@ -55,8 +59,8 @@ impl HostHeader<'_> {
     }
 }
 
-/// Whether a name has no dot or ends in a private domain. `example`, the domain for documentation,
-/// counts as public.
+/// Returns whether `name` has no dot, or ends in a top-level domain that is not public. The
+/// documentation domain `example` is treated as public.
 fn is_private(name: &str) -> bool {
     name.rsplit_once('.').is_none_or(|(_, domain)| {
         let mut public = PUBLIC_DOMAINS.split_ascii_whitespace().chain(["example"]);
@@ -64,7 +68,8 @@ fn is_private(name: &str) -> bool {
     })
 }
 
-/// Whether this is empty or a colon and a number.
+/// Returns whether `text` is a valid port suffix of a `Host` header: empty, or a colon followed
+/// only by digits.
 fn is_port(text: &str) -> bool {
     let digits = text.strip_prefix(':');
     text.is_empty() || digits.is_some_and(|port| port.bytes().all(|byte| byte.is_ascii_digit()))
@@ -75,17 +80,19 @@ fn is_label(label: &str) -> bool {
     !label.is_empty() && label.bytes().all(is_valid)
 }
 
-/// This host's own names.
+/// The short and the fully qualified name of this host, which are both accepted in `Host` headers.
 pub struct HostNames {
-    /// The kernel's name for it: often only the first part of the full name.
+    /// The host name from uname(2). It is often only the first label of the fully qualified name.
     short: String,
-    /// The full name, once the resolver has given it. A running look-up holds the other reference.
+    /// The fully qualified name, once it has been resolved. While a lookup is running, its thread
+    /// holds a second reference to this `Arc`.
     full: Arc<OnceLock<String>>,
     next_look_up: Option<Instant>,
 }
 
 impl HostNames {
-    /// The name that the kernel has. [`HostNames::look_up`] adds the full one.
+    /// Reads the host name from the kernel. [`HostNames::look_up`] adds the fully qualified name
+    /// later.
     pub fn new() -> HostNames {
         let uname = rustix::system::uname();
         HostNames {
@@ -95,15 +102,16 @@ impl HostNames {
         }
     }
 
-    /// Whether this host has this name, given without a trailing dot.
+    /// Returns whether `name`, given without a trailing dot, is one of this host's names.
     pub fn include(&self, name: &str) -> bool {
         let full = self.full.get().map(String::as_str);
         let mut own = [Some(self.short.as_str()), full].into_iter().flatten();
         own.any(|own| own.trim_end_matches('.').eq_ignore_ascii_case(name))
     }
 
-    /// Looks up this host's full name unless it is known. This happens on a thread of its own, because
-    /// a resolver may take long.
+    /// Starts a lookup of this host's fully qualified name, unless the name is already known or was
+    /// looked up recently. The lookup runs on its own thread, because the resolver may block for
+    /// long.
     pub fn look_up(&mut self, now: Instant) {
         let is_due = self.next_look_up.is_none_or(|next| next <= now);
         let is_running = Arc::strong_count(&self.full) > 1;
@@ -125,27 +133,28 @@ impl HostNames {
     }
 }
 
-/// The full name of a host, as `hostname --fqdn` prints it.
+/// Resolves the fully qualified name of `host`, as `hostname --fqdn` does. Returns `None` if the
+/// lookup fails.
 fn canonical_name(host: &str) -> Option<String> {
     let host = CString::new(host).ok()?;
     let mut found: *mut libc::addrinfo = ptr::null_mut();
-    // SAFETY: an addrinfo of zeros is a valid hint: no address, no name, no flags.
+    // SAFETY: an all-zero `addrinfo` is valid: its pointers are null, and no flags are set.
     let mut hints: libc::addrinfo = unsafe { std::mem::zeroed() };
     hints.ai_flags = libc::AI_CANONNAME;
     hints.ai_socktype = libc::SOCK_STREAM;
-    // SAFETY: the name ends with a zero, it and the hints live for the call, and `found` takes a list
-    // that is freed below.
+    // SAFETY: `host` is NUL-terminated, `host` and `hints` outlive the call, and `found` is a valid
+    // place for the result list, which is freed below.
     let result = unsafe { libc::getaddrinfo(host.as_ptr(), ptr::null(), &hints, &raw mut found) };
     if result != 0 || found.is_null() {
         return None;
     }
-    // SAFETY: the call succeeded, so `found` points to the first element of its list, whose name is
-    // null or ends with a zero.
+    // SAFETY: `getaddrinfo` has succeeded, so `found` points to the first element of the result
+    // list. Its `ai_canonname` is null or NUL-terminated.
     let name = unsafe {
         let name = (*found).ai_canonname;
         (!name.is_null()).then(|| CStr::from_ptr(name).to_string_lossy().into_owned())
     };
-    // SAFETY: the list came from getaddrinfo and is not used afterwards.
+    // SAFETY: `found` was allocated by `getaddrinfo`, and is not used after this call.
     unsafe { libc::freeaddrinfo(found) };
     name
 }
@@ -196,7 +205,8 @@ mod tests {
 
     #[test]
     fn the_resolver_gives_the_full_name() {
-        // An address is its own name, so this needs no DNS server.
+        // The canonical name of an IP address is the address itself, so this test needs no DNS
+        // server.
         assert_eq!(canonical_name("127.0.0.1").as_deref(), Some("127.0.0.1"));
         assert_eq!(canonical_name("a\0b"), None);
     }

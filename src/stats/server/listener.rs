@@ -1,15 +1,16 @@
-//! The server's listening socket.
+//! Opens the listening socket of the statistics server.
 
 use std::io;
 use std::net::{SocketAddr, TcpListener};
 
 use socket2::{Domain, Protocol, Socket, Type};
 
-/// Connections that may wait to be accepted; the kernel lowers it to `net.core.somaxconn`. A client that finds
-/// the backlog full tries again only after a second, which is too late for a probe.
+/// The backlog of listen(2); the kernel caps it at `net.core.somaxconn`. It is large because a
+/// client that finds the backlog full retries only after a second, which is too late for a load
+/// balancer's probe.
 const BACKLOG: i32 = 4_096;
 
-/// The server cannot listen on `stats_bind_socket`.
+/// The error that is returned if the statistics server cannot listen on `stats_bind_socket`.
 #[derive(Debug, thiserror::Error)]
 #[error("stats_bind_socket = \"{address}\": cannot listen there: {source}; {}", remedy(.source, *.address))]
 pub struct ListenError {
@@ -37,15 +38,17 @@ fn remedy(source: &io::Error, address: SocketAddr) -> String {
     }
 }
 
-/// Listens on `stats_bind_socket`. Clients wait until a [`Server`](super::Server) accepts them.
+/// Opens a listening socket on `address`, the value of `stats_bind_socket`. Clients wait in the
+/// backlog until a [`Server`](super::Server) accepts them.
 ///
 /// # Errors
-/// The address is taken, or does not belong to this host.
+/// Fails if the address is in use, or does not belong to this host.
 pub fn listen(address: SocketAddr) -> Result<TcpListener, ListenError> {
     open(address).map_err(|source| ListenError { address, source })
 }
 
-/// Checks that [`listen`] would work. It takes no client.
+/// Checks that [`listen`] could bind `address`, by binding a socket and closing it again. No
+/// connection is accepted.
 pub(crate) fn try_bind(address: SocketAddr) -> io::Result<()> {
     bind(address).map(drop)
 }
@@ -59,7 +62,8 @@ fn open(address: SocketAddr) -> io::Result<TcpListener> {
 fn bind(address: SocketAddr) -> io::Result<Socket> {
     let kind = Type::STREAM.nonblocking().cloexec();
     let socket = Socket::new(Domain::for_address(address), kind, Some(Protocol::TCP))?;
-    // Permits a restart while old connections are in TIME_WAIT, but no second listener.
+    // Set SO_REUSEADDR, so that a restart works while old connections are in TIME_WAIT. A second
+    // listener on the address is still refused.
     socket.set_reuse_address(true)?;
     if address.is_ipv6() {
         socket.set_only_v6(false)?;

@@ -1,22 +1,23 @@
-//! The HTTP server. It keeps slow and hostile clients away from the code that answers requests.
+//! The HTTP server for the statistics. It shields the request handlers from slow and hostile
+//! clients.
 //!
 //! ```text
 //! listener → client: request head → request queue → backend → client: response
 //! ```
 //!
-//! One thread with an event loop of its own serves a fixed number of clients, with limits on time and
-//! size. Only complete, valid requests reach the backend, a few at a time. If all places for clients
-//! are taken, a newcomer replaces the client that has been longest without a complete request, so
-//! slow clients cannot keep others out.
+//! One thread with its own event loop serves a limited number of clients, and enforces limits on
+//! time and size. Only complete, valid requests reach the backend (tiny_http, which runs the
+//! handlers), a few at a time. At the limit on clients, a new client replaces the client that has
+//! gone longest without sending a complete request. Slow clients therefore cannot lock others out.
 
-mod backend; // tiny_http, which calls the handler
-mod backend_pool; // the connections to the backend; restarts it
-mod client; // one client's connection
-mod event_loop; // accepts clients and moves requests and responses
-mod host; // which Host headers are accepted
-mod listener; // the listening socket
+mod backend; // runs tiny_http, which calls the handler
+mod backend_pool; // connects to the backend, and restarts it after a failure
+mod client; // the state machine of one client connection
+mod event_loop; // accepts clients, and passes requests and responses to and from the backend
+mod host; // decides which Host headers are accepted
+mod listener; // opens the listening socket
 mod request_head; // parses and checks the head of a request
-mod request_queue; // requests that wait for the backend
+mod request_queue; // queues requests until the backend is free
 #[cfg(test)]
 mod tests;
 
@@ -37,39 +38,46 @@ use event_loop::EventLoop;
 pub(crate) use listener::try_bind;
 pub use listener::{ListenError, listen};
 
-/// Most clients at once.
+/// The maximum number of simultaneous client connections to the statistics server.
 const MAX_CLIENTS: usize = 256;
-/// With fewer clients the server would be of no use.
+/// The number of clients for which descriptors are always reserved. With fewer, the statistics
+/// server would be useless.
 const MIN_CLIENTS: usize = 4;
-/// Descriptors besides the clients': both ends of each backend connection and the backend's copy,
-/// its sockets and their directory, the listener, the event loop, and one more client while another
-/// is being replaced.
+/// The number of descriptors that the server needs besides one per client. Each backend connection
+/// needs three: both ends, and tiny_http's duplicate. The rest are for the backend's sockets and
+/// their directory, the listener, the event loop, and one extra client while another is being
+/// replaced.
 const OTHER_DESCRIPTORS: usize = backend::CONNECTIONS * 3 + 8;
 
-/// How many descriptors the server may use if the process may have `limit`.
+/// Returns how many file descriptors the statistics server may use, given the process's descriptor
+/// `limit`.
 pub fn descriptors(limit: usize) -> usize {
     let most = MAX_CLIENTS + OTHER_DESCRIPTORS;
     (limit / 16).clamp(MIN_CLIENTS + OTHER_DESCRIPTORS, most)
 }
 
-/// Answers requests. A trait, so that tests can return late and oversized responses.
+/// The application behind the HTTP server, which produces the responses. It is a trait so that
+/// tests can return late and oversized responses.
 pub trait Handler: Send + Sync {
-    /// The response to a GET of this target: a path and its query.
+    /// Returns the response to a GET request for `target`, which is a path with an optional query.
     fn respond(&self, target: &str, access: Access) -> Response;
 
-    /// Whether `stats_hosts` accepts this host name, given without a trailing dot.
+    /// Returns whether the setting `stats_hosts` allows this host name, given without a trailing
+    /// dot.
     fn accepts_host(&self, name: &str) -> bool;
 
-    /// Whether all requests must wait but those for health and readiness.
+    /// Returns whether only requests for the health and readiness pages may be handled now. Other
+    /// requests then stay queued.
     fn answers_only_probes(&self) -> bool {
         false
     }
 
-    /// Called once a second.
+    /// Does the handler's periodic work. The server calls this once a second.
     fn tick(&self);
 }
 
-/// A handler that is set after the threads have started, and before the first request.
+/// A handler that is supplied after the server's threads have started, but before the first
+/// request.
 type LateHandler = OnceLock<Arc<dyn Handler>>;
 
 impl Handler for LateHandler {
@@ -90,9 +98,10 @@ impl Handler for LateHandler {
     }
 }
 
-/// The running statistics server. Dropping it stops it.
+/// The running statistics server. Dropping this value stops the server.
 pub struct Server {
-    /// Until it serves.
+    /// The empty cell for the handler, and the channel that starts the event loop. `serve` uses
+    /// both, and sets this to `None`.
     waiting: Option<(Arc<LateHandler>, mpsc::Sender<()>)>,
     is_stopped: Arc<AtomicBool>,
     waker: Arc<Waker>,
@@ -100,11 +109,12 @@ pub struct Server {
 }
 
 impl Server {
-    /// Serves the clients of `listener` with at most this many descriptors. The backend's socket is
-    /// in `directory` for a moment. The watchdog sees the event loop through `watched_loops`.
+    /// Starts serving the clients of `listener`, using at most `descriptors` file descriptors. An
+    /// internal Unix socket is created briefly below `directory`. The event loop is registered in
+    /// `watched_loops`, so that the watchdog notices if it hangs.
     ///
     /// # Errors
-    /// There is no event loop, no thread, or no socket in `directory`.
+    /// Fails if the event loop, a thread, or the socket in `directory` cannot be created.
     pub fn start(
         listener: TcpListener,
         descriptors: usize,
@@ -117,7 +127,8 @@ impl Server {
         Ok(server)
     }
 
-    /// Gets all threads and descriptors. Clients wait until [`Server::serve`].
+    /// Starts the server's threads and opens its descriptors, but accepts no clients yet. Clients
+    /// wait in the listen backlog until [`Server::serve`] is called.
     pub(crate) fn prepare(
         listener: TcpListener,
         descriptors: usize,
@@ -139,7 +150,7 @@ impl Server {
                 Ok((event_loop, waker)) => (Some(event_loop), Ok(waker)),
                 Err(error) => (None, Err(error)),
             };
-            // The receiver below waits for this.
+            // Sending cannot fail, because `prepare` is waiting in `started.recv()`.
             let _ = sender.send(waker);
             if let Some(event_loop) = event_loop
                 && event_loop.await_start(&start)
@@ -156,11 +167,11 @@ impl Server {
         })
     }
 
-    /// Begins to accept clients.
+    /// Installs `handler`, and starts accepting clients.
     pub(crate) fn serve(&mut self, handler: Arc<impl Handler + 'static>) {
         if let Some((late, serve)) = self.waiting.take() {
             late.get_or_init(|| handler);
-            // Cannot fail: the thread waits for this.
+            // Sending cannot fail, because the server's thread is waiting for this message.
             let _ = serve.send(());
         }
     }
@@ -173,7 +184,7 @@ impl Drop for Server {
         if self.waker.wake().is_ok()
             && let Some(thread) = self.thread.take()
         {
-            // A panic in the thread has ended the process already.
+            // Ignore the result: a panic in the thread would already have ended the process.
             let _ = thread.join();
         }
     }

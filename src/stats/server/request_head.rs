@@ -1,4 +1,5 @@
-//! The head of a request: from bytes to a request, or to the reason for a refusal. No sockets.
+//! Parses and validates the head of an HTTP request. The result is a request or an error response.
+//! This module does no I/O.
 
 use std::borrow::Cow;
 
@@ -7,43 +8,44 @@ use crate::config::HostPattern;
 use crate::stats::request::{Access, HEALTH_PATH, is_probe};
 use crate::stats::response::{Response, accepts_gzip};
 
-/// The largest head.
+/// The maximum size of a request head: the request line and all headers.
 pub const MAX_HEAD_BYTES: usize = 32 * 1_024;
-/// The longest request line. A key's slice has up to 4,096 bytes, each of which may take six
-/// characters: `%5Cx00`.
+/// The maximum length of the request line. It must fit a stick key with up to 4,096 bytes from a
+/// first message, each of which can take six characters, such as `%5Cx00`.
 pub const MAX_LINE_BYTES: usize = 28 * 1_024;
-/// Most headers.
+/// The maximum number of headers in a request.
 pub const MAX_HEADERS: usize = 64;
 
-/// A complete, valid request.
+/// The parsed head of a complete, valid HTTP request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RequestHead {
-    /// HEAD in place of GET: the response is sent without its body.
+    /// Whether the method is HEAD, so that the response is sent without its body.
     pub is_head: bool,
-    /// Path and query in printable ASCII, beginning with a slash.
+    /// The request's path and query. It is printable ASCII, and begins with a slash.
     pub target: String,
-    /// What the request may see.
+    /// Whether the request may see everything, or only the health or readiness status.
     pub access: Access,
-    /// Whether the response may be compressed.
+    /// Whether the client accepts a response that is compressed with gzip.
     pub accepts_gzip: bool,
     /// Whether the connection stays open after the response.
     pub keep_alive: bool,
-    /// The length of the head; bytes behind it belong to the next request.
+    /// The length of the head in bytes. Any bytes after it belong to the next request.
     pub length: usize,
 }
 
-/// The result of parsing what has arrived.
+/// The result of parsing the bytes of a request that have arrived so far.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ParseResult {
-    /// More bytes are needed.
+    /// The request head is incomplete, and more bytes are needed.
     Incomplete,
-    /// The head is complete and valid.
+    /// The request head is complete and valid.
     Complete(RequestHead),
-    /// The request is refused, and the connection must be closed.
+    /// The request is invalid. The caller must send this error response, and close the connection.
     Refused(Response),
 }
 
-/// Tells whether a public host name, without a trailing dot, is one of this server's.
+/// A callback that returns whether a public host name, given without a trailing dot, belongs to
+/// this server.
 type IsOwn<'n> = &'n dyn Fn(&str) -> bool;
 
 /// Parses and checks the head of a request.
@@ -63,7 +65,8 @@ pub fn parse(bytes: &[u8], is_own: IsOwn<'_>) -> ParseResult {
     }
 }
 
-/// The refusal of a head of `length` bytes that begins with `bytes`, if it is too long.
+/// Returns an error response if the request line or the whole head is too long. `bytes` is the data
+/// received so far, and `length` is the length of the head within it.
 fn too_long(bytes: &[u8], length: usize) -> Option<Response> {
     let line = &bytes[..bytes.len().min(MAX_LINE_BYTES + 1)];
     if line.len() > MAX_LINE_BYTES && !line.contains(&b'\n') {
@@ -101,7 +104,8 @@ fn check(
     let is_http_1_0 = request.version == Some(0);
     let (authority, target) = split_target(request.path.unwrap_or_default());
     let method = request.method.unwrap_or_default();
-    // HAProxy's `option httpchk` sends OPTIONS, by default for `/`.
+    // Serve the health page for `OPTIONS /` and `OPTIONS *`, because HAProxy's `option httpchk`
+    // sends `OPTIONS /` by default.
     let target = match (method, target) {
         ("OPTIONS", "/" | "*") => HEALTH_PATH,
         _ => target,
@@ -140,7 +144,8 @@ fn check(
     })
 }
 
-/// Splits a target in absolute form, which clients send to a proxy, into authority and path.
+/// Splits a request target in absolute form (`http://host/path`) into authority and path. Any other
+/// target is returned unchanged, with `None` as the authority.
 fn split_target(target: &str) -> (Option<&str>, &str) {
     const SCHEME: &str = "http://";
     let is_absolute = target
@@ -156,11 +161,11 @@ fn split_target(target: &str) -> (Option<&str>, &str) {
     }
 }
 
-/// Checks that the request names this server. The inner error is the refusal for another server's
-/// name, which `/api/v1/health` and `/api/v1/ready` ignore.
+/// Checks that the `Host` header names this server. Returns `Ok(Err(response))` if it does not; the
+/// caller still serves the status of `/api/v1/health` and `/api/v1/ready` in that case.
 ///
 /// # Errors
-/// The header is missing, which HTTP/1.1 does not permit.
+/// Returns a 400 response if an HTTP/1.1 request has no `Host` header.
 fn check_host(
     host: Option<&str>,
     is_http_1_0: bool,
@@ -182,7 +187,8 @@ fn check_host(
     })
 }
 
-/// The refusal of another server's name, with the setting that accepts it.
+/// Builds the 421 response for a `Host` header that does not name this server. If `name` is given,
+/// the text shows the `stats_hosts` setting that would allow it.
 fn misdirected(name: Option<HostPattern>) -> Response {
     let remedy = match name {
         Some(name) => format!(
@@ -226,7 +232,8 @@ fn check_has_no_body(request: &httparse::Request<'_, '_>) -> Result<(), Response
     }
 }
 
-/// The value of a header that may appear once.
+/// Returns the value of the header `name`, or `None` if it is absent. Fails with a 400 response if
+/// the header is repeated.
 fn single_header<'a>(
     request: &httparse::Request<'_, 'a>,
     name: &'static str,
@@ -242,8 +249,8 @@ fn single_header<'a>(
     }
 }
 
-/// The value of a header that is a list. Several headers stand for one with commas between their
-/// values (RFC 9110, section 5.3). Empty without the header.
+/// Returns the values of all headers called `name`, joined with commas (RFC 9110, section 5.3).
+/// Returns an empty string if there is no such header.
 fn list_header<'a>(
     request: &httparse::Request<'_, 'a>,
     name: &'static str,

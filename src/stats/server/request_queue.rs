@@ -1,4 +1,4 @@
-//! Requests that wait for a free connection to the backend.
+//! Queues requests until a connection to the backend is free.
 
 use std::collections::{HashMap, VecDeque};
 use std::hash::{BuildHasher, RandomState};
@@ -8,27 +8,29 @@ use super::client::ClientId;
 use super::request_head::RequestHead;
 use crate::stats::request::is_probe;
 
-/// A request that waits.
+/// A request that waits for a free connection to the backend.
 pub struct QueuedRequest {
     /// The client that waits for the response.
     pub client: ClientId,
-    /// The client's address.
+    /// The client's IP address. Under overload, the address with the most queued requests is
+    /// refused first.
     pub address: IpAddr,
-    /// The request.
+    /// The parsed request head.
     pub head: RequestHead,
 }
 
-/// How soon a request is answered.
+/// The priority of a queued request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Priority {
-    /// In the order of arrival.
+    /// The priority of ordinary requests, which are handled in order of arrival.
     Normal,
-    /// Before all others. `/api/v1/ready` decides about this node's traffic, so an overload of other
-    /// requests must not make the node look unhealthy.
+    /// The priority of health and readiness requests, which are handled first. `/api/v1/ready`
+    /// decides whether this node gets the traffic, so a flood of other requests must not make it
+    /// time out.
     High,
 }
 
-/// The requests in order of arrival, by priority.
+/// The requests that wait for the backend, in one FIFO queue per priority.
 #[derive(Default)]
 pub struct RequestQueue {
     high: VecDeque<QueuedRequest>,
@@ -36,12 +38,12 @@ pub struct RequestQueue {
 }
 
 impl RequestQueue {
-    /// How many requests wait.
+    /// Returns the number of queued requests of both priorities.
     pub fn len(&self) -> usize {
         self.high.len() + self.normal.len()
     }
 
-    /// Adds a request.
+    /// Queues a request. Requests for the health and readiness pages get high priority.
     pub fn push(&mut self, request: QueuedRequest) {
         if is_probe(&request.head.target) {
             self.high.push_back(request);
@@ -50,7 +52,8 @@ impl RequestQueue {
         }
     }
 
-    /// The priority of the next request; `None` if the queue is empty.
+    /// Returns the priority of the request that `pop` would return, or `None` if the queue is
+    /// empty.
     pub fn next_priority(&self) -> Option<Priority> {
         match (self.high.is_empty(), self.normal.is_empty()) {
             (false, _) => Some(Priority::High),
@@ -59,19 +62,20 @@ impl RequestQueue {
         }
     }
 
-    /// Takes the next request.
+    /// Removes and returns the oldest request of the highest priority.
     pub fn pop(&mut self) -> Option<QueuedRequest> {
         self.high.pop_front().or_else(|| self.normal.pop_front())
     }
 
-    /// Removes the request of a client.
+    /// Removes this client's request from the queue, if it is queued.
     pub fn remove(&mut self, client: ClientId) {
         self.high.retain(|request| request.client != client);
         self.normal.retain(|request| request.client != client);
     }
 
-    /// Takes a request that is to be refused: a random one from the address with the most requests.
-    /// Requests of high priority are refused only if there are no others.
+    /// Removes and returns a request to refuse under overload: a random request from the IP address
+    /// with the most queued requests. A high-priority request is chosen only if no normal request
+    /// is queued.
     pub fn pop_to_refuse(&mut self) -> Option<QueuedRequest> {
         let queue = match self.normal.is_empty() {
             true => &mut self.high,

@@ -1,4 +1,4 @@
-//! The server with a handler whose responses are late or too large.
+//! Tests the HTTP server with a handler whose responses are late or too large.
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -10,11 +10,11 @@ use tempfile::TempDir;
 use super::backend_pool::MAX_RESPONSE_BYTES;
 use super::*;
 
-/// How long a test waits at most.
+/// The longest time for which a test waits for a response.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// Answers `/late` only after [`TestHandler::release`], and `/too-large` with more than the server
-/// takes.
+/// A handler that responds to `/late` only after [`TestHandler::release`], and to `/too-large` with
+/// more than `MAX_RESPONSE_BYTES`.
 #[derive(Default)]
 struct TestHandler {
     is_released: Mutex<bool>,
@@ -86,7 +86,7 @@ impl TestServer {
 
 impl Drop for TestServer {
     fn drop(&mut self) {
-        // The server waits for its threads when it is dropped.
+        // Unblock the handler, because dropping the server waits for the handler's threads.
         self.handler.release();
     }
 }
@@ -109,7 +109,7 @@ fn start(max_clients: usize, directory: PathBuf) -> (Arc<TestHandler>, Started) 
     (handler, server.map(|server| (address, server)))
 }
 
-/// Reads up to the end of the stream.
+/// Reads the response until the server closes the connection.
 fn response(mut stream: TcpStream) -> String {
     let mut response = String::new();
     stream.read_to_string(&mut response).unwrap();
@@ -182,8 +182,8 @@ fn a_newcomer_always_finds_a_place_and_is_answered_or_told_to_come_back() {
     for (max_clients, may_wait) in [(4, 3), (12, 9)] {
         let server = TestServer::start(max_clients);
         let waiting: Vec<TcpStream> = (0..may_wait).map(|_| server.send("/late")).collect();
-        // Each newcomer makes one of the queued requests give way. No client is dropped without a
-        // response.
+        // Send 20 more requests than may wait. Each causes one queued request to be refused with
+        // 503, and no client is closed without a response.
         let newcomers: Vec<TcpStream> = (0..20).map(|_| server.send("/late")).collect();
         let streams = waiting.into_iter().chain(newcomers);
         let responses = std::thread::scope(|scope| {

@@ -1,4 +1,4 @@
-//! Writes the OpenAPI document from the API's types and functions.
+//! Generates the OpenAPI document from the API's response types and handlers.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -52,7 +52,7 @@ use crate::stats::{metrics, spec};
 )]
 struct Document;
 
-/// The errors of every path.
+/// Describes for OpenAPI the 4xx error responses that every path can return.
 pub enum Refused {}
 
 impl IntoResponses for Refused {
@@ -74,7 +74,8 @@ impl IntoResponses for Refused {
     }
 }
 
-/// The error of an overloaded server. `/api/v1/health` describes its own.
+/// Describes for OpenAPI the 503 response of an overloaded server. The health and readiness pages
+/// describe their 503 responses themselves.
 pub enum Busy {}
 
 impl IntoResponses for Busy {

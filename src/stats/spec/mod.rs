@@ -1,8 +1,8 @@
-//! `/spec/v1/`: the OpenAPI document. It is a file in the sources, so that only tests need the code that
-//! writes it.
+//! Serves `/spec/v1/`, the OpenAPI document. The document is a generated file in the repository, so
+//! the code that generates it is compiled only for tests.
 
 #[cfg(test)]
-pub(super) mod document; // writes it
+pub(super) mod document; // generates openapi.json
 
 use super::request::Request;
 use super::response::{JSON, Response};
@@ -11,7 +11,7 @@ use document::{Busy, Refused};
 
 const DOCUMENT: &[u8] = include_bytes!("openapi.json");
 
-/// This document
+/// Returns the OpenAPI document of this API
 #[cfg_attr(test, utoipa::path(get, path = "/spec/v1/", tag = "node",
     responses((status = 200, description = "OpenAPI 3.1", body = Object), Refused, Busy)))]
 pub(super) fn specification(request: &Request<'_>) -> Result<Response, Response> {

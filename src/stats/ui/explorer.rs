@@ -1,7 +1,8 @@
-//! The API explorer: Swagger UI, unchanged.
+//! Supplies the files of the API explorer, which is an unmodified Swagger UI.
 //!
-//! The program contains the archive of the whole project. Four of its files are served, among them the
-//! licence and the notice. They are unpacked at the first request, so an unused explorer needs no memory.
+//! The program embeds the ZIP archive of the whole Swagger UI project. Four files from it are
+//! served, including the licence and the notice. They are unpacked at the first request, so an
+//! unused explorer needs no memory.
 
 use std::io::{self, Read};
 use std::sync::OnceLock;
@@ -12,7 +13,8 @@ use utoipa_swagger_ui_vendored::SWAGGER_UI_VENDORED;
 
 use super::{CSS, SCRIPT, TEXT};
 
-/// The files: name below `/ui/v1/`, type, and path in the archive.
+/// The served files of Swagger UI. Each entry has the name below `/ui/v1/`, the content type, and
+/// the path in the archive.
 const FILES: [(&str, &str, &str); 4] = [
     ("swagger-ui.css", CSS, "dist/swagger-ui.css"),
     ("swagger-ui.js", SCRIPT, "dist/swagger-ui-bundle.js"),
@@ -20,10 +22,11 @@ const FILES: [(&str, &str, &str); 4] = [
     ("swagger-ui-notice.txt", TEXT, "NOTICE"),
 ];
 
-/// The largest file.
+/// The maximum unpacked size of one file from the Swagger UI archive.
 const MAX_FILE_BYTES: u64 = 4 << 20;
 
-/// A file of Swagger UI and its type.
+/// Returns the content type and the content of the Swagger UI file `name`, or `None` if that file
+/// is not served.
 pub fn file(name: &str) -> Option<(&'static str, &'static [u8])> {
     let at = FILES.iter().position(|(known, ..)| *known == name)?;
     let bytes = unpacked().get(at)?;
@@ -36,13 +39,14 @@ fn unpacked() -> &'static [Vec<u8>] {
         .get_or_init(|| unpack().expect("the archive is part of the program, and a test reads it"))
 }
 
-/// The files, in the order of [`FILES`].
+/// Unpacks the served files from the Swagger UI archive, and returns their contents in the order of
+/// [`FILES`].
 fn unpack() -> io::Result<Vec<Vec<u8>>> {
     let archive = ZipArchive::from_slice(SWAGGER_UI_VENDORED).map_err(io::Error::other)?;
     let mut files = vec![Vec::new(); FILES.len()];
     let mut entries = archive.entries();
     while let Some(entry) = entries.next_entry().map_err(io::Error::other)? {
-        // All paths begin with a directory whose name has the version.
+        // Strip the first directory from the path, because its name contains Swagger UI's version.
         let path = entry.file_path();
         let path = path.as_ref().splitn(2, |&byte| byte == b'/').nth(1);
         let Some(at) = FILES
@@ -54,7 +58,8 @@ fn unpack() -> io::Result<Vec<Vec<u8>>> {
         let packed = archive
             .get_entry(entry.wayfinder())
             .map_err(io::Error::other)?;
-        // An unexpected compression method would fail the verification of checksum and size.
+        // Treat any compressed entry as Deflate. An entry with another method would fail the
+        // verification of checksum and size below.
         let bytes: Box<dyn Read> = match entry.compression_method() {
             CompressionMethod::STORE => Box::new(packed.data()),
             _ => Box::new(DeflateDecoder::new(packed.data())),

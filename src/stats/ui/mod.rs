@@ -1,31 +1,33 @@
-//! Files for browsers: the dashboard at `/`, and the API explorer at `/ui/v1/`.
+//! Serves the static files for browsers: the dashboard at `/`, and the API explorer at `/ui/v1/`.
 //!
-//! The files beside this one are part of the program and are served unchanged. No page has inline
-//! scripts or styles, and none loads anything from another host. The policies below make browsers
-//! enforce that.
+//! The files in this folder are embedded in the program, and served unchanged. No page has inline
+//! scripts or styles, or loads anything from another host. Each response has a
+//! `Content-Security-Policy` header, so that browsers enforce this.
 
-mod explorer; // Swagger UI, unpacked from its archive
+mod explorer; // unpacks Swagger UI from its embedded archive
 #[cfg(test)]
 mod tests;
 
 use std::borrow::Cow;
 
-/// A file for a browser.
+/// A static file of the dashboard or the API explorer, with the headers to serve it with.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct File {
-    /// Its `Content-Type`.
+    /// The value of the `Content-Type` header.
     pub content_type: &'static str,
-    /// Its content.
+    /// The file's content, uncompressed.
     pub body: Cow<'static, [u8]>,
-    /// Its `Content-Security-Policy`.
+    /// The value of the `Content-Security-Policy` header.
     pub content_security_policy: &'static str,
 }
 
-/// The dashboard's policy: only its own files, and not in a frame.
+/// The dashboard's Content-Security-Policy. The page may load only files from this server, and must
+/// not be shown in a frame.
 const STRICT: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; \
     img-src 'self' data:; base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
 
-/// The explorer's policy. Swagger UI sets `style` attributes and has its icons as `data:` images.
+/// The API explorer's Content-Security-Policy. It allows inline styles and `data:` images, because
+/// Swagger UI uses `style` attributes and embeds its icons.
 const EXPLORER: &str = "default-src 'none'; script-src 'self'; style-src 'self' 'unsafe-inline'; \
     connect-src 'self'; img-src 'self' data:; base-uri 'none'; form-action 'none'; \
     frame-ancestors 'none'";
@@ -36,7 +38,8 @@ const SCRIPT: &str = "text/javascript; charset=utf-8";
 const SVG: &str = "image/svg+xml";
 const TEXT: &str = "text/plain; charset=utf-8";
 
-/// A file beside this one: path, type, policy and content.
+/// Embeds files from this folder. Each row gives the URL path, the content type, the
+/// Content-Security-Policy and the file name.
 macro_rules! files {
     ($($path:literal: $content_type:ident, $policy:ident, $file:literal;)*) => {
         &[$(($path, $content_type, $policy, include_bytes!($file))),*]
@@ -74,7 +77,7 @@ const FILES: &[StaticFile] = files! {
     "/ui/v1/explorer.js": SCRIPT, EXPLORER, "explorer/explorer.js";
 };
 
-/// The file at this path.
+/// Returns the static file for this URL path, or `None` if there is no such file.
 pub fn file(path: &str) -> Option<File> {
     let own = FILES.iter().find(|(own_path, ..)| *own_path == path);
     if let Some(&(_, content_type, content_security_policy, bytes)) = own {

@@ -1,4 +1,5 @@
-//! The files are complete and follow the pages' policies.
+//! Tests that all files of the dashboard and the API explorer exist, and comply with their
+//! Content-Security-Policy.
 
 use super::*;
 
@@ -7,13 +8,13 @@ fn text(path: &str) -> String {
     String::from_utf8(file.body.into_owned()).expect("these files are text")
 }
 
-/// The texts in double quotes behind `start`.
+/// Returns each part of `text` between an occurrence of `start` and the next double quote.
 fn quoted<'a>(text: &'a str, start: &'a str) -> impl Iterator<Item = &'a str> {
     let rests = text.split(start).skip(1);
     rests.filter_map(|rest| rest.split('"').next())
 }
 
-/// Resolves a relative address as a browser does on the page `at`.
+/// Resolves a relative URL as a browser does on the page with the path `at`.
 fn resolve(at: &str, relative: &str) -> String {
     let mut parts: Vec<&str> = at.split('/').collect();
     parts.pop();
@@ -27,7 +28,8 @@ fn resolve(at: &str, relative: &str) -> String {
     parts.join("/")
 }
 
-/// Both pages and all files that they refer to.
+/// Returns the paths of the dashboard, the API explorer, and all files that they refer to, directly
+/// or indirectly.
 fn found_by_a_browser() -> Vec<String> {
     let mut found = vec!["/".to_owned(), "/ui/v1/".to_owned()];
     let mut next = 0;

@@ -1,4 +1,4 @@
-//! Reasons and warnings of a node in a cluster.
+//! Tests the reasons and warnings that the health page shows for a node in a cluster.
 
 use tcpffee_raft::bootstrap::{BootstrapState, Obstacle};
 use tcpffee_raft::core::Role;
@@ -11,7 +11,7 @@ use super::*;
 use crate::stick_table::replicated::agreed::Agreed;
 use crate::stick_table::replicated::node::NodeStats;
 
-/// A leader without problems.
+/// Returns the Raft status of a leader without conflicts or trouble.
 fn sound() -> Status {
     Status {
         conflicts: Default::default(),

@@ -1,4 +1,4 @@
-//! What `/api/v1/raft` shows of a node and of what its cluster has agreed on.
+//! Tests what `/api/v1/raft` shows about a node and about its cluster's agreed state.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,7 +11,8 @@ use crate::groups::StickId;
 use crate::stick_table::replicated;
 use crate::stick_table::replicated::node::Policy;
 
-/// Groups from 1 on, of which the last is Draining, and one node.
+/// Returns an agreed cluster state with one member and the groups 1 to `groups`. The last group is
+/// Draining.
 fn agreed(groups: u32) -> Agreed {
     let group = |id: u32| {
         let is_last = id == groups;
@@ -46,7 +47,8 @@ fn agreed(groups: u32) -> Agreed {
     }
 }
 
-/// A node that serves clients, with a different value in each field.
+/// Returns the statistics of a node that serves clients normally. Each counter has a different
+/// value, so that tests notice swapped fields.
 pub(in super::super) fn serving_node() -> NodeStats {
     let mut latency = Histogram::new(&[1_000, 10_000]);
     latency.add([98, 2, 0], 100_000);

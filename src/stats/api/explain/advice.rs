@@ -1,8 +1,9 @@
-//! What an operator can do about each way in which a connection fails.
+//! Advice for operators on each reason (`End`) for which a connection can fail.
 
 use crate::proxy::End;
 
-/// Whether the forecast finds the cause as long as it lasts.
+/// Returns whether `Forecaster` detects the cause of this kind of failure for as long as the cause
+/// exists. If so, a good forecast means that the problem is over.
 pub(super) fn is_predicted(end: End) -> bool {
     use End::*;
     matches!(
@@ -11,7 +12,8 @@ pub(super) fn is_predicted(end: End) -> bool {
     )
 }
 
-/// Whether the next connection may fail in the same way, although the forecast finds nothing.
+/// Returns whether this kind of failure can recur on the next connection even if `Forecaster` finds
+/// no obstacle.
 pub(super) fn may_repeat(end: End) -> bool {
     use End::*;
     matches!(

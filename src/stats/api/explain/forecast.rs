@@ -1,4 +1,5 @@
-//! What a new connection of a client would meet now. It asks the rules that sessions ask, in the same order.
+//! Predicts what would happen to a client's new connection now. The prediction uses the same rules
+//! as a real connection, in the same order.
 
 use std::net::IpAddr;
 
@@ -21,7 +22,7 @@ use crate::util::{counted, listed, shell_word};
 
 /// The most groups that are named in one list.
 const MAX_GROUPS: usize = 5;
-/// The most ports with a forecast of their own.
+/// The maximum number of ports or port ranges for which a separate forecast is computed.
 const MAX_PORTS: usize = 32;
 
 #[derive(Debug, Default, PartialEq)]
@@ -48,7 +49,8 @@ impl Forecast {
         }
     }
 
-    /// Adds a line, and the advice for connections that end in this way.
+    /// Adds a line with its outcome to the forecast, and the advice for connections that end with
+    /// reason `end`.
     fn warn(&mut self, outcome: Outcome, end: End, line: impl Into<String>) {
         self.add(outcome, line);
         advice::about(end)
@@ -72,7 +74,8 @@ pub(super) struct Forecaster<'a> {
     pub question: &'a Question<'a>,
 }
 
-/// The steps of a connection.
+/// These methods simulate the steps of a real connection: accept, admit, route, take a slot,
+/// connect.
 impl Forecaster<'_> {
     pub fn forecast(&self, keys: &[Key], ports: &[Port]) -> Forecast {
         let mut forecast = Forecast::default();
@@ -179,7 +182,7 @@ impl Forecaster<'_> {
         } else if let Some((end, limit)) =
             self.sources.proxy.reached_client_limit(&service.config, ip)
         {
-            self.meet_limit(
+            self.warn_of_limit(
                 forecast,
                 Outcome::Refused,
                 end,
@@ -188,8 +191,11 @@ impl Forecaster<'_> {
         }
     }
 
-    /// Only the worker that has a finished UDP session knows whose it is.
-    fn meet_limit(&self, forecast: &mut Forecast, outcome: Outcome, end: End, line: String) {
+    /// Adds a warning that the connection would hit a limit. Closing an answered UDP session may
+    /// free room, but only the worker that owns such a session can check its client and group. If
+    /// the service has such sessions, the outcome is therefore at worst `Doubtful`, unless the
+    /// limit is a rate limit.
+    fn warn_of_limit(&self, forecast: &mut Forecast, outcome: Outcome, end: End, line: String) {
         if end != End::ClientRate && self.service.udp_finished() > 0 {
             forecast.warn(
                 outcome.min(Outcome::Doubtful),
@@ -221,8 +227,9 @@ impl Forecaster<'_> {
         }
     }
 
-    /// The different forecasts, each with its ports. A port of a range shares that of the port before it, unless
-    /// some group has a target for only one of the two.
+    /// Forecasts the routing of `key` for all `ports`, and returns each distinct forecast with the
+    /// ports that it applies to. Neighbouring ports of a range are forecast together, unless some
+    /// group has a target for only one of them.
     fn route_all(&self, key: KeyRef<'_>, ports: &[Port]) -> Vec<(Forecast, Vec<Port>)> {
         let (config, stick) = (&self.service.config, self.stick(key));
         let groups = Vec::from_iter(self.generation.groups.of_service(config.id));
@@ -264,7 +271,7 @@ impl Forecaster<'_> {
         let Some(stick) = stick else {
             if self.service.config.sticky {
                 forecast.note("it has no stick");
-                self.find_room(forecast);
+                self.warn_if_table_full(forecast);
             }
             return self.choose(forecast, key, port, None);
         };
@@ -294,7 +301,7 @@ impl Forecaster<'_> {
         self.choose(forecast, key, port, None);
     }
 
-    /// A known client goes to its group.
+    /// Adds the forecast for a known client whose stick points to the usable `group`.
     fn stay(&self, forecast: &mut Forecast, stick: &EntryView, group: &Group, port: Port) {
         let (groups, key) = (&self.generation.groups, stick.key.as_ref());
         forecast.note(format!("its stick has {}", with_status(group)));
@@ -347,10 +354,11 @@ impl Forecaster<'_> {
         }
     }
 
-    fn find_room(&self, forecast: &mut Forecast) {
+    fn warn_if_table_full(&self, forecast: &mut Forecast) {
         let (table, groups) = (&self.sources.table, &self.generation.groups);
         let settings = table.settings();
-        // A cluster that has not agreed on a limit yet has 0.
+        // Return unless the stick table is full. A limit of 0 means that the cluster has not agreed
+        // on a limit yet.
         if !(1..=table.entries()).contains(&(settings.max_entries as u64)) {
             return;
         }
@@ -376,7 +384,8 @@ impl Forecaster<'_> {
         }
     }
 
-    /// The client gets a group anew. `left`: the one that has just failed it.
+    /// Adds the forecast for a client that needs a new group. `left` is the client's previous
+    /// group, if the forecast assumes that a connect to that group has just failed.
     fn choose(&self, forecast: &mut Forecast, key: KeyRef<'_>, port: Port, left: Option<&Group>) {
         let (groups, config, now) = (
             &self.generation.groups,
@@ -471,11 +480,12 @@ impl Forecaster<'_> {
                 group.title(),
                 slots.queued()
             );
-            self.meet_limit(forecast, outcome, End::GroupFull, line);
+            self.warn_of_limit(forecast, outcome, End::GroupFull, line);
         }
     }
 
-    /// Returns whether nothing is known against the group's target.
+    /// Adds a warning if the last connect to the group's target for `port` has failed. Returns
+    /// `true` if there is no such failure.
     fn connect(&self, forecast: &mut Forecast, group: &Group, port: Port) -> bool {
         let Some((failure, target)) = group
             .failure_at(port)

@@ -1,4 +1,4 @@
-//! The keys and sticks of the client that is asked for.
+//! Finds the keys and sticks of the client that an `explain` request is about.
 
 use std::borrow::Cow;
 
@@ -9,7 +9,8 @@ use crate::stick_table::{ClientIp, Cursor, Key, KeyParts, KeyRef, PageLimits};
 
 /// The most keys of one client that are explained.
 const MAX_KEYS: usize = 5;
-/// The search for a message at any address ends here.
+/// The limits for searching the stick table if the request gives only part of a key: an address, or
+/// a value from the first message.
 const SEARCH: PageLimits = PageLimits {
     limit: MAX_KEYS,
     slice_bytes: usize::MAX,
@@ -21,8 +22,9 @@ impl Forecaster<'_> {
         self.service.config.client_key(self.sources.key_type)
     }
 
-    /// One key if the question has all parts of it. Otherwise also those of the client's sticks, and those `seen`
-    /// in its connections.
+    /// Returns the client's keys in this service. If the request gives a complete key, returns only
+    /// that key. Otherwise returns the keys `seen` in the client's connections and the keys of its
+    /// sticks, or the incomplete key if there are none.
     pub fn keys<'k>(&self, seen: impl Iterator<Item = &'k Key>) -> Vec<Key> {
         let (config, rule) = (&self.service.config, self.rule());
         let (table, now) = (&self.sources.table, self.sources.clock.now());

@@ -1,9 +1,10 @@
-//! `/api/v1/explain`: why a client can or cannot connect. It changes nothing.
+//! Serves `/api/v1/explain`, which explains why a client can or cannot connect. The request changes
+//! no state.
 
-mod advice; // what to do about a failure
-mod forecast; // what a connection would meet now
-mod keys; // the client's keys and sticks
-mod question; // which client, services and ports are meant
+mod advice; // suggests a remedy for each kind of failed connection
+mod forecast; // predicts what would happen to a new connection
+mod keys; // finds the client's keys and sticks
+mod question; // parses which client, services and ports the request is about
 
 use std::time::Duration;
 
@@ -28,17 +29,19 @@ use crate::stick_table::{Cursor, Key};
 use forecast::Forecaster;
 use question::Question;
 
-/// The most open connections that are looked at.
+/// The maximum number of a client's open connections that are examined for one explanation.
 const MAX_SESSIONS: usize = 1_000;
-/// The most connections, and the most failures, that are listed for one service.
+/// The maximum number of open connections, and also of failures, that an explanation lists per
+/// service.
 const MAX_LISTED: usize = 10;
-/// For this long, a failure that nothing predicts casts doubt on the next connection.
+/// For this long after a failed connection, an explanation warns that the next connection may fail
+/// too, even if the forecast finds no cause.
 const RECENT: Duration = Duration::from_secs(60);
 
-/// Why a client can or cannot connect
+/// Explains why a client can or cannot connect
 ///
-/// For each service: what a new connection would meet now, the client's open and failed connections, and what
-/// to do. The sentences are for people, and may change.
+/// Returns for each service what would happen to a new connection now, the client's open and failed
+/// connections, and advice. The sentences are meant for people, and may change between releases.
 #[cfg_attr(test, utoipa::path(get, path = "/api/v1/explain", tag = "stick table",
     params(
         ("client" = String, Query, example = "192.0.2.77",
@@ -62,39 +65,40 @@ pub(in crate::stats) fn explain(request: &Request<'_>) -> Result<Response, Respo
     ))
 }
 
-/// Why a client can or cannot connect.
+/// An explanation of why a client can or cannot connect.
 #[derive(Debug, Serialize)]
 #[cfg_attr(test, derive(ToSchema))]
 pub(in crate::stats) struct Explanation {
-    /// The client, as it was asked for.
+    /// The client's address or key, as given in the request.
     client: String,
-    /// What this answer does not cover.
+    /// Notes on what this explanation does not cover.
     notes: Vec<String>,
-    /// The services that the client has used come first.
+    /// The explanation for each service. Services that the client has used come first.
     services: Vec<ServiceExplanation>,
 }
 
-/// A client in one service.
+/// The explanation for one client in one service.
 #[derive(Debug, Serialize)]
 #[cfg_attr(test, derive(ToSchema))]
 struct ServiceExplanation {
-    /// The service's name; null for the top level of the file.
+    /// The service's name; null for the service at the top level of the configuration file.
     service: Option<String>,
-    /// The listened ports that the answer is about.
+    /// The listening ports that this explanation covers.
     ports: String,
-    /// What would happen to a new connection; the worst, if the ports differ.
+    /// What would happen to a new connection. If the ports have different outcomes, this is the
+    /// worst outcome.
     outcome: Outcome,
-    /// Why, in sentences.
+    /// Sentences that give the reasons for `outcome`.
     now: Vec<String>,
-    /// The client's sticks, at most 5.
+    /// The client's sticks in this service, at most 5.
     sticks: Vec<Stick>,
-    /// Its open connections on this node, at most 10.
+    /// The client's open connections on this node, at most 10.
     connections: Vec<Connection>,
-    /// How many more were found.
+    /// Number of the client's open connections that are omitted from `connections`.
     connections_left_out: u64,
-    /// Its last failed connections on this node, the newest first.
+    /// The client's most recent failed connections on this node, newest first.
     failures: Vec<Failure>,
-    /// What to do, if that is known.
+    /// What the operator can do about the problem; empty if there is no advice.
     advice: Vec<String>,
 }
 
@@ -103,14 +107,14 @@ struct ServiceExplanation {
 #[cfg_attr(test, derive(ToSchema))]
 #[serde(rename_all = "lowercase")]
 enum Outcome {
-    /// Nothing is known against it.
+    /// No obstacle is known, so the connection should be served.
     #[default]
     Served,
-    /// It would have to wait.
+    /// The connection would have to wait.
     Waits,
-    /// It would be tried, but may well fail.
+    /// The connection would be attempted, but may well fail.
     Doubtful,
-    /// It would be reset, or its datagrams dropped.
+    /// The connection would be reset, or its datagrams would be dropped.
     Refused,
 }
 

@@ -1,4 +1,4 @@
-//! Which client, services and ports an operator asks about.
+//! Parses an `explain` request: which client, services and ports the operator means.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -14,10 +14,11 @@ use crate::util::listed;
 
 pub(super) struct Question<'g> {
     pub address: Option<IpAddr>,
-    /// The part of the first message, as it was typed.
+    /// The part of the client's key that comes from its first message, as the operator has typed
+    /// it.
     pub message: Option<Vec<u8>>,
     pub services: Vec<&'g Service>,
-    /// Empty for all ports.
+    /// The ports to explain. An empty list means all ports.
     ports: Vec<Port>,
 }
 
@@ -58,13 +59,14 @@ impl<'g> Question<'g> {
                 .iter()
                 .filter_map(|it| it.name.as_deref()),
         );
-        // The log shows a client with its port.
+        // Strip a port from the address, because operators may copy `address:port` from the log.
         let without_port = text
             .parse::<SocketAddr>()
             .or_else(|_| format!("{text}:0").parse())
             .map(|it| it.ip().to_string());
         let key = Key::parse(without_port.as_deref().unwrap_or(text)).ok();
-        // A SIP Call-ID has the form of a key, with something else in place of the service.
+        // Use the parsed key only if it names no service or a configured service. Other text with
+        // an `@`, such as a SIP Call-ID, merely looks like a key with a service name.
         let parts = key.as_ref().map(|it| it.as_ref().parts());
         let parts = parts.filter(|it| it.service.is_none_or(|name| names.contains(&name)));
         if let Some(parts) = parts {
@@ -135,7 +137,8 @@ impl<'g> Question<'g> {
         Ok(question)
     }
 
-    /// Narrows the services down. It is an error if none is left.
+    /// Keeps only the services for which `fits` returns `true`. Fails with the message from `error`
+    /// if no service is left.
     fn keep(
         &mut self,
         fits: impl Fn(&ServiceSettings) -> bool,
@@ -177,7 +180,8 @@ impl<'g> Question<'g> {
     }
 }
 
-/// A number alone stands for both protocols. `tcpffee connections` writes `53/udp`, a portmap `udp/53`.
+/// Parses the `port` parameter. A bare number means both TCP and UDP. Both `53/udp` (as in
+/// `tcpffee connections`) and `udp/53` (as in a portmap) are accepted.
 fn ports(text: &str) -> Result<Vec<Port>, String> {
     let lower = text.to_ascii_lowercase();
     let found = match lower.split_once('/') {

@@ -1,4 +1,4 @@
-//! What `/api/v1/raft` shows of a Raft group.
+//! Tests what `/api/v1/raft` shows about a Raft group.
 
 use std::collections::BTreeMap;
 
@@ -48,7 +48,8 @@ fn peer(id: u64, is_up: bool) -> PeerStatus {
     }
 }
 
-/// Node 1 leads 2, which lags, and 3, a learner that is not connected and in conflict.
+/// Returns the Raft status of node 1 as the leader. Node 2 is a follower that lags behind. Node 3
+/// is a learner that is not connected and has a conflict with node 1.
 pub(crate) fn leader() -> Status {
     let view = |id, matched, silent_ms| PeerProgress {
         id: NodeId(id),

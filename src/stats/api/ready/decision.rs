@@ -1,8 +1,9 @@
-//! Whether a node should get the traffic, decided from plain values and a time.
+//! Decides whether a node should get the traffic, using only plain values and a given time.
 //!
-//! Moving the traffic breaks all open connections, and if no node is ready, nobody is served. So a
-//! node that serves is ready unless the log has a better offer than its own: one with fewer
-//! unreachable groups. All nodes read the same log, so the node with the best offer is always ready.
+//! Moving the traffic breaks all open connections, and if no node is ready, no client is served. A
+//! node that can serve is therefore ready, unless another node has fewer unreachable groups. Each
+//! node publishes its unreachable groups as an *offer* in the Raft log of the health checks. All
+//! nodes read the same log, so the node with the best offer is always ready.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -13,26 +14,31 @@ use crate::groups::{Status, StickId};
 use crate::health::votes::{Offer, Offers};
 use crate::util::clock::Millis;
 
-/// A shorter state of the stick table is only a step between two others, as during an election.
-const SETTLED: Duration = Duration::from_secs(1);
-/// How long the last offers count without a lease of their log, which covers an election.
-const OFFERS_LAST: Duration = Duration::from_secs(3);
+/// How long a state of the stick table must last before it affects readiness. A shorter state is
+/// only a transition, as during an election.
+const MIN_STATE_DURATION: Duration = Duration::from_secs(1);
+/// How long the nodes' last offers (their lists of unreachable groups) are still used after this
+/// node has lost its lease in the Raft group of the health checks. It is long enough for an
+/// election.
+const MAX_OFFER_AGE: Duration = Duration::from_secs(3);
 
-/// A node at one moment.
+/// The inputs of the readiness decision: this node's state at one moment.
 #[derive(Clone, Debug)]
 pub(super) struct Facts {
     pub is_stopping: bool,
     pub source: Source,
-    /// `None` for a standalone node.
+    /// The node's state in its cluster. `None` for a standalone node.
     pub cluster: Option<ClusterFacts>,
 }
 
-/// Whether this host has an address to connect from. The worst of all services counts.
+/// Whether this host has a source address (`bind_source`) for connecting to servers. The variants
+/// go from best to worst, and the node's state is the worst state among its services.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Source {
     Held,
-    /// Checks cannot run, but clients can be served: some targets need no address of `bind_source`,
-    /// or it may be the virtual IP (`freebind`), which only a ready node gets.
+    /// The host has no `bind_source` address, so health checks cannot run, but the node may still
+    /// be ready. Either some targets need no such address, or the address may be the virtual IP
+    /// (`freebind`), which only a ready node gets.
     Awaited,
     Lost,
 }
@@ -43,28 +49,34 @@ pub(super) struct ClusterFacts {
     pub table: Table,
     pub no_quorum_after: Duration,
     pub groups: Vec<GroupFacts>,
-    /// As in the log, this node's own included.
+    /// The groups that each serving node, including this node, has reported as unreachable in the
+    /// Raft log of the health checks.
     pub offers: Offers,
-    /// Whether this node has a lease of that log.
+    /// Whether `offers` is up to date, because this node has a lease in the Raft group of the
+    /// health checks.
     pub are_offers_current: bool,
 }
 
-/// How the stick table answers clients.
+/// How this node's replicated stick table currently treats new connections.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Table {
-    /// As the cluster has agreed.
+    /// The node has a lease, and routes clients by the cluster's stick table.
     Leased,
-    /// They wait for a leader.
+    /// Clients wait until the stick table has a leader.
     Waiting,
-    /// They wait for a leader, but at most for `no_quorum_after`. Then the node serves alone.
+    /// The node has loaded its stored stick table, and has no leader. Clients wait for at most
+    /// `no_quorum_after`; after that, the node serves them without the cluster.
     Starting,
-    /// By `no_quorum = "assign"`.
+    /// The node has no leader, and assigns groups by itself (`no_quorum = "assign"`).
     Assigning,
-    /// They are reset: by `no_quorum = "refuse"`, or because the cluster rejects this node.
+    /// Clients are not served: `no_quorum = "refuse"` is in effect, the cluster rejects this node,
+    /// or the node waits for other nodes to update the stick table.
     Refusing,
-    /// They are reset by `no_quorum = "refuse"`, and this node hears no other one.
+    /// Clients are reset because of `no_quorum = "refuse"`, and this node receives no messages from
+    /// any other node.
     CutOff,
-    /// They wait or are reset, but on all nodes: this one hears all others, and none leads.
+    /// Clients wait or are reset, but the other nodes are no better off: this node receives
+    /// messages from all of them, and none is the leader.
     NoLeaderAnywhere,
 }
 
@@ -75,7 +87,8 @@ pub(super) struct GroupFacts {
     pub fails_checks: bool,
     pub is_backup: bool,
     pub has_sticks: bool,
-    /// If this node cannot reach the group: how much later other nodes may notice the same.
+    /// `None` if this node can reach the group. Otherwise, how much later other nodes may detect
+    /// the same outage. Only a longer difference is blamed on this node.
     pub unreachable: Option<Duration>,
 }
 
@@ -84,27 +97,32 @@ pub(super) struct GroupFacts {
 pub(super) enum NotReady {
     Stopping,
     NoSource,
-    /// Its stick table answers no client.
+    /// This node's stick table cannot route any client.
     NoTable,
-    /// This other node would serve better, as it reaches these groups.
+    /// Another node would serve better. Contains that node's id, and the groups that it reaches and
+    /// this node does not.
     Better(NodeId, Vec<StickId>),
 }
 
-/// What the decision needs to know of the past.
+/// The timers and flags that the readiness decision keeps between calls.
 #[derive(Clone, Debug, Default)]
 pub(super) struct History {
-    /// The last state of the stick table, and since when.
+    /// The last observed state of the stick table, and the time at which that state began.
     table: Option<(Table, Millis)>,
-    /// The table has answered clients, and has had no lasting trouble since.
+    /// Whether the stick table is considered usable: it has been able to route clients, and has had
+    /// no lasting problem since.
     pub has_table: bool,
     trouble_since: Option<Millis>,
     offers_current_at: Option<Millis>,
-    /// Since when a node with a better offer has reached a group that this node cannot reach.
+    /// For each pair of a better node and a group: since when that node has been able to reach the
+    /// group while this node has not. A better node is a node with fewer unreachable groups.
     pub behind_since: BTreeMap<(NodeId, StickId), Millis>,
 }
 
 impl History {
-    /// Why the node is not ready, if so, and what it offers to the other nodes.
+    /// Decides the node's readiness. Returns why the node is not ready (`None` if it is ready), and
+    /// the [`Offer`] that shows other nodes whether this node can serve and which groups it cannot
+    /// reach.
     pub fn decide(&mut self, facts: &Facts, now: Millis) -> (Option<NotReady>, Offer) {
         let cluster = facts.cluster.as_ref();
         let own_reason = if facts.is_stopping {
@@ -133,16 +151,17 @@ impl History {
         self.table.take_if(|(table, _)| *table != cluster.table);
         let (table, since) = *self.table.get_or_insert((cluster.table, now));
         let trouble = now.since(*self.trouble_since.get_or_insert(now));
-        let is_settled = now.since(since) >= SETTLED;
-        // `no_quorum` applies by then, even if its time began again with a late proposal.
-        let longest_wait = 2 * cluster.no_quorum_after + SETTLED;
+        let is_settled = now.since(since) >= MIN_STATE_DURATION;
+        // Let clients wait for a leader for twice `no_quorum_after`. By then the `no_quorum` policy
+        // must have taken effect, even if a late proposal has restarted its timer.
+        let longest_wait = 2 * cluster.no_quorum_after + MIN_STATE_DURATION;
         match table {
             Table::Leased => (self.has_table, self.trouble_since) = (true, None),
             Table::Starting => self.has_table = true,
             Table::Assigning if is_settled => (self.has_table, self.trouble_since) = (true, None),
             Table::NoLeaderAnywhere if is_settled => self.trouble_since = None,
             Table::Waiting if trouble > longest_wait => self.has_table = false,
-            Table::Refusing if trouble > SETTLED => self.has_table = false,
+            Table::Refusing if trouble > MIN_STATE_DURATION => self.has_table = false,
             Table::CutOff => self.has_table = false,
             _ => {}
         }
@@ -159,16 +178,18 @@ impl History {
         if cluster.are_offers_current {
             self.offers_current_at = Some(now);
         }
-        if now.since(self.offers_current_at?) > OFFERS_LAST {
+        if now.since(self.offers_current_at?) > MAX_OFFER_AGE {
             return None;
         }
-        // Only as far as the log has it, or two nodes could leave the traffic to each other.
+        // Count only the unreachable groups that this node has already published in the Raft log.
+        // Otherwise two nodes could each consider the other better, and neither would be ready.
         let offered = cluster.offers.get(&cluster.node)?.iter().copied();
         let own: BTreeSet<StickId> = offered.filter(|id| unreachable.contains_key(id)).collect();
         let mut better = None;
         let offers = cluster.offers.iter();
         for (&node, theirs) in offers.filter(|(_, theirs)| theirs.len() < own.len()) {
-            // Each group has its own time: servers that restart in turn are no lasting difference.
+            // Time each group separately, so that servers that restart one after another do not
+            // look like a lasting difference between the nodes.
             let mut lasting = Vec::new();
             for &group in own.difference(theirs) {
                 let since = before.get(&(node, group)).copied().unwrap_or(now);
@@ -185,13 +206,15 @@ impl History {
     }
 }
 
-/// The groups that clients need and this node cannot reach.
+/// Returns the groups that clients need but this node cannot reach, each with its
+/// `GroupFacts::unreachable` delay.
 fn needed_but_unreachable(groups: &[GroupFacts]) -> BTreeMap<StickId, Duration> {
     let up = || groups.iter().filter(|group| group.status == Status::Up);
     let (is_any_up, uses_backups) = (up().next().is_some(), up().all(|group| group.is_backup));
     let is_needed = |group: &&GroupFacts| match group.status {
         Status::Up => group.has_sticks || !group.is_backup || uses_backups,
-        // The clients of a dead server get another group, if there is one.
+        // A draining group is needed for its known clients, unless its server is dead and they can
+        // move to a group that is Up.
         Status::Draining => group.has_sticks && !(group.fails_checks && is_any_up),
         Status::Disabled => false,
     };

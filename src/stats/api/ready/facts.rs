@@ -1,4 +1,4 @@
-//! Reads the facts for the decision from the running process.
+//! Collects the inputs of the readiness decision from the running process.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -18,33 +18,39 @@ use crate::proxy::service::Service;
 use crate::stats::Sources;
 use crate::stick_table::replicated::node::NodeStats;
 
-/// How much later than another node this one may get the first address of a name: two lookups.
+/// How much later than another node this node may first resolve a target's host name. It allows for
+/// two DNS lookups.
 const LOOKUP_LAG: Duration = Duration::from_secs(10);
-/// A node without a leader hears another one within this time, unless elections are set to be slow.
-const ANSWERED_WITHIN: Duration = Duration::from_millis(700);
+/// How long a node without a leader waits for a message from any other voter before it considers
+/// itself cut off. Replies to vote requests arrive within this time, unless elections are
+/// configured to be slow.
+const CUT_OFF_AFTER: Duration = Duration::from_millis(700);
 
-/// Which other voters a node has heard since it has had no leader. A silent cut leaves its connections open
-/// for seconds, but its requests for votes get no answer.
+/// Tracks which other voters have sent messages since this node lost its leader. This detects a
+/// network partition early: connections stay open for seconds, but the node's vote requests get no
+/// replies.
 #[derive(Debug, Default)]
-pub(super) struct Hearing {
-    /// The messages from each peer at the first look without a leader.
+pub(super) struct VoterContact {
+    /// The number of messages received from each other voter when the missing leader was first
+    /// noticed. `None` while there is a leader.
     before: Option<BTreeMap<NodeId, u64>>,
     since: Millis,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Heard {
+pub(super) enum ReachedVoters {
     All,
     Some,
     Nobody,
 }
 
-impl Hearing {
-    pub fn update(&mut self, raft: &RaftStatus, now: Millis) -> Heard {
-        // A node whose disk hangs asks for no votes.
+impl VoterContact {
+    pub fn update(&mut self, raft: &RaftStatus, now: Millis) -> ReachedVoters {
+        // Report all voters as reachable if there is a leader, or if this node's disk hangs. A node
+        // with a hanging disk sends no vote requests, so it cannot expect replies.
         if raft.leader.is_some() || raft.trouble == Some(Trouble::DiskHangs) {
             self.before = None;
-            return Heard::All;
+            return ReachedVoters::All;
         }
         let voters = raft.peers.iter().filter(|it| raft.voters.contains(&it.id));
         let received: BTreeMap<_, _> = voters
@@ -58,14 +64,14 @@ impl Hearing {
             .iter()
             .filter(|&(id, count)| before.get(id) != Some(count));
         match heard.count() {
-            count if count == received.len() => Heard::All,
-            0 if now.since(self.since) >= ANSWERED_WITHIN => Heard::Nobody,
-            _ => Heard::Some,
+            count if count == received.len() => ReachedVoters::All,
+            0 if now.since(self.since) >= CUT_OFF_AFTER => ReachedVoters::Nobody,
+            _ => ReachedVoters::Some,
         }
     }
 }
 
-pub(super) fn read(sources: &Sources, hearing: &mut Hearing) -> Facts {
+pub(super) fn read(sources: &Sources, voter_contact: &mut VoterContact) -> Facts {
     let generation = sources.proxy.in_force();
     let cluster = sources.cluster.as_ref();
     let of_services = generation
@@ -75,11 +81,12 @@ pub(super) fn read(sources: &Sources, hearing: &mut Hearing) -> Facts {
     Facts {
         is_stopping: !sources.proxy.is_accepting(),
         source: of_services.fold(Source::Held, Source::max),
-        cluster: cluster.map(|cluster| of_cluster(cluster, &generation, sources, hearing)),
+        cluster: cluster.map(|cluster| of_cluster(cluster, &generation, sources, voter_contact)),
     }
 }
 
-/// Whether the host has an address to connect from, for the clients of one service.
+/// Returns whether this host has a source address (`bind_source`) for connecting to the servers of
+/// `service`.
 pub(super) fn source(service: &Service, groups: &Groups) -> Source {
     let (config, sources) = (&service.config, &service.sources);
     let needs_none = |target: &Target| {
@@ -101,7 +108,7 @@ fn of_cluster(
     cluster: &ClusterView,
     generation: &Generation,
     sources: &Sources,
-    hearing: &mut Hearing,
+    voter_contact: &mut VoterContact,
 ) -> ClusterFacts {
     let health = &sources.health;
     let (node, raft) = (cluster.node.stats(), cluster.stick_table.status());
@@ -119,7 +126,11 @@ fn of_cluster(
     });
     ClusterFacts {
         node: raft.node,
-        table: match table(&node, &raft, hearing.update(&raft, sources.clock.now())) {
+        table: match table(
+            &node,
+            &raft,
+            voter_contact.update(&raft, sources.clock.now()),
+        ) {
             _ if cluster.node.is_behind_others() => Table::Refusing,
             Table::Waiting if starts_alone(cluster, &node, &raft) => Table::Starting,
             table => table,
@@ -131,25 +142,27 @@ fn of_cluster(
     }
 }
 
-pub(super) fn table(node: &NodeStats, raft: &RaftStatus, heard: Heard) -> Table {
+pub(super) fn table(node: &NodeStats, raft: &RaftStatus, heard: ReachedVoters) -> Table {
     let no_quorum = node.has_lost_quorum.then_some(node.policy.no_quorum);
     match no_quorum {
         _ if node.rejected.is_some() => Table::Refusing,
         None if node.has_lease && node.is_stated => Table::Leased,
         Some(NoQuorum::Assign) => Table::Assigning,
-        Some(NoQuorum::Refuse) if heard == Heard::Nobody => Table::CutOff,
-        _ if heard == Heard::All && has_no_leader_anywhere(raft) => Table::NoLeaderAnywhere,
+        Some(NoQuorum::Refuse) if heard == ReachedVoters::Nobody => Table::CutOff,
+        _ if heard == ReachedVoters::All && has_no_leader_anywhere(raft) => Table::NoLeaderAnywhere,
         Some(NoQuorum::Refuse) => Table::Refusing,
         None => Table::Waiting,
     }
 }
 
-/// Whether this node has read its stored table, and will serve from it unless a leader answers.
+/// Returns whether this node has no leader, but has loaded its stored stick table and will serve
+/// from it (`no_quorum = "assign"`) if no leader appears.
 fn starts_alone(cluster: &ClusterView, node: &NodeStats, raft: &RaftStatus) -> bool {
     node.policy.no_quorum == NoQuorum::Assign && raft.leader.is_none() && cluster.node.has_table()
 }
 
-/// Whether this node has no leader although it would hear any, as when the storage of all nodes hangs.
+/// Returns whether this node has no leader although it is connected to all other voters and could
+/// follow a leader. This happens, for example, if the storage of all nodes hangs.
 fn has_no_leader_anywhere(raft: &RaftStatus) -> bool {
     let is_connected = |peer: &PeerStatus| {
         let mut links = peer.incoming.iter().chain(&peer.outgoing);

@@ -1,4 +1,7 @@
-//! `/api/v1/ready`: whether this node should get the traffic.
+//! Serves `/api/v1/ready`, which reports whether this node should get the traffic.
+//!
+//! Each cluster node publishes an *offer* in the Raft log of the health checks: whether it can
+//! serve clients, and which groups it cannot reach. The decision compares these offers.
 //!
 //! ```text
 //! facts ──▶ decision ──▶ 200 or 503
@@ -6,8 +9,8 @@
 //!   └── log of the health checks ◀── offers of the other nodes
 //! ```
 
-mod decision; // the rules, without clock or sockets
-mod facts; // what they need of the running process
+mod decision; // the rules for readiness, without a clock or sockets
+mod facts; // collects the inputs of the decision from the running process
 #[cfg(test)]
 mod tests;
 
@@ -32,12 +35,13 @@ use crate::stats::spec::document::Refused;
 use crate::util::clock::Millis;
 use decision::{History, NotReady, Source};
 
-/// Whether this node should get the traffic
+/// Reports whether this node should get the traffic
 ///
-/// For keepalived, BGP speakers, load balancers and Kubernetes. It is 503 only if the node is stopping,
-/// turns every client away for a reason of its own, or another live node of the cluster reaches more
-/// servers. Trouble that all nodes share, such as drained groups or dead servers, leaves it 200. It
-/// also answers OPTIONS. If the `Host` header names another server, the response has only the status.
+/// This page is meant for keepalived, BGP speakers, load balancers and Kubernetes. The status is
+/// 503 only if the node is stopping, if a local problem makes it refuse every client, or if another
+/// live node of the cluster reaches more servers. Problems that all nodes share, such as drained
+/// groups or dead servers, leave the status at 200. The page is also served for OPTIONS. If the
+/// `Host` header names another server, the response has only the status.
 #[cfg_attr(test, utoipa::path(get, path = "/api/v1/ready", tag = "node",
     responses(
         (status = 200, description = "It should get the traffic", body = Ready),
@@ -53,26 +57,28 @@ pub(crate) fn ready(request: &Request<'_>) -> Result<Response, Response> {
     Ok(probe_response(&ready, ready.ready))
 }
 
-/// Whether this node should get the traffic.
+/// Whether this node should get the traffic, and if not, why.
 #[derive(Debug, Serialize)]
 #[cfg_attr(test, derive(ToSchema))]
 pub(crate) struct Ready {
-    /// True with HTTP status 200, false with 503.
+    /// True (HTTP status 200) if this node should get the traffic, otherwise false (HTTP status
+    /// 503).
     pub ready: bool,
-    /// Why it should not; empty if it should.
+    /// Why this node should not get the traffic; empty if the node is ready.
     pub reasons: Vec<String>,
 }
 
-/// What is kept from one decision to the next.
+/// The state that is kept from one readiness decision to the next.
 #[derive(Default)]
 pub(super) struct Readiness {
     history: History,
-    hearing: facts::Hearing,
-    /// The reasons of the last answer; `None` until the node is ready for the first time.
+    voter_contact: facts::VoterContact,
+    /// Why the node was not ready at the last decision; empty if it was ready. `None` until the
+    /// node has been ready once.
     reasons: Option<Vec<String>>,
 }
 
-/// What the new process of an upgrade continues with.
+/// The readiness state that the old process sends to the new process in an upgrade.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct HandedReadiness {
     reasons: Option<Vec<String>>,
@@ -98,7 +104,8 @@ impl Readiness {
         }
     }
 
-    /// Keeps an answer, and logs it if it has changed.
+    /// Stores the reasons of a readiness decision (empty if the node is ready), and logs a change
+    /// between ready and not ready.
     fn record(&mut self, reasons: &[String]) {
         let was_ready = self.reasons.as_ref().map(Vec::is_empty);
         match (was_ready, reasons.is_empty()) {
@@ -115,20 +122,24 @@ impl Readiness {
 }
 
 impl Statistics {
-    /// Decides whether this node should get the traffic, and updates its offer to the other nodes.
-    /// Must be called at least once a second.
+    /// Decides whether this node should get the traffic. Also updates the node's [`Offer`], which
+    /// shows the other nodes whether it can serve and which groups it cannot reach. Must be called
+    /// at least once a second.
     pub(in crate::stats) fn decide_ready(&self) -> Ready {
-        // Locked first, so that facts are judged in the order of their times.
+        // Take the lock before reading the facts, so that concurrent calls cannot process older
+        // facts after newer facts.
         let mut readiness = self.readiness();
         if self.sources.proxy.in_force().config.is_witness {
             self.sources.health.set_offer(Offer::Withdrawn);
             let (ready, reasons) = (false, vec!["this node is a witness".to_owned()]);
             return Ready { ready, reasons };
         }
-        let facts = facts::read(&self.sources, &mut readiness.hearing);
+        let facts = facts::read(&self.sources, &mut readiness.voter_contact);
         let now = self.sources.clock.now();
         if self.is_rejoining() {
-            // The answer from before the upgrade stands, unless clients have waited for too long.
+            // While the new process of an upgrade rejoins the cluster, repeat the decision from
+            // before the upgrade. Decide anew only if the node was ready and clients have now
+            // waited too long.
             let reasons = readiness.reasons.clone().unwrap_or_default();
             let ready = reasons.is_empty();
             readiness.history.has_table |= ready;
@@ -182,14 +193,18 @@ impl Statistics {
                     services.filter(|it| facts::source(it, &generation.groups) == Source::Lost);
                 let mut names: Vec<String> = lost.map(|it| it.config.suffix()).collect();
                 if names.is_empty() {
-                    names.push(String::new()); // the address is back since the decision
+                    // A source address has returned since the decision, so report the reason
+                    // without a service name.
+                    names.push(String::new());
                 }
                 let line = |name| format!("this host holds no address of bind_source{name}");
                 limited(names, line, "services have no source address")
             }
             NotReady::NoTable => {
                 let mut raft = self.raft();
-                raft.healthchecks = None; // clients are served without it
+                // Ignore the Raft group of the health checks, because clients can be served without
+                // it.
+                raft.healthchecks = None;
                 let mut reasons = vec!["the stick table of this node answers no client".to_owned()];
                 reasons.extend(cluster_health::reasons(&raft));
                 reasons

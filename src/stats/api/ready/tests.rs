@@ -1,4 +1,5 @@
-//! The decision, for clusters whose nodes read each other's offers a second later.
+//! Tests the readiness decision in simulated clusters. Each node publishes its offer (the groups
+//! that it cannot reach), and the other nodes read that offer one second later.
 
 use std::time::Duration;
 
@@ -7,7 +8,7 @@ use tcpffee_raft::ids::NodeId;
 
 use super::decision::Table::{Assigning, CutOff, Leased, NoLeaderAnywhere, Refusing, Waiting};
 use super::decision::{ClusterFacts, Facts, GroupFacts, History, Source};
-use super::facts::{Heard, Hearing};
+use super::facts::{ReachedVoters, VoterContact};
 use crate::config::NoQuorum;
 use crate::groups::Status::{Disabled, Draining, Up};
 use crate::groups::StickId;
@@ -16,29 +17,32 @@ use crate::stats::api::cluster_node::tests::serving_node;
 use crate::stats::api::raft::tests::leader;
 use crate::util::clock::Millis;
 
-/// How many seconds later than another node one may notice that a server has died or returned.
+/// The number of seconds by which one node may be later than another in detecting that a server has
+/// died or returned.
 const LAG: u64 = 4;
-/// After so many seconds without a change, no answer changes any more.
+/// The number of seconds after the last change in a cluster by which every node's readiness has
+/// settled.
 const LONG: u64 = 9;
 const GROUPS: u32 = 3;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum State {
     Serves,
-    /// It serves, but its version makes no offers.
+    /// The node serves clients, but runs an older release that does not publish its unreachable
+    /// groups.
     Older,
-    /// It serves, but has no leader of the health checks.
+    /// The node serves clients, but has no leader in the Raft group of the health checks.
     WithoutVotes,
     Assigns,
     Refuses,
     Waits,
     Stops,
-    /// Dead or paused.
+    /// The node is dead or paused.
     Silent,
 }
 use State::{Assigns, Older, Refuses, Serves, Silent, Stops, Waits, WithoutVotes};
 
-/// A node, with one bit for each group that it cannot reach.
+/// A simulated node: its state, and a bit mask of the groups that it cannot reach.
 type Node = (State, u8);
 
 fn cluster_facts(node: usize, unreachable: u8) -> ClusterFacts {
@@ -70,14 +74,15 @@ fn facts(cluster: ClusterFacts) -> Facts {
 
 #[derive(Clone, Default)]
 struct Cluster {
-    /// With the offers that each node has read last.
+    /// For each node, the history of its readiness decision, and its last copy of `log`.
     nodes: [(History, Offers); 3],
     log: Offers,
     second: u64,
 }
 
 impl Cluster {
-    /// Lets a second pass. Returns `+` for each node that is ready, and `-` for the others.
+    /// Advances the simulation by one second. Returns one character per node: `+` if the node is
+    /// ready, and otherwise `-`.
     fn step(&mut self, nodes: &[Node]) -> String {
         self.second += 1;
         let log = std::mem::take(&mut self.log);
@@ -278,7 +283,8 @@ fn a_node_whose_checks_cannot_run_is_ready_but_makes_no_offer() {
 
 #[test]
 fn only_lasting_trouble_of_its_own_table_makes_a_node_not_ready() {
-    // One letter for each second: the first of a `Table`.
+    // In `tables`, each letter is the initial of the `Table` variant during one second. In
+    // `expected`, `+` means that the node is ready in that second.
     for (what, tables, expected) in [
         ("start", "WWNNWL", "-----+"),
         ("election", "LWWL", "++++"),
@@ -325,7 +331,10 @@ fn after_its_disk_has_failed_a_node_follows_no_quorum_unless_it_is_rejected() {
         let mut node = serving_node();
         (node.has_lease, node.has_lost_quorum) = (false, true);
         (node.policy.no_quorum, node.rejected) = (no_quorum, rejected);
-        assert_eq!(super::facts::table(&node, &raft, Heard::All), expected);
+        assert_eq!(
+            super::facts::table(&node, &raft, ReachedVoters::All),
+            expected
+        );
     }
 }
 
@@ -343,18 +352,27 @@ fn a_node_without_a_leader_is_cut_off_if_it_hears_nobody_although_its_connection
         .collect();
     let mut node = serving_node();
     (node.has_lease, node.has_lost_quorum, node.policy.no_quorum) = (false, true, NoQuorum::Refuse);
-    let mut hearing = Hearing::default();
+    let mut voter_contact = VoterContact::default();
     assert_eq!(
-        hearing.update(&raft, Millis(0)),
-        Heard::Some,
+        voter_contact.update(&raft, Millis(0)),
+        ReachedVoters::Some,
         "it is too early to say"
     );
-    assert_eq!(hearing.update(&raft, Millis(1_000)), Heard::Nobody);
-    assert_eq!(super::facts::table(&node, &raft, Heard::Nobody), CutOff);
+    assert_eq!(
+        voter_contact.update(&raft, Millis(1_000)),
+        ReachedVoters::Nobody
+    );
+    assert_eq!(
+        super::facts::table(&node, &raft, ReachedVoters::Nobody),
+        CutOff
+    );
     for peer in &mut raft.peers {
         peer.incoming[0].counters.received_messages += 1;
     }
-    assert_eq!(hearing.update(&raft, Millis(2_000)), Heard::All);
+    assert_eq!(
+        voter_contact.update(&raft, Millis(2_000)),
+        ReachedVoters::All
+    );
 }
 
 #[test]

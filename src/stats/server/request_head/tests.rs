@@ -1,4 +1,4 @@
-//! Request heads: valid, invalid and mutated.
+//! Tests the parser of request heads with valid, invalid and randomly mutated input.
 
 use proptest::prelude::*;
 
@@ -219,7 +219,8 @@ const GOOD: &str = "GET /api/v1/stick_table?limit=10&ip=10.0.0.1 HTTP/1.1\r\nHos
                     Connection: keep-alive\r\n\r\n";
 
 proptest! {
-    /// The result is an error with a documented status, or a request within the limits.
+    /// Parsing a mutated request must yield `Incomplete`, an error with a documented status, or a
+    /// request within the limits.
     #[test]
     fn mutated_requests_are_parsed_or_refused(
         changes in prop::collection::vec((0..GOOD.len(), any::<u8>(), 0..3_u8), 0..12),
