@@ -1,6 +1,7 @@
 //! The binary format of entries and memberships, on disk and on the wire.
 //!
-//! Little-endian, without padding. Each length is checked before anything is allocated.
+//! Numbers are little-endian, and there is no padding. The decoder checks each length before it
+//! allocates memory.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,36 +16,36 @@ use crate::membership::{
 };
 use crate::message::SnapshotMeta;
 
-/// Why bytes cannot be decoded.
+/// The reason why bytes cannot be decoded.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum Malformed {
-    /// The bytes end too early.
+    /// The input ends in the middle of a value.
     #[error("the bytes end too early")]
     Truncated,
-    /// An unknown tag.
+    /// The byte that selects an enum variant has this unknown value.
     #[error("unknown kind {0}")]
     UnknownKind(u8),
-    /// A count or length above its limit.
+    /// A count or length has this value, which exceeds its limit.
     #[error("the length {0} is above its limit")]
     TooLong(u64),
-    /// A term, index or time beyond [`MAX_NUMBER`].
+    /// A term, index or time has this value, which exceeds [`MAX_NUMBER`].
     #[error("the term, index or time {0} is above its limit")]
     OutOfRange(u64),
-    /// Numbers that contradict each other.
+    /// The decoded terms, indexes or times contradict each other.
     #[error("terms, indexes or times contradict each other")]
     Disorder,
-    /// Bytes are left over.
+    /// This many bytes remain after the end of the decoded value.
     #[error("{0} bytes too many")]
     Trailing(usize),
 }
 
 type Result<T> = std::result::Result<T, Malformed>;
 
-/// The largest valid term, index or time. Counting never reaches it, and adding to it does not
-/// overflow.
+/// The largest term, index or time that the decoder accepts. A real cluster never reaches this
+/// value, and the sum of two valid values cannot overflow.
 pub const MAX_NUMBER: u64 = u64::MAX / 2;
 
-/// Checks that no bytes are left.
+/// Returns [`Malformed::Trailing`] if `bytes` still contains unread bytes.
 pub fn finished(bytes: &Bytes) -> Result<()> {
     match bytes.len() {
         0 => Ok(()),
@@ -74,7 +75,7 @@ pub(crate) fn get_bytes(bytes: &mut Bytes, length: usize) -> Result<Bytes> {
     Ok(bytes.split_to(length))
 }
 
-/// Reads a count of at most `max`.
+/// Reads a 32-bit count. Fails if the count exceeds `max`.
 pub(crate) fn get_count(bytes: &mut Bytes, max: usize) -> Result<usize> {
     let count = get_u32(bytes)?;
     if count as usize > max {
@@ -224,7 +225,7 @@ pub(crate) fn get_membership(bytes: &mut Bytes) -> Result<Membership> {
     Ok(Membership { members, retired })
 }
 
-/// Writes an entry. It has no length: the reader must know where it ends.
+/// Encodes an entry without a length prefix. The caller must record where the entry ends.
 pub(crate) fn put_entry(out: &mut impl BufMut, entry: &Entry) {
     out.put_u64_le(entry.index.0);
     out.put_u64_le(entry.term.0);
@@ -243,7 +244,7 @@ pub(crate) fn put_entry(out: &mut impl BufMut, entry: &Entry) {
     }
 }
 
-/// Reads an entry, which ends where the bytes end.
+/// Decodes an entry. `bytes` must contain exactly one entry.
 pub(crate) fn get_entry(mut bytes: Bytes) -> Result<Entry> {
     let index = get_index(&mut bytes)?;
     let term = get_term(&mut bytes)?;
@@ -264,7 +265,7 @@ pub(crate) fn get_entry(mut bytes: Bytes) -> Result<Entry> {
     })
 }
 
-/// Writes a command. It has no length: the reader must know where it ends.
+/// Encodes a command without a length prefix. The caller must record where the command ends.
 pub(crate) fn put_command(out: &mut impl BufMut, command: &Command) {
     out.put_u64_le(command.client.node.0);
     out.put_u64_le(command.client.boot);
@@ -275,7 +276,7 @@ pub(crate) fn put_command(out: &mut impl BufMut, command: &Command) {
     out.put_slice(&command.body);
 }
 
-/// Reads a command, which ends where the bytes end.
+/// Decodes a command. All bytes after the fixed header become the command's body.
 pub(crate) fn get_command(mut bytes: Bytes) -> Result<Command> {
     Ok(Command {
         client: ClientId {

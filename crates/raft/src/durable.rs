@@ -1,4 +1,4 @@
-//! What a node stores on disk, and what it finds there when it starts.
+//! The types of the state that a node writes to disk, and reads back at startup.
 
 use std::sync::Arc;
 
@@ -6,21 +6,23 @@ use crate::entry::Entry;
 use crate::ids::{ClusterId, Incarnation, Index, NodeId, StoreId, Term};
 use crate::message::SnapshotMeta;
 
-/// The identity of a store. Written when the store is created and at each start, not by the core.
+/// Identifies a store (a node's Raft data directory), and the node and cluster that it belongs to.
+/// The identity is written when the store is created and at each start. The core never writes it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Identity {
-    /// The node.
+    /// The id of the node that owns the store.
     pub node: NodeId,
-    /// The store.
+    /// The random id that the store got when it was created.
     pub store: StoreId,
-    /// How often the store has been started.
+    /// The number of times that a node has started on this store.
     pub start: u64,
-    /// The cluster. `None` until the node has created or joined one.
+    /// The id of the node's cluster. `None` until the node has created or joined a cluster.
     pub cluster: Option<ClusterId>,
 }
 
 impl Identity {
-    /// The incarnation that starts now. `boot` is a new random number.
+    /// Returns the [`Incarnation`] that identifies the current run of the node. `boot` must be a
+    /// new random number.
     pub fn incarnation(&self, boot: u64) -> Incarnation {
         Incarnation {
             store: self.store,
@@ -33,45 +35,50 @@ impl Identity {
 /// Raft's persistent state, apart from the log.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
 pub struct HardState {
-    /// The current term.
+    /// The node's current Raft term.
     pub term: Term,
     /// The node that got this node's vote in the current term.
     pub vote: Option<NodeId>,
-    /// A commit index. It may be old, but entries up to it are certainly committed.
+    /// A lower bound of the commit index. It may be out of date, but all entries up to this index
+    /// are committed.
     pub commit: Index,
 }
 
-/// The number of a write, from 1. Writes finish in this order.
+/// The sequence number of a disk write, starting at 1. Writes finish in the order of their numbers.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 pub struct WriteId(pub u64);
 
-/// A write to disk. Its parts are written in this order.
+/// A batch of changes that the core needs stored on disk. The parts are written in the order of the
+/// fields.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct Write {
-    /// Its number.
+    /// The sequence number of this write.
     pub id: WriteId,
-    /// This snapshot replaces all entries on disk. Its file is already there.
+    /// A snapshot that replaces all log entries on disk. The snapshot's file has already been
+    /// stored.
     pub reset: Option<Arc<SnapshotMeta>>,
-    /// The hard state, if it has changed.
+    /// The term, vote and commit index to store. `None` leaves the stored values unchanged.
     pub hard_state: Option<HardState>,
-    /// Entries without gaps. They replace everything on disk from the first one's index on.
+    /// Consecutive log entries to store. They replace all entries on disk whose index is that of
+    /// the first new entry or higher.
     pub entries: Vec<Entry>,
 }
 
-/// What a node finds on disk when it starts.
+/// The Raft state that a node reads from disk at startup.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Recovered {
-    /// The last hard state.
+    /// The term, vote and commit index that were stored last.
     pub hard_state: HardState,
-    /// The newest complete snapshot.
+    /// The newest complete snapshot on disk, if there is any.
     pub snapshot: Option<SnapshotMeta>,
-    /// Entries without gaps. The first one may be in the snapshot, and is at the latest the one
-    /// right after it.
+    /// The consecutive log entries on disk. They may overlap with the snapshot, but there is no gap
+    /// between the snapshot and the first entry.
     pub entries: Vec<Entry>,
 }
 
 impl Recovered {
-    /// Whether the store is new or was wiped.
+    /// Returns `true` if there is neither a snapshot nor an entry, because the store is new or was
+    /// wiped.
     pub fn is_blank(&self) -> bool {
         self.snapshot.is_none() && self.entries.is_empty()
     }

@@ -7,21 +7,22 @@ use bytes::Bytes;
 use crate::ids::{Index, LogTime, NodeId, Position, Term};
 use crate::membership::Membership;
 
-/// A log entry.
+/// An entry of the replicated log.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct Entry {
-    /// Its index in the log.
+    /// The entry's index in the log.
     pub index: Index,
-    /// The term of the leader that created it.
+    /// The term of the leader that created the entry.
     pub term: Term,
-    /// The cluster's time when it was created. Never earlier than that of the entry before.
+    /// The cluster's time when the leader created the entry. It is never earlier than the time of
+    /// the previous entry.
     pub time: LogTime,
-    /// Its content.
+    /// The content of the entry, such as a command or a new membership.
     pub payload: Payload,
 }
 
 impl Entry {
-    /// Its index and term.
+    /// Returns the entry's index and term.
     pub fn position(&self) -> Position {
         Position {
             term: self.term,
@@ -29,8 +30,8 @@ impl Entry {
         }
     }
 
-    /// Its size in memory, for all limits on bytes. On disk it takes about as much, on the wire
-    /// less.
+    /// Returns the entry's size in memory, which all byte limits are based on. The entry takes
+    /// about the same space on disk, and less on the wire.
     pub fn size_bytes(&self) -> usize {
         size_of::<Entry>()
             + match &self.payload {
@@ -41,47 +42,54 @@ impl Entry {
     }
 }
 
-/// The content of an entry.
+/// The content of a log entry.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub enum Payload {
-    /// The first entry of each term. With it, the leader commits the entries of earlier terms.
+    /// The no-op entry that a new leader appends at the start of its term. Committing this entry
+    /// also commits the entries of earlier terms.
     Empty,
-    /// Only advances the log time.
+    /// An entry without data, whose only purpose is to advance the cluster's time ([`LogTime`]).
     Time,
-    /// The new membership. It is in force as soon as it is in a node's log.
+    /// The complete new membership. It takes effect on a node as soon as the entry is in that
+    /// node's log, even before it is committed.
     Membership(Arc<Membership>),
     /// A command for the state machine.
     Command(Command),
 }
 
-/// A command for the state machine, with what [`crate::sessions`] needs to apply it only once.
+/// A command for the state machine, with the metadata that [`crate::sessions`] needs to apply the
+/// command only once.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct Command {
-    /// The client that proposes it.
+    /// The client that proposed the command.
     pub client: ClientId,
-    /// Its number among the client's commands, from 1. A copy of the command has the same number.
+    /// The command's number among the commands of its client, starting at 1. A resent command keeps
+    /// its number.
     pub sequence: u64,
-    /// The client has the answers to all its commands below this number, and never repeats those.
+    /// The client has received the results of all its commands with a lower sequence number than
+    /// this, and will never resend those commands.
     pub answered_below: u64,
-    /// The log time that the client knew when it first sent the command.
+    /// The newest log time that the client had seen when it first sent the command.
     pub issued: LogTime,
     /// The version of the format of `body`.
     pub version: u16,
-    /// The content. Only the state machine reads it.
+    /// The encoded command. Only the state machine interprets these bytes.
     pub body: Bytes,
 }
 
 impl Command {
-    /// The size of a command on the wire, without its body.
+    /// The number of bytes that size limits allow for a command on the wire, in addition to its
+    /// body.
     pub const HEADER_BYTES: usize = 48;
 }
 
-/// A client that proposes commands: one incarnation of a node.
+/// Identifies a client that proposes commands. Each run of a node's process is a separate client.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct ClientId {
-    /// The node.
+    /// The node on which the client runs.
     pub node: NodeId,
-    /// The random number of the incarnation ([`crate::ids::Incarnation::boot`]). The start counter
-    /// would not do: after a disk was wiped, its numbers come again.
+    /// The random number that the node drew at its start ([`crate::ids::Incarnation::boot`]). The
+    /// node's start counter is not used here, because its values repeat after the disk has been
+    /// wiped.
     pub boot: u64,
 }

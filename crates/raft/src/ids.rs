@@ -1,4 +1,4 @@
-//! Ids and numbers. Each is a type of its own, so that they cannot be confused.
+//! Newtypes for ids, terms, indexes and times, so that the compiler rejects any mix-up.
 
 use std::fmt;
 
@@ -16,7 +16,7 @@ macro_rules! number {
     };
 }
 
-/// A node: one of its MAC addresses, in the lower 48 bits.
+/// The id of a node: one of the node's MAC addresses, in the lower 48 bits.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct NodeId(pub u64);
 
@@ -34,7 +34,7 @@ impl fmt::Debug for NodeId {
 }
 
 number!(
-    /// A term. Each has at most one leader. 0 until the first election.
+    /// A Raft term. Each term has at most one leader. The term is 0 until the first election.
     Term
 );
 
@@ -44,42 +44,42 @@ number!(
 );
 
 impl Index {
-    /// The next index.
+    /// Returns this index plus one.
     pub fn next(self) -> Index {
         Index(self.0 + 1)
     }
 
-    /// The index before this one; 0 stays 0.
+    /// Returns this index minus one, or 0 if this index is 0.
     pub fn previous(self) -> Index {
         Index(self.0.saturating_sub(1))
     }
 }
 
 number!(
-    /// The cluster's own time in milliseconds, as the leader writes it into each entry. It never
-    /// goes back, and stands still while there is no leader.
+    /// The cluster's shared clock in milliseconds, which the leader writes into each log entry. Log
+    /// time never decreases, and does not advance while there is no leader.
     LogTime
 );
 
 number!(
-    /// A node's clock: milliseconds since boot, including suspended time. Values of different nodes
-    /// cannot be compared.
+    /// A reading of one node's clock: milliseconds since the machine booted, including time in
+    /// suspend. Readings from different nodes cannot be compared.
     NodeTime
 );
 
 impl NodeTime {
-    /// Milliseconds since `earlier`; 0 if that is later.
+    /// Returns the milliseconds from `earlier` to `self`, or 0 if `earlier` is after `self`.
     pub fn since(self, earlier: NodeTime) -> u64 {
         self.0.saturating_sub(earlier.0)
     }
 
-    /// This time plus `ms` milliseconds.
+    /// Returns this time plus `ms` milliseconds.
     pub fn plus(self, ms: u64) -> NodeTime {
         NodeTime(self.0.saturating_add(ms))
     }
 }
 
-/// A cluster: a random id, drawn when the cluster is created.
+/// The id of a cluster, chosen at random when the cluster is created.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct ClusterId(pub u128);
 
@@ -89,8 +89,8 @@ impl fmt::Display for ClusterId {
     }
 }
 
-/// A node's data directory: a random id, drawn when the directory is created. After a disk was
-/// wiped, the node has a new one.
+/// The id of a store (a node's Raft data directory), chosen at random when the directory is
+/// created. A node whose disk was wiped gets a new store id.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct StoreId(pub u128);
 
@@ -100,16 +100,17 @@ impl fmt::Display for StoreId {
     }
 }
 
-/// An incarnation of a node: one process on one store, from its start to its end.
+/// Identifies one run of a node's process on one store (data directory). Every restart begins a new
+/// incarnation.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Incarnation {
-    /// The store.
+    /// The id of the data directory that the process runs on.
     pub store: StoreId,
-    /// How often the store has been started, including this time. It is on disk before the node
-    /// sends anything.
+    /// The number of times that a node has started on this store, including this start. The counter
+    /// is written to disk before the node sends anything.
     pub start: u64,
-    /// A random number, drawn at each start. It differs between a store and a restored copy of it,
-    /// even if both were started equally often.
+    /// A random number, drawn at each start. It distinguishes a store from a restored backup of
+    /// that store, even if both have the same start counter.
     pub boot: u64,
 }
 
@@ -119,8 +120,8 @@ impl fmt::Display for Incarnation {
     }
 }
 
-/// The index and term of an entry. If two logs have an entry with the same position, they are
-/// equal up to there.
+/// The index and term of a log entry. If two logs contain an entry with the same position, they are
+/// identical up to that entry.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
 pub struct Position {
     /// The entry's term.
@@ -130,8 +131,8 @@ pub struct Position {
 }
 
 impl Position {
-    /// Whether a log that ends here is at least as up to date as one that ends at `other` (Raft
-    /// paper, section 5.4.1).
+    /// Returns whether a log that ends at `self` is at least as up to date as a log that ends at
+    /// `other` (Raft paper, section 5.4.1).
     pub fn up_to_date_with(self, other: Position) -> bool {
         if mutated!(UpToDateByLengthOnly) {
             return self.index >= other.index;

@@ -1,13 +1,15 @@
-//! Leases: how long a node may answer from its own copy of the state.
+//! Leases: how long a node may serve reads from its own copy of the state.
 //!
-//! The core grants leases (`core/lease.rs` explains how). A lease says: at the time `stamp` of this
-//! node's clock, everything up to the commit index `commit` was agreed, the log time was `time`,
-//! and this node has applied all of it. It does not know what was agreed later. So it only answers
-//! for [`crate::settings::Settings::hit_lease_ms`] after the stamp, and only with entries that
-//! expire late enough: nobody else can have replaced these meanwhile. The
-//! estimate of the log time allows for a leader's clock that is 1 % faster.
+//! The leader grants leases (`core/lease.rs` explains how). A lease guarantees that the node has
+//! applied everything that was committed at the time `stamp` of the node's own clock. It also
+//! carries the leader's log time. The node may lack later commits, so it serves reads only for
+//! [`crate::settings::Settings::hit_lease_ms`] after the stamp. It also uses only those entries of
+//! the state that are far from expiry, because no other node can have replaced them meanwhile. To
+//! estimate the current log time, the node assumes that the leader's clock runs 1 % faster than its
+//! own.
 //!
-//! Each question reads the clock, so a process that was paused finds its lease expired.
+//! Every check of the lease uses the current time, so a process that was paused finds its lease
+//! expired.
 
 use std::sync::Arc;
 
@@ -19,11 +21,12 @@ use crate::message::LeaseGrant;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct Lease {
-    /// When the lease begins, by this node's clock.
+    /// The start of the lease, by this node's clock.
     stamp: NodeTime,
-    /// The log time when the lease was granted, which was after `stamp`.
+    /// The log time at which the leader granted the lease. The grant happened after `stamp`.
     time: LogTime,
-    /// The last moment of the lease. Before `stamp` if there is no lease.
+    /// The last moment at which the lease is valid. A value before `stamp` means that there is no
+    /// lease.
     until: NodeTime,
 }
 
@@ -33,14 +36,15 @@ const NO_LEASE: Lease = Lease {
     until: NodeTime(0),
 };
 
-/// Reads the lease. Cheap to clone, and to use from many threads at once: it is a sequence lock, so
-/// readers only wait for the few instructions in which a value is written.
+/// Gives read access to this node's current lease. It is cheap to clone and to use from many
+/// threads. The lease is behind a sequence lock, so a reader waits only for the few instructions of
+/// a write.
 #[derive(Clone, Debug)]
 pub struct LeaseReader {
     lease: Arc<AtomicCell<Lease>>,
 }
 
-/// Sets the lease. The driver has it.
+/// Publishes this node's current lease to all [`LeaseReader`]s. The driver owns the writer.
 #[derive(Debug)]
 pub struct LeaseWriter {
     lease: Arc<AtomicCell<Lease>>,
@@ -48,7 +52,7 @@ pub struct LeaseWriter {
 }
 
 impl LeaseWriter {
-    /// Starts without a lease. `hit_lease_ms` is the length of each one.
+    /// Creates a writer that has no lease yet. Each lease that is set later lasts `hit_lease_ms`.
     pub fn new(hit_lease_ms: u64) -> LeaseWriter {
         LeaseWriter {
             lease: Arc::new(AtomicCell::new(NO_LEASE)),
@@ -56,14 +60,15 @@ impl LeaseWriter {
         }
     }
 
-    /// Creates a reader.
+    /// Creates a reader that sees every lease that this writer sets.
     pub fn reader(&self) -> LeaseReader {
         LeaseReader {
             lease: Arc::clone(&self.lease),
         }
     }
 
-    /// Sets a new lease. Its commit index must be applied here.
+    /// Replaces the current lease by `grant`. This node must already have applied the log up to
+    /// `grant.commit`.
     pub fn granted(&self, grant: LeaseGrant) {
         self.lease.store(Lease {
             stamp: grant.stamp,
@@ -72,15 +77,16 @@ impl LeaseWriter {
         });
     }
 
-    /// Ends the lease early.
+    /// Revokes the current lease before it expires.
     pub fn end(&self) {
         self.lease.store(NO_LEASE);
     }
 }
 
 impl LeaseReader {
-    /// Whether the node may answer at `now` with an entry that expires at `entry_expires`. It needs
-    /// a lease, and the entry must have at least half of `expiration_ms` left.
+    /// Returns whether the node may serve a read at `now` from its own copy of a record that
+    /// expires at `entry_expires`. This requires a valid lease, and the record must have at least
+    /// half of its lifetime `expiration_ms` left.
     pub fn may_hit(&self, now: NodeTime, entry_expires: LogTime, expiration_ms: u64) -> bool {
         let lease = self.lease.load();
         if now > lease.until || now < lease.stamp {
@@ -91,13 +97,14 @@ impl LeaseReader {
         left.saturating_mul(2) >= expiration_ms && left > 0
     }
 
-    /// [`LeaseReader::may_hit`] at the current time.
+    /// Calls [`LeaseReader::may_hit`] with the current time as `now`.
     pub fn may_hit_now(&self, entry_expires: LogTime, expiration_ms: u64) -> bool {
         self.may_hit(boot_time(), entry_expires, expiration_ms)
     }
 
-    /// The latest possible log time at `now`, even if the lease has expired. [`u64::MAX`] before
-    /// the first lease.
+    /// Returns an upper bound of the cluster's log time at `now`. The bound holds even after the
+    /// lease has expired. Returns [`u64::MAX`] if no lease was granted yet, or if the lease was
+    /// revoked.
     pub fn latest_time(&self, now: NodeTime) -> LogTime {
         let lease = self.lease.load();
         if lease == NO_LEASE || now < lease.stamp {
@@ -111,14 +118,14 @@ impl LeaseReader {
         )
     }
 
-    /// The end of the lease, if there is one at `now`.
+    /// Returns the time at which the lease ends, or `None` if no lease is valid at `now`.
     pub fn until(&self, now: NodeTime) -> Option<NodeTime> {
         let lease = self.lease.load();
         (now >= lease.stamp && now <= lease.until).then_some(lease.until)
     }
 }
 
-/// What a clock that is 1 % faster has counted meanwhile, rounded up.
+/// Adds 1 % to `ms`, rounded up, to allow for a leader whose clock runs faster than this node's.
 fn with_drift(ms: u64) -> u64 {
     ms + ms.div_ceil(100)
 }
@@ -164,7 +171,7 @@ mod tests {
         let (writer, reader) = granted();
         assert_eq!(reader.latest_time(NodeTime(10_000)), LogTime(500));
         assert_eq!(reader.latest_time(NodeTime(11_000)), LogTime(1510));
-        // It stays an upper bound after the lease has expired.
+        // `latest_time` is still an upper bound after the lease has expired.
         assert_eq!(reader.latest_time(NodeTime(20_000)), LogTime(10_600));
         assert_eq!(reader.latest_time(NodeTime(1)), LogTime(u64::MAX));
         writer.end();

@@ -7,68 +7,71 @@ use bytes::Bytes;
 use crate::ids::{Index, LogTime, Term};
 use crate::membership::Membership;
 
-/// A state machine. Its state may only depend on the log, so that it is the same on every node.
+/// The application's replicated state machine. Its state must depend only on the log, so that the
+/// state is the same on every node.
 ///
-/// All calls come from one thread, in the order of the log.
+/// All methods are called from one thread, in the order of the log.
 pub trait StateMachine: Send + 'static {
-    /// Applies committed entries. Appends one answer for each [`Event::Command`], in their order.
+    /// Applies committed entries. Must push one result onto `answers` for each [`Event::Command`],
+    /// in the order of the commands.
     fn apply(&mut self, entries: &[Applied<'_>], answers: &mut Vec<Bytes>);
 
-    /// Returns the current state. This must not take long: another thread reads the state from the
-    /// result, while this one goes on applying entries.
+    /// Captures the current state for a snapshot. This call must be quick. Another thread then
+    /// reads the returned source, while the calling thread continues to apply entries.
     fn snapshot(&mut self) -> Box<dyn SnapshotSource>;
 
-    /// Replaces the state by one from a snapshot.
+    /// Replaces the whole state by the state that is read from a snapshot.
     ///
     /// # Errors
-    /// If the bytes are not a valid state. The node then stops.
+    /// Fails if the bytes are not a valid state. The node then stops.
     fn restore(&mut self, state: &mut dyn Read) -> io::Result<()>;
 
-    /// Whether the state may change as time passes. While it may not and all members answer, the log's time
-    /// stands still, and an idle leader writes nothing.
+    /// Returns whether the mere passing of time can change the state. While this returns `false`
+    /// and all members respond, log time does not advance, and an idle leader appends no entries.
     fn needs_time(&self) -> bool {
         true
     }
 
-    /// This node leads now, and has applied all entries of earlier terms.
+    /// Called when this node has become leader and has applied all entries of earlier terms.
     fn became_leader(&mut self, _term: Term) {}
 
-    /// This node no longer leads.
+    /// Called when this node has stopped being the leader.
     fn ceased_to_lead(&mut self) {}
 }
 
-/// A committed entry.
+/// A committed log entry, in the form in which the state machine receives it.
 #[derive(Clone, Copy, Debug)]
 pub struct Applied<'a> {
-    /// Its index in the log.
+    /// The entry's index in the log.
     pub index: Index,
-    /// The cluster's time.
+    /// The cluster's time when the leader created the entry.
     pub time: LogTime,
-    /// Its content.
+    /// The content of the entry: a command, a time step or a new membership.
     pub event: Event<'a>,
 }
 
-/// The content of an entry, for a state machine.
+/// The content of a committed entry, as the state machine receives it.
 #[derive(Clone, Copy, Debug)]
 pub enum Event<'a> {
-    /// A command.
+    /// A command that a client has proposed. The state machine must produce a result for it.
     Command {
-        /// The version of its format.
+        /// The version of the format of `body`.
         version: u16,
-        /// The command.
+        /// The encoded command.
         body: &'a [u8],
     },
-    /// Time has passed.
+    /// The entry has no data; it only advances the cluster's time.
     Time,
-    /// The membership has changed.
+    /// The cluster's membership has changed to this value.
     Membership(&'a Membership),
 }
 
-/// The state at one index of the log, to be read in pieces.
+/// The state machine's state at one log index, which is read piece by piece to write a snapshot.
 pub trait SnapshotSource: Send {
-    /// Appends the next piece, about 64 KiB, to `out`. Appends nothing at the end.
+    /// Appends the next piece of the encoded state, about 64 KiB, to `out`. Appends nothing once
+    /// the whole state has been read.
     ///
     /// # Errors
-    /// If the state cannot be read. The snapshot is then taken again later.
+    /// Fails if the state cannot be read. The node then takes a new snapshot later.
     fn next_piece(&mut self, out: &mut Vec<u8>) -> io::Result<()>;
 }

@@ -1,71 +1,79 @@
 //! The members of a cluster.
 //!
-//! Each change writes the whole new membership into the log. The newest one in a node's log is in
-//! force on that node. One change adds or removes at most one voter ([`Membership::may_become`]).
+//! Each change writes the complete new membership into the log. A node always uses the newest
+//! membership in its own log. One change adds or removes at most one voter
+//! ([`Membership::may_become`]).
 
 use std::collections::BTreeMap;
 
 use crate::ids::{Incarnation, Index, NodeId, StoreId};
 
-/// The members of a cluster.
+/// The voters and learners of a cluster, as recorded in the log.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub struct Membership {
-    /// The members by id.
+    /// All voters and learners, by node id.
     pub members: BTreeMap<NodeId, Member>,
-    /// Stores that no member may use again, oldest first; at most [`MAX_RETIRED`].
+    /// The ids of stores (data directories) that were replaced, and that no member may use again.
+    /// The oldest comes first, and there are at most [`MAX_RETIRED`].
     pub retired: Vec<StoreId>,
 }
 
-/// The most retired stores in a membership. Beyond it, the oldest is dropped.
+/// The maximum length of [`Membership::retired`]. When the list is full, the oldest store id is
+/// dropped.
 pub const MAX_RETIRED: usize = 256;
 
-/// The most members of a cluster.
+/// The maximum number of members in a cluster, counting voters and learners.
 pub const MAX_MEMBERS: usize = 64;
 
-/// A member.
+/// The information that the log records about one member of the cluster.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct Member {
-    /// Voter or learner.
+    /// Whether the member is a voter or a learner.
     pub role: Role,
-    /// Its last known incarnation. `None` until it has first answered a leader.
+    /// The last run of the member's process that a leader has recorded. `None` until the member has
+    /// replied to a leader for the first time.
     pub incarnation: Option<RecordedIncarnation>,
-    /// What its configuration states. `None` until it has first answered a leader.
+    /// The peers and the command version that the member has reported. `None` until the member has
+    /// replied to a leader for the first time.
     pub statement: Option<Statement>,
 }
 
-/// The incarnation of a member that the log has on record.
+/// A member's [`Incarnation`] (one run of its process), with the log index at which it was
+/// recorded.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct RecordedIncarnation {
-    /// The incarnation.
+    /// The member's store id, start counter and random boot number.
     pub incarnation: Incarnation,
-    /// The entry that recorded it. Acknowledgements of this incarnation count from here on, so that
-    /// every node with the acknowledged entries has the record too.
+    /// The index of the entry that recorded the incarnation. The leader counts this incarnation's
+    /// acknowledgements only once they reach this index. Every node that has the acknowledged
+    /// entries therefore has the record too.
     pub recorded_at: Index,
 }
 
-/// The role of a member.
+/// Whether a member of the cluster votes.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum Role {
-    /// Votes, and counts towards a majority.
+    /// The member votes in elections, and counts towards a majority.
     Voter,
-    /// Only receives the log.
+    /// The member receives the log, but does not vote or count towards a majority.
     Learner {
-        /// Whether it becomes a voter once it has caught up.
+        /// Whether the leader makes the learner a voter once it has caught up with the log.
         promote: bool,
     },
 }
 
-/// What a node's configuration states. The leader writes it into the log.
+/// The peers that a node has configured, and the command version that it supports. Each node
+/// reports them to the leader, which records them in the log.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct Statement {
     /// The ids of the configured peers, including the node itself, in ascending order.
     pub peers: Vec<NodeId>,
-    /// The newest version of commands that the node supports.
+    /// The newest version of the command format that the node supports.
     pub version: u16,
 }
 
 impl Membership {
-    /// The ids of all voters.
+    /// Returns the ids of all voters.
     pub fn voters(&self) -> impl Iterator<Item = NodeId> + '_ {
         self.members
             .iter()
@@ -73,32 +81,33 @@ impl Membership {
             .map(|(id, _)| *id)
     }
 
-    /// The newest version of commands that each member supports. Members without a statement are
-    /// left out.
+    /// Returns each member's id with the newest command version that the member supports. Members
+    /// that have not reported a version yet are left out.
     pub fn versions(&self) -> impl Iterator<Item = (NodeId, u16)> + '_ {
         self.members
             .iter()
             .filter_map(|(id, member)| Some((*id, member.statement.as_ref()?.version)))
     }
 
-    /// Whether a node is a voter.
+    /// Returns whether the node `id` is a voting member.
     pub fn is_voter(&self, id: NodeId) -> bool {
         self.members
             .get(&id)
             .is_some_and(|member| member.role == Role::Voter)
     }
 
-    /// The number of voters that form a majority.
+    /// Returns the number of voters that form a majority.
     pub fn majority(&self) -> usize {
         self.voters().count() / 2 + 1
     }
 
-    /// Whether no member may use this store again.
+    /// Returns whether `store` was retired, which means that no member may use that data directory
+    /// again.
     pub fn is_retired(&self, store: StoreId) -> bool {
         self.retired.contains(&store)
     }
 
-    /// Retires a store: no member may use it again.
+    /// Adds `store` to the retired stores, so that no member may use that data directory again.
     pub fn retire(&mut self, store: StoreId) {
         if self.is_retired(store) {
             return;
@@ -109,8 +118,8 @@ impl Membership {
         self.retired.push(store);
     }
 
-    /// The newest version of commands that all members support. Members without a statement do not
-    /// count; 0 if there is no statement at all.
+    /// Returns the newest command version that all members support. Members that have not reported
+    /// a version yet are ignored. Returns 0 if no member has reported a version.
     pub fn version(&self) -> u16 {
         self.members
             .values()
@@ -120,22 +129,23 @@ impl Membership {
             .unwrap_or(0)
     }
 
-    /// The number of nodes that are voters in only one of the two memberships.
+    /// Returns the number of voters that are added or removed between this membership and `next`.
     pub fn changed_voters(&self, next: &Membership) -> usize {
         let lost = self.voters().filter(|id| !next.is_voter(*id)).count();
         let gained = next.voters().filter(|id| !self.is_voter(*id)).count();
         lost + gained
     }
 
-    /// Whether one change may lead to `next`. At most one voter is added or removed, so that any
-    /// two majorities before and after share a node (Ongaro's thesis, section 4.1).
+    /// Returns whether a single change may turn this membership into `next`. At most one voter may
+    /// be added or removed, so that every old majority overlaps with every new majority (Ongaro's
+    /// thesis, section 4.1). `next` must also have a voter, and at most [`MAX_MEMBERS`] members.
     pub fn may_become(&self, next: &Membership) -> bool {
         self.changed_voters(next) <= 1
             && next.voters().next().is_some()
             && next.members.len() <= MAX_MEMBERS
     }
 
-    /// Roughly its encoded size, for limits on bytes.
+    /// Returns the approximate size of the encoded membership, for use in byte limits.
     pub fn size_bytes(&self) -> usize {
         const MEMBER: usize = 64;
         let statements: usize = self

@@ -8,165 +8,179 @@ use crate::entry::{Entry, Payload};
 use crate::ids::{Incarnation, Index, LogTime, NodeId, NodeTime, Position, Term};
 use crate::membership::{Membership, Statement};
 
-/// The most entries in one [`Message::Append`]. An entry can be 29 bytes on the wire, but takes
-/// about 110 bytes in memory.
+/// The maximum number of entries in one [`Message::Append`]. This limits the receiver's memory use:
+/// an entry can be as small as 29 bytes on the wire, but takes about 110 bytes in memory.
 pub const MAX_APPEND_ENTRIES: usize = 8192;
 
-/// The most memberships in one [`Message::Append`]. A membership can be 48 bytes on the wire, but
-/// takes about 1.5 KB in memory.
+/// The maximum number of membership entries in one [`Message::Append`]. This limits the receiver's
+/// memory use: a membership can be as small as 48 bytes on the wire, but takes about 1.5 KB in
+/// memory.
 pub const MAX_APPEND_MEMBERSHIPS: usize = 8;
 
-/// A message with its sender and receiver.
+/// A Raft message with its sender, receiver and term.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct Envelope {
-    /// The sender.
+    /// The node that sent the message.
     pub from: NodeId,
-    /// The sender's incarnation. It is not part of each message: the transport knows it from the
-    /// handshake.
+    /// Identifies the run of the sender's process. It is not transmitted with each message; the
+    /// transport takes it from the connection's handshake.
     pub incarnation: Incarnation,
-    /// The receiver.
+    /// The node that the message is addressed to.
     pub to: NodeId,
-    /// The sender's term. For a pre-vote, and for a reply that grants it, the term that the
-    /// election would have.
+    /// The sender's current term. In a pre-vote request, and in a reply that grants a pre-vote,
+    /// this is instead the term of the planned election.
     pub term: Term,
-    /// The message.
+    /// The type and content of the message.
     pub message: Message,
 }
 
-/// A message.
+/// A request or reply of the Raft protocol.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub enum Message {
-    /// Asks whether the receiver would vote for the sender. This does not disturb a working leader
-    /// as an election would (thesis, section 9.6).
+    /// Checks whether the receiver would vote for the sender. Unlike a real election, a pre-vote
+    /// does not disturb a working leader (Ongaro's thesis, section 9.6).
     PreVote {
-        /// The end of the sender's log.
+        /// The index and term of the last entry in the sender's log.
         last: Position,
     },
     /// The reply to [`Message::PreVote`].
     PreVoteReply {
-        /// Whether the receiver would vote for it.
+        /// Whether the replying node would vote for the node that sent the pre-vote request.
         granted: bool,
     },
-    /// Requests a vote.
+    /// Requests the receiver's vote in an election (Raft's RequestVote).
     Vote {
-        /// The end of the sender's log.
+        /// The index and term of the last entry in the candidate's log.
         last: Position,
-        /// The leader itself has asked for this election, so voters answer although it is alive.
+        /// Whether the election is part of a leadership transfer. If so, voters handle the request
+        /// even though the current leader is alive.
         transfer: bool,
     },
     /// The reply to [`Message::Vote`].
     VoteReply {
-        /// Whether the vote was given.
+        /// Whether the replying node has voted for the candidate.
         granted: bool,
     },
-    /// Entries of the leader's log.
+    /// Replicates entries of the leader's log to a follower (Raft's AppendEntries).
     Append {
-        /// The position before the first entry.
+        /// The index and term of the log entry that precedes `entries`.
         previous: Position,
         /// The leader's commit index.
         commit: Index,
-        /// The entries, without gaps. At most [`MAX_APPEND_ENTRIES`], and at most
-        /// [`MAX_APPEND_MEMBERSHIPS`] with a membership. Empty to ask whether the logs match at
-        /// `previous`.
+        /// Consecutive log entries: at most [`MAX_APPEND_ENTRIES`], of which at most
+        /// [`MAX_APPEND_MEMBERSHIPS`] contain a membership. The list is empty if the leader only
+        /// checks whether the logs match at `previous`, or only announces its commit index.
         entries: Vec<Entry>,
     },
-    /// The follower's log matches the leader's, and is on disk.
+    /// A follower's acknowledgement: its log matches the leader's up to `matched`, and is on disk
+    /// up to that index.
     Appended {
-        /// The last index for which this holds.
+        /// The last index up to which the follower has stored the leader's log.
         matched: Index,
     },
-    /// The follower's log has no entry at `previous`, or another one.
+    /// A follower rejects a [`Message::Append`], because its log has no entry at `previous`, or an
+    /// entry of a different term.
     AppendRejected {
-        /// The index of that entry.
+        /// The index of `previous` in the rejected message.
         previous: Index,
-        /// The last position where the logs may match.
+        /// The last position in the follower's log at which it may still match the leader's log.
         hint: Position,
     },
-    /// The leader is alive.
+    /// The leader's periodic message, which prevents elections and renews leases.
     Heartbeat {
-        /// The number of the round within the leader's term.
+        /// The sequence number of this round of heartbeats within the leader's term.
         round: u64,
-        /// The receiver can commit up to here: the leader knows that its log matches.
+        /// The index up to which the receiver may commit. It never exceeds the index up to which
+        /// the receiver has acknowledged the leader's log.
         commit: Index,
-        /// The leader's log time. Clients on the receiver use it for
-        /// [`crate::entry::Command::issued`].
+        /// The leader's current log time. Clients that propose commands on the receiving node use
+        /// it for [`crate::entry::Command::issued`].
         time: LogTime,
-        /// A lease for the receiver.
+        /// A lease for the receiver, or `None` if the leader cannot grant one yet.
         lease: Option<LeaseGrant>,
     },
     /// The reply to [`Message::Heartbeat`].
     HeartbeatReply {
-        /// The round.
+        /// The `round` of the heartbeat that is being answered.
         round: u64,
-        /// The sender's clock, encoded so that only its own incarnation can read it.
+        /// The follower's current clock reading, which the leader later sends back as the start of
+        /// a lease. It is encoded so that only the same run of the follower's process can decode
+        /// it.
         stamp: NodeTime,
-        /// The sender has applied entries up to here.
+        /// The index of the last entry that the follower has applied.
         applied: Index,
-        /// What the sender's configuration states, if the log has something else.
+        /// The follower's configured peers and command version. `None` if the log already records
+        /// the same values.
         statement: Option<Statement>,
     },
-    /// The leader transfers its leadership: start an election now.
+    /// Makes the receiver start an election immediately. The leader sends this to transfer its
+    /// leadership.
     TimeoutNow,
-    /// A chunk of a snapshot.
+    /// One chunk of a snapshot that the leader sends to a follower.
     SnapshotChunk {
-        /// The snapshot.
+        /// The snapshot that the chunk belongs to.
         snapshot: Arc<SnapshotMeta>,
-        /// Where the chunk begins.
+        /// The byte offset of the chunk within the snapshot.
         offset: u64,
-        /// The chunk.
+        /// The bytes of the chunk.
         data: Bytes,
     },
-    /// The reply to [`Message::SnapshotChunk`]: continue at `offset`. At the end of the snapshot,
-    /// this only confirms its arrival. When it is installed, [`Message::Appended`] follows.
+    /// The reply to [`Message::SnapshotChunk`], which makes the leader continue at `offset`. If
+    /// `offset` is the end of the snapshot, the reply only confirms that all bytes have arrived.
+    /// The follower sends [`Message::Appended`] once it has installed the snapshot.
     SnapshotProgress {
-        /// The last entry in the snapshot.
+        /// Identifies the snapshot by the position of its last entry.
         snapshot: Position,
-        /// The bytes that are on the receiver's disk.
+        /// The number of bytes of the snapshot that the follower has on disk.
         offset: u64,
     },
-    /// The receiver is excluded from the cluster.
+    /// Informs the receiver that it may no longer take part in the cluster, and why.
     Excluded(Exclusion),
 }
 
-/// Why a node is excluded.
+/// The reason why a node may not take part in the cluster.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum Exclusion {
-    /// It is not a member, or no longer one.
+    /// The node was removed from the cluster, or has never been a member.
     NotAMember,
-    /// The store of this incarnation has forgotten promises: it was restored from a copy, or the
-    /// node has had another one since.
+    /// The store (data directory) of this incarnation may have lost votes or acknowledged entries.
+    /// Either the store was restored from a backup, or the node has used a different store in the
+    /// meantime.
     StoreRetired(Incarnation),
 }
 
-/// A lease: the receiver may answer from its own copy of the state (see [`crate::lease`]).
+/// The leader's permission for a node to serve reads from its own copy of the state (see
+/// [`crate::lease`]).
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, PartialOrd, Ord)]
 pub struct LeaseGrant {
-    /// The receiver's own clock, from one of its heartbeat replies. The lease is counted from here.
+    /// The start of the lease, by the lease holder's own clock. The leader takes the value from one
+    /// of the holder's heartbeat replies.
     pub stamp: NodeTime,
     /// The log time when the lease was granted.
     pub time: LogTime,
-    /// The commit index when the lease was granted. The lease begins when it is applied.
+    /// The commit index when the lease was granted. The holder may use the lease only after it has
+    /// applied the log up to this index.
     pub commit: Index,
 }
 
-/// Describes a snapshot.
+/// The metadata of a snapshot: its place in the log, its membership, its size and its checksum.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct SnapshotMeta {
-    /// The last entry in it.
+    /// The index and term of the last entry that the snapshot includes.
     pub last: Position,
-    /// The time of that entry.
+    /// The log time of the last entry that the snapshot includes.
     pub time: LogTime,
-    /// The membership in force at that entry.
+    /// The cluster's membership as of the last entry that the snapshot includes.
     pub membership: Arc<Membership>,
-    /// The index of that membership.
+    /// The index of the log entry that introduced `membership`.
     pub membership_index: Index,
-    /// The size of the state in bytes.
+    /// The size of the encoded state in the snapshot.
     pub size_bytes: u64,
-    /// The CRC-32 of the state.
+    /// The CRC-32 of the encoded state in the snapshot.
     pub checksum: u32,
 }
 
-/// How many of these entries fit into one [`Message::Append`].
+/// Returns how many entries from the start of `entries` fit into one [`Message::Append`].
 pub(crate) fn entries_per_append(entries: &[Entry]) -> usize {
     let mut memberships = 0;
     entries

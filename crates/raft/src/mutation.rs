@@ -1,6 +1,8 @@
-//! Deliberate faults in the core. `tests/simulation/mutations.rs` checks that the tests find each of them.
+//! Bugs that can be injected into the core on purpose. `tests/simulation/mutations.rs` checks that
+//! the tests detect each bug.
 //!
-//! They exist only with the feature `mutations`. Without it, `mutated!` is `false`.
+//! The bugs are compiled only with the feature `mutations`. Without that feature, `mutated!` is
+//! always `false`.
 
 #[cfg(not(feature = "mutations"))]
 macro_rules! mutated {
@@ -9,13 +11,14 @@ macro_rules! mutated {
     };
 }
 
-/// `false`, as a function: Clippy reports conditions with a constant.
+/// Returns `false`. `mutated!` calls this function instead of using the literal, because Clippy
+/// warns about constant conditions.
 #[cfg(not(feature = "mutations"))]
 pub(crate) const fn never() -> bool {
     false
 }
 
-/// Whether the core has this [`Mutation`].
+/// Evaluates to `true` if the named [`Mutation`] (an injected bug) is active.
 #[cfg(feature = "mutations")]
 macro_rules! mutated {
     ($fault:ident) => {
@@ -34,11 +37,12 @@ mod active {
     use std::cell::Cell;
     use std::sync::OnceLock;
 
-    /// A fault, named after what the core then does.
+    /// A bug that tests can inject into the core. Each variant is named after the wrong behaviour
+    /// that it causes.
     #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
     #[allow(missing_docs, reason = "the names say it")]
     pub enum Mutation {
-        // Votes and terms
+        // Bugs in votes and terms
         SendsBeforeTermIsStored,
         VotesTwice,
         ForgetsVoteAtStart,
@@ -48,7 +52,7 @@ mod active {
         VotesDespiteLiveLeader,
         LeadsWithoutMajority,
         AcceptsEarlierTerms,
-        // Replication and commitment
+        // Bugs in replication and commitment
         CommitsOldTermsByCounting,
         HintOffByOne,
         AcknowledgesBeforeStored,
@@ -61,10 +65,10 @@ mod active {
         NeverResends,
         ProposesDuringTransfer,
         IgnoresHangingDisk,
-        // Snapshots
+        // Bugs in installing snapshots
         SnapshotReplacesLongerLog,
         SnapshotLowersCommit,
-        // Membership
+        // Bugs in membership changes
         LearnersCount,
         MembershipWaitsForCommit,
         ChangesTwoAtOnce,
@@ -72,12 +76,12 @@ mod active {
         TruncationKeepsMembership,
         RemovedLeaderKeepsLeading,
         LeavingVoterNeverCampaigns,
-        // Incarnations
+        // Bugs in detecting restarts, wiped disks and restored backups
         CountsAcknowledgementsOfNewStores,
         CountsVotesOfNewStores,
         AcceptsRestoredCopies,
         CountsUnrecordedIncarnations,
-        // Leases and log time
+        // Bugs in leases and log time
         LeaseWithoutRound,
         LeaseBeforeApplied,
         LeaseOfEarlierBoot,
@@ -91,12 +95,14 @@ mod active {
         static ACTIVE: Cell<Option<Mutation>> = const { Cell::new(None) };
     }
 
-    /// Gives all cores of this thread a fault, or none.
+    /// Injects the given bug into all cores that run on this thread. `None` removes the injected
+    /// bug.
     pub fn set(mutation: Option<Mutation>) {
         ACTIVE.set(mutation);
     }
 
-    /// Whether this thread or the variable `RAFT_MUTATION` has activated the fault.
+    /// Returns whether `mutation` was activated, either by `set` on this thread or by the
+    /// environment variable `RAFT_MUTATION`.
     pub(crate) fn is_active(mutation: Mutation) -> bool {
         static NAME: OnceLock<Option<String>> = OnceLock::new();
         let name = NAME.get_or_init(|| std::env::var("RAFT_MUTATION").ok());

@@ -1,17 +1,17 @@
-//! Random numbers from a seed.
+//! A deterministic pseudorandom number generator.
 
-/// SplitMix64 (Steele, Lea and Flood, "Fast splittable pseudorandom number generators", 2014).
-/// The same seed gives the same numbers.
+/// The pseudorandom number generator SplitMix64 (Steele, Lea and Flood, "Fast splittable
+/// pseudorandom number generators", 2014). The same seed always produces the same numbers.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct SplitMix64(u64);
 
 impl SplitMix64 {
-    /// Starts with a seed.
+    /// Creates a generator whose output is determined by `seed`.
     pub fn new(seed: u64) -> SplitMix64 {
         SplitMix64(seed)
     }
 
-    /// 64 random bits.
+    /// Returns the next 64 random bits.
     pub fn bits(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut z = self.0;
@@ -20,7 +20,7 @@ impl SplitMix64 {
         z ^ (z >> 31)
     }
 
-    /// A number from `min` to `max`, both included.
+    /// Returns a random number in `min..=max`.
     pub fn between(&mut self, min: u64, max: u64) -> u64 {
         min + self.bits() % (max.saturating_sub(min) + 1)
     }

@@ -1,51 +1,60 @@
-//! Timeouts and limits.
+//! The timeouts and limits of the Raft core.
 
-/// The default of [`Settings::hit_lease_ms`]. It is not configurable, because all nodes must use
-/// the same length: a leader waits until the leases of nodes that it cannot reach have expired.
+/// The default of [`Settings::hit_lease_ms`]. Users cannot configure the length of a lease, because
+/// it must be the same on all nodes: a leader relies on it when it waits for the leases of
+/// unreachable nodes to expire.
 const HIT_LEASE_MS: u64 = 1500;
 
-/// The longest interval between heartbeats. Renewing a lease takes up to four heartbeats and three
-/// round trips. With fewer heartbeats, nodes would be without a lease now and then.
+/// The longest allowed interval between heartbeats. Renewing a lease takes up to four heartbeats
+/// and three round trips, so with a longer interval leases would sometimes expire before they are
+/// renewed.
 pub const MAX_HEARTBEAT_MS: u64 = HIT_LEASE_MS / 10;
 
-/// Timeouts and limits of a core. Times are in milliseconds.
+/// The timeouts and limits of a Raft core. All times are in milliseconds.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct Settings {
     /// The interval between heartbeats, at most [`MAX_HEARTBEAT_MS`].
     pub heartbeat_ms: u64,
-    /// The shortest election timeout. A leader that has not heard from a majority for this long
-    /// steps down.
+    /// The lower bound of the random election timeout. A leader also steps down if no majority has
+    /// replied to it for this long.
     pub election_min_ms: u64,
-    /// The longest election timeout.
+    /// The upper bound of the random election timeout.
     pub election_max_ms: u64,
-    /// If the disk finishes no write for this long, a leader steps down, and no node starts an
-    /// election.
+    /// The disk is considered hung if it has pending writes and finishes none for this long. A node
+    /// with a hung disk steps down as leader, and starts no election.
     pub disk_timeout_ms: u64,
-    /// The length of a lease, counted from its stamp.
+    /// How long a lease lets a node serve reads from its own copy of the state, measured from
+    /// [`LeaseGrant::stamp`](crate::message::LeaseGrant::stamp).
     pub hit_lease_ms: u64,
-    /// An idle leader appends an entry at this interval, so that log time advances.
+    /// An idle leader appends an entry without data at this interval, so that log time advances on
+    /// all nodes.
     pub time_entry_ms: u64,
-    /// How long a new commit index waits for entries to travel with. This delays applying on
-    /// followers when nothing else is proposed.
+    /// How long the leader delays announcing a new commit index, in the hope of sending it together
+    /// with new entries. If nothing else is proposed, followers apply entries this much later.
     pub commit_notice_ms: u64,
-    /// Bytes of entries in one message.
+    /// The maximum total size of the entries in one append message. A single larger entry is still
+    /// sent.
     pub max_append_bytes: usize,
-    /// Unanswered messages with entries to one follower.
+    /// The maximum number of unacknowledged append messages to one follower.
     pub max_inflight_messages: usize,
-    /// Unanswered bytes to one follower.
+    /// The leader stops sending entries to a follower while this many bytes are unacknowledged.
     pub max_inflight_bytes: usize,
-    /// Bytes of uncommitted proposals. Beyond it, proposals are rejected.
+    /// The maximum total size of uncommitted commands. The leader rejects proposals that would
+    /// exceed it.
     pub max_uncommitted_bytes: usize,
-    /// Bytes of one command's body.
+    /// The maximum size of one command's body.
     pub max_command_bytes: usize,
-    /// Bytes of the log in memory. Beyond it, proposals are rejected until the next snapshot.
+    /// The maximum size of the log in memory. At this size, the leader rejects proposals until a
+    /// snapshot has compacted the log.
     pub max_log_bytes: usize,
-    /// Bytes of entries that stay in the log after a snapshot, for followers that are a little
-    /// behind. After a large snapshot up to an eighth of its size stays, as it is costly to send.
+    /// How many bytes of entries compaction keeps in the log, so that a slightly lagging follower
+    /// needs no snapshot. If an eighth of the snapshot's size is more, up to that much is kept,
+    /// because a large snapshot is costly to send.
     pub tail_bytes: usize,
-    /// Bytes of one chunk of a snapshot.
+    /// The size of the chunks in which a snapshot is sent to a follower.
     pub snapshot_chunk_bytes: usize,
-    /// Committed entries that wait to be applied.
+    /// The maximum number of committed entries that the core has output but the state machine has
+    /// not applied yet.
     pub max_applying_entries: usize,
 }
 
