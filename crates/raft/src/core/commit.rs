@@ -1,4 +1,5 @@
-//! Commitment: which entries a majority has stored, and which can be applied.
+//! Advances the commit index when a majority has stored an entry, and outputs committed entries to
+//! be applied.
 
 use std::sync::Arc;
 
@@ -10,11 +11,11 @@ use super::leader::command_bytes;
 use super::{Core, RoleState};
 
 impl Core {
-    /// As leader, commits what a majority has stored, if the last of these entries is of its own
-    /// term. Entries of earlier terms are only committed together with a later one (Raft paper,
-    /// section 5.4.2).
+    /// Raises the leader's commit index to the last entry that a majority has stored, but only if
+    /// that entry is from the current term. Entries of earlier terms are committed only together
+    /// with an entry of the current term (Raft paper, section 5.4.2).
     pub(super) fn advance_commit(&mut self) {
-        let index = self.majority_of(|core, id| core.stored_by(id));
+        let index = self.majority_of(|core, id| core.stored_index_of(id));
         if index > self.commit
             && (self.log.term_at(index) == Some(self.term) || mutated!(CommitsOldTermsByCounting))
         {
@@ -22,9 +23,10 @@ impl Core {
         }
     }
 
-    /// The index up to which a voter has stored this leader's log. Only counts if the log has the
-    /// voter's incarnation on record (see `incarnation`).
-    fn stored_by(&self, id: NodeId) -> Index {
+    /// Returns the index up to which the voter `id` has stored this leader's log. Returns 0 until
+    /// the log records the voter's current incarnation (the run of its process) and the voter has
+    /// stored that record. The module `incarnation` explains why.
+    fn stored_index_of(&self, id: NodeId) -> Index {
         let member = self.membership().members.get(&id);
         let Some(recorded) = member.and_then(|member| member.incarnation) else {
             return Index(0);
@@ -54,7 +56,8 @@ impl Core {
         }
     }
 
-    /// The largest value that a majority of the voters reaches.
+    /// Computes `value` for each voter, and returns the largest result that a majority of the
+    /// voters reaches or exceeds.
     pub(super) fn majority_of<T: Ord + Default>(&self, value: impl Fn(&Core, NodeId) -> T) -> T {
         let membership = self.membership();
         let mut values: Vec<T> = membership.voters().map(|id| value(self, id)).collect();
@@ -69,7 +72,8 @@ impl Core {
             .unwrap_or_default()
     }
 
-    /// Whether a majority, including this leader, was heard from within the last `ms`.
+    /// Returns whether a majority of the voters has replied to this leader within the last `ms`
+    /// milliseconds. The leader itself always counts.
     pub(super) fn majority_heard_within(&self, ms: u64) -> bool {
         self.majority_of(|core, id| {
             id == core.id
@@ -85,7 +89,8 @@ impl Core {
         })
     }
 
-    /// Raises the commit index.
+    /// Raises the commit index to `index`, and outputs the newly committed entries. Does nothing if
+    /// `index` is already committed.
     pub(super) fn commit_to(&mut self, index: Index) {
         if index <= self.commit {
             return;
@@ -102,8 +107,9 @@ impl Core {
         self.commit = index;
         if let RoleState::Leader(leader) = &mut self.state {
             leader.uncommitted_bytes = leader.uncommitted_bytes.saturating_sub(bytes);
-            // The next entries carry the new commit index. Without any, followers can wait a
-            // little: the client that needs the answer is not waiting for them.
+            // Delay announcing the new commit index, so that it can be sent with the next entries.
+            // This adds no latency, because the proposing client does not wait for the followers to
+            // apply.
             let due = self.now.plus(self.settings.commit_notice_ms);
             leader.commit_notice_due.get_or_insert(due);
         }
@@ -118,7 +124,7 @@ impl Core {
         self.release_committed();
     }
 
-    /// Keeps only the newest of the committed memberships.
+    /// Drops all committed memberships except the newest. Uncommitted memberships are kept.
     pub(super) fn drop_old_memberships(&mut self) {
         let newest = self
             .memberships
@@ -128,8 +134,8 @@ impl Core {
         self.memberships.drain(..newest);
     }
 
-    /// Passes committed entries to the owner, to be applied. They must be on this node's disk, and
-    /// only a limited number may wait.
+    /// Adds committed entries to the output, to be applied. An entry is output only once it is on
+    /// this node's disk, and at most `max_applying_entries` may be waiting to be applied.
     pub(super) fn release_committed(&mut self) {
         let limit = Index(self.applied.0 + self.settings.max_applying_entries as u64);
         let stored = match mutated!(AppliesBeforeStored) {
@@ -150,14 +156,15 @@ impl Core {
         self.applying = to;
     }
 
-    /// The state machine begins with the committed entries up to `index`. Only before the first output.
+    /// Marks the committed entries up to `index` as applied, because the state machine already
+    /// contains them at startup. Must be called before the first call of `output`.
     pub(crate) fn begin_applied(&mut self, index: Index) {
         assert!(index <= self.commit, "only committed entries are applied");
         self.applied = self.applied.max(index);
         self.applying = self.applied;
     }
 
-    /// The state machine has applied all entries up to `index`.
+    /// Notifies the core that the state machine has applied all entries up to `index`.
     pub fn applied(&mut self, index: Index) {
         if self.is_stopped() {
             return;

@@ -1,4 +1,4 @@
-//! Elections: pre-votes, votes, and how a message's term changes this node's role.
+//! Elections: pre-votes, votes, and the changes of role that a message with a newer term causes.
 
 use std::collections::BTreeMap;
 
@@ -11,8 +11,9 @@ use super::incarnation::IncarnationStatus;
 use super::leader::LeaderState;
 use super::{Core, CoreEvent, RoleState};
 
-/// A message whose term is further ahead than this is dropped. A cluster never has so many
-/// elections while a node is away, and an invented term must not use up all terms at once.
+/// A message is dropped if its term exceeds this node's term by more than this. No real cluster
+/// holds so many elections while a node is offline, and one forged message must not exhaust the
+/// range of terms.
 const MAX_TERM_STEP: u64 = 1 << 32;
 
 impl Core {
@@ -21,18 +22,20 @@ impl Core {
         self.election_due = self.now.plus(self.random.between(min, max));
     }
 
-    /// There has been no leader for a while: starts a pre-vote.
+    /// Starts a pre-vote, because no leader has contacted this node within the election timeout.
     pub(super) fn on_election_timeout(&mut self) {
         self.reset_election_timer();
         if self.disk_hangs() {
-            // Only its own vote would count, and that vote may never reach the disk.
+            // Do not campaign while the disk hangs. This node's vote for itself counts only once it
+            // is on disk, which may never happen.
             self.disk.drop_vote_requests();
             self.set_leader(None);
             self.abandon_election();
             return;
         }
         if matches!(self.state, RoleState::Candidate { .. }) && !self.disk.has_stored_term() {
-            // The disk is slow, so the requests for votes have not left yet.
+            // Stay in the current election. Its vote requests have not been sent yet, because the
+            // slow disk has not stored the new term.
             return;
         }
         self.set_leader(None);
@@ -40,7 +43,8 @@ impl Core {
             return;
         }
         if !self.can_campaign() {
-            // If this node was removed or its store is retired, the leader's reply says so.
+            // This node cannot campaign, but sends pre-vote requests anyway. If it was removed or
+            // its store was retired, it finds that out from the leader's reply.
             self.abandon_election();
             self.request_pre_votes();
             return;
@@ -49,8 +53,9 @@ impl Core {
             votes: BTreeMap::from([(self.id, true)]),
         };
         self.report_role();
-        // A voter that heard from the leader slightly later does not answer yet. Asking again soon
-        // is cheap, and waiting for a whole election timeout would delay all clients.
+        // Repeat the pre-vote after one or two heartbeat intervals. A voter whose last contact with
+        // the leader was slightly later ignores the first request, and waiting a whole election
+        // timeout would delay all clients.
         let retry_ms = self.settings.heartbeat_ms;
         self.election_due = self.now.plus(self.random.between(retry_ms, 2 * retry_ms));
         if mutated!(CampaignsWithoutPreVote) {
@@ -76,7 +81,8 @@ impl Core {
         }
     }
 
-    /// Requests votes for the next term.
+    /// Starts an election: increments the term, votes for this node, and requests votes from the
+    /// other voters. `transfer` marks an election that the leader has requested.
     fn campaign(&mut self, transfer: bool) {
         self.set_term(Term(self.term.0 + 1), Some(self.id));
         self.matched = Index(0);
@@ -90,7 +96,7 @@ impl Core {
         self.send_to_voters(self.term, &Message::Vote { last, transfer });
     }
 
-    /// A candidate's own vote counts once it is on disk.
+    /// Counts a candidate's vote for itself, provided that the vote is on disk.
     pub(super) fn count_own_vote(&mut self) {
         if !self.disk.has_stored_term() {
             return;
@@ -101,7 +107,9 @@ impl Core {
         }
     }
 
-    /// Checks whether a majority has granted or denied its votes or pre-votes.
+    /// Tallies the votes or pre-votes. If a majority has granted them, a pre-candidate starts the
+    /// election and a candidate becomes leader. If a majority has denied them, the node becomes a
+    /// follower again.
     fn count_votes(&mut self) {
         let (RoleState::PreCandidate { votes } | RoleState::Candidate { votes }) = &self.state
         else {
@@ -124,11 +132,12 @@ impl Core {
         }
     }
 
-    /// Whether this node may request votes: it must be a voter, and run on the store that the log
-    /// has on record for it.
+    /// Returns whether this node may request votes. It must be a voter, and must run on the store
+    /// (data directory) that the log records for it.
     ///
-    /// A voter whose removal is not committed yet may still do so: it can be the only one with a
-    /// log that is long enough (thesis, section 4.2.2). Its own vote does not count then.
+    /// A voter whose removal is not committed yet may still campaign, because it can be the only
+    /// node with a long enough log (Ongaro's thesis, section 4.2.2). Its vote for itself is then
+    /// not counted.
     pub(super) fn can_campaign(&self) -> bool {
         let status = self.incarnation_status(self.id, self.incarnation);
         if matches!(
@@ -153,8 +162,8 @@ impl Core {
         })
     }
 
-    /// Compares the term of a message with this node's, and follows a newer one. Returns whether
-    /// the message is to be handled.
+    /// Compares a message's term with this node's term, and normally becomes a follower if the
+    /// message's term is newer. Returns `false` if the message must be dropped.
     pub(super) fn check_term(&mut self, from: NodeId, term: Term, message: &Message) -> bool {
         if term < self.term && !mutated!(AcceptsEarlierTerms) {
             self.reply_with_newer_term(from, message);
@@ -167,9 +176,11 @@ impl Core {
             return false;
         }
         match message {
-            // Their term does not exist yet, and may never exist.
+            // Keep the current term. A pre-vote carries the term of an election that has not
+            // started, and may never start.
             Message::PreVote { .. } | Message::PreVoteReply { granted: true } => true,
-            // A node that lost its connections must not disturb a working leader (thesis, 4.2.3).
+            // Ignore the vote request while the leader is alive, so that a node with broken
+            // connections cannot depose it (Ongaro's thesis, section 4.2.3).
             Message::Vote {
                 transfer: false, ..
             } if self.has_live_leader() => {
@@ -187,8 +198,8 @@ impl Core {
         }
     }
 
-    /// Without this reply, a leader of an old term whose messages are all dropped would never
-    /// learn that there is a newer term.
+    /// Rejects a request from an older term with a reply that carries this node's term. If the
+    /// request were silently dropped, an outdated leader would never find out about the newer term.
     fn reply_with_newer_term(&mut self, from: NodeId, message: &Message) {
         let reply = match message {
             Message::Append { .. } | Message::Heartbeat { .. } | Message::SnapshotChunk { .. } => {
@@ -204,8 +215,8 @@ impl Core {
         self.send(from, self.term, reply);
     }
 
-    /// Whether this node leads, or received something from the leader within the shortest election
-    /// timeout.
+    /// Returns whether this node is the leader, or has received a message from the leader within
+    /// the minimum election timeout.
     fn has_live_leader(&self) -> bool {
         let recent = self
             .leader_contact
@@ -228,7 +239,8 @@ impl Core {
             self.reject_non_member(from);
             return;
         }
-        // With a disk that hangs, the vote itself could not be sent.
+        // Deny the pre-vote while the disk hangs, because the real vote could not be stored and
+        // sent.
         let granted =
             term > self.term && last.up_to_date_with(self.log.last()) && !self.disk_hangs();
         let term = if granted { term } else { self.term };
@@ -245,7 +257,7 @@ impl Core {
         if granted && term.0 != self.term.0 + 1 {
             return;
         }
-        let counts = self.vote_counts(from, incarnation);
+        let counts = self.is_valid_voter(from, incarnation);
         if let (RoleState::PreCandidate { votes }, true) = (&mut self.state, counts) {
             votes.insert(from, granted);
             self.count_votes();
@@ -253,7 +265,8 @@ impl Core {
     }
 
     pub(super) fn on_vote(&mut self, from: NodeId, incarnation: Incarnation, last: Position) {
-        // A node without a log does not know whether it has voted before.
+        // Do not vote without a log, because the disk may have been wiped after an earlier vote in
+        // this term. Also ignore a candidate that runs on an outdated store.
         if self.membership().members.is_empty() || self.reject_stale_incarnation(from, incarnation)
         {
             return;
@@ -274,15 +287,16 @@ impl Core {
     }
 
     pub(super) fn on_vote_reply(&mut self, from: NodeId, incarnation: Incarnation, granted: bool) {
-        let counts = self.vote_counts(from, incarnation);
+        let counts = self.is_valid_voter(from, incarnation);
         if let (RoleState::Candidate { votes }, true) = (&mut self.state, counts) {
             votes.insert(from, granted);
             self.count_votes();
         }
     }
 
-    /// Whether the sender is a voter, on a store that has forgotten nothing.
-    fn vote_counts(&self, from: NodeId, incarnation: Incarnation) -> bool {
+    /// Returns whether a vote from `from` may be counted. The sender must be a voter, and its disk
+    /// must not have been wiped or restored from a backup.
+    fn is_valid_voter(&self, from: NodeId, incarnation: Incarnation) -> bool {
         self.membership().is_voter(from)
             && (matches!(
                 self.incarnation_status(from, incarnation),
@@ -292,7 +306,8 @@ impl Core {
             ) || mutated!(CountsVotesOfNewStores))
     }
 
-    /// The leader transfers its leadership to this node.
+    /// Starts an election immediately, because the leader is transferring its leadership to this
+    /// node.
     pub(super) fn on_timeout_now(&mut self, from: NodeId) {
         if self.leader == Some(from) && self.can_campaign() && !self.disk_hangs() {
             self.campaign(true);
@@ -318,23 +333,24 @@ impl Core {
         self.advance_commit();
     }
 
-    /// Follows in a newer term.
+    /// Moves to the newer `term`, and becomes a follower of `leader` (`None` if the leader is
+    /// unknown).
     pub(super) fn become_follower(&mut self, term: Term, leader: Option<NodeId>) {
         self.set_term(term, None);
         self.matched = Index(0);
         self.step_down(leader);
     }
 
-    /// Stops leading, in the same term.
+    /// Becomes a follower without changing the term, and restarts the election timer.
     pub(super) fn step_down(&mut self, leader: Option<NodeId>) {
-        self.keep_log_time();
+        self.save_log_time();
         self.state = RoleState::Follower;
         self.report_role();
         self.set_leader(leader);
         self.reset_election_timer();
     }
 
-    /// Becomes a follower again without touching the timer.
+    /// Becomes a follower again, without restarting the election timer.
     pub(super) fn abandon_election(&mut self) {
         if !matches!(self.state, RoleState::Follower) {
             self.state = RoleState::Follower;

@@ -1,21 +1,28 @@
-//! Restarts, wiped disks and restored backups: whose votes and acknowledgements count.
+//! Detects restarts, wiped disks and restored backups, and decides which votes and acknowledgements
+//! are counted.
 //!
-//! A vote or an acknowledgement is a promise that must survive a crash. A disk that was wiped, or
-//! replaced by an old copy, has forgotten such promises. So the log records each member's
-//! incarnation (its store, and how often that was started), and only a matching one counts:
+//! Raft requires that votes and acknowledged entries survive a crash. A disk that was wiped, or
+//! restored from an old backup, has lost them. The log therefore records each member's incarnation:
+//! the id of its store (data directory), and the number of starts on that store. The sender of a
+//! message is compared with this record:
 //!
-//! - **The recorded incarnation** counts.
-//! - **A later start of the same store** is a restart. It is recorded, and its acknowledgements
-//!   count from that entry on. So every node that has the acknowledged entries also has the record,
-//!   and can detect an older copy of the store.
-//! - **Another incarnation of the same store that did not start later** is a restored copy. The
-//!   node is told to start again with an empty store.
-//! - **Another store** is an empty disk. The member becomes a learner with the new store on record,
-//!   and the old store is retired. Once it has caught up, it becomes a voter again.
+//! - **The recorded incarnation:** its votes and acknowledgements are counted.
+//! - **A later start of the same store** is a restart. The leader records the new incarnation, and
+//!   counts its acknowledgements once they include that record. Every node that has the
+//!   acknowledged entries therefore also has the record, and can detect an older backup of the
+//!   store.
+//! - **A different incarnation of the same store, without a higher start counter,** is a restored
+//!   backup. The node receives a message that makes it start again with an empty store.
+//! - **A different store** is a wiped disk. The leader makes the member a learner, records the new
+//!   store, and retires (bans) the old store. Once the member has caught up, it becomes a voter
+//!   again.
 //!
-//! Not detected: a copy that was taken during or after the recorded incarnation; a copy that was
-//! started more often, without contact to the cluster, than the record says; and copies that form a
-//! majority together with voters that do not have the record yet.
+//! A restored backup is not detected in three cases:
+//!
+//! - The backup was taken during or after the recorded incarnation.
+//! - The backup was started so often without contact to the cluster that its start counter exceeds
+//!   the recorded counter.
+//! - Restored nodes form a majority together with voters that do not have the record yet.
 
 use crate::ids::{Incarnation, NodeId};
 use crate::membership::RecordedIncarnation;
@@ -23,23 +30,27 @@ use crate::message::{Exclusion, Message};
 
 use super::{Core, CoreEvent, RoleState};
 
-/// How an incarnation compares with the membership in force.
+/// The result of comparing a node's incarnation (its store id and start counter) with the
+/// incarnation that the current membership records for that node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum IncarnationStatus {
-    /// The node is not a member.
+    /// The node is not in the current membership.
     NotAMember,
-    /// The log has no incarnation of this member yet.
+    /// The node is a member, but the log records no incarnation for it yet.
     Unrecorded,
-    /// It is the recorded incarnation.
+    /// The node's incarnation is exactly the one that the log records.
     Recorded,
-    /// A later start of the recorded store.
+    /// The node has restarted: it has the recorded store, and a higher start counter.
     Restarted,
-    /// Another incarnation of the recorded store that did not start later: a restored copy, or a
-    /// delayed message.
+    /// The node has the recorded store, but a different incarnation whose start counter is not
+    /// higher. Either the store was restored from a backup, or the message is from an earlier run
+    /// and was delayed.
     Stale,
-    /// Its store is retired.
+    /// The node runs on a store (data directory) that the cluster has banned, because the node has
+    /// used a newer store since.
     Retired,
-    /// It runs on a new store.
+    /// The node runs on a different store (data directory) than the log records, for example after
+    /// its disk was wiped.
     NewStore,
 }
 
@@ -71,20 +82,22 @@ impl Core {
         }
     }
 
-    /// Whether the leader has heard from the recorded incarnation of a member.
-    pub(super) fn is_recorded(&self, id: NodeId) -> bool {
+    /// Returns whether the replies that this leader gets from member `id` come from the incarnation
+    /// (the run of its process) that the log records.
+    pub(super) fn replies_as_recorded(&self, id: NodeId) -> bool {
         self.progress(id)
             .and_then(|progress| progress.incarnation)
             .is_some_and(|it| self.incarnation_status(id, it) == IncarnationStatus::Recorded)
     }
 
-    /// Whether the membership in force is committed.
+    /// Returns whether the newest membership in the log is committed.
     fn has_committed_membership(&self) -> bool {
         self.memberships.len() == 1 && self.memberships[0].0 <= self.commit
     }
 
-    /// Checks whether the sender's store has forgotten promises. If so, tells the sender, and
-    /// returns `true`.
+    /// Returns `true` if the sender runs on a restored backup or a retired store, which may have
+    /// lost votes or entries. In that case, also sends it [`Message::Excluded`], provided that the
+    /// current membership is committed.
     pub(super) fn reject_stale_incarnation(
         &mut self,
         from: NodeId,
@@ -102,7 +115,8 @@ impl Core {
         }
     }
 
-    /// As leader, tells a node that it is not a member.
+    /// Sends [`Message::Excluded`] to `from` if that node is not a member. Only a leader whose
+    /// current membership is committed does this.
     pub(super) fn reject_non_member(&mut self, from: NodeId) {
         let is_member = self.membership().members.contains_key(&from);
         if matches!(self.state, RoleState::Leader(_))
@@ -113,7 +127,8 @@ impl Core {
         }
     }
 
-    /// A reply from a member has arrived. Returns whether to handle it.
+    /// Checks which incarnation (run of the process) sent a reply to this leader, and updates the
+    /// sender's progress. Returns `false` if the reply must be dropped.
     pub(super) fn accept_reply(&mut self, from: NodeId, incarnation: Incarnation) -> bool {
         if self.reject_stale_incarnation(from, incarnation) {
             return false;
@@ -141,7 +156,7 @@ impl Core {
         }
         match progress.incarnation {
             Some(known) if known == incarnation => {}
-            // Sent before a restart that this leader already knows of.
+            // Drop the reply: it is from an earlier run of a member that has restarted since.
             Some(known) if known.store == incarnation.store && known.start > incarnation.start => {
                 return false;
             }
@@ -151,7 +166,8 @@ impl Core {
         true
     }
 
-    /// Writes new incarnations and statements of members into the log.
+    /// Appends a membership entry with the incarnations, peer lists and command versions that
+    /// members have newly reported. Does nothing if the log already records them.
     pub(super) fn record_members(&mut self) {
         let recorded_at = self.log.last().index.next();
         let RoleState::Leader(leader) = &mut self.state else {
@@ -181,7 +197,8 @@ impl Core {
         }
     }
 
-    /// A new leader records its own incarnation.
+    /// Records this leader's own incarnation (the run of its process) in the log, unless it is
+    /// already recorded.
     pub(super) fn record_own_incarnation(&mut self) {
         let (id, incarnation) = (self.id, self.incarnation);
         if self.incarnation_status(id, incarnation) == IncarnationStatus::Recorded {
@@ -193,12 +210,14 @@ impl Core {
         self.record_members();
     }
 
-    /// Most voters reject this node's connections: it was removed, and no leader can tell it.
+    /// Marks this node as removed from the cluster. Call this when most voters reject the node's
+    /// connections, because no leader can then deliver the notice of removal.
     pub fn removed_by_peers(&mut self) {
         self.on_excluded(Exclusion::NotAMember);
     }
 
-    /// Another node says that this one is excluded from the cluster.
+    /// Handles a peer's notice that this node was removed from the cluster, or that its store (data
+    /// directory) may no longer be used.
     pub(super) fn on_excluded(&mut self, exclusion: Exclusion) {
         match exclusion {
             Exclusion::NotAMember => {

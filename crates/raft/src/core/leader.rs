@@ -13,35 +13,43 @@ use super::{Core, ProposeError, RoleState, TransferError};
 /// The state that only a leader has.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(super) struct LeaderState {
-    /// All other members.
+    /// The replication state of each member other than the leader.
     pub(super) progress: BTreeMap<NodeId, Progress>,
     pub(super) elected_at: NodeTime,
-    /// The leader does not step down before this time, even if no majority has answered yet.
+    /// Before this time, the new leader does not step down for lack of replies from a majority.
     grace_until: NodeTime,
-    /// The first entry of its term.
+    /// The index of the first entry of this leader's term.
     pub(super) first: Index,
-    /// The newest round of heartbeats.
+    /// The number of the last round of heartbeats that was sent.
     pub(super) round: u64,
-    /// Rounds that no majority has answered yet, with the time when each was sent.
+    /// The heartbeat rounds that no majority has replied to yet: the number of each round, and when
+    /// it was sent.
     pub(super) open_rounds: VecDeque<(u64, NodeTime)>,
     pub(super) heartbeat_due: NodeTime,
-    /// The commit index at each heartbeat, oldest first, for the length of one lease.
+    /// The send time and the commit index of each recent heartbeat, oldest first. The history
+    /// reaches back for the length of one lease.
     pub(super) commit_history: VecDeque<(NodeTime, Index)>,
-    /// A new commit index is sent by then, if no entries are sent before.
+    /// The deadline for announcing a new commit index to the followers. Entries that are sent
+    /// earlier carry the commit index with them.
     pub(super) commit_notice_due: Option<NodeTime>,
-    /// Log time. `None` until all entries of earlier terms are applied.
+    /// The leader's current log time (the cluster's shared clock). `None` until the leader has
+    /// applied all entries of earlier terms.
     pub(super) time: Option<LogTime>,
     last_append_at: NodeTime,
-    /// Bytes of commands that are not committed yet.
+    /// The total size of the command entries that are not committed yet.
     pub(super) uncommitted_bytes: usize,
     pub transfer: Option<Transfer>,
-    /// The end of the log at the last heartbeat. Members with this entry have caught up.
+    /// The last index of the log when the last heartbeat was sent. A member that has stored this
+    /// index is considered caught up.
     pub(super) caught_up_index: Index,
-    /// Incarnations to be recorded in the log.
+    /// The incarnations of members that have started or restarted, waiting to be recorded in the
+    /// log.
     pub(super) new_incarnations: BTreeMap<NodeId, Incarnation>,
-    /// Statements to be recorded in the log.
+    /// The peer lists and command versions that members have newly reported, waiting to be recorded
+    /// in the log.
     pub(super) new_statements: BTreeMap<NodeId, Statement>,
-    /// Members that came back with another store.
+    /// The members that have replied from a different store (data directory) than the log records.
+    /// The leader will readmit them as learners.
     pub(super) new_stores: BTreeMap<NodeId, Incarnation>,
 }
 
@@ -49,11 +57,12 @@ pub(super) struct LeaderState {
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub(super) struct Transfer {
     to: NodeId,
-    /// When the leader gives up the transfer.
+    /// The deadline after which the leader abandons the transfer and continues to lead.
     until: NodeTime,
 }
 
-/// The limit of [`LeaderState::open_rounds`].
+/// The maximum length of [`LeaderState::open_rounds`]. When the queue is full, the oldest round is
+/// dropped.
 const MAX_OPEN_ROUNDS: usize = 256;
 
 impl LeaderState {
@@ -79,7 +88,9 @@ impl LeaderState {
         }
     }
 
-    /// Leases go on during a pause: `elected_at` and the rounds stay as they are.
+    /// Extends the leader's timeouts by `ms`, the time for which the process was paused.
+    /// `elected_at` and the send times of heartbeats stay unchanged, because leases keep expiring
+    /// during a pause.
     pub(super) fn exclude_pause(&mut self, ms: u64) {
         self.grace_until = self.grace_until.plus(ms);
         if let Some(transfer) = &mut self.transfer {
@@ -90,7 +101,7 @@ impl LeaderState {
         }
     }
 
-    /// Begins a round of heartbeats.
+    /// Increments the number of the heartbeat round, and records when the round was sent.
     pub(super) fn begin_round(&mut self, now: NodeTime) {
         self.round += 1;
         if self.open_rounds.len() == MAX_OPEN_ROUNDS {
@@ -100,7 +111,8 @@ impl LeaderState {
     }
 }
 
-/// What an entry adds to [`LeaderState::uncommitted_bytes`].
+/// Returns how much `entry` adds to [`LeaderState::uncommitted_bytes`]: its size if it is a
+/// command, and 0 otherwise.
 pub(super) fn command_bytes(entry: &Entry) -> usize {
     match entry.payload {
         Payload::Command(_) => entry.size_bytes(),
@@ -109,11 +121,13 @@ pub(super) fn command_bytes(entry: &Entry) -> usize {
 }
 
 impl Core {
-    /// Appends a command to the log, and returns its position. If the entry that is later applied
-    /// at this index has the same term, it is this command; otherwise the command was lost.
+    /// Appends a command to the log, and returns the index and term of the new entry. The command
+    /// has succeeded if the entry that is later applied at this index has the same term. Otherwise
+    /// the command was lost.
     ///
     /// # Errors
-    /// If this node does not lead or a limit is reached. The command was not appended then.
+    /// Fails without appending the command if this node is not the leader, is transferring
+    /// leadership, or has reached a limit, or if a member does not support the command's version.
     pub fn propose(&mut self, command: Command) -> Result<Position, ProposeError> {
         let supported = self.membership().version();
         let log_bytes = self.log.bytes();
@@ -157,7 +171,8 @@ impl Core {
         Ok(self.append(Payload::Command(command)))
     }
 
-    /// Appends an entry of this leader's term.
+    /// Appends an entry with the current term and log time, and returns its position. Panics if
+    /// this node is not the leader.
     pub(super) fn append(&mut self, payload: Payload) -> Position {
         let last_time = self.log.last_time();
         let RoleState::Leader(leader) = &mut self.state else {
@@ -181,7 +196,8 @@ impl Core {
         position
     }
 
-    /// The leader's timer: checks that a majority answers, and sends heartbeats.
+    /// Does the leader's periodic work: advances log time, steps down if no majority replies or the
+    /// disk hangs, and sends heartbeats when they are due.
     pub(super) fn tick_leader(&mut self, elapsed_ms: u64) {
         self.advance_log_time(elapsed_ms);
         let now = self.now;
@@ -202,11 +218,12 @@ impl Core {
         let idle = now.since(leader.last_append_at) >= self.settings.time_entry_ms;
         let (heartbeat_due, has_time) = (leader.heartbeat_due, leader.time.is_some());
         if self.disk_hangs() && self.membership().voters().any(|id| id != self.id) {
-            // The others' disks can still commit, but this node cannot apply or answer.
+            // Hand leadership to another voter. The other nodes could still commit entries, but
+            // with a hung disk this node could neither apply them nor return their results.
             self.resign();
             return;
         }
-        if idle && self.keeps_time() && has_time && has_majority {
+        if idle && self.must_advance_time() && has_time && has_majority {
             self.append(Payload::Time);
         }
         if now >= heartbeat_due {
@@ -220,7 +237,7 @@ impl Core {
         }
     }
 
-    /// Handles a member's reply to its leader.
+    /// Handles a member's reply to an append, a heartbeat or a snapshot chunk from this leader.
     pub(super) fn on_reply(&mut self, from: NodeId, incarnation: Incarnation, message: Message) {
         if !self.accept_reply(from, incarnation) {
             return;
@@ -244,11 +261,12 @@ impl Core {
         self.record_members();
     }
 
-    /// Transfers leadership to another voter once it has the whole log. If that takes longer than
-    /// the longest election timeout, this node keeps leading. Until then, it accepts no proposals.
+    /// Transfers leadership to the voter `to` as soon as that voter has the whole log. Proposals
+    /// are rejected during the transfer. If the transfer takes longer than the maximum election
+    /// timeout, it is abandoned and this node remains leader.
     ///
     /// # Errors
-    /// If this node does not lead, or the other cannot.
+    /// Fails if this node is not the leader, or if `to` is this node or not a voter.
     pub fn transfer_leadership(&mut self, to: NodeId) -> Result<(), TransferError> {
         let is_eligible = to != self.id && self.membership().is_voter(to);
         let until = self.now.plus(self.settings.election_max_ms);
@@ -263,7 +281,8 @@ impl Core {
         Ok(())
     }
 
-    /// Tells the new leader to start its election, if it has the whole log.
+    /// Sends [`Message::TimeoutNow`] to the target of a leadership transfer, if the target has the
+    /// whole log.
     pub(super) fn finish_transfer(&mut self) {
         let last = self.log.last().index;
         let RoleState::Leader(leader) = &self.state else {
@@ -277,7 +296,8 @@ impl Core {
         }
     }
 
-    /// Steps down, and tells the responsive voter with the longest log to start an election.
+    /// Steps down, and makes another voter start an election immediately. Among the voters that
+    /// have replied recently, the voter with the longest log is chosen.
     pub(super) fn resign(&mut self) {
         let rank = |id| {
             let progress = self.progress(id)?;

@@ -1,16 +1,18 @@
-//! Heartbeats, and what depends on them: leases, the fence, and log time.
+//! Heartbeats, and the features that depend on them: leases, waiting for old leases to end
+//! ([`Core::fence`]), and log time.
 //!
-//! A node may answer from its own copy of the state while it has a lease. The leader grants it:
+//! A node may serve reads from its own copy of the state while it has a lease. The leader grants a
+//! lease in three steps:
 //!
-//! 1. A follower's reply to a heartbeat contains a stamp: the follower's own clock.
-//! 2. The leader waits until a majority has answered a round that was sent *after the stamp
-//!    arrived*. These nodes had not voted in a newer term by then, so any later leader was elected
-//!    after the stamp.
+//! 1. A follower's reply to a heartbeat contains a stamp: a reading of the follower's own clock.
+//! 2. The leader waits until a majority has replied to a round of heartbeats that was sent *after
+//!    the stamp arrived*. That majority had not voted in a newer term when it replied, so any later
+//!    leader was elected after the stamp was taken.
 //! 3. Only then does the leader send the stamp back, with the log time and the commit index. The
-//!    lease is counted from the stamp.
+//!    lease starts at the time of the stamp.
 //!
-//! So a new leader knows that all leases of earlier leaders have ended when the length of one lease
-//! has passed since its own election.
+//! As a result, all leases from earlier leaders have ended at the latest one lease length after a
+//! new leader's election.
 
 use crate::ids::{Index, LogTime, NodeId, NodeTime};
 use crate::membership::Statement;
@@ -19,13 +21,13 @@ use crate::message::{LeaseGrant, Message};
 use super::progress::Stamp;
 use super::{Core, CoreEvent, RoleState};
 
-/// Log time advances by at most this much in one step, so that it does not jump when a leader was
-/// paused.
+/// The most that log time advances in one tick. This keeps log time from jumping after the leader's
+/// process was paused.
 const MAX_TIME_STEP_MS: u64 = 200;
 
-/// Heartbeats.
+/// Methods that send and handle heartbeats.
 impl Core {
-    /// Sends a round of heartbeats.
+    /// Sends a heartbeat to every other member, with a lease if the member can be granted one.
     pub(super) fn send_heartbeats(&mut self) {
         let (now, commit, last) = (self.now, self.commit, self.log.last().index);
         let time = self.log_time();
@@ -147,12 +149,14 @@ impl Core {
         self.confirm_rounds();
     }
 
-    /// Finds the newest round that a majority has answered, and confirms the stamps that waited for
-    /// it. The leader's own lease is counted from when it sent that round.
+    /// Finds the newest heartbeat round that a majority has replied to. Confirms the followers'
+    /// clock readings (stamps) that arrived before that round was sent, so that the next heartbeats
+    /// can grant leases from them. Also renews the leader's own lease, which starts when that round
+    /// was sent.
     fn confirm_rounds(&mut self) {
         let confirmed = self.majority_of(|core, id| match (&core.state, core.progress(id)) {
             (RoleState::Leader(leader), _) if id == core.id => leader.round,
-            (_, Some(progress)) if core.is_recorded(id) => progress.round,
+            (_, Some(progress)) if core.replies_as_recorded(id) => progress.round,
             _ => 0,
         });
         let (id, time, commit) = (self.id, self.log_time(), self.commit);
@@ -188,22 +192,23 @@ impl Core {
     }
 }
 
-/// Leases.
+/// Methods that grant, accept and wait for leases.
 impl Core {
-    /// Whether this leader's commit index and time are up to date: it must have committed and
-    /// applied an entry of its own term.
+    /// Returns whether this node is a leader that has applied an entry of its own term. Only then
+    /// are its commit index and log time current enough to be put into a lease.
     fn can_grant_leases(&self) -> bool {
         matches!(&self.state, RoleState::Leader(leader) if leader.time.is_some())
     }
 
-    /// The longest time that a lease can last by another node's clock. Clocks may differ by up to
-    /// three per cent.
+    /// Returns the longest time that another node's lease can last, measured by this node's clock.
+    /// This allows for clock rates that differ by up to three per cent.
     pub(super) fn max_lease_ms(&self) -> u64 {
         self.settings.hit_lease_ms + self.settings.hit_lease_ms / 32 + 1
     }
 
-    /// This node's clock, encoded so that only this incarnation can read it. After a reboot the
-    /// clock shows the same times again, and a stamp from before must not look like a new one.
+    /// Returns the clock reading for a heartbeat reply, offset by the random number of this run of
+    /// the process. The clock repeats its values after a reboot, so without the offset a stamp from
+    /// before the reboot could look current.
     fn new_stamp(&self) -> NodeTime {
         if mutated!(LeaseOfEarlierBoot) {
             return self.now;
@@ -211,7 +216,8 @@ impl Core {
         NodeTime(self.now.0.wrapping_add(self.incarnation.boot))
     }
 
-    /// Decodes a stamp. One from another incarnation gives a time that is far off.
+    /// Converts a value from `new_stamp` back to this node's clock. A stamp from an earlier run of
+    /// the process yields an implausible time, which `accept_lease` rejects.
     fn decode_stamp(&self, stamp: NodeTime) -> NodeTime {
         if mutated!(LeaseOfEarlierBoot) {
             return stamp;
@@ -219,15 +225,17 @@ impl Core {
         NodeTime(stamp.0.wrapping_sub(self.incarnation.boot))
     }
 
-    /// Accepts a lease. It begins once its commit index is applied here.
+    /// Accepts a lease from the leader, unless its start time is implausible or not newer than that
+    /// of the current lease. The lease becomes usable once this node has applied the lease's commit
+    /// index.
     fn accept_lease(&mut self, grant: LeaseGrant) {
         let is_plausible = grant.stamp >= self.started_at && grant.stamp <= self.now;
         let is_newer = self.lease.is_none_or(|lease| grant.stamp > lease.stamp);
         if !is_plausible || !is_newer {
             return;
         }
-        // A pending lease is only replaced after it has expired. If each new one replaced it, a
-        // node that applies slowly would never get any.
+        // Keep a pending lease until it has expired. If every new grant replaced the pending lease,
+        // a node that applies entries slowly would never reach a lease's commit index.
         let has_pending = self
             .lease_pending
             .is_some_and(|pending| pending.stamp.plus(self.settings.hit_lease_ms) > self.now);
@@ -237,7 +245,7 @@ impl Core {
         self.activate_lease();
     }
 
-    /// Begins the pending lease if its commit index is applied.
+    /// Activates the pending lease if this node has applied the lease's commit index.
     pub(super) fn activate_lease(&mut self) {
         if let Some(grant) = self.lease_pending
             && (grant.commit <= self.applied || mutated!(LeaseBeforeApplied))
@@ -248,12 +256,14 @@ impl Core {
         }
     }
 
-    /// As leader: whether no node can still answer from a state without the entry at `index`.
+    /// Returns `true` once no node can serve reads from a state that lacks the entry at `index`.
+    /// Always returns `false` if this node is not the leader.
     ///
-    /// That is so when each member has applied the entry, or has no lease from before it was
-    /// committed. A later lease only begins after the entry is applied, so a member that cannot
-    /// apply delays the fence by one lease at most. Leases that earlier leaders have granted, also
-    /// to nodes that were removed since, count from this leader's election.
+    /// Each member must have applied the entry, or must hold no lease from before the entry was
+    /// committed. A later lease becomes usable only after the entry is applied, so a member that
+    /// cannot apply entries delays the result by at most one lease length. Leases that earlier
+    /// leaders granted, even to nodes that have been removed since, are assumed to last for one
+    /// lease length from this leader's election.
     pub fn fence(&self, index: Index) -> bool {
         let RoleState::Leader(leader) = &self.state else {
             return false;
@@ -261,7 +271,8 @@ impl Core {
         let now = self.now;
         let lease_ms = self.max_lease_ms();
         let earlier_leases_until = leader.elected_at.plus(lease_ms);
-        // The first heartbeat with that commit index, or a later one if the first has expired.
+        // Find the first heartbeat that announced `index` as committed. If that heartbeat has
+        // already been dropped from the history, this finds a later heartbeat.
         let announced = leader
             .commit_history
             .iter()
@@ -279,10 +290,10 @@ impl Core {
     }
 }
 
-/// Log time.
+/// Methods that maintain log time, the cluster's shared clock.
 impl Core {
-    /// A new leader's log time starts when all entries of earlier terms are applied, from the
-    /// highest time in its log.
+    /// Starts a new leader's log time (the cluster's shared clock) once the leader has applied all
+    /// entries of earlier terms. The clock continues from the time of the last entry in the log.
     pub(super) fn start_log_time(&mut self) {
         let (applied, highest, term) = (self.applied, self.log.last_time(), self.term);
         if let RoleState::Leader(leader) = &mut self.state
@@ -294,8 +305,9 @@ impl Core {
         }
     }
 
-    /// Keeps the leader's log time when this node stops leading.
-    pub(super) fn keep_log_time(&mut self) {
+    /// Saves the current log time in `known_time`, so that it is not lost when this node stops
+    /// being the leader.
+    pub(super) fn save_log_time(&mut self) {
         self.known_time = self.log_time();
     }
 
@@ -303,9 +315,13 @@ impl Core {
         self.needs_time = needs_time;
     }
 
-    /// Time also passes while a member is away: when it returns, that shows it that the others went on.
-    /// And time does not stop at zero, which state machines may use for "never".
-    pub(super) fn keeps_time(&self) -> bool {
+    /// Returns whether this node is the leader and must advance log time (the cluster's shared
+    /// clock). That is the case if:
+    /// - the state machine needs time to pass, or
+    /// - log time is still zero, which state machines may use to mean "never", or
+    /// - a member does not respond. When that member returns, the later log time shows that the
+    ///   cluster has continued without it.
+    pub(super) fn must_advance_time(&self) -> bool {
         let RoleState::Leader(leader) = &self.state else {
             return false;
         };
@@ -315,21 +331,23 @@ impl Core {
             || others.any(|it| !it.heard_within(self.settings.election_min_ms, self.now))
     }
 
-    /// Log time only advances while a majority answers, and while it is written to the log. The next leader
-    /// continues from the last entry, and must not fall far behind the time in this one's leases.
+    /// Advances the leader's log time by `elapsed_ms`, but only while a majority replies and the
+    /// time is being written to the log. The next leader continues from the time of the last entry,
+    /// which must not be far behind the time in this leader's leases.
     pub(super) fn advance_log_time(&mut self, elapsed_ms: u64) {
-        let keeps_time = self.keeps_time();
+        let must_advance_time = self.must_advance_time();
         let has_majority = self.majority_heard_within(self.settings.election_min_ms);
         if let RoleState::Leader(leader) = &mut self.state
             && let Some(time) = &mut leader.time
             && has_majority
-            && keeps_time
+            && must_advance_time
         {
             time.0 += elapsed_ms.min(MAX_TIME_STEP_MS);
         }
     }
 
-    /// The cluster's time as this node knows it: the leader's own, or the newest received one.
+    /// Returns the cluster's current log time. The leader returns its own running value, and other
+    /// nodes return the newest value that they have received.
     pub fn log_time(&self) -> LogTime {
         let own = match &self.state {
             RoleState::Leader(leader) => leader.time,

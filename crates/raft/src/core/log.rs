@@ -1,23 +1,24 @@
-//! The log in memory: all entries after the `base`. Older ones are in a snapshot.
+//! The Raft log in memory. It holds all entries after the position `base`; older entries exist only
+//! in a snapshot.
 
 use std::collections::VecDeque;
 
 use crate::entry::Entry;
 use crate::ids::{Index, LogTime, Position, Term};
 
-/// Entries without gaps. Their terms and times never decrease.
+/// The consecutive log entries in memory. Their terms and times never decrease.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct Log {
     base: Position,
     base_time: LogTime,
     entries: VecDeque<Entry>,
     bytes: usize,
-    /// Bytes of the entries that are in the newest snapshot too.
+    /// The total size of the entries in memory that the newest snapshot also includes.
     covered_bytes: usize,
 }
 
 impl Log {
-    /// An empty log that continues after `base`.
+    /// Creates an empty log whose first entry will follow the position `base`.
     pub fn new(base: Position, base_time: LogTime) -> Log {
         Log {
             base,
@@ -28,45 +29,48 @@ impl Log {
         }
     }
 
-    /// The position before the first entry.
+    /// Returns the index and term that precede the first entry in memory.
     pub fn base(&self) -> Position {
         self.base
     }
 
-    /// The index of the first entry, or of the next one if the log is empty.
+    /// Returns the index of the first entry in memory. For an empty log, returns the index that the
+    /// next entry will get.
     pub fn first_index(&self) -> Index {
         self.base.index.next()
     }
 
-    /// The position of the last entry.
+    /// Returns the position of the last entry, or the base position if the log is empty.
     pub fn last(&self) -> Position {
         self.entries.back().map_or(self.base, Entry::position)
     }
 
-    /// The time of the last entry.
+    /// Returns the log time of the last entry, or the time at the base position if the log is
+    /// empty.
     pub fn last_time(&self) -> LogTime {
         self.entries
             .back()
             .map_or(self.base_time, |entry| entry.time)
     }
 
-    /// Bytes of all entries in memory.
+    /// Returns the total size of the entries in memory.
     pub fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// Bytes of the entries that are in no snapshot yet.
+    /// Returns the total size of the entries that no snapshot includes yet.
     pub fn uncovered_bytes(&self) -> usize {
         self.bytes - self.covered_bytes
     }
 
-    /// The entry at `index`.
+    /// Returns the entry at `index`, or `None` if it was compacted or does not exist yet.
     pub fn entry(&self, index: Index) -> Option<&Entry> {
         let at = index.0.checked_sub(self.first_index().0)?;
         self.entries.get(usize::try_from(at).ok()?)
     }
 
-    /// The term at `index`, the base included.
+    /// Returns the term of the entry at `index`, or `None` if that entry is not in memory. The term
+    /// of the entry just before the first (the base) is also available.
     pub fn term_at(&self, index: Index) -> Option<Term> {
         if index == self.base.index {
             return Some(self.base.term);
@@ -74,8 +78,9 @@ impl Log {
         self.entry(index).map(|entry| entry.term)
     }
 
-    /// Whether the entry can follow the one before its index, whatever is there now.
-    pub fn can_hold(&self, entry: &Entry) -> bool {
+    /// Returns whether `entry` can be put at its index: the log must have the preceding index, and
+    /// term and time must not decrease. Any entry that is currently at that index is ignored.
+    pub fn fits_after_previous(&self, entry: &Entry) -> bool {
         let before = entry.index.previous();
         let time = match self.entry(before) {
             Some(before) => before.time,
@@ -86,12 +91,12 @@ impl Log {
             && time <= entry.time
     }
 
-    /// Whether the log has an entry with this index and term.
+    /// Returns whether the log has an entry with this index and term.
     pub fn holds(&self, position: Position) -> bool {
         self.term_at(position.index) == Some(position.term)
     }
 
-    /// The entries from `from` to `to`, both included. Ends early if the log does.
+    /// Returns the entries in `from..=to`, or fewer if the log ends before `to`.
     pub fn range(&self, from: Index, to: Index) -> impl Iterator<Item = &Entry> {
         let start = from.0.saturating_sub(self.first_index().0) as usize;
         self.entries
@@ -99,7 +104,8 @@ impl Log {
             .take_while(move |entry| entry.index <= to)
     }
 
-    /// Like [`Log::range`], but stops at `max_bytes`. Always returns the first entry.
+    /// Returns copies of the entries in `from..=to`, up to a total of `max_bytes`. The first entry
+    /// is returned even if it is larger than `max_bytes`.
     pub fn slice(&self, from: Index, to: Index, max_bytes: usize) -> Vec<Entry> {
         debug_assert!(
             from >= self.first_index(),
@@ -116,7 +122,8 @@ impl Log {
             .collect()
     }
 
-    /// Appends an entry.
+    /// Appends an entry. Panics if its index is not the next index, or if its term is lower than
+    /// the last term.
     pub fn append(&mut self, entry: Entry) {
         assert_eq!(entry.index, self.last().index.next(), "a log has no gaps");
         assert!(entry.term >= self.last().term, "terms never decrease");
@@ -125,7 +132,7 @@ impl Log {
         self.entries.push_back(entry);
     }
 
-    /// Drops all entries from `from` on.
+    /// Drops the entry at `from` and all later entries.
     pub fn truncate(&mut self, from: Index) {
         while self.last().index >= from {
             let Some(entry) = self.entries.pop_back() else {
@@ -135,7 +142,7 @@ impl Log {
         }
     }
 
-    /// A snapshot contains all entries up to `up_to`.
+    /// Records that a snapshot includes all entries up to `up_to`, without dropping any entry.
     pub fn cover(&mut self, up_to: Index) {
         self.covered_bytes = self
             .entries
@@ -145,8 +152,8 @@ impl Log {
             .sum();
     }
 
-    /// A snapshot contains all entries up to `up_to`: drops them, except for the newest
-    /// `tail_bytes`.
+    /// Drops the entries up to `up_to`, which a snapshot now includes. The newest of these entries
+    /// are kept, up to a total of `tail_bytes`.
     pub fn compact(&mut self, up_to: Index, tail_bytes: usize) {
         self.cover(up_to);
         while self.covered_bytes > tail_bytes {
@@ -160,8 +167,9 @@ impl Log {
         }
     }
 
-    /// The last position up to `at` where this log may still match another one that has `at`. Skips
-    /// newer terms, because those cannot match (Raft paper, end of section 5.3).
+    /// Returns the last position at or before `at` where this log can still match another log that
+    /// contains `at`. Entries with a higher term than `at` are skipped, because they cannot match
+    /// (Raft paper, end of section 5.3).
     pub fn last_possible_match(&self, at: Position) -> Position {
         let mut index = at.index.min(self.last().index);
         while index > self.base.index {

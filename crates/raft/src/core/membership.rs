@@ -1,4 +1,5 @@
-//! Membership changes: one voter at a time, on request or to match the members' configurations.
+//! Membership changes, one voter at a time. The leader makes them on request, or automatically to
+//! match the peer lists in the members' configurations.
 
 use std::sync::Arc;
 
@@ -10,71 +11,73 @@ use crate::message::{Exclusion, Message};
 use super::progress::Progress;
 use super::{Core, CoreEvent, RoleState};
 
-/// A change of the membership.
+/// A single change to the cluster's membership.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum Change {
-    /// Adds a node as a learner.
+    /// Adds a node to the cluster as a learner.
     AddLearner {
-        /// The node.
+        /// The id of the node to add.
         node: NodeId,
-        /// Whether it becomes a voter once it has caught up.
+        /// Whether the leader makes the learner a voter once it has caught up with the log.
         promote: bool,
     },
-    /// Makes a learner that has caught up a voter.
+    /// Turns this learner into a voter. The learner must have caught up with the log.
     Promote(NodeId),
-    /// Makes a voter a learner.
+    /// Turns this voter into a learner.
     Demote(NodeId),
-    /// Removes a member.
+    /// Removes this voter or learner from the cluster.
     Remove(NodeId),
 }
 
-/// Why the membership was not changed.
+/// The reason why a membership change was rejected.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum ChangeError {
     /// This node is not the leader.
     #[error("this node does not lead{}", .leader.map(|id| format!(", {id} does")).unwrap_or_default())]
     NotLeader {
-        /// The leader, if known.
+        /// The current leader, or `None` if it is unknown.
         leader: Option<NodeId>,
     },
-    /// The leader has not committed an entry of its term yet.
+    /// The leader has not committed an entry of its own term yet.
     #[error("the leader has not committed an entry of its term yet; try again")]
     NotReady,
-    /// An earlier change is not committed yet.
+    /// An earlier change of the voters, at this log index, is not committed yet.
     #[error("the change at index {0} is not committed yet; try again")]
     Pending(Index),
-    /// The node already has this role.
+    /// The node already has the requested role.
     #[error("{0} already has this role")]
     NoChange(NodeId),
-    /// The node is not a member.
+    /// The node to promote, demote or remove is not a member.
     #[error("{0} is not a member")]
     NotAMember(NodeId),
-    /// The learner lacks too many entries.
+    /// The learner cannot be promoted yet, because it has not caught up with the leader's log.
     #[error("{0} has not caught up yet; try again")]
     NotCaughtUp(NodeId),
-    /// Too few of the remaining voters respond. The change might never be committed, and would
-    /// block all later entries.
+    /// Too few of the voters that would remain are responding. The change might never be committed,
+    /// and would then block all later entries.
     #[error("only {responding} of the remaining voters respond, {needed} are needed")]
     TooFewVoters {
-        /// Remaining voters that respond, and whose incarnation is on record.
+        /// The number of remaining voters that respond, and whose current run (incarnation) is
+        /// recorded in the log.
         responding: usize,
-        /// A majority of the remaining voters.
+        /// The number of remaining voters that form a majority.
         needed: usize,
     },
-    /// The cluster would have no voter.
+    /// The change would remove or demote the cluster's only voter.
     #[error("{0} is the last voter")]
     LastVoter(NodeId),
-    /// The cluster has [`MAX_MEMBERS`] already.
+    /// The cluster already has [`MAX_MEMBERS`] members.
     #[error("a cluster has at most {MAX_MEMBERS} members")]
     Full,
 }
 
-/// Changes on request.
+/// Methods that check and make a requested membership change.
 impl Core {
-    /// Changes the membership. The new one is in force at once; it is final when it is committed.
+    /// Appends a membership change to the log, and returns the entry's position. The new membership
+    /// takes effect immediately, but is final only once it is committed.
     ///
     /// # Errors
-    /// If the change is not allowed, or not now.
+    /// Fails if the change is invalid or currently unsafe; see [`ChangeError`].
     pub fn change_membership(&mut self, change: Change) -> Result<Position, ChangeError> {
         self.check_can_change()?;
         let mut next = self.membership().as_ref().clone();
@@ -134,9 +137,10 @@ impl Core {
         Ok(self.append_membership(next))
     }
 
-    /// A change needs a committed entry of the leader's term: otherwise two leaders could make
-    /// different changes to the same membership (thesis, section 4.1, as corrected). The change
-    /// before it must be committed too.
+    /// Checks that this node is a leader that may change the membership now. The leader must have
+    /// committed an entry of its own term, because otherwise two leaders could make different
+    /// changes to the same membership (Ongaro's thesis, section 4.1, as corrected). The previous
+    /// change of voters must also be committed.
     fn check_can_change(&self) -> Result<(), ChangeError> {
         let RoleState::Leader(leader) = &self.state else {
             return Err(ChangeError::NotLeader {
@@ -158,15 +162,17 @@ impl Core {
         }
     }
 
-    /// When a voter leaves, the remaining ones must be able to commit without it. One of them may
-    /// have failed unnoticed, because the leaving voter made up for it.
+    /// Checks that a majority of the voters in `next` is responding, so that they can commit
+    /// without the voter that leaves. A remaining voter may have failed unnoticed, because the
+    /// leaving voter has kept up the majority.
     fn check_remaining_voters(&self, next: &Membership) -> Result<(), ChangeError> {
         if self.membership().changed_voters(next) == 0 {
             return Ok(());
         }
         let responds = |id: &NodeId| {
             *id == self.id
-                || self.is_recorded(*id) && self.is_alive(*id, self.settings.election_min_ms)
+                || self.replies_as_recorded(*id)
+                    && self.is_alive(*id, self.settings.election_min_ms)
         };
         let (responding, needed) = (next.voters().filter(responds).count(), next.majority());
         match responding >= needed {
@@ -180,7 +186,8 @@ impl Core {
             .is_some_and(|progress| progress.heard_within(timeout_ms, self.now))
     }
 
-    /// Whether a member has everything that was in the log at the last heartbeat.
+    /// Returns whether member `id` is responding, and has stored all entries that the leader had at
+    /// the last heartbeat. The member's current run (incarnation) must also be recorded in the log.
     fn has_caught_up(&self, id: NodeId) -> bool {
         let RoleState::Leader(leader) = &self.state else {
             return false;
@@ -198,9 +205,10 @@ impl Core {
     }
 }
 
-/// What follows from a new membership.
+/// Methods that put a new membership into effect.
 impl Core {
-    /// Appends a membership to the log. It is in force at once.
+    /// Appends the membership `next` to the log, and returns the entry's position. The membership
+    /// takes effect immediately.
     pub(super) fn append_membership(&mut self, next: Membership) -> Position {
         assert!(
             self.membership().may_become(&next),
@@ -214,7 +222,8 @@ impl Core {
         position
     }
 
-    /// Another membership is in force.
+    /// Reports that a different membership is now in effect, and updates the leader's list of
+    /// followers.
     pub(super) fn membership_changed(&mut self) {
         let (index, _) = self.in_force();
         self.report(CoreEvent::Membership(index));
@@ -222,7 +231,8 @@ impl Core {
         self.report_role();
     }
 
-    /// As leader, keeps the progress of exactly the other members.
+    /// Updates the leader's progress map to the current membership: adds new members and drops
+    /// removed members. Does nothing on a follower.
     pub(super) fn track_members(&mut self) {
         let membership = Arc::clone(self.membership());
         let (id, now, next) = (self.id, self.now, self.log.last().index.next());
@@ -245,7 +255,9 @@ impl Core {
         }
     }
 
-    /// A membership was committed.
+    /// Applies the consequences of a committed membership to this node. The node stops if its store
+    /// is retired, reports its own removal, and resigns as leader if it is no longer a voter. Does
+    /// nothing while the log has a newer, uncommitted membership.
     pub(super) fn on_membership_committed(&mut self) {
         let committed = Arc::clone(&self.memberships[0].1);
         if self.memberships.len() > 1 {
@@ -267,7 +279,8 @@ impl Core {
         }
     }
 
-    /// As leader, tells the nodes that a committed change has removed.
+    /// Sends [`Message::Excluded`] to each node that is in `former` but not in the current
+    /// membership.
     pub(super) fn notify_removed(&mut self, former: &Membership) {
         let removed: Vec<NodeId> = former
             .members
@@ -281,9 +294,11 @@ impl Core {
     }
 }
 
-/// Changes that the leader makes by itself, one step at each heartbeat.
+/// Methods for the membership changes that the leader makes automatically, at most one at each
+/// heartbeat.
 impl Core {
-    /// Records this node's own statement if it is new.
+    /// Records the leader's own configured peers and command version in the log, if they have
+    /// changed.
     pub(super) fn record_own_statement(&mut self) {
         let id = self.id;
         let Some(statement) = self.statement.clone() else {
@@ -298,19 +313,23 @@ impl Core {
         self.record_members();
     }
 
-    /// Makes the next change, if one is due.
+    /// Makes the next automatic membership change, if any is needed: readmits, promotes, adds or
+    /// removes one member.
     pub(super) fn update_membership(&mut self) {
-        if self.check_can_change().is_err() || self.readmit_member() || self.give_way() {
+        if self.check_can_change().is_err() || self.readmit_member() || self.transfer_if_replaced()
+        {
             return;
         }
         let change = self.next_promotion().or_else(|| self.next_agreed_change());
         if let Some(change) = change.or_else(|| self.next_replacement()) {
-            // If it is not possible yet, the next heartbeat tries again.
+            // Ignore errors: if the change is not possible yet, it is tried again at the next
+            // heartbeat.
             let _ = self.change_membership(change);
         }
     }
 
-    /// Makes a member that came back with a new store a learner, and retires the old store.
+    /// Readmits one member that has returned with a new store (data directory): makes the member a
+    /// learner, and retires its old store. Returns whether a membership entry was appended.
     fn readmit_member(&mut self) -> bool {
         let recorded_at = self.log.last().index.next();
         let RoleState::Leader(leader) = &mut self.state else {
@@ -348,7 +367,8 @@ impl Core {
         false
     }
 
-    /// A learner that can become a voter now.
+    /// Returns a change that promotes a learner, if a learner is marked for promotion and has
+    /// caught up.
     fn next_promotion(&self) -> Option<Change> {
         self.membership()
             .members
@@ -359,8 +379,8 @@ impl Core {
             .map(Change::Promote)
     }
 
-    /// The list of peers that a majority of the voters has in its configuration. The lists must be
-    /// equal.
+    /// Returns the peer list that a majority of the voters has configured identically. Returns
+    /// `None` if no list has a majority.
     pub fn agreed_peers(&self) -> Option<&[NodeId]> {
         let membership = self.membership();
         let statements: Vec<&Statement> = membership
@@ -379,12 +399,14 @@ impl Core {
             .filter(|peers| !peers.is_empty())
     }
 
-    /// The list of a voter of a pair that has another node in the place of its partner. The partner cannot
-    /// agree to that, as no node runs with a list that lacks it.
-    fn replacing_peers(&self) -> Option<&[NodeId]> {
+    /// In a cluster of two voters, returns the peer list of a voter whose configuration replaces
+    /// the other voter by a new node. Such a list can never get a majority of the two, because a
+    /// node does not run with a list that omits itself.
+    fn peers_with_replacement(&self) -> Option<&[NodeId]> {
         let membership = self.membership();
         let mut voters: Vec<NodeId> = membership.voters().collect();
-        // If each wants to replace the other, the leader's list counts.
+        // Check the leader's list first, so that it wins if each voter's list replaces the other
+        // voter.
         voters.sort_by_key(|id| *id != self.id);
         let [first, second] = voters[..] else {
             return None;
@@ -398,14 +420,18 @@ impl Core {
             })
     }
 
-    /// Adds the replacement of a node of a pair, once it is there. When it votes, two of three agree. So a
-    /// mistake in one file removes nobody.
+    /// In a cluster of two voters, returns the change that adds a configured replacement node as a
+    /// learner, once that node is connected. The old voter is removed only after the replacement
+    /// votes and two of the three lists agree. A mistake in one configuration file therefore
+    /// removes no node.
     fn next_replacement(&self) -> Option<Change> {
         let is_new = |id: &&NodeId| {
             !self.membership().members.contains_key(id) && self.connected.contains(id)
         };
-        let node = *self.replacing_peers()?.iter().find(is_new)?;
-        // If the partner is gone, the cluster must be formed anew. Only an empty node can join that one.
+        let node = *self.peers_with_replacement()?.iter().find(is_new)?;
+        // Add the replacement only while the membership is committed and the other voter is
+        // connected. If the other voter is gone, a new cluster must be formed, and the replacement
+        // can join that cluster only if its log is still empty.
         let mut others = self.membership().voters().filter(|id| *id != self.id);
         if self.commit < self.in_force().0 || !others.all(|id| self.connected.contains(&id)) {
             return None;
@@ -416,35 +442,43 @@ impl Core {
         })
     }
 
-    /// A leader that is being replaced does not know its replacement, and cannot reach it. So it transfers
-    /// leadership to a voter that does. Returns whether it is doing so.
-    fn give_way(&mut self) -> bool {
-        let Some(peers) = self.agreed_peers().or_else(|| self.replacing_peers()) else {
+    /// Transfers leadership away if this leader is being replaced by a new node. The new node is
+    /// not in this leader's configuration, so this leader cannot reach it; the successor is a voter
+    /// that has it configured. Returns whether a transfer is in progress.
+    fn transfer_if_replaced(&mut self) -> bool {
+        let Some(peers) = self
+            .agreed_peers()
+            .or_else(|| self.peers_with_replacement())
+        else {
             return false;
         };
         let membership = self.membership();
         if peers.contains(&self.id) || peers.iter().all(|id| membership.is_voter(*id)) {
             return false;
         }
-        let knows_them = |id: &NodeId| {
+        let is_successor = |id: &NodeId| {
             let statement = membership.members[id].statement.as_ref();
             statement.is_some_and(|it| it.peers == peers)
                 && peers.contains(id)
                 && self.has_caught_up(*id)
         };
-        let successors: Vec<NodeId> = membership.voters().filter(knows_them).collect();
+        let successors: Vec<NodeId> = membership.voters().filter(is_successor).collect();
         if successors.is_empty() {
             return false;
         }
         let is_under_way =
             matches!(&self.state, RoleState::Leader(leader) if leader.transfer.is_some());
-        // By chance, as one of them may pass leadership back.
+        // Choose the successor at random, because one particular voter might keep handing
+        // leadership back.
         let at = self.random.between(0, successors.len() as u64 - 1);
         is_under_way || self.transfer_leadership(successors[at as usize]).is_ok()
     }
 
-    /// The next step towards the agreed peers: first removes members that do not respond, then
-    /// adds new ones as learners. When all of them vote, removes the others, and the leader last.
+    /// Returns the next change that brings the membership closer to the peer list that a majority
+    /// has configured. The order is:
+    /// 1. Remove unlisted members that do not respond.
+    /// 2. Add newly listed peers as learners.
+    /// 3. Once all listed peers are voters, remove the remaining unlisted members, the leader last.
     fn next_agreed_change(&self) -> Option<Change> {
         let peers = self.agreed_peers()?;
         let members = &self.membership().members;

@@ -1,28 +1,29 @@
 //! The Raft algorithm: a deterministic state machine without I/O, clock or threads.
 //!
-//! The owner passes in messages, ticks, proposals and reports from the disk, and carries out the
-//! [`Output`]. Random numbers come from a seed. A message that depends on a new term or vote stays
-//! in the core until the disk has stored that term and vote (`persistence`). So the owner may send
-//! all messages at once, and write at the disk's pace.
+//! The caller passes in messages, ticks, proposals and the results of disk writes, and carries out
+//! the [`Output`]. Random numbers come from a seed. The core holds back a message that depends on a
+//! new term or vote until that term and vote are on disk (see `persistence`). The caller may
+//! therefore send all output messages immediately, without waiting for the disk.
 //!
-//! `replication`, `snapshot` and `lease` each have both sides: the leader's and the follower's.
+//! The modules `replication`, `snapshot` and `lease` each contain both the leader's and the
+//! follower's side.
 
-mod election; // pre-vote, votes, terms
-mod leader; // the leader's state and timer, proposals, leadership transfer
+mod election; // pre-votes, votes and changes of term
+mod leader; // the leader's state and timer, proposals, and leadership transfer
 mod replication; // the leader sends entries, followers append them
 
-mod commit; // what a majority has stored, and what can be applied
-mod snapshot; // for followers that need entries the leader no longer has
+mod commit; // commits entries that a majority has stored, and outputs them to be applied
+mod snapshot; // sends snapshots to followers that need compacted entries
 
-mod incarnation; // restarts, wiped disks and restored backups
-mod lease; // heartbeats, leases for local reads, log time
-mod membership; // adding and removing members
+mod incarnation; // detects restarts, wiped disks and restored backups
+mod lease; // heartbeats, leases for local reads, and log time
+mod membership; // adds and removes members
 
-mod log; // the entries in memory
-mod output; // what the owner has to do, events, errors
-mod persistence; // writes in progress, and messages that wait for them
-mod progress; // what a leader knows about each follower
-mod status; // read access
+mod log; // the log entries in memory
+mod output; // the actions, events and errors that the core returns
+mod persistence; // tracks pending disk writes, and the messages that wait for them
+mod progress; // the leader's replication state for each follower
+mod status; // getters for the core's state
 
 use std::collections::BTreeMap;
 use std::collections::BTreeSet;
@@ -47,7 +48,7 @@ pub use self::output::{
 };
 pub use self::status::PeerProgress;
 
-/// One node of one Raft group.
+/// The Raft algorithm for one node of one Raft group, as a state machine without I/O.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct Core {
     id: NodeId,
@@ -57,41 +58,45 @@ pub struct Core {
     now: NodeTime,
     last_tick: NodeTime,
     started_at: NodeTime,
-    /// What this node's configuration states.
+    /// This node's configured peers and supported command version, which it reports to the leader.
     statement: Option<Statement>,
-    /// The peers that this node has a connection with, members or not.
+    /// The peers that this node is connected to, including peers that are not members.
     connected: BTreeSet<NodeId>,
 
     term: Term,
     vote: Option<NodeId>,
     log: Log,
     commit: Index,
-    /// The newest committed membership, and all later ones in the log. The last one is in force.
+    /// The newest committed membership and all later memberships in the log, each with its index.
+    /// The last element is the membership in use.
     memberships: Vec<(Index, Arc<Membership>)>,
     /// The newest snapshot on this node's disk.
     snapshot: Option<Arc<SnapshotMeta>>,
 
     state: RoleState,
-    /// The role and term in the last [`CoreEvent::Role`].
+    /// The role and term that were last reported in a [`CoreEvent::Role`].
     reported_role: (Role, Term),
     leader: Option<NodeId>,
     /// When the last message from the leader arrived.
     leader_contact: Option<NodeTime>,
     election_due: NodeTime,
-    /// The log matches that of this term's leader up to here.
+    /// The index up to which this node's log is known to match the log of the current term's
+    /// leader.
     matched: Index,
     /// The newest log time received from a leader.
     known_time: LogTime,
-    /// As the state machine has last said.
+    /// The last result of `StateMachine::needs_time`: whether the state machine needs log time to
+    /// advance.
     needs_time: bool,
-    /// A lease that begins once its commit index is applied.
+    /// A granted lease that this node cannot use until it has applied the lease's commit index.
     lease_pending: Option<LeaseGrant>,
     lease: Option<LeaseGrant>,
-    /// Removed nodes may hold a lease until then, by this leader's clock.
+    /// The time, by this node's clock, until which nodes that were removed from the cluster may
+    /// still hold a lease.
     former_leases_until: NodeTime,
     incoming_snapshot: Option<IncomingSnapshot>,
 
-    /// Entries up to here were passed to the owner to be applied.
+    /// The index of the last committed entry that was output to be applied.
     applying: Index,
     applied: Index,
     disk: Persistence,
@@ -101,7 +106,7 @@ pub struct Core {
     output: Output,
 }
 
-/// The role, with the state that only this role needs.
+/// The node's Raft role, with the state that exists only in that role.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 enum RoleState {
     Follower,
@@ -110,27 +115,28 @@ enum RoleState {
     Leader(Box<LeaderState>),
 }
 
-/// What a core starts with.
+/// The arguments of [`Core::new`].
 #[derive(Clone, Debug)]
 pub struct Start {
-    /// This node.
+    /// This node's id.
     pub id: NodeId,
-    /// Its incarnation. The start counter in it is already on disk.
+    /// Identifies this run of the node. The start counter in it must already be on disk.
     pub incarnation: Incarnation,
-    /// Timeouts and limits.
+    /// The timeouts and limits that the core uses.
     pub settings: Settings,
-    /// The seed for random numbers.
+    /// The seed for the core's random choices, such as election timeouts.
     pub seed: u64,
-    /// The current time.
+    /// The current reading of this node's clock.
     pub now: NodeTime,
-    /// What this node's configuration states.
+    /// This node's configured peers and supported command version, which it reports to the leader.
     pub statement: Option<Statement>,
-    /// What the disk contains. The state machine has been restored from this snapshot.
+    /// The state that was read from disk. If it has a snapshot, the state machine must already have
+    /// been restored from that snapshot.
     pub recovered: Recovered,
 }
 
 impl Core {
-    /// Starts a node as a follower.
+    /// Creates a core from the state on disk. The node starts as a follower.
     pub fn new(start: Start) -> Core {
         let Recovered {
             hard_state,
@@ -140,8 +146,9 @@ impl Core {
         let snapshot = snapshot.map(Arc::new);
         let (log, memberships) = recovered_log(snapshot.as_deref(), entries);
         let applied = snapshot.as_ref().map_or(Index(0), |meta| meta.last.index);
-        // After a crash, the hard state of a batch may be on disk without the batch's entries.
-        // Such entries were never acknowledged, and the leader sends the commit index again.
+        // Limit the stored commit index to the end of the log. A crash can leave a batch's hard
+        // state on disk without the batch's entries. The lost entries were never acknowledged, and
+        // the leader will send the commit index again.
         let commit = hard_state.commit.min(log.last().index).max(applied);
         let mut core = Core {
             id: start.id,
@@ -183,15 +190,15 @@ impl Core {
         core
     }
 
-    /// Sets the clock without handling timeouts. Messages that have arrived can then be passed in
-    /// before [`Core::tick`] decides who has been silent.
+    /// Advances the core's clock without handling timeouts. This lets the caller pass in all
+    /// received messages before [`Core::tick`] checks which peers have timed out.
     pub fn set_time(&mut self, now: NodeTime) {
         self.now = self.now.max(now);
     }
 
-    /// The process did not run for this long: it was stopped, its machine was suspended, or it got
-    /// no CPU time. The pause counts for no timeout of members or of the disk. It does count for
-    /// leases, the fence and log time. Call this before the next [`Core::set_time`].
+    /// Extends the timeouts for peers and for the disk by `ms`, the time for which the process did
+    /// not run (it was stopped, suspended, or starved of CPU). Leases, [`Core::fence`] and log time
+    /// are not adjusted. Call this before the next [`Core::set_time`].
     pub fn exclude_pause(&mut self, ms: u64) {
         self.election_due = self.election_due.plus(ms);
         self.leader_contact = self.leader_contact.map(|at| at.plus(ms));
@@ -201,7 +208,7 @@ impl Core {
         }
     }
 
-    /// Sets the clock and handles timeouts.
+    /// Advances the core's clock to `now`, and handles the timeouts that have expired.
     pub fn tick(&mut self, now: NodeTime) {
         self.set_time(now);
         let elapsed_ms = self.now.since(self.last_tick);
@@ -216,7 +223,8 @@ impl Core {
         }
     }
 
-    /// Handles a message. The content is not trusted: no message can break a guarantee.
+    /// Handles a message from a peer. The content is treated as untrusted, and is checked so that
+    /// it cannot break this node's invariants.
     pub fn receive(&mut self, envelope: Envelope) {
         if self.is_stopped() || envelope.to != self.id {
             return;
@@ -269,13 +277,14 @@ impl Core {
         }
     }
 
-    /// This node's configuration has changed.
+    /// Sets the peers and the command version that this node reports to the leader. Call this when
+    /// the configuration changes.
     pub fn set_statement(&mut self, statement: Statement) {
         self.statement = Some(statement);
     }
 
-    /// Returns everything to do since the last call. This also sends new entries: all proposals
-    /// since the last call travel together.
+    /// Returns all work that has accumulated since the last call. New entries are put into append
+    /// messages only here, so that all proposals since the last call are sent as one batch.
     pub fn output(&mut self) -> Output {
         if !self.is_stopped() {
             self.send_appends();
@@ -285,7 +294,8 @@ impl Core {
         std::mem::take(&mut self.output)
     }
 
-    /// Sends a message, once the current term and vote are on disk.
+    /// Queues a message for output. If the current term and vote are not on disk yet, the message
+    /// is held back until they are.
     fn send(&mut self, to: NodeId, term: Term, message: Message) {
         let envelope = Envelope {
             from: self.id,
@@ -305,12 +315,13 @@ impl Core {
         self.output.events.push(event);
     }
 
-    /// Stops for good, because of something that Raft excludes.
+    /// Stops the core permanently, because a Raft invariant is violated at the position `at`.
+    /// `what` describes the violation.
     fn halt(&mut self, at: Position, what: &'static str) {
         self.stop(CoreEvent::Halted { at, what });
     }
 
-    /// Stops for good, and reports why.
+    /// Stops the core permanently, and reports `reason` as an event.
     fn stop(&mut self, reason: CoreEvent) {
         if matches!(self.state, RoleState::Leader(_)) {
             self.step_down(None);
@@ -320,7 +331,8 @@ impl Core {
     }
 }
 
-/// The log and its memberships, from what is on disk.
+/// Builds the in-memory log from the snapshot and the entries on disk. Also returns the snapshot's
+/// membership and all later memberships, each with its index.
 fn recovered_log(
     snapshot: Option<&SnapshotMeta>,
     mut entries: Vec<Entry>,
@@ -336,10 +348,12 @@ fn recovered_log(
         let agrees =
             first == base.index.next() || entries.iter().any(|entry| entry.position() == meta.last);
         if !agrees {
-            // The snapshot came from a leader, and the log that it replaces is still on disk.
+            // Discard the entries. They are left over from an old log that a snapshot from the
+            // leader has replaced.
             entries.clear();
         } else if first <= base.index {
-            // The log begins after its first entry on disk.
+            // The entries overlap with the snapshot. Use the first entry as the log's base, because
+            // the term of the entry before it is unknown.
             let begin = entries.remove(0);
             (base, base_time) = (begin.position(), begin.time);
         }

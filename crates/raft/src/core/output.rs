@@ -1,4 +1,4 @@
-//! What the core returns: things to do, events and errors.
+//! The types that the core returns: actions for the caller, events and errors.
 
 use std::sync::Arc;
 
@@ -7,169 +7,178 @@ use crate::entry::Entry;
 use crate::ids::{Index, NodeId, Position, StoreId, Term};
 use crate::message::{Envelope, LeaseGrant, SnapshotMeta};
 
-/// What the owner has to do. The parts are independent: each can be done at its own pace, but in
-/// the order within the part.
+/// The work that the core's caller must carry out. The fields are independent of each other and can
+/// be processed at different speeds, but the items within a field must be processed in order.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub struct Output {
-    /// Messages to send now. They may be lost, repeated or reordered.
+    /// Messages to send now. The network may lose, duplicate or reorder them.
     pub messages: Vec<Envelope>,
-    /// Writes to disk, in this order. Call [`super::Core::persisted`] after each.
+    /// Batches to write to disk, in this order. Call [`super::Core::persisted`] after each batch is
+    /// synced.
     pub writes: Vec<Write>,
-    /// A snapshot to restore into the state machine, before anything in `committed`. Its file is on
-    /// disk. Call [`super::Core::applied`] with its index afterwards.
+    /// A snapshot to restore into the state machine before any entry of `committed` is applied. The
+    /// snapshot's file is already on disk. Afterwards, call [`super::Core::applied`] with the
+    /// snapshot's last index.
     pub restore: Option<Arc<SnapshotMeta>>,
-    /// Entries to apply, in this order. Call [`super::Core::applied`] now and then.
+    /// Committed entries to apply, in this order. Report the progress regularly with
+    /// [`super::Core::applied`].
     pub committed: Vec<Entry>,
-    /// Chunks of the newest snapshot to read from disk. Call [`super::Core::snapshot_chunk_read`]
-    /// after each.
+    /// Snapshot chunks to read from disk for followers. Pass each chunk to
+    /// [`super::Core::snapshot_chunk_read`].
     pub chunk_reads: Vec<ChunkRead>,
-    /// Chunks of a received snapshot to write to disk. Call
-    /// [`super::Core::snapshot_chunk_stored`] after each.
+    /// Received snapshot chunks to write to disk. Call [`super::Core::snapshot_chunk_stored`] after
+    /// writing each chunk.
     pub chunk_writes: Vec<ChunkWrite>,
-    /// What has changed.
+    /// Notifications about changes in the core, such as a new role, leader or lease.
     pub events: Vec<CoreEvent>,
 }
 
-/// A chunk of a snapshot that a follower needs next.
+/// A request to read from disk the snapshot chunk that a follower needs next.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct ChunkRead {
-    /// The follower.
+    /// The follower that the chunk will be sent to.
     pub to: NodeId,
-    /// The snapshot.
+    /// The snapshot to read from.
     pub snapshot: Arc<SnapshotMeta>,
-    /// Where the chunk begins.
+    /// The byte offset of the chunk within the snapshot.
     pub offset: u64,
-    /// Its length; the last chunk may be shorter.
+    /// The number of bytes to read. The last chunk of a snapshot may be shorter.
     pub length: usize,
 }
 
-/// A chunk of a snapshot that has arrived.
+/// A request to write a snapshot chunk that was received from the leader to disk.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct ChunkWrite {
-    /// The snapshot. If it is not the one before, it replaces what was received of that.
+    /// The snapshot that the chunk belongs to. If the previous chunk belonged to a different
+    /// snapshot, that partly received snapshot is discarded.
     pub snapshot: Arc<SnapshotMeta>,
-    /// Where the chunk begins: at the end of what is stored, or at 0 to start again.
+    /// The byte offset of the chunk within the snapshot. It equals the number of bytes stored so
+    /// far, or is 0 if the transfer starts again.
     pub offset: u64,
-    /// The chunk.
+    /// The bytes of the chunk.
     pub data: bytes::Bytes,
 }
 
-/// Something that has changed.
+/// A notification about a change in the core's state.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub enum CoreEvent {
-    /// This node's role or term.
+    /// This node's role or term has changed.
     Role {
-        /// The role.
+        /// The node's role from now on.
         role: Role,
-        /// The term.
+        /// The node's term from now on.
         term: Term,
     },
-    /// The known leader.
+    /// The leader has changed to this node id. `None` means that no leader is known.
     Leader(Option<NodeId>),
-    /// This leader has applied all entries of earlier terms.
+    /// This node is the leader of the given term, and has now applied all entries of earlier terms.
     LeaderReady(Term),
-    /// This node has a new lease. Its commit index is applied.
+    /// This node has a new lease, and has already applied the log up to the lease's commit index.
     Lease(LeaseGrant),
-    /// The membership in force is now the one at this index.
+    /// The membership from the log entry at this index is now in effect.
     Membership(Index),
     /// The cluster has removed this node.
     Removed,
-    /// The cluster has retired this store. The node must start again with an empty one.
+    /// The cluster no longer accepts this store (data directory). The node must restart with an
+    /// empty store.
     StoreRetired(StoreId),
-    /// Uncommitted entries were dropped: proposals at these indexes have failed.
+    /// Uncommitted entries were dropped from this node's log, so the proposals in those entries
+    /// have failed.
     Truncated {
-        /// The first index that was dropped.
+        /// The index of the first dropped entry.
         from: Index,
     },
-    /// The log is full. Entries from the leader are dropped until a snapshot makes room.
+    /// This follower's log has reached its size limit. Entries from the leader are dropped until a
+    /// snapshot has compacted the log.
     LogFull,
     /// Another node uses this node's id.
     DuplicateId(NodeId),
-    /// Another node's log contradicts entries that are committed here: a bug, or a damaged disk.
-    /// The core has stopped for good.
+    /// The core has stopped permanently, because a message violates a Raft invariant, for example
+    /// by contradicting a committed entry. The cause is a bug or a damaged disk.
     Halted {
-        /// Where the logs differ.
+        /// The log position at which the violation was detected.
         at: Position,
-        /// What is wrong.
+        /// A description of the violation, for the error message.
         what: &'static str,
     },
 }
 
-/// The role of a node.
+/// The current Raft role of a node.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum Role {
-    /// Follows a leader, and can request votes.
+    /// The node is a voter that follows a leader, and may start an election.
     Follower,
-    /// Asks whether it would get votes.
+    /// The node runs a pre-vote, to check whether it could win an election.
     PreCandidate,
-    /// Requests votes.
+    /// The node has started an election and is collecting votes.
     Candidate,
-    /// Leads.
+    /// The node is the leader of the current term.
     Leader,
-    /// Follows a leader, and is not a voter.
+    /// The node follows a leader, but is not a voter.
     Learner,
 }
 
-/// Why a proposal was not accepted.
+/// The reason why a proposal was rejected.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum ProposeError {
     /// This node is not the leader.
     #[error("this node does not lead{}", .leader.map(|id| format!(", {id} does")).unwrap_or_default())]
     NotLeader {
-        /// The leader, if known.
+        /// The current leader, or `None` if it is unknown.
         leader: Option<NodeId>,
     },
-    /// Too many proposals are not committed yet.
+    /// The uncommitted proposals have reached their size limit.
     #[error(
         "{uncommitted_bytes} bytes of proposals are not committed yet, the limit is {limit_bytes}"
     )]
     Busy {
-        /// The bytes of these proposals.
+        /// The total size of the uncommitted proposals.
         uncommitted_bytes: usize,
-        /// Their limit.
+        /// The maximum total size of uncommitted proposals.
         limit_bytes: usize,
     },
-    /// The log is full until the next snapshot.
+    /// The log has reached its size limit. Proposals are rejected until a snapshot has compacted
+    /// the log.
     #[error(
         "the log is full until the next snapshot: {log_bytes} bytes, the limit is {limit_bytes}"
     )]
     LogFull {
-        /// The size of the log.
+        /// The current size of the log in memory.
         log_bytes: usize,
-        /// Its limit.
+        /// The maximum size of the log in memory.
         limit_bytes: usize,
     },
-    /// The command is too large.
+    /// The command's body exceeds the size limit.
     #[error("the command has {bytes} bytes, the limit is {limit_bytes}")]
     TooLarge {
-        /// Its size.
+        /// The size of the command's body.
         bytes: usize,
-        /// The limit.
+        /// The maximum size of a command's body.
         limit_bytes: usize,
     },
-    /// A member does not support this version of commands.
+    /// At least one member does not support the command's format version.
     #[error("the command has version {version}, some members only support version {supported}")]
     Version {
-        /// The version of the command.
+        /// The format version of the rejected command.
         version: u16,
-        /// The newest version that all members support.
+        /// The newest format version that all members support.
         supported: u16,
     },
     /// A leadership transfer is in progress.
     #[error("leadership is being transferred to {to}")]
     Transferring {
-        /// The next leader.
+        /// The node that leadership is being transferred to.
         to: NodeId,
     },
 }
 
-/// Why leadership was not transferred.
+/// The reason why a leadership transfer was rejected.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum TransferError {
-    /// This node does not lead.
+    /// This node is not the leader.
     #[error("this node does not lead")]
     NotLeader,
-    /// The other node is not a voter, or is this node.
+    /// The requested successor is not a voter, or is already the leader.
     #[error("{0} is not a voter, or leads already")]
     NotEligible(NodeId),
 }

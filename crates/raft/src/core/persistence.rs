@@ -1,7 +1,7 @@
-//! What the disk is writing, and the messages that wait for it.
+//! Tracks pending disk writes, and holds back the messages that must wait for them.
 //!
-//! Writes have numbers and finish in this order. All changes between two calls of
-//! [`Core::output`] make one write.
+//! Writes are numbered, and finish in the order of their numbers. All changes between two calls of
+//! [`Core::output`] are combined into one write.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -12,28 +12,33 @@ use crate::message::{Envelope, Message, SnapshotMeta};
 
 use super::{Core, CoreEvent, RoleState};
 
-/// The state of the disk as the core knows it.
+/// Tracks which of the core's changes are on disk, are being written, or still have to be written.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(super) struct Persistence {
-    /// The current log is on disk up to here.
+    /// The index up to which the current log is on disk.
     pub(super) persisted: Index,
-    /// Whether a write has failed. Nothing is promised from then on.
+    /// Whether a disk write has failed. After a failure, the node no longer votes or acknowledges
+    /// entries.
     pub(super) failed: bool,
-    /// The newest write.
+    /// The id of the last write that was output.
     newest: WriteId,
-    /// The newest finished write.
+    /// The id of the last write that has finished.
     finished: WriteId,
-    /// Writes in progress, each with the last index of the log that it stores.
+    /// The unfinished writes, each with the last log index that will be on disk after that write.
     in_progress: VecDeque<(WriteId, Index)>,
-    /// While writes are in progress: when one last finished, or when the first one began.
+    /// The time of the disk's last progress: when a write last finished, or when the idle disk got
+    /// a new write. `None` while no write is pending.
     busy_since: Option<NodeTime>,
-    /// The write that stores the current term and vote.
+    /// The id of the write that stores the current term and vote.
     term_write: WriteId,
-    /// Changes for the next write:
+    /// Whether the term or the vote has changed since the last write was output.
     term_changed: bool,
+    /// The lowest log index that was appended since the last write was output.
     entries_from: Option<Index>,
+    /// A snapshot that has replaced the log since the last write was output.
     reset: Option<Arc<SnapshotMeta>>,
-    /// Messages that wait for the current term and vote to be on disk, each with its write.
+    /// The messages that are held back until the term and vote are on disk, each with the id of the
+    /// write that it waits for.
     delayed: VecDeque<(WriteId, Envelope)>,
 }
 
@@ -54,7 +59,7 @@ impl Persistence {
         }
     }
 
-    /// Whether the current term and vote are on disk.
+    /// Returns whether the current term and vote are on disk.
     pub(super) fn has_stored_term(&self) -> bool {
         !self.term_changed && self.term_write <= self.finished
     }
@@ -68,14 +73,15 @@ impl Persistence {
         self.busy_since = self.busy_since.map(|since| since.plus(ms));
     }
 
-    /// Drops requests for votes that have not left. After a long delay they would only disturb.
+    /// Drops the vote requests that are still waiting for the disk. If they were sent after a long
+    /// delay, they would only disturb the cluster.
     pub(super) fn drop_vote_requests(&mut self) {
         self.delayed
             .retain(|(_, envelope)| !matches!(envelope.message, Message::Vote { .. }));
     }
 
-    /// Keeps a message until the current term and vote are on disk. Only the newest message of each
-    /// type to each node is kept, so that a disk that hangs does not fill the memory.
+    /// Holds a message back until the current term and vote are on disk. Only the newest message of
+    /// each type is kept for each receiver, so that the queue stays small while the disk hangs.
     pub(super) fn delay(&mut self, envelope: Envelope) {
         let message_type = std::mem::discriminant(&envelope.message);
         self.delayed.retain(|(_, older)| {
@@ -89,12 +95,14 @@ impl Persistence {
         self.delayed.push_back((write, envelope));
     }
 
-    /// An entry was appended to the log.
+    /// Records that the entry at `index` was appended to the log, so that the next write includes
+    /// it.
     pub(super) fn appended(&mut self, index: Index) {
         self.entries_from = Some(self.entries_from.map_or(index, |from| from.min(index)));
     }
 
-    /// The log was truncated. Entries from `from` on no longer count as stored.
+    /// Records that the log was truncated at `from`. Entries from that index on are no longer
+    /// considered to be on disk.
     fn truncated(&mut self, from: Index) {
         let kept = from.previous();
         self.persisted = self.persisted.min(kept);
@@ -103,14 +111,16 @@ impl Persistence {
         }
     }
 
-    /// A snapshot has replaced the log.
+    /// Records that the snapshot `meta` has replaced the log, so that the next write discards the
+    /// log on disk.
     pub(super) fn reset(&mut self, meta: Arc<SnapshotMeta>) {
         self.truncated(Index(1));
         self.entries_from = None;
         self.reset = Some(meta);
     }
 
-    /// A write has finished. Returns the messages that waited for it.
+    /// Marks `write` and all earlier writes as finished. Returns the held-back messages that may
+    /// now be sent.
     fn finish(&mut self, write: WriteId, now: NodeTime) -> Vec<Envelope> {
         self.finished = self.finished.max(write);
         while let Some((id, last)) = self.in_progress.front() {
@@ -131,7 +141,7 @@ impl Persistence {
 }
 
 impl Core {
-    /// This write, and all writes before it, are on disk.
+    /// Notifies the core that `write` and all earlier writes are on disk.
     pub fn persisted(&mut self, write: WriteId) {
         if self.disk.failed {
             return;
@@ -149,9 +159,9 @@ impl Core {
         self.release_committed();
     }
 
-    /// Whether the disk hangs: it has writes to do, and has finished none for
-    /// [`Settings::disk_timeout_ms`]. Until it finishes one, this node does not lead, and does not
-    /// request votes.
+    /// Returns whether the disk hangs: it has pending writes, and has finished none for
+    /// [`Settings::disk_timeout_ms`]. Until the disk finishes a write, this node starts no
+    /// election, and gives up leadership if there is another voter.
     ///
     /// [`Settings::disk_timeout_ms`]: crate::settings::Settings::disk_timeout_ms
     pub fn disk_hangs(&self) -> bool {
@@ -160,7 +170,8 @@ impl Core {
             && !mutated!(IgnoresHangingDisk)
     }
 
-    /// A write has failed. This node no longer leads, votes or acknowledges.
+    /// Notifies the core that a disk write has failed. From then on, this node does not lead, vote
+    /// or acknowledge entries.
     pub fn write_failed(&mut self) {
         if matches!(self.state, RoleState::Leader(_)) {
             self.step_down(None);
@@ -170,7 +181,7 @@ impl Core {
         self.output.messages.clear();
     }
 
-    /// Puts all changes since the last call into one write.
+    /// Combines all changes since the last call into one [`Write`], and adds it to the output.
     pub(super) fn write_changes(&mut self) {
         let disk = &mut self.disk;
         if disk.failed {
@@ -196,15 +207,17 @@ impl Core {
             hard_state: Some(HardState {
                 term: self.term,
                 vote: self.vote,
-                // Only entries that are on disk already. If a crash cuts this write short, the old
-                // entries at these indexes remain, and those are not the committed ones.
+                // Limit the stored commit index to entries that are already on disk. If a crash
+                // interrupts this write, old conflicting entries may remain at the higher indexes,
+                // and they must not appear committed.
                 commit: self.commit.min(disk.persisted),
             }),
             entries,
         });
     }
 
-    /// Changes the term, or gives the vote in the current term.
+    /// Sets the term and the vote, and marks them for the next disk write. Within one term, the
+    /// vote may be set only once.
     pub(super) fn set_term(&mut self, term: Term, vote: Option<NodeId>) {
         debug_assert!(term > self.term || (term == self.term && self.vote.is_none()));
         self.term = term;
@@ -212,14 +225,16 @@ impl Core {
         self.disk.term_changed = true;
     }
 
-    /// Drops uncommitted entries that conflict with the leader's.
+    /// Drops the entry at `from` and all later entries, because they conflict with the leader's
+    /// log. The entries must be uncommitted.
     pub(super) fn truncate(&mut self, from: Index) {
         assert!(from > self.commit, "committed entries are never dropped");
         assert!(
             !matches!(self.state, RoleState::Leader(_)),
             "a leader only appends to its log"
         );
-        // Only a leader that contradicts itself replaces entries that matched its log.
+        // `matched` is normally below `from` already. Only a faulty leader replaces entries that it
+        // has sent itself.
         self.matched = self.matched.min(from.previous());
         self.log.truncate(from);
         self.disk.truncated(from);

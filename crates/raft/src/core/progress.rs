@@ -1,4 +1,4 @@
-//! What a leader knows about another member.
+//! The leader's replication and lease state for each of the other members.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -6,73 +6,80 @@ use std::sync::Arc;
 use crate::ids::{Incarnation, Index, NodeTime};
 use crate::message::SnapshotMeta;
 
-/// What a leader knows about another member.
+/// The leader's replication and lease state for one other member.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(super) struct Progress {
-    /// The incarnation that all of this is about. `None` until the member has answered.
+    /// The run of the member's process that the other fields describe. `None` until the member has
+    /// replied.
     pub(super) incarnation: Option<Incarnation>,
-    /// The member has stored the leader's log up to here.
+    /// The index up to which the member has stored the leader's log.
     pub(super) matched: Index,
-    /// The next entry to send.
+    /// The index of the next entry to send to the member.
     pub(super) next: Index,
     pub(super) flow: Flow,
-    /// When the last reply arrived.
+    /// When the member's last reply arrived.
     pub(super) heard_at: Option<NodeTime>,
-    /// When the member last made progress, or when something was first sent after that.
+    /// When replication to the member last advanced, or when sending resumed after an idle period.
+    /// The timeout for resending entries starts at this time.
     pub(super) advanced_at: NodeTime,
-    /// The last commit index that was sent with entries.
+    /// The commit index in the last append message to the member.
     pub(super) commit_sent: Index,
-    /// The newest round of heartbeats that it has answered.
+    /// The newest heartbeat round that the member has replied to.
     pub(super) round: u64,
     pub(super) applied: Index,
-    /// A stamp that waits to be confirmed (see `lease`).
+    /// A clock reading from the member's heartbeat reply. It can start a lease once a majority has
+    /// replied to a later heartbeat round (see the module `lease`).
     pub(super) stamp: Option<Stamp>,
-    /// The confirmed stamp, to be sent back with the next heartbeats.
+    /// The member's newest clock reading that may start a lease. The leader sends it back in the
+    /// following heartbeats.
     pub(super) confirmed_stamp: Option<NodeTime>,
-    /// The member may hold a lease until then, by the leader's clock.
+    /// The time, by the leader's clock, until which the member may hold a lease.
     pub(super) lease_until: NodeTime,
 }
 
-/// A member's clock value, which begins a lease once it is confirmed.
+/// A clock reading from a member's heartbeat reply. Once the leader has confirmed that it still
+/// leads, the reading becomes the start of the member's lease.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub(super) struct Stamp {
-    /// The member's clock.
+    /// The encoded reading of the member's clock.
     pub(super) clock: NodeTime,
-    /// The first round after the stamp arrived. When a majority has answered it, the stamp is
-    /// confirmed.
+    /// The first heartbeat round that is sent after the reading arrived. The reading is confirmed
+    /// when a majority has replied to this round.
     pub(super) round: u64,
-    /// When the stamp arrived, by the leader's clock.
+    /// When the member's reply arrived, by the leader's clock.
     pub(super) arrived_at: NodeTime,
 }
 
-/// How entries are sent.
+/// The mode in which the leader replicates its log to a member.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(super) enum Flow {
-    /// It is not known where the logs match: one message at a time.
+    /// The leader is searching for the last entry at which the two logs match, and sends one
+    /// message at a time.
     Probe {
-        /// Whether a message is unanswered.
+        /// Whether the leader is waiting for the reply to a probe.
         waiting: bool,
     },
-    /// The logs match: sends without waiting for answers, up to a limit.
+    /// The logs match, so the leader pipelines entries without waiting for replies, up to the
+    /// in-flight limits.
     Replicate {
-        /// The last index and the size of each unanswered message.
+        /// The last index and the size in bytes of each unacknowledged append message.
         inflight: VecDeque<(Index, usize)>,
     },
-    /// The member needs entries that are no longer in the log, and gets a snapshot.
+    /// The leader is sending a snapshot, because the member needs entries that were compacted.
     Snapshot {
         snapshot: Arc<SnapshotMeta>,
-        /// The bytes that the member has.
+        /// The number of snapshot bytes that the member has stored.
         offset: u64,
         chunk: ChunkState,
     },
 }
 
-/// The state of the current chunk of a snapshot.
+/// The state of the snapshot chunk that the leader is currently transferring to a member.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub(super) enum ChunkState {
-    /// It is being read from disk.
+    /// The chunk is being read from the leader's disk.
     Reading,
-    /// It was sent at this time.
+    /// The chunk was sent at this time, and the leader is waiting for the reply.
     Sent(NodeTime),
 }
 
@@ -94,7 +101,8 @@ impl Progress {
         }
     }
 
-    /// Starts again for a new incarnation. Only the lease of the old one may still be valid.
+    /// Resets the progress, because a new run of the member's process has replied. Only
+    /// `lease_until` is kept, because a lease of the previous run may still be valid.
     pub(super) fn restart(&mut self, incarnation: Incarnation, next: Index, now: NodeTime) {
         *self = Progress {
             incarnation: Some(incarnation),
@@ -114,21 +122,23 @@ impl Progress {
         }
     }
 
-    /// Goes back to the last entry that matches, and sends one message at a time.
+    /// Switches to probe mode, which sends one message at a time, starting after the last entry
+    /// that is known to match.
     pub(super) fn probe(&mut self, now: NodeTime) {
         self.next = self.matched.next();
         self.flow = Flow::Probe { waiting: false };
         self.advanced_at = now;
     }
 
-    /// Allows another message although the last probe is unanswered.
+    /// Allows the next probe to be sent without waiting for the reply to the previous probe.
     pub(super) fn repeat_probe(&mut self) {
         if let Flow::Probe { waiting } = &mut self.flow {
             *waiting = false;
         }
     }
 
-    /// The member has stored the log up to `matched`. Returns whether that is new.
+    /// Records that the member has stored the log up to `matched`. Returns `true` if this index is
+    /// higher than any that the member acknowledged before.
     pub(super) fn acknowledged(&mut self, matched: Index, now: NodeTime) -> bool {
         let is_new = matched > self.matched;
         if is_new {
@@ -157,7 +167,7 @@ impl Progress {
         is_new
     }
 
-    /// Whether another message may be sent.
+    /// Returns whether flow control allows another append message to the member.
     pub(super) fn has_room(&self, max_messages: usize, max_bytes: usize) -> bool {
         match &self.flow {
             Flow::Probe { waiting } => !waiting,
@@ -169,7 +179,7 @@ impl Progress {
         }
     }
 
-    /// Entries up to `last` were sent.
+    /// Records that an append message with entries up to the index `last` was sent to the member.
     pub(super) fn sent(&mut self, last: Index, bytes: usize, now: NodeTime) {
         match &mut self.flow {
             Flow::Probe { waiting } => {
@@ -189,7 +199,7 @@ impl Progress {
         }
     }
 
-    /// Whether the last reply arrived less than `ms` ago.
+    /// Returns whether the member's last reply arrived less than `ms` milliseconds ago.
     pub(super) fn heard_within(&self, ms: u64, now: NodeTime) -> bool {
         self.heard_at.is_some_and(|at| now.since(at) < ms)
     }

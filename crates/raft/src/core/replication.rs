@@ -9,9 +9,9 @@ use crate::message::{self, Message};
 use super::progress::Flow;
 use super::{Core, CoreEvent, RoleState};
 
-/// The leader's side.
+/// Methods with which the leader sends entries and handles acknowledgements.
 impl Core {
-    /// Sends new entries to every member that has room for them.
+    /// Sends new entries to every member, as far as the member's in-flight limits allow.
     pub(super) fn send_appends(&mut self) {
         let (now, commit) = (self.now, self.commit);
         let RoleState::Leader(leader) = &mut self.state else {
@@ -30,8 +30,9 @@ impl Core {
         }
     }
 
-    /// The next message with entries for a member. `None` if there is nothing to send, or if too
-    /// much is unanswered.
+    /// Builds the next append message for member `id`, and records it as sent. Returns `None` if
+    /// there is nothing to send, if the in-flight limits are reached, or if the member needs a
+    /// snapshot. In the last case, starts sending the snapshot.
     fn next_append(&mut self, id: NodeId) -> Option<Message> {
         let (last, commit, now) = (self.log.last().index, self.commit, self.now);
         let settings = self.settings;
@@ -68,7 +69,7 @@ impl Core {
         })
     }
 
-    /// A member has stored this leader's log up to `matched`.
+    /// Handles a member's acknowledgement that it has stored this leader's log up to `matched`.
     pub(super) fn on_appended(&mut self, from: NodeId, matched: Index) {
         if matched > self.log.last().index {
             self.halt(
@@ -87,12 +88,14 @@ impl Core {
         }
     }
 
-    /// A member does not have the entry before the ones that were sent: tries earlier ones.
+    /// Handles a member's rejection of an append whose preceding entry did not match its log. Goes
+    /// back to an earlier index, chosen with the member's `hint`, and probes from there.
     pub(super) fn on_append_rejected(&mut self, from: NodeId, previous: Index, hint: Position) {
         let now = self.now;
         let base = self.log.base();
         let candidate = self.log.last_possible_match(hint);
-        // Nothing that is still in the log can match: the member needs a snapshot.
+        // The member needs a snapshot if its log can only match at an index that the leader has
+        // already compacted.
         let needs_snapshot =
             candidate == base && (hint.index < base.index || hint.term < base.term);
         let Some(progress) = self.progress_mut(from) else {
@@ -119,7 +122,8 @@ impl Core {
         progress.next = progress.next.max(next);
     }
 
-    /// Sends entries again to members that have not answered for a while.
+    /// Schedules entries to be sent again to each member that has acknowledged nothing new for the
+    /// minimum election timeout.
     pub(super) fn resend_lost_appends(&mut self) {
         let (now, last) = (self.now, self.log.last().index);
         let timeout_ms = self.settings.election_min_ms;
@@ -140,7 +144,8 @@ impl Core {
         }
     }
 
-    /// The connection to a member was lost. Messages on their way may be lost too.
+    /// Notifies the core that the connection to `peer` was lost. A leader then resends all
+    /// unacknowledged entries, because messages in flight may be lost.
     pub fn unreachable(&mut self, peer: NodeId) {
         self.connected.remove(&peer);
         let now = self.now;
@@ -151,7 +156,8 @@ impl Core {
         }
     }
 
-    /// The connection to a member is back: repeats the last probe at once.
+    /// Notifies the core that `peer` is connected. A leader then repeats its unanswered probe to
+    /// that peer immediately.
     pub fn reachable(&mut self, peer: NodeId) {
         self.connected.insert(peer);
         if let Some(progress) = self.progress_mut(peer) {
@@ -160,9 +166,10 @@ impl Core {
     }
 }
 
-/// The follower's side.
+/// Methods with which a follower appends and acknowledges the leader's entries.
 impl Core {
-    /// Notes that this term's leader is alive. Returns whether to handle its message.
+    /// Accepts `from` as the leader of the current term, and restarts the election timer. Returns
+    /// `false` and halts the core if this node is itself the leader of that term.
     pub(super) fn accept_leader(&mut self, from: NodeId) -> bool {
         if matches!(self.state, RoleState::Leader(_)) {
             self.halt(self.log.last(), "another node leads in the same term");
@@ -187,7 +194,8 @@ impl Core {
             return;
         }
         if previous.index < self.commit {
-            // An old message, or this node has restarted. Committed entries match in any case.
+            // The message is old, or this node has restarted. Acknowledge up to the commit index,
+            // because committed entries always match the leader's log.
             self.matched = self.matched.max(self.commit);
             self.acknowledge_if_stored();
             return;
@@ -208,17 +216,18 @@ impl Core {
         self.acknowledge_if_stored();
     }
 
-    /// Appends received entries, and drops own ones that conflict with them. Stops at an entry that
-    /// no leader can have sent, or if the log is full.
+    /// Appends entries from the leader, and drops local entries that conflict with them. Stops at
+    /// the first invalid entry, or when the log is full.
     ///
-    /// Returns the index up to which the log now matches the leader's. `None` if there was no room
-    /// for any new entry: without an answer, the leader waits before it sends them again.
+    /// Returns the index up to which the log now matches the leader's. Returns `None` if the core
+    /// has halted, or if there was no room for any new entry. The caller then sends no reply, so
+    /// that the leader waits before it resends the entries.
     fn append_received(&mut self, previous: Index, entries: Vec<Entry>) -> Option<Index> {
         let mut matched = previous;
         let (mut has_membership, mut has_grown) = (false, false);
         for entry in entries {
             let is_next = entry.index == matched.next() && entry.term <= self.term;
-            if !is_next || !self.log.can_hold(&entry) {
+            if !is_next || !self.log.fits_after_previous(&entry) {
                 break;
             }
             let keep_matching = !mutated!(TruncatesMatchingEntries) || entry.index <= self.commit;
@@ -226,7 +235,8 @@ impl Core {
                 matched = entry.index;
                 continue;
             }
-            // A leader accepts no proposals beyond its own limit, which is half of this.
+            // Let a follower's log grow to twice `max_log_bytes`. The leader already stops
+            // accepting proposals at `max_log_bytes`.
             if self.log.bytes() + entry.size_bytes() > 2 * self.settings.max_log_bytes {
                 self.report(CoreEvent::LogFull);
                 if !has_grown {
@@ -259,14 +269,16 @@ impl Core {
         Some(matched)
     }
 
-    /// Acknowledges now if all matching entries are on disk. Otherwise [`Core::persisted`] does it.
+    /// Sends an acknowledgement to the leader now if all matching entries are on disk. Otherwise
+    /// [`Core::persisted`] sends it when the write finishes.
     fn acknowledge_if_stored(&mut self) {
         if self.matched <= self.disk.persisted || mutated!(AcknowledgesBeforeStored) {
             self.acknowledge();
         }
     }
 
-    /// Acknowledges the entries that match the leader's and are on disk.
+    /// Sends the leader the highest index up to which this log both matches the leader's log and is
+    /// on disk.
     pub(super) fn acknowledge(&mut self) {
         let Some(leader) = self.leader.filter(|leader| *leader != self.id) else {
             return;

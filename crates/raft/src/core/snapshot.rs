@@ -1,7 +1,8 @@
-//! Snapshots, for followers that need entries the leader has already removed from its log.
+//! Sends and installs snapshots, for followers that need entries that the leader has already
+//! compacted.
 //!
-//! A snapshot travels in chunks. The leader sends the next one when the follower has stored the
-//! one before.
+//! A snapshot is sent in chunks. The leader sends the next chunk only when the follower has stored
+//! the previous chunk.
 
 use std::sync::Arc;
 
@@ -14,19 +15,19 @@ use super::log::Log;
 use super::progress::{ChunkState, Flow};
 use super::{ChunkRead, ChunkWrite, Core, CoreEvent, RoleState};
 
-/// A snapshot that is being received.
+/// The state of a snapshot that this follower is receiving from the leader.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(super) struct IncomingSnapshot {
     meta: Arc<SnapshotMeta>,
     stored_bytes: u64,
-    /// Whether a chunk is being written to disk.
+    /// Whether a received chunk is currently being written to disk.
     is_writing: bool,
 }
 
-/// Taking snapshots.
+/// Methods through which the caller reports that a snapshot was taken or has failed.
 impl Core {
-    /// A snapshot that this node has taken is on disk. Removes the entries in it from the log,
-    /// except for the newest [`Settings::tail_bytes`].
+    /// Notifies the core that a snapshot of this node's state is on disk. The core drops the log
+    /// entries that the snapshot includes, except for the newest [`Settings::tail_bytes`].
     ///
     /// [`Settings::tail_bytes`]: crate::settings::Settings::tail_bytes
     pub fn snapshot_taken(&mut self, meta: Arc<SnapshotMeta>) {
@@ -47,8 +48,9 @@ impl Core {
         self.snapshot = Some(meta);
     }
 
-    /// A chunk could not be read or written, or the checksum of a received snapshot is wrong. The
-    /// transfer starts again with the newest snapshot.
+    /// Notifies the core that transferring the snapshot at `position` has failed: a chunk could not
+    /// be read or written, or the checksum is wrong. The transfer is retried later with the newest
+    /// snapshot.
     pub fn snapshot_failed(&mut self, position: Position) {
         if self
             .incoming_snapshot
@@ -67,16 +69,17 @@ impl Core {
             } = &mut progress.flow
                 && snapshot.last == position
             {
-                // As if the chunk was lost: it is sent again after the timeout.
+                // Treat the chunk as sent and lost, so that it is read and sent again after the
+                // timeout.
                 *chunk = ChunkState::Sent(now);
             }
         }
     }
 }
 
-/// The leader's side.
+/// Methods with which the leader sends a snapshot.
 impl Core {
-    /// Begins to send the newest snapshot to a member.
+    /// Starts sending the newest snapshot to the member `to`.
     pub(super) fn send_snapshot(&mut self, to: NodeId) {
         let Some(snapshot) = self.snapshot.clone() else {
             debug_assert!(false, "only entries in a snapshot are removed from the log");
@@ -94,7 +97,7 @@ impl Core {
         }
     }
 
-    /// Requests the chunk that a member needs next from the disk.
+    /// Outputs a request to read the snapshot chunk that the member `to` needs next.
     fn read_chunk(&mut self, to: NodeId) {
         let length = self.settings.snapshot_chunk_bytes;
         if let Some(progress) = self.progress_mut(to)
@@ -115,7 +118,8 @@ impl Core {
         }
     }
 
-    /// The chunk was read from disk.
+    /// Sends a snapshot chunk that the caller has read from disk to the follower. The chunk is
+    /// dropped if the follower no longer needs it.
     pub fn snapshot_chunk_read(&mut self, read: ChunkRead, data: Bytes) {
         let now = self.now;
         if self.is_stopped() {
@@ -142,7 +146,8 @@ impl Core {
         }
     }
 
-    /// A member has stored this many bytes of the snapshot.
+    /// Handles a member's report that it has `stored` bytes of the snapshot on disk, and requests
+    /// the next chunk.
     pub(super) fn on_snapshot_progress(&mut self, from: NodeId, position: Position, stored: u64) {
         let now = self.now;
         let Some(progress) = self.progress_mut(from) else {
@@ -167,8 +172,9 @@ impl Core {
         }
     }
 
-    /// Sends a chunk again if the answer takes too long. If there is a newer snapshot, begins with
-    /// that one. The receiver's answer says how much of it is already there.
+    /// Resends a snapshot chunk to each responsive member whose reply is overdue. If a newer
+    /// snapshot exists by now, starts sending that snapshot instead. The member's reply gives the
+    /// offset at which to continue.
     pub(super) fn resend_lost_chunks(&mut self) {
         let now = self.now;
         let timeout_ms = 2 * self.settings.election_max_ms;
@@ -203,7 +209,7 @@ impl Core {
     }
 }
 
-/// The follower's side.
+/// Methods with which a follower receives and installs a snapshot.
 impl Core {
     pub(super) fn on_snapshot_chunk(
         &mut self,
@@ -225,8 +231,8 @@ impl Core {
             .as_ref()
             .is_some_and(|incoming| incoming.meta == meta);
         if !is_known {
-            // Part of it may be on disk from an earlier attempt: the store reports that after the
-            // first chunk.
+            // Start at offset 0. If an earlier attempt left part of this snapshot on disk, the
+            // store reports the real offset after the first chunk.
             self.incoming_snapshot = Some(IncomingSnapshot {
                 meta: Arc::clone(&meta),
                 stored_bytes: 0,
@@ -253,11 +259,12 @@ impl Core {
         });
     }
 
-    /// A chunk of a received snapshot was written, and everything before `offset` is there. At the
-    /// snapshot's end, the whole file is on disk, and its checksum is right.
+    /// Notifies the core that a received chunk was written, and that the first `offset` bytes of
+    /// the snapshot are stored. If `offset` is the snapshot's size, the whole file must be on disk
+    /// with a verified checksum, and the core installs the snapshot.
     ///
-    /// Two leaders' snapshots of the same position are different files, so `snapshot` must be the
-    /// one that was written.
+    /// `snapshot` must be the metadata of the written chunk. The position alone is not enough,
+    /// because two leaders' snapshots of the same position are different files.
     pub fn snapshot_chunk_stored(&mut self, snapshot: &SnapshotMeta, offset: u64) {
         if self.is_stopped() {
             return;
@@ -281,7 +288,8 @@ impl Core {
         }
     }
 
-    /// Replaces the state and the log by a complete snapshot, if it is ahead of the commit index.
+    /// Replaces the state machine's state and the log by a completely received snapshot. Does
+    /// nothing unless the snapshot is ahead of the commit index.
     fn install_snapshot(&mut self, meta: Arc<SnapshotMeta>) {
         let last = meta.last;
         if last.index <= self.commit && !mutated!(SnapshotLowersCommit) {
@@ -289,7 +297,7 @@ impl Core {
         }
         let always = mutated!(SnapshotReplacesLongerLog) || mutated!(SnapshotLowersCommit);
         if self.log.holds(last) && !always {
-            // The log has all these entries. They only have to be committed.
+            // The log already has all entries that the snapshot includes, so just commit them.
             self.commit_to(last.index);
         } else {
             if self.log.last().index > self.commit {
@@ -302,7 +310,7 @@ impl Core {
             self.applying = last.index;
             self.disk.reset(Arc::clone(&meta));
             self.snapshot = Some(Arc::clone(&meta));
-            // No local reads while the state is being replaced.
+            // Drop the active and the pending lease, because the state is about to be replaced.
             self.lease = None;
             self.lease_pending = None;
             self.output.committed.clear();

@@ -1,4 +1,4 @@
-//! Read access to the core's state.
+//! Getters for the core's state.
 
 use std::sync::Arc;
 
@@ -12,42 +12,45 @@ use crate::settings::Settings;
 use super::progress::Flow;
 use super::{Core, Role, RoleState};
 
-/// What a leader knows about another member, for operators.
+/// The leader's view of one other member, for status displays.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct PeerProgress {
-    /// The member.
+    /// The member's node id.
     pub id: NodeId,
-    /// It has stored the leader's log up to here.
+    /// The index up to which the member has stored the leader's log.
     pub matched: Index,
-    /// It has applied entries up to here.
+    /// The index up to which the member has applied the log.
     pub applied: Index,
-    /// How entries are sent: `probe`, `replicate` or `snapshot`.
+    /// The mode in which the leader replicates to the member: `probe`, `replicate` or `snapshot`.
     pub flow: &'static str,
-    /// The bytes that it has received of a snapshot, while one is being sent.
+    /// The number of snapshot bytes that the member has received. `None` if no snapshot is being
+    /// sent.
     pub snapshot_bytes: Option<u64>,
-    /// Milliseconds since it last answered.
+    /// The milliseconds since the member's last reply. `None` if it has not replied to this leader
+    /// yet.
     pub silent_ms: Option<u64>,
-    /// The incarnation that last answered.
+    /// The run of the member's process that sent the last reply. `None` if the member has not
+    /// replied yet.
     pub incarnation: Option<Incarnation>,
 }
 
 impl Core {
-    /// This node's id.
+    /// Returns this node's id.
     pub fn id(&self) -> NodeId {
         self.id
     }
 
-    /// This node's incarnation.
+    /// Returns the [`Incarnation`] that identifies the current run of this node.
     pub fn incarnation(&self) -> Incarnation {
         self.incarnation
     }
 
-    /// Timeouts and limits.
+    /// Returns the timeouts and limits that the core was started with.
     pub fn settings(&self) -> &Settings {
         &self.settings
     }
 
-    /// This node's role.
+    /// Returns this node's current Raft role.
     pub fn role(&self) -> Role {
         match self.state {
             RoleState::Follower if self.membership().is_voter(self.id) => Role::Follower,
@@ -58,68 +61,69 @@ impl Core {
         }
     }
 
-    /// The current term.
+    /// Returns this node's current Raft term.
     pub fn term(&self) -> Term {
         self.term
     }
 
-    /// The leader, if known.
+    /// Returns the current leader, or `None` if no leader is known.
     pub fn leader(&self) -> Option<NodeId> {
         self.leader
     }
 
-    /// The commit index.
+    /// Returns the highest index that this node has seen committed.
     pub fn commit(&self) -> Index {
         self.commit
     }
 
-    /// The last index that the state machine has applied.
+    /// Returns the last index that the state machine has applied.
     pub fn applied_index(&self) -> Index {
         self.applied
     }
 
-    /// The last index of the log that is on disk.
+    /// Returns the index up to which the log is on disk.
     pub fn persisted_index(&self) -> Index {
         self.disk.persisted
     }
 
-    /// The first index in the log.
+    /// Returns the index of the oldest log entry that has not been compacted.
     pub fn first_index(&self) -> Index {
         self.log.first_index()
     }
 
-    /// The end of the log.
+    /// Returns the index and term of the last log entry.
     pub fn last(&self) -> Position {
         self.log.last()
     }
 
-    /// The term of an entry in the log, or of the one right before the log.
+    /// Returns the term of the entry at `index`, or `None` if the log does not have that entry. The
+    /// term of the last compacted entry is still available.
     pub fn term_at(&self, index: Index) -> Option<Term> {
         self.log.term_at(index)
     }
 
-    /// An entry in the log.
+    /// Returns the log entry at `index`, or `None` if it was compacted or does not exist yet.
     pub fn entry(&self, index: Index) -> Option<&Entry> {
         self.log.entry(index)
     }
 
-    /// Bytes of the log in memory.
+    /// Returns the total size of the log entries in memory.
     pub fn log_bytes(&self) -> usize {
         self.log.bytes()
     }
 
-    /// Bytes of the entries that are in no snapshot yet.
+    /// Returns the total size of the log entries that no snapshot includes yet.
     pub fn uncovered_bytes(&self) -> usize {
         self.log.uncovered_bytes()
     }
 
-    /// The membership in force.
+    /// Returns the current membership: the newest in the log, whether committed or not.
     pub fn membership(&self) -> &Arc<Membership> {
         self.in_force().1
     }
 
-    /// The membership in force, with its index in the log. It is always the last one in the log,
-    /// committed or not.
+    /// Returns the log index of the current membership, and the membership itself. The current
+    /// membership is always the newest in the log, whether committed or not.
     pub fn in_force(&self) -> (Index, &Arc<Membership>) {
         if mutated!(MembershipWaitsForCommit)
             && let Some((index, membership)) = self
@@ -136,7 +140,7 @@ impl Core {
         (*index, membership)
     }
 
-    /// The state that must survive a crash.
+    /// Returns the current term, vote and commit index, which may not be on disk yet.
     pub fn hard_state(&self) -> HardState {
         HardState {
             term: self.term,
@@ -145,53 +149,54 @@ impl Core {
         }
     }
 
-    /// The last lease. It may have expired.
+    /// Returns this node's most recent lease, which may have expired.
     pub fn lease(&self) -> Option<LeaseGrant> {
         self.lease
     }
 
-    /// The newest version of commands that all members support.
+    /// Returns the newest version of the command format that all members support.
     pub fn version(&self) -> u16 {
         self.membership().version()
     }
 
-    /// Whether the cluster has removed this node.
+    /// Returns whether the cluster has removed this node.
     pub fn is_removed(&self) -> bool {
         self.removed
     }
 
-    /// Whether the core has stopped for good: it has halted, its store is retired, or its disk has
-    /// failed.
+    /// Returns whether the core has stopped permanently, because a Raft invariant was violated, the
+    /// cluster has retired this node's store, or a disk write has failed.
     pub fn is_stopped(&self) -> bool {
         self.halted || self.disk.failed
     }
 
-    /// Whether this node does not belong to a cluster yet.
+    /// Returns `true` if this node has not created or joined a cluster yet.
     pub fn is_blank(&self) -> bool {
         self.membership().members.is_empty()
     }
 
-    /// Whether a snapshot is being received.
+    /// Returns whether this node is receiving a snapshot from the leader.
     pub fn is_receiving(&self) -> bool {
         self.incoming_snapshot.is_some()
     }
 
-    /// The last index in the newest snapshot on disk.
+    /// Returns the last index that the newest snapshot on disk includes, or `None` if there is no
+    /// snapshot.
     pub fn newest_snapshot(&self) -> Option<Index> {
         self.snapshot.as_ref().map(|meta| meta.last.index)
     }
 
-    /// The size of that snapshot.
+    /// Returns the size of the newest snapshot on disk, or `None` if there is no snapshot.
     pub fn newest_snapshot_bytes(&self) -> Option<u64> {
         self.snapshot.as_ref().map(|meta| meta.size_bytes)
     }
 
-    /// Whether a node is a voter.
+    /// Returns whether the node `id` is a voter in the current membership.
     pub fn is_voter(&self, id: NodeId) -> bool {
         self.membership().is_voter(id)
     }
 
-    /// When [`Core::tick`] has something to do.
+    /// Returns the time at which [`Core::tick`] must be called next.
     pub fn next_deadline(&self) -> NodeTime {
         match &self.state {
             RoleState::Leader(leader) => leader
@@ -201,7 +206,8 @@ impl Core {
         }
     }
 
-    /// As leader: all other members.
+    /// Returns the replication state of all other members. The list is empty if this node is not
+    /// the leader.
     pub fn peers(&self) -> Vec<PeerProgress> {
         let RoleState::Leader(leader) = &self.state else {
             return Vec::new();
