@@ -1,8 +1,10 @@
-//! The thread that applies committed entries. It owns the state machine and the sessions.
+//! The thread that applies committed entries. It owns the state machine, and the client sessions
+//! that detect resent commands.
 //!
-//! Commands pass through the sessions, so that each one is applied once. Entries without a new
-//! command still give the state machine the time. A snapshot is the exact state between two
-//! batches; this thread only marks it, and the snapshot thread reads it.
+//! Each command is first checked against the sessions, so that it is applied only once. Entries
+//! without a new command still pass their log time to the state machine. A snapshot is the exact
+//! state between two batches of entries. This thread only captures that state; the snapshot thread
+//! reads it and writes it to disk.
 
 use std::io::{self, Read};
 use std::sync::{Arc, mpsc};
@@ -22,37 +24,39 @@ use crate::sessions::{Admission, MAX_ENCODED_BYTES, Refusal, Sessions};
 use crate::store::StoreError;
 
 pub(super) enum ApplierJob {
-    /// Apply these entries.
+    /// Applies these committed entries to the state machine.
     Apply {
         entries: Vec<Entry>,
-        /// Whether somebody waits for the results of the commands.
+        /// Whether any proposer is waiting on this node for the results of the commands.
         needs_results: bool,
     },
-    /// Replace the state by that of a snapshot, once the snapshot thread has opened it.
+    /// Replaces the state by a snapshot's state. The applier waits until the snapshot thread has
+    /// opened the file and sent the reader through `state`.
     Restore {
         meta: Arc<SnapshotMeta>,
         state: Receiver<OpenedSnapshot>,
     },
-    /// Mark the present state for a snapshot.
-    Mark,
-    /// This node leads, and has applied all entries of earlier terms.
+    /// Captures the current state, so that the snapshot thread can write a snapshot of it.
+    CaptureState,
+    /// Notifies the state machine that this node is the leader of the given term, and has applied
+    /// all entries of earlier terms.
     BecameLeader(Term),
-    /// This node no longer leads.
+    /// Notifies the state machine that this node is no longer the leader.
     CeasedToLead,
 }
 
-/// The content of a snapshot, or why it cannot be read.
+/// A reader for a snapshot's content, or the error that occurred when the file was opened.
 pub(super) type OpenedSnapshot = Result<Box<dyn Read + Send>, StoreError>;
 
-/// The result of a command, and where it is in the log.
+/// The result of applying a command, with the log position of the command's entry.
 #[derive(Debug)]
 pub(super) struct CommandResult {
     pub(super) position: Position,
     pub(super) result: Result<Bytes, Refusal>,
 }
 
-/// The state at one position, to be written into a snapshot.
-pub(super) struct MarkedState {
+/// The state that the applier has captured at one log position, to be written as a snapshot.
+pub(super) struct CapturedState {
     pub(super) last: Position,
     pub(super) time: LogTime,
     pub(super) membership: Arc<Membership>,
@@ -70,7 +74,8 @@ pub(super) struct Applier {
 }
 
 impl Applier {
-    /// An applier before the first log entry.
+    /// Creates an applier that has not applied any entry yet. `machine` must be in its initial
+    /// state.
     pub(super) fn new(machine: Box<dyn StateMachine>) -> Applier {
         Applier {
             machine,
@@ -82,7 +87,8 @@ impl Applier {
         }
     }
 
-    /// Runs until the queue is closed, or until restoring a snapshot fails.
+    /// Processes jobs until the queue is closed. After a failure to restore a snapshot, all further
+    /// jobs are discarded.
     pub(super) fn run(
         mut self,
         jobs: &mpsc::Receiver<ApplierJob>,
@@ -101,13 +107,16 @@ impl Applier {
                 ApplierJob::Restore { meta, state } => match self.restore_opened(&meta, &state) {
                     Ok(()) => WorkerReport::Restored(meta.last.index),
                     Err(error) => {
-                        // The state is now undefined: it must not be used or get into a snapshot.
+                        // Report the failure and discard all later jobs. The partly restored state
+                        // must not be used or written into a snapshot.
                         let _ = reports.send(WorkerReport::RestoreFailed(meta, error));
                         jobs.iter().for_each(drop);
                         return;
                     }
                 },
-                ApplierJob::Mark => WorkerReport::StateMarked(Box::new(self.mark())),
+                ApplierJob::CaptureState => {
+                    WorkerReport::StateCaptured(Box::new(self.capture_state()))
+                }
                 ApplierJob::BecameLeader(term) => {
                     self.machine.became_leader(term);
                     continue;
@@ -123,13 +132,14 @@ impl Applier {
         }
     }
 
-    /// The last entry that it has applied.
+    /// Returns the position of the last applied entry.
     pub(super) fn last(&self) -> Position {
         self.last
     }
 
-    /// Applies the committed entries of a log that was read from disk. Returns false, and does nothing,
-    /// unless the last applied entry is one of them, or the log begins right after it.
+    /// Applies those committed entries of `log` (as read from disk) that this applier has not
+    /// applied yet. Returns `false` if `log` does not continue from the last applied entry, which
+    /// must be in `log` or be the end of its snapshot.
     pub(super) fn catch_up(&mut self, log: &Recovered) -> bool {
         let snapshot = log.snapshot.as_ref().map(|it| it.last).unwrap_or_default();
         let commit = log.hard_state.commit.max(snapshot.index);
@@ -143,7 +153,8 @@ impl Applier {
         self.last.index >= snapshot.index
     }
 
-    /// Applies entries, and returns the results of their commands if they are needed.
+    /// Applies entries to the state machine. Returns the results of their commands in log order, or
+    /// an empty list if `needs_results` is false.
     fn apply(&mut self, entries: &[Entry], needs_results: bool) -> Vec<CommandResult> {
         let mut batch = Batch::new(entries.len());
         for entry in entries {
@@ -165,7 +176,8 @@ impl Applier {
         batch.results
     }
 
-    /// What the state machine gets for an entry.
+    /// Converts an entry to the event that the state machine receives, and updates the client
+    /// sessions and the membership.
     fn event<'a>(&mut self, entry: &'a Entry, batch: &mut Batch<'a>) -> Event<'a> {
         match &entry.payload {
             Payload::Empty | Payload::Time => {
@@ -208,7 +220,8 @@ impl Applier {
         }
     }
 
-    /// Gives the collected entries to the state machine.
+    /// Passes the entries collected in `batch` to the state machine, and records the result of each
+    /// command in the client sessions and in `batch`.
     fn finish(&mut self, batch: &mut Batch<'_>) {
         if batch.applied.is_empty() {
             return;
@@ -231,8 +244,8 @@ impl Applier {
         batch.applied.clear();
     }
 
-    fn mark(&mut self) -> MarkedState {
-        MarkedState {
+    fn capture_state(&mut self) -> CapturedState {
+        CapturedState {
             last: self.last,
             time: self.time,
             membership: Arc::clone(&self.membership),
@@ -252,11 +265,12 @@ impl Applier {
         self.restore(meta, &mut *opened.map_err(io::Error::other)?)
     }
 
-    /// Replaces the state by that of a snapshot.
+    /// Replaces the client sessions and the state machine's state by the content of a snapshot.
     pub(super) fn restore(&mut self, meta: &SnapshotMeta, state: &mut dyn Read) -> io::Result<()> {
         self.sessions = SnapshotContent::read_sessions(state)?;
         self.machine.restore(state)?;
-        // Reads what the state machine has left: the checksum is compared at the end.
+        // Read and discard any bytes that the state machine has left unread, so that a read error
+        // anywhere in the snapshot fails the restore.
         io::copy(state, &mut io::sink())?;
         self.last = meta.last;
         self.time = meta.time;
@@ -266,10 +280,12 @@ impl Applier {
     }
 }
 
-/// Entries that the state machine applies in one call.
+/// Collects the entries that the state machine will apply in one call, and the results of their
+/// commands.
 struct Batch<'a> {
     applied: Vec<Applied<'a>>,
-    /// The commands among them.
+    /// The commands in `applied` that the state machine will execute. Duplicate and refused
+    /// commands are not included.
     fresh: Vec<(Position, &'a Command)>,
     results: Vec<CommandResult>,
 }
@@ -283,16 +299,18 @@ impl<'a> Batch<'a> {
         }
     }
 
-    /// Adds the result of a command that is not applied again.
+    /// Records the result of a duplicate or refused command. Returns the event that the state
+    /// machine gets in place of the command, which only advances its time.
     fn skip(&mut self, position: Position, result: Result<Bytes, Refusal>) -> Event<'a> {
         self.results.push(CommandResult { position, result });
         Event::Time
     }
 }
 
-/// The content of a snapshot: the length of the sessions, the sessions, the state machine.
+/// Produces the bytes of a snapshot, in this order: the length of the encoded client sessions, the
+/// client sessions, and the state machine's state.
 pub(super) struct SnapshotContent {
-    /// `None` once they have been read.
+    /// The client sessions, which form the first piece. `None` once that piece has been produced.
     sessions: Option<Sessions>,
     machine: Box<dyn SnapshotSource>,
 }
@@ -305,7 +323,8 @@ impl SnapshotContent {
         }
     }
 
-    /// Appends the next piece; appends nothing at the end.
+    /// Appends the next piece of the snapshot to `out`. Appends nothing once the whole snapshot has
+    /// been produced.
     pub(super) fn next_piece(&mut self, out: &mut Vec<u8>) -> io::Result<()> {
         let Some(sessions) = self.sessions.take() else {
             return self.machine.next_piece(out);
@@ -318,7 +337,8 @@ impl SnapshotContent {
         Ok(())
     }
 
-    /// Reads the sessions; the rest belongs to the state machine.
+    /// Reads the client sessions from the start of a snapshot. The remaining bytes of `state` are
+    /// the state machine's.
     fn read_sessions(state: &mut dyn Read) -> io::Result<Sessions> {
         let mut length = [0; 8];
         state.read_exact(&mut length)?;

@@ -1,8 +1,10 @@
-//! How the node joins a cluster, and leaves its store behind if the cluster rejects it.
+//! Creates or joins a cluster, and switches to an empty store (data directory) if the cluster
+//! rejects the current store.
 //!
-//! [`crate::bootstrap`] decides; this carries it out. To write an initial cluster, the node stops
-//! its core and workers, writes the start of the log, and starts them again. The node's thread
-//! waits for the disk meanwhile, which happens once in the life of a store.
+//! [`crate::bootstrap`] makes the decisions, and this module carries them out. To become a founding
+//! member of a cluster, the node stops its core and workers, writes the first entry of the log, and
+//! starts core and workers again. The node's thread blocks on the disk meanwhile, which happens
+//! only once in the life of a store.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -31,13 +33,14 @@ use crate::sessions::Sessions;
 use crate::store::files::{Files, OpenFile};
 use crate::store::{self, Store, StoreError};
 
-/// The position of the first entry of a new cluster.
+/// The index and term of the first log entry of a new cluster.
 const FIRST: Position = Position {
     term: Term(1),
     index: GENESIS,
 };
 
-/// Starts bootstrap on an instance. `state` is what its store has.
+/// Creates the [`Bootstrap`] state machine, which creates or joins a cluster. `state` describes
+/// what the store contains. `standalone` is the table that a new cluster may start with.
 pub(super) fn start<F: Files>(
     config: &Config,
     instance: &Instance<F>,
@@ -60,7 +63,8 @@ pub(super) fn start<F: Files>(
 }
 
 impl<F: Files> Node<F> {
-    /// Lets bootstrap continue, and carries out its effects.
+    /// Advances the bootstrap state machine, and carries out its effects: sends its messages, and
+    /// writes a new cluster to disk.
     pub(super) fn run_bootstrap(&mut self) {
         self.bootstrap.tick(self.now);
         if self.instance.core.leader().is_none()
@@ -71,7 +75,8 @@ impl<F: Files> Node<F> {
         for effect in self.bootstrap.effects() {
             match effect {
                 Effect::Send { to, message } => {
-                    // Lost messages are repeated.
+                    // Ignore a failure to send, because bootstrap resends its messages
+                    // periodically.
                     let _ = self.transport.send_bootstrap(to, message.encode());
                 }
                 Effect::Persist(initial) => self.store_initial_cluster(&initial),
@@ -99,8 +104,9 @@ impl<F: Files> Node<F> {
         }
     }
 
-    /// Writes the cluster id to the store if a leader has just added this node, before anything of
-    /// its log or snapshot is written. Returns false if the store is closed or has failed.
+    /// If a leader has just added this node to its cluster, writes that cluster's id to the store.
+    /// This must happen before any entry or snapshot chunk is written. Returns `false` if the store
+    /// is closed or the write fails.
     pub(super) fn join_cluster_of_leader(&mut self) -> bool {
         let Some(identity) = self.instance.identity() else {
             return false;
@@ -108,7 +114,8 @@ impl<F: Files> Node<F> {
         let Some(cluster) = self.joining.take() else {
             return true;
         };
-        // This replaces the id of a cluster whose creation did not finish.
+        // The store may still have the id of a cluster whose creation was interrupted. Overwrite
+        // that id.
         if let Err(error) = identity.set_cluster(cluster) {
             self.disk_failed(error.to_string());
             return false;
@@ -137,7 +144,8 @@ impl<F: Files> Node<F> {
         let known_term = self.instance.core.term();
         self.close_instance();
         let written = self.write_initial_cluster(initial, known_term);
-        // The same incarnation continues with the new log.
+        // Reopen the store with the new log. Keep the incarnation, so that peers do not see this as
+        // a restart of the node.
         match written.and_then(|()| self.restart_instance(Some(incarnation))) {
             Ok(_) => {
                 if matches!(self.trouble, Some(Trouble::Unfinished(_))) {
@@ -150,7 +158,8 @@ impl<F: Files> Node<F> {
         }
     }
 
-    /// The cluster has rejected this store: the node continues with an empty one.
+    /// Moves the store (data directory) that the cluster has rejected aside, and continues with a
+    /// new, empty store.
     pub(super) fn replace_store(&mut self, retired: StoreId) {
         log::error!(
             "raft {}: the cluster has rejected store {retired} of this node, because it is an old \
@@ -189,10 +198,11 @@ impl<F: Files> Node<F> {
         Ok(())
     }
 
-    /// Closes the store, and tells other nodes with pending proposals to ask elsewhere.
+    /// Stops the worker threads and closes the store. Also ends the lease, and replies "not leader"
+    /// to all pending proposals, so that their senders retry elsewhere.
     fn close_instance(&mut self) {
         self.lease.end();
-        self.machine_leads = false;
+        self.machine_is_leader = false;
         self.snapshots = SnapshotSchedule::default();
         self.disk = DiskSpace::default();
         self.reject_pending();
@@ -213,7 +223,8 @@ impl<F: Files> Node<F> {
         Ok(state)
     }
 
-    /// Writes the start of a new cluster's log into the closed store.
+    /// Writes a new cluster's id and its first log entry or snapshot to the store. The store must
+    /// be closed when this is called.
     fn write_initial_cluster(
         &mut self,
         initial: &InitialCluster,
@@ -280,8 +291,8 @@ impl<F: Files> Node<F> {
     }
 }
 
-/// Position and time of the entry that continues a log under a new cluster id: in a term above all
-/// that this node knows.
+/// Returns the position and log time for the entry with which a new cluster continues an existing
+/// log. The entry gets a term higher than any that this node has seen.
 fn continuation(recovered: &Recovered, known_term: Term) -> Result<(Position, LogTime), String> {
     let (last, time) = match (recovered.entries.last(), &recovered.snapshot) {
         (Some(last), _) => (last.position(), last.time),
@@ -296,23 +307,25 @@ fn continuation(recovered: &Recovered, known_term: Term) -> Result<(Position, Lo
     Ok((position, time))
 }
 
-/// A file that shows whether `tcpffee cluster form` has finished on a log that it continues.
+/// A marker file that reveals whether `tcpffee cluster form` was interrupted while it turned an
+/// existing log into a new cluster.
 ///
-/// The store first gets the new cluster id, so that the old cluster is not divided, and then the
-/// entry with the new membership. If the node crashes in between, the log of the old cluster has
-/// the new id. The marker is written before both, so that the next start can detect this.
+/// That command first writes the new cluster id to the store, so that the old cluster is not split,
+/// and then appends the entry with the new membership. A crash between the two steps leaves the old
+/// cluster's log under the new id. The marker is written before both steps, so that the next start
+/// can detect this state.
 pub(super) struct FormMarker {
     cluster: ClusterId,
-    /// The entry with the new membership.
+    /// The log index at which the entry with the new membership must appear.
     index: Index,
 }
 
 impl FormMarker {
-    /// Names on disk.
+    /// The marker's file name. The file is written as `NEW_NAME`, and then renamed.
     const NAME: &str = "order";
     const NEW_NAME: &str = "order.new";
 
-    /// Cluster, index and checksum.
+    /// The size of the marker file: cluster id (16 bytes), log index (8) and checksum (4).
     const BYTES: usize = 28;
 
     fn write<F: Files>(&self, files: &F, folder: &Path) -> Result<(), String> {
@@ -332,7 +345,8 @@ impl FormMarker {
         write().map_err(|error: io::Error| format!("cannot write {}: {error}", path.display()))
     }
 
-    /// Reads the marker; `None` if there is none, or only a damaged one.
+    /// Reads the marker file from `folder`. Returns `None` if the file does not exist or has a
+    /// wrong checksum.
     pub(super) fn read<F: Files>(
         files: &F,
         folder: &Path,
@@ -362,7 +376,8 @@ impl FormMarker {
         })
     }
 
-    /// Whether this log lacks the entry. A marker for another cluster is outdated.
+    /// Returns `true` if `log` has the marker's cluster id but lacks the entry with the new
+    /// membership. A marker for a different cluster is outdated, and yields `false`.
     pub(super) fn is_unfinished(&self, log: &LogInfo) -> bool {
         self.cluster == log.cluster && log.last.index < self.index
     }

@@ -1,4 +1,5 @@
-//! What a node is started with, the events that it reports, and why it may not start.
+//! A node's configuration, the events that a node reports, and the errors that prevent it from
+//! starting.
 
 use std::io;
 use std::net::SocketAddr;
@@ -18,53 +19,57 @@ use crate::wire::secrets::Secrets;
 /// The configuration of one node in one Raft group.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// The name of the Raft group. Peers must have the same one.
+    /// The name of the Raft group. All peers must use the same name.
     pub group: String,
-    /// The node.
+    /// This node's id.
     pub node: NodeId,
-    /// The folder for log and snapshots, used by this node and Raft group only.
+    /// The folder for the log and the snapshots. No other node or Raft group may use it.
     pub folder: PathBuf,
-    /// Sizes of files.
+    /// The size limits for the files in `folder`.
     pub store: store::Limits,
-    /// Times and limits of the core.
+    /// The timeouts and limits of the Raft core.
     pub settings: Settings,
-    /// Limits for this node's own proposals.
+    /// The limits for the queue of commands that this node proposes.
     pub proposals: ProposalLimits,
-    /// A snapshot is taken when the log has grown by this many bytes, in memory or on disk, and by half
-    /// the size of the last snapshot. So the work for snapshots follows the changes, not the size.
+    /// The log growth, in memory or on disk, after which a snapshot is taken. If half the size of
+    /// the last snapshot is more, that amount applies instead. The cost of snapshots is therefore
+    /// proportional to the rate of changes, not to the size of the state.
     pub snapshot_after_bytes: usize,
-    /// What this node states to the cluster: its peers, and its version.
+    /// The configured peers and the supported command version, which this node reports to the
+    /// cluster.
     pub statement: Statement,
-    /// Addresses and connections.
+    /// The listen addresses, the peers' addresses, and the settings for connections.
     pub network: Network,
 }
 
 /// The default of [`Config::snapshot_after_bytes`].
 pub const SNAPSHOT_AFTER_BYTES: usize = 4 * 1024 * 1024;
 
-/// Addresses and connections of a node.
+/// A node's network configuration: listen addresses, peers, secrets and connection limits.
 #[derive(Clone, Debug)]
 pub struct Network {
-    /// Listens for messages of Raft.
+    /// The address on which the node listens for Raft messages.
     pub listen_logs: SocketAddr,
-    /// Listens for proposals.
+    /// The address on which the node listens for proposals from other nodes.
     pub listen_proposals: SocketAddr,
-    /// The other nodes; this one may be among them.
+    /// The ids and addresses of the other nodes. The list may also include this node.
     pub peers: Vec<PeerAddress>,
-    /// What must be the same on all nodes.
+    /// The application settings that must be identical on all nodes. Peers with different settings
+    /// are rejected.
     pub shared_settings: SharedSettings,
-    /// The secrets that all nodes share.
+    /// The shared secrets with which the nodes authenticate and encrypt their connections.
     pub secrets: Secrets,
-    /// Limits and timeouts.
+    /// The limits and timeouts for connections to peers.
     pub limits: transport::Limits,
 }
 
-/// Limits for a node's own proposals.
+/// The limits for the queue of commands that a node has proposed but not yet sent to the leader.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ProposalLimits {
-    /// Commands that wait because [`crate::sessions::WINDOW`] are on their way.
+    /// The maximum number of queued commands. Commands are queued while [`crate::sessions::WINDOW`]
+    /// earlier commands are in flight.
     pub max_waiting: usize,
-    /// Bytes of their bodies.
+    /// The maximum total size of the bodies of the queued commands.
     pub max_waiting_bytes: usize,
 }
 
@@ -77,145 +82,154 @@ impl Default for ProposalLimits {
     }
 }
 
-/// Creates a state machine in the state before the first log entry. Called at the start, and
-/// whenever the node continues with another store.
+/// A factory for a state machine in its initial state, before any log entry. It is called at
+/// startup, and whenever the node reopens or replaces its store.
 pub type MakeMachine = Box<dyn FnMut() -> Box<dyn StateMachine> + Send>;
 
-/// Receives the node's events, in the node's thread. It must not block.
+/// A callback that receives the node's events. It runs on the node's Raft thread, and must not
+/// block.
 pub type Notify = Box<dyn FnMut(NodeEvent) + Send>;
 
-/// The table of a node that ran standalone. A new cluster can start with it.
+/// The table of a node that has been running standalone. A new cluster can use it as its initial
+/// state.
 pub struct Seed {
-    /// Its entries, so that operators can compare tables.
+    /// The number of entries in the table, which helps operators to compare the tables of several
+    /// nodes.
     pub entries: u64,
-    /// The table, in the form that the state machine restores.
+    /// The table's content, in the snapshot format that the state machine restores from.
     pub state: Box<dyn SnapshotSource>,
 }
 
-/// A change that a node reports to its owner.
+/// An event that a node reports to the application through its [`Notify`] callback.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum NodeEvent {
     /// The role or term of this node has changed.
     Role {
-        /// The role.
+        /// The node's role from now on.
         role: crate::core::Role,
-        /// The term.
+        /// The node's term from now on.
         term: Term,
     },
-    /// There is another leader, or none.
+    /// The leader has changed to this node id. `None` means that no leader is known.
     Leader(Option<NodeId>),
-    /// The membership has changed with this log entry.
+    /// The membership from the log entry at this index is now in effect.
     Membership(Index),
-    /// The node belongs to this cluster now.
+    /// The node has become part of the cluster with this id.
     Joined(ClusterId),
     /// The cluster has removed this node.
     Removed,
-    /// The cluster has rejected this node's store. The store was set aside, and the node continues
-    /// with an empty one.
+    /// The cluster has rejected this node's store (data directory). The old store was moved aside,
+    /// and the node continues with an empty store.
     StoreReplaced {
-        /// The rejected store.
+        /// The id of the store that the cluster has rejected.
         retired: StoreId,
-        /// The new incarnation.
+        /// The node's new store id, start counter and boot number.
         incarnation: Incarnation,
     },
-    /// This node and a peer reject each other until an operator corrects something. Reported once,
-    /// and again if the reason changes.
+    /// This node and a peer cannot connect until an operator corrects the cause. The event is
+    /// reported once, and again if the cause changes.
     Conflict {
-        /// The peer; this node if another one has its id.
+        /// The peer that the conflict is with. If another node uses this node's id, this is the
+        /// node's own id.
         about: NodeId,
-        /// The reason.
+        /// The cause of the conflict.
         why: Conflict,
     },
-    /// The conflict with this peer is resolved, or did not occur again.
+    /// The conflict with this peer is over: the peer has connected, or the conflict has not
+    /// recurred for a while.
     ConflictResolved(NodeId),
-    /// The log cannot be written. The node no longer takes part.
+    /// Writing the log has failed with this error message. The node no longer votes, leads or
+    /// stores entries.
     DiskFailed(String),
-    /// The log contradicts the cluster. The node has stopped working.
+    /// The node has stopped permanently, because its log contradicts another node's log or a
+    /// snapshot could not be restored.
     Halted {
-        /// The position in the log.
+        /// The log position at which the problem was found.
         at: Position,
-        /// What was found.
+        /// A description of the problem.
         what: String,
     },
 }
 
-/// Why a node does not start.
+/// The reason why a node could not be started.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    /// The store cannot be used.
+    /// The store (the folder with log and snapshots) cannot be opened or written.
     #[error("raft {group}: {source}")]
     Store {
-        /// The Raft group.
+        /// The name of the Raft group that failed to start.
         group: String,
-        /// The reason.
+        /// The error that the store has returned.
         #[source]
         source: StoreError,
     },
-    /// The store has data of an unknown cluster.
+    /// The store contains a log or a snapshot, but no cluster id.
     #[error(
         "raft {group}: {folder} has a log or a snapshot, but no cluster id. Move the folder away \
          and start again: the node then gets its data from the cluster"
     )]
     NoCluster {
-        /// The Raft group.
+        /// The name of the Raft group that failed to start.
         group: String,
-        /// The folder.
+        /// The folder that contains the store.
         folder: PathBuf,
     },
-    /// A file cannot be read.
+    /// A file in the node's Raft folder cannot be read.
     #[error("raft {group}: cannot read {path}: {source}")]
     Read {
-        /// The Raft group.
+        /// The name of the Raft group that failed to start.
         group: String,
-        /// The file.
+        /// The path of the unreadable file.
         path: PathBuf,
-        /// The reason.
+        /// The error from the operating system.
         #[source]
         source: io::Error,
     },
-    /// A setting allows more than one frame can transport.
+    /// A size limit in [`Settings`] allows messages that would not fit into one frame of the peer
+    /// protocol.
     #[error("raft {group}: {name} is {bytes} bytes; the maximum is {most}")]
     TooLarge {
-        /// The Raft group.
+        /// The name of the Raft group that failed to start.
         group: String,
-        /// The field of [`Settings`].
+        /// The name of the field of [`Settings`] that is too large.
         name: &'static str,
-        /// Its value.
+        /// The configured value of the setting.
         bytes: usize,
-        /// The maximum.
+        /// The largest allowed value of the setting, in bytes.
         most: usize,
     },
-    /// The newest snapshot cannot be restored.
+    /// The state machine cannot be restored from the newest snapshot.
     #[error("raft {group}: cannot restore the snapshot at {snapshot}: {error}")]
     Restore {
-        /// The Raft group.
+        /// The name of the Raft group that failed to start.
         group: String,
-        /// The snapshot.
+        /// The position of the snapshot's last entry.
         snapshot: Position,
-        /// The reason.
+        /// The message of the error that occurred while the snapshot was read.
         error: String,
     },
-    /// The sockets cannot be opened.
+    /// The listening sockets for peers cannot be opened.
     #[error(transparent)]
     Network(#[from] transport::OpenError),
-    /// The system refuses a thread, an event queue or random numbers.
+    /// The operating system failed to provide a thread, an event queue or random numbers.
     #[error("raft {group}: cannot {action}: {source}")]
     System {
-        /// The Raft group.
+        /// The name of the Raft group that failed to start.
         group: String,
-        /// What was attempted.
+        /// The action that failed, such as "start a thread".
         action: &'static str,
-        /// The reason.
+        /// The error from the operating system.
         #[source]
         source: io::Error,
     },
 }
 
 impl Config {
-    /// Checks that commands, batches and pieces of snapshots fit into one frame.
+    /// Checks that the largest allowed command, batch of entries and snapshot chunk each fit into
+    /// one frame of the peer protocol.
     pub(super) fn check_sizes(&self) -> Result<(), StartError> {
-        /// For what a frame has besides: at most the membership, of
-        /// [`crate::membership::MAX_MEMBERS`], beside a piece of a snapshot.
+        /// The room that is kept free in each frame for metadata. The largest metadata is that of a
+        /// snapshot chunk, whose membership can have [`crate::membership::MAX_MEMBERS`] members.
         const RESERVED_BYTES: usize = 128 * 1024;
         let settings = &self.settings;
         let most = MAX_BODY_BYTES - RESERVED_BYTES;
@@ -235,7 +249,7 @@ impl Config {
         }
     }
 
-    /// The error for a system call that has failed.
+    /// Returns a function that wraps the error of a failed system call in [`StartError::System`].
     pub(super) fn system_error<E: std::error::Error + Send + Sync + 'static>(
         &self,
         action: &'static str,

@@ -1,7 +1,8 @@
-//! Reports a disk that hangs or is nearly full, before it stops the node.
+//! Warns about a disk that hangs or is nearly full, before the problem stops the node.
 //!
-//! A log segment gets all of its space when it is created. So a full disk would only be noticed
-//! when the next segment is needed, and then the log has failed until a restart.
+//! Each log segment is allocated in full when it is created. Without these checks, a full disk
+//! would be noticed only when the next segment is needed. The log would then fail, and stay
+//! unusable until a restart.
 
 use super::log_writer::LogJob;
 use super::node::Node;
@@ -11,24 +12,27 @@ use crate::ids::NodeTime;
 use crate::store::StoreError;
 use crate::store::files::Files;
 
-/// Free space is measured at this interval, in milliseconds.
+/// The interval between two measurements of the free disk space.
 const MEASURE_MS: u64 = 5_000;
 
-/// What is known about free space on the disk.
+/// The state of the periodic check for free disk space.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(super) struct DiskSpace {
-    /// When it is measured next.
+    /// When the free space is measured next.
     measure_at: NodeTime,
-    /// It is being measured. If the disk hangs, no second request is queued.
+    /// Whether a measurement is in progress. No second measurement is queued meanwhile, so that
+    /// requests do not pile up while the disk hangs.
     in_progress: bool,
-    /// Why the next log segment could not be created in advance.
+    /// The error message if the next log segment could not be created in advance.
     segment_error: Option<String>,
-    /// Whether the node's present trouble is the lack of space.
-    pub(super) is_reported: bool,
+    /// Whether the node's current `Trouble::Snapshot` reports a lack of disk space, rather than a
+    /// failed snapshot.
+    pub(super) is_low_space_reported: bool,
 }
 
 impl<F: Files> Node<F> {
-    /// Reports a disk that hangs, and has free space measured regularly.
+    /// Reports when the disk starts or stops hanging, and periodically requests a measurement of
+    /// the free space.
     pub(super) fn check_disk(&mut self) {
         let hangs = self.instance.core.disk_hangs();
         match &self.trouble {
@@ -50,7 +54,8 @@ impl<F: Files> Node<F> {
         }
     }
 
-    /// The next log segment was created in advance or is not needed yet, or could not be created.
+    /// Handles the result of creating the next log segment in advance. An error is reported as a
+    /// lack of disk space.
     pub(super) fn segment_prepared(&mut self, result: Result<(), StoreError>) {
         self.disk.segment_error = result.err().map(|error| {
             format!(
@@ -63,10 +68,12 @@ impl<F: Files> Node<F> {
         }
     }
 
-    /// The disk has this many free bytes, if it reports them.
+    /// Handles a measurement of the free disk space, and warns if too little is left. `free` is in
+    /// bytes, or `None` if the measurement failed.
     pub(super) fn free_space_measured(&mut self, free: Option<u64>) {
         self.disk.in_progress = false;
-        // For the next log segment, and the next snapshot beside the newest.
+        // The disk needs room for the next log segment, and for a new snapshot while the current
+        // snapshot still exists.
         let snapshot = self.instance.core.newest_snapshot_bytes().unwrap_or(0);
         let needed = self.config.store.segment_bytes.saturating_add(snapshot);
         let full = free.filter(|free| *free < needed).map(|free| {
@@ -81,23 +88,25 @@ impl<F: Files> Node<F> {
         self.report_space(self.disk.segment_error.clone().or(full));
     }
 
-    /// Reports a lack of space, or its end. The node continues with the space that it has.
+    /// Shows `problem` as a warning about disk space in the node's status, or clears that warning
+    /// if `problem` is `None`. The node keeps running in both cases.
     fn report_space(&mut self, problem: Option<String>) {
         match (problem, &self.trouble) {
             (Some(problem), None) => {
-                self.disk.is_reported = true;
+                self.disk.is_low_space_reported = true;
                 self.report_trouble(Trouble::Snapshot(problem));
             }
-            // The figures have changed. They are logged only once.
-            (Some(problem), Some(Trouble::Snapshot(_))) if self.disk.is_reported => {
+            // The warning was already logged. Only update its text in the status, which has the
+            // current numbers.
+            (Some(problem), Some(Trouble::Snapshot(_))) if self.disk.is_low_space_reported => {
                 self.trouble = Some(Trouble::Snapshot(problem));
             }
-            (None, Some(Trouble::Snapshot(_))) if self.disk.is_reported => {
-                self.disk.is_reported = false;
+            (None, Some(Trouble::Snapshot(_))) if self.disk.is_low_space_reported => {
+                self.disk.is_low_space_reported = false;
                 self.trouble = None;
                 log::info!("raft {}: the disk has space again", self.config.group);
             }
-            (None, _) => self.disk.is_reported = false,
+            (None, _) => self.disk.is_low_space_reported = false,
             (Some(_), Some(_)) => {}
         }
     }

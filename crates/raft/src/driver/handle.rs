@@ -1,4 +1,5 @@
-//! The handle of a running node, and the requests that it sends to the node's thread.
+//! The [`Handle`] through which the application uses a running node, and the requests that it sends
+//! to the node's thread.
 
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -23,13 +24,16 @@ use crate::transport::{PeerAddress, SideStreamHandler};
 use crate::wire::hello::SharedSettings;
 use crate::wire::secrets::Secrets;
 
-/// Proposals that wait for the node's next turn.
+/// The capacity of the queue that carries proposals to the node's thread. Further proposals fail
+/// with `ProposalError::Busy`.
 pub(super) const MAX_QUEUED_PROPOSALS: usize = 4096;
 
-/// How long a request waits for its answer. The node answers within one turn of its loop.
+/// How long a caller waits for the node's thread to reply to a request. The thread normally replies
+/// within one iteration of its loop.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A running node. Clones refer to the same node; it stops when the last one is dropped.
+/// A handle to a running Raft node. Clones refer to the same node, which stops when the last clone
+/// is dropped.
 #[derive(Clone)]
 pub struct Handle {
     pub(super) proposals: QueueSender<Proposal>,
@@ -43,7 +47,7 @@ pub(super) struct Shared {
     pub(super) thread: Mutex<Option<JoinHandle<()>>>,
 }
 
-/// A command that waits for the node's thread.
+/// A proposed command in the queue to the node's thread.
 pub(super) struct Proposal {
     pub(super) body: Bytes,
     pub(super) version: u16,
@@ -51,11 +55,12 @@ pub(super) struct Proposal {
     pub(super) done: Callback,
 }
 
-/// Reports the result of a proposal in any case: if it is dropped, the node has stopped.
+/// Wraps a proposal's callback so that it is always called. If the wrapper is dropped unused, it
+/// reports `ProposalError::Stopped`.
 pub(super) struct Callback(Option<ReplyCallback>);
 
 impl Callback {
-    /// Passes on the duty to report.
+    /// Unwraps the callback. The caller is then responsible for calling it.
     pub(super) fn into_done(mut self) -> ReplyCallback {
         self.0.take().expect("only what consumes it takes it")
     }
@@ -69,7 +74,7 @@ impl Drop for Callback {
     }
 }
 
-/// A request to the node's thread.
+/// A control request that a [`Handle`] sends to the node's thread.
 pub(super) enum Request {
     SetPeers(Vec<PeerAddress>),
     SetSharedSettings(SharedSettings),
@@ -88,21 +93,23 @@ pub(super) enum Request {
     Stop,
 }
 
-/// Why a request has failed.
+/// The reason why a request to a node has failed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum RequestError<E> {
-    /// It was refused.
+    /// The node has rejected the request with this error.
     #[error(transparent)]
     Refused(#[from] E),
-    /// The node has stopped or does not answer. The request may still be carried out.
+    /// The node has stopped, or did not reply in time. The request may still be carried out later.
     #[error("the node has stopped or does not answer")]
     Silent,
 }
 
 impl Handle {
-    /// Proposes a command. It is sent to the leader, and again until there is an answer or
-    /// `deadline` has passed, and applied at most once. `done` gets the result: in the node's
-    /// thread, or at once in this thread if the queue is full. It must not block.
+    /// Proposes a command without waiting for the result. The command is sent to the leader, and
+    /// resent until a reply arrives or `deadline` passes. It is applied at most once.
+    ///
+    /// `done` receives the result, and must not block. It is called on the node's thread, or
+    /// immediately on the calling thread if the queue is full or the node has stopped.
     pub fn propose(&self, body: Bytes, version: u16, deadline: NodeTime, done: ReplyCallback) {
         let proposal = Proposal {
             body,
@@ -110,7 +117,8 @@ impl Handle {
             deadline,
             done: Callback(Some(done)),
         };
-        // If the node has stopped, dropping the proposal reports that.
+        // Only a full queue needs handling here. If the node has stopped, the proposal is dropped,
+        // which calls `done` with `ProposalError::Stopped`.
         if let Err(TrySendError::Full(proposal)) = self.proposals.try_send(proposal) {
             proposal.done.into_done()(Err(ProposalError::Busy {
                 waiting: MAX_QUEUED_PROPOSALS,
@@ -119,7 +127,7 @@ impl Handle {
         }
     }
 
-    /// Like [`Handle::propose`], but waits for the result.
+    /// Proposes a command like [`Handle::propose`], but blocks until the result is available.
     ///
     /// # Errors
     /// See [`ProposalError`].
@@ -131,113 +139,126 @@ impl Handle {
     ) -> Result<Bytes, ProposalError> {
         let (sender, answer) = crossbeam_channel::bounded(1);
         let done = Box::new(move |result| {
-            // The receiver waits below.
+            // Sending cannot fail, because this function keeps the receiver until the result
+            // arrives.
             let _ = sender.send(result);
         });
         self.propose(body, version, deadline, done);
         answer.recv().unwrap_or(Err(ProposalError::Stopped))
     }
 
-    /// The status of the node, at most some milliseconds old.
+    /// Returns the status that the node's thread has published last. It is normally only some
+    /// milliseconds old.
     pub fn status(&self) -> Status {
         let status = self.shared.status.lock();
         let status = status.unwrap_or_else(PoisonError::into_inner).clone();
         status.expect("it is published before the handle exists")
     }
 
-    /// The lease that allows this node to answer from its own state. Cheap enough for hot paths.
+    /// Returns a reader for the lease that lets this node serve reads from its own state. The
+    /// reader is cheap enough for hot paths.
     pub fn lease(&self) -> LeaseReader {
         self.shared.lease.clone()
     }
 
-    /// Sets the addresses of the peers.
+    /// Replaces the list of peers and their addresses.
     pub fn set_peers(&self, peers: Vec<PeerAddress>) {
         self.send(Request::SetPeers(peers));
     }
 
-    /// Sets what must be the same on all nodes. All peers connect again.
+    /// Replaces the settings that must be identical on all nodes. If the settings change, all
+    /// connections to peers are closed and reopened.
     pub fn set_shared_settings(&self, shared_settings: SharedSettings) {
         self.send(Request::SetSharedSettings(shared_settings));
     }
 
-    /// Sets the secrets that all nodes share. All peers connect again.
+    /// Replaces the secrets that the nodes share. If the secrets change, all connections to peers
+    /// are closed and reopened.
     pub fn set_secrets(&self, secrets: Secrets) {
         self.send(Request::SetSecrets(secrets));
     }
 
-    /// Sets what this node states to the cluster.
+    /// Sets the configured peers and the command version that this node reports to the cluster.
     pub fn set_statement(&self, statement: Statement) {
         self.send(Request::SetStatement(statement));
     }
 
-    /// Takes a snapshot soon, even if little has changed since the last one.
+    /// Requests a snapshot as soon as possible, even if the log has grown little since the last
+    /// snapshot.
     pub fn take_snapshot(&self) {
         self.send(Request::TakeSnapshot);
     }
 
-    /// Calls `callback` in the node's thread during its next turn, which shows that the thread
-    /// works. Never waits; `callback` must not block. If the node has stopped, it is dropped.
+    /// Runs `callback` on the node's thread in the next iteration of its loop, which proves that
+    /// the thread is not stuck. This method returns immediately, and `callback` must not block. If
+    /// the node has stopped, `callback` is dropped without being called.
     pub fn on_turn(&self, callback: Box<dyn FnOnce() + Send>) {
         self.send(Request::Call(callback));
     }
 
-    /// From now on, other nodes can open [side streams](crate::transport::SideStream) to this one.
+    /// Lets other nodes open [side streams](crate::transport::SideStream) to this node from now on,
+    /// and passes each stream to `handler`.
     pub fn accept_side_streams(&self, handler: SideStreamHandler) {
         self.send(Request::AcceptSideStreams(handler));
     }
 
-    /// Transfers leadership to another node.
+    /// Starts transferring leadership to the node `to`.
     ///
     /// # Errors
-    /// If this node does not lead or does not answer, or if the other one cannot lead.
+    /// Fails if this node is not the leader or does not reply, or if `to` is this node or not a
+    /// voter.
     pub fn transfer_leadership(&self, to: NodeId) -> Result<(), RequestError<TransferError>> {
         Ok(self.request(|reply| Request::TransferLeadership(to, reply))??)
     }
 
-    /// Begins to transfer leadership to the best successor. Returns false if this node does not
-    /// lead, or there is no successor.
+    /// Starts transferring leadership to the responsive voter with the longest log. Returns `false`
+    /// if this node is not the leader, or if there is no such voter.
     pub fn step_down(&self) -> bool {
-        self.answer_to(Request::StepDown).unwrap_or(false)
+        self.send_and_wait(Request::StepDown).unwrap_or(false)
     }
 
-    /// Changes the membership. The change applies at once, and is final when the returned position
-    /// is committed.
+    /// Changes the cluster's membership. The change takes effect immediately, but is final only
+    /// once the entry at the returned position is committed.
     ///
     /// # Errors
-    /// If the change is not allowed, or not now, or if the node does not answer.
+    /// Fails if the change is invalid or currently unsafe, or if the node does not reply.
     pub fn change_membership(&self, change: Change) -> Result<Position, RequestError<ChangeError>> {
         Ok(self.request(|reply| Request::ChangeMembership(change, reply))??)
     }
 
-    /// Whether this node leads, and no node answers from a state without `index` any more. Must
-    /// not be called in the node's own thread.
+    /// Returns `true` if this node is the leader and no node can still serve reads from a state
+    /// that lacks the entry at `index`. Must not be called on the node's own thread, because it
+    /// waits for that thread.
     pub fn fence(&self, index: Index) -> bool {
         self.request::<_, ChangeError>(|reply| Request::Fence(index, reply))
             .unwrap_or(false)
     }
 
-    /// The commands in this node's log that it has not applied. They may or may not be committed.
+    /// Returns the bodies of the commands that are in this node's log but not applied yet. They may
+    /// or may not be committed.
     pub fn unapplied_commands(&self) -> Vec<Bytes> {
-        self.answer_to(Request::UnappliedCommands)
+        self.send_and_wait(Request::UnappliedCommands)
             .unwrap_or_default()
     }
 
-    /// The address from which a peer has a connection open to this node. Not a stable interface.
+    /// Returns the source IP address of the connection that `peer` has opened to this node, or
+    /// `None` if there is no such connection. This method is not a stable interface.
     #[doc(hidden)]
     pub fn source_of(&self, peer: NodeId) -> Option<IpAddr> {
-        self.answer_to(|reply| Request::SourceOf(peer, reply))
+        self.send_and_wait(|reply| Request::SourceOf(peer, reply))
             .ok()?
     }
 
-    /// Stops the node and waits until its threads have ended. A leader first transfers leadership,
-    /// for at most the longest election timeout. Everything accepted is on disk then, and pending
-    /// proposals were told that the node stops. Further calls do nothing.
+    /// Stops the node and waits until its threads have ended. A leader first tries to transfer
+    /// leadership, for at most the maximum election timeout. On return, all queued writes are on
+    /// disk, and pending proposals have failed with [`ProposalError::Stopped`]. Further calls do
+    /// nothing.
     pub fn stop(&self) {
         self.shared.stop();
     }
 
     fn send(&self, request: Request) {
-        // Fails only if the node has stopped.
+        // Ignore the error: sending fails only if the node has already stopped.
         let _ = self.shared.requests.send(request);
     }
 
@@ -245,11 +266,11 @@ impl Handle {
         &self,
         request: impl FnOnce(Sender<T>) -> Request,
     ) -> Result<T, RequestError<E>> {
-        let answer = self.answer_to(request);
+        let answer = self.send_and_wait(request);
         answer.map_err(|_| RequestError::Silent)
     }
 
-    fn answer_to<T>(
+    fn send_and_wait<T>(
         &self,
         request: impl FnOnce(Sender<T>) -> Request,
     ) -> Result<T, RecvTimeoutError> {
@@ -261,7 +282,7 @@ impl Handle {
 
 impl FormCluster for Handle {
     fn form_cluster(&mut self, request: FormRequest) -> FormResult {
-        self.answer_to(|reply| Request::FormCluster(request, reply))
+        self.send_and_wait(|reply| Request::FormCluster(request, reply))
             .unwrap_or_else(|error| {
                 FormResult::NoAnswer(match error {
                     RecvTimeoutError::Timeout => "the node does not answer".to_owned(),
@@ -276,13 +297,15 @@ impl Shared {
         let _ = self.requests.send(Request::Stop);
         let thread = self.thread.lock();
         let thread = thread.unwrap_or_else(PoisonError::into_inner).take();
-        // The node's thread may itself drop the last handle. It cannot wait for itself.
+        // Do not join the node's thread from that thread itself, which happens if it drops the last
+        // handle.
         let is_other = |thread: &JoinHandle<()>| {
             let current = std::thread::current();
             thread.thread().id() != current.id()
         };
         if let Some(thread) = thread.filter(is_other) {
-            // A panic would have ended the process.
+            // Ignore the result of `join`: a panic in the thread would already have ended the
+            // process.
             let _ = thread.join();
         }
     }
@@ -303,7 +326,8 @@ impl<F: Files> Node<F> {
 
     fn handle_request(&mut self, request: Request) {
         let core = &mut self.instance.core;
-        // Sending an answer fails if the caller no longer waits for it.
+        // Errors of `reply.send` are ignored below. They only mean that the caller has stopped
+        // waiting.
         match request {
             Request::SetPeers(peers) => {
                 self.transport.set_peers(&peers);

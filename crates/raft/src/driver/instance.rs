@@ -1,6 +1,6 @@
-//! An open store, the core that runs on it, and the worker threads.
+//! An `Instance` bundles an open store, the Raft core that runs on it, and the worker threads.
 //!
-//! A node replaces its instance when it creates a cluster, or when its store is rejected.
+//! A node replaces its instance when it creates a cluster, or when the cluster rejects its store.
 
 use std::io;
 use std::path::Path;
@@ -26,9 +26,10 @@ use crate::store::{IdentityFile, Store};
 
 pub(super) struct Instance<F: Files> {
     pub(super) core: Core,
-    /// `None` if the store was closed and could not be opened again.
+    /// The identity file and the worker threads of the open store. `None` after the store was
+    /// closed, for example if reopening it has failed.
     open: Option<Open<F>>,
-    /// The cluster of a `tcpffee cluster form` that did not finish on this store.
+    /// The id of the new cluster, if a `tcpffee cluster form` was interrupted on this store.
     pub(super) unfinished_form: Option<ClusterId>,
 }
 
@@ -38,10 +39,10 @@ struct Open<F: Files> {
 }
 
 impl<F: Files> Instance<F> {
-    /// Opens the store, restores the state machine from the newest snapshot, and starts the
-    /// workers. Without an `incarnation` to continue, it begins a new one.
+    /// Opens the store, restores the state machine, and starts the worker threads. If `incarnation`
+    /// is `None`, this counts as a new start of the node; otherwise the given run continues.
     ///
-    /// Also returns what the store has, for [`crate::bootstrap`].
+    /// Also returns a summary of the store's content, which [`crate::bootstrap`] needs.
     pub(super) fn start(
         files: &F,
         config: &Config,
@@ -73,7 +74,8 @@ impl<F: Files> Instance<F> {
             && is_form_unfinished(files, config, log)?
         {
             unfinished_form = Some(log.cluster);
-            // The log starts with the initial cluster of the old cluster.
+            // Discard the founding membership that was read from the log, because it describes the
+            // old cluster and not the new one.
             *initial = None;
         }
         let incarnation = match incarnation {
@@ -83,10 +85,11 @@ impl<F: Files> Instance<F> {
                 identity.incarnation(random()? as u64)
             }
         };
-        let applier = match preloaded.and_then(|it| it.continued(incarnation.store, &recovered)) {
-            Some(applier) => applier,
-            None => restored_applier(group, &store, &recovered, make_machine())?,
-        };
+        let applier =
+            match preloaded.and_then(|it| it.into_current_applier(incarnation.store, &recovered)) {
+                Some(applier) => applier,
+                None => restored_applier(group, &store, &recovered, make_machine())?,
+            };
         let applied = applier.last().index;
         let workers = Workers::start(group, store.log, store.snapshots, applier, waker)
             .map_err(config.system_error("start a thread"))?;
@@ -111,13 +114,14 @@ impl<F: Files> Instance<F> {
         Ok((instance, state))
     }
 
-    /// The cluster that the store belongs to. One whose creation did not finish does not count.
+    /// Returns the id of the store's cluster. Returns `None` if the store is closed or its log is
+    /// empty, even if an interrupted cluster creation has left an id.
     pub(super) fn cluster(&self) -> Option<ClusterId> {
         let cluster = self.open.as_ref()?.identity.get().cluster;
         cluster.filter(|_| !self.core.is_blank())
     }
 
-    /// Ends the workers and closes the store. Everything that was written is on disk then.
+    /// Stops the worker threads and closes the store. On return, all queued writes are on disk.
     pub(super) fn close(&mut self) {
         if let Some(open) = self.open.take() {
             open.workers.stop();
@@ -128,7 +132,7 @@ impl<F: Files> Instance<F> {
         self.open.is_some()
     }
 
-    /// The file that says which cluster the store belongs to, while the store is open.
+    /// Returns the file that records the store's cluster id, or `None` if the store is closed.
     pub(super) fn identity(&mut self) -> Option<&mut IdentityFile<F>> {
         self.open.as_mut().map(|open| &mut open.identity)
     }
@@ -142,7 +146,8 @@ impl<F: Files> Instance<F> {
         open.is_some_and(|open| !open.workers.reports.is_empty())
     }
 
-    // A worker that does not receive a job has reported its failure, or ends the process.
+    // The following methods ignore send errors. A worker that no longer receives jobs has already
+    // reported its failure, or has panicked, which ends the process.
 
     pub(super) fn log_job(&self, job: LogJob) {
         if let Some(open) = &self.open {
@@ -163,7 +168,8 @@ impl<F: Files> Instance<F> {
     }
 }
 
-/// An applier with the state before the first entry of the recovered log.
+/// Creates an applier, and restores `machine` from the snapshot in `recovered`, if there is a
+/// snapshot. No log entry is applied.
 pub(super) fn restored_applier<F: Files>(
     group: &str,
     store: &Store<F>,
@@ -198,7 +204,8 @@ fn is_form_unfinished<F: Files>(
     Ok(marker.is_some_and(|marker| marker.is_unfinished(log)))
 }
 
-/// What the store has; `None` if it has data but no cluster.
+/// Summarises the store's content for bootstrap. Returns `None` if the store has a log or snapshot
+/// but no cluster id.
 fn local_state(cluster: Option<ClusterId>, recovered: &Recovered) -> Option<LocalState> {
     if recovered.is_blank() {
         return Some(LocalState::Empty { seed: None });

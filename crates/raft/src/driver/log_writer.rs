@@ -1,7 +1,7 @@
-//! The thread that writes the log.
+//! The thread that writes the log to disk.
 //!
-//! It takes all queued writes, appends them, and syncs once. So the slower the disk is, the more
-//! goes into each sync.
+//! It appends all queued writes, and then syncs once. The slower the disk is, the more writes share
+//! each sync.
 
 use std::sync::mpsc::{Receiver, TryRecvError};
 
@@ -13,19 +13,21 @@ use crate::ids::Index;
 use crate::store::files::Files;
 use crate::store::{Log, StoreError};
 
-/// Bytes of entries in one sync. What is queued beyond that waits for the next one.
+/// The log writer stops adding writes to a batch when its entries reach this size. The remaining
+/// writes wait for the next sync.
 const MAX_BATCH_BYTES: usize = 16 * 1024 * 1024;
 
 pub(super) enum LogJob {
-    /// Write this to disk.
+    /// Appends this write to the log on disk, and syncs it.
     Write(Write),
-    /// Remove segments that are not needed by a log that starts here.
+    /// Deletes the log segments that contain only entries before this index.
     Compact(Index),
-    /// Try again to create the next segment in advance.
+    /// Retries creating the next log segment in advance, after an earlier attempt has failed.
     PrepareSegment,
 }
 
-/// Runs until the queue is closed and empty.
+/// Writes batches of jobs to the log until the queue is closed and empty. After a failed write, all
+/// further jobs are discarded.
 pub(super) fn run<F: Files>(
     group: &str,
     mut log: Log<F>,
@@ -47,7 +49,8 @@ pub(super) fn run<F: Files>(
             }
         };
         if let Err(error) = batch.carry_out(group, &mut log, reports) {
-            // A failed sync must not be repeated: the kernel may have dropped the data.
+            // Report the failure and discard all later jobs. A failed sync must not be retried,
+            // because the kernel may have dropped the data.
             let _ = reports.send(WorkerReport::WriteFailed(error));
             jobs.iter().for_each(drop);
             return;
@@ -62,7 +65,8 @@ pub(super) fn run<F: Files>(
 struct Batch {
     writes: Vec<Write>,
     bytes: usize,
-    /// The newest start of the log. It is applied after the writes, which is never too early.
+    /// The index from the newest `Compact` job in this batch. Compaction runs after all writes of
+    /// the batch, because delaying it is always safe.
     compact: Option<Index>,
     prepare_segment: bool,
 }
@@ -89,13 +93,15 @@ impl Batch {
         if let Some(last) = self.writes.last().map(|write| write.id) {
             log.append(&self.writes)?;
             log.sync()?;
-            // If the node's thread has ended, the remaining jobs are still written.
+            // Ignore a failure to report. If the node's thread has ended, the remaining jobs must
+            // still be written.
             let _ = reports.send(WorkerReport::Persisted {
                 write: last,
                 log_bytes: log.written_bytes(),
             });
-            // This comes after the report, so that nobody waits for it. It is repeated when the
-            // current segment is full.
+            // Create the next segment in advance only now, so that the report above is not delayed.
+            // After a failure, creating the segment is tried again, at the latest when the current
+            // segment is full.
             if let Err(error) = log.prepare() {
                 let _ = reports.send(WorkerReport::SegmentPrepared(Err(error)));
             }
@@ -103,7 +109,8 @@ impl Batch {
         if let Some(first) = self.compact
             && let Err(error) = log.compact(first)
         {
-            // The next snapshot removes them. If the disk has failed, the next write reports it.
+            // Only warn, because compaction after the next snapshot deletes these segments. If the
+            // disk has failed, the next write reports that.
             log::warn!(
                 "raft {group}: cannot remove log segments before {first}, will try again after \
                  the next snapshot: {error}"

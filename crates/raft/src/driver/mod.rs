@@ -1,4 +1,4 @@
-//! Runs a node: threads, clock, disk and network around the core.
+//! Runs a Raft node: connects the core with threads, the clock, the disk and the network.
 //!
 //! ```text
 //!       callers (handle)                       peers
@@ -14,44 +14,46 @@
 //! └──────────────┘  └────────────────────┘  └────────────────────┘
 //! ```
 //!
-//! Each Raft group has one thread that runs core and transport. It never waits for the disk, the
-//! state machine or another thread, so a slow disk delays acknowledgements, but not heartbeats.
-//! Three worker threads do the slow work, and report back. `node` has the loop; each of the other
-//! files handles one kind of input or output.
+//! Each Raft group has one thread, the node's thread, that runs the core and the transport. This
+//! thread never waits for the disk, the state machine or another thread, so a slow disk delays
+//! acknowledgements but not heartbeats. Three worker threads do the slow work and report their
+//! results. The module `node` has the event loop; each other module handles one kind of input or
+//! output.
 //!
-//! - **Batches.** One turn of the loop handles everything that has arrived, and then asks the core
-//!   once what to do. The log writer appends all queued writes, and syncs once.
-//! - **Order.** Each worker does its jobs in the order of its queue. Restoring a snapshot goes
-//!   through the applier's queue like entries do.
-//! - **Failures.** A failed write is never repeated: the node neither leads, votes nor acknowledges
-//!   until it is restarted. While a write hangs, it does not lead. A panic in any thread ends the
-//!   process. A failed snapshot is repeated later.
-//! - **Pauses.** Time in which the process did not run counts for no timeout. Everything that has
-//!   arrived is read before a peer counts as silent.
-//! - **Limits.** The queue for proposals is limited, the settings of the core limit what it hands
-//!   out, and the transport limits what arrives. Only requests from the node's owner have no limit:
-//!   they are few, and may come from the node's own thread, which cannot wait for itself.
+//! - **Batches.** Each iteration of the loop handles all input that has arrived, and then takes the
+//!   core's output once. The log writer appends all queued writes, and then syncs once.
+//! - **Order.** Each worker runs its jobs in the order of its queue. A snapshot to restore goes
+//!   through the applier's queue, so it stays in order with the entries.
+//! - **Failures.** A failed log write is never retried: the node does not lead, vote or acknowledge
+//!   until it is restarted. While a write hangs, the node does not lead. A panic in any thread ends
+//!   the process. A failed snapshot is retried later.
+//! - **Pauses.** Time in which the process did not run is excluded from all timeouts. All received
+//!   messages are read before a peer is considered to have timed out.
+//! - **Limits.** The queue of proposals is bounded, the core's settings bound its output, and the
+//!   transport bounds incoming messages. Only the queue of control requests from the application is
+//!   unbounded. Such requests are rare, and may come from the node's own thread, which would
+//!   deadlock on a full queue.
 
-mod node; // the loop, and the state of the node
+mod node; // the event loop, and the state of the node
 
-mod bootstrap; // joining a cluster
-mod disk; // a disk that hangs or is nearly full
-mod handle; // for callers: proposals, requests, status
-mod output; // what the core asks for
-mod peers; // messages from peers, and conflicts with them
-mod proposals; // commands on their way to the leader, and their results
-mod snapshots; // when they are taken, and the thread that writes and reads them
-mod status; // for statistics and operators
+mod bootstrap; // creates or joins a cluster
+mod disk; // detects a disk that hangs or is nearly full
+mod handle; // the application's interface: proposals, requests and status
+mod output; // carries out the core's output
+mod peers; // handles messages from peers, and conflicts with peers
+mod proposals; // passes commands to the leader, and their results back
+mod snapshots; // schedules snapshots, and has the thread that writes and reads them
+mod status; // the node's status, for statistics and operators
 
-mod applier; // applies committed entries
-mod instance; // store, core and workers
-mod log_writer; // writes the log
-mod preload; // builds the state machine before the start
+mod applier; // the thread that applies committed entries
+mod instance; // opens the store, and starts the core and the worker threads
+mod log_writer; // the thread that writes the log to disk
+mod preload; // loads the state machine from disk before the node starts
 mod workers; // the worker threads and their reports
 
-mod config; // what a node is started with
-mod queue; // queues into the node's thread
-mod system; // clock, threads, random numbers
+mod config; // the configuration with which a node is started
+mod queue; // the queues that carry input to the node's thread
+mod system; // access to the clock, threads and random numbers
 
 pub use config::{
     Config, MakeMachine, Network, NodeEvent, Notify, ProposalLimits, SNAPSHOT_AFTER_BYTES, Seed,

@@ -1,7 +1,8 @@
-//! The node's thread: its state, and the loop that runs everything.
+//! The state and the event loop of the node's thread.
 //!
-//! [`Node::turn`] is one pass of the loop. It takes in everything that has arrived, asks the core
-//! once what to do, and passes that on. So what arrives in a burst is sent and written together.
+//! [`Node::turn`] is one iteration of the loop. It handles all input that has arrived, takes the
+//! core's output once, and carries that output out. A burst of input is therefore sent and written
+//! as one batch.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -34,41 +35,43 @@ use crate::store::files::Files;
 use crate::transport::{ConnectionId, Transport, TransportConfig};
 use crate::wire::proposal::ProposalReply;
 
-/// The poll token of the waker.
+/// The mio token of the waker, through which other threads wake the node's thread.
 const WAKER: Token = Token(0);
 
-/// The first poll token of the transport.
+/// The first mio token that the transport may use for its sockets.
 const FIRST_TRANSPORT_TOKEN: usize = 1;
 
-/// A proposal without an answer is sent again after this many heartbeats.
+/// The number of heartbeat intervals after which an unanswered proposal is resent.
 const RESEND_HEARTBEATS: u64 = 10;
 
-/// The longest sleep, in milliseconds.
+/// The longest time that the node's thread waits for events before it runs its loop again.
 const MAX_SLEEP_MS: u64 = 100;
 
-/// After a longer turn or sleep than this, the thread did not run: the process or the machine was
-/// stopped, or others had the processor.
-const MAX_STEP_MS: u64 = 150;
+/// If one iteration of the loop, including its sleep, takes longer than this, the thread is assumed
+/// to have been paused: the process or machine was suspended, or got no CPU time.
+const PAUSE_THRESHOLD_MS: u64 = 150;
 
-/// This part of such a gap still counts as time, so that time passes on a node that is always late.
-const COUNTED_MS: u64 = 50;
+/// The part of a detected pause that still counts towards timeouts. Without it, no timeout would
+/// ever expire on a node that is late in every iteration of its loop.
+const COUNTED_PAUSE_MS: u64 = 50;
 
-/// Gaps from this length on are logged.
+/// A pause of the node's thread is logged as a warning if it lasts at least this long.
 const LOGGED_GAP_MS: u64 = 1_000;
 
-/// How often a poll is repeated if signals interrupt it.
+/// The maximum number of attempts to poll for events if signals keep interrupting the call.
 const MAX_POLL_ATTEMPTS: usize = 8;
 
-/// The status is published at most this often, in milliseconds.
+/// The minimum interval between two updates of the published status.
 const STATUS_MS: u64 = 20;
 
-/// A running node, as its thread sees it.
+/// The complete state of a running node, owned by the node's thread.
 pub(super) struct Node<F: Files> {
     pub(super) files: F,
     pub(super) config: Config,
     pub(super) make_machine: MakeMachine,
     pub(super) notify: Notify,
-    /// The table from running standalone, until the node belongs to a cluster.
+    /// The table that the node had in standalone mode, which a new cluster may start with. `None`
+    /// once the node belongs to a cluster.
     pub(super) seed: Option<Seed>,
     poll: Poll,
     pub(super) waker: Arc<LoopWaker>,
@@ -77,54 +80,60 @@ pub(super) struct Node<F: Files> {
     pub(super) requests: Receiver<Request>,
     pub(super) instance: Instance<F>,
     pub(super) bootstrap: Bootstrap,
-    /// The cluster that this node belongs to, as reported to peers. While a node receives its
-    /// first snapshot, its store is still empty.
+    /// The id of this node's cluster, as reported to peers. It can be set while the store is still
+    /// empty, during the transfer of the node's first snapshot.
     pub(super) cluster: Option<ClusterId>,
-    /// The cluster whose leader has added this node, until the store has its id.
+    /// The id of the cluster whose leader has just added this node. It is kept here until it has
+    /// been written to the store.
     pub(super) joining: Option<ClusterId>,
-    /// When bootstrap last got the state of the log.
+    /// When `bootstrap` was last updated with the end of the log and the current leader.
     pub(super) log_reported_at: NodeTime,
     pub(super) lease: LeaseWriter,
     pub(super) client: Client,
-    /// Who waits for the results of commands, while this node leads.
+    /// The proposers that are waiting for this node, as leader, to return the results of their
+    /// commands.
     pub(super) pending: PendingReplies<Requester>,
-    /// Replies to other nodes, sent at the end of the turn.
+    /// The replies to other nodes' proposals, by connection. They are collected and sent once per
+    /// iteration of the loop.
     pub(super) replies: BTreeMap<ConnectionId, Vec<ProposalReply>>,
-    /// The clusters of connected peers.
+    /// The cluster id that each connected peer has reported in its handshake.
     pub(super) peer_clusters: BTreeMap<NodeId, ClusterId>,
     pub(super) conflicts: Conflicts,
     pub(super) snapshots: SnapshotSchedule,
     pub(super) disk: DiskSpace,
-    /// Whether the state machine was told that this node leads.
-    pub(super) machine_leads: bool,
-    /// Voters and learners, as last logged.
+    /// Whether the state machine has been notified that this node is the leader.
+    pub(super) machine_is_leader: bool,
+    /// The lists of voters and of learners that were last written to the program's log, kept to
+    /// avoid repeating that message.
     pub(super) logged_members: (String, String),
     pub(super) trouble: Option<Trouble>,
     pub(super) counters: Counters,
     pub(super) status: Arc<Mutex<Option<Status>>>,
     pub(super) status_at: NodeTime,
-    /// Whether `progress` has changed since the status was published. Other changes wait for the next turn.
+    /// Whether the role, the leader or the applied index has changed since the status was
+    /// published. If so, the thread wakes up to publish the status. Other changes wait until the
+    /// loop runs anyway.
     pub(super) is_status_old: bool,
     progress: Option<(Role, Option<NodeId>, Index)>,
     pub(super) now: NodeTime,
     stopping: Stopping,
 }
 
-/// Whether the node is about to stop.
+/// The progress of the node's shutdown.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Stopping {
     No,
-    /// It first transfers leadership, and waits for that until this time.
+    /// The node is transferring leadership before it stops. It stops at this time at the latest.
     TransferringLeadership(NodeTime),
-    /// At the end of this turn.
+    /// The node stops after the current iteration of its loop.
     Now,
 }
 
-/// Starts a node: opens its store, restores its state machine, listens, and runs until it is
-/// stopped. `seed` is the table from running standalone, for a new cluster.
+/// Starts a node: opens its store, restores its state machine, listens for peers, and spawns its
+/// threads. `seed` is the node's table from standalone mode, which a new cluster may start with.
 ///
 /// # Errors
-/// If the store or its snapshot cannot be used, or if an address is not available.
+/// Fails if the store or its snapshot cannot be used, or if a listen address is not available.
 pub fn start<F: Files>(
     files: F,
     config: Config,
@@ -136,10 +145,11 @@ pub fn start<F: Files>(
     start_with_lease(files, config, lease, make_machine, seed, notify)
 }
 
-/// [`start`] for an owner that needs the reader of the lease before the node can start.
+/// Starts a node like [`start`], but with a lease that the caller has created. This lets the caller
+/// hand out lease readers before the node starts.
 ///
 /// # Errors
-/// As [`start`].
+/// Fails in the same cases as [`start`].
 pub fn start_with_lease<F: Files>(
     files: F,
     config: Config,
@@ -151,11 +161,12 @@ pub fn start_with_lease<F: Files>(
     start_preloaded(files, config, lease, (make_machine, None), seed, notify)
 }
 
-/// [`start_with_lease`], with a state machine that was read in advance. If the store does not continue
-/// its state, a new one is made.
+/// Starts a node like [`start_with_lease`], but can reuse a state machine that was loaded in
+/// advance. If the store's log does not continue from the preloaded state, a new state machine is
+/// created and restored instead.
 ///
 /// # Errors
-/// As [`start`].
+/// Fails in the same cases as [`start`].
 pub fn start_preloaded<F: Files>(
     files: F,
     config: Config,
@@ -206,7 +217,8 @@ pub fn start_preloaded<F: Files>(
         },
     );
     let (proposal_sender, proposals) = queue(Some(MAX_QUEUED_PROPOSALS), &waker);
-    // Requests are few, and may come from the node's own thread.
+    // The request queue is unbounded. Requests are rare, and the node's own thread may send them,
+    // so a full queue could deadlock.
     let (request_sender, requests) = queue(None, &waker);
     let lease_reader = lease.reader();
     let unfinished_form = instance.unfinished_form;
@@ -233,7 +245,7 @@ pub fn start_preloaded<F: Files>(
         conflicts: Conflicts::default(),
         snapshots: SnapshotSchedule::default(),
         disk: DiskSpace::default(),
-        machine_leads: false,
+        machine_is_leader: false,
         logged_members: Default::default(),
         trouble: None,
         counters: Counters::default(),
@@ -274,8 +286,8 @@ impl<F: Files> Node<F> {
         self.end();
     }
 
-    /// One pass of the loop. Everything that has arrived is handled before any timeout, and before
-    /// anything is sent.
+    /// Runs one iteration of the event loop. Received messages and worker reports are handled
+    /// first, before timeouts are checked and before anything is sent.
     fn turn(&mut self) {
         self.counters.turns += 1;
         self.instance.core.set_time(self.now);
@@ -313,14 +325,14 @@ impl<F: Files> Node<F> {
         }
     }
 
-    /// Reads the clock. If this thread did not run for a while, that time does not count: peers
-    /// were not silent, the disk was not slow, and all timeouts have as much time left as before.
-    /// What has arrived meanwhile is read first.
+    /// Updates `self.now` from the clock. If this thread was paused, extends all timeouts by the
+    /// pause, so that peers and the disk are not blamed for it. Also reads the messages that
+    /// arrived during the pause.
     fn update_time(&mut self, events: &mut Events) {
         let now = boot_time();
         let passed_ms = now.since(self.now);
-        if passed_ms > MAX_STEP_MS {
-            let gap_ms = passed_ms - COUNTED_MS;
+        if passed_ms > PAUSE_THRESHOLD_MS {
+            let gap_ms = passed_ms - COUNTED_PAUSE_MS;
             if gap_ms >= LOGGED_GAP_MS {
                 log::warn!(
                     "raft {}: this node did not run for {}.{} s: the process or machine was \
@@ -338,7 +350,8 @@ impl<F: Files> Node<F> {
         self.now = now;
     }
 
-    /// Waits until something arrives or is due.
+    /// Blocks until a socket is ready, another thread has queued work, or the next deadline is
+    /// reached.
     fn sleep(&mut self, events: &mut Events) {
         self.waker.before_sleep();
         let timeout = self.time_to_next_deadline();
@@ -346,16 +359,17 @@ impl<F: Files> Node<F> {
         self.waker.after_sleep();
     }
 
-    /// Waits for events, and passes them to the transport.
+    /// Waits up to `timeout` for socket events, and passes them to the transport.
     fn poll(&mut self, events: &mut Events, mut timeout: Duration) {
         for _ in 0..MAX_POLL_ATTEMPTS {
             match self.poll.poll(events, Some(timeout)) {
                 Ok(()) => break,
-                // A process that continues after SIGSTOP gets this before any event.
+                // Poll again without waiting. A process that resumes after SIGSTOP gets `EINTR`
+                // first, even if events are ready.
                 Err(error) if error.kind() == std::io::ErrorKind::Interrupted => {
                     timeout = Duration::ZERO;
                 }
-                // Only possible if the poll's own descriptor is invalid.
+                // Any other error means that the poll's own file descriptor is invalid.
                 Err(error) => panic!("raft {}: poll: {error}", self.config.group),
             }
         }
@@ -391,8 +405,8 @@ impl<F: Files> Node<F> {
         Duration::from_millis(until.since(boot_time()))
     }
 
-    /// Begins to stop. A leader first transfers leadership to the voter that has most of the log,
-    /// so that the cluster does not wait for an election timeout.
+    /// Starts the node's shutdown. A leader first transfers leadership to the voter with the
+    /// longest log, so that the cluster does not have to wait for an election timeout.
     pub(super) fn begin_to_stop(&mut self) {
         let deadline = self.now.plus(self.config.settings.election_max_ms);
         self.stopping = match self.step_down() {
@@ -401,8 +415,8 @@ impl<F: Files> Node<F> {
         };
     }
 
-    /// Begins to transfer leadership to the voter with the longest log. Returns false if this node
-    /// does not lead, or there is no successor.
+    /// Starts transferring leadership to the responsive voter with the longest log. Returns `false`
+    /// if this node is not the leader, or if there is no such voter.
     pub(super) fn step_down(&mut self) -> bool {
         let core = &mut self.instance.core;
         let timeout_ms = self.config.settings.election_max_ms;
@@ -418,7 +432,8 @@ impl<F: Files> Node<F> {
     fn end(&mut self) {
         self.lease.end();
         self.client.stop(ProposalError::Stopped);
-        // Dropping the queue reports to all waiting and later proposals that the node has stopped.
+        // Drop the receiver of the proposal queue, so that all queued and future proposals fail
+        // with `ProposalError::Stopped`.
         self.proposals = crossbeam_channel::never();
         self.instance.close();
         self.publish_status();

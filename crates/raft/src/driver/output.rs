@@ -1,4 +1,5 @@
-//! Carries out what the core asks for, and handles its events.
+//! Carries out the core's output: sends messages, passes jobs to the worker threads, and handles
+//! the core's events.
 
 use super::applier::ApplierJob;
 use super::config::NodeEvent;
@@ -12,8 +13,9 @@ use crate::ids::{Index, NodeId, Term};
 use crate::store::files::Files;
 
 impl<F: Files> Node<F> {
-    /// Messages to peers go first: they still have to travel before the disks of the peers can
-    /// work, and a worker that is woken here competes with sending.
+    /// Carries out one batch of the core's output. Messages to peers are sent before any worker
+    /// gets a job, because the peers can start their own disk writes only when the messages arrive,
+    /// and a woken worker would compete with sending for the CPU.
     pub(super) fn carry_out(&mut self, output: Output) {
         let Output {
             messages,
@@ -81,7 +83,7 @@ impl<F: Files> Node<F> {
                 self.notify(NodeEvent::Leader(leader));
             }
             CoreEvent::LeaderReady(term) => {
-                self.machine_leads = true;
+                self.machine_is_leader = true;
                 self.instance.applier_job(ApplierJob::BecameLeader(term));
             }
             CoreEvent::Lease(grant) => self.lease.granted(grant),
@@ -110,7 +112,7 @@ impl<F: Files> Node<F> {
             self.counters.elections_won += 1;
         } else {
             self.reject_pending();
-            if std::mem::take(&mut self.machine_leads) {
+            if std::mem::take(&mut self.machine_is_leader) {
                 self.instance.applier_job(ApplierJob::CeasedToLead);
             }
         }

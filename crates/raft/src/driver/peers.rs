@@ -1,5 +1,6 @@
-//! Messages from peers, and conflicts: peers and this node that reject each other until an
-//! operator corrects something.
+//! Handles messages and connection events from peers, and tracks conflicts. A conflict is a
+//! misconfiguration that makes this node and a peer reject each other until an operator corrects
+//! it.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -15,27 +16,27 @@ use crate::wire::Purpose;
 use crate::wire::error::ProtocolError;
 use crate::wire::rejection::Rejection;
 
-/// Why this node and a peer reject each other.
+/// The reason why this node and a peer refuse to connect to each other.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum Conflict {
-    /// Settings that must be the same on all nodes differ.
+    /// The two nodes have different values for settings that must be identical on all nodes.
     #[error(
         "settings that must be the same on all nodes differ: {ours} on this node, {theirs} on the \
          peer"
     )]
     SharedSettings {
-        /// The settings of this node, for humans.
+        /// A human-readable description of this node's settings.
         ours: String,
-        /// The settings of the peer, for humans.
+        /// A human-readable description of the peer's settings.
         theirs: String,
     },
-    /// Another running node has this node's id.
+    /// Another running node uses this node's id.
     #[error("another running node has the id of this node: give one of them another id")]
     DuplicateId,
-    /// Two running nodes have the peer's id.
+    /// Two different running nodes both use the peer's id.
     #[error("two running nodes have the id of this peer: give one of them another id")]
     DuplicatePeer,
-    /// The peer belongs to another cluster than this node.
+    /// The peer and this node belong to different clusters.
     #[error(
         "the peer belongs to cluster {theirs}, but this node belongs to {ours} (file {identity}). \
          On the node that is wrong, stop tcpffee, move the folder of that file away, and start it \
@@ -43,33 +44,34 @@ pub enum Conflict {
          `tcpffee cluster form`"
     )]
     Cluster {
-        /// This node's cluster.
+        /// The id of this node's cluster.
         ours: ClusterId,
-        /// The file with the id of this node's cluster.
+        /// The path of the file that stores this node's cluster id.
         identity: PathBuf,
-        /// The peer's cluster.
+        /// The id of the peer's cluster.
         theirs: ClusterId,
     },
-    /// The secrets differ, or one side has none.
+    /// The two nodes have different peer secrets, or only one of the nodes has a secret.
     #[error("the peer secrets differ: compare peer_secret_file on both")]
     Secret,
-    /// The two nodes have no version of the protocol in common.
+    /// The two nodes support no common version of the peer protocol.
     #[error(
         "the peer supports only versions {lowest} to {newest} of the protocol: upgrade the older \
          node"
     )]
     Version {
-        /// The oldest version that the peer supports.
+        /// The oldest protocol version that the peer supports.
         lowest: u8,
-        /// The newest one.
+        /// The newest protocol version that the peer supports.
         newest: u8,
     },
-    /// This node is not in the peer's configuration.
+    /// The peer's configuration does not list this node among its peers.
     #[error("this node is missing from the [[peers]] of the peer")]
     NotAPeer,
 }
 
-/// Conflicts that have occurred lately, with the time of the last occurrence.
+/// The current reason why each rejected peer cannot connect, with the time at which that rejection
+/// last occurred.
 #[derive(Debug, Default)]
 pub(super) struct Conflicts(BTreeMap<NodeId, (Conflict, NodeTime)>);
 
@@ -109,7 +111,8 @@ impl<F: Files> Node<F> {
                         Some(cluster) => self.peer_clusters.insert(peer, cluster),
                         None => self.peer_clusters.remove(&peer),
                     };
-                    // Two nodes with one id are a conflict even while one of them is connected.
+                    // A successful connection ends the conflict with this peer, unless two nodes
+                    // use the peer's id. That conflict persists while one of the two is connected.
                     if self.conflicts.get(peer) != Some(&Conflict::DuplicatePeer) {
                         self.end_conflict(peer);
                     }
@@ -124,7 +127,8 @@ impl<F: Files> Node<F> {
                     self.bootstrap.peer_down(peer);
                     self.instance.core.unreachable(peer);
                 }
-                // Proposals on the old connection are lost, or wait for the new one.
+                // The connection for proposals was opened or closed. Make the client resend its
+                // commands, because commands on the old connection may be lost.
                 TransportEvent::PeerUp {
                     peer,
                     purpose: Purpose::Proposals,
@@ -138,14 +142,16 @@ impl<F: Files> Node<F> {
                     peer: Some(peer),
                     error,
                 } => self.connection_rejected(peer, &error),
-                // Not a configured peer: the transport logs it.
+                // The rejected node is not a configured peer. The transport has already logged the
+                // rejection.
                 TransportEvent::Rejected { peer: None, .. } => {}
             }
         }
     }
 
-    /// While this node has no cluster, it only accepts messages from peers whose cluster is known:
-    /// the messages may add it to that cluster.
+    /// Passes a Raft message to the core. A node that has no cluster yet accepts messages only from
+    /// peers whose cluster it may join, because such a message can make it a member of that
+    /// cluster.
     fn receive_message(&mut self, envelope: Envelope) {
         let mut cluster = None;
         if self.cluster.is_none() {
@@ -163,7 +169,8 @@ impl<F: Files> Node<F> {
         }
     }
 
-    /// One side has rejected the other in a handshake.
+    /// Handles a handshake in which this node or `peer` has rejected the other, and reports a
+    /// conflict if an operator must act.
     fn connection_rejected(&mut self, peer: NodeId, error: &ProtocolError) {
         if let ProtocolError::PeerRejected(reason) | ProtocolError::RejectedByPeer(reason) = error
             && let Rejection::Cluster { found, expected } = reason
@@ -190,7 +197,8 @@ impl<F: Files> Node<F> {
         self.check_removal();
     }
 
-    /// The conflict behind a rejected handshake; `None` if only the transport logs it.
+    /// Converts the error of a failed handshake to the conflict that is shown to operators. Returns
+    /// `None` for other errors, which only the transport logs.
     fn conflict(&self, error: &ProtocolError) -> Option<Conflict> {
         Some(match error {
             ProtocolError::PeerRejected(Rejection::SharedSettings { found, expected }) => {
@@ -228,7 +236,8 @@ impl<F: Files> Node<F> {
         })
     }
 
-    /// `None` if this node has no cluster, or has joined the peer's cluster meanwhile.
+    /// Builds the conflict for a peer that belongs to the cluster `theirs`. Returns `None` if this
+    /// node has no cluster, or has joined that cluster in the meantime.
     fn cluster_conflict(&self, theirs: ClusterId) -> Option<Conflict> {
         let ours = self.cluster.filter(|ours| *ours != theirs)?;
         Some(Conflict::Cluster {
@@ -250,10 +259,11 @@ impl<F: Files> Node<F> {
         }
     }
 
-    /// Ends conflicts that have not occurred again, for example with a peer that was removed.
+    /// Clears the conflicts that have not recurred for a while, for example because the peer was
+    /// removed from the configuration.
     pub(super) fn end_old_conflicts(&mut self) {
         let limits = self.config.network.limits;
-        // Long enough for two attempts to connect.
+        // A conflict expires after the time that two connection attempts can take.
         let lasting_ms = 2 * (limits.reconnect_max_ms + limits.handshake_ms);
         let conflicts = self.conflicts.0.iter();
         let old = conflicts.filter(|(_, (_, last))| self.now.since(*last) > lasting_ms);
@@ -268,9 +278,10 @@ impl<F: Files> Node<F> {
         }
     }
 
-    /// A node that is removed while it is off cannot connect afterwards, so no leader can tell it.
-    /// It counts as removed if most other voters do not have it among their peers. Voters that
-    /// it does not list itself, such as its replacement, cannot be asked.
+    /// Marks this node as removed from the cluster if most other voters reject it as an unknown
+    /// peer. A node that was removed while it was offline cannot connect any more, so no leader can
+    /// notify it. Voters that are missing from this node's own configuration, such as its
+    /// replacement, are ignored, because this node never contacts them.
     fn check_removal(&mut self) {
         let own = self.config.node;
         let membership = self.instance.core.membership();

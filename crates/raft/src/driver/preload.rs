@@ -1,4 +1,5 @@
-//! Builds the state machine while another process still runs the node, so that the start is short.
+//! Loads the state machine from disk while another process still runs the node. This shortens the
+//! pause when the new process takes over.
 
 use std::path::Path;
 
@@ -10,17 +11,20 @@ use crate::ids::{NodeId, StoreId};
 use crate::machine::StateMachine;
 use crate::store;
 
-/// A state machine with what a store had committed when it was read.
+/// A state machine that was loaded before the node starts. It contains all entries that were
+/// committed in the store at the time of loading.
 pub struct Preloaded {
     store: StoreId,
     applier: Applier,
 }
 
 impl Preloaded {
-    /// Reads the store in a folder into an empty machine. Changes no file and takes no lock.
+    /// Loads the snapshot and the committed entries from `folder` into `machine`, which must be
+    /// empty. This changes no file and takes no lock, so another process may be using the store.
     ///
     /// # Errors
-    /// The store cannot be read, perhaps because it has changed meanwhile.
+    /// Fails if the store cannot be read, for example because the other process has changed it
+    /// during reading.
     pub fn read(
         group: &str,
         folder: &Path,
@@ -28,7 +32,7 @@ impl Preloaded {
         machine: Box<dyn StateMachine>,
     ) -> Result<Preloaded, StartError> {
         let (store, identity, recovered) =
-            store::open_dry(folder, node).map_err(|source| StartError::Store {
+            store::open_dry_run(folder, node).map_err(|source| StartError::Store {
                 group: group.to_owned(),
                 source,
             })?;
@@ -40,8 +44,14 @@ impl Preloaded {
         })
     }
 
-    /// The applier with all that is committed now. `None` if the log does not continue its state.
-    pub(super) fn continued(mut self, store: StoreId, recovered: &Recovered) -> Option<Applier> {
+    /// Applies the entries that were committed since preloading, and returns the applier. Returns
+    /// `None` if `store` is a different store, or if its log does not continue from the preloaded
+    /// state.
+    pub(super) fn into_current_applier(
+        mut self,
+        store: StoreId,
+        recovered: &Recovered,
+    ) -> Option<Applier> {
         (self.store == store && self.applier.catch_up(recovered)).then_some(self.applier)
     }
 }

@@ -1,5 +1,5 @@
-//! Proposals: this node's own, which go to the leader, and those that this node receives as the
-//! leader.
+//! Sends this node's own proposals to the leader, and handles the proposals that this node receives
+//! as leader.
 
 use super::applier::CommandResult;
 use super::handle::Proposal;
@@ -12,31 +12,33 @@ use crate::store::files::Files;
 use crate::transport::ConnectionId;
 use crate::wire::proposal::{ProposalOutcome, ProposalReply, ProposalRequest};
 
-/// Local proposals accepted in one turn.
+/// The maximum number of this node's own proposals that one iteration of the loop takes from the
+/// queue.
 const MAX_PER_TURN: usize = 4096;
 
-/// Bytes of commands in one message to the leader.
+/// A message with proposals for the leader takes no more commands once it has reached this size.
 const BATCH_BYTES: usize = 1024 * 1024;
 
-/// Who waits for the result of a command on the leader.
+/// Identifies the proposer to which the leader must return a command's result.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Requester {
-    /// This node's own client.
+    /// The command was proposed on this node.
     Local {
-        /// The number of the command.
+        /// The command's sequence number in this node's proposal client.
         sequence: u64,
     },
-    /// Another node.
+    /// The command was forwarded by another node.
     Peer {
         /// The connection on which the command arrived.
         connection: ConnectionId,
-        /// The number that the reply needs.
+        /// The id of the peer's request, which the reply must repeat.
         id: u64,
     },
 }
 
 impl<F: Files> Node<F> {
-    /// Accepts proposals from [`super::Handle::propose`].
+    /// Moves the commands that [`super::Handle::propose`] has queued into this node's proposal
+    /// client.
     pub(super) fn accept_proposals(&mut self) {
         for _ in 0..MAX_PER_TURN {
             let Ok(proposal) = self.proposals.try_recv() else {
@@ -53,7 +55,8 @@ impl<F: Files> Node<F> {
         }
     }
 
-    /// Sends this node's own commands to the leader.
+    /// Sends this node's pending commands to the leader, or proposes them directly if this node is
+    /// the leader.
     pub(super) fn send_proposals(&mut self) {
         let mut commands = Vec::new();
         let time = self.instance.core.log_time();
@@ -73,8 +76,8 @@ impl<F: Files> Node<F> {
         }
     }
 
-    /// Sends this node's own commands to the leader that the core knows. Another node may have
-    /// named an older one.
+    /// Points the proposal client at the leader that the core currently follows. This overrides any
+    /// redirect from a peer, which may have named an outdated leader.
     pub(super) fn route_to_leader(&mut self) {
         self.client.set_leader(match self.instance.core.leader() {
             Some(id) if id == self.config.node => Leader::ThisNode,
@@ -100,7 +103,8 @@ impl<F: Files> Node<F> {
             let sequences: Vec<u64> = batch.iter().map(|one| one.id).collect();
             has_room = has_room && self.transport.propose(peer, batch).is_ok();
             if !has_room {
-                // There is no connection, or its buffer is full: try again later.
+                // The leader is not connected, or the send buffer is full. Make the client retry
+                // these commands later.
                 for sequence in sequences {
                     let (route, later) = (Leader::Peer(peer), Reply::Refused(RefusalCode::Later));
                     self.client.replied(route, sequence, later, self.now);
@@ -112,7 +116,7 @@ impl<F: Files> Node<F> {
         }
     }
 
-    /// Commands have arrived from another node.
+    /// Proposes the commands that another node has forwarded to this node.
     pub(super) fn receive_proposals(
         &mut self,
         connection: ConnectionId,
@@ -124,7 +128,8 @@ impl<F: Files> Node<F> {
         }
     }
 
-    /// Proposes a command to the core, unless a copy of it is pending already.
+    /// Proposes a command to the core, and registers `requester` for the result. If the same
+    /// command is already pending, it is not appended again.
     fn propose(&mut self, command: Command, requester: Requester) {
         let Err(requester) = self.pending.join(&command, requester) else {
             return;
@@ -138,7 +143,8 @@ impl<F: Files> Node<F> {
         }
     }
 
-    /// The applier has the result of a command.
+    /// Returns the result of an applied command to the proposer that is waiting for it, if there is
+    /// any.
     pub(super) fn command_applied(&mut self, CommandResult { position, result }: CommandResult) {
         match self.pending.applied(position) {
             Some(Ok(requester)) => {
@@ -148,13 +154,15 @@ impl<F: Files> Node<F> {
                 };
                 self.reply(requester, reply);
             }
-            // Another leader's entry has replaced the command.
+            // The entry at this index is from a different leader, so the requester's command was
+            // lost and must be resent.
             Some(Err(requester)) => self.reply_not_leader(requester),
             None => {}
         }
     }
 
-    /// This node no longer leads: all pending commands have to be sent to the next leader.
+    /// Replies "not leader" to all pending commands, so that their proposers resend them to the
+    /// next leader.
     pub(super) fn reject_pending(&mut self) {
         for requester in self.pending.clear() {
             self.reply_not_leader(requester);
@@ -181,9 +189,10 @@ impl<F: Files> Node<F> {
         }
     }
 
-    /// Replies have arrived from the leader.
+    /// Passes a peer's replies to this node's proposals on to the proposal client.
     pub(super) fn receive_replies(&mut self, from: NodeId, replies: Vec<ProposalReply>) {
-        // Used if the other node does not lead and knows no leader.
+        // If the peer replies "not leader" without naming a leader, fall back to the leader that
+        // this node follows.
         let known = self.instance.core.leader().filter(|leader| *leader != from);
         for ProposalReply { id, outcome } in replies {
             let reply = match outcome {
@@ -199,10 +208,10 @@ impl<F: Files> Node<F> {
         }
     }
 
-    /// Sends the collected replies to other nodes.
+    /// Sends the replies that have been collected for other nodes' proposals.
     pub(super) fn send_replies(&mut self) {
         for (connection, replies) in std::mem::take(&mut self.replies) {
-            // If the connection is gone, the other node sends the command again.
+            // Ignore errors. If the connection is closed, the other node resends its commands.
             let _ = self.transport.reply(connection, replies);
         }
     }

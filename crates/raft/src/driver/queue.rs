@@ -1,4 +1,5 @@
-//! Queues into the node's thread, and its waker.
+//! The queues that carry work to the node's thread, and the waker that interrupts that thread's
+//! sleep.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering, fence};
@@ -6,7 +7,8 @@ use std::sync::atomic::{AtomicBool, Ordering, fence};
 use crossbeam_channel::{Receiver, SendError, Sender, TrySendError, bounded, unbounded};
 use mio::Waker;
 
-/// Wakes the node's thread if it sleeps. This takes at most one system call per sleep.
+/// Wakes the node's thread if it is sleeping. However many items are queued, waking costs at most
+/// one system call per sleep.
 #[derive(Debug)]
 pub(super) struct LoopWaker {
     waker: Waker,
@@ -21,18 +23,20 @@ impl LoopWaker {
         })
     }
 
-    /// Call it after something has been queued.
+    /// Wakes the node's thread if it is sleeping. Must be called after an item has been queued.
     fn wake(&self) {
-        // Pairs with the fence in `before_sleep`: either the thread sees what was queued, or this
-        // sees that the thread sleeps.
+        // This fence pairs with the fence in `before_sleep`. Either the node's thread sees the
+        // queued item, or this thread sees that `is_asleep` is set.
         fence(Ordering::SeqCst);
         if self.is_asleep.load(Ordering::Relaxed) && self.is_asleep.swap(false, Ordering::Relaxed) {
-            // Fails only if the kernel has no memory for a counter that exists already.
+            // Ignore the error: writing to the existing eventfd fails only if the kernel is out of
+            // memory.
             let _ = self.waker.wake();
         }
     }
 
-    /// The thread is about to sleep. It has to check all queues once more after this.
+    /// Marks the node's thread as sleeping. The thread must check all its queues once more after
+    /// this call, before it really sleeps.
     pub(super) fn before_sleep(&self) {
         self.is_asleep.store(true, Ordering::Relaxed);
         fence(Ordering::SeqCst);
@@ -43,7 +47,7 @@ impl LoopWaker {
     }
 }
 
-/// The sending end of a queue into the node's thread.
+/// The sending end of a queue to the node's thread. Sending also wakes that thread.
 #[derive(Debug)]
 pub(super) struct QueueSender<T> {
     sender: Sender<T>,
@@ -59,8 +63,8 @@ impl<T> Clone for QueueSender<T> {
     }
 }
 
-/// Creates a queue. It needs to be without a limit if the node's thread itself may send: that
-/// thread cannot wait for itself.
+/// Creates a queue to the node's thread, with room for `limit` items. Use `None` (unbounded) if the
+/// node's thread may itself send to the queue, because it would deadlock on a full queue.
 pub(super) fn queue<T>(
     limit: Option<usize>,
     waker: &Arc<LoopWaker>,
@@ -74,20 +78,20 @@ pub(super) fn queue<T>(
 }
 
 impl<T> QueueSender<T> {
-    /// Queues the item; waits while the queue is full.
+    /// Queues the item and wakes the node's thread. Blocks while the queue is full.
     ///
     /// # Errors
-    /// Returns the item if the thread has ended.
+    /// Returns the item if the node's thread has dropped the receiver.
     pub(super) fn send(&self, item: T) -> Result<(), T> {
         let sent = self.sender.send(item).map_err(|SendError(item)| item);
         self.waker.wake();
         sent
     }
 
-    /// Queues the item without waiting.
+    /// Queues the item without blocking, and wakes the node's thread.
     ///
     /// # Errors
-    /// Returns the item if the queue is full or the thread has ended.
+    /// Returns the item if the queue is full, or if the node's thread has dropped the receiver.
     pub(super) fn try_send(&self, item: T) -> Result<(), TrySendError<T>> {
         let sent = self.sender.try_send(item);
         self.waker.wake();

@@ -1,14 +1,15 @@
-//! Snapshots: when the node takes one, and the thread that writes, receives and sends them.
+//! Decides when the node takes a snapshot, and runs the thread that writes, receives and reads
+//! snapshots.
 //!
-//! The thread stores and reads pieces for other nodes between two pieces of its own snapshot, so
-//! that a large state does not delay a follower.
+//! The thread writes this node's own snapshot piece by piece, and handles chunks from or for other
+//! nodes between the pieces. Writing a large snapshot therefore does not delay a follower.
 
 use std::io::Read;
 use std::sync::Arc;
 
 use crossbeam_channel::{Receiver, Sender, TryRecvError};
 
-use super::applier::{ApplierJob, MarkedState, OpenedSnapshot, SnapshotContent};
+use super::applier::{ApplierJob, CapturedState, OpenedSnapshot, SnapshotContent};
 use super::log_writer::LogJob;
 use super::node::Node;
 use super::queue::QueueSender;
@@ -22,33 +23,36 @@ use crate::settings::Settings;
 use crate::store::files::Files;
 use crate::store::{SnapshotWriter, Snapshots, StoreError};
 
-/// The pause after a failed snapshot, in milliseconds.
+/// How long the node waits after a failed snapshot before it tries again.
 const RETRY_MS: u64 = 10_000;
 
-/// While a follower receives a snapshot, the log may grow to this many times the usual size: the
-/// next snapshot would cut entries that the follower needs. A log that is half full does not wait,
-/// because nothing works once it is full.
+/// While a follower is receiving a snapshot, the next snapshot is postponed until the log has grown
+/// by this multiple of the usual amount. The next snapshot would compact entries that the follower
+/// still needs. A log at half of its size limit is never kept waiting, because a full log rejects
+/// all proposals.
 const MAX_DELAY_FACTOR: usize = 4;
 
-/// What decides when the next snapshot is taken.
+/// The state from which the node decides when to take its next snapshot.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(super) struct SnapshotSchedule {
-    /// Bytes by which the log on disk has grown since the node was started.
+    /// The number of bytes written to the log on disk since the store was opened.
     log_bytes: u64,
-    /// The same when the newest snapshot was marked.
+    /// The value of `log_bytes` when the last snapshot was started.
     log_bytes_at_snapshot: u64,
-    /// Take one as soon as possible, even if little has changed.
+    /// Whether a snapshot must be taken as soon as possible, even if the log has grown little.
     pub(super) is_requested: bool,
-    /// One is being written.
+    /// Whether a snapshot is currently being taken.
     in_progress: bool,
-    /// The end of the pause after a failure.
+    /// The earliest time for the next attempt after a snapshot has failed.
     not_before: NodeTime,
-    /// The write that replaces the log by a leader's snapshot, until it is on disk.
+    /// The pending log write that installs a snapshot from the leader, with that snapshot's
+    /// position. Old segments and snapshots are deleted once this write is on disk.
     replacing_log: Option<(WriteId, Position)>,
 }
 
 impl<F: Files> Node<F> {
-    /// Starts a snapshot if one is due.
+    /// Starts taking a snapshot if the log has grown enough or a snapshot was requested, unless a
+    /// snapshot is already in progress.
     pub(super) fn take_snapshot_if_due(&mut self) {
         let core = &self.instance.core;
         let is_possible = self.instance.is_open()
@@ -61,7 +65,7 @@ impl<F: Files> Node<F> {
             self.snapshots.in_progress = true;
             self.snapshots.is_requested = false;
             self.snapshots.log_bytes_at_snapshot = self.snapshots.log_bytes;
-            self.instance.applier_job(ApplierJob::Mark);
+            self.instance.applier_job(ApplierJob::CaptureState);
         }
     }
 
@@ -73,7 +77,8 @@ impl<F: Files> Node<F> {
             election_max_ms,
             ..
         } = self.config.settings;
-        // Entries that stay in the log after a snapshot are no reason for the next one.
+        // Do not count the `tail_bytes` that compaction always keeps, because a new snapshot would
+        // not free them.
         let removable = core.log_bytes().saturating_sub(tail_bytes);
         if self.snapshots.is_requested || removable >= max_log_bytes.saturating_sub(tail_bytes) / 2
         {
@@ -96,7 +101,7 @@ impl<F: Files> Node<F> {
     pub(super) fn snapshot_taken(&mut self, meta: Arc<SnapshotMeta>) {
         self.snapshots.in_progress = false;
         self.counters.snapshots_taken += 1;
-        if matches!(self.trouble, Some(Trouble::Snapshot(_))) && !self.disk.is_reported {
+        if matches!(self.trouble, Some(Trouble::Snapshot(_))) && !self.disk.is_low_space_reported {
             self.trouble = None;
         }
         log::info!(
@@ -107,7 +112,8 @@ impl<F: Files> Node<F> {
         );
         let position = meta.last;
         self.instance.core.snapshot_taken(meta);
-        // If a leader has sent a newer one meanwhile, the log is cut when that one is in use.
+        // Compact only if this is still the newest snapshot. If the leader has sent a newer
+        // snapshot meanwhile, compaction happens when that snapshot has been installed.
         if self.instance.core.newest_snapshot() == Some(position.index) {
             self.remove_before_snapshot(position);
         }
@@ -121,7 +127,8 @@ impl<F: Files> Node<F> {
         self.report_trouble(Trouble::Snapshot(error));
     }
 
-    /// A snapshot cannot be read for a follower.
+    /// Handles a failure to read a snapshot chunk for a follower. If the unreadable snapshot is the
+    /// newest, a new snapshot is requested.
     pub(super) fn snapshot_unreadable(&mut self, snapshot: Position, error: &str) {
         self.instance.core.snapshot_failed(snapshot);
         let group = &self.config.group;
@@ -136,12 +143,15 @@ impl<F: Files> Node<F> {
         );
     }
 
-    /// This write replaces the log by a leader's snapshot.
+    /// Records that `write` replaces the log by the leader's snapshot at `position`, so that old
+    /// files are deleted once that write is on disk.
     pub(super) fn snapshot_replaces_log(&mut self, write: WriteId, position: Position) {
         self.snapshots.replacing_log = Some((write, position));
     }
 
-    /// Writes up to this one are on disk.
+    /// Updates the snapshot schedule after all writes up to `write` have reached the disk. If one
+    /// of these writes has installed a snapshot from the leader, deletes the old segments and
+    /// snapshots.
     pub(super) fn log_persisted(&mut self, write: WriteId, log_bytes: u64) {
         self.snapshots.log_bytes = log_bytes;
         if let Some((replacing, position)) = self.snapshots.replacing_log
@@ -152,7 +162,8 @@ impl<F: Files> Node<F> {
         }
     }
 
-    /// Removes the log entries and snapshots that a snapshot on disk replaces.
+    /// Queues the deletion of the log segments and older snapshots that the snapshot at `position`
+    /// has made unnecessary.
     fn remove_before_snapshot(&mut self, position: Position) {
         let first = self.instance.core.first_index();
         self.instance.log_job(LogJob::Compact(first));
@@ -162,20 +173,20 @@ impl<F: Files> Node<F> {
 }
 
 pub(super) enum SnapshotJob {
-    /// Write a snapshot of this state.
-    Take(Box<MarkedState>),
-    /// Store a piece of a snapshot that this node receives.
+    /// Writes this captured state to disk as a new snapshot.
+    Take(Box<CapturedState>),
+    /// Writes a snapshot chunk that was received from the leader to disk.
     Store(ChunkWrite),
-    /// Read a piece for a follower.
+    /// Reads a snapshot chunk that will be sent to a follower.
     Read(ChunkRead),
-    /// Open a snapshot for the applier.
+    /// Opens a snapshot file, and sends the reader to the applier through `to`.
     Open {
         snapshot: Position,
         to: Sender<OpenedSnapshot>,
     },
-    /// Remove older snapshots.
+    /// Deletes the snapshots that are older than this position.
     RemoveBefore(Position),
-    /// Measure the free space on the disk.
+    /// Measures the free space on the disk that holds the store.
     MeasureFreeSpace,
 }
 
@@ -183,21 +194,23 @@ struct SnapshotThread<'a, F: Files> {
     group: &'a str,
     snapshots: Snapshots<F>,
     reports: &'a QueueSender<WorkerReport>,
-    /// This node's snapshot, while it is being written.
+    /// The snapshot of this node's state that is currently being written, if any.
     writing: Option<OwnSnapshot<F>>,
 }
 
-/// A snapshot of this node that is being written.
+/// An unfinished snapshot of this node's own state, which is written to disk piece by piece.
 struct OwnSnapshot<F: Files> {
     writer: SnapshotWriter<F>,
     content: SnapshotContent,
     piece: Vec<u8>,
 }
 
-/// The node's thread has closed the queues.
+/// The error that ends the snapshot thread when the node's thread has closed the job queue or the
+/// report queue.
 struct Closed;
 
-/// Runs until the queue is closed.
+/// Runs the snapshot thread until the job queue is closed. An unfinished snapshot is then
+/// abandoned.
 pub(super) fn run<F: Files>(
     group: &str,
     snapshots: Snapshots<F>,
@@ -222,7 +235,8 @@ pub(super) fn run<F: Files>(
 }
 
 impl<F: Files> SnapshotThread<'_, F> {
-    /// The next job; `None` if there is none and the node's own snapshot can continue.
+    /// Returns the next job, and blocks until there is a job. While a snapshot is being written,
+    /// returns `None` instead of blocking, so that writing can continue.
     fn next(&self, jobs: &Receiver<SnapshotJob>) -> Result<Option<SnapshotJob>, Closed> {
         if self.writing.is_none() {
             return jobs.recv().map(Some).map_err(|_| Closed);
@@ -241,7 +255,7 @@ impl<F: Files> SnapshotThread<'_, F> {
             SnapshotJob::Read(read) => self.read(read),
             SnapshotJob::Open { snapshot, to } => {
                 let opened = self.snapshots.open(snapshot);
-                // Without a receiver, the applier has ended.
+                // Ignore the error: sending fails only if the applier thread has ended.
                 let _ = to.send(opened.map(|reader| Box::new(reader) as Box<dyn Read + Send>));
                 Ok(())
             }
@@ -265,7 +279,7 @@ impl<F: Files> SnapshotThread<'_, F> {
         self.reports.send(report).map_err(|_| Closed)
     }
 
-    fn begin(&mut self, state: MarkedState) -> Result<(), Closed> {
+    fn begin(&mut self, state: CapturedState) -> Result<(), Closed> {
         debug_assert!(self.writing.is_none(), "one at a time");
         let meta = SnapshotMeta {
             last: state.last,
@@ -306,7 +320,8 @@ impl<F: Files> SnapshotThread<'_, F> {
         let meta = &piece.snapshot;
         let snapshot = Arc::clone(meta);
         let stored = if piece.offset == 0 {
-            // An earlier attempt, perhaps before a restart, may have stored some of it.
+            // An earlier attempt, perhaps before a restart, may have stored part of this snapshot.
+            // If so, report that length instead of starting again.
             match self.snapshots.received_bytes(meta) {
                 Ok(0) => self.snapshots.receive_chunk(meta, 0, &piece.data),
                 other => other,
@@ -317,7 +332,8 @@ impl<F: Files> SnapshotThread<'_, F> {
         };
         self.report(match stored {
             Ok(offset) => WorkerReport::ChunkStored { snapshot, offset },
-            // The sender continues from there.
+            // The chunk has the wrong offset. Report the expected offset, so that the leader
+            // continues from there.
             Err(StoreError::ChunkOutOfPlace { expected, .. }) => WorkerReport::ChunkStored {
                 snapshot,
                 offset: expected,
@@ -358,7 +374,8 @@ impl<F: Files> OwnSnapshot<F> {
         })
     }
 
-    /// Returns false at the end of the content.
+    /// Writes the next piece of the state to the snapshot file. Returns `false` if the whole state
+    /// has already been written.
     fn write_next_piece(&mut self) -> Result<bool, String> {
         self.piece.clear();
         self.content
@@ -378,7 +395,8 @@ impl<F: Files> OwnSnapshot<F> {
     }
 }
 
-/// Writes a whole snapshot. Only for a node whose workers do not run.
+/// Writes a complete snapshot on the calling thread. Must only be used while the node's worker
+/// threads are stopped.
 pub(super) fn write_whole<F: Files>(
     snapshots: &Snapshots<F>,
     meta: SnapshotMeta,

@@ -1,4 +1,4 @@
-//! The status of a node, and the troubles that it reports.
+//! The status that a node publishes, and the problems that it reports to operators.
 
 use std::collections::BTreeMap;
 use std::sync::PoisonError;
@@ -16,128 +16,137 @@ use crate::transport::PeerStatus;
 /// The status of one node in one Raft group.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Status {
-    /// The node.
+    /// This node's id.
     pub node: NodeId,
-    /// Its incarnation.
+    /// Identifies the current run of this node: its store id, start counter and boot number.
     pub incarnation: Incarnation,
-    /// The cluster that it belongs to.
+    /// The id of this node's cluster. `None` until the node has created or joined a cluster.
     pub cluster: Option<ClusterId>,
-    /// How far joining or creating a cluster has come.
+    /// The node's progress in creating or joining a cluster.
     pub bootstrap: BootstrapState,
-    /// Its role.
+    /// This node's current Raft role.
     pub role: Role,
-    /// The newest term that it knows.
+    /// This node's current Raft term.
     pub term: Term,
-    /// The leader that it knows.
+    /// The current leader, or `None` if no leader is known.
     pub leader: Option<NodeId>,
-    /// The last entry that it knows to be committed.
+    /// The highest log index that this node has seen committed.
     pub commit: Index,
-    /// The last entry that its state machine has applied.
+    /// The index of the last entry that this node's state machine has applied.
     pub applied: Index,
-    /// The last entry that it has on disk.
+    /// The index up to which this node's log is on disk.
     pub persisted: Index,
-    /// The first entry of its log.
+    /// The index of the oldest log entry that this node has not compacted.
     pub first: Index,
-    /// The last entry of its log.
+    /// The index and term of the last entry in this node's log.
     pub last: Position,
-    /// Bytes of its log in memory.
+    /// The total size of this node's log entries in memory.
     pub log_bytes: usize,
-    /// The cluster's time, as far as this node knows it.
+    /// The newest reading of the cluster's shared clock that this node has.
     pub time: LogTime,
-    /// The newest version of commands that all members support.
+    /// The newest version of the command format that all members support.
     pub version: u16,
-    /// The newest version of commands that each member supports, if it has stated one.
+    /// The newest command version that each member supports. Members that have not reported a
+    /// version are missing.
     pub versions: BTreeMap<NodeId, u16>,
-    /// The position of its newest snapshot.
+    /// The last log index that this node's newest snapshot includes. `None` if the node has no
+    /// snapshot.
     pub snapshot: Option<Index>,
-    /// The size of that snapshot.
+    /// The size of this node's newest snapshot. `None` if the node has no snapshot.
     pub snapshot_bytes: Option<u64>,
-    /// The end of its lease, by its own clock.
+    /// When this node's lease ends, by its own clock. `None` if the node has no valid lease.
     pub lease_until: Option<NodeTime>,
-    /// Voters, in ascending order.
+    /// The ids of the cluster's voters, in ascending order.
     pub voters: Vec<NodeId>,
-    /// Other members, in ascending order.
+    /// The ids of the cluster's non-voting members, in ascending order.
     pub learners: Vec<NodeId>,
-    /// The other members as the leader sees them. Empty if this node does not lead.
+    /// The replication state of each other member. Empty if this node is not the leader.
     pub members: Vec<PeerProgress>,
-    /// Connections to the configured peers.
+    /// The state of the connections to each configured peer.
     pub peers: Vec<PeerStatus>,
-    /// Peers that reject this node or are rejected by it. The node must not serve clients while
-    /// settings differ, a peer belongs to another cluster, or another node has this node's id.
+    /// The peers that cannot connect to this node because of a misconfiguration, each with the
+    /// reason. The node must not serve clients while the shared settings differ, a peer belongs to
+    /// another cluster, or another node uses this node's id.
     pub conflicts: BTreeMap<NodeId, Conflict>,
-    /// Why the node does not take part, or what it lacks.
+    /// The problem that currently keeps this node from working normally, if there is any.
     pub trouble: Option<Trouble>,
-    /// Counters since the start.
+    /// The node's event counters, counted since the node started.
     pub counters: Counters,
-    /// Counters of this node's proposals since the start.
+    /// The counters for this node's own proposals, counted since the node started.
     pub proposals: client::Counters,
-    /// This node's proposals that wait to be sent.
+    /// The number of this node's own proposals that are waiting to be sent to the leader.
     pub proposals_waiting: usize,
-    /// Commands from all nodes that wait for their result here, because this node leads.
+    /// The number of commands, from any node, for which this node as leader has yet to return a
+    /// result.
     pub pending_replies: usize,
 }
 
-/// Why a node does not take part, or what it lacks.
+/// A problem that keeps a node from working normally in its cluster, or soon will.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum Trouble {
-    /// The log cannot be written. The node does not lead, vote or acknowledge until a restart.
+    /// Writing the log has failed with this error message. The node does not lead, vote or
+    /// acknowledge entries until it is restarted.
     #[error(
         "the log cannot be written: {0}; this node no longer votes, leads or stores changes: \
          repair the disk, then restart tcpffee"
     )]
     Disk(String),
-    /// A write to the log hangs. Until it finishes, the node neither leads nor stands for election.
+    /// A write to the log hangs. Until the write finishes, the node neither leads nor starts
+    /// elections.
     #[error("the disk hangs while writing the log: this node takes no part until it responds")]
     DiskHangs,
-    /// The log contradicts the cluster. The node has stopped working.
+    /// The node has stopped permanently, because its log contradicts another node's log or a
+    /// snapshot could not be restored.
     #[error("halted at {at}: {what}")]
     Halted {
-        /// The position in the log.
+        /// The log position at which the problem was found.
         at: Position,
-        /// What was found.
+        /// A description of the problem.
         what: String,
     },
     /// The cluster has removed this node.
     #[error("the cluster has removed this node")]
     Removed,
-    /// `tcpffee cluster form` was interrupted while it continued this log as this cluster.
+    /// `tcpffee cluster form` was interrupted while it turned this node's log into a new cluster
+    /// with this id. The command must be run again.
     #[error(
         "`tcpffee cluster form` was interrupted while it created cluster {0}, and the old \
          membership still applies: run it again"
     )]
     Unfinished(ClusterId),
-    /// The last snapshot has failed, or there is little space for the next one. The node continues, and
-    /// tries again.
+    /// The last attempt to write a snapshot has failed, or the disk is nearly full. The node keeps
+    /// running, and tries again later.
     #[error("the disk may lack space for the log and its snapshots: {0}")]
     Snapshot(String),
 }
 
-/// Counters since the start.
+/// Counts a node's events since the node started.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Counters {
-    /// Passes of the node's loop.
+    /// The number of iterations of the node's event loop.
     pub turns: u64,
-    /// Received messages of Raft.
+    /// The number of Raft messages received from peers.
     pub messages_received: u64,
-    /// Sent messages of Raft.
+    /// The number of Raft messages sent to peers.
     pub messages_sent: u64,
-    /// Writes passed to the log writer.
+    /// The number of write batches that were passed to the log writer thread.
     pub writes: u64,
-    /// Syncs of the log.
+    /// The number of times that a batch of log writes was synced to disk.
     pub syncs: u64,
-    /// Applied entries.
+    /// The number of committed entries that were passed to the state machine.
     pub entries_applied: u64,
-    /// Commands received from other nodes.
+    /// The number of proposed commands that other nodes have sent to this node.
     pub commands_received: u64,
-    /// Snapshots taken.
+    /// The number of snapshots that this node has written of its own state.
     pub snapshots_taken: u64,
-    /// Snapshots that failed.
+    /// The number of failed attempts to write a snapshot of this node's state.
     pub snapshots_failed: u64,
-    /// Snapshots received from a leader and restored.
+    /// The number of snapshots that this node has received from a leader and restored.
     pub snapshots_restored: u64,
-    /// Elections won.
+    /// The number of elections that this node has won.
     pub elections_won: u64,
-    /// Messages of a leader that were dropped because the log was full.
+    /// The number of append messages whose entries were dropped, wholly or partly, because this
+    /// node's log was full.
     pub appends_dropped: u64,
 }
 
@@ -191,10 +200,11 @@ impl<F: Files> Node<F> {
         }
     }
 
-    /// Logs a trouble, and shows it in the status until it is over.
+    /// Logs a problem as an error, and shows it in the status until it is cleared.
     pub(super) fn report_trouble(&mut self, trouble: Trouble) {
         log::error!("raft {}: {trouble}", self.config.group);
-        // Without a working core, this node would not learn of another leader to send commands to.
+        // If the core has stopped, fail all of this node's proposals. A stopped core no longer
+        // tracks the leader, so commands could not be routed.
         match trouble {
             Trouble::Disk(_) => self.client.stop(ProposalError::DiskFailed),
             Trouble::Halted { .. } => self.client.stop(ProposalError::Halted),
@@ -206,7 +216,8 @@ impl<F: Files> Node<F> {
         self.trouble = Some(trouble);
     }
 
-    /// The log cannot be written any more, or the store cannot be opened.
+    /// Stops the node's Raft work and reports `error`, because the log cannot be written or the
+    /// store cannot be opened.
     pub(super) fn disk_failed(&mut self, error: String) {
         self.instance.core.write_failed();
         self.lease.end();
@@ -214,7 +225,8 @@ impl<F: Files> Node<F> {
         self.notify(NodeEvent::DiskFailed(error));
     }
 
-    /// A contradiction was found, and the core has stopped.
+    /// Ends the lease, and reports that the core has stopped permanently because of the problem
+    /// `what` at position `at`.
     pub(super) fn halted(&mut self, at: Position, what: String) {
         self.lease.end();
         self.report_trouble(Trouble::Halted {

@@ -1,4 +1,4 @@
-//! What a node needs from the operating system: clock, threads and random numbers.
+//! The operating system's services that a node uses: the clock, threads and random numbers.
 
 use std::io;
 use std::sync::OnceLock;
@@ -8,29 +8,30 @@ use rustix::time::{ClockId, clock_gettime};
 
 use crate::ids::{ClusterId, NodeTime};
 
-/// Milliseconds since the machine was booted. This clock also runs while the process is stopped
-/// and while the machine is suspended, so neither extends a lease. Nobody can set it.
+/// Returns the milliseconds since the machine booted (`CLOCK_BOOTTIME`). This clock cannot be set.
+/// It keeps running while the process is stopped or the machine is suspended, so a pause never
+/// extends a lease.
 pub fn boot_time() -> NodeTime {
     let time = clock_gettime(ClockId::Boottime);
     NodeTime(time.tv_sec.unsigned_abs() * 1000 + time.tv_nsec.unsigned_abs() / 1_000_000)
 }
 
-/// The threads of one node: its own, and three workers.
+/// The number of threads that one node uses: the thread with the event loop, and three workers.
 pub const THREADS: usize = 4;
 
-/// Runs a job on a thread with this name.
+/// A function that runs the given closure on a thread with the given name.
 pub type Spawner = fn(&str, Box<dyn FnOnce() + Send>) -> io::Result<JoinHandle<()>>;
 
 static SPAWNER: OnceLock<Spawner> = OnceLock::new();
 
-/// All nodes of this process get their threads from `spawner`, which may have started them in
-/// advance. Only the first call counts.
+/// Makes all Raft nodes in this process get their threads from `spawner`, which may hand out
+/// threads that it has started in advance. Only the first call has an effect.
 pub fn set_spawner(spawner: Spawner) {
     SPAWNER.get_or_init(|| spawner);
 }
 
-/// Starts a named thread. If it panics, the process ends: a node must not run without one of its
-/// threads.
+/// Starts a named thread. A panic in the thread aborts the process, because a node must not keep
+/// running without one of its threads.
 pub(super) fn spawn(
     name: String,
     body: impl FnOnce() + Send + 'static,
@@ -39,8 +40,8 @@ pub(super) fn spawn(
     impl Drop for AbortOnPanic {
         fn drop(&mut self) {
             if thread::panicking() {
-                // The panic hook has reported the reason. The hook of the program ends the process
-                // itself, the default one does not.
+                // Abort, because Rust's default panic hook only prints the message. (tcpffee's own
+                // hook ends the process before this point.)
                 std::process::abort();
             }
         }
@@ -55,7 +56,7 @@ pub(super) fn spawn(
     }
 }
 
-/// A random id.
+/// Returns 128 random bits from the operating system.
 pub(super) fn random_id() -> Result<u128, getrandom::Error> {
     let mut bytes = [0; 16];
     getrandom::fill(&mut bytes)?;
@@ -63,10 +64,10 @@ pub(super) fn random_id() -> Result<u128, getrandom::Error> {
 }
 
 impl ClusterId {
-    /// A random id for a new cluster.
+    /// Generates a random id for a new cluster.
     ///
     /// # Errors
-    /// If the system has no random numbers.
+    /// Fails if the operating system cannot provide random numbers.
     pub fn draw() -> Result<ClusterId, getrandom::Error> {
         random_id().map(ClusterId)
     }

@@ -1,8 +1,9 @@
-//! The worker threads of a node (log writer, applier, snapshots), and their reports.
+//! A node's three worker threads (log writer, applier and snapshot thread), and the reports that
+//! they send to the node's thread.
 //!
-//! Their queues have no limits of their own: the settings of the core limit what is uncommitted,
-//! in flight or unapplied. A worker waits if the node's thread does not take its reports; the
-//! node's thread never waits for a worker.
+//! The job queues are unbounded, because the core's settings already limit how much is uncommitted,
+//! in flight or unapplied. A worker blocks if the queue of reports is full. The node's thread never
+//! waits for a worker.
 
 use std::io;
 use std::sync::{Arc, mpsc};
@@ -11,7 +12,7 @@ use std::thread::JoinHandle;
 use bytes::Bytes;
 use crossbeam_channel::{Receiver, Sender, unbounded};
 
-use super::applier::{Applier, ApplierJob, CommandResult, MarkedState};
+use super::applier::{Applier, ApplierJob, CapturedState, CommandResult};
 use super::log_writer::{self, LogJob};
 use super::node::Node;
 use super::queue::{LoopWaker, QueueSender, queue};
@@ -24,11 +25,13 @@ use crate::message::SnapshotMeta;
 use crate::store::files::Files;
 use crate::store::{Log, Snapshots, StoreError};
 
-/// Reports that wait for the node's thread.
+/// The capacity of the queue that carries the workers' reports to the node's thread. A worker
+/// blocks while the queue is full.
 const MAX_QUEUED_REPORTS: usize = 1024;
 
-/// The queues and threads of the workers. The two busy ones have channels of the standard library: crossbeam's
-/// spin and yield before each sleep, which costs more than a small job.
+/// The worker threads and their queues. The log writer and the applier get many small jobs, and use
+/// `std::sync::mpsc`. A crossbeam channel spins and yields before each sleep, which costs more than
+/// such a job.
 pub(super) struct Workers {
     pub(super) log_writer: mpsc::Sender<LogJob>,
     pub(super) applier: mpsc::Sender<ApplierJob>,
@@ -37,52 +40,54 @@ pub(super) struct Workers {
     threads: Vec<JoinHandle<()>>,
 }
 
-/// What a worker reports to the node's thread.
+/// The result of a job, which a worker thread sends to the node's thread.
 pub(super) enum WorkerReport {
-    /// All writes up to this one are on disk.
+    /// The log write `write` and all earlier writes are on disk.
     Persisted {
         write: WriteId,
-        /// Bytes by which the log on disk has grown since the node was started.
+        /// The number of bytes written to the log on disk since the store was opened.
         log_bytes: u64,
     },
-    /// The log cannot be written any more.
+    /// Appending to the log or syncing it has failed. The log accepts no further writes.
     WriteFailed(StoreError),
-    /// The next log segment was created in advance, or could not be. Without it, the log writer
+    /// The result of creating the next log segment in advance. After a failure, the log writer
     /// tries again when it needs the segment.
     SegmentPrepared(Result<(), StoreError>),
-    /// Entries were applied up to this index.
+    /// The state machine has applied all entries up to the index `upto`.
     Applied {
         upto: Index,
         results: Vec<CommandResult>,
         needs_time: bool,
     },
-    /// The state machine has the state of the snapshot at this index.
+    /// The state machine was restored from the snapshot that ends at this index.
     Restored(Index),
-    /// Restoring a snapshot has failed, so there is no state any more.
+    /// Restoring this snapshot has failed, which leaves the state machine unusable.
     RestoreFailed(Arc<SnapshotMeta>, io::Error),
-    /// The present state, marked for a snapshot.
-    StateMarked(Box<MarkedState>),
-    /// A snapshot of this node is on disk.
+    /// The applier has captured its current state, which the snapshot thread must now write to
+    /// disk.
+    StateCaptured(Box<CapturedState>),
+    /// A snapshot of this node's own state is complete and on disk.
     SnapshotTaken(Arc<SnapshotMeta>),
-    /// A snapshot of this node could not be written.
+    /// Writing a snapshot of this node's own state has failed with this error message.
     SnapshotFailed(String),
-    /// A received snapshot is on disk up to this offset.
+    /// The first `offset` bytes of a snapshot from the leader have been stored.
     ChunkStored {
         snapshot: Arc<SnapshotMeta>,
         offset: u64,
     },
-    /// A piece of a received snapshot could not be written.
+    /// A snapshot chunk from the leader could not be written to disk.
     ChunkNotStored { snapshot: Position, error: String },
-    /// A piece for a follower was read.
+    /// A snapshot chunk for a follower was read from disk: the request, and the chunk's bytes.
     ChunkRead(ChunkRead, Bytes),
-    /// A piece for a follower could not be read.
+    /// A snapshot chunk for a follower could not be read from disk.
     ChunkNotRead { snapshot: Position, error: String },
-    /// Free bytes on the disk, if it reports them.
+    /// The free disk space in bytes, or `None` if it could not be measured.
     FreeSpace(Option<u64>),
 }
 
 impl Workers {
-    /// Starts the threads. `applier` has the state before the first entry of `log`.
+    /// Starts the three worker threads. `applier` must already hold the state that was restored
+    /// from disk.
     pub(super) fn start<F: Files>(
         group: &str,
         log: Log<F>,
@@ -116,8 +121,8 @@ impl Workers {
         })
     }
 
-    /// Waits until the threads have finished their jobs. Then everything is on disk, and the
-    /// folder can be opened again.
+    /// Closes the queues and waits for the worker threads to end. On return, all queued log writes
+    /// are on disk, and the store can be opened again.
     pub(super) fn stop(self) {
         let Workers {
             log_writer,
@@ -127,10 +132,12 @@ impl Workers {
             threads,
         } = self;
         drop((log_writer, applier, snapshots));
-        // Without a receiver, no worker waits to send a report.
+        // Drop the receiver of reports, so that no worker can block on a full queue while it is
+        // being joined.
         drop(reports);
         for thread in threads {
-            // A panic would have ended the process.
+            // Ignore the result of `join`: a panic in a worker would already have ended the
+            // process.
             let _ = thread.join();
         }
     }
@@ -173,7 +180,7 @@ impl<F: Files> Node<F> {
                 let what = format!("cannot restore the snapshot: {error}");
                 self.halted(meta.last, what);
             }
-            WorkerReport::StateMarked(state) => {
+            WorkerReport::StateCaptured(state) => {
                 self.instance.snapshot_job(SnapshotJob::Take(state));
             }
             WorkerReport::SnapshotTaken(meta) => self.snapshot_taken(meta),

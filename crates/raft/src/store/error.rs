@@ -1,4 +1,4 @@
-//! What can go wrong with a store, and what an operator can do about it.
+//! The errors of a store. Their messages include advice for the operator.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -6,167 +6,172 @@ use std::path::{Path, PathBuf};
 use crate::codec::Malformed;
 use crate::ids::{NodeId, Position, StoreId};
 
-/// Why a store cannot be opened, written or read.
+/// The reason why a store (a node's Raft data directory) cannot be opened, written or read.
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
-    /// The operating system reports an error.
+    /// A file operation has failed.
     #[error("cannot {action} {}: {source}", .path.display())]
     Io {
-        /// What was attempted.
+        /// The operation that failed, such as "read" or "sync".
         action: &'static str,
-        /// The file or folder.
+        /// The file or folder on which the operation failed.
         path: PathBuf,
-        /// The error.
+        /// The error from the operating system.
         source: io::Error,
     },
-    /// There is a folder with the name of a file.
-    #[error("{} is a folder, but must be a file: {}", .path.display(), way_out(.path))]
+    /// A path that must be a file is a folder.
+    #[error("{} is a folder, but must be a file: {}", .path.display(), recovery_advice(.path))]
     NotAFile {
-        /// The folder.
+        /// The path that should be a file.
         path: PathBuf,
     },
-    /// Another process uses the folder, or this one has opened it already.
+    /// The store is locked, either by another process or because this process has already opened
+    /// it.
     #[error("{} is in use by another process", .folder.display())]
     Locked {
-        /// The folder.
+        /// The folder that is locked.
         folder: PathBuf,
     },
-    /// The file belongs to another node.
+    /// A file in the store was written by a node with a different id.
     #[error(
         "{} belongs to node {found}, but this is node {expected}: give each node a folder of its \
          own, or move this one away",
         .path.display()
     )]
     ForeignNode {
-        /// The file.
+        /// The file that has the wrong node id.
         path: PathBuf,
-        /// The node that it belongs to.
+        /// The node id in the file's header.
         found: NodeId,
-        /// This node.
+        /// The id of the node that tried to open the file.
         expected: NodeId,
     },
-    /// The file was copied from another store.
+    /// A file has a different store id than the rest of the store, so it was copied from another
+    /// store.
     #[error(
         "{} belongs to store {found}, but the other files in this folder to store {expected}: {}",
-        .path.display(), way_out(.path)
+        .path.display(), recovery_advice(.path)
     )]
     ForeignStore {
-        /// The file.
+        /// The file that has the wrong store id.
         path: PathBuf,
-        /// The store that it belongs to.
+        /// The store id in the file's header.
         found: StoreId,
-        /// The store that the other files belong to.
+        /// The store id of the other files in the folder.
         expected: StoreId,
     },
-    /// The file was written by a newer release.
+    /// A file has a format version that this release cannot read, normally because a newer release
+    /// wrote it.
     #[error(
         "{} is written in version {found}, this release reads version {known}: \
          start the release that has written it, or {}",
-        .path.display(), way_out(.path)
+        .path.display(), recovery_advice(.path)
     )]
     ForeignVersion {
-        /// The file.
+        /// The file that has the unsupported version.
         path: PathBuf,
-        /// Its version.
+        /// The format version in the file's header.
         found: u16,
-        /// The newest version that this release reads.
+        /// The newest format version that this release can read.
         known: u16,
     },
-    /// Data that was safely on disk has changed.
-    #[error("{} is damaged at byte {offset}: {what}; {}", .path.display(), way_out(.path))]
+    /// Data that had been synced to disk is corrupt.
+    #[error("{} is damaged at byte {offset}: {what}; {}", .path.display(), recovery_advice(.path))]
     Damaged {
-        /// The file.
+        /// The damaged file.
         path: PathBuf,
-        /// The place in the file.
+        /// The byte offset in the file at which the damage was detected.
         offset: u64,
-        /// What is wrong there.
+        /// The kind of damage.
         what: Damage,
     },
-    /// A file is missing.
-    #[error("{} is missing: {}", .path.display(), way_out(.path))]
+    /// A file that the store needs does not exist.
+    #[error("{} is missing: {}", .path.display(), recovery_advice(.path))]
     Missing {
-        /// The file.
+        /// The path of the missing file.
         path: PathBuf,
     },
-    /// A write or sync has failed before. Nobody knows what is on disk now, and another sync would
-    /// not tell: the kernel reports the error only once.
+    /// The log rejects all calls, because an earlier write or sync has failed. The content on disk
+    /// is unknown, and retrying the sync would not help: the kernel reports such an error only
+    /// once.
     #[error("the log is closed after an error: {first}; correct the cause and restart the node")]
     Broken {
-        /// The first error.
+        /// The message of the original error.
         first: String,
     },
-    /// There is no complete snapshot at this position.
+    /// The store has no complete snapshot at this log position.
     #[error("there is no snapshot of {0}")]
     NoSnapshot(Position),
-    /// A received piece of a snapshot is not the next one.
+    /// A received snapshot chunk does not start where the stored part of the snapshot ends.
     #[error("received byte {offset} of snapshot {snapshot}, but byte {expected} is next")]
     ChunkOutOfPlace {
-        /// The snapshot.
+        /// The position of the snapshot that is being received.
         snapshot: Position,
-        /// The start of the piece.
+        /// The byte offset at which the received chunk starts.
         offset: u64,
-        /// The next byte.
+        /// The byte offset at which the next chunk must start.
         expected: u64,
     },
-    /// A received piece ends behind the end of the snapshot.
+    /// A received snapshot chunk extends beyond the end of the snapshot.
     #[error("received byte {end} of snapshot {snapshot}, which has only {size_bytes}")]
     ChunkTooLong {
-        /// The snapshot.
+        /// The position of the snapshot that is being received.
         snapshot: Position,
-        /// The end of the piece.
+        /// The byte offset at which the received chunk ends.
         end: u64,
-        /// The size of the snapshot.
+        /// The total size of the snapshot, according to its metadata.
         size_bytes: u64,
     },
-    /// A received snapshot has the wrong checksum. It is discarded.
+    /// A completely received snapshot has the wrong checksum, and was discarded.
     #[error("the received snapshot {snapshot} has checksum {found:08x} instead of {expected:08x}")]
     SnapshotChecksum {
-        /// The snapshot.
+        /// The position of the discarded snapshot.
         snapshot: Position,
-        /// The checksum of the received data.
+        /// The checksum that was computed from the received data.
         found: u32,
-        /// The checksum of the sender.
+        /// The checksum that the sender has announced in the snapshot's metadata.
         expected: u32,
     },
 }
 
-/// What is wrong in a file.
+/// The kind of damage that was found in a file of the store.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum Damage {
-    /// The header is invalid.
+    /// The file's header is incomplete, has a wrong checksum, or does not match the file's name.
     #[error("its header is invalid")]
     Header,
-    /// The file was truncated.
+    /// The file is shorter than its header specifies, so synced entries may be missing.
     #[error("it was truncated, and entries that were safely on disk may be missing")]
     Truncated,
-    /// The file was in use, but is empty or contains only zeros.
+    /// A log segment that may have held entries is now empty, or contains only zeros.
     #[error("all its content is lost")]
     Emptied,
-    /// A record is invalid, although it was safely on disk.
+    /// A log record is invalid, although it had been synced to disk.
     #[error("a record is invalid although it was safely on disk")]
     Record,
-    /// The checksum of a record is right, but its content cannot be decoded.
+    /// A log record has a valid checksum, but its content cannot be decoded.
     #[error("a record cannot be decoded ({0})")]
     Undecodable(#[from] Malformed),
-    /// A segment does not fit to the one before.
+    /// A log segment's header does not match the end of the previous segment.
     #[error("it does not continue the file before it")]
     Discontinued,
-    /// Entries are missing in the log.
+    /// The log has a gap: entries are missing before this point, and no snapshot includes them.
     #[error("entries before it are missing")]
     Gap,
-    /// The content of a snapshot has changed.
+    /// The content of a snapshot does not match its checksum.
     #[error("its content has the wrong checksum")]
     Checksum,
-    /// The file has another length than its header states.
+    /// The file's length does not match the length that a header records for it.
     #[error("it has the wrong length")]
     Length,
-    /// The file is larger than any that this program writes.
+    /// The file is larger than the largest file that this program writes.
     #[error("it is too large")]
     TooLarge,
 }
 
 impl StoreError {
-    /// Adds to an error of the system what was attempted.
+    /// Returns a function that converts an I/O error to a `StoreError`, adding the failed `action`
+    /// and its `path`.
     pub(super) fn io(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> StoreError {
         let path = path.to_owned();
         move |source| match source.kind() {
@@ -180,8 +185,9 @@ impl StoreError {
     }
 }
 
-/// What an operator can do if files are lost or damaged.
-fn way_out(path: &Path) -> String {
+/// Returns the advice for an operator whose file at `path` is lost or damaged: move its folder
+/// away.
+fn recovery_advice(path: &Path) -> String {
     let folder = path.parent().unwrap_or(path);
     format!(
         "move the folder {} away to start without its data; the node then gets all data from its \

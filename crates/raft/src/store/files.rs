@@ -1,4 +1,5 @@
-//! Access to files. Tests replace it by a simulated disk that fails and loses data (`memory_disk`).
+//! The store's interface to the file system. Tests replace the real file system by a simulated disk
+//! that fails and loses data (`memory_disk`).
 
 use std::fs::{self, File, OpenOptions};
 use std::io;
@@ -8,57 +9,62 @@ use std::path::Path;
 use rustix::fs::{FallocateFlags, FlockOperation, fallocate, flock, statvfs};
 use rustix::io::Errno;
 
-/// A file system. Clones access the same files.
+/// The file system operations that a store needs. All clones of a value access the same files.
 pub trait Files: Clone + Send + Sync + 'static {
-    /// An open file.
+    /// The type of a file that [`Files::create`] or [`Files::open`] has opened.
     type File: OpenFile;
-    /// A lock that is held until it is dropped or the process dies.
+    /// A guard for a file lock. The lock is held until the guard is dropped or the process dies.
     type Lock: Send + Sync + 'static;
 
-    /// Creates a folder and its parents, and makes them durable.
+    /// Creates a folder and any missing parents, and syncs them so that they survive a crash.
     fn create_folder(&self, path: &Path) -> io::Result<()>;
     /// Creates an empty file, or truncates an existing one.
     fn create(&self, path: &Path) -> io::Result<Self::File>;
-    /// Opens a file for reading and writing.
+    /// Opens an existing file for reading and writing.
     fn open(&self, path: &Path) -> io::Result<Self::File>;
-    /// Renames a file or folder within its parent. Replaces an existing file.
+    /// Renames a file or folder within the same parent folder. An existing file at `to` is
+    /// replaced.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
-    /// Removes a file.
+    /// Deletes a file. The deletion is durable only after [`Files::sync_folder`].
     fn remove(&self, path: &Path) -> io::Result<()>;
-    /// The names in a folder, sorted.
+    /// Returns the sorted names of all files and subfolders in `folder`.
     fn list(&self, folder: &Path) -> io::Result<Vec<String>>;
-    /// Makes created, renamed and removed names in a folder durable.
+    /// Syncs `folder`, so that files that were created, renamed or deleted in it stay that way
+    /// after a crash.
     fn sync_folder(&self, folder: &Path) -> io::Result<()>;
-    /// Locks a file, and creates it if it is missing. Returns `None` if another process has locked it.
+    /// Takes an exclusive lock on the file at `path`, creating the file if needed. Returns `None`
+    /// if the file is already locked.
     fn lock(&self, path: &Path) -> io::Result<Option<Self::Lock>>;
-    /// Free space for this process on the disk of a folder.
+    /// Returns the number of bytes that this process can still use on the disk that holds `folder`.
     fn free_bytes(&self, folder: &Path) -> io::Result<u64>;
 }
 
-/// An open file.
+/// The operations that a store needs on an open file.
 pub trait OpenFile: Send + Sync + 'static {
-    /// The length of the file.
+    /// Returns the length of the file in bytes.
     fn length(&self) -> io::Result<u64>;
-    /// Fills the buffer with the bytes from `offset` on.
+    /// Fills the whole buffer with the file's bytes, starting at `offset`.
     ///
     /// # Errors
-    /// [`io::ErrorKind::UnexpectedEof`] if the file is too short.
+    /// Fails with [`io::ErrorKind::UnexpectedEof`] if the file is too short.
     fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()>;
-    /// Writes all bytes at `offset`.
+    /// Writes all of `bytes` to the file, starting at `offset`.
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()>;
-    /// Reserves space for `length` bytes. New ones are zeros.
+    /// Reserves disk space for the first `length` bytes of the file. If the file grows, the new
+    /// bytes are zeros.
     fn allocate(&self, length: u64) -> io::Result<()>;
-    /// Truncates or extends the file.
+    /// Truncates or extends the file to `length` bytes.
     fn set_length(&self, length: u64) -> io::Result<()>;
-    /// Makes content and length durable (fdatasync).
+    /// Waits until the file's content and length are on disk (`fdatasync`).
     fn sync(&self) -> io::Result<()>;
-    /// Whether it is only inspected, so that nothing is repaired.
+    /// Returns `true` if the file belongs to a dry run that discards all writes. Recovery then
+    /// skips its repairs.
     fn ignores_writes(&self) -> bool {
         false
     }
 }
 
-/// The operating system's files.
+/// The implementation of [`Files`] that uses the real file system.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct SystemFiles;
 
@@ -107,7 +113,7 @@ impl Files for SystemFiles {
     fn list(&self, folder: &Path) -> io::Result<Vec<String>> {
         let mut names = Vec::new();
         for entry in fs::read_dir(folder)? {
-            // The store has no names that are not UTF-8.
+            // Skip names that are not UTF-8, because the store never creates such names.
             names.extend(entry?.file_name().into_string());
         }
         names.sort();
@@ -134,7 +140,8 @@ impl Files for SystemFiles {
 
     fn free_bytes(&self, folder: &Path) -> io::Result<u64> {
         let disk = statvfs(folder)?;
-        // Some file systems have no limit and report 0 of 0.
+        // Treat the space as unlimited if the file system reports a total size of 0, as some file
+        // systems without a limit do.
         Ok(match disk.f_blocks {
             0 => u64::MAX,
             _ => disk.f_bavail.saturating_mul(disk.f_frsize),
@@ -157,7 +164,8 @@ impl OpenFile for File {
 
     fn allocate(&self, length: u64) -> io::Result<()> {
         match fallocate(self, FallocateFlags::empty(), 0, length) {
-            // Some file systems cannot reserve space. Then a full disk shows when data is written.
+            // Just extend the file if the file system cannot reserve space. A full disk is then
+            // noticed only when data is written.
             Err(Errno::OPNOTSUPP) if self.length()? < length => self.set_len(length),
             Err(Errno::OPNOTSUPP) => Ok(()),
             Err(error) => Err(error.into()),

@@ -1,4 +1,4 @@
-//! The folder of an open store.
+//! File operations on the locked folder of an open store.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -7,12 +7,13 @@ use super::error::StoreError;
 use super::files::Files;
 use super::header::Owner;
 
-/// The folder of an open store. Each part of the store has a clone.
+/// The locked folder of an open store. The log, the snapshots and the identity file each hold a
+/// clone.
 pub(super) struct StoreFolder<F: Files> {
     pub(super) files: F,
     pub(super) path: PathBuf,
     pub(super) owner: Owner,
-    /// Locks the folder until the last clone is dropped.
+    /// The lock on the folder, which is released when the last clone is dropped.
     pub(super) lock: Arc<F::Lock>,
 }
 
@@ -28,21 +29,22 @@ impl<F: Files> Clone for StoreFolder<F> {
 }
 
 impl<F: Files> StoreFolder<F> {
-    /// The names of all files, sorted.
+    /// Returns the sorted names of all files in the store's folder.
     pub(super) fn list(&self) -> Result<Vec<String>, StoreError> {
         self.files
             .list(&self.path)
             .map_err(StoreError::io("list", &self.path))
     }
 
-    /// Makes created, renamed and removed names durable.
+    /// Syncs the store's folder, so that created, renamed and deleted files stay that way after a
+    /// crash.
     pub(super) fn sync(&self) -> Result<(), StoreError> {
         self.files
             .sync_folder(&self.path)
             .map_err(StoreError::io("sync", &self.path))
     }
 
-    /// Removes a file. [`StoreFolder::sync`] makes that durable.
+    /// Deletes a file. The deletion is durable only after [`StoreFolder::sync`].
     pub(super) fn remove(&self, path: &Path) -> Result<(), StoreError> {
         self.files
             .remove(path)

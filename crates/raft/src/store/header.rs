@@ -1,4 +1,5 @@
-//! What all files of a store begin with: the type of the file, its version, node and store.
+//! The header that starts every file of a store: a magic number for the file type, the format
+//! version, the node id and the store id.
 
 use std::ops::RangeInclusive;
 use std::path::Path;
@@ -9,10 +10,10 @@ use super::error::StoreError;
 use crate::codec;
 use crate::ids::{NodeId, StoreId};
 
-/// The length of magic number and version.
+/// The length of the header's first part: the magic number and the format version.
 pub(super) const TYPE_BYTES: usize = 8 + 2;
 
-/// The length of node and store.
+/// The length of the header's second part: the node id and the store id.
 pub(super) const OWNER_BYTES: usize = 8 + 16;
 
 /// The node and store that a file belongs to.
@@ -22,7 +23,7 @@ pub(super) struct Owner {
     pub(super) store: StoreId,
 }
 
-/// Writes the header.
+/// Appends the common file header to `out`: magic number, format version, node id and store id.
 pub(super) fn put(out: &mut Vec<u8>, magic: &[u8; 8], version: u16, owner: Owner) {
     out.put_slice(magic);
     out.put_u16_le(version);
@@ -30,7 +31,9 @@ pub(super) fn put(out: &mut Vec<u8>, magic: &[u8; 8], version: u16, owner: Owner
     out.put_u128_le(owner.store.0);
 }
 
-/// Reads magic number and version. Returns the version, or `None` if this is another type of file.
+/// Reads the magic number and the format version from the start of a file, and returns the version.
+/// Returns `None` if the magic number differs or the bytes end early. Fails if the version is not
+/// in `known`.
 pub(super) fn get_version(
     bytes: &mut Bytes,
     magic: &[u8; 8],
@@ -53,7 +56,8 @@ pub(super) fn get_version(
 }
 
 impl Owner {
-    /// Reads node and store, and compares them. Returns `None` if there are too few bytes.
+    /// Reads the node id and the store id from a file header, and fails if they differ from `self`.
+    /// Returns `None` if the bytes end early.
     pub(super) fn check(&self, bytes: &mut Bytes, path: &Path) -> Result<Option<()>, StoreError> {
         let (Ok(node), Ok(store)) = (codec::get_u64(bytes), codec::get_u128(bytes)) else {
             return Ok(None);

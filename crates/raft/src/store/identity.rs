@@ -1,4 +1,5 @@
-//! The identity of a store: a small file with its node, number of starts and cluster.
+//! The store's identity file, which holds the node id, the store id, the start counter and the
+//! cluster id.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -16,19 +17,21 @@ use crate::ids::{ClusterId, NodeId, StoreId};
 const MAGIC: &[u8; 8] = b"tcpffWHO";
 const VERSION: u16 = 1;
 
-/// More than the file ever has.
+/// The maximum number of bytes that are read from the identity file. A valid file is always
+/// shorter.
 const MAX_BYTES: u64 = 128;
 
 const NAME: &str = "identity";
 const NEW_NAME: &str = "identity.new";
 
-/// The identity of a store, and its file.
+/// Reads and updates a store's [`Identity`] on disk.
 pub struct IdentityFile<F: Files> {
     folder: StoreFolder<F>,
     identity: Identity,
 }
 
-/// Reads the file, if there is one.
+/// Reads the identity file in `folder`. Returns `None` if the file does not exist, and fails if it
+/// belongs to a node other than `node`.
 pub(super) fn read<F: Files>(
     files: &F,
     folder: &Path,
@@ -47,20 +50,22 @@ pub(super) fn read<F: Files>(
 }
 
 impl<F: Files> IdentityFile<F> {
-    /// `identity` is the content of the file, or will be written with [`IdentityFile::replace`].
+    /// Creates the handle without touching the disk. `identity` must be the file's current content,
+    /// or be written next with [`IdentityFile::replace`].
     pub(super) fn new(folder: StoreFolder<F>, identity: Identity) -> IdentityFile<F> {
         IdentityFile { folder, identity }
     }
 
-    /// The identity.
+    /// Returns the store's current identity, without reading the file again.
     pub fn get(&self) -> Identity {
         self.identity
     }
 
-    /// Counts a start. Each process has to call this once, before the node sends anything.
+    /// Increments the start counter on disk, and returns the new identity. Each process must call
+    /// this once, before the node sends anything.
     ///
     /// # Errors
-    /// If this cannot be written to disk: the node must not run then.
+    /// Fails if the file cannot be written. The node must not run in that case.
     pub fn count_start(&mut self) -> Result<Identity, StoreError> {
         let identity = Identity {
             start: self.identity.start + 1,
@@ -79,8 +84,9 @@ impl<F: Files> IdentityFile<F> {
         }
     }
 
-    /// Changes the file in its place, which needs no space. The log has its space already, so a node can run on a
-    /// full disk. The length stays the same, and is within one sector, which a disk writes as a whole.
+    /// Overwrites the identity file in place, which needs no free space. This lets a node start on
+    /// a full disk, because the log's space is already allocated. The write is atomic, because the
+    /// file keeps its length and fits into one sector.
     fn overwrite(&mut self, identity: Identity) -> Result<Identity, StoreError> {
         let path = path(&self.folder.path);
         let write = || {
@@ -93,11 +99,12 @@ impl<F: Files> IdentityFile<F> {
         Ok(identity)
     }
 
-    /// Sets the cluster that the store belongs to from now on. `bootstrap` decides whether that is
-    /// allowed. An earlier cluster doesn't matter if the log contains nothing of it.
+    /// Writes a new cluster id to the identity file, replacing any earlier id. The caller
+    /// (`bootstrap`) must have checked that this is allowed, for example because the log has no
+    /// data of the earlier cluster.
     ///
     /// # Errors
-    /// If this cannot be written to disk.
+    /// Fails if the file cannot be written.
     pub fn set_cluster(&mut self, cluster: ClusterId) -> Result<Identity, StoreError> {
         if self.identity.cluster == Some(cluster) {
             return Ok(self.identity);
@@ -108,7 +115,8 @@ impl<F: Files> IdentityFile<F> {
         })
     }
 
-    /// Replaces the file. A crash leaves either the old or the new one, complete.
+    /// Replaces the identity file atomically. After a crash, either the complete old file or the
+    /// complete new file exists.
     pub(super) fn replace(&mut self, identity: Identity) -> Result<Identity, StoreError> {
         let StoreFolder { files, path, .. } = &self.folder;
         let (folder, path, new) = (path, self::path(path), path.join(NEW_NAME));
@@ -125,7 +133,7 @@ impl<F: Files> IdentityFile<F> {
     }
 }
 
-/// The path of the file.
+/// Returns the path of the identity file in `folder`.
 pub(super) fn path(folder: &Path) -> PathBuf {
     folder.join(NAME)
 }

@@ -1,4 +1,5 @@
-//! Finds out whether a store would open: it is opened as at a start, on files that ignore writes.
+//! Checks whether a store would open. It runs the normal startup code on a file system layer that
+//! discards all writes.
 
 use std::fs::File;
 use std::io::{self, ErrorKind};
@@ -11,24 +12,26 @@ use super::{Limits, Store, StoreError};
 use crate::durable::{Identity, Recovered};
 use crate::ids::{NodeId, StoreId};
 
-/// Reads the store in a folder, if there is one. Changes nothing and takes no lock, so its node may
-/// be running.
+/// Checks that the store in `folder`, if there is one, can be opened. This changes nothing and
+/// takes no lock, so the store's node may be running.
 ///
 /// # Errors
-/// Those with which [`Store::open`], or reading the newest snapshot, would fail.
+/// Returns the error with which [`Store::open`], or reading the newest snapshot, would fail.
 pub fn inspect(folder: &Path, node: NodeId) -> Result<(), StoreError> {
     let Err(first) = read(folder, node) else {
         return Ok(());
     };
-    // Files that change while they are read may look damaged, but not twice at the same place.
+    // Report an error only if a second attempt fails identically. Files that a running node is
+    // writing can look damaged, but not twice at the same place.
     match read(folder, node) {
         Err(second) if second.to_string() == first.to_string() => Err(second),
         _ => Ok(()),
     }
 }
 
-/// Opens a store for reading. Its node may be running.
-pub(crate) fn open_dry(
+/// Opens a store without locking it, and discards all writes. The store's node may be running in
+/// another process.
+pub(crate) fn open_dry_run(
     folder: &Path,
     node: NodeId,
 ) -> Result<(Store<impl Files + use<>>, Identity, Recovered), StoreError> {
@@ -36,7 +39,7 @@ pub(crate) fn open_dry(
 }
 
 fn read(folder: &Path, node: NodeId) -> Result<(), StoreError> {
-    let (store, _, recovered) = open_dry(folder, node)?;
+    let (store, _, recovered) = open_dry_run(folder, node)?;
     if let Some(meta) = recovered.snapshot {
         let mut snapshot = store.snapshots.open(meta.last)?;
         io::copy(&mut snapshot, &mut io::sink())
@@ -48,7 +51,8 @@ fn read(folder: &Path, node: NodeId) -> Result<(), StoreError> {
 #[derive(Clone, Copy)]
 struct DryRun;
 
-/// `None`: it would have been created.
+/// A file in a dry run: reads go to the real file, and writes are discarded. Holds `None` for a
+/// file that a real start would have created.
 struct DryFile(Option<File>);
 
 fn unless_missing<T: Default>(result: io::Result<T>) -> io::Result<T> {

@@ -13,67 +13,71 @@ use super::snapshots;
 use crate::durable::{HardState, Write};
 use crate::ids::{Index, Position};
 
-/// The log. One thread writes it.
+/// The write-ahead log on disk, which a single thread writes.
 ///
-/// After an error of [`Log::append`], [`Log::sync`] or [`Log::compact`], nobody knows what is on
-/// disk, so all later calls fail too.
+/// After an error in [`Log::append`], [`Log::sync`] or [`Log::compact`], the content on disk is
+/// unknown, so all later calls fail too.
 pub struct Log<F: Files> {
     folder: StoreFolder<F>,
     segment_bytes: u64,
     current: OpenSegment<F::File>,
-    /// Full segments, oldest first.
+    /// The segments before the current segment, oldest first.
     pub(super) full: VecDeque<FullSegment>,
     next: NextSegment<F::File>,
     pub(super) end: LogEnd,
-    /// All of the current segment before this offset is on disk.
+    /// The offset up to which the current segment has been synced to disk.
     synced: u64,
-    /// Records that are not written yet.
+    /// Encoded records that have not been written to the current segment yet.
     buffer: Vec<u8>,
-    /// Bytes written since the log was opened.
+    /// The number of record bytes written since the log was opened.
     written_bytes: u64,
-    /// The first error.
+    /// The message of the first disk error. Once this is set, the log rejects all calls.
     error: Option<String>,
 }
 
-/// The state at the end of the log.
+/// The hard state and the position of the last entry, as of the last record in the log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(super) struct LogEnd {
     pub(super) hard_state: HardState,
     pub(super) last: Position,
 }
 
-/// The segment that is written to.
+/// The newest log segment, to which records are appended.
 pub(super) struct OpenSegment<H> {
     pub(super) file: H,
     pub(super) sequence: u64,
     pub(super) capacity: u64,
-    /// The offset of the next record.
+    /// The file offset at which the next record will be written.
     pub(super) end: u64,
-    /// The checksum of the last record.
+    /// The checksum of the last record, which the next record's checksum builds on.
     pub(super) checksum: u32,
-    /// The highest entry in it that no later record has replaced.
+    /// The highest entry index in this segment, or 0 if a snapshot has replaced the log since.
+    /// Compaction uses it to decide when the segment can be deleted.
     pub(super) highest: Index,
 }
 
-/// A segment that is complete.
+/// An older log segment, to which nothing more is appended.
 pub(super) struct FullSegment {
     pub(super) sequence: u64,
-    /// The highest entry in it that no later record has replaced.
+    /// The highest entry index in this segment, or 0 if a snapshot has replaced the log since.
+    /// Compaction deletes the segment once the log starts after this index.
     pub(super) highest: Index,
 }
 
-/// The segment after the current one.
+/// The state of the segment file that is created in advance, to be used when the current segment is
+/// full.
 enum NextSegment<H> {
-    /// It is not created yet.
+    /// The next segment's file has not been created yet.
     Missing,
-    /// It is created, but has no header.
+    /// The next segment's file is allocated, but its header has not been written yet.
     Created { file: H, capacity: u64 },
-    /// It could not be created ahead of time. The next attempt is made when it is needed.
+    /// Creating the next segment in advance has failed. It is tried again when the segment is
+    /// needed.
     Failed,
 }
 
 impl<F: Files> Log<F> {
-    /// Creates the log of a new store.
+    /// Creates the empty log of a new store, with its first segment file.
     pub(super) fn create(
         folder: &StoreFolder<F>,
         segment_bytes: u64,
@@ -86,7 +90,8 @@ impl<F: Files> Log<F> {
         Ok(Log::continue_at(folder, segment_bytes, first))
     }
 
-    /// Continues a log that recovery has read. All of the segment is on disk.
+    /// Creates a `Log` that appends to the existing segment `current`. That segment must be
+    /// completely synced to disk.
     pub(super) fn continue_at(
         folder: &StoreFolder<F>,
         segment_bytes: u64,
@@ -106,16 +111,16 @@ impl<F: Files> Log<F> {
         }
     }
 
-    /// Appends writes in order, without waiting for the disk. One call should contain all writes that
-    /// are queued, so that one sync is enough for them.
+    /// Appends the writes to the log in order, without syncing. Pass all queued writes in one call,
+    /// so that a single [`Log::sync`] covers them.
     ///
     /// # Errors
-    /// If the disk fails or is full. The log is closed then.
+    /// Fails if the disk fails or is full. The log then rejects all further calls.
     pub fn append(&mut self, writes: &[Write]) -> Result<(), StoreError> {
         self.close_on_error(|log| {
             for write in writes {
-                // The hard state comes first: after a crash there is no entry of a term without the
-                // term itself.
+                // Write the hard state first, so that a crash cannot leave an entry on disk whose
+                // term is newer than the stored term.
                 if let Some(state) = &write.hard_state {
                     log.put(NewRecord::HardState(state))?;
                     log.end.hard_state = *state;
@@ -141,17 +146,19 @@ impl<F: Files> Log<F> {
     /// Waits until all appended writes are on disk.
     ///
     /// # Errors
-    /// If the disk fails. The log is closed then; a failed sync must not be repeated.
+    /// Fails if the disk fails. The log then rejects all further calls, because a failed sync must
+    /// not be retried.
     pub fn sync(&mut self) -> Result<(), StoreError> {
         self.close_on_error(Log::sync_current)
     }
 
-    /// Creates the next segment once the current one is half full, so that no append has to wait for
-    /// it. Call this after the results of a sync have been reported.
+    /// Creates the next segment file once the current segment is half full, so that no append has
+    /// to wait for that. Call this after reporting a finished sync, so that the report is not
+    /// delayed.
     ///
     /// # Errors
-    /// If this is not possible now; reported once for each segment. Nothing is lost: the next attempt
-    /// is made when the segment is needed.
+    /// Fails if the file cannot be created, but only once per segment. No data is lost: creating
+    /// the file is tried again when the segment is needed.
     pub fn prepare(&mut self) -> Result<(), StoreError> {
         self.check_open()?;
         let is_half_full = self.current.end > self.current.capacity / 2;
@@ -164,10 +171,11 @@ impl<F: Files> Log<F> {
         Ok(())
     }
 
-    /// Repeats [`Log::prepare`] if it has failed.
+    /// Calls [`Log::prepare`], and lets it try again even if it has already failed for this
+    /// segment.
     ///
     /// # Errors
-    /// As [`Log::prepare`].
+    /// Fails if the segment file still cannot be created.
     pub fn prepare_again(&mut self) -> Result<(), StoreError> {
         if matches!(self.next, NextSegment::Failed) {
             self.next = NextSegment::Missing;
@@ -175,14 +183,14 @@ impl<F: Files> Log<F> {
         self.prepare()
     }
 
-    /// Removes segments that only have entries before `first`.
+    /// Deletes the old segments that contain only entries before the index `first`.
     ///
     /// # Errors
-    /// If the disk fails; the log is closed then. Or if a file cannot be removed; the next call tries
-    /// again.
+    /// Fails if the disk fails; the log then rejects all further calls. Also fails if a file cannot
+    /// be deleted; the next call then tries again.
     ///
     /// # Panics
-    /// If no snapshot on disk contains the entries before `first`.
+    /// Panics if no snapshot on disk includes the entries before `first`.
     pub fn compact(&mut self, first: Index) -> Result<(), StoreError> {
         let mut not_removed = None;
         self.close_on_error(|log| {
@@ -190,7 +198,8 @@ impl<F: Files> Log<F> {
             if log.full.front().filter(is_removable).is_none() {
                 return Ok(());
             }
-            // All that replaces the entries has to be on disk first.
+            // Sync the log and the folder first, so that the snapshot and the records that replace
+            // these segments survive a crash.
             log.sync_current()?;
             log.folder.sync()?;
             let newest = snapshots::newest(&log.folder)?.unwrap_or_default();
@@ -204,7 +213,8 @@ impl<F: Files> Log<F> {
                     not_removed = Some(error);
                     return Ok(());
                 }
-                // After each one: a crash must not leave a gap between segments.
+                // Sync the folder after each deletion, so that a crash cannot leave a gap between
+                // segments.
                 log.folder.sync()?;
                 log.full.pop_front();
             }
@@ -213,24 +223,25 @@ impl<F: Files> Log<F> {
         not_removed.map_or(Ok(()), Err)
     }
 
-    /// Bytes written since the log was opened.
+    /// Returns the number of record bytes written since the log was opened.
     pub fn written_bytes(&self) -> u64 {
         self.written_bytes
     }
 
-    /// The number of segments, without the one that was created ahead of time.
+    /// Returns the number of segments in use. A segment that was created in advance is not counted.
     #[cfg(test)]
     pub(super) fn segments(&self) -> usize {
         self.full.len() + 1
     }
 
-    /// The end of the log: the number of the segment and the offset in it.
+    /// Returns the end of the log as the current segment's sequence number and the byte offset in
+    /// that segment.
     #[cfg(any(test, feature = "testing"))]
     pub(super) fn position(&self) -> (u64, u64) {
         (self.current.sequence, self.current.end)
     }
 
-    /// The last hard state that was written.
+    /// Returns the last hard state (term, vote and commit index) that was appended.
     pub(super) fn hard_state(&self) -> HardState {
         self.end.hard_state
     }
@@ -256,9 +267,10 @@ impl<F: Files> Log<F> {
         result
     }
 
-    /// Adds a record to the buffer. If the segment is full, starts the next one first.
+    /// Encodes a record into the write buffer. If the record does not fit into the current segment,
+    /// switches to the next segment first.
     fn put(&mut self, record: NewRecord<'_>) -> Result<(), StoreError> {
-        // If there is no room for the mark of a new batch, the segment is full.
+        // Start a new batch with a sync mark. If even the mark does not fit, the segment is full.
         let has_mark = !self.buffer.is_empty() || self.put_mark();
         let (start, checksum) = (self.buffer.len(), self.current.checksum);
         record.put(&mut self.buffer, &mut self.current.checksum);
@@ -275,7 +287,8 @@ impl<F: Files> Log<F> {
         Ok(())
     }
 
-    /// Adds a mark to the buffer. Returns false if there is no room for it.
+    /// Adds a [`SyncMark`] record to the write buffer. Returns `false` if the current segment has
+    /// no room for it.
     fn put_mark(&mut self) -> bool {
         let segment = &mut self.current;
         let offset = segment.end + self.buffer.len() as u64;
@@ -298,7 +311,7 @@ impl<F: Files> Log<F> {
             return Ok(());
         }
         let written = self.current.file.write_at(self.current.end, &self.buffer);
-        written.map_err(|source| self.current_failed("write", source))?;
+        written.map_err(|source| self.current_segment_error("write", source))?;
         self.current.end += self.buffer.len() as u64;
         self.written_bytes += self.buffer.len() as u64;
         self.buffer.clear();
@@ -308,19 +321,19 @@ impl<F: Files> Log<F> {
     fn sync_current(&mut self) -> Result<(), StoreError> {
         if self.synced < self.current.end {
             let synced = self.current.file.sync();
-            synced.map_err(|source| self.current_failed("sync", source))?;
+            synced.map_err(|source| self.current_segment_error("sync", source))?;
             self.synced = self.current.end;
         }
         Ok(())
     }
 
-    fn current_failed(&self, action: &'static str, source: io::Error) -> StoreError {
+    fn current_segment_error(&self, action: &'static str, source: io::Error) -> StoreError {
         let path = segment::path(&self.folder, self.current.sequence);
         StoreError::io(action, &path)(source)
     }
 
-    /// Starts the next segment. Before that, all of the current one is synced, because the new header
-    /// states where it ends.
+    /// Switches to the next segment, which gets a size of at least `needed_bytes`. The current
+    /// segment is synced first, because the new header records where the current segment ends.
     fn start_next_segment(&mut self, needed_bytes: u64) -> Result<(), StoreError> {
         self.sync_current()?;
         let sequence = self.current.sequence + 1;
@@ -350,8 +363,8 @@ impl<F: Files> Log<F> {
     }
 }
 
-/// Creates a segment of zeros on disk. It gets its size before its name, so a smaller segment was
-/// truncated by someone.
+/// Creates a zero-filled segment file of `capacity` bytes. The file gets its final name only after
+/// it has its full size, so recovery can treat a shorter segment as truncated.
 fn create_segment<F: Files>(
     folder: &StoreFolder<F>,
     sequence: u64,
@@ -369,13 +382,14 @@ fn create_segment<F: Files>(
         Ok(file)
     };
     create().map_err(|error| {
-        // An incomplete file only takes space. The next attempt creates it again.
+        // Delete the incomplete file to free its space. The next attempt creates it again.
         let _ = files.remove(&new);
         StoreError::io("create", &path)(error)
     })
 }
 
-/// Writes the header of a segment, and syncs it.
+/// Writes and syncs the header of an allocated segment file, and returns the segment ready for
+/// appending.
 fn start_segment<H: OpenFile>(
     file: H,
     capacity: u64,

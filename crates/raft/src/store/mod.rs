@@ -1,4 +1,5 @@
-//! What a node keeps on disk: the write-ahead log, snapshots, and the identity of the store.
+//! A node's Raft data on disk (its *store*): the write-ahead log, the snapshots, and the identity
+//! file.
 //!
 //! ```text
 //! <folder>/lock                                  locked while a store is open
@@ -13,41 +14,44 @@
 //!
 //! # Invariants
 //!
-//! - **Synced data is found again.** The order of writes is: the segment with its size and name, its
-//!   header, its records. Before the header of the next segment is written, all of this one is on
-//!   disk, and the header states where it ends.
-//! - **A torn write is never mistaken for a complete one.** The checksum of each record includes that
-//!   of the record before. What is behind the end of the log is zeroed before anything is appended.
-//! - **Damage is not mistaken for a torn write.** Each batch starts with a mark that says how much of
-//!   the log is on disk. Damage before that place stops the node. Damage behind it is what a crash
-//!   leaves, and is cut off: no other node relies on it. Each segment states its size, so a file that
-//!   was truncated later is detected too.
-//! - **Old files can be opened.** Segments of version 1 don't state their size. They are read and
-//!   continued; the next one has version 2, which older releases reject.
-//! - **Errors are final.** After a failed write or sync, the log accepts nothing more.
-//! - **Nothing is removed** before its replacement is on disk.
+//! - **Synced data survives a crash.** A segment is written in this order: the file with its full
+//!   size, its name, its header, its records. A segment is synced completely before the next
+//!   segment's header is written, and that header records where the previous segment ends.
+//! - **A torn write is never mistaken for a complete write.** The checksum of each record includes
+//!   the checksum of the previous record. Any bytes after the end of the log are zeroed before
+//!   anything is appended.
+//! - **Damage is never mistaken for a torn write.** Each batch starts with a sync mark, which
+//!   records how much of the log was already on disk. Damage before that offset stops the node.
+//!   Damage after that offset is the result of a crash and is cut off, because no other node relies
+//!   on that data. Each segment's header records the file's size, so later truncation is detected
+//!   too.
+//! - **Files of older releases can be opened.** Segments of version 1 do not record their size.
+//!   Such a segment is read and appended to. The next segment has version 2, which older releases
+//!   reject.
+//! - **Errors are final.** After a failed write or sync, the log rejects all further calls.
+//! - **No file is deleted** before its replacement is on disk.
 //!
-//! All calls block, so the caller uses threads of its own for them. The parts of a store can be used
-//! by different threads.
+//! All calls block, so the caller should run them on dedicated threads. The log, the snapshots and
+//! the identity file can each be used by a different thread.
 
-mod error; // what can go wrong, and what to do
-pub mod files; // access to files; tests replace it
-mod folder; // the folder of an open store
-mod header; // what all files begin with
-mod identity; // node, store, number of starts, cluster
+mod error; // the store's errors, with advice for operators
+pub mod files; // the file system interface, which tests replace
+mod folder; // the locked folder of an open store
+mod header; // the header fields that all files of a store share
+mod identity; // the file with the node id, store id, start counter and cluster id
 
 mod log; // appends to the log, and syncs it
-mod record; // records of the log
-mod segment; // names and headers of segments
+mod record; // encodes and decodes the log's records
+mod segment; // the file names and headers of log segments
 
-mod inspect; // tries to open a store, and changes nothing
-mod recovery; // reads the segments after a start
+mod inspect; // checks whether a store would open, without changing it
+mod recovery; // reads and repairs the log segments at startup
 mod replay; // rebuilds the log from its records
 
 mod snapshots; // writes, receives and reads snapshots
 
 #[cfg(any(test, feature = "testing"))]
-pub mod fuzz; // opens damaged stores
+pub mod fuzz; // a fuzz target that opens damaged stores
 pub mod memory_disk; // a simulated disk that fails and loses data
 #[cfg(test)]
 mod tests;
@@ -64,20 +68,22 @@ use header::Owner;
 pub use error::{Damage, StoreError};
 pub use identity::IdentityFile;
 pub use inspect::inspect;
-pub(crate) use inspect::open_dry;
+pub(crate) use inspect::open_dry_run;
 pub use log::Log;
 pub use snapshots::{SnapshotReader, SnapshotWriter, Snapshots};
 
-/// The most old stores that are kept. Then an operator has to remove some.
+/// The maximum number of rejected stores that are kept in `set-aside-<number>` folders. At this
+/// limit, setting another store aside fails until an operator deletes some.
 const MAX_SET_ASIDE: u32 = 1000;
 
-/// The smallest segment.
+/// The smallest allowed size of a log segment file.
 const MIN_SEGMENT_BYTES: u64 = 4096;
 
-/// Sizes of files.
+/// The size limits for a store's files.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Limits {
-    /// The size of a segment, from 4 KiB to 1 GiB. A segment with a single larger record is larger.
+    /// The size of each log segment file, clamped to the range from 4 KiB to 1 GiB. A record that
+    /// exceeds this size gets a larger segment of its own.
     pub segment_bytes: u64,
 }
 
@@ -89,24 +95,25 @@ impl Default for Limits {
     }
 }
 
-/// An open store. Its parts may be used by different threads. The folder is locked until all of them
-/// are dropped.
+/// A node's open Raft data directory. Its three fields may be moved to different threads. The
+/// folder stays locked until all three are dropped.
 pub struct Store<F: Files> {
-    /// The identity.
+    /// The file with the node id, store id, start counter and cluster id.
     pub identity: IdentityFile<F>,
-    /// The log.
+    /// The write-ahead log, which holds the entries, the term and the vote.
     pub log: Log<F>,
-    /// The snapshots.
+    /// The snapshot files of the state machine.
     pub snapshots: Snapshots<F>,
 }
 
 impl<F: Files> Store<F> {
-    /// Opens the store in a folder, or creates an empty one with the id `new_id`. This does not count
-    /// as a start: see [`IdentityFile::count_start`].
+    /// Opens the store in `folder`, or creates an empty store with the id `new_id` if there is
+    /// none. Also returns the store's identity and the Raft state that was read. The start counter
+    /// is not incremented; see [`IdentityFile::count_start`].
     ///
     /// # Errors
-    /// If another process uses the folder, the files belong to another node or a newer release,
-    /// something is damaged or missing, or the disk fails.
+    /// Fails if another process uses the folder, if the files belong to another node or a newer
+    /// release, if a file is damaged or missing, or if the disk fails.
     pub fn open(
         files: F,
         folder: &Path,
@@ -119,8 +126,8 @@ impl<F: Files> Store<F> {
         files
             .create_folder(&path)
             .map_err(StoreError::io("create the folder", &path))?;
-        // An earlier process may have created files without syncing their names, including that of
-        // the folder itself.
+        // Sync both folders, because an earlier process may have created files or the store's
+        // folder without syncing their directory entries.
         for folder in [folder, &path] {
             files
                 .sync_folder(folder)
@@ -174,7 +181,8 @@ fn open_log<F: Files>(
         .segment_bytes
         .clamp(MIN_SEGMENT_BYTES, segment::MAX_SEGMENT_BYTES);
     let snapshot = snapshots::newest_meta(folder)?;
-    // The first segment is created before the first start is counted.
+    // The first segment is created before the first start is counted. A store that has been started
+    // or has a snapshot must therefore have a log.
     let was_used = identity.start > 0 || snapshot.is_some();
     let Some((mut log, replayed)) = recovery::recover(folder, segment_bytes, was_used)? else {
         if was_used {
@@ -194,17 +202,19 @@ fn open_log<F: Files>(
         entries: Vec::new(),
     };
     if write.reset.is_some() || write.hard_state.is_some() {
-        // The next start has to find the same as this one.
+        // Write the corrections that recovery has made to the log, so that the next start reads the
+        // same state.
         log.append(&[write])?;
         log.sync()?;
     }
     Ok((log, recovered))
 }
 
-/// Renames the store in a folder, so that the next one starts empty. Returns its new path.
+/// Renames the store in `folder` to `set-aside-<number>`, so that the next [`Store::open`] creates
+/// an empty store. Returns the old store's new path.
 ///
 /// # Errors
-/// If the store is open, or the disk fails.
+/// Fails if the store is open, if too many stores were set aside already, or if the disk fails.
 pub fn set_aside<F: Files>(files: &F, folder: &Path) -> Result<PathBuf, StoreError> {
     let _lock = lock(files, folder)?;
     let names = files.list(folder).map_err(StoreError::io("list", folder))?;
@@ -222,7 +232,8 @@ pub fn set_aside<F: Files>(files: &F, folder: &Path) -> Result<PathBuf, StoreErr
     Ok(aside)
 }
 
-/// The file in a node's folder that names the node and cluster of the store.
+/// Returns the path of the identity file for the store in `folder`. That file records the store's
+/// node id and cluster id.
 pub fn identity_path(folder: &Path) -> PathBuf {
     identity::path(&store_path(folder))
 }

@@ -1,14 +1,14 @@
-//! Records of the log.
+//! The format of the records in a log segment.
 //!
 //! ```text
-//! crc-32 (4)   of the rest, starting with the crc-32 of the record before
+//! crc-32 (4)   of the remaining fields, continued from the previous record's crc-32
 //! length (4)   of the body
 //! type (1)
 //! body
 //! ```
 //!
-//! Because each checksum includes the one before, a record is valid only behind the record that it
-//! was written behind.
+//! Each checksum includes the previous record's checksum. A record is therefore valid only if it
+//! still follows the same record as when it was written.
 
 use bytes::{BufMut, Bytes};
 use crc32fast::Hasher;
@@ -19,7 +19,7 @@ use crate::entry::Entry;
 use crate::ids::StoreId;
 use crate::message::SnapshotMeta;
 
-/// Bytes before the body of a record.
+/// The length of a record's header: checksum, body length and type.
 pub(super) const HEADER_BYTES: usize = 9;
 
 const SYNC_MARK: u8 = 1;
@@ -27,16 +27,16 @@ const HARD_STATE: u8 = 2;
 const RESET: u8 = 3;
 const ENTRY: u8 = 4;
 
-/// A record that was read.
+/// A decoded record from a log segment.
 pub(super) enum Record {
     SyncMark(SyncMark),
     HardState(HardState),
-    /// The log starts again behind this snapshot.
+    /// This snapshot replaces all earlier entries, and the log continues after it.
     Reset(SnapshotMeta),
     Entry(Entry),
 }
 
-/// A record to write. [`SyncMark`] is the only other type.
+/// A record to be appended to the log. Sync marks are not included; [`SyncMark`] encodes them.
 #[derive(Clone, Copy)]
 pub(super) enum NewRecord<'a> {
     HardState(&'a HardState),
@@ -45,7 +45,8 @@ pub(super) enum NewRecord<'a> {
 }
 
 impl NewRecord<'_> {
-    /// Appends the record. `checksum` is that of the record before, and then of this one.
+    /// Encodes the record and appends it to `out`. `checksum` must hold the previous record's
+    /// checksum, and is updated to this record's checksum.
     pub(super) fn put(&self, out: &mut Vec<u8>, checksum: &mut u32) {
         match self {
             NewRecord::HardState(state) => put(out, checksum, HARD_STATE, |out| {
@@ -72,7 +73,7 @@ fn put(out: &mut Vec<u8>, checksum: &mut u32, kind: u8, put_body: impl FnOnce(&m
     out[start..start + 4].copy_from_slice(&checksum.to_le_bytes());
 }
 
-/// Appends a record with any type and body.
+/// Appends a record with an arbitrary type and body, but a valid checksum, for fuzzing.
 #[cfg(any(test, feature = "testing"))]
 pub(super) fn put_any(out: &mut Vec<u8>, checksum: &mut u32, kind: u8, body: &[u8]) {
     put(out, checksum, kind, |out| out.put_slice(body));
@@ -84,15 +85,17 @@ fn next_checksum(checksum: u32, bytes: &[u8]) -> u32 {
     hasher.finalize()
 }
 
-/// The first record of each batch. It says how much of the log was on disk when it was written. It
-/// has a checksum of its own, so that it can be found behind damaged records.
+/// The first record of each batch of writes. It records how much of the log was already synced,
+/// which lets recovery distinguish corruption from a torn write. It has an additional checksum of
+/// its own, so that it can be found even after damaged records.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct SyncMark {
-    /// The segment that contains the mark.
+    /// The sequence number of the segment that contains the mark.
     pub(super) sequence: u64,
-    /// The offset of the mark.
+    /// The mark's own byte offset in its segment.
     pub(super) offset: u64,
-    /// Everything before `synced_offset` in segment `synced_sequence` is on disk.
+    /// The sequence number of the segment that `synced_offset` refers to. When the mark was
+    /// written, everything before that offset was on disk.
     pub(super) synced_sequence: u64,
     pub(super) synced_offset: u64,
 }
@@ -100,7 +103,7 @@ pub(super) struct SyncMark {
 const MARK_MAGIC: u64 = 0x5b6d_7e1c_a90f_d3e5;
 const MARK_BODY_BYTES: usize = 44;
 
-/// The length of a mark with its record header.
+/// The total length of a [`SyncMark`] record, including the record header.
 pub(super) const MARK_BYTES: usize = HEADER_BYTES + MARK_BODY_BYTES;
 
 impl SyncMark {
@@ -138,19 +141,19 @@ fn mark_checksum(body: &[u8], store: StoreId) -> u32 {
     hasher.finalize()
 }
 
-/// A record, and what is needed to read the next one.
+/// A decoded record, with the offset and the checksum that are needed to read the following record.
 pub(super) struct ReadRecord {
     pub(super) record: Record,
-    /// The offset of the next record.
+    /// The byte offset at which the following record starts.
     pub(super) end: usize,
     pub(super) checksum: u32,
 }
 
-/// Reads the record at an offset. `checksum` is that of the record before. Returns `None` if there is
-/// no record that was written behind that one.
+/// Reads the record at `offset`. `checksum` must be the previous record's checksum. Returns `None`
+/// if the bytes there are not a valid successor of that record, as at the end of the log.
 ///
 /// # Errors
-/// If the checksum is right, but the record cannot be decoded. No crash causes that.
+/// Fails if the checksum is valid but the record cannot be decoded. A crash cannot cause that.
 pub(super) fn read(
     bytes: &Bytes,
     offset: usize,
@@ -198,8 +201,9 @@ pub(super) fn read(
     }))
 }
 
-/// Searches for marks from `start` on. Returns how much of this segment was on disk, according to
-/// them.
+/// Scans a segment from `start` for intact [`SyncMark`] records, skipping over damaged bytes.
+/// Returns the highest offset that any of these marks reports as synced, or `None` if there is no
+/// mark.
 pub(super) fn synced_by_marks(
     bytes: &Bytes,
     start: usize,
@@ -210,7 +214,8 @@ pub(super) fn synced_by_marks(
     let mut synced = None;
     let mut at = start;
     while let Some(left) = bytes.get(at..) {
-        // Nearly always, only zeros are left. This skips them at the speed of memory.
+        // Search for the first byte of the mark's magic number. The rest of a segment is nearly
+        // always zeros, which this search skips quickly.
         let Some(found) = left.iter().position(|byte| *byte == magic[0]) else {
             break;
         };

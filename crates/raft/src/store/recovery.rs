@@ -1,9 +1,10 @@
-//! Reads the segments of the log after a start.
+//! Reads the log's segments at startup, and repairs what a crash has left.
 //!
-//! Each segment must have valid records up to the end that the next one states. The last segment ends
-//! where no valid record follows. If a sync mark behind this place says that it was on disk, the log is
-//! damaged. Otherwise the rest is what a crash has left of the last writes, and is removed. A segment
-//! that is smaller than its header says is damaged too, unless the log ends before the cut.
+//! Each segment except the last must have valid records up to the offset that the next segment's
+//! header records. The last segment ends at its first invalid record. If a later sync mark shows
+//! that this offset had already been synced, the log is damaged. Otherwise the remaining bytes are
+//! a torn write, and are zeroed. A last segment that is shorter than its header specifies is also
+//! damaged, unless the log ends before the point of truncation.
 
 use std::io;
 use std::path::PathBuf;
@@ -18,22 +19,24 @@ use super::replay::{Replay, ReplayedLog};
 use super::segment::{self, HEADER_BYTES, MAX_SEGMENT_BYTES, SegmentHeader};
 use super::{MIN_SEGMENT_BYTES, record};
 
-/// Bytes zeroed at once.
+/// The maximum size of one write when a torn write is overwritten with zeros.
 const ZEROED_BYTES: usize = 1024 * 1024;
 
-/// Reads the log and opens it. Returns `None` if no segment has been started. `was_used` says whether
-/// there must have been one.
+/// Reads all segments, and opens the log for appending. Returns `None` if no segment with a header
+/// exists. If `was_used` is set, the store must have a log, so a single empty segment is reported
+/// as damage.
 pub(super) fn recover<F: Files>(
     folder: &StoreFolder<F>,
     segment_bytes: u64,
     was_used: bool,
 ) -> Result<Option<(Log<F>, ReplayedLog)>, StoreError> {
-    let mut sequences = check_sequences(folder)?;
+    let mut sequences = list_without_gaps(folder)?;
     let Some(last) = find_last(folder, &mut sequences, was_used)? else {
         return Ok(None);
     };
     let mut replay = Replay::new(folder.owner.store);
-    // Each segment is replayed after the header of the next one is read, which states its end.
+    // Read each segment's successor before replaying the segment, because the successor's header
+    // records where the segment ends.
     let mut earlier = sequences.into_iter();
     if let Some(first) = earlier.next() {
         let mut segment = Segment::read(folder, first)?;
@@ -54,8 +57,9 @@ pub(super) fn recover<F: Files>(
     Ok(Some((log, replayed)))
 }
 
-/// The numbers of all segments. There must be no gap.
-fn check_sequences<F: Files>(folder: &StoreFolder<F>) -> Result<Vec<u64>, StoreError> {
+/// Returns the sequence numbers of all segment files in order. Fails if a number in between is
+/// missing.
+fn list_without_gaps<F: Files>(folder: &StoreFolder<F>) -> Result<Vec<u64>, StoreError> {
     let sequences = segment::list(folder)?;
     for pair in sequences.windows(2) {
         if pair[0] + 1 != pair[1] {
@@ -67,8 +71,9 @@ fn check_sequences<F: Files>(folder: &StoreFolder<F>) -> Result<Vec<u64>, StoreE
     Ok(sequences)
 }
 
-/// Takes the last segment that has a header from the list. Removes a segment that was created ahead
-/// of time and not started; there is at most one.
+/// Reads the newest segment that has a header, and removes its number from `sequences`. Returns
+/// `None` if there is no such segment. Also deletes the unused segment file that may have been
+/// created in advance.
 fn find_last<F: Files>(
     folder: &StoreFolder<F>,
     sequences: &mut Vec<u64>,
@@ -90,14 +95,15 @@ fn find_last<F: Files>(
     };
     let before = Segment::read(folder, before)?;
     if newest.is_short() && before.header.capacity.is_some() {
-        // Releases that write such headers create no short files, so it may have contained anything.
+        // Report the short, empty file as damage. A release that records the size in its headers
+        // never creates short files, so this file was truncated and may have held entries.
         return Err(newest.damaged(0, Damage::Emptied));
     }
     newest.remove(folder)?;
     Ok(Some(before))
 }
 
-/// The content of a segment.
+/// A segment file that has been read into memory, but whose header has not been checked yet.
 struct SegmentFile<H> {
     file: H,
     path: PathBuf,
@@ -131,13 +137,14 @@ impl<H: OpenFile> SegmentFile<H> {
         })
     }
 
-    /// Whether it is smaller than any complete segment.
+    /// Returns whether the file is smaller than the minimum size of a segment.
     fn is_short(&self) -> bool {
         (self.bytes.len() as u64) < MIN_SEGMENT_BYTES
     }
 
-    /// Whether nothing was written to it. The header is on disk before any record. So if there is no
-    /// valid header and nothing behind it, the segment was not needed yet.
+    /// Returns whether the segment was created in advance but never used: it has no valid header,
+    /// and only zeros after the header's place. A used segment always has a header, because the
+    /// header is synced before any record is written.
     fn is_unused(&self) -> bool {
         if self.is_short() {
             return used_length(&self.bytes) == 0;
@@ -176,11 +183,11 @@ impl<H: OpenFile> SegmentFile<H> {
     }
 }
 
-/// A segment with a valid header.
+/// A segment that has been read into memory, with its decoded and verified header.
 struct Segment<H> {
     content: SegmentFile<H>,
     header: SegmentHeader,
-    /// The checksum of the header.
+    /// The header's checksum, which the checksum of the first record builds on.
     checksum: u32,
 }
 
@@ -192,7 +199,8 @@ impl<H: OpenFile> Segment<H> {
         SegmentFile::read(folder, sequence)?.with_header(folder)
     }
 
-    /// Replays a segment that is followed by another one.
+    /// Replays the records of a segment that is not the last, and checks that they end exactly as
+    /// the header of `next` specifies.
     fn replay_full(&self, next: &Segment<H>, replay: &mut Replay) -> Result<(), StoreError> {
         let content = &self.content;
         let (end, header) = (next.header.previous_end, &next.header);
@@ -214,7 +222,8 @@ impl<H: OpenFile> Segment<H> {
         Ok(())
     }
 
-    /// Replays the last segment, and removes what a crash has left behind its end.
+    /// Replays the records of the last segment, zeroes any torn write after them, and returns the
+    /// segment ready for appending.
     fn replay_last<F: Files<File = H>>(
         self,
         folder: &StoreFolder<F>,
@@ -239,7 +248,8 @@ impl<H: OpenFile> Segment<H> {
         let length = bytes.len() as u64;
         let capacity = self.header.capacity.unwrap_or(length).max(length);
         if length < capacity {
-            // The next record would not start with zeros.
+            // The file was truncated. Accept that only if a record header's worth of zeros follows
+            // the last record, which proves that the log ended before the cut.
             let ended_before = rest.len() >= record::HEADER_BYTES && left == 0;
             if !ended_before {
                 return Err(content.damaged(length, Damage::Truncated));
@@ -250,9 +260,9 @@ impl<H: OpenFile> Segment<H> {
                 content.path.display()
             );
         }
-        // An earlier process may have written records that it could not sync. After a failed sync, the
-        // kernel shows such data but never writes it. So write again what is not known to be on disk.
-        // Without a mark, that includes the header.
+        // Rewrite and sync everything that no sync mark reports as synced; without any mark, that
+        // includes the header. An earlier process may have failed to sync these bytes, and after a
+        // failed sync the kernel still returns such data but never writes it to disk.
         let unsynced = stop.synced.unwrap_or(0).min(stop.offset);
         let repair = || {
             content
@@ -285,8 +295,8 @@ impl<H: OpenFile> Segment<H> {
     }
 }
 
-/// Writes zeros instead of truncating the file: after a crash it would look as if someone had
-/// truncated it.
+/// Overwrites `length` bytes at `start` with zeros. Truncating the file instead would not be safe:
+/// after a crash, recovery would take the short file for damage.
 fn write_zeros<H: OpenFile>(file: &H, start: u64, length: usize) -> io::Result<()> {
     let zeros = vec![0; length.min(ZEROED_BYTES)];
     let mut done = 0;
@@ -298,9 +308,11 @@ fn write_zeros<H: OpenFile>(file: &H, start: u64, length: usize) -> io::Result<(
     Ok(())
 }
 
-/// The length without the zeros at the end, rounded up to 16 bytes.
+/// Returns the length of `bytes` without its trailing zeros. The result may be rounded up to a
+/// multiple of 16.
 fn used_length(bytes: &[u8]) -> usize {
-    // In pages and words, because this reads most of a segment at each start.
+    // Compare whole pages and then 16-byte words, for speed: this scans most of a segment at each
+    // start.
     static ZEROS: [u8; 4096] = [0; 4096];
     let last_page = bytes
         .chunks(ZEROS.len())

@@ -1,4 +1,4 @@
-//! Rebuilds the log from its records, and combines it with the newest snapshot.
+//! Rebuilds the Raft log from the records on disk, and combines it with the newest snapshot.
 
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
@@ -14,14 +14,15 @@ use crate::entry::{Entry, Payload};
 use crate::ids::{Index, Position, StoreId, Term};
 use crate::message::SnapshotMeta;
 
-/// The result of the records that were read so far.
+/// The state of the log after the records that have been replayed so far.
 pub(super) struct Replay {
     store: StoreId,
-    /// Segments before the current one, oldest first.
+    /// The segments that have been replayed completely, oldest first.
     pub(super) full: VecDeque<FullSegment>,
-    /// The number of the current segment.
+    /// The sequence number of the segment that is being replayed. `None` before the first segment.
     sequence: Option<u64>,
-    /// The highest entry in the current segment that no later record has replaced.
+    /// The highest entry index in the segment that is being replayed, or 0 if a snapshot has
+    /// replaced the log since.
     pub(super) highest: Index,
     pub(super) end: LogEnd,
     entries: Vec<Entry>,
@@ -29,19 +30,21 @@ pub(super) struct Replay {
     reset: Option<Position>,
 }
 
-/// The entry before the first one in the log.
+/// The index and term of the entry that precedes the first replayed entry.
 #[derive(Clone, Copy, Default)]
 struct EntryBefore {
     index: Index,
-    /// `None` if a later leader has replaced the entry.
+    /// The entry's term. `None` if it is unknown, because later records have overwritten the log
+    /// from an index before the oldest remaining segment.
     term: Option<Term>,
 }
 
-/// The end of the valid records in a segment.
+/// Describes where the valid records of a segment end.
 pub(super) struct RecordsEnd {
     pub(super) offset: usize,
     pub(super) checksum: u32,
-    /// How much was on disk, according to the last mark.
+    /// The offset up to which the segment had been synced, according to its last valid sync mark.
+    /// `None` if the segment has no mark.
     pub(super) synced: Option<usize>,
 }
 
@@ -59,7 +62,8 @@ impl Replay {
         }
     }
 
-    /// Starts with the next segment. The header of the first one says what was before.
+    /// Starts replaying the segment with this header. For the oldest segment, the header provides
+    /// the initial hard state and log position.
     pub(super) fn start_segment(&mut self, header: &SegmentHeader) {
         match self.sequence.replace(header.sequence) {
             Some(sequence) => self.full.push_back(FullSegment {
@@ -80,8 +84,8 @@ impl Replay {
         self.highest = Index(0);
     }
 
-    /// Reads the records of the current segment up to the first invalid one. `checksum` is that of
-    /// the header.
+    /// Replays the records of the current segment until the first invalid record, and returns where
+    /// they end. `checksum` is the checksum of the segment's header.
     pub(super) fn read_records(
         &mut self,
         bytes: &Bytes,
@@ -132,7 +136,8 @@ impl Replay {
         }
     }
 
-    /// Adds an entry. It replaces all from its index on.
+    /// Adds a replayed entry to the log. Any earlier replayed entries with the same or a higher
+    /// index are dropped.
     fn append(&mut self, entry: Entry) -> Result<(), Damage> {
         if entry.index == Index(0) || entry.index.previous() > self.end.last.index {
             return Err(Damage::Gap);
@@ -152,7 +157,8 @@ impl Replay {
         Ok(())
     }
 
-    /// The log, its full segments and the state at its end.
+    /// Ends the replay. Returns the rebuilt log, the segments before the last, and the final hard
+    /// state and log position.
     pub(super) fn finish(
         self,
         first_segment: PathBuf,
@@ -168,7 +174,8 @@ impl Replay {
     }
 }
 
-/// Copies the command of an entry. Otherwise it would keep the whole segment in memory.
+/// Gives a command's body its own allocation. As a slice of the segment's buffer, the body would
+/// keep the whole segment in memory.
 fn copy_body(mut entry: Entry) -> Entry {
     if let Payload::Command(command) = &mut entry.payload {
         command.body = Bytes::copy_from_slice(&command.body);
@@ -176,26 +183,29 @@ fn copy_body(mut entry: Entry) -> Entry {
     entry
 }
 
-/// The log, without a snapshot.
+/// The log as rebuilt from its segments, before it is combined with the newest snapshot.
 pub(super) struct ReplayedLog {
     first_segment: PathBuf,
     hard_state: HardState,
     entries: Vec<Entry>,
     before: EntryBefore,
-    /// The snapshot behind which the log was started again.
+    /// The position of the last snapshot that replaced the whole log, if the segments contain such
+    /// a reset record.
     reset: Option<Position>,
 }
 
 impl ReplayedLog {
-    /// Combines the log with the newest snapshot.
+    /// Combines the replayed log with the newest snapshot, and returns the state that the node
+    /// starts with.
     ///
-    /// If the log does not continue the snapshot, the snapshot was received completely, and the node
-    /// crashed before it started the log again behind it. This has to be done now: the second value
-    /// is the snapshot. Nothing is lost then: a snapshot contains only committed entries, so the log
-    /// either ends before it or contradicts it (Raft paper, figure 13, step 7).
+    /// The second value is `Some(snapshot)` if the log does not continue from the snapshot. This
+    /// happens if the node received the snapshot completely, but crashed before resetting its log.
+    /// The caller must then write that reset. Discarding the old log loses nothing: a snapshot
+    /// contains only committed entries, so the log either ends before the snapshot or conflicts
+    /// with it (Raft paper, figure 13, step 7).
     ///
     /// # Errors
-    /// If entries or a snapshot are missing.
+    /// Fails if entries or a required snapshot are missing.
     pub(super) fn with_snapshot(
         mut self,
         snapshot: Option<SnapshotMeta>,
@@ -235,9 +245,10 @@ impl ReplayedLog {
     }
 }
 
-/// The hard state for a log with this snapshot and end. A crash may leave only a part of a write: the
-/// hard state without the entries, or a snapshot without both. The vote of an older term can be
-/// dropped, because no vote of the newer term was sent before it was on disk.
+/// Makes the stored hard state consistent with the snapshot and the end of the log. After a crash,
+/// the hard state may be on disk without its entries, or a snapshot without its hard state. If the
+/// term has to be raised, the vote is cleared. That is safe, because a vote in the newer term would
+/// have been stored before it was sent.
 fn repair_hard_state(found: HardState, snapshot: Position, end: Position) -> HardState {
     let term = found.term.max(snapshot.term).max(end.term);
     HardState {

@@ -1,4 +1,4 @@
-//! Segments of the log: their names and headers.
+//! The file names and the header format of log segments.
 
 use std::path::{Path, PathBuf};
 
@@ -12,41 +12,44 @@ use crate::codec;
 use crate::durable::HardState;
 use crate::ids::Position;
 
-/// The length of a segment's header: one sector, which a disk writes completely or not at all.
+/// The length of a segment's header. It is exactly one sector, which a disk writes atomically.
 pub(super) const HEADER_BYTES: usize = 512;
 
-/// The largest segment that can be read.
+/// The maximum size of a segment file. Recovery treats a larger file as damaged.
 pub(super) const MAX_SEGMENT_BYTES: u64 = 1 << 30;
 
 const MAGIC: &[u8; 8] = b"tcpffWAL";
 
-/// The version of headers that state the size of the segment. Version 1 does not.
+/// The current format version of segments. Unlike version 1, its header records the size of the
+/// file.
 const VERSION: u16 = 2;
 
 const SUFFIX: &str = ".log";
 
-/// Follows the name of a segment while it is being created.
+/// The suffix that a segment's file name has until the file is allocated in full.
 const NEW: &str = ".new";
 
-/// The header of a segment. It makes the segments before it unnecessary.
+/// The header of a log segment. It repeats the state at the end of the previous segment, so that
+/// older segments can be deleted.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct SegmentHeader {
-    /// The number of the segment, from 1, without gaps.
+    /// The segment's sequence number. Segments are numbered consecutively, starting at 1.
     pub(super) sequence: u64,
-    /// Where the records of the segment before end, and their last checksum. Both are 0 in the first
-    /// segment.
+    /// The offset at which the previous segment's records end; `previous_checksum` is the checksum
+    /// of its last record. Both are 0 in the first segment.
     pub(super) previous_end: u64,
     pub(super) previous_checksum: u32,
-    /// The last entry before this segment.
+    /// The position of the last log entry when this segment was started.
     pub(super) last: Position,
-    /// The hard state before this segment.
+    /// The term, vote and commit index when this segment was started.
     pub(super) hard_state: HardState,
-    /// The size of the file. A smaller file was truncated. `None` in headers of version 1.
+    /// The size with which the segment file was created, used to detect truncation. `None` in
+    /// headers of version 1.
     pub(super) capacity: Option<u64>,
 }
 
 impl SegmentHeader {
-    /// The header of the first segment.
+    /// Returns the header for the first segment of a new, empty log.
     pub(super) fn first(capacity: Option<u64>) -> SegmentHeader {
         SegmentHeader {
             sequence: 1,
@@ -58,7 +61,8 @@ impl SegmentHeader {
         }
     }
 
-    /// Encodes the header. Returns its checksum too, which the checksum of the first record includes.
+    /// Returns the encoded header and its checksum. The checksum of the segment's first record
+    /// builds on that checksum.
     pub(super) fn encode(&self, owner: Owner) -> (Vec<u8>, u32) {
         let mut out = Vec::with_capacity(HEADER_BYTES);
         let version = self.capacity.map_or(1, |_| VERSION);
@@ -75,7 +79,8 @@ impl SegmentHeader {
         (out, checksum)
     }
 
-    /// Decodes a header. Returns its checksum too.
+    /// Decodes and verifies the header at the start of `bytes`. Returns the header and its
+    /// checksum.
     pub(super) fn decode(
         bytes: &[u8],
         path: &Path,
@@ -116,7 +121,7 @@ impl SegmentHeader {
     }
 }
 
-/// The path of a segment.
+/// Returns the path of the segment with this sequence number.
 pub(super) fn path<F: Files>(folder: &StoreFolder<F>, sequence: u64) -> PathBuf {
     folder.path.join(name(sequence))
 }
@@ -125,12 +130,13 @@ pub(super) fn name(sequence: u64) -> String {
     format!("{sequence:016x}{SUFFIX}")
 }
 
-/// The path of a segment until it has its full size.
+/// Returns the temporary path that a segment file has until it is allocated in full.
 pub(super) fn new_path<F: Files>(folder: &StoreFolder<F>, sequence: u64) -> PathBuf {
     folder.path.join(name(sequence) + NEW)
 }
 
-/// The number in the name of a segment.
+/// Returns the sequence number in a segment's file name, or `None` if `name` is not the name of a
+/// segment.
 fn parse_name(name: &str) -> Option<u64> {
     let digits = name.strip_suffix(SUFFIX)?;
     match digits.len() {
@@ -139,7 +145,7 @@ fn parse_name(name: &str) -> Option<u64> {
     }
 }
 
-/// The numbers of all segments, in order.
+/// Returns the sequence numbers of all segment files, in ascending order.
 pub(super) fn list<F: Files>(folder: &StoreFolder<F>) -> Result<Vec<u64>, StoreError> {
     let names = folder.list()?;
     Ok(names.iter().filter_map(|name| parse_name(name)).collect())

@@ -6,7 +6,8 @@ use crate::entry::ClientId;
 use crate::ids::NodeId;
 use crate::machine::SnapshotSource;
 
-/// Stores the bodies of all commands, and answers with their total length.
+/// A test state machine that concatenates the bodies of all commands. Each command's result is the
+/// total length so far.
 struct Bodies(Arc<Mutex<Vec<u8>>>);
 
 struct Whole(Option<Vec<u8>>);
@@ -106,23 +107,23 @@ fn a_snapshot_has_state_sessions_and_membership() {
         entry(2, command(1, "a")),
     ];
     applier.apply(&batch, false);
-    let mut marked = applier.mark();
-    // Later entries are not in the snapshot.
+    let mut captured = applier.capture_state();
+    // Apply another entry after capturing the state. The snapshot must not include this entry.
     applier.apply(&[entry(3, command(2, "b"))], false);
     let mut bytes = Vec::new();
     loop {
         let before = bytes.len();
-        marked.content.next_piece(&mut bytes).unwrap();
+        captured.content.next_piece(&mut bytes).unwrap();
         if bytes.len() == before {
             break;
         }
     }
-    assert_eq!(marked.membership_index, Index(1));
+    assert_eq!(captured.membership_index, Index(1));
     let meta = SnapshotMeta {
-        last: marked.last,
-        time: marked.time,
+        last: captured.last,
+        time: captured.time,
         membership: members,
-        membership_index: marked.membership_index,
+        membership_index: captured.membership_index,
         size_bytes: bytes.len() as u64,
         checksum: 0,
     };
@@ -161,7 +162,11 @@ fn after_a_failed_restore_nothing_is_applied_or_marked() {
         entries: vec![entry(1, command(1, "a"))],
         needs_results: true,
     };
-    for job in [ApplierJob::Restore { meta, state }, apply, ApplierJob::Mark] {
+    for job in [
+        ApplierJob::Restore { meta, state },
+        apply,
+        ApplierJob::CaptureState,
+    ] {
         assert!(job_sender.send(job).is_ok());
     }
     drop(job_sender);

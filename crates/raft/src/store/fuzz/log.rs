@@ -1,4 +1,5 @@
-//! A log whose states are all known. The fuzz target damages it.
+//! A reference log for the fuzz target to damage, with the expected state after each of its
+//! records.
 
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
@@ -12,11 +13,12 @@ use crate::ids::{Index, LogTime, NodeId, Term};
 use crate::store::Store;
 use crate::store::memory_disk::{DiskImage, MemoryDisk};
 
-/// A log of several segments, and its state after each record.
+/// A reference log of several segments, with the state that recovery must find after each record.
 pub(super) struct KnownLog {
     pub(super) image: DiskImage,
     pub(super) segments: Vec<Vec<u8>>,
-    /// For each record: its segment and end, and what a start finds if the log ends there.
+    /// For each record: where it ends (segment and offset), and the state that recovery must find
+    /// if the log ends there.
     states: Vec<((usize, usize), Recovered)>,
 }
 
@@ -25,11 +27,11 @@ impl KnownLog {
         (1..=self.segments.len() as u64).map(segment_path)
     }
 
-    /// The log must be in one of its earlier states, with all that was written before the first
-    /// damage.
+    /// Checks that `found` is a state that the log has really had, and includes every record before
+    /// `first_damage` (segment and offset).
     ///
     /// # Panics
-    /// If it is not.
+    /// Panics if the check fails.
     pub(super) fn check(&self, found: &Recovered, first_damage: (usize, usize)) {
         let untouched = self
             .states
@@ -58,7 +60,7 @@ fn make_known_log() -> KnownLog {
     let mut states = Vec::new();
     let mut hard_state = HardState::default();
     let mut entries: Vec<Entry> = Vec::new();
-    // Some entries replace earlier ones that are not committed.
+    // Write some indexes twice, to simulate a new leader that overwrites uncommitted entries.
     let indexes = (1..=40).chain(35..=70).chain(70..=75);
     for (step, index) in indexes.enumerate() {
         let term = 1 + u64::from(step >= 40) + u64::from(step >= 76);
@@ -117,7 +119,7 @@ pub(super) fn append(
     store.log.append(&[write]).expect("nothing fails here");
 }
 
-/// The end of the log: the segment, counted from 0, and the offset.
+/// Returns the end of the log as a zero-based segment number and a byte offset in that segment.
 fn end(store: &Store<MemoryDisk>) -> (usize, usize) {
     let (sequence, offset) = store.log.position();
     (sequence as usize - 1, offset as usize)

@@ -1,10 +1,10 @@
-//! Opens stores with damaged files, made from arbitrary bytes: the fuzz target `store_recovery`. A
-//! property test runs it too.
+//! The fuzz target `store_recovery`, which opens stores whose files are built or damaged from
+//! arbitrary bytes. A property test also runs it.
 //!
 //! Compiled only for tests and with the feature `testing`.
 
-mod log; // a log whose states are all known
-mod snapshots; // complete and partial snapshots
+mod log; // a reference log, with its expected state after each record
+mod snapshots; // fuzz cases for complete and partly received snapshots
 
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
@@ -22,14 +22,14 @@ const NODE: NodeId = NodeId(1);
 const STORE: StoreId = StoreId(2);
 const FOLDER: &str = "/raft";
 
-/// A disk writes a sector completely or not at all.
+/// The size of a disk sector, the unit that a disk writes atomically.
 const SECTOR_BYTES: usize = 512;
 
-/// Opens a store with files made from `data`.
+/// Builds damaged store files from the fuzzer's input `data`, and opens the store.
 ///
 /// # Panics
-/// If the store opens with anything else than what was written before the first damage, or if the
-/// second start finds something else than the first.
+/// Panics if the store opens but has lost or changed data from before the first damage, or if
+/// opening it twice gives different results.
 pub fn open_damaged(data: &[u8]) {
     let Some((kind, data)) = data.split_first() else {
         return;
@@ -46,14 +46,15 @@ pub fn open_damaged(data: &[u8]) {
     }
 }
 
-/// Creates what all inputs share, so that its memory does not count for any of them.
+/// Builds the fixtures that all inputs share. Call this before fuzzing, so that their memory is not
+/// attributed to any input.
 pub fn prepare() {
     known_log();
     empty();
     snapshots::prepare();
 }
 
-/// Segments of arbitrary bytes.
+/// Opens a store whose two log segments consist of the fuzzer's bytes.
 fn arbitrary_segments(data: &[u8]) {
     let disk = empty();
     let Some((cut, data)) = data.split_first() else {
@@ -65,7 +66,7 @@ fn arbitrary_segments(data: &[u8]) {
     open_twice(&disk);
 }
 
-/// Records with valid checksums and arbitrary bodies.
+/// Opens a store whose log has records with valid checksums, but types and bodies from the fuzzer.
 fn arbitrary_records(mut data: &[u8]) {
     let (mut bytes, mut checksum) = SegmentHeader::first(None).encode(OWNER);
     while let Some(([kind, length], rest)) = data.split_first_chunk::<2>() {
@@ -79,7 +80,8 @@ fn arbitrary_records(mut data: &[u8]) {
     open_twice(&disk);
 }
 
-/// A snapshot of arbitrary bytes, beside a log that needs none.
+/// Opens a store that has a complete, valid log and a snapshot file consisting of the fuzzer's
+/// bytes.
 fn arbitrary_snapshot(data: &[u8]) {
     let known = known_log();
     let disk = MemoryDisk::new();
@@ -89,7 +91,8 @@ fn arbitrary_snapshot(data: &[u8]) {
     open_twice(&disk);
 }
 
-/// A log with damage.
+/// Damages the reference log at up to eight places, and checks that recovery either fails or keeps
+/// everything before the first damage.
 fn damaged_log(data: &[u8]) {
     let known = known_log();
     let mut files = known.segments.clone();
@@ -118,7 +121,8 @@ fn damaged_log(data: &[u8]) {
     }
 }
 
-/// Changes bytes at one place.
+/// Damages `bytes` at one offset, as chosen by four fuzzer bytes: flips bits, zeroes a range,
+/// truncates, or copies a sector there.
 fn damage(bytes: &mut Vec<u8>, [kind, low, high, how]: [u8; 4]) {
     if bytes.is_empty() {
         return;
@@ -132,7 +136,7 @@ fn damage(bytes: &mut Vec<u8>, [kind, low, high, how]: [u8; 4]) {
             bytes[at..end].fill(0);
         }
         2 => bytes.truncate(at),
-        // A sector was written to the wrong place.
+        // Simulate a sector that the disk has written to the wrong place.
         _ => {
             let from = how * SECTOR_BYTES % bytes.len();
             let length = SECTOR_BYTES.min(bytes.len() - from).min(bytes.len() - at);
@@ -166,7 +170,7 @@ fn plant(disk: &MemoryDisk, path: &Path, bytes: &[u8]) {
     disk.plant(path, bytes).expect("nothing fails here");
 }
 
-/// A disk with an identity and no log.
+/// Returns a disk whose store has an identity file but no log segment.
 fn empty() -> MemoryDisk {
     static EMPTY: OnceLock<DiskImage> = OnceLock::new();
     let image = EMPTY.get_or_init(|| {
@@ -181,7 +185,8 @@ fn empty() -> MemoryDisk {
     disk
 }
 
-/// Opens the store twice. The second start must find the same.
+/// Opens the store twice, and asserts that both starts read the same state. Returns that state, or
+/// `None` if the first start fails.
 fn open_twice(disk: &MemoryDisk) -> Option<Recovered> {
     let (store, found) = open(disk).ok()?;
     drop(store);

@@ -1,4 +1,4 @@
-//! Damaged snapshots on disk, and snapshots that are received in pieces.
+//! Fuzz cases for damaged snapshot files, and for receiving a snapshot in chunks.
 
 use std::io::Read;
 use std::path::PathBuf;
@@ -16,37 +16,39 @@ use crate::store::{Snapshots, Store, StoreError};
 
 const CONTENT_BYTES: usize = 1500;
 
-/// The size of a piece.
+/// The size of the chunks in which the test snapshot is received and read.
 const PIECE_BYTES: usize = 400;
 
-/// Entries in the log, all of term 1.
+/// The number of entries in the test log. They all have term 1.
 const LOG_ENTRIES: u64 = 6;
 
-/// The position of a snapshot that the node receives: after the log.
+/// The position of the snapshot that the node receives. It is beyond the end of the test log.
 const AHEAD: Position = Position {
     term: Term(3),
     index: Index(100),
 };
 
-/// The position of a complete snapshot: within the log.
+/// The position of the node's own complete snapshot. It is within the test log.
 const WITHIN: Position = Position {
     term: Term(1),
     index: Index(4),
 };
 
-/// A snapshot and its file.
+/// A reference snapshot: its metadata, its content, and the bytes of its whole file.
 struct Known {
     meta: SnapshotMeta,
     content: Vec<u8>,
     file: Vec<u8>,
 }
 
-/// A partial snapshot of arbitrary bytes. It is continued or discarded, and then completed.
+/// Uses the fuzzer's bytes as a partly received snapshot file, and checks that the snapshot can
+/// still be received completely.
 pub(super) fn arbitrary_partial(data: &[u8]) {
     completes_with(data);
 }
 
-/// A partial snapshot with damage.
+/// Damages a valid snapshot file, stores it as partly received, and checks that the snapshot can
+/// still be received completely.
 pub(super) fn damaged_partial(data: &[u8]) {
     let mut file = known(AHEAD).file.clone();
     for change in data.as_chunks::<4>().0.iter().take(4) {
@@ -63,7 +65,8 @@ fn completes_with(part: &[u8]) {
     check_received(&disk, store);
 }
 
-/// A complete snapshot with damage: it is unchanged, or an error.
+/// Damages a complete snapshot file, and checks that reading it either fails or returns the
+/// original content.
 pub(super) fn damaged_complete(data: &[u8]) {
     let known = known(WITHIN);
     let mut file = known.file.clone();
@@ -88,8 +91,8 @@ pub(super) fn damaged_complete(data: &[u8]) {
     }
 }
 
-/// Receives valid and wrong pieces in any order, with restarts and crashes. In the end the snapshot is
-/// completed.
+/// Delivers valid and corrupt chunks in an order that the fuzzer chooses, with restarts and crashes
+/// in between. Then checks that the snapshot can still be received completely.
 pub(super) fn in_any_order(data: &[u8]) {
     let known = known(AHEAD);
     let disk = disk();
@@ -121,7 +124,8 @@ pub(super) fn in_any_order(data: &[u8]) {
     check_received(&disk, store);
 }
 
-/// Passes a piece on, with one byte changed. It may be accepted or not.
+/// Delivers the chunk at `offset`, with its last byte XORed with `change`. The store may accept or
+/// reject the chunk.
 fn offer(snapshots: &mut Snapshots<MemoryDisk>, offset: u64, change: u8) {
     let known = known(AHEAD);
     let from = (offset as usize).min(CONTENT_BYTES);
@@ -140,8 +144,8 @@ fn offer(snapshots: &mut Snapshots<MemoryDisk>, offset: u64, change: u8) {
     }
 }
 
-/// Receives the snapshot like the driver does. Damaged data on disk may spoil the first attempt, but
-/// not the second.
+/// Receives the whole reference snapshot in the same way as the driver. Damaged data on disk may
+/// make the first attempt fail, but the second attempt must succeed.
 fn receive(snapshots: &mut Snapshots<MemoryDisk>) {
     let known = known(AHEAD);
     for attempt in 0..2 {
@@ -167,7 +171,7 @@ fn receive(snapshots: &mut Snapshots<MemoryDisk>) {
     panic!("not completed after two attempts");
 }
 
-/// The received snapshot is the one that was sent, now and after a restart.
+/// Asserts that the store has exactly the snapshot that was sent, both now and after a restart.
 fn check_received(disk: &MemoryDisk, store: Store<MemoryDisk>) {
     let known = known(AHEAD);
     assert_eq!(read(&store.snapshots, AHEAD), known.content);
@@ -188,7 +192,7 @@ fn path(position: Position, suffix: &str) -> PathBuf {
     store_path().join(format!("{index:016x}-{term:016x}.{suffix}"))
 }
 
-/// A disk with a short log.
+/// Returns a disk with a store whose log has `LOG_ENTRIES` committed entries.
 fn disk() -> MemoryDisk {
     static IMAGE: OnceLock<DiskImage> = OnceLock::new();
     let image = IMAGE.get_or_init(|| {

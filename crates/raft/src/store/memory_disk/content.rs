@@ -1,12 +1,13 @@
-//! The content of files and folders, and what a crash leaves of it.
+//! The content of simulated files and folders, and how much of it survives a crash.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// A disk writes a sector completely or not at all.
+/// The size of a disk sector. A crash keeps or loses each sector of a write as a whole.
 const SECTOR_BYTES: usize = 512;
 
-/// The content of a file.
+/// A simulated file: its durable bytes, its current bytes, and the unsynced changes between the
+/// two.
 #[derive(Clone, Default)]
 pub(super) struct FileContent {
     durable: Arc<Vec<u8>>,
@@ -14,7 +15,7 @@ pub(super) struct FileContent {
     pending: Vec<Change>,
 }
 
-/// A change of a file.
+/// A change to a simulated file: a write at an offset, or a new length.
 #[derive(Clone)]
 pub(super) enum Change {
     Bytes(u64, Arc<[u8]>),
@@ -37,7 +38,8 @@ impl FileContent {
         }
     }
 
-    /// As on Linux, unwritten data can be read after this, but is never written.
+    /// Simulates a failed sync. As on Linux, the unsynced data can still be read, but no later sync
+    /// makes it durable.
     pub(super) fn sync_failed(&mut self) {
         self.pending.clear();
     }
@@ -75,7 +77,7 @@ fn apply(content: &mut Vec<u8>, change: &Change) {
     }
 }
 
-/// Splits a write into pieces within one sector each.
+/// Splits a write at sector boundaries, and returns each piece with its offset.
 fn sectors(offset: u64, bytes: &[u8]) -> impl Iterator<Item = (u64, &[u8])> {
     let first = SECTOR_BYTES - offset as usize % SECTOR_BYTES;
     let (head, rest) = bytes.split_at(first.min(bytes.len()));
@@ -86,12 +88,13 @@ fn sectors(offset: u64, bytes: &[u8]) -> impl Iterator<Item = (u64, &[u8])> {
     )
 }
 
-/// The names in a folder, and the nodes that they refer to.
+/// The entries of a simulated folder, which map file names to inode numbers.
 #[derive(Clone, Default)]
 pub(super) struct FolderContent {
     durable: BTreeMap<String, u64>,
     pub(super) current: BTreeMap<String, u64>,
-    /// A crash keeps each of them completely or not at all.
+    /// The unsynced creations, renames and deletions. A crash keeps or loses each change as a
+    /// whole.
     pending: Vec<NameChange>,
 }
 

@@ -1,11 +1,12 @@
-//! Open files.
+//! Handles to open files on the simulated disk.
 
 use std::io;
 
 use super::content::{Change, FileContent};
 use super::{MemoryDisk, Needs, OpenFile};
 
-/// An open file on a [`MemoryDisk`].
+/// A handle to an open file on a [`MemoryDisk`]. It becomes unusable after a simulated crash or
+/// kill.
 pub struct MemoryFile {
     pub(super) disk: MemoryDisk,
     pub(super) node: u64,

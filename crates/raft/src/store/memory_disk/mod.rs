@@ -1,10 +1,11 @@
-//! A simulated disk. A crash loses any part of what was not synced, and the disk fails on request.
+//! A simulated disk for tests. A simulated crash loses a random part of the unsynced data, and
+//! operations can be made to fail.
 //!
-//! Compiled only for tests and with the feature `testing`. The simulation in `tests/simulation`
-//! includes this folder too. All random numbers come from the caller, so that runs can be repeated.
+//! The store's tests, the fuzz target and the simulation in `tests/simulation` use this disk. All
+//! random numbers come from the caller, so that runs can be repeated.
 
-mod content; // files and folders, and what a crash leaves of them
-mod file; // open files
+mod content; // the content of files and folders, and how much of it survives a crash
+mod file; // handles to open files on the simulated disk
 
 use std::collections::BTreeMap;
 use std::io;
@@ -18,13 +19,14 @@ use content::{Change, FileContent, FolderContent};
 
 pub use file::MemoryFile;
 
-/// A disk. Clones are the same one.
+/// A simulated disk in memory. All clones refer to the same disk.
 #[derive(Clone, Default)]
 pub struct MemoryDisk {
     state: Arc<Mutex<DiskState>>,
 }
 
-/// A copy of all files. Contents are shared until they change, so it is cheap.
+/// A backup of all files on a [`MemoryDisk`]. It is cheap to make, because file contents are shared
+/// until they change.
 #[derive(Clone)]
 pub struct DiskImage {
     nodes: BTreeMap<u64, Node>,
@@ -32,24 +34,26 @@ pub struct DiskImage {
     next_node: u64,
 }
 
-/// How a disk fails.
+/// The way in which a simulated disk fails.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Fault {
-    /// Everything fails.
+    /// Every operation fails with an I/O error.
     Broken,
-    /// Everything that needs more space fails.
+    /// Every operation that may need disk space, such as a write, fails with `ENOSPC`.
     Full,
 }
 
 #[derive(Default)]
 struct DiskState {
     nodes: BTreeMap<u64, Node>,
-    /// The folders. They are durable at once.
+    /// The inode number of each folder, by path. Creating or renaming a folder is durable
+    /// immediately, without a sync.
     folders: BTreeMap<PathBuf, u64>,
     next_node: u64,
     locks: BTreeMap<PathBuf, u64>,
     next_lock: u64,
-    /// Counts crashes. Files that were opened before belong to a dead process.
+    /// The number of times that the simulated process has died. A file that was opened in an
+    /// earlier epoch can no longer be used.
     epoch: u64,
     skip_sync: bool,
     operations: u64,
@@ -62,7 +66,7 @@ enum Node {
     Folder(FolderContent),
 }
 
-/// What an operation needs of the disk.
+/// Whether an operation needs free space, and therefore fails on a full disk.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Needs {
     Nothing,
@@ -70,17 +74,19 @@ enum Needs {
 }
 
 impl MemoryDisk {
-    /// An empty disk.
+    /// Creates an empty disk without faults.
     pub fn new() -> MemoryDisk {
         MemoryDisk::default()
     }
 
-    /// The machine loses power. Any part of what was not synced survives: any sectors of each write,
-    /// and any created, renamed and removed names. Locks are released, and open files fail.
+    /// Simulates a power failure. A random subset of the unsynced changes survives: individual
+    /// sectors of each write, and individual file creations, renames and deletions. All locks are
+    /// released, and open files become unusable.
     pub fn crash(&self, random: &mut dyn FnMut() -> u64) {
         let mut state = self.state();
-        state.forget_processes();
-        // Some crashes lose everything or nothing: the extremes find other errors.
+        state.kill_process();
+        // In half of the crashes, lose all or none of the unsynced changes, because these extremes
+        // expose different bugs than partial losses.
         let survives_of_8 = match random() % 4 {
             0 => 0,
             1 => 8,
@@ -93,38 +99,39 @@ impl MemoryDisk {
                 Node::Folder(folder) => folder.crash(&mut survives),
             }
         }
-        state.collect();
+        state.free_unlinked_files();
     }
 
-    /// The process dies, but not the machine. Nothing written is lost. Locks are released, and open
-    /// files fail.
+    /// Simulates the death of the process while the machine keeps running. No written data is lost.
+    /// All locks are released, and open files become unusable.
     pub fn kill(&self) {
-        self.state().forget_processes();
+        self.state().kill_process();
     }
 
-    /// If set, syncing does nothing.
+    /// If `skip` is true, makes all later syncs report success without making anything durable.
     pub fn skip_sync(&self, skip: bool) {
         self.state().skip_sync = skip;
     }
 
-    /// After this number of operations, all others fail until [`MemoryDisk::heal`]. A failed write has
-    /// written a part. What a failed sync did not write is not written by a later one.
+    /// Lets `operations` more operations succeed, and then fails with `fault` until
+    /// [`MemoryDisk::heal`] is called. A failed write still writes half of its bytes. Data that a
+    /// failed sync did not write is not written by a later sync either.
     pub fn fail_after(&self, operations: u64, fault: Fault) {
         let mut state = self.state();
         state.fault = Some((state.operations + operations, fault));
     }
 
-    /// Ends the failure of [`MemoryDisk::fail_after`].
+    /// Removes the fault that [`MemoryDisk::fail_after`] has set, so that operations succeed again.
     pub fn heal(&self) {
         self.state().fault = None;
     }
 
-    /// The number of operations so far.
+    /// Returns the number of file operations that have been attempted on this disk.
     pub fn operations(&self) -> u64 {
         self.state().operations
     }
 
-    /// A copy of all files, synced or not.
+    /// Returns a backup of all files, including their unsynced changes.
     pub fn image(&self) -> DiskImage {
         let state = self.state();
         DiskImage {
@@ -134,31 +141,33 @@ impl MemoryDisk {
         }
     }
 
-    /// Restores a copy. Locks are released, and open files fail.
+    /// Replaces all files by those in the backup `image`. All locks are released, and open files
+    /// become unusable.
     pub fn restore(&self, image: &DiskImage) {
         let mut state = self.state();
-        state.forget_processes();
+        state.kill_process();
         state.nodes = image.nodes.clone();
         state.folders = image.folders.clone();
         state.next_node = state.next_node.max(image.next_node);
     }
 
-    /// Removes everything.
+    /// Deletes all files and folders, as if the disk had been replaced.
     pub fn wipe(&self) {
         let mut state = self.state();
-        state.forget_processes();
+        state.kill_process();
         state.nodes.clear();
         state.folders.clear();
     }
 
-    /// The content of a file, synced or not.
+    /// Returns the current content of a file, including unsynced changes.
     pub fn contents(&self, path: &Path) -> io::Result<Vec<u8>> {
         let mut state = self.state();
         let id = state.find(path)?;
         Ok(state.file(id)?.current.to_vec())
     }
 
-    /// Writes a durable file, like an operator or a damaged disk could.
+    /// Creates or replaces a file with `bytes`, and makes it durable. Tests use this to simulate an
+    /// operator's edit or disk corruption.
     pub fn plant(&self, path: &Path, bytes: &[u8]) -> io::Result<()> {
         self.create_folder(folder_of(path))?;
         let file = self.create(path)?;
@@ -195,7 +204,7 @@ impl DiskState {
         }
     }
 
-    fn forget_processes(&mut self) {
+    fn kill_process(&mut self) {
         self.epoch += 1;
         self.locks.clear();
     }
@@ -234,8 +243,8 @@ impl DiskState {
             .ok_or_else(not_found)
     }
 
-    /// Removes nodes without a name.
-    fn collect(&mut self) {
+    /// Frees the files that no folder refers to any more.
+    fn free_unlinked_files(&mut self) {
         let named: Vec<u64> = self
             .nodes
             .values()
@@ -250,7 +259,7 @@ impl DiskState {
             .retain(|id, _| named.contains(id) || folders.contains(id));
     }
 
-    /// Moves a folder with all folders in it.
+    /// Renames the folder `from`, and all its subfolders, to be under `to`.
     fn move_folders(&mut self, from: &Path, to: &Path) {
         let moved: Vec<PathBuf> = self
             .folders
@@ -323,7 +332,8 @@ impl Files for MemoryDisk {
         assert_eq!(folder_of(from), folder_of(to), "renamed within a folder");
         let mut state = self.begin(Needs::Nothing)?;
         if state.folders.contains_key(from) {
-            // Like a created folder, this is durable at once.
+            // Renaming a folder is durable immediately in this simulation, just like creating a
+            // folder.
             state.move_folders(from, to);
             return Ok(());
         }
@@ -388,7 +398,7 @@ impl Files for MemoryDisk {
     }
 }
 
-/// A lock on a [`MemoryDisk`].
+/// A guard for a file lock on a [`MemoryDisk`]. Dropping the guard releases the lock.
 pub struct MemoryLock {
     disk: MemoryDisk,
     path: PathBuf,

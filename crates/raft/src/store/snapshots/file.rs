@@ -1,4 +1,4 @@
-//! The file of a snapshot: its name, its header, and how it is read.
+//! The names and the header format of snapshot files, and code to read and verify them.
 
 use std::io::{self, Read};
 use std::path::Path;
@@ -18,23 +18,25 @@ use crate::store::header::{self, OWNER_BYTES, Owner, TYPE_BYTES};
 const MAGIC: &[u8; 8] = b"tcpffSNP";
 const VERSION: u16 = 1;
 
-/// The part of the header before the description. It ends with the length of the description.
+/// The length of the fixed part of a snapshot's header. This part ends with the length of the
+/// encoded [`SnapshotMeta`] that follows it.
 const FIXED_BYTES: usize = TYPE_BYTES + OWNER_BYTES + 4;
 
-/// The longest description. The largest membership needs less.
+/// The maximum length of the encoded [`SnapshotMeta`] in a header. It is enough for the largest
+/// possible membership.
 const MAX_META_BYTES: usize = 256 * 1024;
 
-/// Bytes read at once to check a snapshot.
+/// The size of the buffer with which a snapshot is read to verify its checksum.
 const CHECK_BYTES: usize = 128 * 1024;
 
-/// The state of a file, which is part of its name.
+/// Whether a snapshot file is complete. The suffix of the file's name shows the state.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(in crate::store) enum FileState {
-    /// The snapshot is complete.
+    /// The snapshot is complete and synced.
     Complete,
-    /// This node is writing it.
+    /// This node is still writing the snapshot from its own state.
     New,
-    /// This node is receiving it.
+    /// This node is still receiving the snapshot from the leader.
     Partial,
 }
 
@@ -48,13 +50,14 @@ impl FileState {
     }
 }
 
-/// The name of a file.
+/// Returns the file name for the snapshot at `position` in the given state.
 pub(super) fn name(position: Position, state: FileState) -> String {
     let (index, term) = (position.index.0, position.term.0);
     format!("{index:016x}-{term:016x}{}", state.suffix())
 }
 
-/// The position and state in the name of a file.
+/// Returns the position and the state that a snapshot's file name encodes, or `None` if `name` is
+/// not the name of a snapshot.
 pub(super) fn parse_name(name: &str) -> Option<(Position, FileState)> {
     let state = [FileState::Complete, FileState::New, FileState::Partial]
         .into_iter()
@@ -71,7 +74,7 @@ pub(super) fn parse_name(name: &str) -> Option<(Position, FileState)> {
     Some((position, state))
 }
 
-/// The bytes before the content.
+/// Encodes the header that precedes the content in a snapshot file.
 pub(super) fn encode_header(owner: Owner, meta: &SnapshotMeta) -> Vec<u8> {
     let mut description = Vec::new();
     codec::put_snapshot_meta(&mut description, meta);
@@ -84,18 +87,20 @@ pub(super) fn encode_header(owner: Owner, meta: &SnapshotMeta) -> Vec<u8> {
     out
 }
 
-/// A file with a valid header.
+/// An open snapshot file whose header has been verified.
 pub(super) struct SnapshotFile<H> {
     pub(super) file: H,
     pub(super) meta: SnapshotMeta,
-    /// The offset of the content.
+    /// The file offset at which the content starts, right after the header.
     pub(super) start: u64,
-    /// The length of the content in the file.
-    pub(super) present: u64,
+    /// The number of content bytes that the file actually contains. It is less than
+    /// `meta.size_bytes` if the file is incomplete.
+    pub(super) stored_bytes: u64,
 }
 
 impl<H: OpenFile> SnapshotFile<H> {
-    /// Opens a complete snapshot.
+    /// Opens the complete snapshot at `position`, and verifies its header and length, but not the
+    /// checksum of its content.
     pub(super) fn open<F: Files<File = H>>(
         folder: &StoreFolder<F>,
         position: Position,
@@ -116,13 +121,14 @@ impl<H: OpenFile> SnapshotFile<H> {
         if opened.meta.last != position {
             return Err(damaged(Damage::Header));
         }
-        if opened.present != opened.meta.size_bytes {
+        if opened.stored_bytes != opened.meta.size_bytes {
             return Err(damaged(Damage::Length));
         }
         Ok(opened)
     }
 
-    /// Opens a complete snapshot and checks its content.
+    /// Opens the complete snapshot at `position`, and also verifies the checksum of its whole
+    /// content.
     pub(super) fn open_checked<F: Files<File = H>>(
         folder: &StoreFolder<F>,
         position: Position,
@@ -173,11 +179,12 @@ impl<H: OpenFile> SnapshotFile<H> {
             file,
             meta,
             start: start as u64,
-            present: length - start as u64,
+            stored_bytes: length - start as u64,
         })
     }
 
-    /// Reads up to `length` bytes of the content.
+    /// Reads up to `length` bytes of the snapshot's content. `offset` is relative to the start of
+    /// the content.
     pub(super) fn read(&self, offset: u64, length: usize) -> io::Result<Vec<u8>> {
         let offset = offset.min(self.meta.size_bytes);
         let left = self.meta.size_bytes - offset;
@@ -187,7 +194,7 @@ impl<H: OpenFile> SnapshotFile<H> {
     }
 }
 
-/// Reads the content from disk, and returns its checksum.
+/// Reads `size_bytes` bytes of `file` from the offset `start`, and returns their CRC-32.
 pub(super) fn checksum<H: OpenFile>(file: &H, start: u64, size_bytes: u64) -> io::Result<u32> {
     let mut checksum = Hasher::new();
     let mut piece = vec![0; CHECK_BYTES];
@@ -201,7 +208,7 @@ pub(super) fn checksum<H: OpenFile>(file: &H, start: u64, size_bytes: u64) -> io
     Ok(checksum.finalize())
 }
 
-/// Reads the content of a snapshot that was checked.
+/// Reads the content of a snapshot whose checksum was verified when it was opened.
 pub struct SnapshotReader<H> {
     snapshot: SnapshotFile<H>,
     offset: u64,
@@ -215,7 +222,7 @@ impl<H: OpenFile> SnapshotReader<H> {
         }
     }
 
-    /// The description of the snapshot.
+    /// Returns the metadata from the snapshot's header.
     pub fn meta(&self) -> &SnapshotMeta {
         &self.snapshot.meta
     }

@@ -1,8 +1,8 @@
-//! Snapshots. Each is a file that gets its name when it is complete and on disk.
+//! Stores snapshots, one file each. A file gets its final name only when it is complete and synced.
 
-mod file; // names, headers, reading
-mod partial; // a snapshot that is being received
-mod writer; // a snapshot that this node writes
+mod file; // the names and headers of snapshot files, and reading them
+mod partial; // stores a snapshot that is being received from the leader
+mod writer; // writes a snapshot of this node's own state
 
 use std::path::PathBuf;
 
@@ -19,20 +19,22 @@ use partial::PartialSnapshot;
 pub use file::SnapshotReader;
 pub use writer::SnapshotWriter;
 
-/// A snapshot is synced each time after this many bytes. One sync at the end would delay the syncs of
-/// the log too much.
+/// A snapshot file is synced whenever this many more bytes have been written. One large sync at the
+/// end would hold up the log's syncs for too long.
 const SYNC_BYTES: usize = 4 * 1024 * 1024;
 
-/// The snapshots of a store. They can be used by another thread than the log.
+/// Writes, receives, reads and deletes the snapshot files of a store. It may be used on a different
+/// thread than the log.
 pub struct Snapshots<F: Files> {
     folder: StoreFolder<F>,
-    /// The snapshot that is being received.
+    /// The incomplete snapshot that is being received from the leader, if any.
     partial: Option<PartialSnapshot<F::File>>,
-    /// The snapshot that was read last. Its pieces are read one by one.
+    /// The snapshot file that `read_chunk` used last. It stays open, so that its checksum is
+    /// verified only once and not for every chunk.
     reading: Option<SnapshotFile<F::File>>,
 }
 
-/// The path of a complete snapshot.
+/// Returns the path of the complete snapshot at `position`.
 pub(super) fn path<F: Files>(folder: &StoreFolder<F>, position: Position) -> PathBuf {
     path_in(folder, position, FileState::Complete)
 }
@@ -41,7 +43,7 @@ fn path_in<F: Files>(folder: &StoreFolder<F>, position: Position, state: FileSta
     folder.path.join(file::name(position, state))
 }
 
-/// All snapshots, complete or not.
+/// Returns the position and the state of every snapshot file, including incomplete files.
 pub(super) fn list<F: Files>(
     folder: &StoreFolder<F>,
 ) -> Result<Vec<(Position, FileState)>, StoreError> {
@@ -50,7 +52,8 @@ pub(super) fn list<F: Files>(
     Ok(snapshots.collect())
 }
 
-/// The position of the newest complete snapshot.
+/// Returns the position of the newest complete snapshot, or `None` if there is no complete
+/// snapshot.
 pub(super) fn newest<F: Files>(folder: &StoreFolder<F>) -> Result<Option<Position>, StoreError> {
     Ok(newest_of(&list(folder)?))
 }
@@ -64,7 +67,8 @@ fn newest_of(snapshots: &[(Position, FileState)]) -> Option<Position> {
         .max_by_key(|position| (position.index, position.term))
 }
 
-/// The description of the newest complete snapshot.
+/// Reads the metadata of the newest complete snapshot. Returns `None` if there is no complete
+/// snapshot.
 pub(super) fn newest_meta<F: Files>(
     folder: &StoreFolder<F>,
 ) -> Result<Option<SnapshotMeta>, StoreError> {
@@ -73,7 +77,8 @@ pub(super) fn newest_meta<F: Files>(
         .transpose()
 }
 
-/// Gives a complete file, which is on disk, its final name.
+/// Renames a snapshot file from its temporary name to its final name, and syncs the folder. The
+/// file must be complete and synced.
 fn install<F: Files>(
     folder: &StoreFolder<F>,
     position: Position,
@@ -96,29 +101,29 @@ impl<F: Files> Snapshots<F> {
         }
     }
 
-    /// Starts to write a snapshot of this node's state. The writer can be used by another thread. It
-    /// adds size and checksum to `meta`.
+    /// Starts writing a snapshot of this node's state. The returned writer may be moved to another
+    /// thread. It computes the size and the checksum itself, and ignores those fields of `meta`.
     ///
     /// # Errors
-    /// If the disk fails or is full.
+    /// Fails if the disk fails or is full.
     pub fn begin(&self, meta: SnapshotMeta) -> Result<SnapshotWriter<F>, StoreError> {
         SnapshotWriter::new(self.folder.clone(), meta)
     }
 
-    /// Opens a snapshot to restore it. Checks all of it first.
+    /// Verifies the checksum of the snapshot at `position`, and returns a reader for its content.
     ///
     /// # Errors
-    /// If it is missing or damaged, or the disk fails.
+    /// Fails if the snapshot is missing or damaged, or if the disk fails.
     pub fn open(&self, position: Position) -> Result<SnapshotReader<F::File>, StoreError> {
         let file = SnapshotFile::open_checked(&self.folder, position)?;
         Ok(SnapshotReader::new(file))
     }
 
-    /// Reads `length` bytes from `offset` on, fewer at the end. Before the first piece, checks all of
-    /// the snapshot.
+    /// Reads `length` bytes of a snapshot's content from `offset`, or fewer at the end. The first
+    /// call for a snapshot verifies the checksum of its whole content.
     ///
     /// # Errors
-    /// If it is missing or damaged, or the disk fails.
+    /// Fails if the snapshot is missing or damaged, or if the disk fails.
     pub fn read_chunk(
         &mut self,
         position: Position,
@@ -135,10 +140,11 @@ impl<F: Files> Snapshots<F> {
         Ok(piece.into())
     }
 
-    /// How much of a snapshot was received, even before a restart. The transfer can continue there.
+    /// Returns how many bytes of the snapshot `meta` have been stored, including bytes from before
+    /// a restart. The transfer can resume at that offset.
     ///
     /// # Errors
-    /// If the disk fails.
+    /// Fails if the disk fails.
     pub fn received_bytes(&mut self, meta: &SnapshotMeta) -> Result<u64, StoreError> {
         if self.is_complete(meta)? {
             return Ok(meta.size_bytes);
@@ -147,13 +153,14 @@ impl<F: Files> Snapshots<F> {
         Ok(self.partial.as_ref().map_or(0, |partial| partial.next))
     }
 
-    /// Stores a received piece of a snapshot, and returns the next byte that is needed. If that is
-    /// the size of the snapshot, it is complete, checked, on disk and has its final name. A piece from
-    /// byte 0 on starts again.
+    /// Stores a received snapshot chunk, and returns the offset of the next byte that is needed. If
+    /// that offset is the snapshot's size, the snapshot is complete, verified and synced under its
+    /// final name. A chunk at offset 0 restarts the transfer.
     ///
     /// # Errors
-    /// If this is not the next piece, the complete snapshot has the wrong checksum, or the disk
-    /// fails. After the last two, the snapshot has to be received again.
+    /// Fails if the chunk is not at the expected offset. Also fails if the chunk is too long, the
+    /// completed snapshot has the wrong checksum, or the disk fails; the snapshot must then be
+    /// received again from the start.
     pub fn receive_chunk(
         &mut self,
         meta: &SnapshotMeta,
@@ -185,17 +192,18 @@ impl<F: Files> Snapshots<F> {
                 Ok(next)
             }
             Err(error) => {
-                // If this fails too, the checksum will show that the data is wrong.
+                // Ignore a failure to delete the partial file. If its data is bad, a later attempt
+                // detects that by the checksum.
                 let _ = self.discard_partial();
                 Err(error)
             }
         }
     }
 
-    /// Free space on the disk.
+    /// Returns the free space on the store's disk, in bytes.
     ///
     /// # Errors
-    /// If the system does not return it.
+    /// Fails if the operating system cannot report the free space.
     pub fn free_bytes(&self) -> Result<u64, StoreError> {
         let StoreFolder { files, path, .. } = &self.folder;
         files
@@ -203,10 +211,11 @@ impl<F: Files> Snapshots<F> {
             .map_err(StoreError::io("get the free space of", path))
     }
 
-    /// Removes all older snapshots, complete or not.
+    /// Deletes all complete or partly received snapshots that are older than the snapshot at
+    /// `position`.
     ///
     /// # Errors
-    /// If there is no snapshot at `position`, or the disk fails.
+    /// Fails if there is no complete snapshot at `position`, or if the disk fails.
     pub fn remove_before(&mut self, position: Position) -> Result<(), StoreError> {
         let snapshots = list(&self.folder)?;
         if !snapshots.contains(&(position, FileState::Complete)) {
@@ -224,8 +233,9 @@ impl<F: Files> Snapshots<F> {
         self.folder.sync()
     }
 
-    /// After a start: removes all that is older than the newest snapshot, and what an earlier process
-    /// has not finished writing.
+    /// Deletes leftover files at startup: all snapshots older than the newest complete snapshot,
+    /// and any snapshot that an earlier process did not finish writing. A newer, partly received
+    /// snapshot is kept.
     pub(super) fn clean_up(&mut self) -> Result<(), StoreError> {
         let snapshots = list(&self.folder)?;
         let newest = newest_of(&snapshots).unwrap_or_default();
@@ -250,7 +260,8 @@ impl<F: Files> Snapshots<F> {
         }
     }
 
-    /// Continues a snapshot that was received in part, if there is one.
+    /// Makes the partly received file for the snapshot `meta` the current transfer. Sets
+    /// `self.partial` to `None` if there is no usable file.
     fn resume(&mut self, meta: &SnapshotMeta) -> Result<(), StoreError> {
         let current = self.partial.as_ref().map(|partial| &partial.meta);
         if current != Some(meta) {

@@ -1,4 +1,4 @@
-//! A snapshot that is being received in pieces.
+//! Stores a snapshot that is being received from the leader, chunk by chunk.
 
 use std::io;
 
@@ -9,18 +9,20 @@ use crate::store::error::StoreError;
 use crate::store::files::{Files, OpenFile};
 use crate::store::folder::StoreFolder;
 
-/// The received part of a snapshot.
+/// An incomplete snapshot file, to which chunks from the leader are appended.
 pub(super) struct PartialSnapshot<H> {
     pub(super) meta: SnapshotMeta,
     file: H,
-    /// The offset of the content in the file.
+    /// The file offset at which the snapshot's content starts, right after the header.
     start: u64,
-    /// The next byte of the content.
+    /// The number of content bytes stored so far, which is also the offset of the next expected
+    /// chunk.
     pub(super) next: u64,
 }
 
 impl<H: OpenFile> PartialSnapshot<H> {
-    /// Creates the file, or replaces it.
+    /// Creates the file for receiving the snapshot `meta`, and writes its header. An existing
+    /// partial file for that position is replaced.
     pub(super) fn create<F: Files<File = H>>(
         folder: &StoreFolder<F>,
         meta: &SnapshotMeta,
@@ -40,8 +42,9 @@ impl<H: OpenFile> PartialSnapshot<H> {
         })
     }
 
-    /// Continues what an earlier connection or process has received. If a crash has lost some of it,
-    /// the checksum shows that in the end.
+    /// Reopens the partly received file for `meta` from an earlier connection or process. Returns
+    /// `None` if there is no usable file. If a crash has lost some of its data, the final checksum
+    /// detects that.
     pub(super) fn resume<F: Files<File = H>>(
         folder: &StoreFolder<F>,
         meta: &SnapshotMeta,
@@ -52,16 +55,18 @@ impl<H: OpenFile> PartialSnapshot<H> {
             other => other.map_err(StoreError::io("open", &path))?,
         };
         Ok(match SnapshotFile::read_header(file, &path, folder.owner) {
-            // If all content is there, its check has failed or was interrupted: start again.
-            Ok(found) if found.meta == *meta && found.present < meta.size_bytes => {
+            // Resume only an incomplete file. If the file has all its content but no final name,
+            // its verification failed or was interrupted, so the transfer starts again.
+            Ok(found) if found.meta == *meta && found.stored_bytes < meta.size_bytes => {
                 Some(PartialSnapshot {
                     meta: found.meta,
                     file: found.file,
                     start: found.start,
-                    next: found.present,
+                    next: found.stored_bytes,
                 })
             }
-            // Damaged, or of another release: the snapshot is simply received again.
+            // The file is unusable, for example because it is damaged or from another release.
+            // Receive the snapshot again from the start.
             Ok(_)
             | Err(
                 StoreError::Damaged { .. }
@@ -73,8 +78,8 @@ impl<H: OpenFile> PartialSnapshot<H> {
         })
     }
 
-    /// Appends the next piece, and returns the next byte that is needed. After the last piece, checks
-    /// and installs the snapshot.
+    /// Appends a chunk, and returns the offset of the next byte that is needed. After the last
+    /// chunk, verifies the checksum and gives the file its final name.
     pub(super) fn append<F: Files<File = H>>(
         &mut self,
         folder: &StoreFolder<F>,
@@ -100,7 +105,8 @@ impl<H: OpenFile> PartialSnapshot<H> {
             self.file.sync().map_err(StoreError::io("sync", &path))?;
         }
         if is_complete {
-            // Reads the file, because an earlier process may have received a part.
+            // Compute the checksum by reading the file back, because an earlier process may have
+            // received some of the chunks.
             let found = file::checksum(&self.file, self.start, size_bytes)
                 .map_err(StoreError::io("read", &path))?;
             if found != self.meta.checksum {

@@ -1,4 +1,4 @@
-//! A snapshot that this node writes.
+//! Writes a snapshot of this node's own state to disk.
 
 use std::io;
 
@@ -11,16 +11,16 @@ use crate::store::error::StoreError;
 use crate::store::files::{Files, OpenFile};
 use crate::store::folder::StoreFolder;
 
-/// Writes a snapshot piece by piece. If it is dropped before [`SnapshotWriter::finish`], the file is
-/// removed.
+/// Writes a snapshot file piece by piece. If the writer is dropped before
+/// [`SnapshotWriter::finish`], the incomplete file is deleted.
 pub struct SnapshotWriter<F: Files> {
     folder: StoreFolder<F>,
     file: F::File,
     meta: SnapshotMeta,
-    /// The offset of the content in the file.
+    /// The file offset at which the snapshot's content starts, right after the header.
     start: u64,
     checksum: Hasher,
-    /// Bytes written since the last sync.
+    /// The number of bytes written since the file was last synced.
     unsynced: usize,
     finished: bool,
 }
@@ -37,7 +37,8 @@ impl<F: Files> SnapshotWriter<F> {
             checksum: 0,
             ..meta
         };
-        // The header is written last. Its length does not depend on size and checksum.
+        // Leave room for the header, which `finish` writes once size and checksum are known. Their
+        // values do not affect the header's length.
         let start = file::encode_header(folder.owner, &meta).len() as u64;
         Ok(SnapshotWriter {
             folder,
@@ -50,10 +51,10 @@ impl<F: Files> SnapshotWriter<F> {
         })
     }
 
-    /// Appends a piece.
+    /// Appends `piece` to the snapshot's content.
     ///
     /// # Errors
-    /// If the disk fails or is full. Drop the writer then.
+    /// Fails if the disk fails or is full. The writer must then be dropped.
     pub fn write(&mut self, piece: &[u8]) -> Result<(), StoreError> {
         self.file
             .write_at(self.start + self.meta.size_bytes, piece)
@@ -68,10 +69,11 @@ impl<F: Files> SnapshotWriter<F> {
         Ok(())
     }
 
-    /// Writes the header, syncs the file, and gives it its final name.
+    /// Completes the snapshot: writes the header, syncs the file, and gives the file its final
+    /// name. Returns the metadata with the actual size and checksum.
     ///
     /// # Errors
-    /// If the disk fails or is full.
+    /// Fails if the disk fails or is full.
     pub fn finish(mut self) -> Result<SnapshotMeta, StoreError> {
         self.meta.checksum = self.checksum.clone().finalize();
         let header = file::encode_header(self.folder.owner, &self.meta);
@@ -93,7 +95,7 @@ impl<F: Files> SnapshotWriter<F> {
 impl<F: Files> Drop for SnapshotWriter<F> {
     fn drop(&mut self) {
         if !self.finished {
-            // If this fails, the next start removes the file.
+            // Delete the incomplete file. If that fails, the next start deletes it.
             let path = path_in(&self.folder, self.meta.last, FileState::New);
             let _ = self.folder.files.remove(&path);
         }

@@ -1,4 +1,4 @@
-//! Damaged logs: nothing that was synced is lost without an error.
+//! Tests that damage to a log never loses synced data without an error.
 
 use proptest::prelude::*;
 
@@ -7,11 +7,11 @@ use super::record::{HEADER_BYTES as RECORD_HEADER_BYTES, MARK_BYTES};
 use super::segment::HEADER_BYTES;
 use super::*;
 
-/// A log of several segments. Each entry was written and synced by itself.
+/// A test log of several segments, in which each entry was written and synced as a separate batch.
 struct TestLog {
     disk: MemoryDisk,
     entries: Vec<Entry>,
-    /// The end of each entry's record: segment and offset.
+    /// Where each entry's record ends, as the segment's sequence number and a byte offset.
     ends: Vec<(u64, u64)>,
 }
 
@@ -21,7 +21,7 @@ fn log_with(segments: u64) -> TestLog {
     store.identity.count_start().unwrap();
     let (mut entries, mut ends) = (Vec::new(), Vec::new());
     let mut index = 1;
-    // The last segment gets only a few entries.
+    // Append entries until the last segment holds about 900 bytes of records.
     while store.log.position() < (segments, HEADER_BYTES as u64 + 900) {
         let entry = entry(index, 1, 100);
         let state = (index == 1).then(|| hard_state(1, None, 0));
@@ -41,7 +41,8 @@ fn log_with(segments: u64) -> TestLog {
     }
 }
 
-/// Opens the store after the file was replaced.
+/// Copies the test log's disk, replaces the file at `path` by `bytes`, and opens the store on the
+/// copy.
 fn open_with(written: &TestLog, path: &Path, bytes: &[u8]) -> Result<Recovered, StoreError> {
     let disk = MemoryDisk::new();
     disk.restore(&written.disk.image());
@@ -90,7 +91,7 @@ fn damage_in_the_last_segment_is_an_error_if_a_mark_says_that_it_was_on_disk() {
     let path = segment_path(2);
     let bytes = written.disk.contents(&path).unwrap();
     let end = written.ends.last().unwrap().1;
-    // The mark of the last batch says that all before it is on disk.
+    // The sync mark of the last batch records that all earlier batches are on disk.
     let synced = written.ends[written.ends.len() - 2].1;
     for at in 0..bytes.len() {
         for damage in [0x01, 0x80] {
@@ -182,13 +183,14 @@ fn removed_records_never_come_back() {
         ends.push(store.log.position().1 as usize);
     }
     drop(store);
-    // The second entry is torn. The later ones are complete.
+    // Corrupt the second entry as a torn write would, and leave the later entries intact.
     let mut bytes = disk.contents(&segment_path(1)).unwrap();
     bytes[ends[1] - 3] ^= 1;
     disk.plant(&segment_path(1), &bytes).unwrap();
     let (mut store, _, found) = open(&disk).unwrap();
     assert_eq!(found.entries, old[..1]);
-    // A record of the same length replaces it.
+    // Overwrite the torn entry with a record of the same length. The old entries after it must not
+    // become valid again.
     let new = entry(2, 2, 100);
     store.log.append(&[write(None, vec![new.clone()])]).unwrap();
     store.log.sync().unwrap();
@@ -225,13 +227,14 @@ fn a_missing_segment_is_an_error_with_its_name() {
             "{error}"
         );
     }
-    // Without the first segment, entries before the second one are missing.
+    // Deleting the first segment is reported as damage in the second segment, whose preceding
+    // entries are missing.
     let disk = MemoryDisk::new();
     disk.restore(&written.disk.image());
     disk.remove(&segment_path(1)).unwrap();
     let error = open(&disk).err().unwrap();
     assert_eq!(damaged_at(&error).unwrap().0, segment_path(2));
-    // A store that was used has a log.
+    // Deleting all segments is an error too, because a store that has been started must have a log.
     let disk = MemoryDisk::new();
     disk.restore(&written.disk.image());
     for sequence in 1..=4 {

@@ -1,10 +1,11 @@
-//! Disks that fail, are full, or don't sync.
+//! Tests of the store on disks that fail, are full, or ignore syncs.
 
 use super::memory_disk::Fault;
 use super::model::{Step, StoreWithModel, Then};
 use super::*;
 
-/// Steps with all that can happen.
+/// Returns a fixed workload that appends, overwrites, syncs and compacts entries, and takes and
+/// receives snapshots.
 fn work() -> Vec<Step> {
     let append = |commit| Step::Append {
         count: 6,

@@ -1,4 +1,4 @@
-//! The identity of a store, its lock, and stores that are set aside.
+//! Tests of a store's identity file, of its lock, and of setting a rejected store aside.
 
 use super::*;
 use crate::ids::ClusterId;

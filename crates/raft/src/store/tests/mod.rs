@@ -1,11 +1,11 @@
-mod damage; // damaged logs
-mod failures; // disks that fail, are full, or don't sync
-mod identity; // identity, lock, old stores
-mod model; // a store, and a model of what it must contain
-mod random_steps; // random work and crashes
-mod real_disk; // real files, and their speed
-mod snapshots; // snapshots
-mod versions; // logs of earlier releases
+mod damage; // recovery from damaged logs
+mod failures; // disks that fail, are full, or ignore syncs
+mod identity; // the identity file, the lock, and stores that are set aside
+mod model; // a test harness that compares a store with a model
+mod random_steps; // random operations and crashes, checked against the model
+mod real_disk; // the store on a real file system, and its speed
+mod snapshots; // writing, receiving, reading and deleting snapshots
+mod versions; // logs written by earlier releases
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -48,7 +48,8 @@ fn open(disk: &MemoryDisk) -> Result<Opened, StoreError> {
     Store::open(disk.clone(), folder(), NODE, small(), NEW_ID)
 }
 
-/// An entry. Its content depends on index and term.
+/// Returns a test entry whose payload is determined by `index` and `term`. A command's body has
+/// `body_bytes` bytes.
 fn entry(index: u64, term: u64, body_bytes: usize) -> Entry {
     let payload = match index % 7 {
         0 => Payload::Time,
@@ -92,7 +93,7 @@ fn position(index: u64, term: u64) -> Position {
     }
 }
 
-/// The description of a snapshot with this content.
+/// Returns the metadata for a snapshot at `last` whose content is `state`.
 fn meta(last: Position, state: &[u8]) -> SnapshotMeta {
     SnapshotMeta {
         last,
@@ -121,7 +122,7 @@ fn write(hard_state: Option<HardState>, entries: Vec<Entry>) -> Write {
     }
 }
 
-/// Random numbers from a seed.
+/// Returns a generator of pseudorandom numbers that is determined by `seed`.
 fn random(seed: u64) -> impl FnMut() -> u64 {
     let mut random = SplitMix64::new(seed);
     move || random.bits()

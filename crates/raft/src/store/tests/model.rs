@@ -1,12 +1,13 @@
-//! A store, and a model of what it must contain.
+//! A test harness that runs operations on a store, and compares the store with a model after each
+//! restart.
 //!
-//! The model has the state of the log after each record since the last sync. A crash may leave the
-//! store in any of these states, and in no other.
+//! The model keeps the state of the log after each record since the last sync. After a crash, the
+//! store must be in one of these states.
 
 use super::super::memory_disk::Fault;
 use super::*;
 
-/// The log after a record.
+/// The model's state of the log after one particular record.
 #[derive(Clone, Debug)]
 struct LogState {
     hard_state: HardState,
@@ -20,7 +21,7 @@ impl LogState {
     }
 }
 
-/// One step of work.
+/// One operation that the harness performs on the store or its disk.
 #[derive(Clone, Debug)]
 pub(super) enum Step {
     Append {
@@ -28,7 +29,7 @@ pub(super) enum Step {
         body_bytes: u16,
         commit: bool,
     },
-    /// A new leader replaces entries that are not committed.
+    /// Overwrites uncommitted entries with entries of a new term, as a new leader would.
     Replace {
         keep: u8,
         count: u8,
@@ -40,7 +41,7 @@ pub(super) enum Step {
         back: u8,
         bytes: u16,
     },
-    /// The node receives a snapshot that is ahead of its log.
+    /// Receives a snapshot that is ahead of the store's log.
     Receive {
         ahead: u8,
         bytes: u16,
@@ -54,17 +55,17 @@ pub(super) enum Step {
         seed: u64,
     },
     Kill,
-    /// The disk fails a while later, until the process ends.
+    /// Makes the disk fail after `after` more operations, until the next restart.
     Fail {
         after: u8,
         full: bool,
     },
 }
 
-/// What follows after a snapshot was received.
+/// The event that follows immediately after the store has received a whole snapshot.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Then {
-    /// The log starts again behind the snapshot.
+    /// The log is reset to continue after the snapshot, as in normal operation.
     Reset,
     Crash {
         seed: u64,
@@ -75,16 +76,19 @@ pub(super) enum Then {
 pub(super) struct StoreWithModel {
     pub(super) disk: MemoryDisk,
     store: Option<Store<MemoryDisk>>,
-    /// The states since the last sync. The first one is on disk.
+    /// The state of the log after each record since the last sync. The first state is known to be
+    /// on disk.
     states: Vec<LogState>,
-    /// The newest snapshot. There may be two candidates after a disk failure.
+    /// The snapshots that recovery may find as the newest. There are two candidates if the disk
+    /// failed while a snapshot was being stored.
     snapshots: Vec<Option<SnapshotMeta>>,
     committed: Index,
     failing: bool,
     pub(super) recoveries: u64,
 }
 
-/// An error says what the store did wrong.
+/// The result of checking the store against the model. The error describes what the store did
+/// wrong.
 pub(super) type CheckResult = Result<(), String>;
 
 impl StoreWithModel {
@@ -109,7 +113,8 @@ impl StoreWithModel {
     pub(super) fn run(&mut self, steps: &[Step]) -> CheckResult {
         for step in steps {
             if let Err(error) = self.step(step)? {
-                // After a failure the process ends. The next one has a healthy disk.
+                // An error is allowed only while a disk fault is injected. The process then
+                // restarts with a healthy disk.
                 if !self.failing {
                     return Err(format!("{step:?} failed: {error}"));
                 }
@@ -277,7 +282,8 @@ impl StoreWithModel {
         let content = vec![last.index.0 as u8; bytes as usize];
         let meta = meta(last, &content);
         let half = content.len() / 2;
-        // The snapshot counts after the last piece.
+        // Receive the first half. The model expects the snapshot only once the last chunk has been
+        // delivered.
         if let Err(error) = self.receive(&meta, 0, &content[..half]) {
             return Ok(Err(error));
         }
@@ -320,7 +326,8 @@ impl StoreWithModel {
         self.store().snapshots.receive_chunk(meta, offset, data)
     }
 
-    /// Ends the process, or with a seed the whole machine, and starts again.
+    /// Simulates a restart, and checks the recovered store against the model. With `Some(seed)` the
+    /// machine loses power; with `None` only the process dies.
     pub(super) fn restart(&mut self, crash: Option<u64>) -> CheckResult {
         self.store = None;
         match crash {
@@ -366,7 +373,8 @@ impl StoreWithModel {
     }
 }
 
-/// If the store was found in this state, returns the state to continue with.
+/// Checks whether `found` is a correct result of recovering the model's `state`. If so, returns the
+/// model's state after that recovery, and otherwise `None`.
 fn continue_from(state: &LogState, found: &Recovered) -> Option<LogState> {
     let snapshot = found
         .snapshot
@@ -382,7 +390,7 @@ fn continue_from(state: &LogState, found: &Recovered) -> Option<LogState> {
     };
     let (after, end) = match held {
         true => {
-            // Any entries before the snapshot may have been removed.
+            // Compaction may have removed any number of the entries that the snapshot includes.
             let cut = match found.entries.first() {
                 Some(first) => first.index.0.checked_sub(before.0 + 1)?,
                 None => state.entries.len() as u64,

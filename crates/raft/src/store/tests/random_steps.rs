@@ -1,4 +1,5 @@
-//! Random work and crashes, compared with a model.
+//! Property tests that run random operations and crashes on a store, and compare the store with a
+//! model.
 
 use proptest::prelude::*;
 

@@ -1,4 +1,4 @@
-//! Real files, and how fast they are.
+//! Tests of the store on a real file system, including a measurement of its speed.
 
 use std::time::Instant;
 
@@ -39,7 +39,8 @@ fn a_store_on_a_real_disk_is_locked_and_found_again() {
     assert!(open_in(&folder).unwrap().2.is_blank());
 }
 
-/// Run it with `--release -- --ignored --nocapture`. Reading the log should take at most 2 s.
+/// Measures writing and recovering a million entries. Run it with
+/// `--release -- --ignored --nocapture`. Recovering the log should take at most 2 s.
 #[test]
 #[ignore = "a measurement"]
 fn a_million_entries_written_and_recovered() {
@@ -69,7 +70,7 @@ fn a_million_entries_written_and_recovered() {
         store.log.append(&[write(None, entries)]).unwrap();
         let appended = start.elapsed().as_secs_f64();
         appending += appended;
-        // Only every tenth batch, because the disk takes most of the time.
+        // Sync only every tenth batch, because syncing would otherwise take most of the time.
         if (first / BATCH).is_multiple_of(10) {
             let start = Instant::now();
             store.log.sync().unwrap();

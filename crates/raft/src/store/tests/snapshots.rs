@@ -1,4 +1,4 @@
-//! Writing, receiving, reading and removing snapshots.
+//! Tests of writing, receiving, reading and deleting snapshots.
 
 use std::io::Read;
 
@@ -8,7 +8,8 @@ fn content() -> Vec<u8> {
     (0..5000u32).map(|n| (n * 7 % 251) as u8).collect()
 }
 
-/// A store with ten committed entries, and a snapshot of the first eight.
+/// Returns a store with ten committed entries and a snapshot of the first eight, together with its
+/// disk and the snapshot's metadata.
 fn with_snapshot() -> (MemoryDisk, Store<MemoryDisk>, SnapshotMeta) {
     let disk = MemoryDisk::new();
     let (mut store, _, _) = open(&disk).unwrap();
@@ -28,7 +29,8 @@ fn with_snapshot() -> (MemoryDisk, Store<MemoryDisk>, SnapshotMeta) {
     (disk, store, written)
 }
 
-/// A snapshot that the node receives.
+/// Returns the metadata of a snapshot, far ahead of the test log, that the store receives from a
+/// leader.
 fn received() -> SnapshotMeta {
     meta(position(100, 3), &content())
 }
@@ -165,7 +167,8 @@ fn receiving_continues_after_a_restart() {
     assert_eq!(next, 5000);
     assert_eq!(store.snapshots.received_bytes(&meta).unwrap(), 5000);
     drop(store);
-    // It counts although the log has not been started again behind it.
+    // After a crash, the received snapshot must be used, although the log had not been reset to it
+    // yet.
     disk.crash(&mut random(1));
     let (_, _, found) = open(&disk).unwrap();
     assert_eq!(found.snapshot, Some(meta));
@@ -243,7 +246,7 @@ fn a_snapshot_with_a_wrong_checksum_is_received_again() {
         store.snapshots.receive_chunk(&meta, 0, &content).unwrap(),
         5000
     );
-    // Received again, it is there already.
+    // Receiving the snapshot a second time just reports that it is already complete.
     assert_eq!(
         store.snapshots.receive_chunk(&meta, 0, &content).unwrap(),
         5000
@@ -307,7 +310,7 @@ fn the_log_is_compacted_up_to_a_snapshot() {
     let first = found.entries[0].index.0;
     assert!((2..=9).contains(&first), "{first}");
     assert_eq!(found.entries.last().unwrap().index, Index(10));
-    // Without the snapshot, entries are missing.
+    // After the snapshot is deleted, opening the store must report the compacted entries as a gap.
     disk.remove(&in_store(&format!("{:016x}-{:016x}.snapshot", 8, 1)))
         .unwrap();
     let error = open(&disk).err().unwrap();
@@ -341,7 +344,7 @@ fn a_log_that_starts_behind_a_snapshot_needs_it() {
     };
     store.log.append(&[reset]).unwrap();
     store.log.sync().unwrap();
-    // No earlier entry is needed any more.
+    // The snapshot has replaced all earlier entries, so compaction deletes all older segments.
     store.log.compact(Index(101)).unwrap();
     assert_eq!(store.log.segments(), 1);
     drop(store);

@@ -1,13 +1,13 @@
-//! Logs that earlier releases wrote.
+//! Tests that logs written by earlier releases can be opened.
 
 use super::record::{MARK_BYTES, NewRecord, SyncMark};
 use super::segment::{HEADER_BYTES, SegmentHeader};
 use super::*;
 
-/// The offset of the version in a segment.
+/// The byte offset of the format version in a segment's header.
 const VERSION_AT: usize = 8;
 
-/// A store whose log is one segment of version 1, and the entries in it.
+/// Returns a disk whose log is a single segment of version 1, and the entries in that segment.
 fn version_1() -> (MemoryDisk, Vec<Entry>) {
     let disk = MemoryDisk::new();
     let (mut store, _, _) = open(&disk).unwrap();
@@ -61,12 +61,14 @@ fn a_log_of_version_1_opens_and_goes_on_in_version_2() {
 #[test]
 fn incomplete_segments_of_an_earlier_release_are_repaired() {
     let (disk, entries) = version_1();
-    // It had created the file, but not set its size.
+    // Simulate an old release that crashed after creating the next segment file, before allocating
+    // its space.
     disk.plant(&segment_path(2), &[]).unwrap();
     let (store, _, found) = open(&disk).unwrap();
     assert_eq!(found.entries, entries);
     drop(store);
-    // It had truncated the file to remove a torn write, and not set its size again.
+    // Simulate an old release that crashed after truncating a segment to remove a torn write,
+    // before restoring the file's size.
     let mut bytes = disk.contents(&segment_path(1)).unwrap();
     let end = bytes.iter().rposition(|byte| *byte != 0).unwrap() + 1;
     bytes.truncate(end);
