@@ -124,7 +124,7 @@ fn service_of(generation: &LocalGeneration, address: SocketAddr) -> Option<&Rc<S
 
 impl Listeners {
     /// Returns the next time at which a listener is due to close or accepting is due to resume.
-    pub fn next_moment(&self) -> Option<Millis> {
+    pub fn next_deadline(&self) -> Option<Millis> {
         let first = self.closing.front();
         let first = first.and_then(|&index| self.list[index as usize].as_ref());
         let closes_at = first.and_then(|listener| listener.closes_at);
@@ -239,7 +239,7 @@ impl Listeners {
         let reads_early = listener.early.is_expected();
         let peer = SocketAddr::try_from(peer).expect("TCP peers have IP addresses");
         if listener.closes_at.is_some()
-            && let Err(error) = listener::release_from_refusal(&socket)
+            && let Err(error) = listener::clear_min_ttl(&socket)
         {
             let address = listener.address;
             log::warn!("accepting a last client on {address}, which closes: {error}");

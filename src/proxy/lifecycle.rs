@@ -48,7 +48,7 @@ use super::worker::inbox::{Message, WorkerHandle, WorkerTask};
 
 /// How long a reload waits for closing listeners if it needs their descriptors. This allows a
 /// second for handshakes in progress, plus the time to close thousands of sockets.
-const CLOSE_PATIENCE: Duration = Duration::from_secs(5);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How often a reload that waits for closing listeners checks whether they have closed.
 const CLOSE_POLL: Duration = Duration::from_millis(10);
 
@@ -430,9 +430,9 @@ impl Proxy {
     }
 
     /// Waits until `is_enough` returns true. Returns false if it is still false when no listener is
-    /// closing any more, or after `CLOSE_PATIENCE`.
+    /// closing any more, or after `CLOSE_TIMEOUT`.
     pub(super) fn await_closing(&self, is_enough: impl Fn() -> bool) -> bool {
-        let deadline = Instant::now() + CLOSE_PATIENCE;
+        let deadline = Instant::now() + CLOSE_TIMEOUT;
         let listeners = &self.shared.listeners;
         loop {
             let are_closed = listeners.closing().is_empty();

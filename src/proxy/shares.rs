@@ -8,7 +8,7 @@
 //!
 //! A TCP connection that has reached its server is never evicted. If the largest service has only
 //! such connections, it gets no new ones until the total is below the limit again, or until
-//! `take_from_flood` makes room.
+//! `evict_from_large_service` makes room.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -36,7 +36,7 @@ const MAX_ENDED: usize = 64;
 /// How long a connection must have waited for a server before it may be evicted. This is also the
 /// minimum time between two searches for such connections.
 pub const SEARCH_INTERVAL: Duration = Duration::from_millis(100);
-const TIME_TO_GIVE_WAY: Duration = Duration::from_secs(1);
+const EVICTION_WAIT: Duration = Duration::from_secs(1);
 
 /// A limited resource that all services share.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -148,7 +148,7 @@ fn larger_service(cx: &Context, own: &Service, resource: Resource) -> Option<(us
 ///
 /// Returns how much the largest service uses, or `None` if no service is sufficiently larger than
 /// `own`.
-pub fn take_from_largest(
+pub fn evict_from_largest(
     sessions: &mut Sessions,
     cx: &mut Context,
     own: &Service,
@@ -176,7 +176,7 @@ pub fn enter(sessions: &mut Sessions, cx: &mut Context, service: &Service) -> Re
         return entered;
     }
     let max = cx.shared.connections.max();
-    let most = take_from_largest(sessions, cx, service, Resource::Connections, max);
+    let most = evict_from_largest(sessions, cx, service, Resource::Connections, max);
     // Treat the connections of removed or renamed services as one more service, because they stay
     // open after the reload.
     let in_file = cx.generation.services.iter().map(|it| it.load.open()).sum();
@@ -192,7 +192,7 @@ pub fn enter(sessions: &mut Sessions, cx: &mut Context, service: &Service) -> Re
 
 /// Counts a new TCP connection like [`enter`]. At a limit, it also evicts a finished UDP session of
 /// the same service. If a larger service should lose a session instead, that eviction gets
-/// `TIME_TO_GIVE_WAY` to happen first.
+/// `EVICTION_WAIT` to happen first.
 pub fn enter_tcp(sessions: &mut Sessions, cx: &mut Context, service: &Service) -> Result<(), Full> {
     let id = service.config.id;
     let Err(full) = enter(sessions, cx, service) else {
@@ -200,14 +200,14 @@ pub fn enter_tcp(sessions: &mut Sessions, cx: &mut Context, service: &Service) -
         return Ok(());
     };
     let is_shared = full == Full::Process && cx.generation.config.has_several_services();
-    let has_waited = is_shared
-        && *cx.shares.held_up_since.entry(id).or_insert(cx.now) + TIME_TO_GIVE_WAY <= cx.now;
+    let has_waited =
+        is_shared && *cx.shares.held_up_since.entry(id).or_insert(cx.now) + EVICTION_WAIT <= cx.now;
     let waits =
         is_shared && !has_waited && larger_service(cx, service, Resource::Connections).is_some();
     if !waits && udp::free_connection(sessions, cx, id) {
         return enter(sessions, cx, service);
     }
-    if has_waited && take_from_flood(sessions, cx, id) {
+    if has_waited && evict_from_large_service(sessions, cx, id) {
         cx.shared.connections.count_existing(service);
         return Ok(());
     }
@@ -217,7 +217,7 @@ pub fn enter_tcp(sessions: &mut Sessions, cx: &mut Context, service: &Service) -
 /// Evicts a finished UDP session or a waiting connection of any large service other than `own`,
 /// provided that `own` has no waiting connection itself. This is the fallback if the largest
 /// service has only connected clients. Returns whether a session was evicted.
-fn take_from_flood(sessions: &mut Sessions, cx: &mut Context, own: ServiceId) -> bool {
+fn evict_from_large_service(sessions: &mut Sessions, cx: &mut Context, own: ServiceId) -> bool {
     let (generation, large) = (
         Rc::clone(&cx.generation),
         cx.shared.connections.max() / LARGE_PART,
@@ -243,7 +243,7 @@ pub fn ask_other_workers(cx: &mut Context) {
 
 /// Handles an eviction request from another worker: evicts sessions of the named service until the
 /// usage is within the limit.
-pub fn give_way(sessions: &mut Sessions, cx: &mut Context, demand: Demand) {
+pub fn evict_on_demand(sessions: &mut Sessions, cx: &mut Context, demand: Demand) {
     let generation = Rc::clone(&cx.generation);
     let Some(service) = generation.service(demand.service) else {
         return;
@@ -264,7 +264,7 @@ fn end_one(sessions: &mut Sessions, cx: &mut Context, demand: Demand) -> bool {
 /// connection is waiting.
 fn reset_waiting(sessions: &mut Sessions, cx: &mut Context, service: ServiceId) -> bool {
     longest_waiting(sessions, cx, service)
-        .is_some_and(|id| sessions.step_tcp(cx, id, Session::give_way).is_none())
+        .is_some_and(|id| sessions.step_tcp(cx, id, Session::evict).is_none())
 }
 
 fn longest_waiting(sessions: &Sessions, cx: &mut Context, service: ServiceId) -> Option<SessionId> {

@@ -20,7 +20,7 @@ use crate::util::split_mix::mix;
 
 /// The shortened connect timeout for a host that has already been unreachable for
 /// `connect_timeout`. It allows for one lost SYN, which the kernel repeats after a second.
-const DEAD_HOST_PATIENCE: Duration = Duration::from_millis(1_250);
+const DEAD_HOST_TIMEOUT: Duration = Duration::from_millis(1_250);
 /// The shortest and longest pause before a refusing server is tried again. Between these bounds,
 /// the pause is half the time since the first refusal.
 const RETRY_PAUSE: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(1));
@@ -156,11 +156,11 @@ impl Attempt {
 
     /// Returns the deadline for the connect to the current address. Each remaining address gets an
     /// equal share of the remaining time. From `dead_at` on, the host is presumed dead, and a
-    /// connect gets only `DEAD_HOST_PATIENCE`.
+    /// connect gets only `DEAD_HOST_TIMEOUT`.
     pub fn address_deadline(&self, dead_at: Option<Millis>, now: Millis) -> Millis {
         let addresses = u32::try_from(self.addresses_left).unwrap_or(u32::MAX);
         let share = now + self.deadline.since(now) / addresses.max(1);
-        dead_at.map_or(share, |at| at.max(now + DEAD_HOST_PATIENCE).min(share))
+        dead_at.map_or(share, |at| at.max(now + DEAD_HOST_TIMEOUT).min(share))
     }
 
     /// Records a failed connect, and advances to the next address to try. Returns `None` if no

@@ -206,7 +206,7 @@ pub struct Failing {
     pub group_answered: Option<Millis>,
     /// Whether answers are expected on this port, because some server has answered there or a
     /// health check expects an answer.
-    pub port_answers: bool,
+    pub port_expects_answers: bool,
     /// If the target has left many sessions in a row unanswered, the time since when it has done
     /// so.
     pub ignores_all: Option<Millis>,
@@ -392,7 +392,7 @@ impl Flow {
         let ignores_all = failing
             .ignores_all
             .is_some_and(|since| since + PATIENCE <= now);
-        failing.port_answers && (late.is_some() || ignores_all)
+        failing.port_expects_answers && (late.is_some() || ignores_all)
     }
 }
 

@@ -172,8 +172,8 @@ impl AnySession {
 
     /// Returns how long a queued session has waited for slots. Returns `None` if the session is not
     /// queued, or may not move to another group.
-    pub fn movable_after(&self, cx: &Context) -> Option<Duration> {
-        either!(self, it => it.movable_after(cx))
+    pub fn queued_time_if_movable(&self, cx: &Context) -> Option<Duration> {
+        either!(self, it => it.queued_time_if_movable(cx))
     }
 
     /// Moves a queued session of a new client to a group with a free slot. Returns false if no

@@ -288,7 +288,7 @@ impl<T: Transport> Session<T> {
     /// relaying.
     fn connected(&mut self, cx: &mut Context, upstream: &Upstream<'_>, started: Instant) -> Step {
         if let Some(error) = self.probed_for() {
-            return self.server_is_there(cx, upstream, error);
+            return self.probe_succeeded(cx, upstream, error);
         }
         if let Some(elsewhere) = self.claim_address(upstream) {
             return self.connect_to(cx, upstream, elsewhere);
@@ -300,7 +300,7 @@ impl<T: Transport> Session<T> {
                 cell.connect_time.note(CONNECT_BOUNDS_US, started.elapsed());
             }
         }
-        self.note_history(cx);
+        self.skip_group_history(cx);
         // Check the stick against the current configuration, because a reload during the connect
         // applies to this session too.
         if !T::confirm(cx, assignment.stick, &self.generation_in_force(cx).groups) {

@@ -103,7 +103,7 @@ impl<T: Transport> Session<T> {
     /// Handles a probe connect that succeeded: the server is alive and refuses only the session's
     /// port. Treats the original `error` as final, because the client must not go to another
     /// address of the host name.
-    pub(super) fn server_is_there(
+    pub(super) fn probe_succeeded(
         &mut self,
         cx: &mut Context,
         upstream: &Upstream<'_>,

@@ -67,7 +67,7 @@ pub struct Review {
     /// sessions that were connected by then must be verified.
     pub cut_off_at: Option<Millis>,
     /// Whether the review has found a session whose stick could not be verified as valid.
-    pub has_doubts: bool,
+    pub has_unverified_sticks: bool,
 }
 
 /// Methods that re-evaluate a connected session after a change of the configuration or of its
@@ -75,7 +75,7 @@ pub struct Review {
 impl<T: Transport> Session<T> {
     /// Records the current point in the group's history, so that earlier drains and disables do not
     /// affect this session.
-    pub(super) fn note_history(&mut self, cx: &Context) {
+    pub(super) fn skip_group_history(&mut self, cx: &Context) {
         self.position = cx.shared.sticks.position();
         self.disables = self.assigned_group().map_or(0, |it| it.counters.disables());
     }
@@ -113,7 +113,7 @@ impl<T: Transport> Session<T> {
                 open.standing = self.standing(cx);
             }
             if let Some(again) = open.judge(cx.now)? {
-                review.has_doubts |= open.standing != Standing::Valid;
+                review.has_unverified_sticks |= open.standing != Standing::Valid;
                 cx.review_by(again);
             }
         }
@@ -228,7 +228,7 @@ impl<T: Transport> Session<T> {
         // Check the stick before the probe's result. A server that responds again must not get back
         // a client that has moved to another group.
         let may_relay = self.may_relay(cx)?;
-        self.look_at_server(cx);
+        self.check_probe(cx);
         if may_relay || !T::is_established(self) {
             T::timer(self, cx)?;
         }
@@ -255,7 +255,7 @@ impl<T: Transport> Session<T> {
         self.probe().is_some_and(|probe| probe.is_silent)
     }
 
-    fn look_at_server(&mut self, cx: &mut Context) {
+    fn check_probe(&mut self, cx: &mut Context) {
         let Some(before) = self.probe().filter(|probe| probe.next_look <= cx.now) else {
             return;
         };
@@ -300,7 +300,7 @@ impl<T: Transport> Session<T> {
 
     /// Makes the stick table treat the session as connecting again, so that the session no longer
     /// ties its client to the group. Also stops probing.
-    pub(super) fn give_up_hold(&mut self, cx: &mut Context) {
+    pub(super) fn untie_client(&mut self, cx: &mut Context) {
         if T::is_established(self) && !self.is_silent() {
             self.note_silence(cx, Silence::Begins);
         }

@@ -72,7 +72,7 @@ impl<T: Transport> Session<T> {
 
     /// Makes the session's stick permanent before the session moves to another machine. Otherwise
     /// this node would remove the stick of a new client that has not reached its server yet.
-    fn settle_stick(&self, cx: &Context) {
+    fn make_stick_permanent(&self, cx: &Context) {
         if let Some(assignment) = self.assignment.filter(|_| !T::is_established(self)) {
             let groups = &cx.generation.groups;
             cx.shared
@@ -106,7 +106,7 @@ impl AnySession {
     /// Prepares the session for [`HandedSession::copy_sockets`]. The session can still continue on
     /// this machine afterwards.
     pub fn prepare_to_move(&mut self, cx: &mut Context) -> io::Result<()> {
-        either!(&*self, it => it.settle_stick(cx));
+        either!(&*self, it => it.make_stick_permanent(cx));
         match self {
             AnySession::Tcp(connection) => connection.transport.empty_pipes(cx),
             AnySession::Udp(_) => Ok(()),

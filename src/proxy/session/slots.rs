@@ -166,7 +166,7 @@ impl<T: Transport> Session<T> {
 
     /// Returns how long a queued session has waited for slots, if its client is new and may still
     /// move to another group. Otherwise returns `None`.
-    pub(super) fn movable_after(&self, cx: &Context) -> Option<Duration> {
+    pub(super) fn queued_time_if_movable(&self, cx: &Context) -> Option<Duration> {
         let State::Queued { since, .. } = self.state else {
             return None;
         };

@@ -39,7 +39,8 @@ pub enum Flow {
     Open,
     /// The sender has ended its stream. The end is passed on once the buffered bytes are delivered.
     Finishing,
-    /// The sender has reset the connection. Buffered bytes are delivered before the receiver is reset.
+    /// The sender has reset the connection. Buffered bytes are delivered before the receiver is
+    /// reset.
     Resetting,
     /// The direction is closed, and no more bytes will be relayed in it.
     Ended,

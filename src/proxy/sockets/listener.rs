@@ -339,7 +339,7 @@ pub fn refuse_new_handshakes(socket: &OwnedFd) -> io::Result<()> {
 
 /// Removes the minimum TTL from a connection that a closing listener has accepted. The connection
 /// may have inherited this minimum from the listener, and would then drop its own client's packets.
-pub fn release_from_refusal(socket: &OwnedFd) -> io::Result<()> {
+pub fn clear_min_ttl(socket: &OwnedFd) -> io::Result<()> {
     sys::require_hops_left(socket, 0)
 }
 
@@ -441,7 +441,7 @@ mod tests {
             // Simulate a connection that finished its handshake later and so inherited the
             // listener's minimum TTL.
             sys::require_hops_left(&accepted, u8::MAX).expect("no capability is needed");
-            release_from_refusal(&accepted).expect("no capability is needed");
+            clear_min_ttl(&accepted).expect("no capability is needed");
             queued.write_all(b"x").expect("sent");
             let mut byte = [0];
             TcpStream::from(accepted)

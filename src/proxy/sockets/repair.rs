@@ -269,7 +269,7 @@ fn copy_tcp(socket: BorrowedFd<'_>, attached: &mut Outgoing<'_>) -> io::Result<(
         has_sack: has(HAS_SACK),
         timestamp: Some(get_tcp(socket, libc::TCP_TIMESTAMP)?.cast_unsigned())
             .filter(|_| has(HAS_TIMESTAMPS)),
-        window: settable(
+        window: acceptable_window(
             get_option(socket, IPPROTO_TCP, libc::TCP_REPAIR_WINDOW)?,
             received_upto,
         ),
@@ -287,7 +287,7 @@ fn copy_tcp(socket: BorrowedFd<'_>, attached: &mut Outgoing<'_>) -> io::Result<(
 /// that it reports itself: after memory pressure has shrunk the receive window, the peer's last
 /// update may lie beyond that window. Lowering that sequence number is harmless, because it only
 /// makes the socket accept the next window update.
-fn settable(window: [u32; 5], received_upto: u32) -> [u32; 5] {
+fn acceptable_window(window: [u32; 5], received_upto: u32) -> [u32; 5] {
     let [updated_at, send, largest_send, receive, advertised_at] = window;
     let not_ahead = |sequence: u32| match sequence.wrapping_sub(received_upto).cast_signed() {
         1.. => received_upto,
@@ -511,10 +511,16 @@ fn fill(
 
 #[test]
 fn a_window_is_changed_only_where_the_kernel_would_refuse_it() {
-    assert_eq!(settable([90, 5, 7, 3, 100], 100), [90, 5, 7, 3, 100]);
-    assert_eq!(settable([120, 9, 7, 0, 101], 100), [100, 9, 9, 0, 100]);
     assert_eq!(
-        settable([4, 5, 7, 0, u32::MAX - 9], u32::MAX),
+        acceptable_window([90, 5, 7, 3, 100], 100),
+        [90, 5, 7, 3, 100]
+    );
+    assert_eq!(
+        acceptable_window([120, 9, 7, 0, 101], 100),
+        [100, 9, 9, 0, 100]
+    );
+    assert_eq!(
+        acceptable_window([4, 5, 7, 0, u32::MAX - 9], u32::MAX),
         [u32::MAX, 5, 7, 0, u32::MAX - 9]
     );
 }

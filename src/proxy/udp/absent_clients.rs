@@ -36,7 +36,7 @@ pub struct AbsentClients {
     hosts: HashSet<IpAddr>,
     bytes_since_look: u64,
     alert_until: Millis,
-    next_question: Millis,
+    next_refresh: Millis,
 }
 
 impl AbsentClients {
@@ -60,12 +60,12 @@ impl AbsentClients {
         if now >= self.alert_until {
             return false;
         }
-        if now >= self.next_question {
+        if now >= self.next_refresh {
             let started = Instant::now();
             // If the neighbour table cannot be read, treat no host as absent. ICMP errors will end
             // the affected sessions a little later.
             self.hosts = neighbours::unresolved().into_iter().flatten().collect();
-            self.next_question = now + (started.elapsed() * GAP_FACTOR).clamp(MIN_GAP, ALERT / 20);
+            self.next_refresh = now + (started.elapsed() * GAP_FACTOR).clamp(MIN_GAP, ALERT / 20);
         }
         self.hosts.contains(&client)
     }

@@ -300,7 +300,7 @@ fn read_errors(
 /// Methods that open, change and close UDP listeners.
 impl Listeners {
     /// Returns the time at which closing ports must next be checked, if there are any.
-    pub fn next_moment(&self) -> Option<Millis> {
+    pub fn next_deadline(&self) -> Option<Millis> {
         self.next_look
     }
 

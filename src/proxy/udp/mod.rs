@@ -18,7 +18,7 @@ pub use flow::{Flow, Tag};
 pub use listeners::Listeners;
 pub use ranks::Rank;
 pub use room::{
-    Need, ask_other_workers, displace_for, free_connection, free_ports, free_slots, give_way,
+    Need, ask_other_workers, displace_for, evict_for_need, free_connection, free_ports, free_slots,
 };
 pub use spread::SenderScope;
 pub use table::{Table, UdpSessions};

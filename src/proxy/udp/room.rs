@@ -148,7 +148,7 @@ fn make_room_for_client(
     let client =
         ClientIp::new(client.ip(), cx.generation.config.key_ipv6_prefix).in_service(service.id);
     if cx.shared.clients.count(client) >= max {
-        give_way(sessions, cx, &Need::OfClient(client, port));
+        evict_for_need(sessions, cx, &Need::OfClient(client, port));
     }
 }
 
@@ -157,7 +157,7 @@ fn make_room_for_client(
 fn limit_unanswered(sessions: &mut Sessions, cx: &mut Context, service: &Service) -> bool {
     let (limit, id) = (max_unanswered(cx), service.config.id);
     cx.shared.udp.unanswered() < limit
-        || free_one(sessions, cx, service, Resource::UnansweredSessions, limit)
+        || evict_one(sessions, cx, service, Resource::UnansweredSessions, limit)
         // If this worker has no unanswered session of the service to evict, let it exceed the limit
         // by one.
         || cx.udp_table.ranks.of(id).unanswered_for(Duration::ZERO, cx.now).is_none()
@@ -171,7 +171,7 @@ fn limit_ports(sessions: &mut Sessions, cx: &mut Context, service: &Service) {
         if cx.shared.udp.open() < limit || Resource::Ports.used(cx, service) < limit {
             return;
         }
-        free_one(sessions, cx, service, Resource::Ports, limit);
+        evict_one(sessions, cx, service, Resource::Ports, limit);
     }
 }
 
@@ -179,7 +179,7 @@ fn enter(sessions: &mut Sessions, cx: &mut Context, service: &Service) -> bool {
     let (max, for_udp) = (cx.shared.connections.max(), max_sessions(cx));
     for _ in 0..=MAX_DISPLACED {
         let has_share = cx.shared.udp.open() < for_udp
-            || shares::take_from_largest(sessions, cx, service, Resource::UdpSessions, for_udp)
+            || shares::evict_from_largest(sessions, cx, service, Resource::UdpSessions, for_udp)
                 .is_some();
         if has_share && shares::enter(sessions, cx, service).is_ok() {
             return true;
@@ -210,14 +210,14 @@ fn has_finished_elsewhere(cx: &mut Context, service: &Service) -> bool {
 
 /// Evicts a session from the service that uses the most of `resource`, which may be `service`
 /// itself. Returns whether a session was evicted, or will be requested from another worker.
-fn free_one(
+fn evict_one(
     sessions: &mut Sessions,
     cx: &mut Context,
     service: &Service,
     resource: Resource,
     limit: usize,
 ) -> bool {
-    shares::take_from_largest(sessions, cx, service, resource, limit).is_some()
+    shares::evict_from_largest(sessions, cx, service, resource, limit).is_some()
         || displace_for(sessions, cx, service.config.id, resource)
 }
 
@@ -259,7 +259,7 @@ pub fn free_ports(sessions: &mut Sessions, cx: &mut Context) {
     let without_port = std::mem::take(&mut cx.udp_table.without_port);
     for service in &without_port {
         let limit = cx.shared.udp.open().saturating_sub(without_port.len());
-        if shares::take_from_largest(sessions, cx, service, Resource::UdpSessions, limit).is_none()
+        if shares::evict_from_largest(sessions, cx, service, Resource::UdpSessions, limit).is_none()
         {
             let has_port = |id| sessions.get(id).is_some_and(AnySession::is_connected);
             let victim = cx
@@ -280,7 +280,7 @@ pub fn free_slots(sessions: &mut Sessions, cx: &mut Context, waiting: &[SessionI
             return;
         }
         if let Some(need) = sessions.get(id).and_then(AnySession::need)
-            && !give_way(sessions, cx, &need)
+            && !evict_for_need(sessions, cx, &need)
         {
             misses += 1;
             ask_other_workers(cx, need);
@@ -291,7 +291,7 @@ pub fn free_slots(sessions: &mut Sessions, cx: &mut Context, waiting: &[SessionI
 /// Evicts a finished UDP session that holds the needed resource. Returns false if there is none.
 /// The session of median age is chosen: the oldest may be a silent registration, and the newest may
 /// get further answers.
-pub fn give_way(sessions: &mut Sessions, cx: &mut Context, need: &Need) -> bool {
+pub fn evict_for_need(sessions: &mut Sessions, cx: &mut Context, need: &Need) -> bool {
     let ranks = cx.udp_table.ranks.of(need.service());
     let latest = ranks.latest_finished().take(MAX_SEARCHED);
     let has_it = |&id: &SessionId| sessions.get(id).is_some_and(|it| it.has(need));
@@ -299,7 +299,7 @@ pub fn give_way(sessions: &mut Sessions, cx: &mut Context, need: &Need) -> bool 
     displace(sessions, cx, found.get(found.len() / 2).copied())
 }
 
-/// Sends every other worker a request to evict a session through [`give_way`]. Returns false,
+/// Sends every other worker a request to evict a session through [`evict_for_need`]. Returns false,
 /// without sending, if no other worker has a finished session of the service or too many requests
 /// were sent recently.
 pub fn ask_other_workers(cx: &mut Context, need: Need) -> bool {
@@ -315,7 +315,7 @@ pub fn ask_other_workers(cx: &mut Context, need: Need) -> bool {
         return false;
     }
     *count += 1;
-    cx.tell_other_workers(|| Message::GiveWay(need.clone()));
+    cx.tell_other_workers(|| Message::Evict(need.clone()));
     true
 }
 

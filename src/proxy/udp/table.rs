@@ -17,7 +17,7 @@ use crate::proxy::worker::arena::SessionId;
 use crate::util::clock::Millis;
 
 /// How long the lowered limit on UDP sessions applies after local ports have run out.
-const SHORTAGE_LASTS: Duration = Duration::from_secs(30);
+const SHORTAGE_DURATION: Duration = Duration::from_secs(30);
 
 /// Counts the UDP sessions of all workers.
 #[derive(Debug, Default)]
@@ -179,7 +179,7 @@ impl Table {
         self.without_port.push(Arc::clone(service));
         self.shortage = Some((
             all.open().saturating_sub(self.without_port.len()),
-            now + SHORTAGE_LASTS,
+            now + SHORTAGE_DURATION,
         ));
     }
 }

@@ -35,7 +35,7 @@ const BUFFER_BYTES: usize = 1024 * 1024;
 /// value.
 const USUAL_RANGE: RangeInclusive<u16> = 32_768..=60_999;
 /// How long the value of `ip_local_port_range` is cached before it is read again.
-const RANGE_LASTS: Duration = Duration::from_secs(1);
+const RANGE_CACHE_TIME: Duration = Duration::from_secs(1);
 /// The last `1 / RESERVE_SHARE` of the local port range is reserved for health checks, name lookups
 /// and other programs.
 const RESERVE_SHARE: usize = 16;
@@ -48,9 +48,9 @@ const RESTING_SHARE: usize = 8;
 /// The maximum number of times that the kernel is made to choose a local port for one session.
 const MAX_DRAWS: usize = 16;
 /// The maximum number of unused sockets that a worker keeps for reuse. Each is kept for at most
-/// `SPARE_LASTS`.
+/// `SPARE_LIFETIME`.
 const MAX_SPARES: usize = 256;
-const SPARE_LASTS: Duration = Duration::from_millis(500);
+const SPARE_LIFETIME: Duration = Duration::from_millis(500);
 /// How long the kernel may still be delivering a datagram to a socket after the socket was
 /// disconnected.
 const SPARE_SETTLES: Duration = Duration::from_millis(2);
@@ -131,7 +131,7 @@ impl TargetSockets {
     pub fn ports(&mut self, now: Millis) -> usize {
         if now >= self.range_until {
             self.range = outgoing_ports::range().unwrap_or(USUAL_RANGE);
-            self.range_until = now + RANGE_LASTS;
+            self.range_until = now + RANGE_CACHE_TIME;
         }
         self.range.len()
     }
@@ -240,12 +240,12 @@ impl TargetSockets {
 
     /// Returns the time at which [`TargetSockets::close_unused`] will next close a spare socket, if
     /// there is one.
-    pub fn next_moment(&self) -> Option<Millis> {
-        Some(self.spares.front()?.since + SPARE_LASTS)
+    pub fn next_deadline(&self) -> Option<Millis> {
+        Some(self.spares.front()?.since + SPARE_LIFETIME)
     }
 
     pub fn close_unused(&mut self, now: Millis) {
-        while self.next_moment().is_some_and(|at| at <= now) {
+        while self.next_deadline().is_some_and(|at| at <= now) {
             self.spares.pop_front();
         }
     }

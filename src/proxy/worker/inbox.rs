@@ -57,7 +57,7 @@ pub enum Message {
     Route(Ticket, Route),
     /// A request to evict a finished UDP session, because a session on another worker has reached a
     /// per-client or per-group limit.
-    GiveWay(Need),
+    Evict(Need),
     /// A request to evict sessions of the largest service, because a limit that all services share
     /// is reached.
     Share(Demand),

@@ -154,9 +154,9 @@ impl Worker {
         }
         let now = self.cx.shared.clock.now();
         let moments = [
-            self.listeners.next_moment(),
-            self.udp_listeners.next_moment(),
-            self.cx.udp_sockets.next_moment(),
+            self.listeners.next_deadline(),
+            self.udp_listeners.next_deadline(),
+            self.cx.udp_sockets.next_deadline(),
             self.cx.next_review,
             self.cx.queue.next_look(),
         ];

@@ -50,7 +50,7 @@ impl Queue {
 
     /// Returns whether the queued sessions should now check for free slots in other groups. If so,
     /// also schedules the next check.
-    pub(super) fn take_look(&mut self, now: Millis) -> bool {
+    pub(super) fn take_room_check(&mut self, now: Millis) -> bool {
         let is_due = self.next_look.take_if(|at| *at <= now).is_some() && !self.sessions.is_empty();
         if is_due {
             self.next_look = Some(now + LOOK_FOR_ROOM);

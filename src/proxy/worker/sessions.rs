@@ -119,8 +119,8 @@ impl Sessions {
                         cx.shared.sticks.abandoned(assignment.stick, cx.now);
                     }
                 }
-                Message::Share(demand) => shares::give_way(self, cx, demand),
-                Message::GiveWay(need) => _ = udp::give_way(self, cx, &need),
+                Message::Share(demand) => shares::evict_on_demand(self, cx, demand),
+                Message::Evict(need) => _ = udp::evict_for_need(self, cx, &need),
                 // Ignore freed slots while all connections are being reset, so that no queued
                 // session starts to connect.
                 Message::Slot(..) if cx.shared.is_resetting_all.load(Ordering::SeqCst) => {}
@@ -157,7 +157,7 @@ impl Sessions {
             self.review(cx);
         }
         let mut waiting = cx.queue.take_joined();
-        if cx.queue.take_look(cx.now) {
+        if cx.queue.take_room_check(cx.now) {
             self.look_for_room(cx);
             waiting = cx.queue.in_order();
         }
@@ -201,12 +201,12 @@ impl Sessions {
         let mut review = Review {
             position: sticks.is_ready().then(|| sticks.position()),
             cut_off_at: cut_off_at.filter(|_| cut_off_at != self.verified_cut_off),
-            has_doubts: false,
+            has_unverified_sticks: false,
         };
         for id in self.arena.ids() {
             self.step(cx, id, |session, cx| session.review(cx, &mut review));
         }
-        if review.position.is_some() && !review.has_doubts {
+        if review.position.is_some() && !review.has_unverified_sticks {
             self.verified_cut_off = cut_off_at;
         }
     }
@@ -224,7 +224,7 @@ impl Sessions {
         if free == 0 {
             return;
         }
-        let with_wait = |id| Some((self.get(id)?.movable_after(cx)?, id));
+        let with_wait = |id| Some((self.get(id)?.queued_time_if_movable(cx)?, id));
         let mut waiting: Vec<_> = cx
             .queue
             .in_order()

@@ -49,7 +49,7 @@ fn fail(flow: &mut Flow, reply: Reply) {
             reply,
         }),
         group_answered: flow.target_answered,
-        port_answers: flow.target_answered.is_some(),
+        port_expects_answers: flow.target_answered.is_some(),
         ignores_all: None,
     });
 }

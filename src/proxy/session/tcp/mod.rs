@@ -136,7 +136,7 @@ impl Session<Tcp> {
 
     /// Ends a connection that still waits for a server, to make room for a smaller service at
     /// `max_connections`.
-    pub fn give_way(&mut self, cx: &mut Context) -> Step {
+    pub fn evict(&mut self, cx: &mut Context) -> Step {
         let why = "max_connections is reached, and a service with fewer connections needs the room";
         Err(self.refuse_because(cx, End::QueueFull, &why))
     }

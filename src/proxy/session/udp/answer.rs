@@ -192,7 +192,7 @@ impl Session<Udp> {
         let Some((error, since)) = self.transport.server.error else {
             return Ok(());
         };
-        if self.transport.queue.has_doubtful() && cx.now < since + FURTHER_ERRORS {
+        if self.transport.queue.may_get_refusal() && cx.now < since + FURTHER_ERRORS {
             cx.reactor.arm_by(self.id, since + FURTHER_ERRORS);
             return Ok(());
         }

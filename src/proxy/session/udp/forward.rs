@@ -21,7 +21,7 @@ use crate::proxy::worker::Context;
 
 /// A client is considered gone if answers to it have caused ICMP errors for this long, and it has
 /// sent nothing meanwhile.
-const CLIENT_PATIENCE: Duration = Duration::from_secs(2);
+const CLIENT_LOST_AFTER: Duration = Duration::from_secs(2);
 /// If two ICMP errors about a client are further apart than this, the second one starts a new
 /// series of errors.
 const CLIENT_ERROR_GAP: Duration = Duration::from_secs(10);
@@ -298,13 +298,13 @@ impl Session<Udp> {
     }
 
     /// Handles an ICMP error for an answer sent to the client. Ends the session only if errors
-    /// persist for `CLIENT_PATIENCE`, because a single error may be a transient routing problem.
+    /// persist for `CLIENT_LOST_AFTER`, because a single error may be a transient routing problem.
     pub fn client_unreachable(&mut self, cx: &mut Context) -> Step {
         let errors = &mut self.transport.client_errors;
         let before = errors.filter(|&(_, last)| cx.now.since(last) <= CLIENT_ERROR_GAP);
         let first = before.map_or(cx.now, |(first, _)| first);
         *errors = Some((first, cx.now));
-        if cx.now.since(first) >= CLIENT_PATIENCE {
+        if cx.now.since(first) >= CLIENT_LOST_AFTER {
             return Err(End::ClientLost);
         }
         Ok(())

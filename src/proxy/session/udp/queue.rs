@@ -81,7 +81,7 @@ impl Queue {
 
     /// Returns whether any sent datagram has not been refused yet, so that an ICMP error for it may
     /// still arrive.
-    pub fn has_doubtful(&self) -> bool {
+    pub fn may_get_refusal(&self) -> bool {
         self.datagrams[..self.sent].iter().any(|it| !it.is_refused)
     }
 

@@ -25,7 +25,7 @@ use crate::util::clock::Millis;
 /// not signal that they have finished, so every session would otherwise wait for the whole timeout.
 const SHORTENED_TIMEOUT: Duration = Duration::from_secs(2);
 /// The minimum time between two requests of one session for another group.
-const ASK_GAP: Duration = Duration::from_millis(400);
+const LEAVE_REQUEST_INTERVAL: Duration = Duration::from_millis(400);
 
 /// Methods that carry out the decisions of `decide::flow`.
 impl Session<Udp> {
@@ -73,7 +73,7 @@ impl Session<Udp> {
             // for example on a port that a reload has removed.
             FlowStep::Follow if !self.may_ask(cx) => {}
             FlowStep::Follow => {
-                self.note_asking(cx);
+                self.note_leave_request(cx);
                 return self.ask_again(cx).map(|()| false);
             }
             FlowStep::End(end) => return Err(end),
@@ -175,8 +175,8 @@ impl Session<Udp> {
     /// Requests another group for the session. If the client must keep its group, the session
     /// continues with the same socket.
     fn fail_over(&mut self, cx: &mut Context) -> Step {
-        self.give_up_hold(cx);
-        let is_first = self.note_asking(cx);
+        self.untie_client(cx);
+        let is_first = self.note_leave_request(cx);
         let server = &mut self.transport.server;
         server.holds_back = is_first;
         server.phase = Phase::Trial;
@@ -186,7 +186,7 @@ impl Session<Udp> {
 
     /// Records that the session now requests to leave its group. Returns whether this is its first
     /// such request in this group.
-    fn note_asking(&mut self, cx: &Context) -> bool {
+    fn note_leave_request(&mut self, cx: &Context) -> bool {
         let is_first = self.asked_at().is_none();
         let group = self.assigned_group().map(|it| it.stick_id);
         self.transport.asked = group.map(|group| (group, cx.now));
@@ -199,7 +199,8 @@ impl Session<Udp> {
     }
 
     fn may_ask(&self, cx: &Context) -> bool {
-        self.asked_at().is_none_or(|at| at + ASK_GAP <= cx.now)
+        self.asked_at()
+            .is_none_or(|at| at + LEAVE_REQUEST_INTERVAL <= cx.now)
     }
 
     /// Handles the assignment of `group` to a session that has already had answers. If the group
@@ -235,7 +236,7 @@ impl Session<Udp> {
         let failing = group.filter(|it| it.may_be_dead()).map(|group| Failing {
             checks: group.health.failed_checks(),
             group_answered: group.counters.udp_answer.get(),
-            port_answers: self.port_answers(cx, group),
+            port_expects_answers: self.port_expects_answers(cx, group),
             ignores_all: history.and_then(|it| it.ignores_all_since()),
         });
         if let Some(checks) = failing.and_then(|failing| failing.checks) {
@@ -356,7 +357,7 @@ impl Session<Udp> {
     /// Returns whether servers are expected to answer on the session's port. They are if any
     /// group's server has answered there, or a health check of the group `own` expects an answer
     /// there.
-    fn port_answers(&self, cx: &Context, own: &Group) -> bool {
+    fn port_expects_answers(&self, cx: &Context, own: &Group) -> bool {
         let generation = &cx.generation;
         let target = |group: &Group| {
             group

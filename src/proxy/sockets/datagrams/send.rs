@@ -179,8 +179,8 @@ impl Sender {
             self.headers.push(header);
         }
         let (socket, count) = (path.socket.as_raw_fd(), self.headers.len());
-        // SAFETY: the headers point to `to`, to fields of `self`, and to the prefix and the datagrams
-        // that `send` has borrowed. The kernel writes only to the headers.
+        // SAFETY: the headers point to `to`, to fields of `self`, and to the prefix and the
+        // datagrams that `send` has borrowed. The kernel writes only to the headers.
         let count = unsafe { libc::sendmmsg(socket, self.headers.as_mut_ptr(), count as _, 0) };
         let sent = self.headers[..result_of(count)?].iter();
         Ok(sent
