@@ -1,10 +1,12 @@
-//! A node's proposals: numbers them, sends them to the leader, and repeats them until they are
-//! answered.
+//! The proposing side of a node: numbers commands, sends them to the leader, and repeats them until
+//! they are answered.
 //!
-//! A command gets its number and its time when it is first sent, and all copies have the same.
-//! [`crate::sessions`] applies only one of them. A command is sent again if the connection to the
-//! leader is lost, another node leads, the receiver does not lead, or no answer comes. It is done
-//! when it has an answer or its deadline has passed.
+//! A command gets its sequence number and timestamp when it is first sent. Every repeated copy
+//! carries the same two values, so [`crate::sessions`] applies only one copy.
+//!
+//! A command is sent again if the connection to the leader is lost, the leader changes, the
+//! receiver is not the leader, or no answer arrives in time. A command is finished when it is
+//! answered or its deadline has passed.
 
 use std::collections::VecDeque;
 
@@ -16,94 +18,101 @@ use crate::entry::{ClientId, Command};
 use crate::ids::{LogTime, NodeId, NodeTime};
 use crate::sessions::{self, Refusal};
 
-/// The client's limits. Times are in milliseconds.
+/// The queue limits and retry times of a [`Client`]. Times are in milliseconds.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Limits {
-    /// Commands that wait because [`sessions::WINDOW`] others are unanswered.
+    /// The maximum number of commands waiting to be sent. Commands wait while no leader is known,
+    /// or while [`sessions::WINDOW`] commands are in flight.
     pub max_waiting: usize,
-    /// Bytes of the bodies of waiting commands. The same limit holds for unanswered ones; it may be
-    /// exceeded by one command.
+    /// The maximum total size of the bodies of commands waiting to be sent. The same limit applies
+    /// separately to sent but unanswered commands, which may exceed it by one command.
     pub max_waiting_bytes: usize,
-    /// Bytes of one command's body.
+    /// The maximum size of one command's body.
     pub max_command_bytes: usize,
-    /// The pause before a busy leader, or a node that knows no leader, gets the command again.
+    /// The delay before a command is sent again, if the leader was busy or the receiver could not
+    /// name a leader.
     pub pause_ms: u64,
-    /// When an unanswered command is sent again. The time doubles with each copy, up to
-    /// [`MAX_RESEND_FACTOR`]. An unnecessary copy costs little: the leader recognises it.
+    /// The time without an answer after which a command is sent again. This time doubles with each
+    /// retry, up to [`MAX_RESEND_FACTOR`] times its initial value. An unnecessary retry costs
+    /// little, because the leader recognises duplicates.
     pub resend_ms: u64,
 }
 
-/// The limit for the factor by which [`Limits::resend_ms`] grows.
+/// The cap on the exponential backoff: the time between retries grows to at most this multiple of
+/// [`Limits::resend_ms`].
 pub const MAX_RESEND_FACTOR: u64 = 8;
 
-/// Where commands are sent.
+/// The node that a [`Client`] takes to be the leader, and sends its commands to.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Leader {
-    /// This node leads.
+    /// This node is the leader.
     ThisNode,
-    /// A peer leads.
+    /// The peer with this id is the leader.
     Peer(NodeId),
-    /// No leader is known. Commands wait.
+    /// No leader is known, so commands wait in the queue.
     Unknown,
 }
 
-/// The reply to one copy of a command.
+/// The reply to one transmission of a proposed command.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Reply {
-    /// The command was applied. Contains the state machine's answer.
+    /// The command was applied. The bytes are the state machine's answer.
     Applied(Bytes),
-    /// The receiver does not lead, or has lost its leadership before the command was committed.
+    /// The receiver is not the leader, or lost its leadership before the command was committed.
     NotLeader {
-        /// The leader, if known.
+        /// The node that the receiver takes to be the leader, if any.
         leader: Option<NodeId>,
     },
-    /// The command was refused.
+    /// The leader refused the command, for the given reason.
     Refused(RefusalCode),
 }
 
-/// Counters since the start.
+/// Counts of the commands that a [`Client`] has handled since it was created.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Counters {
-    /// Proposed commands.
+    /// The number of commands passed to [`Client::propose`].
     pub proposed: u64,
-    /// Answered commands.
+    /// The number of commands that were applied and answered.
     pub answered: u64,
-    /// Copies sent after the first one.
+    /// The number of retransmissions. The first transmission of a command is not counted.
     pub sent_again: u64,
-    /// Commands whose deadline has passed.
+    /// The number of commands whose deadline passed without an answer.
     pub timed_out: u64,
-    /// Commands that were rejected because too many were waiting.
+    /// The number of commands that were rejected because the queue was full.
     pub busy: u64,
-    /// Commands that failed for another reason.
+    /// The number of commands that failed for a reason other than a timeout or a full queue.
     pub refused: u64,
 }
 
-/// The commands that one incarnation of a node proposes.
+/// Sends one node's commands to the leader, and repeats them until they are answered. Each start of
+/// a node creates a new client.
 pub struct Client {
     id: ClientId,
     limits: Limits,
     leader: Leader,
-    /// Nothing is sent before this time.
+    /// No command is sent before this time.
     paused_until: NodeTime,
-    /// When a node last named another one as the leader.
+    /// The time of the last redirect: a `NotLeader` reply that named a different leader.
     redirected_at: Option<NodeTime>,
-    /// Commands without a number yet.
+    /// Commands that have not been sent yet, and so have no sequence number.
     waiting: VecDeque<Waiting>,
     waiting_bytes: usize,
-    /// Commands with a number, from the oldest unanswered one on.
+    /// Commands that have a sequence number, in order. The first is the oldest unanswered command.
     numbered: VecDeque<Numbered>,
-    /// The number of the first command in `numbered`.
+    /// The sequence number of the first command in `numbered`.
     first_sequence: u64,
-    /// Bytes of the unanswered commands in `numbered`.
+    /// The total size of the bodies of the unanswered commands in `numbered`.
     unanswered_bytes: usize,
-    /// Numbers of the commands to send next, in ascending order. Some may have an answer by now.
+    /// The sequence numbers of the commands to send next, in ascending order. Some of these
+    /// commands may have been answered since they were queued.
     unsent: VecDeque<u64>,
-    /// No deadline is earlier than this.
+    /// A lower bound for the deadlines of all commands.
     earliest_deadline: NodeTime,
-    /// No command has to be sent again before this.
+    /// A lower bound for the times at which unanswered commands must be sent again.
     earliest_resend: NodeTime,
     counters: Counters,
-    /// Why the client was stopped.
+    /// The error passed to [`Client::stop`], which all later proposals fail with. `None` while the
+    /// client runs.
     stopped: Option<ProposalError>,
 }
 
@@ -117,17 +126,19 @@ struct Waiting {
 struct Numbered {
     command: Command,
     deadline: NodeTime,
-    /// `None` when the command is done.
+    /// Receives the command's result. `None` once the command has finished.
     callback: Option<ReplyCallback>,
     copies: u32,
-    /// When to send the next copy. `None` while the command is in `unsent`.
+    /// The time at which the command is sent again. `None` while the command is queued in
+    /// `Client::unsent`.
     resend_at: Option<NodeTime>,
 }
 
 const NEVER: NodeTime = NodeTime(u64::MAX);
 
 impl Client {
-    /// Creates the client of one incarnation.
+    /// Creates a client with no commands and no known leader. `id` must differ for each start of
+    /// the node.
     pub fn new(id: ClientId, limits: Limits) -> Client {
         Client {
             id,
@@ -148,7 +159,8 @@ impl Client {
         }
     }
 
-    /// Proposes a command. `callback` gets the result, at once if there is no room.
+    /// Queues a command for the leader. `callback` receives the result. It receives an error
+    /// immediately if the queue is full, the body is too large, or the client has been stopped.
     pub fn propose(
         &mut self,
         body: Bytes,
@@ -184,7 +196,8 @@ impl Client {
         });
     }
 
-    /// Ends all commands with this error, and all later ones too.
+    /// Fails all unfinished commands with the error `why`. Commands proposed later fail with the
+    /// same error.
     pub fn stop(&mut self, why: ProposalError) {
         for numbered in self.numbered.drain(..) {
             if let Some(callback) = numbered.callback {
@@ -200,31 +213,32 @@ impl Client {
         self.waiting_bytes = 0;
     }
 
-    /// The number of commands that were sent and are unanswered.
+    /// Returns the number of commands that were sent and have no answer yet.
     pub fn unanswered(&self) -> usize {
         let is_unanswered = |numbered: &&Numbered| numbered.callback.is_some();
         self.numbered.iter().filter(is_unanswered).count()
     }
 
-    /// The number of commands that wait for a number.
+    /// Returns the number of queued commands that have not been sent yet.
     pub fn waiting(&self) -> usize {
         self.waiting.len()
     }
 
-    /// Counters since the start.
+    /// Returns the counts of commands since the client was created.
     pub fn counters(&self) -> Counters {
         self.counters
     }
 }
 
-/// Sending.
+/// Methods that send commands to the leader.
 impl Client {
-    /// Where commands are sent now.
+    /// Returns the node that commands are currently sent to.
     pub fn leader(&self) -> Leader {
         self.leader
     }
 
-    /// Another node leads: sends all unanswered commands there.
+    /// Sets the node that commands are sent to. If the leader has changed, all unanswered commands
+    /// are sent again.
     pub fn set_leader(&mut self, leader: Leader) {
         if self.leader != leader {
             self.leader = leader;
@@ -233,14 +247,16 @@ impl Client {
         }
     }
 
-    /// The connection to a peer was lost. If it leads, sends all unanswered commands again.
+    /// Handles a lost connection to `peer`. If that peer is the leader, all unanswered commands are
+    /// sent again.
     pub fn disconnected(&mut self, peer: NodeId) {
         if self.leader == Leader::Peer(peer) {
             self.resend_all();
         }
     }
 
-    /// Appends the commands to send to [`Client::leader`] now. `time` is the known log time.
+    /// Appends to `commands` the commands that the caller must now send to [`Client::leader`].
+    /// `time` is the latest log time known to this node, and becomes the timestamp of new commands.
     pub fn outgoing(&mut self, now: NodeTime, time: LogTime, commands: &mut Vec<Command>) {
         if self.leader == Leader::Unknown || now < self.paused_until {
             return;
@@ -270,7 +286,7 @@ impl Client {
         !self.unsent.is_empty() || (!self.waiting.is_empty() && self.can_number())
     }
 
-    /// Whether another command may be sent.
+    /// Returns whether the limits on commands in flight allow sending one more command.
     fn can_number(&self) -> bool {
         (self.numbered.len() as u64) < sessions::WINDOW
             && self.unanswered_bytes < self.limits.max_waiting_bytes
@@ -329,13 +345,13 @@ impl Client {
     }
 }
 
-/// Replies.
+/// Methods that handle the leader's replies.
 impl Client {
-    /// Handles the reply to a copy that was sent to `from`.
+    /// Handles the reply from the node `from` to the command with this sequence number.
     pub fn replied(&mut self, from: Leader, sequence: u64, reply: Reply, now: NodeTime) {
         match reply {
             Reply::Applied(answer) => self.finish(sequence, Ok(answer)),
-            // From an earlier leader. All commands were sent to the new one already.
+            // Ignore a former leader's reply: all commands already go to the new leader.
             Reply::NotLeader { .. } | Reply::Refused(RefusalCode::Later) if from != self.leader => {
             }
             Reply::NotLeader { leader } => self.redirect(sequence, leader, now),
@@ -352,9 +368,12 @@ impl Client {
         }
     }
 
-    /// The error with which a refusal ends a command. `None` if the command is to be sent again:
-    /// because the refusal is temporary, or because another copy may be in the log. Then only that
-    /// copy's answer or the deadline ends the command.
+    /// Returns the error with which a refused command fails, or `None` if the command must be sent
+    /// again.
+    ///
+    /// A command is sent again if the refusal is temporary, or if another copy of the command may
+    /// be in the log. In the second case, only the answer to that copy or the deadline finishes the
+    /// command.
     fn final_error(&mut self, sequence: u64, code: RefusalCode) -> Option<ProposalError> {
         let (copies, version, bytes) = self.numbered_mut(sequence).map(|numbered| {
             let command = &numbered.command;
@@ -378,8 +397,11 @@ impl Client {
             .map_or(0, |numbered| numbered.copies)
     }
 
-    /// The only copy of a command was refused as too old: this node had just come back, and knew
-    /// only an old log time. The command was not applied, and gets a new number and the new time.
+    /// Queues a command again, so that it gets a new sequence number and a current timestamp.
+    ///
+    /// This is used if the command was sent only once and was refused as too old, so it was
+    /// certainly not applied. That happens when this node has just reconnected and had an outdated
+    /// log time.
     fn renumber(&mut self, sequence: u64) {
         let Some(numbered) = self.numbered_mut(sequence) else {
             return;
@@ -407,7 +429,8 @@ impl Client {
         }
     }
 
-    /// The receiver does not lead. Follows its hint, if there is one.
+    /// Handles a `NotLeader` reply. Switches to the `leader` that the reply names. If the reply
+    /// names no new leader, sends the command again after a pause.
     fn redirect(&mut self, sequence: u64, leader: Option<NodeId>, now: NodeTime) {
         let hint = match leader {
             Some(id) if id == self.id.node => Leader::ThisNode,
@@ -418,7 +441,8 @@ impl Client {
             return self.pause_and_resend(sequence, now);
         }
         self.set_leader(hint);
-        // Two nodes may each name the other one as the leader.
+        // Pause if redirects come in quick succession: two nodes may each name the other as the
+        // leader.
         let pause_ms = self.limits.pause_ms;
         if self
             .redirected_at
@@ -429,7 +453,7 @@ impl Client {
         }
     }
 
-    /// Sends only this command again after a pause; the others go on.
+    /// Schedules one command to be sent again after `pause_ms`. Other commands are not delayed.
     fn resend_later(&mut self, sequence: u64, now: NodeTime) {
         let at = now.plus(self.limits.pause_ms);
         let Some(numbered) = self.numbered_mut(sequence) else {
@@ -441,7 +465,7 @@ impl Client {
         }
     }
 
-    /// Sends nothing for a while, and then this command again.
+    /// Stops sending any command for `pause_ms`, and then sends this command again.
     fn pause_and_resend(&mut self, sequence: u64, now: NodeTime) {
         self.paused_until = now.plus(self.limits.pause_ms);
         self.resend(sequence);
@@ -454,7 +478,8 @@ impl Client {
         let Some(callback) = numbered.callback.take() else {
             return;
         };
-        // The command stays in the queue until all older ones are done. Its body is not needed.
+        // Free the body now, because the finished command stays in the queue until all older
+        // commands have finished.
         let body = std::mem::take(&mut numbered.command.body);
         self.unanswered_bytes -= body.len();
         match result {
@@ -477,10 +502,11 @@ impl Client {
     }
 }
 
-/// Timeouts.
+/// Methods that handle deadlines and retry timers.
 impl Client {
-    /// Ends commands whose deadline has passed, and repeats those that were unanswered for too
-    /// long. Returns whether there were any of the latter: the leader may be another node by now.
+    /// Fails the commands whose deadline has passed, and queues commands for resending if their
+    /// retry timer has run out. Returns `true` if any command was queued for resending, which
+    /// suggests that the leader has changed.
     pub fn tick(&mut self, now: NodeTime) -> bool {
         if now >= self.earliest_deadline {
             self.end_overdue(now);
@@ -488,7 +514,8 @@ impl Client {
         now >= self.earliest_resend && self.resend_overdue(now)
     }
 
-    /// The process did not run for this long. The pause counts for no timeout.
+    /// Postpones all deadlines and retry timers by `ms`. Call this after the process was paused for
+    /// that long, so that the pause causes no timeouts.
     pub fn exclude_pause(&mut self, ms: u64) {
         for numbered in &mut self.numbered {
             numbered.deadline = numbered.deadline.plus(ms);
@@ -501,7 +528,7 @@ impl Client {
         self.earliest_resend = self.earliest_resend.plus(ms);
     }
 
-    /// When [`Client::tick`] or [`Client::outgoing`] has something to do next.
+    /// Returns the time at which [`Client::tick`] or [`Client::outgoing`] must be called next.
     pub fn next_deadline(&self) -> NodeTime {
         let mut next = self.earliest_deadline.min(self.earliest_resend);
         if self.leader != Leader::Unknown && self.has_unsent() {
@@ -562,4 +589,4 @@ impl Client {
 mod tests;
 
 #[cfg(test)]
-mod exactly_once_tests; // with sessions, over an unreliable network
+mod exactly_once_tests; // client and sessions together, over an unreliable network

@@ -1,16 +1,19 @@
-//! The leader's side of proposals: who gets a reply when an entry is applied.
+//! The leader's side of proposals: records which requester gets a reply when a log entry is
+//! applied.
 
 use std::collections::{HashMap, VecDeque};
 
 use crate::entry::{ClientId, Command};
 use crate::ids::{Index, Position};
 
-/// Replies for the entries that this node has appended as the leader, in the log's order. The core
-/// limits how many entries can be uncommitted or unapplied.
+/// The requesters that wait for log entries which this node has appended as the leader, in log
+/// order. The list is bounded, because the Raft core limits the number of uncommitted and unapplied
+/// entries.
 #[derive(Debug)]
 pub struct PendingReplies<R> {
     replies: VecDeque<PendingReply<R>>,
-    /// The index of each command here, so that copies of it are not appended again.
+    /// The log index of each pending command, by client and sequence number. It keeps a repeated
+    /// command from being appended twice.
     indexes: HashMap<(ClientId, u64), Index>,
 }
 
@@ -31,17 +34,18 @@ impl<R> Default for PendingReplies<R> {
 }
 
 impl<R> PendingReplies<R> {
-    /// Whether there are none.
+    /// Returns `true` if no requester is waiting for a reply.
     pub fn is_empty(&self) -> bool {
         self.replies.is_empty()
     }
 
-    /// The number of pending replies.
+    /// Returns the number of requesters that are waiting for a reply.
     pub fn len(&self) -> usize {
         self.replies.len()
     }
 
-    /// `requester` gets a reply when the command at `position` is applied.
+    /// Records that `requester` must get a reply when the log entry at `position`, which contains
+    /// `command`, is applied.
     pub fn wait(&mut self, position: Position, command: &Command, requester: R) {
         debug_assert!(
             self.replies
@@ -57,11 +61,11 @@ impl<R> PendingReplies<R> {
         });
     }
 
-    /// If a copy of the command is pending already, `requester` gets the reply instead of the one
-    /// who sent the earlier copy, which is the same client. Otherwise returns `requester`.
+    /// Attaches a repeated command to the pending log entry of its earlier copy. The reply then
+    /// goes to `requester` instead of the earlier requester; both are the same client.
     ///
     /// # Errors
-    /// If the command is not pending.
+    /// Returns `requester` if no copy of the command is pending.
     pub fn join(&mut self, command: &Command, requester: R) -> Result<(), R> {
         let index = self.indexes.get(&(command.client, command.sequence));
         match index.and_then(|index| self.at(*index)) {
@@ -73,8 +77,11 @@ impl<R> PendingReplies<R> {
         }
     }
 
-    /// An entry was applied: returns who gets the reply. `Err` if the entry has replaced the one
-    /// that the requester waited for.
+    /// Removes and returns the requester that waits at the index of an applied log entry, if there
+    /// is one.
+    ///
+    /// The requester is wrapped in `Ok` if its command was applied, and in `Err` if an entry of
+    /// another term has replaced its command.
     pub fn applied(&mut self, position: Position) -> Option<Result<R, R>> {
         let at = self.at(position.index)?;
         debug_assert_eq!(at, 0, "entries are applied in order");
@@ -86,7 +93,8 @@ impl<R> PendingReplies<R> {
         })
     }
 
-    /// Entries from `from` on were dropped: returns who waited for them.
+    /// Removes and returns the requesters that wait at index `from` or later. Call this when the
+    /// log is truncated at `from`.
     pub fn truncated(&mut self, from: Index) -> Vec<R> {
         let keep = self
             .replies
@@ -98,7 +106,7 @@ impl<R> PendingReplies<R> {
         removed.into_iter().map(|reply| reply.requester).collect()
     }
 
-    /// This node no longer leads: returns all who wait.
+    /// Removes and returns all waiting requesters. Call this when this node stops being the leader.
     pub fn clear(&mut self) -> Vec<R> {
         self.truncated(Index(0))
     }

@@ -1,19 +1,19 @@
-//! Why a command was refused, as a number on the wire.
+//! The reasons why a leader refuses a command, and their numeric codes on the wire.
 
 use crate::core::ProposeError;
 use crate::sessions::Refusal;
 use crate::wire::proposal::RESULT_TOO_LARGE;
 
-/// Why a command was refused.
+/// The reason why the leader refused a proposed command.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum RefusalCode {
-    /// The leader is busy. Try again later.
+    /// The leader cannot accept commands at the moment. The client should retry later.
     Later,
-    /// The body is too large.
+    /// The command's body exceeds the size limit.
     TooLarge,
-    /// A member does not support this version of commands.
+    /// At least one member of the cluster does not support the command's format version.
     Version,
-    /// It is in the log, but was not applied there.
+    /// The command reached the log, but the duplicate detection in [`crate::sessions`] refused it.
     Session(Refusal),
 }
 
@@ -28,7 +28,7 @@ const TOO_MANY_CLIENTS: u16 = 20;
 const ISSUED_AHEAD: u16 = 21;
 
 impl RefusalCode {
-    /// The number on the wire.
+    /// Returns the numeric code of this refusal on the wire.
     pub fn number(self) -> u16 {
         match self {
             RefusalCode::Later => LATER,
@@ -43,8 +43,8 @@ impl RefusalCode {
         }
     }
 
-    /// Decodes a number. An unknown one, from a newer leader, becomes [`RefusalCode::Later`]: the
-    /// command is repeated until its deadline.
+    /// Decodes a numeric code from the wire. An unknown code, sent by a newer leader, becomes
+    /// [`RefusalCode::Later`], so the command is retried until its deadline.
     pub fn from_number(number: u16) -> RefusalCode {
         match number {
             TOO_LARGE => RefusalCode::TooLarge,
@@ -61,7 +61,8 @@ impl RefusalCode {
         }
     }
 
-    /// The code for an error of the core. `None` if this node does not lead.
+    /// Converts an error of the Raft core into a refusal. Returns `None` for `NotLeader`, which has
+    /// its own kind of reply.
     pub fn of(error: ProposeError) -> Option<RefusalCode> {
         match error {
             ProposeError::NotLeader { .. } => None,

@@ -1,25 +1,30 @@
 //! Exactly-once semantics: a command that is in the log several times is applied only once.
 //!
-//! A client that gets no answer proposes its command again, perhaps to another leader, with the
-//! same sequence number. So the log may contain any number of copies. This table is part of the
-//! replicated state, and decides in log order which copy is applied: the first one.
+//! A client that gets no answer proposes its command again with the same sequence number, perhaps
+//! to another leader. So the log may contain any number of copies of a command. [`Sessions`] is
+//! part of the replicated state, and lets only the first copy in the log be applied.
 //!
 //! # Why no copy is applied twice
 //!
-//! When a command is applied, its client has a session whose `highest` is at least the command's
-//! sequence. From then on, the sequence is recorded there, or below the window, or below what the
-//! client has declared as answered. In each case a later copy is not applied, and the last two
-//! limits only grow.
+//! Once a command is applied, its client has a session whose `highest` is at least the command's
+//! sequence number. From then on, one of three things is true of that sequence number:
 //!
-//! A session ends when log time is more than [`LIFETIME_MS`] past the newest `issued` of the
-//! commands it has applied. A copy has the same `issued` as the original, so by then it has expired
-//! itself. Log time never goes back. The tests compare all this with a simple model.
+//! - it is recorded in the session;
+//! - it is below the session's window of [`WINDOW`] numbers;
+//! - it is below the client's `answered_below`.
+//!
+//! In each case a later copy is not applied. The window and `answered_below` only move up.
+//!
+//! A session ends when log time is more than [`LIFETIME_MS`] past the newest `issued` timestamp of
+//! its applied commands. A copy has the same `issued` as the original, and log time never goes
+//! back, so by then every copy is refused as expired. The tests compare all this with a simple
+//! model.
 //!
 //! # Memory
 //!
-//! At most [`MAX_CLIENTS`] × [`WINDOW`] records, and [`MAX_ANSWERS_BYTES`] of answers. Beyond that,
-//! the oldest answers are dropped. Their commands are still known as applied: a copy gets
-//! [`Refusal::AnswerGone`].
+//! The sessions keep at most [`MAX_CLIENTS`] × [`WINDOW`] records, and [`MAX_ANSWERS_BYTES`] of
+//! answers. Beyond that size, the oldest answers are dropped. A command without its answer is still
+//! recorded as applied, and a copy of it gets [`Refusal::AnswerGone`].
 
 mod snapshot;
 #[cfg(test)]
@@ -34,122 +39,136 @@ use crate::ids::LogTime;
 
 pub use snapshot::{MAX_ENCODED_BYTES, SessionsError};
 
-/// How long after it was first proposed a command can be applied or its answer repeated, in
-/// milliseconds of log time.
+/// The lifetime of a command in milliseconds of log time, counted from its first proposal. After
+/// this time the command is not applied, and its answer is not repeated.
 pub const LIFETIME_MS: u64 = 10 * 60 * 1000;
 
-/// The number of sequences per client that are recorded, down from the highest one applied.
+/// The number of sequence numbers that a client's session tracks, counting down from the highest
+/// applied one.
 pub const WINDOW: u64 = 1024;
 
-/// The most sessions. Each start of a node needs one, until [`LIFETIME_MS`] after its last command.
+/// The maximum number of client sessions. Each start of a node creates a session, which lasts until
+/// [`LIFETIME_MS`] after its last command.
 pub const MAX_CLIENTS: usize = 1024;
 
-/// The most bytes of an answer that is kept for copies of the command. A larger answer is sent only
-/// once.
+/// The maximum size of an answer that is stored for replying to duplicates of its command. A larger
+/// answer is sent only once.
 pub const MAX_ANSWER_BYTES: usize = 1024 * 1024;
 
-/// The most bytes of answers for one client.
+/// The maximum total size of the answers stored for one client.
 pub const MAX_CLIENT_ANSWERS_BYTES: usize = 4 * 1024 * 1024;
 
-/// The most bytes of answers for all clients.
+/// The maximum total size of the answers stored for all clients together.
 pub const MAX_ANSWERS_BYTES: usize = 64 * 1024 * 1024;
 
-/// What to do with a command from the log.
+/// The result of checking a committed command for duplicates: whether the command may be applied.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Admission {
-    /// Apply it, and pass its answer to [`Sessions::answered`] before the next snapshot.
+    /// The command is new. The caller must apply it, and pass its answer to [`Sessions::answered`]
+    /// before the next snapshot.
     Fresh,
-    /// It was applied already, with this answer.
+    /// The command has been applied before. The bytes are the answer that it got then.
     Duplicate(Bytes),
-    /// A copy was admitted just before, and has no answer yet. Finish that one, then ask again.
+    /// An earlier copy of the command was admitted, but has no answer yet. The caller must apply
+    /// that copy, record its answer, and call [`Sessions::admit`] again.
     Unfinished,
-    /// Do not apply it.
+    /// The command must not be applied, for the given reason.
     Refused(Refusal),
 }
 
-/// Why a command is not applied.
+/// The reason why a command in the log is not applied.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, thiserror::Error)]
 pub enum Refusal {
-    /// It is older than [`LIFETIME_MS`]. It is no longer known whether a copy was applied.
+    /// The command is older than [`LIFETIME_MS`], so there is no record of whether an earlier copy
+    /// was applied.
     #[error("the command is too old: it was first proposed more than {LIFETIME_MS} ms ago")]
     Expired,
-    /// Its client has declared that it has the answer.
+    /// The client has already confirmed that it received the answer to this command.
     #[error("the client already has the answer to this command")]
     Stale,
-    /// Its sequence is too far below the highest one applied for this client.
+    /// The command's sequence number is [`WINDOW`] or more below the highest one applied for its
+    /// client.
     #[error("the client has proposed {WINDOW} or more later commands")]
     BelowWindow,
-    /// It was applied, but its answer was too large, or was dropped to limit memory.
+    /// The command was applied earlier, but its answer is no longer stored: the answer was too
+    /// large, or was dropped to limit memory.
     #[error("the command was applied, but its answer is no longer available")]
     AnswerGone,
-    /// There are too many sessions. A later copy may be applied.
+    /// The client has no session, and [`MAX_CLIENTS`] sessions exist already. A retry may succeed.
     #[error("there are {MAX_CLIENTS} client sessions already")]
     TooManyClients,
-    /// Its `issued` is in the future, because of a bug in its client. A later copy may be applied.
+    /// The command's `issued` timestamp is too far in the future, which is a bug in the client. A
+    /// retry may succeed.
     #[error("the command's time is more than {LIFETIME_MS} ms in the future")]
     IssuedAhead,
 }
 
 impl Refusal {
-    /// Whether a later copy of the command may still be applied.
+    /// Returns whether a retry of the refused command may still be applied.
     pub fn is_temporary(self) -> bool {
         matches!(self, Refusal::TooManyClients | Refusal::IssuedAhead)
     }
 }
 
-/// The sessions of all clients. They depend only on the log.
+/// Records for each client which commands have been applied, to detect duplicates. The contents
+/// depend only on the log, so they are equal on all nodes.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Sessions {
     clients: BTreeMap<ClientId, Session>,
-    /// The newest `issued` of each client: the first session ends next.
+    /// Each client with the newest `issued` timestamp of its commands, sorted by time. The first
+    /// client's session expires next.
     ends: BTreeSet<(LogTime, ClientId)>,
-    /// The client and sequence of each answer, oldest first.
+    /// The client and sequence number of each stored answer. Keys count up, so the oldest answer
+    /// comes first.
     answers: BTreeMap<u64, (ClientId, u64)>,
     answer_bytes: usize,
-    /// The key of the next entry in `answers`.
+    /// The key that the next stored answer gets in `answers`.
     next_order: u64,
-    /// Admitted commands without an answer.
+    /// The number of admitted commands whose answers have not been recorded yet.
     unfinished: usize,
-    /// The time of the newest entry.
+    /// The log time of the newest log entry seen so far.
     time: LogTime,
 }
 
-/// The session of one client.
+/// The record of which commands of one client have been applied.
 #[derive(Clone, PartialEq, Eq, Debug)]
 struct Session {
-    /// The newest `issued` of its applied commands.
+    /// The newest `issued` timestamp among the client's applied commands.
     newest_issued: LogTime,
-    /// The highest sequence applied.
+    /// The highest sequence number among the client's applied commands.
     highest: u64,
-    /// The client has all answers below this sequence.
+    /// The client has confirmed that it received the answers to all commands below this sequence
+    /// number.
     answered_below: u64,
-    /// Applied commands within the window, by sequence.
+    /// The client's applied commands within the last [`WINDOW`] sequence numbers, by sequence
+    /// number.
     applied: BTreeMap<u64, AppliedCommand>,
     answer_bytes: usize,
 }
 
-/// What is recorded about an applied command.
+/// The state of the stored answer to an applied command.
 #[derive(Clone, PartialEq, Eq, Debug)]
 enum AppliedCommand {
-    /// It was admitted, and has no answer yet.
+    /// The command was admitted, and its answer has not been recorded yet.
     Unfinished,
-    /// It has this answer.
+    /// The command's answer is stored, for replying to duplicates.
     Answered {
-        /// Its key in [`Sessions::answers`].
+        /// The key of this answer in [`Sessions::answers`].
         order: u64,
         answer: Bytes,
     },
-    /// Its answer was dropped.
+    /// The command's answer was too large to store, or was dropped to limit memory.
     AnswerGone,
 }
 
 impl Session {
-    /// The lowest sequence in the window.
+    /// Returns the lowest sequence number that this session still tracks.
     fn window_from(&self) -> u64 {
         self.highest.saturating_sub(WINDOW - 1)
     }
 
-    /// The key of the oldest answer.
+    /// Returns the key in [`Sessions::answers`] of this client's oldest stored answer, if it has
+    /// any.
     fn oldest_answer(&self) -> Option<u64> {
         self.applied
             .values()
@@ -162,13 +181,14 @@ impl Session {
 }
 
 impl Sessions {
-    /// Whether old sessions should end. A few may stay for ever.
+    /// Returns whether so many sessions exist that log time must advance to expire old ones. A few
+    /// sessions may stay for ever.
     pub(crate) fn needs_time(&self) -> bool {
         self.clients.len() > MAX_CLIENTS / 16
     }
 
-    /// Advances to the time of an entry, and ends old sessions. Call this for each entry of any
-    /// kind.
+    /// Advances the log time to `time`, and removes the sessions that have expired. Call this for
+    /// every log entry, not only for commands.
     pub fn advance(&mut self, time: LogTime) {
         debug_assert!(time >= self.time, "log time never goes back");
         self.time = self.time.max(time);
@@ -180,7 +200,8 @@ impl Sessions {
         }
     }
 
-    /// Decides what to do with a command from the log. `time` is that of its entry.
+    /// Decides whether a committed command may be applied, or is a duplicate, or is refused. `time`
+    /// is the log time of the command's log entry.
     pub fn admit(&mut self, time: LogTime, command: &Command) -> Admission {
         self.advance(time);
         if expired(self.time, command.issued) {
@@ -209,7 +230,8 @@ impl Sessions {
     /// Records the answer of a command that was admitted as [`Admission::Fresh`].
     pub fn answered(&mut self, client: ClientId, sequence: u64, answer: &Bytes) {
         self.unfinished -= 1;
-        // The session may have ended, or the window moved on, within the same batch.
+        // Do not store the answer if a later command of the same batch has ended the session, or
+        // has moved its window past this sequence number.
         let Some(session) = self.clients.get_mut(&client) else {
             return;
         };
@@ -231,17 +253,18 @@ impl Sessions {
         self.enforce_limits(client);
     }
 
-    /// Whether all admitted commands have their answers. Only then can the state be saved.
+    /// Returns whether the answers of all admitted commands have been recorded. The sessions can be
+    /// saved in a snapshot only if this is true.
     pub fn is_finished(&self) -> bool {
         self.unfinished == 0
     }
 
-    /// The number of sessions.
+    /// Returns the number of clients that have a session.
     pub fn clients(&self) -> usize {
         self.clients.len()
     }
 
-    /// Bytes of all answers.
+    /// Returns the total size of all stored answers.
     pub fn answer_bytes(&self) -> usize {
         self.answer_bytes
     }
@@ -294,7 +317,8 @@ impl Sessions {
         Admission::Fresh
     }
 
-    /// The client has all answers below `sequence`.
+    /// Notes that `client` has received all answers below `sequence`, and drops the records of
+    /// those commands.
     fn forget_below(&mut self, client: ClientId, sequence: u64) {
         if let Some(session) = self.clients.get_mut(&client) {
             session.answered_below = sequence;
@@ -302,7 +326,7 @@ impl Sessions {
         self.drop_below(client, sequence);
     }
 
-    /// Drops all records below `sequence`.
+    /// Drops the records and answers of `client`'s commands below `sequence`.
     fn drop_below(&mut self, client: ClientId, sequence: u64) {
         let Some(session) = self.clients.get_mut(&client) else {
             return;
@@ -332,7 +356,8 @@ impl Sessions {
         }
     }
 
-    /// Drops the oldest answers beyond the limits: first for this client, then for all.
+    /// Drops the oldest stored answers until both size limits are met: first the limit for
+    /// `client`, then the limit for all clients together.
     fn enforce_limits(&mut self, client: ClientId) {
         while self
             .clients

@@ -1,7 +1,8 @@
-//! The binary format of sessions in snapshots.
+//! The binary format of client sessions in snapshots.
 //!
-//! Decoding checks each number against its limit and against the others. So the result is always a
-//! state that [`super::Sessions`] could have reached by itself.
+//! Decoding checks each number against its limit, and for consistency with the other numbers. So
+//! the decoded result is always a state that [`super::Sessions`] could have reached by applying a
+//! log.
 
 use std::collections::BTreeMap;
 
@@ -15,23 +16,23 @@ use crate::codec::{self, Malformed, get_bytes, get_count, get_u8, get_u16, get_u
 use crate::entry::ClientId;
 use crate::ids::{LogTime, NodeId};
 
-/// The version of the format.
+/// The version number of the binary format of sessions.
 const FORMAT: u16 = 1;
 
-/// The longest possible encoding.
+/// An upper bound for the size of the output of [`Sessions::encode`].
 pub const MAX_ENCODED_BYTES: u64 =
     64 + MAX_ANSWERS_BYTES as u64 + MAX_CLIENTS as u64 * (64 + WINDOW * 32);
 
-/// Why sessions cannot be decoded.
+/// The reason why the client sessions in a snapshot cannot be decoded.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum SessionsError {
-    /// They have another format.
+    /// The sessions were written in this format version, which this build cannot read.
     #[error("the sessions have format {0}, but this version only reads format {FORMAT}")]
     Format(u16),
-    /// The bytes are invalid.
+    /// The bytes are truncated or otherwise not a valid encoding.
     #[error("cannot decode the sessions: {0}")]
     Malformed(#[from] Malformed),
-    /// The values contradict each other.
+    /// The decoded values are inconsistent. The text names the check that failed.
     #[error("the sessions contradict themselves: {0}")]
     Contradiction(&'static str),
 }
@@ -154,7 +155,8 @@ impl Session {
                 1 => {
                     let order = get_u64(bytes)?;
                     let length = get_count(bytes, MAX_ANSWER_BYTES)?;
-                    // A copy, because a slice would keep the whole encoding in memory.
+                    // Copy the answer, because a `Bytes` slice would keep the whole encoded buffer
+                    // in memory.
                     let answer = Bytes::copy_from_slice(&get_bytes(bytes, length)?);
                     session.answer_bytes += answer.len();
                     AppliedCommand::Answered { order, answer }

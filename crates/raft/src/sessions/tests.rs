@@ -1,4 +1,5 @@
-//! Each limit, and a comparison with a simple model that never forgets.
+//! Tests each limit of the client sessions, and compares the sessions with a simple model that
+//! remembers every command.
 
 use std::collections::BTreeMap;
 
@@ -26,7 +27,7 @@ fn command(number: u64, sequence: u64, issued: u64) -> Command {
     }
 }
 
-/// Admits a command. If it is fresh, its sequence is the answer.
+/// Admits a command. If the command is new, records its sequence number as its answer.
 fn apply(sessions: &mut Sessions, time: u64, command: &Command) -> Admission {
     let admission = sessions.admit(LogTime(time), command);
     if admission == Admission::Fresh {
@@ -231,7 +232,7 @@ fn damaged_bytes_are_refused() {
     );
 }
 
-/// One step of a random history.
+/// One step in a random sequence of commands, duplicates, restarts and delays.
 #[derive(Clone, Debug)]
 enum Step {
     New { client: u64, skip: u64, old: u64 },
@@ -253,9 +254,9 @@ fn step() -> impl Strategy<Value = Step> {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(512))]
 
-    /// With any copies, order, delays and restarts: no command is applied twice. A copy gets the
-    /// first answer, or is refused. A command is applied the first time if it is neither too old
-    /// nor below the window.
+    /// Checks that no command is applied twice, under random duplicates, reordering, delays and
+    /// restarts. A duplicate gets the original answer, or is refused. A new command is applied
+    /// unless it is too old, already answered, or below the window.
     #[test]
     fn never_applied_twice(steps in prop::collection::vec(step(), 1..200)) {
         let mut sessions = Sessions::default();
@@ -273,7 +274,8 @@ proptest! {
                     new.answered_below = sequence.saturating_sub(skip / 2 + 700);
                     *sequence += 1;
                     made.push(new.clone());
-                    // Some commands get into the log after later ones.
+                    // Hold back some commands, so that they reach the log only as copies, after
+                    // later commands.
                     if old % 5 == 0 { continue } else { new }
                 }
                 Step::Copy { which } if !made.is_empty() => which.get(&made).clone(),

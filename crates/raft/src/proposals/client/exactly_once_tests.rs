@@ -1,4 +1,5 @@
-//! Client and sessions together, over a network that loses and reorders messages.
+//! Tests the proposing client together with duplicate detection, over a network that loses and
+//! reorders messages.
 
 use std::collections::BTreeMap;
 use std::sync::mpsc::channel;
@@ -13,12 +14,12 @@ enum Step {
     Propose {
         within_ms: u64,
     },
-    /// A copy in flight gets into the log, or is lost.
+    /// A command in flight reaches the log, or is lost.
     Deliver {
         which: prop::sample::Index,
         lost: bool,
     },
-    /// An answer in flight arrives, or is lost.
+    /// An answer in flight reaches the client, or is lost.
     Answer {
         which: prop::sample::Index,
         lost: bool,
@@ -63,8 +64,9 @@ fn leader(node: u64) -> Leader {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(256))]
 
-    /// Whatever is lost, repeated or reordered: no command is applied twice, each answer belongs to
-    /// its command, and an error that says "certainly not applied" is right.
+    /// Checks three properties under random loss, repetition and reordering: no command is applied
+    /// twice, each answer belongs to its command, and a command whose error `is_certain` was never
+    /// applied.
     #[test]
     fn a_command_is_applied_at_most_once_and_gets_its_own_answer(
         steps in prop::collection::vec(step(), 1..300)
@@ -126,7 +128,8 @@ proptest! {
                         client.replied(from, sequence, reply, now);
                     }
                 }
-                // The copy may still get into that node's log.
+                // Reply `NotLeader` but keep the command in flight, because it may still reach the
+                // log.
                 Step::ReplyNotLeader { which, hint } if !in_flight.is_empty() => {
                     let (to, command) = &in_flight[which.index(in_flight.len())];
                     let reply = Reply::NotLeader { leader: hint.map(NodeId) };
@@ -146,7 +149,7 @@ proptest! {
             let to = client.leader();
             in_flight.extend(commands.into_iter().map(|command| (to, command)));
         }
-        // All copies still in flight get into the log.
+        // Finally, deliver all commands that are still in flight to the log.
         for (_, command) in in_flight {
             if let (_, Some(number)) = add_to_log(&command, now) {
                 *applied.entry(number).or_default() += 1;

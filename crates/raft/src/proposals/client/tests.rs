@@ -36,7 +36,7 @@ impl Bench {
         }
     }
 
-    /// Proposes a command. Returns the number that its result will have.
+    /// Proposes a command, and returns the number that identifies its result in [`Bench::results`].
     fn propose(&mut self, deadline: u64) -> u64 {
         self.made += 1;
         let (number, sender) = (self.made, self.sender.clone());
@@ -113,7 +113,7 @@ fn unanswered_commands_are_resent_on_lost_connection_new_leader_and_timeout() {
     bench.reply(A, 1, applied(), 2);
     bench.client.set_leader(Leader::ThisNode);
     assert_eq!(bench.sent(3), [2]);
-    // The third copy waits twice as long as the second, and four times as long as the first.
+    // After the third transmission, the retry timer is four times `resend_ms`: 2,000 ms.
     assert!(!bench.client.tick(NodeTime(3 + 1999)));
     assert!(bench.sent(3 + 1999).is_empty());
     assert!(bench.client.tick(NodeTime(3 + 2000)));
@@ -245,7 +245,7 @@ fn a_deadline_ends_sent_and_waiting_commands() {
     assert_eq!(bench.results(), [(2, Err(ProposalError::TimedOut))]);
     bench.client.set_leader(A);
     assert_eq!(bench.sent(260), [2], "only the third is left");
-    // A late answer is ignored.
+    // An answer to a command that has already timed out is ignored.
     bench.reply(A, 1, applied(), 261);
     assert!(bench.results().is_empty());
 }
@@ -287,7 +287,8 @@ fn an_expired_command_gets_a_new_number_and_time_if_it_has_one_copy() {
         (commands[0].sequence, commands[0].issued),
         (2, LogTime(999))
     );
-    // With two copies, the other one may have been applied.
+    // If the command was sent twice, `Expired` is final, because the other copy may have been
+    // applied.
     bench.client.disconnected(NodeId(2));
     assert_eq!(bench.sent(3), [2]);
     bench.reply(A, 2, expired, 4);
