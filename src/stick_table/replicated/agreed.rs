@@ -1,4 +1,4 @@
-//! What the nodes have agreed on, except the entries.
+//! The replicated state other than the sticks: settings, groups and members.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -14,33 +14,38 @@ use crate::groups::saved_groups::Label;
 use crate::groups::{Status, StickId};
 use crate::stick_table::{Expirations, ServiceExpirations};
 
-/// Most fences that are listed. The others follow when the first have passed.
+/// The maximum length of [`Agreed::fences`]. Further fences are listed once all nodes have applied
+/// the earlier ones.
 pub(super) const MAX_FENCES: usize = 1024;
 
-/// What is agreed on after one index of the log.
+/// The settings, group statuses and members that the cluster has agreed on, as of one log index.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Agreed {
-    /// The index of the last change here.
+    /// The log index at which any field of this struct last changed.
     pub index: Index,
-    /// `expiration` in milliseconds; 0 before any member has sent its configuration.
+    /// The agreed `expiration` setting; 0 until a member has sent its configuration.
     pub expiration_ms: u64,
     pub service_expirations: ServiceExpirations,
-    /// `stick_table_max_entries`; 0 before any member has sent its configuration.
+    /// The agreed `stick_table_max_entries` setting; 0 until a member has sent its configuration.
     pub max_entries: u64,
-    /// `stick_table_full`
+    /// The agreed `stick_table_full` setting.
     pub full: StickTableFull,
-    /// Every group that a present member has, and those that are gone but still have entries.
+    /// Every group that a present member has configured, plus removed groups that still have
+    /// sticks.
     pub groups: BTreeMap<StickId, AgreedGroup>,
     /// The members that have sent their configuration.
     pub members: BTreeMap<NodeId, AgreedMember>,
-    /// The backups that come after others.
+    /// The rank of each backup group whose rank is above 1. Such a group is used only after the
+    /// backups of lower rank.
     pub backup_ranks: BTreeMap<StickId, BackupRank>,
-    /// The groups that the log keeps out by an order of an operator. Holds are not among them.
+    /// The status of each group that an operator has drained or disabled by command. Orders given
+    /// by health checks (holds) are not included.
     pub ordered: BTreeMap<StickId, Status>,
-    /// The status of groups by their health checks.
+    /// The statuses that the health checks have given to groups. A group that is not listed is Up.
     pub health_statuses: Vec<HealthStatus>,
-    /// The indexes of changes that wait for [`Op::Passed`](super::ops::Op::Passed), ascending,
-    /// each once, at most 1,024.
+    /// The log indexes of changes that take full effect only when no node can still use the older
+    /// state, as confirmed by [`Op::Passed`](super::ops::Op::Passed). The list is ascending,
+    /// without duplicates, and has at most 1,024 indexes.
     pub fences: Vec<Index>,
 }
 
@@ -59,7 +64,8 @@ impl Agreed {
             .unwrap_or(&self.expiration_ms)
     }
 
-    /// Nodes report the activity of all services as often as this one needs.
+    /// Returns the shortest `expiration` of all services. It determines how often nodes report
+    /// client activity to the log.
     pub fn shortest_expiration_ms(&self) -> u64 {
         self.service_expirations
             .values()
@@ -67,13 +73,16 @@ impl Agreed {
             .fold(self.expiration_ms, u64::min)
     }
 
-    /// Whether the group serves its clients.
+    /// Returns whether the group exists and serves its known clients, that is, whether it is Up or
+    /// Draining.
     pub fn is_usable(&self, group: StickId) -> bool {
         let group = self.groups.get(&group);
         group.is_some_and(|group| group.status.is_usable())
     }
 
-    /// [`Status::is_out_by_checks`], as agreed. A member that lacks the group keeps it out too.
+    /// Returns whether failing health checks are the only reason why the group is not Up. Returns
+    /// `false` if a configuration file or an operator also keeps the group out, or if a present
+    /// member lacks the group.
     pub fn is_out_by_checks(&self, group: StickId) -> bool {
         let intended = self
             .intended(group)
@@ -81,74 +90,82 @@ impl Agreed {
         Status::is_out_by_checks(self.checked(group), intended)
     }
 
-    /// Whether a file, an operator or a health check has taken the group out.
+    /// Returns whether a configuration file, an operator or a health check has drained or disabled
+    /// the group.
     pub(crate) fn is_kept_out(&self, group: StickId) -> bool {
         self.checked(group) != Status::Up
             || self.intended(group).flatten().any(|it| it != Status::Up)
     }
 
-    /// The group's status by its health checks.
+    /// Returns the most severe status that the health checks give the group.
     fn checked(&self, group: StickId) -> Status {
         let of_group = self.health_statuses.iter().filter(|it| it.group == group);
         of_group.fold(Status::Up, |worst, it| worst.max(it.status))
     }
 
-    /// The group's status on each present member; `None` if the member lacks it.
+    /// Yields, for each present member, the group's status by that member's configuration and by
+    /// operators' orders. Yields `None` for a member that lacks the group.
     fn intended(&self, group: StickId) -> impl Iterator<Item = Option<Status>> {
         let present = self.members.values().filter(|member| member.present);
         let ordered = *self.ordered.get(&group).unwrap_or(&Status::Up);
         present.map(move |member| Some(member.config.group(group)?.status.max(ordered)))
     }
 
-    /// Whether the group gets new clients. A backup does so only while no other group is Up, which
-    /// the proposing node has to check.
+    /// Returns whether the group may get new clients. A backup group gets new clients only while no
+    /// other group is Up; the proposing node must check that itself.
     pub fn takes_new(&self, group: StickId) -> bool {
         self.groups.get(&group).is_some_and(|group| group.takes_new)
     }
 }
 
-/// What the log says beside [`Agreed`], about nodes, operators and servers. Workers need none of it.
+/// The replicated state that workers do not need, and that is therefore kept out of [`Agreed`]: the
+/// roles of nodes, operators' orders, and the labels and addresses of groups.
 #[derive(Debug, Default)]
 pub(crate) struct Roles {
-    /// The number of all members, with or without a configuration.
+    /// The number of members, including those that have not sent a configuration.
     pub members: usize,
     pub witnesses: BTreeSet<NodeId>,
     pub registered: BTreeSet<NodeId>,
-    /// The nodes that have served clients alone which the log lacks.
+    /// The nodes that have served clients without a leader, and have not yet added all those
+    /// clients to the log.
     pub claiming: BTreeSet<NodeId>,
-    /// The nodes that have started cold, and have answered no client yet.
+    /// The nodes that have just started (not by an upgrade), and have not served a client yet.
     pub starting: BTreeSet<NodeId>,
-    /// By the identity of each group.
+    /// The last drain, disable or enable order for each group, keyed by the group's identity
+    /// ([`GroupOrder::group`](super::ops::GroupOrder::group)).
     pub orders: BTreeMap<u64, LoggedOrder>,
     pub labels: Labels,
     pub addresses: Addresses,
-    /// What each running node has discovered.
+    /// The server addresses that each registered node has found through `discover`.
     pub discovered: BTreeMap<NodeId, Arc<[Discovered]>>,
-    /// How each running node makes the keys of its services.
+    /// For each registered node and each of its services, a hash of the settings that determine
+    /// client keys.
     pub service_keys: BTreeMap<NodeId, Arc<[(ServiceId, u64)]>>,
 }
 
-/// All that the log says, except the entries.
+/// A view of the whole replicated state except the sticks.
 #[derive(Clone, Debug)]
 pub(crate) struct LogView {
     pub agreed: Arc<Agreed>,
-    /// Never older than `agreed`.
+    /// The roles of nodes and the operators' orders. They are at least as recent as `agreed`.
     pub roles: Arc<Roles>,
-    /// The newest version that every member understands.
+    /// The newest command version that every member supports.
     pub version: u16,
 }
 
-/// The label that was last stated for each stick id.
+/// For each stick id, the label (the group's number, name and targets) that a node last wrote to
+/// the log.
 pub(crate) type Labels = Arc<BTreeMap<StickId, Logged<Label>>>;
 
-/// The address in use of each host name.
+/// For each host name among the groups' targets, the IP address that all nodes use.
 pub(crate) type Addresses = Arc<BTreeMap<GroupName, Logged<IpAddr>>>;
 
-/// The most host names whose addresses one node has the cluster agree on.
+/// The maximum number of host names whose addresses one node writes to the log.
 pub(crate) const MAX_NAMES: usize = 8_192;
 
 impl Roles {
-    /// The number to show for a stick id: that in the file that has last stated it.
+    /// Returns the group number that operators see for a stick id: the number in the configuration
+    /// of the node that last wrote the group's label to the log.
     pub fn number_of(&self, id: StickId) -> GroupId {
         self.labels
             .get(&id)
@@ -156,32 +173,35 @@ impl Roles {
     }
 }
 
-/// One group as agreed.
+/// The status and settings of one group, as the cluster has agreed on them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AgreedGroup {
-    /// Its status.
+    /// The most severe status that a configuration, an operator or a health check gives the group.
     pub status: Status,
-    /// It is Up, and every present member has it.
+    /// Whether the group may get new clients: it is Up, and every present member has configured it.
     pub takes_new: bool,
-    /// Its share of new clients.
+    /// The group's weight, which determines its share of new clients.
     pub weight: u32,
-    /// Gets new clients only while no other group is Up.
+    /// Whether the group is a backup, which gets new clients only while no other group is Up.
     pub backup: bool,
-    /// Why it has this status; empty while it is Up.
+    /// The reason for the group's status, as text for operators. Empty while the group is Up.
     pub reason: String,
 }
 
 /// A member of the cluster that has sent its configuration.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct AgreedMember {
-    /// The process that sent it.
+    /// The random id of the process that sent the member's configuration.
     pub boot: u64,
-    /// Whether its configuration counts for the status of groups: it was not absent since.
+    /// Whether the member's configuration is used to decide the statuses of groups. It becomes
+    /// `false` when the member has been silent for so long that the leader declares it absent.
     pub present: bool,
-    /// The index at which it was last unregistered; 0 if never.
+    /// The log index at which the member was last unregistered, which ended its holds on sticks; 0
+    /// if that never happened.
     pub unregistered_at: Index,
-    /// Whether it may hold entries. It registers with its configuration, or again with a hold.
+    /// Whether the log relies on this member to report its open connections. A member registers by
+    /// sending its configuration, or by sending `Op::Hold` after it was unregistered.
     pub is_registered: bool,
-    /// Its configuration.
+    /// The configuration that the member last sent.
     pub config: Arc<MemberConfig>,
 }

@@ -1,7 +1,7 @@
-//! The format of commands and their results.
+//! The binary format of the stick table's commands and their results.
 //!
-//! Numbers are little-endian, or varints if they are mostly small. Every length has a limit, which
-//! is checked before anything is allocated.
+//! Numbers are little-endian, or varints if they are usually small. Every length has a limit, which
+//! is checked before any memory is allocated.
 
 mod values;
 
@@ -18,13 +18,15 @@ pub(in crate::stick_table) use values::*;
 
 type Result<T> = std::result::Result<T, Malformed>;
 
-/// Most operations of one batch.
+/// The maximum number of operations in one batch.
 pub const MAX_OPS: usize = 4096;
 
-/// Most groups in a node's configuration, and most health statuses.
+/// The maximum number of groups in an encoded list, such as a node's configuration or the health
+/// statuses.
 pub(super) const MAX_GROUPS: usize = 4096;
 
-/// Writes a batch as a command of the log. [`Batch::decode`] does not read more than `MAX_OPS`.
+/// Encodes a batch as a command for the Raft log. The batch must have at most `MAX_OPS` operations,
+/// or [`Batch::decode`] rejects it.
 pub(crate) fn encode(batch: &Batch) -> Bytes {
     let mut out = Vec::with_capacity(20 + batch.ops.len() * 32);
     out.put_u64_le(batch.from.0);
@@ -33,14 +35,15 @@ pub(crate) fn encode(batch: &Batch) -> Bytes {
     for op in &batch.ops {
         put_op(&mut out, op);
     }
-    Bytes::copy_from_slice(&out) // the log would keep the spare room too
+    // Copy the bytes, so that the Raft log does not keep the vector's spare capacity in memory.
+    Bytes::copy_from_slice(&out)
 }
 
 impl Batch {
-    /// Reads what [`encode`] wrote.
+    /// Decodes a batch from the output of [`encode`].
     ///
     /// # Errors
-    /// If the bytes are something else, or more than a command may have.
+    /// Fails if the bytes are malformed, or if a count or length exceeds its limit.
     pub fn decode(bytes: &[u8]) -> Result<Batch> {
         let mut reader = Reader::new(bytes);
         let from = NodeId(reader.u64()?);
@@ -52,7 +55,7 @@ impl Batch {
 }
 
 impl BatchResult {
-    /// As bytes.
+    /// Encodes the result as the state machine's answer to a command.
     pub fn encode(&self) -> Bytes {
         let mut out = Vec::with_capacity(16 + self.outcomes.len() * 16);
         put_varint(&mut out, self.index.0);
@@ -63,10 +66,10 @@ impl BatchResult {
         out.into()
     }
 
-    /// Reads what [`BatchResult::encode`] wrote.
+    /// Decodes a result from the output of [`BatchResult::encode`].
     ///
     /// # Errors
-    /// If the bytes are something else.
+    /// Fails if the bytes are malformed.
     pub fn decode(bytes: &[u8]) -> Result<BatchResult> {
         let mut reader = Reader::new(bytes);
         let index = get_index(&mut reader)?;
@@ -272,7 +275,8 @@ fn get_claim(reader: &mut Reader<'_>) -> Result<Claim> {
     })
 }
 
-/// `kind` is that of a client with a key. One that is known by its address has the next.
+/// Encodes an assign operation. The first byte is `kind` for a [`ClientKey::Key`], and `kind + 1`
+/// for a [`ClientKey::LatestOf`].
 fn put_assign(out: &mut Vec<u8>, kind: u8, client: &ClientKey, group: Option<StickId>) {
     let (kind, key) = match *client {
         ClientKey::Key(ref key) => (kind, key.as_ref()),
@@ -407,7 +411,7 @@ fn get_op(reader: &mut Reader<'_>) -> Result<Op> {
         34 => {
             let mut config = get_member_config(reader)?;
             get_details(reader, &mut config)?;
-            // Otherwise it has kind 8.
+            // Reject a configuration without details, because that is always encoded as kind 8.
             if !config.has_details() {
                 return Err(Malformed::OutOfRange);
             }
@@ -443,7 +447,7 @@ fn get_op(reader: &mut Reader<'_>) -> Result<Op> {
     })
 }
 
-/// Flags of an assigned entry.
+/// This and the next two constants are the bits in the flags byte of an encoded [`AssignedEntry`].
 const HAS_SLICE: u8 = 1;
 const CREATED: u8 = 2;
 const PROVISIONAL: u8 = 4;

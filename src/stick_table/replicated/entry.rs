@@ -1,4 +1,4 @@
-//! One entry of the cluster's table.
+//! One stick of the cluster's table, and the states that it goes through.
 
 use std::time::Duration;
 
@@ -10,65 +10,74 @@ use crate::stick_table::listing::{ListedEntry, Moment};
 use crate::stick_table::store::StoredEntry;
 use crate::stick_table::{ClientIp, KeyRef, Visits};
 
-/// The latest time at which an entry can expire. Only [`HELD`](super::replica::HELD) is later.
+/// The latest possible expiry time of a stick. The one later value is reserved for
+/// [`HELD`](super::replica::HELD).
 const LATEST_EXPIRY: u64 = u64::MAX - 1;
 
-/// [`Entry::maker`] of an entry that was claimed by a node which has crashed since the client's last
-/// connection.
+/// A special value of [`Entry::maker`]: the time of the client's last activity is unknown. The node
+/// that served this client without a leader crashed before it added the client to the log.
 pub(super) const USE_UNKNOWN: u8 = u8::MAX;
 
-/// Where an entry is in its life.
+/// The stage of a stick's life cycle.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::stick_table) enum EntryState {
-    /// The slot has no entry.
+    /// The storage slot is unused and contains no stick.
     Free,
-    /// New, and given to one connection. That connection is still connecting and may move the
-    /// entry.
+    /// The stick is new, and only one connection uses it. That connection is still connecting, and
+    /// may move the stick to another group.
     Provisional,
-    /// Provisional, and given to a second connection as well: it can't be moved any more.
+    /// No connection is established yet, but a second connection also uses the stick, so the stick
+    /// can no longer be moved to another group.
     Pinned,
-    /// A connection was established, or a session has delivered datagrams.
+    /// The normal state: a connection was established with this stick, or a UDP session has
+    /// delivered datagrams.
     Active,
-    /// Active, not held by any node, and next to be evicted: the nodes are asked whether they have
-    /// open connections.
+    /// The stick is next in line for eviction from a full table. An idle check is under way: each
+    /// node must report whether the client has open connections there.
     Evicting,
-    /// Active, not held by any node, and its server is dead: the nodes are asked whether they have
-    /// open connections. If none has, the client gets another group.
+    /// The stick's server is dead. Each node must report whether the client has open connections
+    /// there. If no node has any, the client gets another group.
     Stranded,
-    /// The same, though its server works: another group suits the client better.
+    /// The stick's server works, but another group suits the client better. The client gets that
+    /// group if no node reports open connections of the client.
     Leaving,
-    /// The same for an operator, who has another group for the client.
+    /// An operator is moving the client to another group. The move happens if no node reports open
+    /// connections of the client.
     Placing,
-    /// An operator has given the client this group. It gets no connection before all nodes have closed
-    /// those to other groups.
+    /// An operator has moved the client to this group with `sticks move --close`. New connections
+    /// wait until all nodes have closed the client's connections to other groups.
     Arriving,
 }
 
-/// One entry, or a free slot.
+/// One stick of the replicated table, or an unused storage slot.
 #[derive(Clone, Debug)]
 pub(in crate::stick_table) struct Entry {
     pub ip: ClientIp,
     pub slice: Option<Box<[u8]>>,
-    /// The index of its creation, reassignment or last move.
+    /// The log index at which the stick was created or last got another group.
     pub version: Index,
-    /// Counts creations, reassignments and claims: a later entry has a greater serial. In a free
-    /// slot, the next free one.
+    /// A unique number that the stick gets when it is created, reassigned or claimed (added after a
+    /// node served the client without a leader). Later sticks have greater serials. In an unused
+    /// storage slot, this field is the number of the next unused slot.
     pub serial: u64,
-    /// When it expires, if no node holds it.
+    /// The log time at which the stick expires, unless a node holds it for open connections.
     pub expires: LogTime,
-    /// One bit for each member. Active: the members that hold it. Provisional: those with a
-    /// connection that uses it.
+    /// A bit mask with one bit per member. For an active stick: the members that hold it for open
+    /// connections. For a provisional stick: the members that are connecting with it.
     pub nodes: u64,
-    /// The index at which an operator removed it, or nodes were asked about it; else 0.
+    /// The log index at which the stick was marked for removal, or at which its idle check (a query
+    /// to all nodes for open connections) began. 0 if neither applies.
     pub marked_at: Index,
     pub group: StickId,
     pub state: EntryState,
-    /// [`Visits::Regular`] if the client came before the log recorded visits.
+    /// How much the client has used the service, which decides the order of eviction. Sticks from
+    /// command versions that did not record this have [`Visits::Regular`].
     pub visits: Visits,
-    /// Provisional: the slot of the member that may move it. Its bit in `nodes` is set.
-    /// Otherwise it means nothing, unless it is [`USE_UNKNOWN`].
+    /// For a provisional stick: the member that may move the stick to another group, as the number
+    /// of its bit in `nodes`. That bit is always set. For other sticks, only the value
+    /// [`USE_UNKNOWN`] has a meaning.
     pub maker: u8,
-    /// Which snapshot it was restored from, see `TableState::restored`.
+    /// The tag of the snapshot that the stick was restored from, or 0. See `TableState::restored`.
     pub restored: u8,
 }
 
@@ -124,7 +133,7 @@ impl ListedEntry for Entry {
 }
 
 impl Entry {
-    /// The members that hold it, as bits.
+    /// Returns the bit mask of the members that hold this stick, keeping it from expiring.
     pub fn holders(&self) -> u64 {
         match self.state {
             EntryState::Active => self.nodes,
@@ -136,13 +145,15 @@ impl Entry {
         self.holders() != 0
     }
 
-    /// Whether an operator removed it. It stays until every node knows.
+    /// Returns whether the stick is marked for removal, for example by an operator. A marked stick
+    /// stays in the table until no node can use it any more.
     pub fn is_removed(&self) -> bool {
-        self.marked_at != Index(0) && !self.is_asked_about()
+        self.marked_at != Index(0) && !self.is_under_idle_check()
     }
 
-    /// Whether nodes are being asked if they have open connections.
-    pub fn is_asked_about(&self) -> bool {
+    /// Returns whether an idle check is under way: each node must report whether the client has
+    /// open connections there.
+    pub fn is_under_idle_check(&self) -> bool {
         matches!(
             self.state,
             EntryState::Evicting
@@ -153,20 +164,24 @@ impl Entry {
         )
     }
 
-    /// Asks the nodes about an entry that none of them holds, from this index on.
-    pub fn ask_about(&mut self, why: EntryState, index: Index) {
-        debug_assert!(self.state == EntryState::Active && self.nodes == 0 || self.is_asked_about());
+    /// Starts an idle check at log index `index`: each node must report whether the client has open
+    /// connections there. `why` becomes the stick's state. No node may be holding the stick.
+    pub fn start_idle_check(&mut self, why: EntryState, index: Index) {
+        debug_assert!(
+            self.state == EntryState::Active && self.nodes == 0 || self.is_under_idle_check()
+        );
         (self.state, self.marked_at) = (why, index);
     }
 
-    /// The entry is in use: nodes need not be asked any more.
-    pub fn keep(&mut self) {
-        if self.is_asked_about() {
+    /// Cancels the stick's idle check, if one is under way, and makes the stick active again.
+    pub fn cancel_idle_check(&mut self) {
+        if self.is_under_idle_check() {
             (self.state, self.marked_at) = (EntryState::Active, Index(0));
         }
     }
 
-    /// Whether the client has to stay with the group.
+    /// Returns whether the stick still binds the client to its group: it has not expired and is not
+    /// marked for removal.
     pub fn is_valid(&self, time: LogTime) -> bool {
         !self.has_expired(time) && !self.is_removed()
     }
@@ -175,13 +190,14 @@ impl Entry {
         !self.is_held() && self.expires <= time
     }
 
-    /// Extends its life to `by_ms` after `from`, if that is later.
+    /// Postpones the stick's expiry to `by_ms` after `from`. The expiry never moves earlier.
     pub fn extend(&mut self, from: LogTime, by_ms: u64) {
         self.expires = self.expires.max(after(from, by_ms));
     }
 
-    /// Some members don't use a provisional entry any more, but others do. If the maker is one of
-    /// them, another member takes its place.
+    /// Removes `members` (a bit mask) from the users of a provisional stick. At least one user must
+    /// remain. If the member that may move the stick (`maker`) is removed, a remaining user takes
+    /// over that role.
     pub fn remove_users(&mut self, members: u64) {
         debug_assert!(self.is_provisional() && self.nodes & !members != 0);
         self.nodes &= !members;
@@ -190,45 +206,49 @@ impl Entry {
         }
     }
 
-    /// A connection was established.
+    /// Records that a server has answered the client: a connection was established.
     pub fn note_answer(&mut self) {
         self.activate();
         if !self.visits.is_answered() {
             self.visits = Visits::Connected;
-            self.spare();
+            self.cancel_eviction();
         }
     }
 
-    /// A connection has had data in both directions.
+    /// Records that a connection of the client has carried data in both directions.
     pub fn note_exchange(&mut self) {
         self.note_answer();
         self.visits = self.visits.exchanged();
-        self.spare();
+        self.cancel_eviction();
     }
 
-    /// A session has delivered datagrams, and has no answer.
+    /// Records that a UDP session of the client has delivered datagrams, but the server has not
+    /// answered.
     pub fn note_unanswered(&mut self) {
         self.visits = self.visits.delivered(self.is_provisional());
         self.activate();
-        self.spare();
+        self.cancel_eviction();
     }
 
-    /// The same, and an operator may not move the client.
-    pub fn note_sender(&mut self) {
+    /// Records unanswered UDP datagrams like [`Entry::note_unanswered`], and also cancels an
+    /// operator's pending move of the client.
+    pub fn note_unanswered_and_cancel_move(&mut self) {
         self.note_unanswered();
         if self.state == EntryState::Placing {
-            self.keep();
+            self.cancel_idle_check();
         }
     }
 
-    /// The entry is not next to be evicted any more. It may still leave a dead server.
-    fn spare(&mut self) {
+    /// Cancels a pending eviction of the stick. Idle checks for other reasons, such as a dead
+    /// server, continue.
+    fn cancel_eviction(&mut self) {
         if self.state == EntryState::Evicting {
-            self.keep();
+            self.cancel_idle_check();
         }
     }
 
-    /// The entry stops being provisional.
+    /// Turns a provisional stick (one without an established connection yet) into an active stick.
+    /// Other sticks do not change.
     pub fn activate(&mut self) {
         if self.is_provisional() {
             self.state = EntryState::Active;
@@ -237,13 +257,14 @@ impl Entry {
     }
 }
 
-/// `by_ms` after `time`, but never after [`LATEST_EXPIRY`].
+/// Returns `time` plus `by_ms`, capped at [`LATEST_EXPIRY`].
 pub(super) fn after(time: LogTime, by_ms: u64) -> LogTime {
     LogTime(time.0.saturating_add(by_ms).min(LATEST_EXPIRY))
 }
 
-/// How long before `time` a client was last active, if its entry `expires` then. In logs of a `version`
-/// before [`EXCHANGES`], every further connection counts as one after a long pause.
+/// Returns how long a client has been idle at `time`, derived from its stick's expiry time and
+/// lifetime. Returns `Duration::MAX` if the command `version` is older than [`EXCHANGES`]: those
+/// versions treat every further connection as a return after a long pause.
 pub(super) fn pause_before(
     time: LogTime,
     expires: LogTime,

@@ -1,5 +1,7 @@
-//! The past statuses of a group, as far as they end open connections. A node that was cut off or
-//! paused gets many changes at once, or only their result in a snapshot. It finds here what it missed.
+//! Records when a group was disabled or draining, because those statuses can end open connections.
+//!
+//! A node that was cut off or paused receives many status changes at once, or only the final status
+//! in a snapshot. This history shows the node which changes it missed.
 
 use std::time::Duration;
 
@@ -8,20 +10,23 @@ use tcpffee_raft::ids::{Index, LogTime};
 use crate::groups::Status;
 use crate::stick_table::GroupPast;
 
-/// Most drains that are kept of one group. Beyond it the oldest is forgotten.
+/// The maximum number of past drains kept per group. Beyond this number, the oldest drain is
+/// dropped.
 pub(super) const MAX_DRAINS: usize = 16;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct StatusHistory {
-    /// The last change of what is agreed on after which the group was Disabled; 0: none.
+    /// The log index of the last change of the agreed state after which the group was Disabled; 0
+    /// if it never was.
     pub disabled_at: Index,
     pub draining_since: Option<LogTime>,
-    /// Oldest first, each shorter than the one before: a later drain that is longer ends all
-    /// connections that the earlier one did.
+    /// The finished drains, oldest first. Each is shorter than the one before it: an earlier drain
+    /// is dropped if a later one is at least as long, because the later drain ends all the same
+    /// connections.
     pub drains: Vec<Drain>,
 }
 
-/// A drain that has ended.
+/// A finished period in which a group was Draining.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Drain {
     pub from: LogTime,
@@ -30,7 +35,7 @@ pub(super) struct Drain {
 }
 
 impl StatusHistory {
-    /// The group has this status now.
+    /// Records that the group has `status` at this log index and time.
     pub fn note(&mut self, status: Status, index: Index, time: LogTime) {
         if status == Status::Disabled {
             self.disabled_at = index;
@@ -51,7 +56,8 @@ impl StatusHistory {
         }
     }
 
-    /// What has happened after an index to a connection that has been open since `connected`.
+    /// Returns the disables and drains since log index `after` that affect a connection opened at
+    /// the time `connected`.
     pub fn past(&self, after: Index, connected: LogTime, now: LogTime) -> GroupPast {
         let drains = self.drains.iter().filter(|it| it.ended_at > after);
         GroupPast {
@@ -73,7 +79,8 @@ mod tests {
     use super::*;
     use Status::{Disabled, Draining, Up};
 
-    /// Each status with its time in seconds, which is its index too.
+    /// Builds a history from pairs of a time in seconds and a status. The time also serves as the
+    /// log index.
     fn history(changes: impl IntoIterator<Item = (u64, Status)>) -> StatusHistory {
         let mut history = StatusHistory::default();
         for (at, status) in changes {

@@ -1,22 +1,22 @@
-//! Idle checks: does any node have open connections of a client?
+//! Idle checks: they find out whether any node has open connections of a client.
 //!
-//! A node answers known clients from its own copy, and reports their activity to the log only a few
-//! times per `expiration`. So the log does not always know which entries are in use. It has to know
-//! before it evicts an entry from a full table, and before the client of a dead server gets another
-//! group. Then it marks the entry:
+//! A node routes known clients by its own replica, and reports their activity to the log only a few
+//! times per `expiration`. So the log does not always show which sticks are in use. That must be
+//! certain before a stick is evicted from a full table, or the client of a dead server gets another
+//! group. In those cases the state machine marks the stick:
 //!
-//! 1. From there on, no node uses the entry without asking the log.
-//! 2. Each node holds the entry if it has open connections of the client, and then reports that it
-//!    has checked ([`Op::Checked`]). A session without an answer holds nothing, but prevents an
-//!    eviction by [`Op::RenewUnanswered`].
-//! 3. When all nodes have checked and none holds the entry, it is idle.
+//! 1. From that log index on, no node uses the stick without a lookup through the log.
+//! 2. Each node that has open connections of the client holds the stick ([`Op::Hold`]). Every node
+//!    then confirms the check with [`Op::Checked`]. An unanswered UDP session does not hold the
+//!    stick, but prevents its eviction with [`Op::RenewUnanswered`].
+//! 3. When all nodes have confirmed and no node holds the stick, the stick is idle.
 //!
-//! A node that can't apply the log never checks, so waiting for it has a limit. When another node
-//! has checked, the mark is known to be committed. From then on, the lagging node gets no lease
-//! that it could use, because a lease starts only when everything is applied that was committed
-//! when it was granted. So it stops answering from its copy when its last lease has run out. A
-//! sixth of the shortest `expiration` later it has also reported the activity of every connection before
-//! that.
+//! A node that cannot apply the log never confirms, so the wait for such a node is limited. Once
+//! any other node has confirmed, the mark is certainly committed. From then on the lagging node
+//! gets no usable lease, because a lease starts only when the node has applied all that was
+//! committed when the lease was granted. So the lagging node stops using its replica when its last
+//! lease runs out. A sixth of the shortest `expiration` later, it has also reported the activity of
+//! all its earlier connections.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -28,42 +28,48 @@ use super::entry::{Entry, EntryState};
 use super::ops::Op;
 use super::ops::{Outcome, STATUS_HISTORY};
 use super::replica::Replica;
-use super::state::expiry_order::{Among, ExpiryKey};
+use super::state::expiry_order::{EvictionScope, ExpiryKey};
 use super::state::{Now, Sender, TableState};
 use crate::stick_table::listing::ListedEntry;
 use crate::stick_table::store::StoredEntry;
 use crate::stick_table::{Key, Visits};
 
-/// Entries of a full table that nodes are asked about at once, before they have to be evicted.
-pub(super) const ASKED_AT_ONCE: usize = 256;
+/// The number of eviction candidates in a full table whose idle checks are started together, before
+/// their room is needed.
+pub(super) const IDLE_CHECKS_AT_ONCE: usize = 256;
 
-/// Longer than a lease and a report of activity take together, in milliseconds.
+/// An upper bound for the duration of a lease plus the time that an activity report takes to reach
+/// the log.
 const LAST_LEASE_MS: u64 = 2_000;
 
-/// What the log asks one node.
+/// The sticks for which one node must report whether their clients have open connections there.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct IdleCheck {
-    /// Entries by key and version. The node has to hold those with open connections, then send
-    /// `Op::Checked`.
+    /// The key and version of each stick to check. The node must send `Op::Hold` for each stick
+    /// with open connections, and then `Op::Checked`.
     pub entries: Vec<(Key, Index)>,
-    /// These are all marked entries up to this index.
+    /// The log index up to which `entries` is complete. The node sends this index in `Op::Checked`.
     pub upto: Index,
 }
 
-/// The marked entries, for workers to read.
+/// The sticks with an idle check under way, and each node's progress in checking them. Other
+/// threads read this while the log is applied.
 #[derive(Debug, Default)]
 pub(super) struct IdleChecks(Mutex<Marked>);
 
 #[derive(Debug, Default)]
 struct Marked {
-    /// Key and version of each marked entry, by the index of its mark and its serial.
+    /// The key and version of each stick with an idle check under way, sorted by the log index at
+    /// which the check began and by the stick's serial.
     entries: BTreeMap<(Index, u64), (Key, Index)>,
-    /// The index up to which each node has checked.
+    /// For each node, the log index up to which it has answered the idle checks.
     checked: BTreeMap<NodeId, Index>,
 }
 
 impl IdleChecks {
-    /// Notes that an entry has changed. `before` is its [`mark`] before the change.
+    /// Updates the list of sticks under an idle check after one stick has changed. `before` is the
+    /// stick's [`mark`] before the change. `after` is the changed stick, or `None` if it was
+    /// removed.
     pub fn note(&self, before: Option<(Index, u64)>, after: Option<&Entry>) {
         let now = after.and_then(mark);
         if before == now {
@@ -77,7 +83,7 @@ impl IdleChecks {
         }
     }
 
-    /// A node has checked up to this index.
+    /// Records that `node` has answered all idle checks up to the log index `upto`.
     pub fn checked(&self, node: NodeId, upto: Index) {
         self.lock().checked.insert(node, upto);
     }
@@ -91,16 +97,19 @@ impl IdleChecks {
     }
 }
 
-/// The index at which an entry was marked, and its serial.
+/// Returns the log index at which the stick's idle check began, and the stick's serial. Returns
+/// `None` if no idle check is under way for the stick.
 pub(super) fn mark(entry: &Entry) -> Option<(Index, u64)> {
-    let is_asked_about = entry.is_asked_about();
-    is_asked_about.then_some((entry.marked_at, entry.serial))
+    let is_under_idle_check = entry.is_under_idle_check();
+    is_under_idle_check.then_some((entry.marked_at, entry.serial))
 }
 
 impl Replica {
-    /// What the log asks a node that it has not checked yet.
+    /// Returns the sticks that `node` still has to check for open connections, or `None` if there
+    /// are none.
     pub fn idle_check(&self, node: NodeId) -> Option<IdleCheck> {
-        // This comes first: entries that are being applied now may not all be marked yet.
+        // Read the applied index first: a log entry that is being applied right now may not have
+        // marked all its sticks yet.
         let upto = self.applied();
         let marked = self.idle_checks.lock();
         let checked = marked.checked.get(&node).copied().unwrap_or_default();
@@ -114,18 +123,20 @@ impl Replica {
     }
 }
 
-/// Which nodes are not waited for any more, because they can't apply the log.
+/// Tracks when idle checks stop waiting for nodes that cannot apply the log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct LaggingNodes {
-    /// Marks up to this index don't wait for any node.
+    /// Idle checks that began at or before this log index are complete, even if some node has not
+    /// answered.
     pub overdue: Index,
-    /// The latest index up to which a node has checked, and when it did. It becomes `overdue`
-    /// later.
-    pub witness: Option<(Index, LogTime)>,
+    /// The highest log index up to which some node has answered the idle checks, and the log time
+    /// at which that was noted. After a waiting period, this index becomes `overdue`.
+    pub latest_check: Option<(Index, LogTime)>,
 }
 
 impl TableState {
-    /// A node has checked the entries that were marked up to an index.
+    /// Applies [`Op::Checked`]: records that the sender has answered all idle checks up to the log
+    /// index `upto`.
     pub(super) fn checked(&mut self, now: Now, sender: Sender, upto: Index) -> Outcome {
         let Some(member) = self.agreement.members.get_mut(&sender.node) else {
             return Outcome::Stale;
@@ -143,70 +154,80 @@ impl TableState {
         Outcome::Done
     }
 
-    /// Stops waiting for nodes that have lagged for too long.
+    /// Advances `lagging.overdue`, so that idle checks stop waiting for nodes that have not
+    /// answered in time.
     pub(super) fn update_lagging(&mut self, time: LogTime) {
         let patience_ms = LAST_LEASE_MS.saturating_add(self.agreed().shortest_expiration_ms() / 4);
-        if let Some((index, since)) = self.lagging.witness {
+        if let Some((index, since)) = self.lagging.latest_check {
             if time.0.saturating_sub(since.0) < patience_ms {
                 return;
             }
             self.lagging.overdue = index;
-            self.lagging.witness = None;
+            self.lagging.latest_check = None;
         }
         let members = self.agreement.members.values();
         let latest = members.map(|member| member.checked).max();
         let is_new = |latest: &Index| *latest > self.lagging.overdue;
-        self.lagging.witness = latest.filter(is_new).map(|latest| (latest, time));
+        self.lagging.latest_check = latest.filter(is_new).map(|latest| (latest, time));
     }
 
-    /// Whether no node has open connections of an entry that was marked at this index.
-    pub(super) fn is_idle_since(&self, marked_at: Index) -> bool {
+    /// Returns whether the idle check that began at log index `marked_at` is complete: all
+    /// registered nodes have answered, or the wait for lagging nodes is over.
+    pub(super) fn is_idle_check_complete(&self, marked_at: Index) -> bool {
         let mut members = self.agreement.members.values();
         marked_at <= self.lagging.overdue
             || members.all(|member| !member.is_registered || member.checked >= marked_at)
     }
 
-    /// Evicts the first answered client of the first of these that has one, if it is known to be idle.
-    pub(super) fn evict(&mut self, giving_way: &[Among], now: Now) -> Result<(), Outcome> {
+    /// Evicts one answered client to make room, from the first service in `giving_way` that has a
+    /// candidate. Also starts idle checks for the next candidates.
+    ///
+    /// Fails with `Outcome::Full` if there is no candidate, and with `Outcome::Fenced` if the
+    /// candidate is not yet known to be idle.
+    pub(super) fn evict(&mut self, giving_way: &[EvictionScope], now: Now) -> Result<(), Outcome> {
         let (among, first) = self.first_evictable(giving_way).ok_or(Outcome::Full)?;
         let is_evicted = self.evict_if_idle(first, now);
         let next = self
             .entries
             .orders
             .evictable(among, &Visits::ANSWERED)
-            .take(ASKED_AT_ONCE);
-        self.ask_ahead(next.collect(), now);
+            .take(IDLE_CHECKS_AT_ONCE);
+        self.start_idle_checks_early(next.collect(), now);
         is_evicted.then_some(()).ok_or(Outcome::Fenced)
     }
 
-    /// Evicts an entry if it is known to be idle, and returns whether it did.
+    /// Evicts the stick if it is known to have no open connections. Returns whether the stick was
+    /// evicted.
     pub(super) fn evict_if_idle(&mut self, key: ExpiryKey, now: Now) -> bool {
         let entry = self.entries.entry(key);
-        let is_idle = entry.is_asked_about() && self.is_idle_since(entry.marked_at);
+        let is_idle = entry.is_under_idle_check() && self.is_idle_check_complete(entry.marked_at);
         let can_evict = is_idle || self.is_close_to_expiry(key, now.time);
         if can_evict {
-            self.entries.remove_first(key);
+            self.entries.remove_by_key(key);
             self.entries.counts.evictions += 1;
         }
         can_evict
     }
 
-    /// Marks the entries that are evicted `next`, as soon as no more than half of them are marked. So
-    /// the answers are there before new clients need the room.
-    pub(super) fn ask_ahead(&mut self, next: Vec<ExpiryKey>, now: Now) {
+    /// Starts idle checks for the eviction candidates in `next`, unless more than half of them are
+    /// being checked already. This way the nodes have answered before new clients need the room.
+    pub(super) fn start_idle_checks_early(&mut self, next: Vec<ExpiryKey>, now: Now) {
         let half = next.len().div_ceil(2).max(1);
         let mut first_and_middle = next.iter().step_by(half);
         let is_due = first_and_middle.any(|&key| {
-            !self.entries.entry(key).is_asked_about() && !self.is_close_to_expiry(key, now.time)
+            !self.entries.entry(key).is_under_idle_check()
+                && !self.is_close_to_expiry(key, now.time)
         });
         if is_due {
             for key in next {
-                self.entries.ask_about(key, now.index);
+                self.entries.start_idle_check(key, now.index);
             }
         }
     }
 
-    /// The server of a known client does not take its connections: marks the entry.
+    /// Applies [`Op::Unreached`]: a node could not connect a known client to its server. If health
+    /// checks also find that server dead, starts an idle check so that the client can get another
+    /// group.
     pub(super) fn unreached(
         &mut self,
         now: Now,
@@ -217,7 +238,8 @@ impl TableState {
         self.with_entry(key, |state, shard, at, slot| {
             let entry = shard.entry(slot);
             let is_same = entry.version == version && sender.is_current && !entry.is_removed();
-            // Connects that overlap would keep a new client's entry at the dead server for ever.
+            // Since `STATUS_HISTORY`, a provisional stick is not treated as in use. Otherwise
+            // overlapping connect attempts would keep a new client at the dead server for ever.
             let is_in_use =
                 entry.is_held() || (entry.is_provisional() && state.rules < STATUS_HISTORY);
             let is_dead = state.agreement.agreed.is_out_by_checks(entry.group);
@@ -227,7 +249,7 @@ impl TableState {
             if entry.state != EntryState::Stranded {
                 state.entries.change(shard, at, slot, |entry| {
                     entry.activate();
-                    entry.ask_about(EntryState::Stranded, now.index);
+                    entry.start_idle_check(EntryState::Stranded, now.index);
                 });
             }
             Outcome::Done

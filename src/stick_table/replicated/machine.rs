@@ -1,4 +1,5 @@
-//! Connects the state to Raft: commands and snapshots go in, results and snapshots come out.
+//! The Raft state machine of the stick table: applies commands, returns their results, and writes
+//! and restores snapshots.
 
 use std::io::{self, Read};
 use std::sync::Arc;
@@ -12,23 +13,26 @@ use super::ops::{Batch, BatchResult, VERSION};
 use super::replica::Replica;
 use super::state::TableState;
 
-/// Is told what happens in the log, on the thread that applies it. Calls have to be short.
+/// Receives events from the stick table's state machine. The methods run on the thread that applies
+/// the log, so they must return quickly.
 pub(crate) trait Listener: Send {
-    /// Something that is agreed on has changed. Workers see it already.
+    /// Called when the agreed settings, groups or members have changed. Workers already see the new
+    /// state.
     fn agreed_changed(&mut self, agreed: &Arc<Agreed>);
 
-    /// This node is the leader now, and everything of earlier terms is applied.
+    /// Called when this node has become the leader and has applied all log entries of earlier
+    /// terms.
     fn became_leader(&mut self);
 
-    /// This node is not the leader any more.
+    /// Called when this node has stopped being the leader.
     fn ceased_to_lead(&mut self);
 
-    /// Everything up to this index has been applied. Called after each batch of entries, and after
-    /// a snapshot.
+    /// Called when the log has been applied up to `index`: after each batch of log entries, and
+    /// after a snapshot was restored.
     fn applied(&mut self, index: Index, time: LogTime);
 }
 
-/// Ignores everything.
+/// A listener that ignores all events.
 impl Listener for () {
     fn agreed_changed(&mut self, _: &Arc<Agreed>) {}
 
@@ -39,8 +43,8 @@ impl Listener for () {
     fn applied(&mut self, _: Index, _: LogTime) {}
 }
 
-/// The state machine that writes to a replica, which it empties first. `own` is this node, for log
-/// lines.
+/// Empties `replica`, and returns a state machine that applies the log to it. `own` is this node's
+/// id, used only in error messages.
 pub(crate) fn machine(
     replica: Arc<Replica>,
     own: NodeId,
@@ -64,7 +68,8 @@ impl Machine {
         }
     }
 
-    /// Applies one entry. Returns the result, if it is a command.
+    /// Applies one log entry. Returns the encoded result if the log entry is a command, and `None`
+    /// otherwise.
     fn apply_one(&mut self, applied: &Applied<'_>) -> Option<Bytes> {
         let before = Arc::clone(self.state.agreed());
         let now = self.state.advance(applied.index, applied.time);
@@ -109,8 +114,8 @@ impl Machine {
     }
 }
 
-/// Reads a command. All nodes get the same result: no command is proposed in a version that a
-/// member does not understand.
+/// Decodes a command, or returns the reason why it must be skipped. All nodes get the same result,
+/// because no command is proposed in a version that some member does not support.
 fn read(version: u16, body: &[u8]) -> Result<Batch, String> {
     if version > VERSION {
         return Err(format!(

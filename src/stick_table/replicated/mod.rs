@@ -7,30 +7,35 @@
 //!              └──────────── reads known clients ── replica ◀───────────┘
 //! ```
 //!
-//! The state depends on the log alone: on its commands, memberships and times, in their order. The
-//! [`Replica`] is the part that workers read while the log is applied: the entries, and what is
-//! agreed on (`Agreed`). The rest of the state belongs to the thread that applies the log.
+//! The state depends only on the log: on its commands, membership changes and timestamps, in log
+//! order. The [`Replica`] is the part of the state that workers read while the log is being
+//! applied: the sticks, and the agreed settings and groups (`Agreed`). Only the thread that applies
+//! the log uses the rest of the state.
+//!
+//! The code calls a stick an *entry*. Two terms recur in this module. A node *holds* a stick while
+//! the client has open connections there, which keeps the stick from expiring. A stick is
+//! *provisional* until the client's first connection is established.
 
-pub(crate) mod codec; // commands and results as bytes
-pub(crate) mod ops; // what nodes propose, and the results
+pub(crate) mod codec; // encodes and decodes commands and their results
+pub(crate) mod ops; // the operations that nodes propose, and their results
 
-pub(crate) mod machine; // connects the state to Raft
-mod state; // what commands do
+pub(crate) mod machine; // the Raft state machine around the table's state
+mod state; // the replicated state, and how each operation changes it
 
-pub(crate) mod agreed; // settings, groups and members
-mod entry; // one entry
-mod history; // past statuses, for nodes that have missed them
-mod idle_checks; // which entries no node uses
-mod questions; // what operators ask all nodes about their connections
-pub(crate) mod replica; // what workers read
-mod shard; // entries, and copies for a snapshot
-pub(crate) mod snapshot; // the state as bytes
-mod surplus; // entries beyond the limit, for clients that are not answered yet
+pub(crate) mod agreed; // the agreed settings, groups and members
+mod entry; // one stick and its life cycle
+mod history; // past statuses of groups, for nodes that have missed the changes
+mod idle_checks; // finds out which sticks have no open connection on any node
+mod questions; // operators' queries to all nodes about open connections
+pub(crate) mod replica; // this node's copy of the table, which workers read
+mod shard; // one shard of sticks, with copy-on-write for snapshots
+pub(crate) mod snapshot; // writes and restores snapshots of the state
+mod surplus; // evicts sticks after unanswered UDP clients have overfilled the table
 
-pub mod node; // what a node answers its connections, and reports to the log
+pub mod node; // routes this node's connections, and reports their activity to the log
 
 #[cfg(any(test, feature = "testing"))]
-pub mod exercise; // checks for arbitrary bytes, for tests and fuzz targets
+pub mod exercise; // checks with arbitrary input bytes, for tests and fuzz targets
 
 pub use agreed::AgreedGroup;
 pub(crate) use agreed::{Labels, LogView, MAX_NAMES, Roles};

@@ -17,346 +17,357 @@ use crate::util::bytes::truncated;
 
 pub(crate) use crate::config::StickTableFull;
 
-/// The newest version of commands that this build understands. Each node tells it to the others.
-/// Commands are proposed in the version that [`Replica::version`](super::Replica::version) gives.
+/// The newest command version that this build supports. Each node announces it to its peers.
+/// Commands are proposed in the newest version that all members support, which
+/// [`Replica::version`](super::Replica::version) returns.
 pub const VERSION: u16 = 4;
 
-/// Since this version the log can ask nodes which entries are idle. Older commands can't have
-/// `Op::Returned`, `Op::Unreached` and `Op::Checked`.
+/// The command version that introduced idle checks, in which all nodes report whether a client has
+/// open connections. It added `Op::Returned`, `Op::Unreached` and `Op::Checked`.
 pub const IDLE_CHECKS: u16 = 2;
 
-/// Since this version the state keeps the past statuses of groups, and [`Op::Unreached`] applies to
-/// provisional entries too.
+/// The first command version in which the state keeps the past statuses of groups, and in which
+/// [`Op::Unreached`] also applies to sticks without an established connection.
 pub(super) const STATUS_HISTORY: u16 = 3;
 
-/// Since this version the log tells unanswered clients from others. Older commands can't have
+/// The first command version that distinguishes UDP clients whom no server has answered. It added
 /// [`Op::AssignUnanswered`] and [`Op::RenewUnanswered`].
 pub(super) const UNANSWERED_CLIENTS: u16 = 3;
 
-/// Since this version the log takes [`Op::Exchanged`], and a second connection alone makes no client a
-/// regular one.
+/// The command version that added [`Op::Exchanged`]. From this version on, a second connection
+/// alone does not make a client [`Visits::Regular`].
 pub(super) const EXCHANGES: u16 = 3;
 
-/// Since this version the log takes [`Op::Claim`], [`Op::Claiming`] and [`Op::Expire`].
+/// The command version that added [`Op::Claim`], [`Op::Claiming`] and [`Op::Expire`].
 pub(super) const CLAIMS: u16 = 3;
 
-/// Since this version the log takes [`Op::Order`] and [`Op::Witness`].
+/// The command version that added [`Op::Order`] and [`Op::Witness`].
 pub(crate) const ORDERS: u16 = 3;
 
-/// Since this version the log takes [`Op::Labels`] and [`Op::Address`].
+/// The command version that added [`Op::Labels`] and [`Op::Address`].
 pub(crate) const LABELS: u16 = 3;
 
-/// Since this version the log takes [`Op::Leave`], [`Op::Discovered`] and [`Op::ServiceKeys`], and the entry of
-/// `key = "everybody"` lasts a year, whatever `expiration` is.
+/// The command version that added [`Op::Leave`], [`Op::Discovered`] and [`Op::ServiceKeys`]. From
+/// this version on, the stick of `key = "everybody"` lasts a year, regardless of `expiration`.
 pub(crate) const SERVICES: u16 = 3;
 
-/// Since this version the log takes [`Op::Place`], [`Op::Ask`] and [`Op::Answer`].
+/// The command version that added [`Op::Place`], [`Op::Ask`] and [`Op::Answer`].
 pub(crate) const QUESTIONS: u16 = 3;
 
-/// Since this version the log takes [`Op::Starting`], and forgets the announcements of a silent node. A claim
-/// from before a crash never makes an entry look used.
+/// The command version that added [`Op::Starting`]. It also changed two rules:
+///
+/// - The flags set by [`Op::Claiming`] and [`Op::Starting`] are cleared when their node goes
+///   silent.
+/// - An [`Op::Claim`] for a client last seen before a crash never makes the stick look recently
+///   used.
 pub(super) const STARTS: u16 = 4;
 
-/// Since this version a node states its groups with their identities, and without operators' orders. The
-/// log applies those itself, and takes [`Op::DerivedOrder`].
+/// The first command version in which the state machine itself applies operators' drain and disable
+/// orders. Nodes send each group with its identity, and with a status that ignores those orders.
+/// This version also added [`Op::DerivedOrder`].
 pub(crate) const APPLIED_ORDERS: u16 = 4;
 
-/// Since this version the log takes [`Op::FailOver`], knows the ranks of backups, and tells holds from
-/// operators' orders.
+/// The command version that added [`Op::FailOver`] and the ranks of backup groups. It also
+/// distinguishes orders given by health checks (holds) from operators' orders.
 pub(crate) const FAILOVERS: u16 = 4;
 
-/// Since this version each service has its own `expiration`, and the largest gives way in a full table.
+/// The first command version in which each service has its own `expiration`, and in which a full
+/// table evicts from the service with the most sticks.
 pub(crate) const SHARES: u16 = 4;
 
-/// Since this version the log takes [`Op::Import`], and [`Op::RenewUnanswered`] keeps a client that an operator
-/// wants to move.
+/// The command version that added [`Op::Import`]. From this version on, [`Op::RenewUnanswered`]
+/// also cancels an operator's pending move of the client.
 pub(super) const IMPORTS: u16 = 4;
 
-/// Nodes before this version hash the number of a group when they are alone.
+/// The first command version in which a node without a leader chooses groups by hashing their stick
+/// ids. Older nodes hash the groups' numbers.
 pub(super) const HASHED_STICK_IDS: u16 = 4;
 
-/// The stick id for an order that overrides no file.
+/// A placeholder for the stick id in [`Op::Order`]. It matches no group, so an enable order does
+/// not override the status in any member's configuration.
 pub(crate) const NO_GROUP: StickId = StickId(u32::MAX);
 
-/// Operations of one node, applied one after the other at one index of the log.
+/// One command of the Raft log: operations from one node, applied in order at a single log index.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Batch {
-    /// The node.
+    /// The node that proposed the batch.
     pub from: NodeId,
-    /// Its process, a random number drawn at each start. Operations of an earlier process can't
-    /// hold or move entries any more.
+    /// The id of the proposing process, a random number drawn at each start. Operations from an
+    /// earlier process of the node can no longer hold or move sticks.
     pub boot: u64,
-    /// The operations.
     pub ops: Vec<Op>,
 }
 
-/// One operation.
+/// One operation on the replicated stick table. Operations that name a stick's `version` do nothing
+/// if the stick has another version by now.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Op {
-    /// A connection needs a group. The outcome is the client's entry, which is created if
-    /// necessary.
+    /// Looks up the group for a new connection. The outcome is the client's stick, which is created
+    /// if necessary.
     Assign {
-        /// The client.
         client: ClientKey,
-        /// The group for a new entry. If there is none and a new entry is needed, the outcome is
-        /// [`Outcome::NotUp`].
+        /// The group to use if the client needs a new stick. If this is `None` and a new stick is
+        /// needed, the outcome is [`Outcome::NotUp`].
         group: Option<StickId>,
     },
-    /// The connection that created the entry could not use its group. Moves the entry if it still
-    /// is provisional and no other connection uses it.
+    /// Moves a new stick to another group, because the connection that created the stick could not
+    /// use its group. Applies only if no connection was established with the stick, and no other
+    /// connection uses it.
     Move {
-        /// The entry's key.
         key: Key,
-        /// The entry's version.
+        /// The version that the stick must still have.
         version: Index,
-        /// The new group.
+        /// The group to move the stick to.
         to: StickId,
     },
-    /// None of this node's connections with the provisional entry was established.
+    /// Reports that all of this node's connection attempts with a new stick have ended without
+    /// success. The stick is removed, unless another node also uses it.
     GiveUp {
-        /// The entry's key.
         key: Key,
-        /// The entry's version.
+        /// The version that the stick must still have.
         version: Index,
     },
-    /// This node has long-lived connections of the client. The entry does not expire until the node
-    /// releases it or is unregistered.
+    /// Reports that this node has long-lived connections of the client. The stick does not expire
+    /// until the node releases it or is unregistered.
     Hold {
-        /// The entry's key.
         key: Key,
-        /// The entry's version.
+        /// The version that the stick must still have.
         version: Index,
     },
-    /// A connection of the client was active on this node.
+    /// Postpones a stick's expiry, because a connection of the client was active on this node.
     Renew {
-        /// The entry's key.
         key: Key,
-        /// The entry's version.
+        /// The version that the stick must still have.
         version: Index,
-        /// An upper bound of the log's time at the last activity.
+        /// An upper bound for the log time of the client's last activity.
         activity: LogTime,
     },
-    /// The node that holds the entry has no connection of the client any more.
+    /// Ends this node's [`Op::Hold`] on a stick, because the client has no open connections on this
+    /// node any more.
     Release {
-        /// The entry's key.
         key: Key,
-        /// The entry's version.
+        /// The version that the stick must still have.
         version: Index,
-        /// An upper bound of the log's time at the last activity.
+        /// An upper bound for the log time of the client's last activity.
         activity: LogTime,
     },
-    /// An operator removes the entry.
-    Remove {
-        /// The entry's key.
-        key: Key,
-    },
-    /// The node's configuration. Registers its process.
+    /// Removes a client's stick on an operator's command.
+    Remove { key: Key },
+    /// Stores the node's configuration, and registers the sending process as the node's current
+    /// process.
     SetConfig(MemberConfig),
-    /// The leader has not heard from the process for a while: it holds nothing any more.
+    /// Unregisters a process, which ends all its holds on sticks. The leader proposes this for a
+    /// node that has gone silent. A process also proposes it to reset its own holds.
     Unregister {
-        /// The node.
+        /// The node to unregister.
         node: NodeId,
-        /// The process.
+        /// The id of the node's process. The operation does nothing if the node has another process
+        /// by now.
         boot: u64,
     },
-    /// The leader has not heard from the node for long: its configuration does not count until it
-    /// sends it again.
-    Absent {
-        /// The node.
-        node: NodeId,
-    },
-    /// The status of each group that the health checks don't find Up.
+    /// Declares a node absent, because the leader has received nothing from it for a long time. The
+    /// node's configuration is ignored until the node sends it again.
+    Absent { node: NodeId },
+    /// Replaces the results of the health checks. The list contains each group that is not Up.
     HealthStatuses(Vec<HealthStatus>),
-    /// Every node has applied the log up to this index, or its lease has run out, so that it no
-    /// longer answers from an older copy.
+    /// Confirms that no node still routes by a state older than this log index: each node has
+    /// either applied the index or lost its lease.
     Passed(Index),
-    /// The node has answered a further connection of a client, which may raise its rank.
+    /// Reports that the node has routed another connection of a known client by its replica.
+    /// Clients that return are evicted later from a full table.
     Returned {
-        /// The entry's key.
         key: Key,
-        /// The entry's version.
+        /// The version that the stick must still have.
         version: Index,
     },
-    /// The server of a known client does not take connections, and this node has no open one of the
-    /// client. The next [`Op::Assign`] gives the client another group, if failing health checks
-    /// took the group out of service and no other node has an open connection of the client.
+    /// Reports that a known client's server does not accept connections, and that the client has no
+    /// open connection on this node.
+    ///
+    /// The next [`Op::Assign`] gives the client another group, if failing health checks have taken
+    /// the group out of service and the client has no open connection on any other node.
     Unreached {
-        /// The entry's key.
         key: Key,
-        /// The entry's version.
+        /// The version that the stick must still have.
         version: Index,
     },
-    /// The node has applied the log up to this index. Of the entries that the log asked about
-    /// ([`Replica::idle_check`](super::Replica::idle_check)), it holds each one with open
-    /// connections.
+    /// Answers the idle checks up to this log index
+    /// ([`Replica::idle_check`](super::Replica::idle_check)). The node confirms that it has sent
+    /// [`Op::Hold`] for every checked stick that has open connections there.
     Checked(Index),
-    /// [`Op::Assign`] for a UDP session. A new client counts as unanswered until a node holds,
-    /// renews or releases its entry, and evicts no answered client before that.
+    /// Like [`Op::Assign`], but for a UDP session. A new client is recorded as unanswered until a
+    /// node holds, renews or releases its stick. An unanswered client never causes the eviction of
+    /// an answered client.
     AssignUnanswered {
-        /// The client.
         client: ClientKey,
-        /// The group for a new entry.
+        /// The group to use if the client needs a new stick.
         group: Option<StickId>,
     },
-    /// [`Op::Renew`] for a session whose server has not answered. An entry that was about to be
-    /// evicted stays.
+    /// Like [`Op::Renew`], but for a UDP session whose server has not answered. It also cancels a
+    /// pending eviction of the stick.
     RenewUnanswered {
-        /// The entry's key.
         key: Key,
-        /// The entry's version.
+        /// The version that the stick must still have.
         version: Index,
-        /// An upper bound of the log's time at the last activity.
+        /// An upper bound for the log time of the client's last activity.
         activity: LogTime,
     },
-    /// [`Op::Renew`] for a connection that has ended, and had data in both directions.
+    /// Like [`Op::Renew`], but for a connection that has ended after carrying data in both
+    /// directions.
     Exchanged {
-        /// The entry's key.
         key: Key,
-        /// The entry's version.
+        /// The version that the stick must still have.
         version: Index,
-        /// An upper bound of the log's time at the last activity.
+        /// An upper bound for the log time of the client's last activity.
         activity: LogTime,
     },
-    /// The node has served a client without a leader. The outcome is the client's entry from now
-    /// on. It counts as `created` only if it has won against another node's claim.
+    /// Adds a client that the node has served without a leader. The outcome is the stick that
+    /// applies from now on. Its `created` flag is set only if this claim has replaced a group that
+    /// another node gave the client meanwhile.
     Claim(Box<Claim>),
-    /// The entry has expired on a node without a leader, while the log's time stood still. It ends
-    /// soon, unless it has changed or is used again.
+    /// Reports that a stick has expired by the clock of a node without a leader, while log time was
+    /// not advancing. The stick then expires soon, unless it has changed or is used again.
     Expire {
-        /// The entry's key.
         key: Key,
-        /// The entry's serial.
+        /// The serial that the stick must still have.
         serial: u64,
-        /// The entry's expiry.
+        /// The expiry time that the stick must still have.
         expires: LogTime,
     },
-    /// An operator's order, for all nodes.
+    /// Stores an operator's drain, disable or enable order, which applies on all nodes.
     Order {
-        /// The order.
         order: GroupOrder,
-        /// The group's stick id.
+        /// The stick id of the group. An enable order sets this group to Up in every member's
+        /// configuration.
         number: StickId,
     },
-    /// An order that a node has derived from the log, such as the end of a plain one. It must not replace a
-    /// newer one, however long it is on its way.
+    /// Stores a drain, disable or enable order that a node has generated itself, for example to end
+    /// an order given without `--keep`. It never replaces a newer order, however late it arrives.
     DerivedOrder {
-        /// The order.
         order: GroupOrder,
-        /// It applies only if the log has no order for the group after this index.
+        /// The operation does nothing if the log has an order for the group after this index.
         seen: Index,
     },
-    /// The node is a witness: it has no configuration, and does not count for settings.
+    /// Declares the sending node a witness: it has no configuration, and is left out of majorities
+    /// for settings.
     Witness,
-    /// Whether the node has clients that it has not claimed yet.
+    /// Announces whether the node has served clients without a leader that it has yet to add to the
+    /// log with [`Op::Claim`].
     Claiming(bool),
-    /// Whether the node's process has started cold, and has answered no client yet.
+    /// Announces whether the node has just started (not by an upgrade) and has not served a client
+    /// yet.
     Starting(bool),
-    /// What the node's file says about each stick id of its configuration.
+    /// Stores the label (number, name and targets) that the node's configuration gives each stick
+    /// id.
     Labels(Vec<(StickId, Label)>),
-    /// All nodes are to use this address of a host name.
+    /// Sets the IP address that all nodes use for a host name.
     Address {
-        /// The name.
         name: GroupName,
-        /// The address.
         ip: IpAddr,
-        /// It applies only if the log has not changed the name's address after this index.
+        /// The operation does nothing if the host name's address was set after this log index.
         seen: Index,
     },
-    /// Another group suits a known client better. The next [`Op::Assign`] gives it the group that is
-    /// proposed there, if no node has an open connection of it.
+    /// Lets a known client leave its group, because another group suits it better. The next
+    /// [`Op::Assign`] gives the client the group proposed there, if the client has no open
+    /// connection on any node.
     Leave {
-        /// The entry's key.
         key: Key,
-        /// The entry's version.
+        /// The version that the stick must still have.
         version: Index,
-        /// Even with open connections, which stay where they are.
+        /// If `true`, the client leaves even if it has open connections. Those connections stay
+        /// with the old group.
         at_once: bool,
     },
-    /// Gives a client another group, as its next connection would, if it has to leave its own.
+    /// Gives a client another group without waiting for its next connection. Applies only if the
+    /// client has to leave its current group.
     FailOver {
-        /// The entry's key.
         key: Key,
-        /// The entry's version.
+        /// The version that the stick must still have.
         version: Index,
-        /// Its group from now on.
+        /// The client's new group.
         to: StickId,
     },
-    /// The addresses that this node has groups for by `discover`.
+    /// Stores the server addresses for which this node has created groups through `discover`.
     Discovered(Vec<Discovered>),
-    /// For each service of this node, a hash of the settings that make its keys.
+    /// Stores, for each service of this node, a hash of the settings that determine client keys.
     ServiceKeys(Vec<(ServiceId, u64)>),
-    /// An operator gives a client a group. It is repeated while the outcome is [`Outcome::Fenced`].
-    /// [`Outcome::Stale`]: the client has connections.
+    /// Gives a client a group on an operator's command. The caller repeats the operation while the
+    /// outcome is [`Outcome::Fenced`]. The outcome [`Outcome::Stale`] means that the client has
+    /// open connections.
     Place {
-        /// The client.
         key: Key,
-        /// Its group from now on.
+        /// The client's new group.
         group: StickId,
-        /// Even if it has connections. An [`Op::Ask`] that closes them must follow in the same batch.
+        /// If `true`, the client is moved even if it has open connections. An [`Op::Ask`] that
+        /// closes those connections must follow in the same batch.
         close: bool,
     },
-    /// As [`Op::Place`] without `close`, but it evicts nobody, and succeeds with [`Outcome::Done`].
+    /// Imports one stick. Works like [`Op::Place`] without `close`, but never evicts another stick,
+    /// and reports success as [`Outcome::Done`].
     Import {
         stick: ImportedStick,
-        /// The nodes were asked about the client already. If it has connected since, it stays.
+        /// Whether this is a retry, so that the idle check for the client has begun already. If the
+        /// client has connected since then, it keeps its group.
         is_repeated: bool,
     },
-    /// All nodes are to send [`Op::Answer`]. The state does not change.
+    /// Asks all nodes to count open connections, and to reply with [`Op::Answer`]. The replicated
+    /// state does not change.
     Ask {
-        /// Chosen by the node that asks.
+        /// An id chosen by the asking node, which the answers repeat.
         id: u64,
-        /// What they are asked.
+        /// Specifies which connections the nodes count.
         question: Question,
     },
-    /// The answer of one node.
+    /// One node's reply to an [`Op::Ask`].
     Answer {
-        /// That of the question.
+        /// The id of the [`Op::Ask`] that is answered.
         id: u64,
-        /// How many connections it has found.
+        /// The number of matching connections that the node has found.
         connections: u64,
     },
 }
 
-/// An address of a service's `discover`.
+/// A server address that a node has found through a service's `discover` setting.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Discovered {
     pub(crate) service: ServiceId,
     pub(crate) ip: IpAddr,
-    /// The stick id of its group.
+    /// The stick id of the group that was created for this address.
     pub(crate) group: StickId,
-    /// This node's last lookup has it.
+    /// Whether the node's last lookup of the `discover` name still returned this address.
     pub(crate) is_listed: bool,
 }
 
-/// A host name among the targets of one group.
+/// Identifies one host name among the targets of one group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct GroupName {
     pub(crate) group: StickId,
-    /// The hash of the name.
+    /// The hash of the host name.
     pub(crate) host: u64,
 }
 
-/// A value in the log, with the index at which it was last stated.
+/// A replicated value, with the log index at which it was last written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Logged<T> {
     pub value: T,
     pub at: Index,
 }
 
-/// What operators have ordered for a group.
+/// The drain, disable or enable orders that operators have given for one group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct GroupOrder {
-    /// The group's identity, which does not change with its number.
+    /// The group's identity: an id that stays the same when the group is renumbered.
     pub(crate) group: u64,
     pub(crate) status: Option<Status>,
-    /// The order of `--keep`, which applies when a plain one ends.
+    /// The status ordered with `--keep`. It applies again when an order without `--keep` ends.
     pub(crate) lasting: Option<Status>,
-    /// A check with `rise = "manual"` has given the lasting order.
+    /// Whether the lasting order is a hold: given by a health check with `rise = "manual"`, not by
+    /// an operator.
     pub(crate) is_hold: bool,
 }
 
 impl GroupOrder {
-    /// The state of a group that has no plain order.
+    /// Creates the orders of a group that has at most a lasting (`--keep`) order, and no temporary
+    /// order on top of it.
     pub(crate) fn lasting(group: u64, lasting: Option<Status>) -> GroupOrder {
         GroupOrder {
             group,
@@ -377,13 +388,15 @@ impl GroupOrder {
         self.status > Some(Status::Up)
     }
 
-    /// Whether a reload ends it.
+    /// Returns whether the order in force is a drain or disable without `--keep`, which a reload
+    /// ends.
     pub(crate) fn is_plain(self) -> bool {
         self.keeps_out() && self.status != self.lasting
     }
 }
 
-/// The last order for a group.
+/// The last drain, disable or enable order for a group, with the node that sent it and its log
+/// index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct LoggedOrder {
     pub order: GroupOrder,
@@ -391,22 +404,26 @@ pub(crate) struct LoggedOrder {
     pub at: Index,
 }
 
-/// What a node knows about a client that it has served without a leader.
+/// A request to add a client to the cluster's table, after a node has served that client without a
+/// leader.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Claim {
     pub(super) key: Key,
     pub(super) group: StickId,
     pub(super) visits: Visits,
-    /// The time since its last use; `None` if the node has crashed since.
+    /// The time since the client's last activity. `None` if that is unknown, because the node has
+    /// crashed since.
     pub(super) idle_ms: Option<u64>,
-    /// Entries from this serial on were made or claimed after the node had left.
+    /// Sticks with this serial or a higher one were created or claimed after the node lost contact
+    /// with the leader.
     pub(super) first_unseen: u64,
-    /// If a majority has run without the node: any use of an entry after this time was theirs.
+    /// Set if a majority kept running without the claiming node. Any use of a stick after this log
+    /// time happened on the majority's side.
     pub(super) majority_since: Option<LogTime>,
 }
 
 impl Op {
-    /// The first version that has it.
+    /// Returns the oldest command version that supports this operation.
     pub fn version(&self) -> u16 {
         match self {
             Op::Returned { .. } | Op::Unreached { .. } | Op::Checked(_) => IDLE_CHECKS,
@@ -438,7 +455,8 @@ impl Op {
         }
     }
 
-    /// The operation, or the one that stands in for it in an older version. `None` if there is none.
+    /// Converts the operation for the command version `known`. Returns the operation itself if that
+    /// version supports it, otherwise an older substitute, or `None` if no substitute exists.
     pub(super) fn in_version(self, known: u16) -> Option<Op> {
         match self {
             op if op.version() <= known => Some(op),
@@ -474,7 +492,7 @@ impl Op {
         }
     }
 
-    /// Most bytes of the key that the operation or its outcome contains.
+    /// Returns an upper bound for the size of the client key in this operation or in its outcome.
     pub fn key_bytes(&self) -> usize {
         let slice = |key: &Key| key.slice.as_deref().map_or(0, <[u8]>::len);
         let own = match self {
@@ -508,18 +526,20 @@ impl Op {
     }
 }
 
-/// The client of a connection: [`Client`](crate::stick_table::Client), owned.
+/// Identifies the client of a connection. This is the owned form of
+/// [`Client`](crate::stick_table::Client).
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum ClientKey {
-    /// By this key.
+    /// The client with exactly this key.
     Key(Key),
-    /// By the latest valid entry of the address that has a slice and a usable group, else by the
-    /// address alone.
+    /// A client identified only by its address. It gets the address's newest valid stick that has a
+    /// usable group and a slice (a part of the first message) in its key. If there is no such
+    /// stick, the address alone is the key.
     LatestOf(ClientIp),
 }
 
 impl ClientKey {
-    /// The client's address.
+    /// Returns the client's IP address.
     pub(super) fn ip(&self) -> ClientIp {
         match self {
             ClientKey::Key(key) => key.ip,
@@ -528,28 +548,29 @@ impl ClientKey {
     }
 }
 
-/// The stick table's part of a node's configuration.
+/// The part of a node's configuration that the node writes to the stick table's log.
 #[derive(Clone, Debug, PartialEq, Default)]
 pub(crate) struct MemberConfig {
-    /// `expiration`, in milliseconds.
+    /// The node's top-level `expiration` setting.
     pub expiration_ms: u64,
     pub service_expirations: ServiceExpirations,
-    /// `stick_table_max_entries`.
+    /// The node's `stick_table_max_entries` setting.
     pub max_entries: u64,
-    /// `stick_table_full`.
+    /// The node's `stick_table_full` setting.
     pub full: StickTableFull,
-    /// The groups, ascending by id.
+    /// The node's groups, sorted by stick id.
     pub groups: Vec<MemberGroup>,
 }
 
 impl MemberConfig {
-    /// Whether it has something that versions before 4 lack.
+    /// Returns whether the configuration has per-service expirations or group identities, which
+    /// need command version 4.
     pub fn has_details(&self) -> bool {
         !self.service_expirations.is_empty()
             || self.groups.iter().any(|group| group.identity.is_some())
     }
 
-    /// One group.
+    /// Returns the group with this stick id, if the configuration has it.
     pub fn group(&self, id: StickId) -> Option<&MemberGroup> {
         let at = self.groups.binary_search_by_key(&id, |group| group.id);
         at.ok().map(|at| &self.groups[at])
@@ -559,33 +580,34 @@ impl MemberConfig {
 /// One group in a node's configuration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct MemberGroup {
-    /// The group.
     pub id: StickId,
-    /// What operators' orders know it by: [`GroupOrder::group`].
+    /// The id by which drain and disable orders refer to the group ([`GroupOrder::group`]). `None`
+    /// before command version 4.
     pub identity: Option<u64>,
-    /// Its status by the file. Without an identity, also by operators.
+    /// The group's status in the configuration file. If `identity` is `None`, the status also
+    /// includes operators' orders.
     pub status: Status,
-    /// Its share of new clients.
+    /// The group's weight, which determines its share of new clients.
     pub weight: u32,
-    /// Gets new clients only while no other group is Up.
+    /// Whether the group is a backup, which gets new clients only while no other group is Up.
     pub backup: bool,
-    /// Its place among the backups. Only a group with an identity has one.
+    /// The group's rank among the backup groups. It is written to the log only if `identity` is
+    /// set.
     pub backup_rank: BackupRank,
 }
 
-/// The status of a group by its health checks.
+/// The status that the health checks give one group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct HealthStatus {
-    /// The group.
     pub group: StickId,
-    /// Its status.
     pub status: Status,
-    /// Why, for people; at most [`MAX_REASON_BYTES`].
+    /// The reason for the status, as text for operators. It has at most [`MAX_REASON_BYTES`] bytes.
     pub reason: String,
 }
 
 impl HealthStatus {
-    /// The statuses for one command, ascending by group. If they are many, their reasons are cut further.
+    /// Builds the list for [`Op::HealthStatuses`], sorted by group. Shortens the reasons so that
+    /// all of them fit into one command.
     pub fn for_log(mut statuses: Vec<(StickId, Status, String)>) -> Vec<HealthStatus> {
         statuses.sort_by_key(|(group, ..)| *group);
         let each = MAX_ALL_REASONS_BYTES / statuses.len().max(1);
@@ -595,7 +617,7 @@ impl HealthStatus {
         statuses.iter().map(cut).collect()
     }
 
-    /// A status; a longer reason is cut.
+    /// Creates a health status, and truncates `reason` to [`MAX_REASON_BYTES`].
     pub fn new(group: StickId, status: Status, reason: &str) -> HealthStatus {
         HealthStatus {
             group,
@@ -605,53 +627,60 @@ impl HealthStatus {
     }
 }
 
-/// Most bytes of the reason in a `HealthStatus`.
+/// The maximum length of the reason text in a `HealthStatus`.
 pub const MAX_REASON_BYTES: usize = 256;
 
-/// Most bytes of all reasons in one command: a quarter of what the log takes.
+/// The maximum total length of all health status reasons in one command. This is a quarter of the
+/// Raft log's size limit for a command.
 const MAX_ALL_REASONS_BYTES: usize = 256 * 1024;
 
 /// The result of a [`Batch`].
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct BatchResult {
-    /// The index of the log at which it was applied.
+    /// The log index at which the batch was applied.
     pub index: Index,
-    /// One for each operation.
+    /// One outcome for each operation of the batch, in the same order.
     pub outcomes: Vec<Outcome>,
 }
 
 /// The result of one operation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Outcome {
-    /// The client's entry now, after `Assign` or a successful `Move`.
+    /// The client's stick after the operation, such as an `Assign` or a successful `Move`.
     Entry(AssignedEntry),
-    /// Done, or there was nothing to do.
+    /// The operation was applied, or there was nothing to do.
     Done,
-    /// There is no entry with this version any more, or it can't be moved.
+    /// The operation was not applied, usually because the stick is gone, has another version by
+    /// now, or cannot be moved.
     Stale,
-    /// The group gets no new clients. The agreed status tells which groups do.
+    /// No group was proposed, or the proposed group does not accept new clients by its agreed
+    /// status.
     NotUp,
-    /// The table is full.
+    /// The stick table is full, so no stick was created.
     Full,
-    /// Too early to say: some node may still use the entry, though its group is out of service or
-    /// an operator removed it. Or nodes are being asked whether an entry is idle, or have not
-    /// kept up with those questions. Try again in a moment.
+    /// The operation cannot be decided yet, and should be retried shortly. There are two causes:
+    ///
+    /// - Some node may still use a stick whose group is out of service, or that an operator has
+    ///   removed.
+    /// - The nodes have not yet reported whether a stick has open connections, or are behind with
+    ///   such reports.
     Fenced,
 }
 
-/// An entry that a node may use.
+/// A stick that the log has returned to a node as the outcome of an operation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct AssignedEntry {
-    /// The slice of its key, if the request was [`ClientKey::LatestOf`].
+    /// The slice (the part of the first message) in the stick's key. Set only if the request was a
+    /// [`ClientKey::LatestOf`].
     pub slice: Option<Box<[u8]>>,
-    /// The group.
     pub group: StickId,
-    /// The version: the index of its creation, reassignment or last move.
+    /// The log index at which the stick was created or last got another group.
     pub version: Index,
-    /// The earliest time at which it expires.
+    /// The earliest log time at which the stick can expire.
     pub expires: LogTime,
-    /// This operation created or reassigned it.
+    /// Whether this operation created the stick or gave it another group.
     pub created: bool,
-    /// No connection was established with it yet. That includes active entries of unanswered clients.
+    /// Whether no connection has been established with the stick yet. This is also `true` for a UDP
+    /// client that no server has answered.
     pub provisional: bool,
 }

@@ -1,5 +1,7 @@
-//! The latest questions in the log, and their answers. They are no part of the state: a node that gets
-//! a snapshot misses them, and then counts as one that does not answer.
+//! The most recent questions (`Op::Ask`) in the log, and the nodes' answers to them.
+//!
+//! Questions are not part of the replicated state. A node that catches up by a snapshot misses
+//! them, and is treated as a node that did not answer.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -10,7 +12,7 @@ use super::agreed::Agreed;
 use super::node::Identity;
 use crate::stick_table::question::Question;
 
-/// Beyond so many, the oldest question is forgotten.
+/// The maximum number of questions kept. Beyond this number, the oldest question is dropped.
 const MAX_QUESTIONS: usize = 256;
 
 #[derive(Debug, Default)]
@@ -20,14 +22,15 @@ pub(super) struct Questions(Mutex<VecDeque<Asked>>);
 struct Asked {
     id: u64,
     question: Question,
-    /// The process of each node that has to answer. Another one reads the log again, and must not act on it.
+    /// For each node, the id of the process that must answer. A later process of the node sees the
+    /// question again when it replays the log, and must not act on it.
     boots: BTreeMap<NodeId, u64>,
     answers: BTreeMap<NodeId, u64>,
-    /// What this node has found. The log may not have it yet.
+    /// The number of connections that this node has counted. The answer may not be in the log yet.
     own: Option<u64>,
 }
 
-/// A question whose answer the log lacks.
+/// A question that this process must answer, and whose answer is not in the log yet.
 pub(super) struct Due {
     pub id: u64,
     pub question: Question,
@@ -50,8 +53,9 @@ impl Questions {
         });
     }
 
-    /// A node's next process follows the `old` one without a gap.
-    pub fn pass_on(&self, node: NodeId, old: u64, new: u64) {
+    /// Transfers the open questions of `node` from its `old` process to its `new` process, which
+    /// has taken over the connections in an upgrade.
+    pub fn transfer_to_new_process(&self, node: NodeId, old: u64, new: u64) {
         for asked in self.lock().iter_mut() {
             if asked.boots.get(&node) == Some(&old) {
                 asked.boots.insert(node, new);
@@ -72,7 +76,8 @@ impl Questions {
             .unwrap_or_default()
     }
 
-    /// What this process has to answer.
+    /// Returns the questions that the process `own` must answer, and for which the log has no
+    /// answer from it yet.
     pub fn due(&self, own: Identity) -> Vec<Due> {
         let is_due = |asked: &&Asked| {
             asked.boots.get(&own.node) == Some(&own.boot) && !asked.answers.contains_key(&own.node)

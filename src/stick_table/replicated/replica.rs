@@ -1,5 +1,5 @@
-//! This node's copy of the cluster's table. Workers read it at each connection, while the thread
-//! that applies the log changes it.
+//! This node's copy of the cluster's stick table. Workers read the copy for each new connection,
+//! while the thread that applies the log changes it.
 
 use std::collections::BTreeMap;
 use std::ops::DerefMut;
@@ -25,19 +25,22 @@ use crate::stick_table::{ClientIp, Counts, Key, KeyRef, Visits};
 use crate::util::bell::Bell;
 use crate::util::clock::Millis;
 
-/// One node's copy of the table, as far as the log has been applied.
+/// One node's copy of the cluster's stick table, as far as the node has applied the log.
 #[derive(Debug)]
 pub struct Replica {
-    /// Rings when the log or a connection may have work for the node's next tick.
+    /// Wakes the thread that calls `Node::tick` when the log or a connection may have created work
+    /// for it.
     pub(crate) bell: Arc<Bell>,
     shards: Box<[CachePadded<Mutex<Shard>>]>,
     pub(super) hasher: KeyHasher,
     pub(super) group_counts: GroupCounts,
     members: MemberSlots,
     agreed: ArcSwap<Agreed>,
-    /// Replaced before `agreed`, so it is never the older one.
+    /// The past statuses of each group. This field is updated before `agreed`, so it is never older
+    /// than `agreed`.
     pub(super) histories: ArcSwap<BTreeMap<StickId, StatusHistory>>,
-    /// The same.
+    /// The roles of nodes and the operators' orders. This field is updated before `agreed`, so it
+    /// is never older than `agreed`.
     pub(super) roles: ArcSwap<Roles>,
     applied: AtomicU64,
     time_ms: AtomicU64,
@@ -46,39 +49,40 @@ pub struct Replica {
     pub(super) idle_checks: IdleChecks,
     pub(super) questions: Questions,
     version: AtomicU16,
-    /// Bytes of pages that were copied for a snapshot.
+    /// The total size of the pages that are currently kept as copies for a snapshot.
     pub(super) snapshot_bytes: Arc<AtomicU64>,
-    /// Number of the last snapshot.
+    /// The sequence number of the most recently started snapshot.
     pub(super) snapshots: AtomicU64,
 }
 
-/// The node behind each bit of [`Entry::nodes`]. A slot gets another node only when no entry has
-/// its bit any more.
+/// The node id for each bit of [`Entry::nodes`]. A bit is given to another node only when no stick
+/// has that bit set any more.
 type MemberSlots = [AtomicU64; MAX_MEMBERS];
 
-/// An entry as workers see it.
+/// A copy of the fields of a stick that workers need for routing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ReplicaEntry {
-    /// The group.
     pub group: StickId,
-    /// The index of its creation, reassignment or last move.
+    /// The log index at which the stick was created or last got another group.
     pub version: Index,
-    /// When it expires; `HELD` while a node holds it.
+    /// The log time at which the stick expires. It is `HELD` while a node holds the stick for open
+    /// connections.
     pub expires: LogTime,
-    /// The node that may move it, while no connection was established with it. Other nodes have to
-    /// ask the log.
+    /// The node that may still move the stick to another group. It is set only until a connection
+    /// is established; until then, other nodes must look the client up through the log.
     pub made_by: Option<NodeId>,
-    /// An operator has removed it. It disappears when every node knows.
+    /// Whether the stick is marked for removal. It disappears once no node can use it any more.
     pub removed: bool,
-    /// The index at which nodes were asked whether they have open connections; 0 if they are not
-    /// asked. A node may use the entry only if the log has given it the entry later than this.
+    /// The log index at which an idle check (a query to all nodes for open connections) began, or 0
+    /// if none is under way. During the check, a node may use the stick only if the log returned
+    /// the stick to that node after this index.
     pub asked_at: Index,
-    /// It is a regular client. Otherwise, the node that answers it may send
-    /// [`Op::Returned`](super::ops::Op::Returned).
+    /// Whether the client has reached [`Visits::Regular`]. If it has not, a node that routes the
+    /// client may send [`Op::Returned`](super::ops::Op::Returned).
     pub returned: bool,
 }
 
-/// The expiry of an entry while a node holds it.
+/// The expiry time that a stick shows while a node holds it for open connections. It means "never".
 pub const HELD: LogTime = LogTime(u64::MAX);
 
 impl Sharded for Replica {
@@ -93,7 +97,8 @@ impl Sharded for Replica {
         shard.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Entries expire by the log's time.
+    /// Returns the current log time and ignores the caller's clock, because replicated sticks
+    /// expire by log time.
     fn moment(&self, _: Millis) -> Moment {
         Moment {
             now: Millis(self.time().0),
@@ -103,7 +108,8 @@ impl Sharded for Replica {
 }
 
 impl Replica {
-    /// Empty, as before the log's first entry. Groups have their counters in `registry`.
+    /// Creates an empty replica, as it is before the first log entry. The replica counts each
+    /// group's sticks in `registry`.
     pub fn new(registry: Arc<GroupRegistry>) -> Arc<Replica> {
         let hasher = KeyHasher::default();
         let shard = || CachePadded::new(Mutex::new(Shard::new(hasher.clone())));
@@ -128,12 +134,12 @@ impl Replica {
         })
     }
 
-    /// The entry of exactly this key, valid or not.
+    /// Returns the stick with exactly this key, even if it has expired or is marked for removal.
     pub(crate) fn stick(&self, key: KeyRef<'_>) -> Option<ReplicaEntry> {
         self.look_at(key, |entry| self.as_seen(entry))
     }
 
-    /// Whether the key has an entry, and no server has answered its client.
+    /// Returns whether the key has a stick whose client no server has answered yet.
     pub(crate) fn is_unanswered(&self, key: KeyRef<'_>) -> bool {
         self.visits(key) == Some(Visits::Unanswered)
     }
@@ -142,7 +148,8 @@ impl Replica {
         self.look_at(key, |entry| entry.visits)
     }
 
-    /// Above the serial of every entry so far.
+    /// Returns the serial that the next new stick will get. It is greater than the serial of every
+    /// stick so far.
     pub(super) fn next_serial(&self) -> u64 {
         self.next_serial.load(Ordering::Acquire)
     }
@@ -158,9 +165,9 @@ impl Replica {
         Some(look(shard.entry(slot)))
     }
 
-    /// The newest valid entry of an address that has a slice and a usable group. An
-    /// [`Op::Assign`](super::ops::Op::Assign) for the address would find the same one. It may
-    /// be provisional.
+    /// Returns the newest valid stick of `ip` that has a usable group and a slice (a part of the
+    /// first message) in its key. An [`Op::Assign`](super::ops::Op::Assign) for the address would
+    /// find the same stick. The stick may not have an established connection yet.
     pub(crate) fn latest_stick(&self, ip: ClientIp) -> Option<(Key, ReplicaEntry)> {
         let agreed = self.peek_agreed();
         let time = self.time();
@@ -183,7 +190,7 @@ impl Replica {
             },
             made_by: entry.is_provisional().then(|| self.member(entry.maker)),
             removed: entry.is_removed(),
-            asked_at: match entry.is_asked_about() {
+            asked_at: match entry.is_under_idle_check() {
                 true => entry.marked_at,
                 false => Index(0),
             },
@@ -191,7 +198,7 @@ impl Replica {
         }
     }
 
-    /// What the nodes have agreed on.
+    /// Returns the currently agreed settings, groups and members.
     pub(crate) fn load_agreed(&self) -> Arc<Agreed> {
         self.agreed.load_full()
     }
@@ -208,12 +215,14 @@ impl Replica {
         self.roles.load_full()
     }
 
-    /// [`Replica::agreed`] for a short use, without counting a reference.
+    /// Returns the agreed state like [`Replica::load_agreed`], but without the cost of a reference
+    /// count. Keep the guard only briefly.
     pub(crate) fn peek_agreed(&self) -> Guard<Arc<Agreed>> {
         self.agreed.load()
     }
 
-    /// The version in which to propose commands: the newest that every member understands.
+    /// Returns the version in which commands must be proposed: the newest that every member
+    /// supports.
     pub fn version(&self) -> u16 {
         self.version.load(Ordering::Acquire)
     }
@@ -222,38 +231,40 @@ impl Replica {
         self.version.store(version, Ordering::Release);
     }
 
-    /// The last index of the log that is applied here.
+    /// Returns the index of the last log entry that this node has applied.
     pub fn applied(&self) -> Index {
         Index(self.applied.load(Ordering::Acquire))
     }
 
-    /// The log's time at that index.
+    /// Returns the log time of the last applied log entry.
     pub fn time(&self) -> LogTime {
         LogTime(self.time_ms.load(Ordering::Acquire))
     }
 
-    /// Number of entries, including expired ones that were not removed yet.
+    /// Returns the number of sticks, including expired sticks that have not been removed yet.
     pub fn entries(&self) -> u64 {
         self.counts().entries
     }
 
-    /// What the log's commands have done since its start. `hits` is 0: each node counts its own.
-    /// `refusals` counts new keys that found the table full.
+    /// Returns the table's statistics since the start of the log. `hits` is always 0, because each
+    /// node counts its own hits. `refusals` counts the new clients that found the table full.
     pub fn counts(&self) -> Counts {
         *self.counts.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Bytes of entries that were copied because they changed while a snapshot was read.
+    /// Returns the memory currently used for copies of sticks that changed while a snapshot was
+    /// being written.
     pub fn snapshot_bytes(&self) -> u64 {
         self.snapshot_bytes.load(Ordering::Relaxed)
     }
 
-    /// Shows workers what is agreed on from now on.
+    /// Makes `agreed` visible to the workers.
     pub(super) fn publish(&self, agreed: Arc<Agreed>) {
         self.agreed.store(agreed);
     }
 
-    /// Shows workers how far the log has been applied.
+    /// Publishes the last applied log index, its log time and the table's statistics to the
+    /// workers.
     pub(super) fn set_applied(&self, index: Index, time: LogTime, counts: Counts) {
         *self.counts.lock().unwrap_or_else(PoisonError::into_inner) = counts;
         self.time_ms.store(time.0, Ordering::Release);
@@ -265,7 +276,7 @@ impl Replica {
         NodeId(node.map_or(0, |node| node.load(Ordering::Acquire)))
     }
 
-    /// Gives a bit of [`Entry::nodes`] to a node.
+    /// Records that bit number `slot` of [`Entry::nodes`] now stands for `node`.
     pub(super) fn set_member(&self, slot: u8, node: NodeId) {
         self.members[usize::from(slot)].store(node.0, Ordering::Release);
     }

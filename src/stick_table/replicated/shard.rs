@@ -1,6 +1,7 @@
-//! One shard of the cluster's table: its entries, and the copies that a snapshot needs of them.
+//! One shard of the cluster's table: its sticks, and the copies of changed pages that a snapshot in
+//! progress needs.
 //!
-//! Only the thread that applies the log changes anything here.
+//! Only the thread that applies the log changes the sticks.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -12,14 +13,15 @@ use super::snapshot::put_page;
 use crate::stick_table::store::{KeyHasher, NO_SLOT, PAGE_SLOTS, Store};
 use crate::stick_table::{ClientIp, listing};
 
-/// What a shard's lock guards.
+/// One separately locked part of the replica's sticks.
 #[derive(Debug)]
 pub(in crate::stick_table) struct Shard {
     store: Store<Entry>,
-    /// Slots of entries with a slice by address and serial, those created last first. The order
-    /// follows from the entries alone, so that it is the same after a snapshot was restored.
+    /// An index of the sticks whose key has a slice (a part of the first message), as address,
+    /// serial and storage slot. For each address, the newest stick comes first. The order depends
+    /// only on the sticks, so it is the same after a snapshot is restored.
     newest: BTreeSet<(ClientIp, Reverse<u64>, u32)>,
-    /// For the snapshot that is being read.
+    /// The copies of changed pages for the snapshot in progress, if there is one.
     copies: Option<PageCopies>,
 }
 
@@ -45,12 +47,12 @@ impl Shard {
         }
     }
 
-    /// What is in a slot, even if it is free.
+    /// Returns the contents of a storage slot, even if the slot is unused.
     pub fn entry(&self, slot: u32) -> &Entry {
         &self.store[slot]
     }
 
-    /// Adds an entry whose key has none.
+    /// Adds a stick, and returns its storage slot. The key must not have a stick yet.
     pub fn insert(&mut self, ip_hash: u64, entry: Entry) -> u32 {
         self.copy_page_of(self.store.next_slot());
         let newest = (entry.ip, Reverse(entry.serial));
@@ -62,7 +64,7 @@ impl Shard {
         slot
     }
 
-    /// Changes an entry, except its key.
+    /// Calls `change` on the stick in `slot`. `change` must not alter the key.
     pub fn change(&mut self, slot: u32, change: impl FnOnce(&mut Entry)) {
         self.copy_page_of(slot);
         let entry = &mut self.store[slot];
@@ -75,7 +77,7 @@ impl Shard {
         }
     }
 
-    /// Removes an entry.
+    /// Removes and returns the stick in `slot`.
     pub fn remove(&mut self, slot: u32) -> Entry {
         self.copy_page_of(slot);
         let entry = self.store.remove(slot);
@@ -85,8 +87,9 @@ impl Shard {
         entry
     }
 
-    /// Starts a snapshot: from now on pages are copied before they change. Returns the number of
-    /// pages, and the copies of the snapshot before.
+    /// Starts the snapshot with this `number`: from now on, each page is copied before it changes.
+    /// Returns the number of pages in the shard, and any page copies left from the previous
+    /// snapshot.
     #[must_use = "the copies are to be freed without the lock"]
     pub fn begin_snapshot(
         &mut self,
@@ -102,14 +105,15 @@ impl Shard {
         (pages, self.copies.replace(copies))
     }
 
-    /// Ends a snapshot, unless another one was started since.
+    /// Ends the snapshot with this `number`, and returns its page copies. Returns `None` and
+    /// changes nothing if a newer snapshot has been started.
     #[must_use = "the copies are to be freed without the lock"]
     pub fn end_snapshot(&mut self, number: u64) -> Option<PageCopies> {
         self.copies.take_if(|copies| copies.number == number)
     }
 
-    /// Appends a page as it was when the snapshot was started. `None` if another one was started
-    /// since.
+    /// Appends a page to `out` as it was when the snapshot with this `number` started. Returns
+    /// `None` if a newer snapshot has been started.
     pub fn read_snapshot(&mut self, number: u64, page: usize, out: &mut Vec<u8>) -> Option<()> {
         let copies = self.copies.as_mut()?;
         if copies.number != number {
@@ -131,28 +135,29 @@ fn page_of(store: &Store<Entry>, page: usize) -> &[Entry] {
     store.pages().get(page).map_or(&[], Vec::as_slice)
 }
 
-/// The pages of a shard that have changed since a snapshot was started.
+/// Keeps the old contents of the pages of one shard that have changed since a snapshot started.
 #[derive(Debug)]
 pub(in crate::stick_table) struct PageCopies {
-    /// Which snapshot.
+    /// The sequence number of the snapshot that these copies belong to.
     number: u64,
     pages: Vec<PageCopy>,
-    /// Bytes of all copies, over all shards.
+    /// The total size of the page copies of all shards.
     copied_bytes: Arc<AtomicU64>,
 }
 
 #[derive(Debug)]
 enum PageCopy {
-    /// The page is as it was when the snapshot was started.
+    /// The page has not changed since the snapshot started.
     Unchanged,
-    /// The page has changed. This is what it was, as written to the snapshot.
+    /// The page has changed. These bytes are its encoded contents from the start of the snapshot.
     Copied(Vec<u8>),
-    /// The snapshot has the page.
+    /// The page has already been written to the snapshot, so no copy is needed.
     Read,
 }
 
 impl PageCopies {
-    /// Copies a page that is about to change.
+    /// Saves the contents of a page that is about to change, unless the page was already copied or
+    /// written to the snapshot.
     fn copy(&mut self, page: usize, entries: &[Entry]) {
         let Some(page @ PageCopy::Unchanged) = self.pages.get_mut(page) else {
             return;
@@ -165,7 +170,8 @@ impl PageCopies {
         *page = PageCopy::Copied(bytes);
     }
 
-    /// Appends a page as it was; nothing if it was read before.
+    /// Appends a page to `out` as it was when the snapshot started. Appends nothing if the page has
+    /// been read before.
     fn read(&mut self, page: usize, entries: &[Entry], out: &mut Vec<u8>) {
         let Some(page) = self.pages.get_mut(page) else {
             return;

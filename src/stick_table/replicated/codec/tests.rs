@@ -408,7 +408,7 @@ fn the_commands_of_the_largest_file_fit_into_the_log() {
         group,
         is_listed: true,
     };
-    // More than any one command has.
+    // Put all the large operations into one batch, which is more than any real command contains.
     let ops = vec![
         Op::HealthStatuses(statuses),
         Op::SetConfig(config),

@@ -1,4 +1,4 @@
-//! The values that commands and snapshots have in common.
+//! Encodes and decodes the values that occur in both commands and snapshots.
 
 use std::net::IpAddr;
 
@@ -186,7 +186,7 @@ pub(in super::super) fn put_expirations(out: &mut Vec<u8>, expirations: &Service
 }
 
 pub(in super::super) fn get_expirations(reader: &mut Reader<'_>) -> Result<ServiceExpirations> {
-    // Each member may have other services.
+    // Allow `MAX_GROUPS` services per member, because each member may have different services.
     let list = get_list(reader, MAX_GROUPS * MAX_MEMBERS, |reader| {
         Ok((ServiceId(reader.varint32()?), reader.varint()?))
     })?;
@@ -250,7 +250,7 @@ pub(in super::super) fn get_time(reader: &mut Reader<'_>) -> Result<LogTime> {
     reader.varint().map(LogTime)
 }
 
-/// Flags of a key.
+/// This and the next constant are the bits in the flags byte of an encoded key.
 const IPV4: u8 = 1;
 const SLICE: u8 = 2;
 
@@ -287,7 +287,7 @@ pub(in crate::stick_table) fn get_key(reader: &mut Reader<'_>) -> Result<Key> {
     Ok(Key { ip, slice })
 }
 
-/// An address is written as a key without a slice.
+/// Decodes a client address, which is encoded as a key with only its address part.
 pub(super) fn get_ip(reader: &mut Reader<'_>) -> Result<ClientIp> {
     match get_key(reader)? {
         Key { ip, slice: None } => Ok(ip),
@@ -300,7 +300,8 @@ pub(super) fn get_slice(reader: &mut Reader<'_>) -> Result<Box<[u8]>> {
     reader.take(length).map(Box::from)
 }
 
-/// Items of at least one byte each, after their number as a varint.
+/// Decodes a list: a varint count of at most `limit`, followed by the items. Each item must take at
+/// least one byte.
 pub(super) fn get_list<T>(
     reader: &mut Reader<'_>,
     limit: usize,

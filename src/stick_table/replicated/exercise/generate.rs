@@ -1,5 +1,5 @@
-//! Commands and memberships from random bytes. Most concern the same few clients, nodes and groups,
-//! so that operations meet each other's entries.
+//! Generates commands and memberships from random bytes. Most of them use the same few clients,
+//! nodes and groups, so that different operations affect the same sticks.
 
 use std::collections::VecDeque;
 
@@ -18,21 +18,21 @@ use crate::stick_table::replicated::ops::{
 };
 use crate::stick_table::{ClientIp, ImportedStick, Key, Visits};
 
-/// Generates the entries of a log, one after the other.
+/// Generates the contents of a random Raft log, one entry at a time.
 pub(super) struct Generator<'a> {
     pub source: Source<'a>,
-    /// The last index of the log, and the time there.
+    /// The index of the last generated log entry; `time` is that entry's log time.
     pub index: u64,
     pub time: u64,
-    /// Entries that were created or moved lately, by key and version.
+    /// The keys and versions of recently created or moved sticks, newest first.
     known: VecDeque<(Key, Index)>,
 }
 
-/// Most entries in [`Generator::known`].
+/// The maximum number of sticks in [`Generator::known`].
 const MAX_KNOWN: usize = 8;
 
 impl<'a> Generator<'a> {
-    /// At the beginning of the log.
+    /// Creates a generator at the start of the log, which takes its random choices from `bytes`.
     pub fn new(bytes: &'a [u8]) -> Generator<'a> {
         Generator {
             source: Source::new(bytes),
@@ -56,7 +56,8 @@ impl<'a> Generator<'a> {
         BatchResult { index, outcomes }
     }
 
-    /// Remembers created and moved entries, for operations that name them.
+    /// Remembers the sticks that `batch` has created or moved, so that later operations can refer
+    /// to them.
     pub fn learn(&mut self, batch: &Batch, result: &BatchResult) {
         for (op, outcome) in batch.ops.iter().zip(&result.outcomes) {
             let (Op::Move { key, .. }
@@ -78,8 +79,8 @@ impl<'a> Generator<'a> {
         }
     }
 
-    /// Nodes 0 and 1, and often others. At times more than a cluster can have, which no real log
-    /// has.
+    /// Generates a membership that usually has nodes 0 and 1 as voters, and often further nodes.
+    /// Occasionally it has more members than a real cluster can have.
     pub fn membership(&mut self) -> Membership {
         let (voters, learners, many) = self.source.array::<3>().into();
         let mut members: Vec<(NodeId, Role)> = Vec::new();
@@ -107,7 +108,8 @@ impl<'a> Generator<'a> {
         }
     }
 
-    /// A node sends a configuration whose groups get new clients.
+    /// Generates a batch in which `node` sends an ordinary configuration, with four groups that are
+    /// all Up.
     pub fn usual_config(&mut self, node: u64) -> Batch {
         let group = |id| MemberGroup {
             id: StickId(id),
@@ -313,7 +315,8 @@ impl<'a> Generator<'a> {
         self.source.byte().is_multiple_of(2).then(|| value(self))
     }
 
-    /// An entry, mostly one that was created or moved lately.
+    /// Returns the key and version of a stick: usually a recently created or moved stick, otherwise
+    /// a random one.
     fn known_entry(&mut self) -> (Key, Index) {
         let which = self.source.byte();
         let latest = usize::from(which / 8) % self.known.len().max(1);
@@ -463,7 +466,7 @@ impl<'a> Generator<'a> {
         Key { ip, slice }
     }
 
-    /// An index, mostly a late one.
+    /// Generates a log index, usually one of the last 16.
     fn version(&mut self) -> Index {
         match self.source.byte() {
             255 => Index(self.source.long()),
@@ -471,7 +474,7 @@ impl<'a> Generator<'a> {
         }
     }
 
-    /// A time, mostly close to now.
+    /// Generates a log time, usually close to the current one.
     fn activity(&mut self) -> LogTime {
         match self.source.byte() {
             255 => LogTime(self.source.long()),
@@ -487,7 +490,7 @@ impl<'a> Generator<'a> {
         }
     }
 
-    /// Goes on to the next entry of the log, at times much later.
+    /// Advances the index and time for the next log entry, occasionally by a large step.
     pub fn advance(&mut self) {
         let (steps, ms) = match self.source.byte() {
             255 => (u64::from(self.source.short()) + 1, self.source.long() / 8),

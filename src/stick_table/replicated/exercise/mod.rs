@@ -1,8 +1,8 @@
-//! What must hold for any bytes in the log or in a snapshot. Driven by a fuzz target, and by
-//! property tests in every test run.
+//! Checks of properties that must hold for arbitrary bytes in a command or a snapshot. A fuzz
+//! target runs these checks, and so do property tests in every test run.
 
-mod generate; // values from random bytes
-mod replicas; // equal logs lead to equal states
+mod generate; // generates commands and memberships from random bytes
+mod replicas; // checks that equal logs lead to equal states
 #[cfg(test)]
 mod tests;
 
@@ -19,19 +19,20 @@ use crate::util::bytes::{Malformed, put_varint};
 use generate::Generator;
 use replicas::Node;
 
-/// Most tables that exist at the same time.
+/// The maximum number of stick tables that one check keeps in memory at the same time.
 pub const STATES: usize = 4;
 
-/// Bytes of a table's first pages, when it has an entry in each of its shards.
+/// The memory that a table allocates once each of its shards has one stick: one page per shard.
 pub const FIRST_PAGES_BYTES: usize = SHARDS * FIRST_PAGE_BYTES;
 
-/// Bytes of one page, which are allocated at once.
+/// The size of one page of sticks. A page is allocated in full for its first stick.
 pub const FIRST_PAGE_BYTES: usize = PAGE_SLOTS * size_of::<Entry>();
 
-/// Runs one of the checks in this module. The first byte chooses which, the others are its input.
+/// Runs one check of the stick table's commands, state or snapshots. The first byte selects the
+/// check, and the remaining bytes are its input.
 ///
 /// # Panics
-/// Commands, the state or its snapshots are broken.
+/// Panics if the check finds a bug.
 pub fn log(bytes: &[u8]) {
     let Some((kind, bytes)) = bytes.split_first() else {
         return;
@@ -48,21 +49,24 @@ pub fn log(bytes: &[u8]) {
     }
 }
 
-/// A batch is decoded as it was encoded.
+/// Checks that, if `bytes` decode as a batch, encoding and decoding that batch again yields the
+/// same batch.
 fn decode_and_encode_batch(bytes: &[u8]) {
     if let Ok(batch) = Batch::decode(bytes) {
         assert_eq!(Batch::decode(&encode(&batch)), Ok(batch));
     }
 }
 
-/// A result is decoded as it was encoded.
+/// Checks that, if `bytes` decode as a batch result, encoding and decoding that result again yields
+/// the same result.
 fn decode_and_encode_result(bytes: &[u8]) {
     if let Ok(result) = BatchResult::decode(bytes) {
         assert_eq!(BatchResult::decode(&result.encode()), Ok(result));
     }
 }
 
-/// Any batch and result is decoded as it was encoded, and only if the bytes are complete.
+/// Generates a batch and a result from `bytes`, and checks that both survive encoding and decoding.
+/// Also checks truncated, extended and damaged encodings.
 fn encode_and_decode(bytes: &[u8]) {
     let mut generator = Generator::new(bytes);
     let (cut, damage) = (generator.source.short(), generator.source.damage());
@@ -79,7 +83,7 @@ fn encode_and_decode(bytes: &[u8]) {
     decode_and_encode_result(&damage.apply_to(&encoded));
 }
 
-/// Truncated bytes, and bytes that are too long, are errors.
+/// Asserts that decoding fails if `encoded` is truncated, and if it has an extra byte at the end.
 fn only_whole(encoded: &Bytes, cut: u16, error: impl Fn(&[u8]) -> Option<Malformed>) {
     let cut = usize::from(cut) % encoded.len();
     assert!(error(&encoded[..cut]).is_some(), "{cut} bytes");
@@ -87,7 +91,7 @@ fn only_whole(encoded: &Bytes, cut: u16, error: impl Fn(&[u8]) -> Option<Malform
     assert_eq!(error(&longer), Some(Malformed::Trailing(1)));
 }
 
-/// A count or length above its limit is an error, whatever follows.
+/// Checks that decoding rejects a count or length above its limit, whatever bytes follow it.
 fn exceed_limit(bytes: &[u8]) {
     let mut source = Source::new(bytes);
     let (which, more) = (source.byte(), u64::from(source.short()) + 1);
@@ -139,7 +143,8 @@ fn exceed_limit(bytes: &[u8]) {
     assert_eq!(error, Some(Malformed::TooLong(count)));
 }
 
-/// A batch with the beginning of one operation.
+/// Appends the header of a batch with one operation, followed by `operation`, the first bytes of
+/// that operation.
 fn begin_operation(out: &mut Vec<u8>, operation: &[u8]) {
     out.put_bytes(1, 17);
     out.put_slice(operation);

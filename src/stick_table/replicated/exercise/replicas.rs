@@ -1,5 +1,5 @@
-//! Replicas that apply the same log have the same state, and so have those that start with a
-//! snapshot.
+//! Checks that replicas which apply the same log reach the same state, even if some of them start
+//! from a snapshot.
 
 use std::io;
 use std::sync::Arc;
@@ -18,19 +18,20 @@ use crate::stick_table::replicated::ops::{Batch, BatchResult, VERSION};
 use crate::stick_table::replicated::replica::Replica;
 use crate::stick_table::replicated::snapshot::{FORMAT, digest, put_end, put_first_header};
 
-/// Most entries of one log.
+/// The maximum number of steps that one check generates for its random log.
 const MAX_ENTRIES: usize = 64;
 
-/// Most snapshots that are taken of one log.
+/// The maximum number of snapshots that one check takes and restores in the middle of its random
+/// log.
 const MAX_SNAPSHOTS: usize = 3;
 
-/// A replica with its state machine.
+/// A replica and its state machine, without Raft around them.
 pub(super) struct Node {
     pub machine: Machine,
     pub replica: Arc<Replica>,
 }
 
-/// One entry of the log.
+/// A generated entry of the Raft log.
 pub(super) struct LogEntry {
     pub index: u64,
     pub time: u64,
@@ -44,7 +45,7 @@ pub(super) enum Content {
 }
 
 impl Node {
-    /// Before the log's first entry.
+    /// Creates an empty replica that has applied no log entry.
     pub fn new() -> Node {
         let replica = Replica::new(Arc::new(GroupRegistry::new(1)));
         Node {
@@ -57,7 +58,8 @@ impl Node {
         self.machine.restore(&mut &snapshot[..])
     }
 
-    /// Applies an entry. There is a result for a command, and for nothing else.
+    /// Applies one log entry. Returns one encoded result if the entry is a command, and no result
+    /// otherwise.
     pub fn apply(&mut self, entry: &LogEntry) -> Vec<Bytes> {
         let event = match &entry.content {
             Content::Command { version, body } => Event::Command {
@@ -88,7 +90,8 @@ impl Node {
         digest(&self.machine.state)
     }
 
-    /// Fails unless both have the same state, and show workers the same.
+    /// Asserts that both nodes have the same replicated state, and publish the same values to
+    /// workers.
     fn assert_same(&self, other: &Node) {
         assert!(
             self.digest() == other.digest(),
@@ -116,8 +119,9 @@ fn read_all(source: &mut dyn SnapshotSource) -> Vec<u8> {
     }
 }
 
-/// Two replicas apply a random log. At times the second is replaced by a new one that starts with a
-/// snapshot of the first, which goes on meanwhile. In the end, a damaged snapshot is restored.
+/// Applies a random log to two replicas, and checks that they stay equal. Occasionally the second
+/// replica is replaced by one restored from a snapshot of the first. At the end, tries to restore a
+/// damaged snapshot.
 pub(super) fn run_log(bytes: &[u8]) {
     let mut generator = Generator::new(bytes);
     let damage = [generator.source.damage(), generator.source.damage()];
@@ -146,7 +150,7 @@ pub(super) fn run_log(bytes: &[u8]) {
     restore_over(&mut other, &damaged, generator);
 }
 
-/// Restores random bytes that are framed like a snapshot.
+/// Tries to restore a snapshot that has valid framing but random contents.
 pub(super) fn restore_any_snapshot(bytes: &[u8]) {
     let mut source = Source::new(bytes);
     let mut snapshot = vec![FORMAT];
@@ -169,7 +173,8 @@ fn put_framed(out: &mut Vec<u8>, bytes: &[u8]) {
     out.put_slice(bytes);
 }
 
-/// The usual first entries of a log: members and their configurations. Some logs have none.
+/// Calls `apply` with the usual first entries of a log: a membership and the members'
+/// configurations. In one case out of eight, generates nothing.
 pub(super) fn begin_log(generator: &mut Generator<'_>, mut apply: impl FnMut(&LogEntry)) {
     if generator.source.byte().is_multiple_of(8) {
         return;
@@ -220,7 +225,8 @@ fn command(batch: &Batch) -> Content {
     }
 }
 
-/// Lets later operations name the entries that were created.
+/// Passes the result of a command to `generator`, so that later operations can refer to the sticks
+/// that the command has created.
 pub(super) fn learn(generator: &mut Generator<'_>, entry: &LogEntry, results: &[Bytes]) {
     if let Content::Command { body, .. } = &entry.content
         && let [result] = results
@@ -230,7 +236,8 @@ pub(super) fn learn(generator: &mut Generator<'_>, entry: &LogEntry, results: &[
     }
 }
 
-/// Both give the same result, with one outcome for each operation.
+/// Applies a log entry to both nodes, and returns the results. Asserts that the results are equal,
+/// and have one outcome for each operation.
 fn apply_to_both(one: &mut Node, other: &mut Node, entry: &LogEntry) -> Vec<Bytes> {
     let results = one.apply(entry);
     assert_eq!(results, other.apply(entry));
@@ -249,7 +256,9 @@ fn apply_to_both(one: &mut Node, other: &mut Node, entry: &LogEntry) -> Vec<Byte
     results
 }
 
-/// A new node that starts with a snapshot of `one`, which applies more entries before it is read.
+/// Returns a new node restored from a snapshot of `one`. `one` applies two more log entries between
+/// the start of the snapshot and its reading. The new node then applies the same two entries, and
+/// must reach the same state.
 fn restore_while_log_goes_on(one: &mut Node, generator: &mut Generator<'_>) -> Node {
     let before = one.digest();
     let mut reading = one.machine.snapshot();
@@ -269,8 +278,9 @@ fn restore_while_log_goes_on(one: &mut Node, generator: &mut Generator<'_>) -> N
     other
 }
 
-/// Restores what may be a snapshot, in a used and in a new replica. If it is one, both are the
-/// same, and so is a third one that starts with a snapshot of the second. All three go on alike.
+/// Restores a possibly invalid snapshot into the `used` replica and into a new one. If the snapshot
+/// is valid, asserts that both are equal to each other and to a third replica restored from the new
+/// one. All three must then give equal results for further log entries.
 fn restore_over(used: &mut Node, snapshot: &[u8], mut generator: Generator<'_>) {
     let mut new = Node::new();
     let restored = new.restore(snapshot);
@@ -283,7 +293,7 @@ fn restore_over(used: &mut Node, snapshot: &[u8], mut generator: Generator<'_>) 
     let restored = again.restore(&new.snapshot());
     restored.expect("a snapshot can be restored");
     again.assert_same(&new);
-    // Whichever index the snapshot names, the log continues where it was.
+    // Continue at the generator's own log index, whichever index the snapshot contains.
     begin_log(&mut generator, |entry| {
         let results = apply_to_both(&mut new, used, entry);
         assert_eq!(again.apply(entry), results);

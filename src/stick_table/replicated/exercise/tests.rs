@@ -1,4 +1,4 @@
-//! Runs the checks of the fuzz target with random bytes.
+//! Runs the fuzz target's checks as property tests, with random bytes.
 
 use proptest::collection::vec;
 use proptest::prelude::*;

@@ -6,11 +6,11 @@ use crate::stick_table::replicated::codec::encode;
 use crate::stick_table::replicated::ops::{ClientKey, MemberConfig, Op, Outcome};
 use crate::stick_table::replicated::state::tests::fixtures::{A, config_of, key, try_read};
 
-/// The calls of a listener, as text.
+/// A `Listener` that records each call as a string.
 #[derive(Clone, Default)]
-struct Heard(Arc<Mutex<Vec<String>>>);
+struct RecordingListener(Arc<Mutex<Vec<String>>>);
 
-impl Heard {
+impl RecordingListener {
     fn take(&self) -> Vec<String> {
         std::mem::take(&mut self.0.lock().unwrap())
     }
@@ -20,7 +20,7 @@ impl Heard {
     }
 }
 
-impl Listener for Heard {
+impl Listener for RecordingListener {
     fn agreed_changed(&mut self, agreed: &Arc<Agreed>) {
         self.note(format!("agreed at {}", agreed.index));
     }
@@ -38,9 +38,9 @@ impl Listener for Heard {
     }
 }
 
-fn made() -> (Box<dyn StateMachine>, Arc<Replica>, Heard) {
+fn made() -> (Box<dyn StateMachine>, Arc<Replica>, RecordingListener) {
     let replica = Replica::new(Arc::new(GroupRegistry::new(1)));
-    let heard = Heard::default();
+    let heard = RecordingListener::default();
     let machine = machine(Arc::clone(&replica), A, Box::new(heard.clone()));
     (machine, replica, heard)
 }

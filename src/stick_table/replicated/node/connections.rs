@@ -1,4 +1,4 @@
-//! Connections that use the log's entries: from the answer by the replica to their end.
+//! Routes known clients by the replica, and tracks their connections until they close.
 
 use std::sync::Arc;
 
@@ -18,7 +18,8 @@ use crate::stick_table::route::Assignment;
 use crate::stick_table::{Client, EntryRef, KeyRef, Silence, Stale, Standing, UsedEntry, Visits};
 use crate::util::clock::{Millis, in_ms};
 
-/// Answers known clients, and follows their connections in the records.
+/// Routes known clients by the replica, and counts their connections in this node's per-key
+/// [`Records`].
 pub(super) struct Connections {
     cx: Arc<Context>,
     records: Arc<Records>,
@@ -44,7 +45,8 @@ impl Connections {
         }
     }
 
-    /// A session delivers datagrams without an answer. `None` if its entry does not hold.
+    /// Records that a UDP session is delivering datagrams that the server has not answered. Returns
+    /// `None` if the session's stick is no longer valid.
     pub fn note_delivery(&self, entry: EntryRef) -> Option<()> {
         let now = self.cx.runtime.boot_time();
         let mut shard = self.records.shard_of(entry)?;
@@ -65,9 +67,11 @@ impl Connections {
         Some(())
     }
 
-    /// Answers by an entry of the replica, if this node may.
+    /// Routes a known client by the replica. Returns `None` if the client has no stick that this
+    /// node may use without a lookup through the log.
     pub fn hit(&self, client: Client<'_>, now: NodeTime) -> Option<Assignment> {
-        // Read before the entry: what is applied in between may be missing from the entry.
+        // Read the applied index before the stick, so that the stick includes all changes up to
+        // that index.
         let applied = self.cx.replica.applied();
         match client {
             Client::Key(key) => self.hit_by(key, &self.cx.replica.stick(key)?, applied, now),
@@ -81,7 +85,9 @@ impl Connections {
         }
     }
 
-    /// Answers by this entry, which was read when the log was applied up to `applied`.
+    /// Routes a connection by the stick `seen`, which was read from the replica when the log was
+    /// applied up to `applied`. Returns `None` if the client must be looked up through the log
+    /// instead.
     fn hit_by(
         &self,
         key: KeyRef<'_>,
@@ -98,7 +104,8 @@ impl Connections {
             return None;
         }
         let slot = shard.find_or_insert(ip_hash, key);
-        // The log may have answered this node about a newer entry than the replica has.
+        // Do not use the replica's stick if the log has already returned a newer one to this node,
+        // or if this node is moving the stick.
         if let Some(known) = shard.entry(slot)
             && (known.version > seen.version || (known.is_moving && !mutated!(HitsWhileMoving)))
         {
@@ -128,7 +135,7 @@ impl Connections {
         shard.answer(slot, false)
     }
 
-    /// The visits of a client, with a connection that begins now.
+    /// Returns the client's `visits`, updated for a connection that begins now.
     fn with_connection(
         &self,
         key: KeyRef<'_>,
@@ -148,7 +155,8 @@ impl Connections {
         visits.connected_again(pause_before(time, seen.expires, expiration_ms, version))
     }
 
-    /// An established connection has ended. `is_exchange`: it had data in both directions.
+    /// Records that an established connection has closed. `is_exchange` is `true` if the connection
+    /// carried data in both directions.
     pub fn close(&self, entry: EntryRef, is_exchange: bool) {
         let activity = self.cx.latest_time();
         let Some(mut shard) = self.records.shard_of(entry) else {
@@ -164,8 +172,9 @@ impl Connections {
             return shard.remove_if_unused(entry.slot);
         }
         let rises = is_exchange && local.visits < Visits::Twice;
-        // One report does for a short first connection, and the record can go. A held entry cannot be
-        // evicted from a full table.
+        // Report at once after the last connection, in two cases. For a short first connection, one
+        // report is enough and frees the record. A stick that is still held must be released,
+        // because a full table cannot evict it.
         let is_urgent =
             local.open == 0 && (rises || local.is_first_use_due || local.is_held_needlessly());
         if rises {
@@ -203,8 +212,9 @@ impl Connections {
                 _ => Standing::Lost,
             };
         };
-        // In the last quarter of its life an entry may be evicted without a question to the nodes.
-        // It had half when the connection began, and is held within a sixth.
+        // Require a quarter of the stick's lifetime to be left: in the last quarter, a stick may be
+        // evicted without an idle check. Normally that much is left, because a connection starts
+        // with at least half, and this node holds the stick within a sixth.
         let expires = LogTime(seen.expires.0.saturating_sub(in_ms(VALID_FOR)));
         let now = self.cx.runtime.boot_time();
         if seen.asked_at == Index(0)
@@ -239,7 +249,8 @@ impl Connections {
     pub fn adopt_entry(&self, used: &UsedEntry, is_open: bool, now: Millis) -> Option<EntryRef> {
         let version = Index(used.version);
         let (mut shard, slot) = self.records.find_or_insert(used.key.as_ref());
-        // A connection from another node may be older than the entry that is in use here.
+        // Refuse the connection if this node already uses a newer version of the stick. That can
+        // happen if the connection was taken over from another node.
         if shard
             .entry(slot)
             .is_some_and(|it| version != FALLBACK && it.version > version)
@@ -264,7 +275,8 @@ impl Connections {
         Some(shard.reference(slot, serial))
     }
 
-    /// The target is connected. Fails if the entry does not hold any more.
+    /// Records that a connection to the server is established. Fails if the connection's stick is
+    /// no longer valid.
     pub fn establish(&self, entry: EntryRef, at: Millis) -> Result<(), Stale> {
         let now = self.cx.runtime.boot_time();
         let mut shard = self.records.shard_of(entry).ok_or(Stale)?;
@@ -273,8 +285,8 @@ impl Connections {
             self.lookups.leave(&mut shard, entry);
             return Err(Stale);
         }
-        // Until the log knows that it is in use, no other node may answer by a provisional entry.
-        // And until it knows of the first answer, the entry is among the first to be evicted.
+        // A first use is reported at the next tick. Until that report, other nodes cannot route by
+        // a new stick, and an unanswered client is among the first to be evicted.
         let is_first_use = local.is_provisional || local.is_unanswered();
         let activity = self.cx.lease.latest_time(now);
         let local = shard.referenced_mut(entry).ok_or(Stale)?;

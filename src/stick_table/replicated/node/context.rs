@@ -1,5 +1,5 @@
-//! What every part of a node reads: the replica, the lease, the clocks and the phase. It answers whether an
-//! entry of the replica may be used.
+//! The state that all parts of a node share: the replica, the lease, the clocks and the phase. This
+//! module also decides whether a stick of the replica may be used.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -35,9 +35,10 @@ pub(super) struct Context {
     pub quorum: Quorum,
     pub registration: Registration,
     pub counters: Counters,
-    /// Why the cluster rejects this node.
+    /// The reason why the cluster rejects this node, if it does.
     pub rejection: ArcSwapOption<String>,
-    /// In [`Millis`]: when this process last had no lease, no quorum or no registration.
+    /// The last time, in [`Millis`], at which this process had no lease, no quorum or no
+    /// registration in the log.
     cut_off_at_ms: AtomicU64,
 }
 
@@ -67,8 +68,9 @@ impl Context {
         }
     }
 
-    /// The phase for a client that comes now. A pause ends the loss of the quorum at once, not only at
-    /// the next tick.
+    /// Returns the phase that applies to a client arriving now. If the process was paused since the
+    /// last tick, an earlier loss of quorum no longer applies, so this returns
+    /// [`Phase::after_pause`].
     pub fn phase_now(&self) -> Phase {
         let phase = self.phase.get();
         if phase.has_lost_quorum() && self.quorum.was_paused(Moment::of(&*self.runtime)) {
@@ -78,17 +80,19 @@ impl Context {
         }
     }
 
-    /// Whether connections are answered by the own table now.
+    /// Returns whether new connections are routed by the fallback table, which this node uses while
+    /// no leader answers.
     pub fn uses_fallback(&self) -> bool {
         mutated!(SkipsTheLog) || self.phase_now() == Phase::Alone
     }
 
-    /// The latest that the log's time may be now.
+    /// Returns an upper bound for the current log time.
     pub fn latest_time(&self) -> LogTime {
         self.lease.latest_time(self.runtime.boot_time())
     }
 
-    /// The cluster may decide without this node now.
+    /// Records the current time as a moment at which this node was cut off, so that it may have
+    /// missed decisions of the cluster.
     pub fn note_cut_off(&self) {
         let now = self.runtime.running_time();
         self.cut_off_at_ms.store(now.0, Ordering::Release);
@@ -98,8 +102,8 @@ impl Context {
         Millis(self.cut_off_at_ms.load(Ordering::Acquire))
     }
 
-    /// Whether the cluster rejects this node, so that it must not serve. A lease proves the
-    /// contrary.
+    /// Returns whether the cluster rejects this node, so that the node must refuse all clients. A
+    /// valid lease overrides a recorded rejection.
     pub fn is_rejected(&self, now: NodeTime) -> bool {
         self.rejection.load().is_some() && self.lease.until(now).is_none()
     }
@@ -108,24 +112,27 @@ impl Context {
         self.lease.until(self.runtime.boot_time()).is_some()
     }
 
-    /// Whether this node may answer by an entry of its replica now.
+    /// Returns whether this node may route a new connection by the replica's stick `seen`, without
+    /// a lookup through the log.
     pub fn may_hit(&self, key: KeyRef<'_>, seen: &ReplicaEntry, now: NodeTime) -> bool {
-        // Until something was connected on an entry, the node that created it may move it or give
-        // it up: other nodes ask the log.
+        // Until a connection is established with a stick, the node that created it may move or
+        // remove it. So only that node may use the stick without a lookup through the log.
         let is_settled =
             seen.made_by.is_none_or(|node| node == self.identity.node) || mutated!(HitsProvisional);
         is_settled && self.is_valid(key, seen, now)
     }
 
-    /// Whether an entry of the replica may be used now.
+    /// Returns whether this node may rely on the replica's stick `seen` now. That requires a usable
+    /// group, a lease, and at least half of the stick's lifetime left.
     fn is_valid(&self, key: KeyRef<'_>, seen: &ReplicaEntry, now: NodeTime) -> bool {
         let agreed = self.replica.peek_agreed();
         if seen.removed || !agreed.is_usable(seen.group) {
             return false;
         }
-        // Unless it is registered in the log, this node could not report its connections.
+        // Require a registration in the log, because this node cannot report its connections
+        // without one.
         let is_registered = self.registration.is_stated() && self.is_registered(&agreed);
-        // While the log asks all nodes whether the entry is idle, it decides about the entry.
+        // Do not rely on a stick during its idle check, because the log may evict or reassign it.
         let is_being_checked = seen.asked_at != Index(0);
         is_registered
             && !is_being_checked
@@ -136,10 +143,11 @@ impl Context {
     }
 
     pub fn is_registered(&self, agreed: &Agreed) -> bool {
-        self.registration.is_in(agreed, self.identity)
+        self.registration.is_registered_in(agreed, self.identity)
     }
 
-    /// The last check, with the target connected: whether data may flow by this entry.
+    /// Returns whether a connection may relay data with this stick. This is the last check, made
+    /// after the server is connected.
     pub fn may_relay(&self, key: KeyRef<'_>, entry: &LocalEntry, now: NodeTime) -> bool {
         if mutated!(BeginsUnchecked) {
             return true;
@@ -151,26 +159,30 @@ impl Context {
         seen.is_some_and(|seen| self.is_valid(key, &seen, now))
     }
 
-    /// A record's entry by the replica and by the log's answers; `None` if it was replaced or is gone.
+    /// Returns the newest known state of the stick that `entry` refers to, combining the replica
+    /// with the log's answers to this node. Returns `None` if the stick was replaced or removed.
     pub fn newest_view(&self, key: KeyRef<'_>, entry: &LocalEntry) -> Option<ReplicaEntry> {
-        // Read before the entry: what is applied in between may be missing from the entry.
+        // Read the applied index before the stick, so that the stick includes all changes up to
+        // that index.
         let applied = self.replica.applied();
         match self.replica.stick(key) {
             Some(mut seen) if seen.version == entry.version => {
-                // The log's answer to this node may be newer than the replica. But that the entry
-                // was held at that time says nothing about now: the connection may have waited
-                // long.
+                // Use the expiry from the log's answer if it is later, because that answer may be
+                // newer than the replica. Ignore `HELD`: the hold may have ended while the
+                // connection was waiting.
                 if entry.expires != HELD || mutated!(TrustsOldHolds) {
                     seen.expires = seen.expires.max(entry.expires);
                 }
-                // The replica may not know yet that the check for idle entries is over.
+                // Ignore an idle check that began before the log last gave this node the stick.
+                // That check is over, even if the replica does not show it yet.
                 if seen.asked_at < entry.known_at {
                     seen.asked_at = Index(0);
                 }
                 Some(seen)
             }
             Some(seen) if seen.version > entry.version => None,
-            // The replica does not have the entry yet: it is as the log's answer said.
+            // If the replica has not reached the stick's creation yet, use the values from the
+            // log's answer.
             _ => (applied < entry.version).then_some(ReplicaEntry {
                 group: entry.group,
                 version: entry.version,
@@ -190,7 +202,8 @@ impl Context {
         self.runtime.complete(waiter.ticket, route);
     }
 
-    /// A connection that will wait for first checks does not count as refused.
+    /// Counts a refused connection. `NoGroup` is not counted while a group of this port still
+    /// awaits its first health check, because the connection then waits instead.
     pub fn count_refusal(&self, refusal: Refusal, port: Port) {
         let is_checked = |groups: &Groups| {
             let mut serving = groups.iter().filter(|group| group.serves(port));
@@ -225,7 +238,8 @@ impl Context {
         past.unwrap_or_default()
     }
 
-    /// Whether the log has told this node to close connections that may still be open.
+    /// Returns whether an operator's command in the log requires this node to close connections,
+    /// and the node has not closed them yet.
     pub fn has_to_close(&self) -> bool {
         let due = self.replica.questions.due(self.identity);
         due.iter()

@@ -1,4 +1,4 @@
-//! What the leader of the stick table writes into the log, besides the operations of connections.
+//! The operations that only the leader of the stick table proposes.
 
 use std::time::Duration;
 
@@ -8,18 +8,21 @@ use crate::groups::{Status, StickId};
 use crate::stick_table::replicated::agreed::Agreed;
 use crate::stick_table::replicated::ops::{HealthStatus, Op};
 
-/// A node that has been silent for this long is unregistered, and holds no entries.
+/// The time of silence after which the leader unregisters a node, which ends that node's holds on
+/// sticks.
 pub(super) const REGISTRATION_TIMEOUT: Duration = Duration::from_secs(3);
-/// The configuration of a node that has been silent for this long does not count any more.
+/// The time of silence after which the leader declares a node absent, so that the node's
+/// configuration is ignored.
 const ABSENCE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// What the leader has to put into the log:
+/// Returns the operations that the leader must propose now:
 ///
-/// - that silent nodes are unregistered, and later absent; `silence` is the time since the leader
-///   last heard from a node;
-/// - the `health_statuses`, if they are known and a status has changed;
-/// - the newest change that all nodes have `applied`, or cannot contradict. Entries of groups that
-///   the change made unusable may be assigned anew from then on.
+/// - `Unregister`, and later `Absent`, for silent nodes. `silence` returns the time since the
+///   leader last received a message from a node.
+/// - `HealthStatuses`, if `health_statuses` is given and the status of a group has changed.
+/// - `Passed`, if `applied` is given. That is a log index which every node has either applied, or
+///   cannot contradict because its lease has ended. After that, the clients of groups disabled up
+///   to this index may get other groups.
 pub(crate) fn due_ops(
     agreed: &Agreed,
     leader: NodeId,

@@ -1,5 +1,5 @@
-//! This node's part of the replicated stick table: which group its connections get, and what it
-//! reports about them to the log.
+//! This node's part of the replicated stick table: it finds the group for each connection, and
+//! reports the connections to the log.
 //!
 //! ```text
 //! a connection asks ─▶ valid entry in the replica, under a lease ─▶ its group      Connections
@@ -10,30 +10,32 @@
 //! a leader answers again ─▶ the log gets what was served alone                     Claims
 //! ```
 //!
-//! Each part keeps its state to itself, and holds only the parts that come before it in [`Node`]. The node
-//! passes calls and the log's results on to them, as its phase says.
+//! Each part keeps its state private, and refers only to the parts that are declared before it in
+//! [`Node`]. `Node` passes the proxy's calls and the log's results to the parts, depending on its
+//! phase.
 //!
-//! The [`Replica`] is what the log says about all entries. The `Records` are what this node knows
-//! in addition about the keys of its own connections. A thread that has locked records may read the
-//! replica, never the other way round. No call of a worker waits for Raft.
+//! The [`Replica`] contains all sticks as the log has them. The `Records` contain additional local
+//! state for the keys of this node's connections. A thread that has locked records may read the
+//! replica, but a thread that has locked the replica must not lock records. A worker never blocks
+//! on Raft.
 
-mod connections; // connections that use the log's entries
-mod context; // what every part reads
-mod fallback; // serves alone while no leader answers, and claims those clients afterwards
-mod leader_duties; // what the leader writes into the log
-mod lookups; // connections that wait for the log
-mod operators; // operators' commands, and the questions that they ask all nodes
-mod phase; // where the answers come from
-mod proposals; // sends operations to the log
-mod quorum; // whether a leader answers
-mod records; // what this node knows about its own connections' keys
-mod registration; // this process's registration in the log
-mod reports; // reports the use of entries to the log
-pub(crate) mod runtime; // what a node needs from the process around it
-mod stats; // what statistics show
-mod table; // the node as the proxy's stick table
-mod tick; // what is due regularly
-mod transitions; // from one phase to the next
+mod connections; // routes known clients by the replica, and tracks their connections
+mod context; // the state that all parts of the node share
+mod fallback; // serves clients without a leader, and adds them to the log afterwards
+mod leader_duties; // the operations that only the leader proposes
+mod lookups; // connections that wait for the log to assign their group
+mod operators; // operators' commands, such as moving or removing a stick
+mod phase; // whether clients are routed by the log, by the fallback table, or not at all
+mod proposals; // sends operations to the log in batches
+mod quorum; // detects whether a leader answers
+mod records; // local state for the keys of this node's connections
+mod registration; // tracks whether this process is registered in the log
+mod reports; // reports the activity of clients to the log
+pub(crate) mod runtime; // the interface to the clocks, Raft and the proxy
+mod stats; // the node's counters and statistics
+mod table; // implements the proxy's `StickTable` trait
+mod tick; // the node's periodic work
+mod transitions; // carries out changes of the node's phase
 
 #[cfg(test)]
 mod tests;
@@ -71,31 +73,32 @@ use records::Records;
 use reports::Reports;
 use transitions::Transitions;
 
-/// The configuration of a node's decisions. Times are in milliseconds.
+/// The settings that control how a cluster node routes clients. Times are in milliseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Policy {
-    /// How a new key gets its group.
+    /// The method that chooses the group for a new client.
     pub balance: Balance,
-    /// What happens to clients while no leader answers.
+    /// The `no_quorum` setting: whether clients are served or refused while no leader answers.
     pub no_quorum: NoQuorum,
-    /// After how long without an answer.
+    /// The time without an answer from a leader after which `no_quorum` applies.
     pub no_quorum_after_ms: u64,
-    /// How long connecting to a target may take, unless the service has its own time.
+    /// The timeout for connecting to a server, unless the service sets its own.
     pub connect_timeout_ms: u64,
-    /// `stick_table_max_entries`. It also limits the keys assigned without a leader.
+    /// The `stick_table_max_entries` setting. It also limits the sticks that this node creates
+    /// without a leader.
     pub max_entries: usize,
 }
 
-/// A process of a node.
+/// Identifies one process of a cluster node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Identity {
-    /// The node.
+    /// The id of the node, which stays the same across restarts.
     pub node: NodeId,
-    /// A random number, another one for each process.
+    /// A random number that is drawn anew for each process.
     pub boot: u64,
 }
 
-/// One node of a cluster. For the proxy it is the stick table, like
+/// The stick table of one cluster node. The proxy uses it in the same way as it uses
 /// [`Table`](crate::stick_table::Table) on a standalone node.
 pub struct Node {
     cx: Arc<Context>,
@@ -111,7 +114,7 @@ pub struct Node {
 }
 
 impl Node {
-    /// A node whose log does not know this process yet.
+    /// Creates a node. Its process is not registered in the log yet.
     pub(crate) fn with_runtime(
         identity: Identity,
         replica: Arc<Replica>,
@@ -143,12 +146,12 @@ impl Node {
         })
     }
 
-    /// Counts since the start.
+    /// Returns the node's event counters since its start.
     pub fn counters(&self) -> &Counters {
         &self.cx.counters
     }
 
-    /// This node's copy of the table.
+    /// Returns this node's copy of the cluster's stick table.
     pub fn replica(&self) -> &Arc<Replica> {
         &self.cx.replica
     }
@@ -157,7 +160,8 @@ impl Node {
         self.cx.identity
     }
 
-    /// What this node serves alone, and the listing of both tables.
+    /// Returns the part of the node that serves clients without a leader. That part also lists all
+    /// sticks, for statistics and commands.
     pub(crate) fn fallback(&self) -> &Fallback {
         &self.fallback
     }
@@ -170,7 +174,7 @@ impl Node {
         self.cx.phase_now()
     }
 
-    /// For parts that must not keep the node alive.
+    /// Returns a handle for reading the node's phase. The handle does not keep the node alive.
     pub(crate) fn shared_phase(&self) -> SharedPhase {
         self.cx.phase.clone()
     }
@@ -179,64 +183,69 @@ impl Node {
         self.cx.has_lease()
     }
 
-    /// Whether this process has had a lease, or can serve alone from a stored table.
+    /// Returns whether the node has a stick table to route by: this process has had a lease, or may
+    /// serve without a leader from the table stored on disk.
     pub(crate) fn has_table(&self) -> bool {
         self.transitions.has_table()
     }
 
-    /// Whether clients wait although a leader answers, because other nodes know better.
+    /// Returns whether this starting node makes clients wait although a leader answers, because
+    /// other nodes have newer sticks or statuses that must reach the log first.
     pub(crate) fn is_behind_others(&self) -> bool {
         self.transitions.is_behind_others()
     }
 
-    /// Whether no leader has answered for `no_quorum_after`.
+    /// Returns whether no leader has answered for `no_quorum_after`, so that `no_quorum` applies.
     pub fn has_lost_quorum(&self) -> bool {
         self.phase().has_lost_quorum()
     }
 
-    /// Whether this node answers clients: alone, or by a log that has all of them.
+    /// Returns whether this node routes clients and is not in the middle of rejoining. Either it
+    /// serves without a leader, or it is ready and the log has all its clients.
     pub fn is_settled(&self) -> bool {
         self.cx.uses_fallback() || (self.is_ready() && !self.fallback.has_claims())
     }
 
-    /// How a new key gets its group.
+    /// Returns the method that chooses the group for a new client.
     pub fn balance(&self) -> Balance {
         self.cx.policy.load().balance
     }
 
-    /// Applies another configuration.
+    /// Replaces the node's settings, for example after a reload.
     pub fn set_policy(&self, policy: Policy) {
         self.cx.policy.store(Arc::new(policy));
     }
 
-    /// Notes why the cluster rejects this node, or that it does not. Without a lease a rejected
-    /// node refuses all connections.
+    /// Sets the reason why the cluster rejects this node, or clears it with `None`. A rejected node
+    /// refuses all connections, unless it has a lease.
     pub fn set_rejection(&self, reason: Option<String>) {
         self.cx.rejection.store(reason.map(Arc::new));
     }
 
-    /// Notes whether the log has what this process states. Its lookups and reports wait for that.
+    /// Records whether this process's configuration is in the log. Queued lookups and reports are
+    /// sent only while `is_stated` is `true`.
     pub(crate) fn set_stated(&self, is_stated: bool) {
         if !self.cx.registration.set_stated(is_stated) && is_stated {
             self.proposer.propose_queued();
         }
     }
 
-    /// Proposes operations at once, even before the log knows this process.
+    /// Proposes operations immediately, bypassing the queue, even if this process is not registered
+    /// in the log yet.
     pub(crate) fn submit_ops(&self, ops: Vec<Op>) -> Submission {
         self.proposer.submit_ops(ops)
     }
 
-    /// Removes an entry for an operator, and waits until no node uses it any more.
+    /// Removes a stick on an operator's command, and blocks until no node uses the stick any more.
     ///
     /// # Errors
-    /// What is known about the entry instead, for the operator.
+    /// Returns a message for the operator if the removal failed or was not confirmed in time.
     pub fn remove(&self, key: Key) -> Result<(), String> {
         self.operators.remove(key)
     }
 
-    /// The process stops: reports everything about its connections, and waits a moment until the
-    /// log has it.
+    /// Sends all outstanding reports about this node's connections, and waits briefly for the log
+    /// to confirm them. Call this when the process stops.
     pub fn report_last(&self) {
         self.reports.report_last();
     }

@@ -1,4 +1,5 @@
-//! Operators' commands about single clients, and the questions that they ask all nodes.
+//! Carries out operators' commands that remove, move or import sticks, and asks all nodes about
+//! their open connections.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,31 +19,36 @@ use crate::stick_table::replicated::replica::HELD;
 use crate::stick_table::{Client, ImportedStick, Key, NotImported};
 use crate::util::wait_until;
 
-/// How long an operator waits for the log's answer.
+/// The maximum time that an operator's command waits for the log.
 const OPERATOR_TIMEOUT: Duration = Duration::from_secs(8);
 
-/// How long the nodes may take to answer a question. A dead one is unregistered earlier.
+/// The maximum time to wait for all nodes to answer a question about their connections. The wait
+/// for a dead node ends earlier, when the leader unregisters it.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Between two looks at a placement that waits for the nodes.
+/// The delay between two attempts to move a client, while the nodes are still checking for its
+/// connections.
 const PLACE_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Operations of an import that are on their way at once. New clients wait behind them.
+/// The maximum number of import operations in flight at once. It is limited because new clients
+/// wait behind these operations.
 const IMPORT_WINDOW: usize = 2_048;
 
 const NO_ANSWER: &str = "no leader of the cluster has answered; the command may still take effect";
 const REJOINING: &str = "this node is rejoining the cluster; try again in a moment";
 
-/// What the nodes have said to a question.
+/// The nodes' answers to a question about their open connections.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Answers {
     pub connections: BTreeMap<NodeId, u64>,
-    /// The other proxies, and whether they still count as present.
+    /// The nodes (other than witnesses) that have not answered. The value is `false` if the leader
+    /// has already declared the node absent.
     pub silent: BTreeMap<NodeId, bool>,
 }
 
 impl Answers {
-    /// Of a node that has asked nobody else.
+    /// Creates the answers for a question that only this node was asked, for example because it is
+    /// standalone.
     pub fn of_one_node(connections: u64) -> Answers {
         Answers {
             connections: [(NodeId(0), connections)].into(),
@@ -55,10 +61,10 @@ impl Answers {
     }
 }
 
-/// Why a client has not got the group that an operator wants.
+/// The reason why an operator's command could not give a client the requested group.
 #[derive(Debug)]
 pub(crate) enum NotPlaced {
-    /// It has open connections.
+    /// The client has open connections. The answers show on which nodes.
     InUse(Answers),
     TableFull,
     Other(String),
@@ -70,12 +76,12 @@ impl From<&str> for NotPlaced {
     }
 }
 
-/// Carries out operators' commands.
+/// Carries out operators' commands that remove, move or import sticks in a cluster.
 pub(crate) struct Operators {
     cx: Arc<Context>,
     proposer: Arc<Proposer>,
     fallback: Arc<Fallback>,
-    /// The id of this process's next question.
+    /// The id for the next `Op::Ask` that this process proposes.
     next_question: AtomicU64,
 }
 
@@ -93,7 +99,8 @@ impl Operators {
         }
     }
 
-    /// Removes an entry, and waits until no node uses it any more.
+    /// Removes a stick, and blocks until no node uses it any more. The error is a message for the
+    /// operator.
     pub fn remove(&self, key: Key) -> Result<(), String> {
         if self.cx.phase.get().is_alone() {
             self.fallback.remove_alone(&key);
@@ -131,7 +138,9 @@ impl Operators {
         Ok(())
     }
 
-    /// Gives a client a group on all nodes. Returns how many connections each has closed.
+    /// Moves a client to `group` on all nodes. With `close`, the nodes close the client's
+    /// connections to other groups; without it, such connections make the move fail. Returns the
+    /// number of connections that each node has closed.
     pub fn place(&self, key: &Key, group: StickId, close: bool) -> Result<Answers, NotPlaced> {
         if self.fallback.unclaimed(Client::Key(key.as_ref())).is_some() {
             return Err(REJOINING.into());
@@ -186,7 +195,8 @@ impl Operators {
         }
     }
 
-    /// Puts sticks into the table of all nodes. Returns a result for each.
+    /// Imports sticks into the cluster's table, or into the fallback table while this node has no
+    /// leader. Returns one result for each stick, in the same order.
     pub fn import(
         &self,
         sticks: &[ImportedStick],
@@ -234,13 +244,14 @@ impl Operators {
             if now >= *deadline.get_or_insert(now + OPERATOR_TIMEOUT) {
                 return Err("some node is slow to report which clients have connections");
             }
-            // The nodes check at their next tick.
+            // Wait before the retry, because the nodes answer idle checks only at their next tick.
             std::thread::sleep(2 * PLACE_INTERVAL);
         }
     }
 
-    /// The operations that give a client the group `to` in place of `from`, if it has to leave that group.
-    /// A node that is alone does it at once. `is_disabled`: open connections do not keep the client there.
+    /// Returns the operations that move a client from group `from` to group `to`, if the client has
+    /// to leave `from`. A node that serves without a leader moves the client directly, and returns
+    /// no operations. If `is_disabled` is `true`, open connections do not prevent the move.
     pub fn fail_over(
         &self,
         key: &Key,
@@ -274,7 +285,8 @@ impl Operators {
         unreached.into_iter().chain([fail_over]).collect()
     }
 
-    /// The nodes that an import does not wait for, as the leader has not heard from them.
+    /// Returns the nodes that the leader has unregistered because they were silent. An import does
+    /// not wait for those nodes.
     pub fn silent_nodes(&self) -> Answers {
         let agreed = self.cx.replica.load_agreed();
         let silent = agreed.members.iter().filter(|(_, it)| !it.is_registered);
@@ -284,17 +296,19 @@ impl Operators {
         }
     }
 
-    /// Whether all nodes understand questions.
+    /// Returns whether all members support `Op::Ask`.
     pub fn can_ask(&self) -> bool {
         self.cx.replica.version() >= QUESTIONS
     }
 
-    /// Asks all nodes, and waits for those that run.
+    /// Asks all nodes a question through the log, and blocks until every running node has answered
+    /// or the wait times out.
     pub fn ask(&self, question: Question) -> Result<Answers, &'static str> {
         Ok(self.ask_after(None, question)?.1)
     }
 
-    /// The same, in one batch with an operation before it. Also returns the first outcome.
+    /// Asks all nodes a question like [`Operators::ask`], with `op` placed before the question in
+    /// the same batch. Returns the outcome of the batch's first operation, and the nodes' answers.
     fn ask_after(
         &self,
         op: Option<Op>,
@@ -337,7 +351,8 @@ impl Operators {
         self.outcomes(ops)?.into_iter().next().ok_or(NO_ANSWER)
     }
 
-    /// Proposes the operations in as few batches as possible, and waits for all.
+    /// Proposes the operations in as few batches as possible, and blocks until it has the outcome
+    /// of each.
     fn outcomes(&self, mut ops: Vec<Op>) -> Result<Vec<Outcome>, &'static str> {
         if self.cx.phase_now().has_lost_quorum() {
             return Err("no leader of the cluster answers");
@@ -361,7 +376,8 @@ impl Operators {
         .collect()
     }
 
-    /// Answers the questions in the log. `sent`: the last answers. To be called at each tick.
+    /// Proposes this node's answers to the open questions (`Op::Ask`) in the log. `sent` tracks the
+    /// previous batch of answers. Call this at each tick.
     pub fn answer_questions(&self, sent: &mut Sending) {
         let (questions, mut ops) = (&self.cx.replica.questions, Vec::new());
         for due in questions.due(self.cx.identity) {

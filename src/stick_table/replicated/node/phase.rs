@@ -1,85 +1,109 @@
-//! Where a node gets its answers from: the log, its own table, or nowhere yet.
+//! The phase of a node: whether it routes clients by the log, by its fallback table, or not at all.
 //!
-//! [`Phase::next`] is the only rule for that. The tick collects the [`Facts`], and everything else reads
-//! the result. `docs/ARCHITECTURE.md` draws the phases.
+//! At each tick, `Transitions::advance` collects the [`Facts`], and [`Phase::next`] computes the
+//! next phase from them. Three other places affect the phase:
+//!
+//! - `Fallback::restore` sets `Resuming` before the first tick, if the previous process had served
+//!   without a leader and had not finished rejoining the cluster.
+//! - `Transitions::enter` sets `AloneWaiting` while it prepares the fallback table, before it sets
+//!   `Alone`.
+//! - `Context::phase_now` returns [`Phase::after_pause`] if the process was paused since the last
+//!   tick. It does not store that phase.
+//!
+//! `docs/ARCHITECTURE.md` has a diagram of the phases.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::Duration;
 
-/// How long after the first lease other nodes may still announce claims.
+/// How long a starting node waits after its first lease, so that other nodes can announce that they
+/// have served clients without a leader.
 const ANNOUNCED_WITHIN: Duration = Duration::from_millis(200);
-/// How long nodes that have all just started wait for the log to agree with them, before one of them serves.
+/// How long nodes that start together wait for the log's group statuses to match their own. After
+/// this time, one of the nodes starts serving from its fallback table.
 const AGREED_WITHIN: Duration = Duration::from_secs(3);
-/// How long a node keeps its own statuses after its first lease, at most, until the log agrees with them.
-/// That is longer than the configuration of a dead node counts.
-const MAX_HOLD_BACK: Duration = Duration::from_secs(75);
-/// A node whose claims never end must not keep the others from serving.
+/// The maximum time for which a node with a lease keeps using its own group statuses, while it
+/// waits for the log to match them. This is longer than the 60 s after which a dead node's
+/// configuration is ignored.
+const MAX_WAIT_FOR_STATUSES: Duration = Duration::from_secs(75);
+/// The maximum time that a node stays in [`Phase::CatchingUp`] after its first lease. Without this
+/// limit, a peer that never finishes adding its clients to the log would keep this node from
+/// serving.
 const MAX_CATCHING_UP: Duration = Duration::from_secs(120);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Phase {
-    /// The process has had no lease yet. Clients wait.
+    /// The process has not had a lease yet. New connections wait.
     Starting,
-    /// The process before this one was alone, so its statuses count and not the log's. Clients wait.
+    /// The process has just started, and the previous process was serving without a leader. The
+    /// node uses its own group statuses instead of the log's. New connections wait.
     Resuming,
-    /// After a cold start, clients wait until the log has what other nodes have served alone.
+    /// After a start that is not an upgrade, new connections wait until the log has the clients
+    /// that other nodes have served without a leader.
     CatchingUp,
-    /// The log answers.
+    /// Normal operation: clients are routed by the replicated table.
     Joined,
-    /// The log answers, except for the clients in the own table. Each of those is claimed first.
+    /// A leader answers again, and clients are routed by the replicated table. A client that this
+    /// node served without a leader is first added to the log (claimed).
     Claiming,
-    /// No leader answers, and the own table does.
+    /// No leader answers, so the node routes clients by its local fallback table.
     Alone,
-    /// The own table counts, but clients wait: it is being prepared, or the process was paused and cannot
-    /// know whether a leader answers.
+    /// Open connections use the fallback table, but new connections wait. Either that table is
+    /// being prepared, or the process was paused and must first find out whether a leader answers.
     AloneWaiting,
-    /// No leader answers, and clients are reset.
+    /// No leader answers, and new connections are reset (`no_quorum = "refuse"`).
     Refusing,
 }
 
-/// What a node knows about the leader.
+/// Whether the leader has been answering this node's proposals.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Leader {
-    /// It has answered in this phase, within `no_quorum_after`.
+    /// A proposal was answered during the current phase, and within the last `no_quorum_after`.
     Answers,
-    /// Nothing was answered for `no_quorum_after`.
+    /// No leader has answered for `no_quorum_after`.
     Silent,
-    /// It is too early to say.
+    /// There is no recent answer from a leader, but `no_quorum_after` has not passed either.
     Unknown,
-    /// This process has just been paused, so all that it has found is old.
+    /// This process has just woken from a pause, so its earlier observations of the leader are
+    /// outdated.
     Forgotten,
 }
 
-/// What the other running nodes have announced in the log.
+/// A summary of what the other running nodes have announced in the log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Others {
-    /// One has served clients alone that the log lacks.
+    /// Whether another node has served clients without a leader, and has not added them all to the
+    /// log yet.
     pub have_claims: bool,
-    /// One answers clients.
+    /// Whether another node is serving clients.
     pub serve: bool,
-    /// One that has claims has a lower id than this node.
+    /// Whether a node with a lower id than this node still has clients to add to the log. That node
+    /// starts serving first.
     pub go_first: bool,
 }
 
-/// A node at one moment.
+/// The inputs from which [`Phase::next`] computes a node's next phase.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Facts {
-    /// `no_quorum = "assign"`
+    /// Whether `no_quorum` is `"assign"`, so that the node may serve without a leader.
     pub assigns: bool,
-    /// The process has not taken over from another one.
+    /// Whether the process was started from scratch, and not by an upgrade.
     pub is_cold: bool,
-    /// The replica has all that this node can get without a leader.
+    /// Whether the replica is ready to route by: it has all the state that this node can get
+    /// without a leader.
     pub has_table: bool,
-    /// This node has served alone, and has not finished its claims.
+    /// Whether this node has served without a leader, and has not finished adding those clients to
+    /// the log.
     pub has_absence: bool,
     pub leader: Leader,
-    /// With a lease: the time since the first one of this process, or of this absence.
+    /// The time since the first lease after the process started or last began to serve without a
+    /// leader. `None` if the node has no lease now.
     pub leased_for: Option<Duration>,
-    /// The log would take no client from a server that this node finds well, or a majority has run
-    /// without this node.
+    /// Whether the node can switch to the log's group statuses: they disable no group that this
+    /// node finds usable, or a majority kept running without this node.
     pub log_agrees: bool,
-    /// `None` in a cluster of one.
+    /// The other nodes' announcements. `None` if the node is past its start, has no peers, or
+    /// cannot rely on the announcements of older peers.
     pub others: Option<Others>,
 }
 
@@ -103,10 +127,11 @@ impl Phase {
             facts.leader == Leader::Silent,
             facts.leader == Leader::Answers,
         );
-        let may_rejoin = |leased_for| facts.log_agrees || leased_for >= MAX_HOLD_BACK;
+        let may_rejoin = |leased_for| facts.log_agrees || leased_for >= MAX_WAIT_FOR_STATUSES;
         match (self, facts.leased_for) {
             (Resuming, _) if !facts.assigns => Starting,
-            // Without a table there is no quorum to be lost. An upgrade has connections, and cannot wait.
+            // Before the first lease, serve alone only if there is a table to route by. After an
+            // upgrade, do not wait for `no_quorum_after`, because there are open connections.
             (Starting | Resuming, None) => {
                 let is_due = is_silent || (self == Resuming && !facts.is_cold);
                 if facts.assigns && facts.has_table && is_due {
@@ -138,27 +163,31 @@ impl Phase {
         }
     }
 
-    /// Whatever a node has found before a pause, its clients wait for a leader again.
+    /// Returns the phase after the process has woken from a pause. A loss of quorum from before the
+    /// pause no longer applies, so new connections wait for a leader again.
     pub(super) fn after_pause(self) -> Phase {
         match self {
             Phase::Alone => Phase::AloneWaiting,
-            // It has an empty own table, unless `no_quorum` has changed.
+            // Use `Claiming` and not `Joined`, because the fallback table may still have clients if
+            // `no_quorum` has changed. Normally that table is empty.
             Phase::Refusing => Phase::Claiming,
             other => other,
         }
     }
 
-    /// The process has answered no client yet.
+    /// Returns whether the process is still starting, and has not routed any client yet.
     pub fn is_starting(self) -> bool {
         matches!(self, Phase::Starting | Phase::Resuming | Phase::CatchingUp)
     }
 
-    /// Open connections, commands and listings go by the own table.
+    /// Returns whether open connections, operators' commands and listings use the fallback table
+    /// instead of the log.
     pub fn is_alone(self) -> bool {
         matches!(self, Phase::Alone | Phase::AloneWaiting)
     }
 
-    /// This node's own file, orders and checks decide about the statuses of groups.
+    /// Returns whether the statuses of groups come from this node's own configuration, orders and
+    /// health checks instead of the log.
     pub fn decides_alone(self) -> bool {
         self.is_alone() || self == Phase::Resuming
     }
@@ -169,8 +198,9 @@ impl Phase {
 }
 
 impl Facts {
-    /// Whether a node that the log does not agree with has to serve, because no other node does. Of
-    /// several such nodes only one begins, so that new clients get one server.
+    /// Returns whether a starting node must serve from its fallback table, because the log's
+    /// statuses differ from its own and no other node serves. If several nodes are in this state,
+    /// only the one with the lowest id begins, so that a new client gets only one server.
     fn must_serve(&self, leased_for: Duration) -> bool {
         let others = self.others.unwrap_or_default();
         let is_first = !others.go_first && leased_for >= AGREED_WITHIN;
@@ -183,7 +213,7 @@ impl Facts {
     }
 }
 
-/// The phase of a node, for all threads. Reading it takes no lock.
+/// A node's current phase, shared between threads. Reading it takes no lock.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct SharedPhase(Arc<AtomicU8>);
 
@@ -202,7 +232,8 @@ mod tests {
     use super::Phase::*;
     use super::*;
 
-    /// A cold start of a node of a pair, which has read its log and knows no leader.
+    /// The facts for one of two nodes after a cold start: the node has read its log, and has found
+    /// no leader yet.
     const COLD: Facts = Facts {
         assigns: true,
         is_cold: true,
@@ -231,7 +262,7 @@ mod tests {
         }
     }
 
-    /// Every combination, with times on both sides of each limit.
+    /// Yields every combination of facts, with lease times on both sides of each time limit.
     fn all_facts() -> impl Iterator<Item = Facts> {
         use Leader::*;
         let times = [None, Some(0), Some(1), Some(4), Some(80), Some(130)];
@@ -254,7 +285,7 @@ mod tests {
         })
     }
 
-    /// The phase in which a node stays while nothing changes.
+    /// Returns the phase that a node ends up in if `facts` do not change.
     fn settled(mut phase: Phase, facts: &Facts) -> Phase {
         for _ in Phase::ALL {
             phase = phase.next(facts);

@@ -1,7 +1,8 @@
-//! Sends operations to the log, and passes each result to what asked for it.
+//! Sends operations to the log, and passes each result to the part of the node that queued the
+//! operation.
 //!
-//! Operations wait in a queue while earlier batches have no answer yet, so that many of them share
-//! one proposal and one sync.
+//! Operations wait in a queue while earlier batches are unanswered, so that many operations share
+//! one proposal and one disk sync.
 
 use std::collections::VecDeque;
 use std::sync::atomic::Ordering;
@@ -25,83 +26,90 @@ use super::reports::Report;
 use super::stats::{Latency, count};
 use super::{Node, lock};
 
-/// With this many batches unanswered, further operations gather in the queue, until an answer or the
-/// next tick. Each batch costs every node a write, a sync and several wake-ups.
+/// While this many batches are unanswered, new operations collect in the queue until an answer
+/// arrives or the next tick runs. Batching matters because each batch costs every node a write, a
+/// sync and several wake-ups.
 const GATHER_ABOVE: usize = 1;
-/// The most batches without an answer. Reports about connections must not wait for the answers to
-/// lookups, or entries would expire under open connections.
+/// The number of unanswered batches at which even the tick stops sending queued operations. The
+/// limit is high so that activity reports do not wait behind lookups, which could let sticks with
+/// open connections expire.
 pub(super) const MAX_UNANSWERED: usize = 256;
-/// The most operations in a batch.
+/// The maximum number of operations that this node puts into one batch.
 const MAX_BATCH_OPS: usize = 512;
-/// The most key bytes in a batch, unless a single operation has more.
+/// The maximum total size of the client keys in one batch. A single larger operation is still sent.
 const MAX_BATCH_KEY_BYTES: usize = 256 * 1024;
-/// How long a batch is tried. Waiting connections give up earlier.
+/// The time after which an unanswered batch fails. Connections that wait for the batch time out
+/// earlier.
 const PROPOSAL_TIMEOUT_MS: u64 = 30_000;
 
-/// Between two looks at something that an operator or a stop waits for.
+/// The polling interval while an operator's command or a shutdown waits for the log.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 static FAILED: RateLimit = RateLimit::new();
 
-/// An operation on its way to the log.
+/// An operation that waits to be sent to the log, with the recipient of its result.
 #[derive(Debug)]
 pub(super) struct QueuedOp {
     pub op: Op,
     pub purpose: Purpose,
 }
 
-/// What an operation was sent for: decides who gets its result.
+/// The reason why an operation was sent. It determines which part of the node handles the result.
 #[derive(Debug)]
 pub(super) enum Purpose {
-    /// Connections wait for this lookup.
+    /// A lookup of a client's group, which connections are waiting for.
     Lookup { key: Key, kind: LookupKind },
-    /// Moves the entry of a connection to another group.
+    /// A move of a new stick to another group. The connection `waiter` waits for the result.
     Move {
         key: Key,
         serial: u64,
         waiter: Waiter,
     },
-    /// No connection of this node got connected on the entry.
+    /// The release of a new stick with which no connection of this node was established.
     GiveUp { key: Key, serial: u64 },
-    /// The use of an entry.
+    /// A report about a client's activity or open connections.
     Report {
         key: Key,
         serial: u64,
         report: Report,
     },
-    /// A client that was served alone, as it was when it was claimed.
+    /// A claim: adds a client that this node served without a leader. The value is the client's
+    /// state when the claim was sent.
     Claim(Use),
-    /// A [`Submission`].
+    /// An operation whose outcome is sent to the caller's [`Submission`].
     Submission(Sender<Outcome>),
-    /// Nothing depends on the result.
+    /// An operation whose result is ignored. It is not repeated if it fails.
     Notice,
-    /// The same, but it is sent until the log has it.
+    /// An operation whose result is ignored, but which is repeated until the log has applied it.
     Repeated,
 }
 
-/// Submitted operations, until the log has answered or certainly will not.
+/// A handle to operations that were proposed to the log, for finding out when the proposal has
+/// finished.
 #[derive(Debug)]
 pub struct Submission(Receiver<Outcome>);
 
 impl Submission {
-    /// Whether there is nothing left to wait for.
+    /// Returns whether the proposal has finished: the log has answered, or the proposal has failed.
     pub fn is_done(&self) -> bool {
         !matches!(self.0.try_recv(), Err(TryRecvError::Empty))
     }
 }
 
-/// Submits operations of one kind, one batch at a time. The caller compares the log with what it wants each
-/// time, so nothing has to be repeated.
+/// Keeps at most one batch of operations in flight for one caller. Failed batches are not retried
+/// here: the caller compares the log with the desired state each time, and so produces the
+/// operations again.
 #[derive(Debug, Default)]
 pub(crate) struct Sending(Option<Submission>);
 
 impl Sending {
-    /// Whether the last batch is done.
+    /// Returns whether the previous batch has finished, so that a new batch can be sent.
     pub fn is_free(&self) -> bool {
         self.0.as_ref().is_none_or(Submission::is_done)
     }
 
-    /// Submits the operations, unless there are none or the last batch is not done.
+    /// Proposes as many of `ops` as fit into one batch. Does nothing if `ops` is empty, or the
+    /// previous batch is still in flight.
     pub fn send(&mut self, node: &Node, ops: Vec<Op>) {
         self.send_by(&node.proposer, ops);
     }
@@ -114,10 +122,10 @@ impl Sending {
     }
 }
 
-/// The operations on their way to the log.
+/// Queues this node's operations, and proposes them to the log in batches.
 pub(super) struct Proposer {
     cx: Arc<Context>,
-    /// Gets the results.
+    /// The node that handles the results of the operations.
     node: Weak<Node>,
     queue: Mutex<QueueState>,
     pub latency: Latency,
@@ -126,7 +134,7 @@ pub(super) struct Proposer {
 #[derive(Debug, Default)]
 struct QueueState {
     waiting: VecDeque<QueuedOp>,
-    /// Batches without an answer.
+    /// The number of proposed batches that have no answer yet.
     unanswered: usize,
 }
 
@@ -145,8 +153,8 @@ impl Proposer {
         self.cx.replica.bell.ring();
     }
 
-    /// Takes the next batch, which counts as unanswered from now on. None if nothing waits, or if
-    /// `limit` batches have no answer yet.
+    /// Takes the next batch from the queue, and counts it as unanswered. Returns `None` if the
+    /// queue is empty, or if `limit` batches are unanswered already.
     fn next_batch(&self, limit: usize) -> Option<Vec<QueuedOp>> {
         let mut state = self.lock();
         if state.waiting.is_empty() || state.unanswered >= limit {
@@ -157,7 +165,7 @@ impl Proposer {
         Some(state.waiting.drain(..count).collect())
     }
 
-    /// The number of operations that wait, and of batches without an answer.
+    /// Returns the number of queued operations and the number of unanswered batches.
     pub fn lengths(&self) -> (usize, usize) {
         let state = self.lock();
         (state.waiting.len(), state.unanswered)
@@ -167,12 +175,14 @@ impl Proposer {
         lock(&self.queue)
     }
 
-    /// Proposes what waits in the queue, unless more should gather there first.
+    /// Proposes the queued operations now, unless an earlier batch is still unanswered. In that
+    /// case the operations stay queued, to form a larger batch.
     pub fn propose_queued(&self) {
         self.propose_queued_up_to(GATHER_ABOVE);
     }
 
-    /// Proposes what waits in the queue while fewer than `limit` batches have no answer.
+    /// Proposes queued operations until the queue is empty or `limit` batches are unanswered. Does
+    /// nothing until this process's configuration is in the log.
     pub fn propose_queued_up_to(&self, limit: usize) {
         while self.cx.registration.is_stated()
             && let Some(batch) = self.next_batch(limit)
@@ -181,7 +191,8 @@ impl Proposer {
         }
     }
 
-    /// Proposes a batch past the queue, even before the log knows this process.
+    /// Proposes a batch immediately, bypassing the queue, even if this process is not registered in
+    /// the log yet.
     pub fn propose_now(&self, batch: Vec<QueuedOp>) {
         self.lock().unanswered += 1;
         self.propose(batch);
@@ -194,7 +205,8 @@ impl Proposer {
         let version = self.cx.replica.version();
         let (mut ops, mut purposes) = (Vec::with_capacity(batch.len()), Vec::new());
         for QueuedOp { op, purpose } in batch {
-            // Some member may not understand it, or has not stated yet that it does.
+            // Downgrade or drop the operation if some member has not announced support for its
+            // version.
             let Some(op) = op.in_version(version) else {
                 continue;
             };
@@ -217,7 +229,8 @@ impl Proposer {
         let (body, ops) = (encode(&batch), batch.ops);
         let deadline = NodeTime(self.cx.runtime.boot_time().0 + PROPOSAL_TIMEOUT_MS);
         let number = self.cx.quorum.proposed(self.cx.runtime.running_time());
-        // The node's clock counts whole milliseconds, too coarse for the latency.
+        // Measure the latency with `Instant`, because the node's clock has only millisecond
+        // resolution.
         let proposed_at = Instant::now();
         let done = Box::new(move |result: Result<Bytes, ProposalError>| {
             if result.is_ok() {
@@ -257,7 +270,8 @@ impl Proposer {
                 }
                 self.propose_queued();
             }
-            // What must be repeated is sent by the next tick, not at once.
+            // Do not propose again right after a failure. The next tick sends the operations that
+            // must be repeated.
             Err(why) => {
                 count(&self.cx.counters.failures);
                 if let Some(left_out) = FAILED.admit(now) {
@@ -270,7 +284,8 @@ impl Proposer {
         }
     }
 
-    /// Proposes operations at once, even before the log knows this process.
+    /// Proposes operations immediately, bypassing the queue, even if this process is not registered
+    /// in the log yet.
     pub fn submit_ops(&self, ops: Vec<Op>) -> Submission {
         let (sender, receiver) = bounded(ops.len().max(1));
         let queued = ops.into_iter().map(|op| QueuedOp {
@@ -281,7 +296,8 @@ impl Proposer {
         Submission(receiver)
     }
 
-    /// The log's answer, if it comes within `timeout`.
+    /// Blocks until the next outcome of a submission arrives, and returns it. Returns `None` if the
+    /// proposal fails or `timeout` passes.
     pub fn wait_for(&self, Submission(outcome): &Submission, timeout: Duration) -> Option<Outcome> {
         let deadline = self.cx.runtime.running_time() + timeout;
         loop {
@@ -294,7 +310,8 @@ impl Proposer {
     }
 }
 
-/// How many of the first operations fit into one batch; at least one.
+/// Returns how many operations from the start of `ops` fit into one batch. The result is at least
+/// 1.
 pub(super) fn batch_length<'a>(ops: impl Iterator<Item = &'a Op>) -> usize {
     let mut key_bytes = 0;
     let fits = |op: &&Op| {
@@ -304,9 +321,9 @@ pub(super) fn batch_length<'a>(ops: impl Iterator<Item = &'a Op>) -> usize {
     ops.take(MAX_BATCH_OPS).take_while(fits).count().max(1)
 }
 
-/// Each result goes to the part that has asked for it.
+/// Methods that pass the result of each operation to the part of the node that queued it.
 impl Node {
-    /// An operation was applied at this index.
+    /// Handles the outcome of an operation that the log has applied at `index`.
     fn op_done(&self, index: Index, purpose: Purpose, outcome: Outcome) {
         match purpose {
             Purpose::Lookup { key, kind } => self.lookups.lookup_done(index, &key, kind, outcome),
@@ -333,17 +350,19 @@ impl Node {
                     self.lookups.retry_claimed(&claimed.key);
                 }
             }
-            // The one who submitted it may have stopped waiting.
+            // Ignore a send error: the submitter may have stopped waiting.
             Purpose::Submission(sender) => drop(sender.send(outcome)),
             Purpose::Notice | Purpose::Repeated => {}
         }
     }
 
-    /// Nobody knows whether an operation was applied, or will be.
+    /// Handles an operation whose proposal failed. The operation may still have been applied, or be
+    /// applied later.
     fn op_failed(&self, op: Op, purpose: Purpose) {
         match purpose {
             Purpose::Lookup { key, kind } => self.lookups.defer_lookup(&key, kind),
-            // No connection may use the entry before this is known.
+            // Send the operation again, because no connection may use the stick until the outcome
+            // is known.
             Purpose::Move { .. } | Purpose::GiveUp { .. } => {
                 self.proposer.push(QueuedOp { op, purpose });
             }

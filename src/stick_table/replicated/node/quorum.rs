@@ -1,11 +1,12 @@
-//! Whether a leader answers.
+//! Detects whether a leader answers this node.
 //!
-//! It is silent when nothing was answered for `no_quorum_after`, whatever the connections to other
-//! nodes show: proposals had no answer for that long or, if there were none, the lease was not
-//! renewed for that long. Only an answer ends that, so a node without a quorum keeps proposing.
+//! The leader is considered silent if proposals have had no answer for `no_quorum_after`. If there
+//! are no proposals, it is considered silent if the node has had no lease for that long. The state
+//! of the network connections to other nodes is ignored. An answered proposal is needed to end the
+//! silence, so a node without a quorum keeps proposing.
 //!
-//! Only time in which this process ran counts. After a pause the node cannot know whether the
-//! others were silent, so the time begins again.
+//! Only the time in which this process was running is measured. A paused node cannot tell whether
+//! the leader was silent, so the timer restarts after a pause.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -19,16 +20,18 @@ use super::phase::Leader;
 use super::runtime::Runtime;
 use crate::util::clock::Millis;
 
-/// Differences between the two clocks of a [`Moment`] that are no pause.
+/// The tolerance between the two clocks of a [`Moment`]. If they drift apart by no more than this,
+/// the process is not considered to have been paused.
 const INACCURACY_MS: i64 = 100;
 
-/// One moment by both clocks of a node.
+/// One instant, read from both clocks of a node. Comparing the two clocks reveals pauses of the
+/// process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Moment {
-    /// The clock of leases, which continues while the process is paused.
+    /// The time by the clock used for leases, which keeps running while the process is paused.
     pub boot: NodeTime,
-    /// The time in which the process ran. To be read after the other clock, or a thread that waits
-    /// for a CPU in between would look like a pause.
+    /// The time by the clock that stops while the process is paused. Read it after `boot`;
+    /// otherwise a thread that is descheduled between the two reads would look like a pause.
     pub running: Millis,
 }
 
@@ -43,7 +46,8 @@ impl Moment {
         Moment { boot, running }
     }
 
-    /// Grows by the length of every pause, and by nothing else.
+    /// Returns the difference between the two clocks. It grows by the length of each pause of the
+    /// process, and is otherwise constant.
     fn paused_ms(self) -> i64 {
         self.boot.0.wrapping_sub(self.running.0).cast_signed()
     }
@@ -51,18 +55,20 @@ impl Moment {
 
 #[derive(Debug)]
 pub(super) struct Quorum {
-    /// [`Moment::paused_ms`] at the last tick.
+    /// The value of [`Moment::paused_ms`] at the last tick. A higher value now means that the
+    /// process was paused.
     paused_ms: AtomicI64,
     seen: Mutex<Observations>,
 }
 
 #[derive(Debug)]
 struct Observations {
-    /// When anything was last answered, or this process started or last woke from a pause.
+    /// The time of the last answer to a proposal. It is also set when the process starts or wakes
+    /// from a pause.
     answered_at: Millis,
-    /// When this node last had a lease.
+    /// The last time at which this node had a lease.
     leased_at: Millis,
-    /// Proposals without an answer by number, with the time of each.
+    /// The send time of each unanswered proposal, by proposal number.
     proposals: BTreeMap<u64, Millis>,
     next_number: u64,
 }
@@ -80,17 +86,19 @@ impl Quorum {
         }
     }
 
-    /// Whether the process was paused since the last [`Quorum::accept_pauses`].
+    /// Returns whether the process was paused since the last call of [`Quorum::accept_pauses`].
     pub fn was_paused(&self, now: Moment) -> bool {
         now.paused_ms() > self.paused_ms.load(Ordering::Acquire) + INACCURACY_MS
     }
 
-    /// Call it once the phase allows for them: a loss from before a pause must never look like one of now.
+    /// Marks all pauses up to `now` as handled. Call this only after the phase has been updated for
+    /// those pauses, so that a loss of quorum from before a pause never looks current.
     pub fn accept_pauses(&self, now: Moment) {
         self.paused_ms.store(now.paused_ms(), Ordering::Release);
     }
 
-    /// Notes a proposal, and returns its number.
+    /// Records that a proposal was sent at `now`. Returns the number to pass to
+    /// [`Quorum::proposal_done`].
     pub fn proposed(&self, now: Millis) -> u64 {
         let mut seen = lock(&self.seen);
         let number = seen.next_number;
@@ -99,7 +107,8 @@ impl Quorum {
         number
     }
 
-    /// A proposal was answered, or given up without an answer.
+    /// Records that a proposal has finished. `is_answered` is `false` if it failed without an
+    /// answer.
     pub fn proposal_done(&self, number: u64, is_answered: bool, now: Millis) {
         let mut seen = lock(&self.seen);
         seen.proposals.remove(&number);
@@ -108,12 +117,13 @@ impl Quorum {
         }
     }
 
-    /// Whether a proposal has no answer yet.
+    /// Returns whether any proposal is still waiting for an answer.
     pub fn has_proposals(&self) -> bool {
         !lock(&self.seen).proposals.is_empty()
     }
 
-    /// To be called at each tick. Answers count only if they came after `since`.
+    /// Returns whether a leader answers; `timeout` is `no_quorum_after`. Only an answer after
+    /// `since` yields [`Leader::Answers`]. Call this at each tick.
     pub fn observe(
         &self,
         now: Moment,
@@ -146,7 +156,7 @@ mod tests {
     use super::Leader::*;
     use super::*;
 
-    /// In a process that was never paused.
+    /// Returns the moment `ms` after the start of a process that was never paused.
     fn at(ms: u64) -> Moment {
         after_pause(ms, 0)
     }
@@ -181,7 +191,8 @@ mod tests {
         let first = quorum.proposed(at(1_000).running);
         assert_eq!(tick(&quorum, at(4_000), true), Unknown);
         assert_eq!(tick(&quorum, at(4_001), true), Silent);
-        // It was given up without an answer, and another one is out: still no leader answers.
+        // The first proposal fails while a second one is in flight. A failure is not an answer from
+        // a leader.
         let second = quorum.proposed(at(4_100).running);
         quorum.proposal_done(first, false, at(4_200).running);
         assert_eq!(tick(&quorum, at(4_300), true), Unknown);
@@ -204,7 +215,8 @@ mod tests {
         let quorum = Quorum::new(at(0));
         quorum.proposed(at(1_000).running);
         tick(&quorum, at(3_900), false);
-        // Paused for a minute, just before the leader would have counted as silent.
+        // The process is paused for a minute, just before the leader would have been considered
+        // silent.
         let woken = |ms| after_pause(ms, 60_000);
         assert!(quorum.was_paused(woken(4_090)));
         assert_eq!(tick(&quorum, woken(4_100), false), Forgotten);

@@ -1,10 +1,10 @@
-//! The registration of this process in the log.
+//! Tracks whether this process is registered in the log.
 //!
-//! A process registers by stating its configuration. From then on, the log relies on it to report its
-//! connections and to answer checks for idle entries. The leader unregisters a process that is
-//! silent; then the process has to state its configuration again.
+//! A process registers by writing its configuration to the log. From then on, the cluster relies on
+//! the process to report its connections and to answer idle checks. The leader unregisters a silent
+//! process, which must then write its configuration again.
 //!
-//! The statistics call a registration a session.
+//! In the statistics, a registration is called a session.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
@@ -13,14 +13,14 @@ use tcpffee_raft::ids::Index;
 use super::Identity;
 use crate::stick_table::replicated::agreed::{Agreed, AgreedMember};
 
-/// What the log is known to say about this process.
+/// Tracks whether this process is registered in the log, as far as this node has seen.
 #[derive(Debug)]
 pub(super) struct Registration {
     is_stated: AtomicBool,
-    /// The index at which this process was last unregistered.
+    /// The log index at which this process was last unregistered.
     ended_at: AtomicU64,
-    /// The last change of what is agreed on, by index, in which this process was seen to be
-    /// registered.
+    /// A cache for [`Registration::is_registered_in`]: the last `Agreed::index` at which this
+    /// process was found to be registered.
     seen_at: AtomicU64,
 }
 
@@ -33,29 +33,33 @@ impl Registration {
         }
     }
 
-    /// Whether the log has what this process states. Before that it proposes nothing else.
+    /// Returns whether this process's configuration is in the log. Until it is, queued operations
+    /// are not proposed.
     pub fn is_stated(&self) -> bool {
         self.is_stated.load(Ordering::Acquire)
     }
 
-    /// Returns the value before.
+    /// Records whether this process's configuration is in the log, and returns the previous value.
     pub fn set_stated(&self, is_stated: bool) -> bool {
         self.is_stated.swap(is_stated, Ordering::AcqRel)
     }
 
-    /// This process was unregistered at this index. Returns whether that is news.
+    /// Records that this process was unregistered at log index `index`. Returns `true` if that was
+    /// not recorded before.
     pub fn note_end(&self, index: Index) -> bool {
         self.ended_at.fetch_max(index.0, Ordering::AcqRel) < index.0
     }
 
-    /// Whether a hold from this index has ended with a registration.
+    /// Returns whether this process was unregistered at or after log index `index`. If so, a hold
+    /// on a stick from that index has ended.
     pub fn has_ended_since(&self, index: Index) -> bool {
         index.0 <= self.ended_at.load(Ordering::Acquire)
     }
 
-    /// Whether the log counts on this process to report its connections. After a pause it may not,
-    /// until this node has stated its configuration again.
-    pub fn is_in(&self, agreed: &Agreed, own: Identity) -> bool {
+    /// Returns whether the process `own` is registered in `agreed`, so that the cluster relies on
+    /// it to report its connections. After a pause this may be `false` until the node has sent its
+    /// configuration again.
+    pub fn is_registered_in(&self, agreed: &Agreed, own: Identity) -> bool {
         let index = agreed.index.0;
         if self.seen_at.load(Ordering::Relaxed) == index {
             return true;
@@ -70,7 +74,8 @@ impl Registration {
 }
 
 impl Agreed {
-    /// What the log says about a process, if it is registered and counts.
+    /// Returns the member of `process`, if that very process is registered and has not been
+    /// declared absent.
     pub(crate) fn registration_of(&self, process: Identity) -> Option<&AgreedMember> {
         let member = self.members.get(&process.node);
         member.filter(|it| it.boot == process.boot && it.present && it.is_registered)

@@ -1,7 +1,8 @@
-//! Reports to the log which entries this node's connections use.
+//! Reports to the log which sticks this node's connections use.
 //!
-//! Short activity renews an entry; an entry whose connection stays open is held. Reports are sent
-//! in batches, a few times per `expiration`, and repeated until the log acknowledges them.
+//! A short connection renews its stick. A connection that stays open makes the node hold the stick,
+//! which keeps the stick from expiring. Reports are sent in batches, a few times per `expiration`,
+//! and are repeated until the log acknowledges them.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -19,25 +20,26 @@ use super::proposals::{POLL_INTERVAL, Proposer, Purpose, QueuedOp, Sending};
 use super::records::{Hold, LocalEntry, RECORDS_PER_LOCK, Records, Shard};
 use super::stats::count;
 
-/// How long a stopping node waits until the log has its last reports.
+/// The maximum time that a stopping node waits for the log to confirm its last activity reports.
 const LAST_REPORTS_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// What the log is told about an entry.
+/// A report to the log about the use of one stick on this node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Report {
-    /// A connection was active at this time.
+    /// A connection of the client was active at this log time.
     Activity(LogTime),
-    /// The same, but no connection of this node was established.
+    /// The client was active at this log time, but no server has answered it on this node.
     Unanswered(LogTime),
-    /// The same for a connection that has had data in both directions.
+    /// A connection that carried data in both directions was active at this log time.
     Exchanged(LogTime),
-    /// Connections are open.
+    /// The client has open connections on this node, so its stick must not expire.
     Held,
-    /// No connection has been open since this time.
+    /// The client's last connection on this node closed at this log time, so the node no longer
+    /// holds the stick.
     Released(LogTime),
 }
 
-/// Tells the log about this node's connections.
+/// Reports the activity and the open connections of this node's clients to the log.
 pub(super) struct Reports {
     cx: Arc<Context>,
     records: Arc<Records>,
@@ -55,7 +57,8 @@ impl Reports {
         }
     }
 
-    /// Reports everything that the log does not know about this node's connections.
+    /// Sends a report for every key whose activity or open connections have not been reported to
+    /// the log yet.
     pub fn report_all(&self) {
         for shard in self.records.shards() {
             let mut due = std::mem::take(&mut lock(shard).due);
@@ -70,10 +73,11 @@ impl Reports {
         self.proposer.propose_queued();
     }
 
-    /// Reports the entries that were used for the first time. Returns how many records wait for
-    /// [`Reports::report_all`], or 0 if none was added since the last call.
+    /// Queues a report for each stick that has just had its first established connection. Returns
+    /// the number of keys that wait for [`Reports::report_all`], or 0 if no key was added since the
+    /// last call.
     pub fn report_first_uses(&self) -> usize {
-        if !self.records.take_news() {
+        if !self.records.take_has_new_reports() {
             return 0;
         }
         let mut waiting = 0;
@@ -93,7 +97,8 @@ impl Reports {
         waiting
     }
 
-    /// Reports what the log does not know about one record, if anything.
+    /// Queues a report for the record in `slot` if it has unreported changes. Otherwise removes the
+    /// record if it is unused.
     pub fn report(&self, shard: &mut Shard, slot: u32) {
         let latest = self.cx.latest_time();
         let Some(record) = shard.record_mut(slot) else {
@@ -109,7 +114,8 @@ impl Reports {
         let is_changing = entry.hold == Hold::Changing;
         let report = report.map(|report| (record.key.clone(), report));
         if is_changing {
-            // The log's answer may take long: activity in the meantime is reported too.
+            // Keep the record due while a hold or release is in flight. The answer may take long,
+            // and activity in the meantime must be reported too.
             shard.mark_due(slot);
         }
         match report {
@@ -118,7 +124,8 @@ impl Reports {
         }
     }
 
-    /// Reports a connection that has had data in both directions, with the activity so far.
+    /// Queues a report that a connection of the record in `slot` has carried data in both
+    /// directions. The report includes the time of the last activity.
     pub fn report_exchange(&self, shard: &mut Shard, slot: u32) {
         if let Some(record) = shard.record_mut(slot)
             && let Some(entry) = &mut record.entry
@@ -167,7 +174,7 @@ impl Reports {
         self.proposer.push(QueuedOp { op, purpose });
     }
 
-    /// The log has applied a report at this index.
+    /// Updates the key's record after the log has applied a report at `index`.
     pub fn report_done(
         &self,
         index: Index,
@@ -178,7 +185,8 @@ impl Reports {
     ) {
         self.change_reported(key, serial, |entry| {
             if *outcome != Outcome::Done {
-                // The log has no such entry any more. Its connections continue and hold nothing.
+                // The log no longer has this stick, so drop it from the record. Its connections
+                // continue without a stick.
                 count(&self.cx.counters.lost);
                 return false;
             }
@@ -192,7 +200,7 @@ impl Reports {
                 }
                 Report::Held => {
                     count(&self.cx.counters.holds);
-                    // When this process was unregistered, its earlier holds were removed.
+                    // The hold is gone if this process was unregistered after the report.
                     let is_held = !self.cx.registration.has_ended_since(index);
                     entry.hold = if is_held { Hold::Yes } else { Hold::No };
                 }
@@ -204,8 +212,8 @@ impl Reports {
             }
             true
         });
-        // If its connections have closed in the meantime, the entry is released at once: a held
-        // entry cannot be evicted from a full table.
+        // Release the stick at once if its connections closed while the hold was in flight, because
+        // a full table cannot evict a held stick.
         if report == Report::Held
             && let Some((mut shard, slot)) = self.records.find(key)
             && shard
@@ -216,7 +224,8 @@ impl Reports {
         }
     }
 
-    /// Nobody knows whether the log got the report: it is sent again.
+    /// Handles a report whose proposal failed: marks the key's record so that the report is sent
+    /// again.
     pub fn report_failed(&self, key: KeyRef<'_>, serial: u64, report: Report) {
         self.change_reported(key, serial, |entry| {
             match report {
@@ -231,14 +240,16 @@ impl Reports {
         }
     }
 
-    /// Whether a hold or a release has failed since the last call. That cannot wait for the regular reports: the
-    /// log may hold a client at a dead server.
+    /// Returns whether a hold or release of a stick has failed since the last call. The retry must
+    /// not wait for the regular reports, because a leftover hold can keep a client at a dead
+    /// server.
     pub fn take_unknown_holds(&self) -> bool {
         self.has_unknown_holds.swap(false, Ordering::Acquire)
     }
 
-    /// Changes the entry that a report was about, if the record still uses it. The record forgets
-    /// the entry if `change` returns false.
+    /// Calls `change` on the local state of the stick that a report was about, if the key's record
+    /// still has the stick with this `serial`. If `change` returns `false`, the stick is dropped
+    /// from the record.
     fn change_reported(
         &self,
         key: KeyRef<'_>,
@@ -263,7 +274,8 @@ impl Reports {
         shard.remove_if_unused(slot);
     }
 
-    /// Whether no connection is open here on this version of an entry. If one is, the log is told.
+    /// Returns whether this node has no open connection with this version of the stick. If it has
+    /// one, also queues a report that holds the stick.
     fn is_idle_here(&self, key: KeyRef<'_>, version: Index) -> bool {
         let Some((mut shard, slot)) = self.records.find(key) else {
             return true;
@@ -282,9 +294,10 @@ impl Reports {
         false
     }
 
-    /// What saves an entry without open connections from its eviction or an import, if this node has a reason: a
-    /// session still uses it, or the log has not heard of the client's first answer.
-    fn objection(&self, key: &Key, version: Index) -> Option<Op> {
+    /// Returns a renewal that protects a stick without open connections from a pending eviction or
+    /// move, if the stick is still needed here. That is the case if a UDP session or a connect
+    /// still uses the stick, or if the server's first answer has not reached the log yet.
+    fn protective_renewal(&self, key: &Key, version: Index) -> Option<Op> {
         let (shard, slot) = self.records.find(key.as_ref())?;
         let entry = shard.entry(slot).filter(|entry| entry.version == version)?;
         let is_unanswered = entry.may_be_unanswered && self.cx.replica.is_unanswered(key.as_ref());
@@ -309,8 +322,9 @@ impl Reports {
             .then_some(op)
     }
 
-    /// The log asks which of some entries have connections here. This node reports those first.
-    /// Once the log knows them, it answers that there are no others.
+    /// Answers the pending idle check, in which each node reports which of the listed sticks have
+    /// open connections. First holds the sticks that have connections here. Once the log has those
+    /// holds, a later call sends `Op::Checked`.
     pub fn answer_idle_check(&self, sending: &mut Sending) {
         if !sending.is_free() {
             return;
@@ -318,21 +332,22 @@ impl Reports {
         let Some(check) = self.cx.replica.idle_check(self.cx.identity.node) else {
             return;
         };
-        // All of them: looking at an entry reports its connections.
+        // Visit every stick without stopping early, because `is_idle_here` also queues the holds.
         let entries = check.entries.iter();
         let in_use = entries.filter(|(key, version)| !self.is_idle_here(key.as_ref(), *version));
         if in_use.count() > 0 || self.cx.has_to_close() {
             return;
         }
-        // In front of the answer, in its batch. If they don't all fit, the next answer has the rest.
+        // Put the renewals before `Op::Checked` in the same batch. If the batch is too small,
+        // `Op::Checked` is cut off, and a later call sends the rest.
         let entries = check.entries.iter();
-        let objections = entries.filter_map(|(key, version)| self.objection(key, *version));
-        let ops = objections.chain([Op::Checked(check.upto)]);
+        let renewals = entries.filter_map(|(key, version)| self.protective_renewal(key, *version));
+        let ops = renewals.chain([Op::Checked(check.upto)]);
         sending.send_by(&self.proposer, ops.collect());
     }
 
-    /// This process was unregistered at this index: the log holds no entries for it, until it has
-    /// reported them again.
+    /// Handles the unregistration of this process at log index `index`. The log has ended the
+    /// process's holds on sticks, so this marks each held stick to be reported again.
     pub fn note_unregistered(&self, index: Index) {
         if !self.cx.registration.note_end(index) {
             return;
@@ -341,7 +356,7 @@ impl Reports {
         self.records.for_each_slot(|shard, slot| {
             let entry = shard.entry_mut(slot);
             if let Some(entry) = entry.filter(|entry| entry.hold == Hold::Yes) {
-                entry.hold = Hold::Unknown; // it may be newer than that index
+                entry.hold = Hold::Unknown; // not `No`: the hold may be newer than `index`
                 shard.mark_due(slot);
             }
         });
@@ -359,14 +374,14 @@ impl Reports {
     }
 }
 
-/// What the log does not know of an entry, if anything. It counts as sent from now on. `latest` is
-/// the latest that the log's time may be.
+/// Returns the next report that the log needs about `entry`, if any, and marks that report as sent.
+/// `latest` is an upper bound for the current log time.
 fn next_report(entry: &mut LocalEntry, latest: LogTime) -> Option<Report> {
     if entry.is_fallback() || mutated!(HoldsNothing) {
         return None;
     }
     if entry.hold == Hold::Changing && entry.open > 0 {
-        // The log may not hold it yet: open connections count as activity.
+        // Treat open connections as activity, because the hold may not have reached the log yet.
         entry.note_activity(latest);
     }
     let report = match (entry.hold, entry.open) {
@@ -395,7 +410,8 @@ fn next_report(entry: &mut LocalEntry, latest: LogTime) -> Option<Report> {
     Some(report)
 }
 
-/// Whether there is something that the log does not know and that is not on its way.
+/// Returns whether `entry` has activity or a change of its hold that must still be reported.
+/// Returns `false` while a hold or release is in flight.
 fn has_unreported(entry: &LocalEntry) -> bool {
     match entry.hold {
         Hold::Changing => false,

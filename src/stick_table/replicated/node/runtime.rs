@@ -1,4 +1,4 @@
-//! What a node needs from the process around it.
+//! The interface through which a cluster node uses the rest of the process.
 
 use bytes::Bytes;
 use tcpffee_raft::ids::NodeTime;
@@ -10,39 +10,47 @@ use crate::stick_table::question::Question;
 use crate::stick_table::route::Route;
 use crate::util::clock::Millis;
 
-/// Clocks, Raft, the proxy, the log.
+/// Gives a cluster node access to the clocks, to Raft, to the proxy and to logging.
 pub(crate) trait Runtime: Send + Sync {
-    /// The clock of leases. It continues while the process is paused.
+    /// Returns the time by the clock used for leases, which keeps running while the process is
+    /// paused.
     fn boot_time(&self) -> NodeTime;
-    /// The time in which this process ran. Use it to judge whether others are silent.
+    /// Returns the time by a clock that stops while the process is paused. Use this clock to judge
+    /// whether other nodes are silent.
     fn running_time(&self) -> Millis;
-    /// Proposes a command to the stick table's log. `done` gets the result, in any thread.
+    /// Proposes a command to the stick table's log. `done` is called with the result, on any
+    /// thread.
     fn propose(&self, body: Bytes, version: u16, deadline: NodeTime, done: ReplyCallback);
-    /// Answers a connection that waits.
+    /// Delivers `route` to the waiting connection that `ticket` identifies.
     fn complete(&self, ticket: Ticket, route: Route);
-    /// Calls `look` with the groups of the configuration in force, once there is one.
+    /// Calls `look` with the groups of the current configuration. Does nothing if no configuration
+    /// is in force yet.
     fn with_groups(&self, look: &mut dyn FnMut(&Groups));
-    /// Logs something that people should know.
+    /// Writes a message for the operator to the process's log, as a warning if `is_warning` is set.
     fn note(&self, is_warning: bool, text: String);
-    /// The commands at the end of this node's log that it has not applied.
+    /// Returns the commands at the end of this node's Raft log that have not been applied yet.
     fn unapplied_commands(&self) -> Vec<Bytes> {
         Vec::new()
     }
-    /// Whether the process has started by itself, and not by an upgrade.
+    /// Returns whether the process was started from scratch, and not by an upgrade.
     fn has_started_cold(&self) -> bool {
         false
     }
-    /// Whether the replica has all that this node has stored, and no leader is bringing it up to date.
+    /// Returns whether the replica has been loaded with all the state stored on this node, and no
+    /// leader is reachable to update it.
     fn has_stored_table(&self) -> bool {
         false
     }
-    /// Whether the cluster's health checks would disable a group that this node finds well.
+    /// Returns whether the cluster's agreed health check results would disable a group that this
+    /// node's own checks find healthy.
     fn are_verdicts_outdated(&self) -> bool {
         false
     }
-    /// The node has another phase, or its absence has changed. Wakes the threads that follow them.
+    /// Wakes the threads that depend on the node's phase or on its [`Absence`](super::Absence).
+    /// Called when either has changed.
     fn phase_changed(&self) {}
-    /// The answer to a question about this node's connections; `None` if it cannot be given now.
+    /// Returns the number of this node's connections that match the question, and closes them if
+    /// the question demands it. Returns `None` if the connections cannot be counted now.
     fn answer(&self, _question: &Question) -> Option<u64> {
         Some(0)
     }

@@ -1,4 +1,4 @@
-//! What statistics show of a node.
+//! The counters and statistics of a cluster node.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -7,20 +7,20 @@ use crate::util::histogram::{self, Histogram};
 
 use super::{Node, Policy};
 
-/// Counts one more.
+/// Increments `counter` by one.
 pub(super) fn count(counter: &AtomicU64) {
     counter.fetch_add(1, Ordering::Relaxed);
 }
 
 macro_rules! counters {
     ($($(#[$doc:meta])* $name:ident,)*) => {
-        /// Counts since the start, by all threads.
+        /// The event counters of a cluster node since its start. All threads increment them.
         #[derive(Debug, Default)]
         pub struct Counters {
             $($(#[$doc])* pub $name: AtomicU64,)*
         }
 
-        /// Counters of a node in a cluster, since its start.
+        /// Event counts of a cluster node since its start.
         #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
         #[cfg_attr(test, derive(utoipa::ToSchema))]
         pub struct NodeCounts {
@@ -41,45 +41,49 @@ macro_rules! counters {
     };
 }
 
-// The names are those of the API.
+// These names appear as fields in the JSON API, so they must not change.
 counters! {
-    /// Connections answered from the replica.
+    /// Connections that this node routed by its own copy of the stick table.
     hits,
-    /// Connections that waited for the log's answer.
+    /// Connections that had to wait for the cluster to look up or assign their group.
     waits,
-    /// Lookups sent to the log.
+    /// Lookups of a client's group that this node sent to the cluster's leader.
     asks,
-    /// Connections refused, for whatever reason.
+    /// Connections that the stick table refused, for any reason.
     refusals,
-    /// Clients assigned without a leader.
+    /// New clients that this node assigned to a group while no leader answered.
     alone,
-    /// Clients assigned without a leader that had another group on another node. One group gave way.
+    /// Clients assigned without a leader that had a different group on another node. Only one of
+    /// the two groups was kept.
     yielded,
-    /// Renewals acknowledged by the log.
+    /// Confirmed reports of client activity, each of which postponed a stick's expiry.
     renewals,
-    /// Holds acknowledged by the log.
+    /// Confirmed reports that a client has open connections, which keep its stick from expiring.
     holds,
-    /// Releases acknowledged by the log.
+    /// Confirmed reports that a client's last open connection has closed, so that its stick can
+    /// expire again.
     releases,
-    /// Reports about sticks that the log did not have any more.
+    /// Activity reports for sticks that the cluster no longer had.
     lost,
-    /// Batches proposed.
+    /// Batches of operations that this node proposed to the Raft log.
     batches,
-    /// Operations in proposed batches.
+    /// Operations in all the batches that this node proposed.
     operations,
-    /// Batches without an answer.
+    /// Proposed batches that failed, for example because no answer arrived in time.
     failures,
-    /// How often the quorum was lost.
+    /// Times that this node lost the quorum: no leader answered for `no_quorum_after`.
     quorum_losses,
 }
 
-/// Upper bounds of the latency's buckets: from within one machine to beyond an election.
+/// The upper bounds of the buckets of the proposal latency histogram. They range from a round trip
+/// within one machine to more than the duration of an election.
 const LATENCY_BOUNDS_US: &[u64] = &[
     250, 500, 1_000, 2_500, 5_000, 10_000, 25_000, 50_000, 100_000, 250_000, 500_000, 1_000_000,
     2_500_000, 5_000_000, 10_000_000,
 ];
 
-/// How long batches took from the proposal to the answer, recorded by all threads.
+/// A histogram of the time from proposing a batch to receiving its answer. Any thread may record
+/// values.
 #[derive(Debug)]
 pub(super) struct Latency {
     counts: [AtomicU64; LATENCY_BOUNDS_US.len() + 1],
@@ -111,40 +115,42 @@ impl Latency {
     }
 }
 
-/// A node at one moment.
+/// The state and statistics of a cluster node at one moment.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeStats {
-    /// Whether it may answer from its replica.
+    /// Whether the node has a lease, which allows it to route clients by its own copy of the table.
     pub has_lease: bool,
-    /// Whether the log has what this process states.
+    /// Whether this process's configuration is in the log.
     pub is_stated: bool,
     /// Whether no leader has answered for `no_quorum_after`.
     pub has_lost_quorum: bool,
-    /// Why the cluster rejects it, so that it does not serve.
+    /// The reason why the cluster rejects the node, if it does. A rejected node serves no clients.
     pub rejected: Option<String>,
-    /// The configuration of its decisions.
+    /// The settings that control how the node routes clients.
     pub policy: Policy,
-    /// Operations that wait to be proposed.
+    /// The number of queued operations that have not been proposed yet.
     pub operations_waiting: u64,
-    /// Batches without an answer.
+    /// The number of proposed batches that have no answer yet.
     pub batches_out: u64,
-    /// Clients about which it knows more than its replica.
+    /// The number of clients for which the node keeps local state, such as open connections or
+    /// unreported activity.
     pub records: u64,
-    /// Memory for sticks that have changed since a snapshot began that is still being read.
+    /// The memory used for copies of sticks that changed while a snapshot is being written.
     pub snapshot_held_bytes: u64,
-    /// Counts since the start.
+    /// The node's event counts since its start.
     pub counts: NodeCounts,
-    /// How long batches took from the proposal to the answer.
+    /// A histogram of the time from proposing a batch to receiving its answer.
     pub latency: Histogram,
 }
 
 impl Node {
-    /// How long batches took from the proposal to the answer.
+    /// Returns a histogram of the time from proposing a batch to receiving its answer.
     pub fn latency(&self) -> Histogram {
         self.proposer.latency.read()
     }
 
-    /// Continues the counts of another process.
+    /// Adds the counts and latencies of the previous process to this node's, so that statistics
+    /// continue across an upgrade.
     pub fn continue_counts(&self, counts: &NodeCounts, latency: &histogram::Buckets) {
         self.cx.counters.add(counts);
         for (count, more) in self.proposer.latency.counts.iter().zip(&latency.counts) {
@@ -156,7 +162,7 @@ impl Node {
             .fetch_add(latency.sum_us, Ordering::Relaxed);
     }
 
-    /// Its statistics now.
+    /// Returns the node's current state and statistics.
     pub fn stats(&self) -> NodeStats {
         let (operations, batches) = self.proposer.lengths();
         let is_rejected = self.cx.is_rejected(self.cx.runtime.boot_time());

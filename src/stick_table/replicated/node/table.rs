@@ -1,4 +1,5 @@
-//! The node as the proxy's stick table. Each call goes to the replica, the log, or the node's own table.
+//! Implements the proxy's `StickTable` trait for a cluster node. Each call goes to the replica, to
+//! the log, or to the fallback table that the node uses without a leader.
 
 use std::time::Duration;
 
@@ -87,7 +88,8 @@ impl StickTable for Node {
     }
 
     fn is_movable(&self, assignment: Assignment) -> bool {
-        // Without a leader all nodes assign alike, so nothing is moved.
+        // Never move a stick without a leader, because all nodes must then choose the same group
+        // for a client.
         let is_agreed = self.cx.has_lease() && !self.cx.uses_fallback();
         is_agreed
             && self
@@ -215,7 +217,8 @@ impl StickTable for Node {
 }
 
 impl Node {
-    /// Why [`StickTable::route`] refuses every client now, if it does.
+    /// Returns the reason why [`StickTable::route`] currently refuses every client, or `None` if it
+    /// does not.
     pub(crate) fn refusal_of_all(&self) -> Option<Refusal> {
         let rejected = self
             .cx
@@ -224,7 +227,8 @@ impl Node {
         rejected.or((self.phase() == Phase::Refusing).then_some(Refusal::NoQuorum))
     }
 
-    /// `is_exchange`: the connection had data in both directions.
+    /// Records that an established connection has closed. `is_exchange` is `true` if the connection
+    /// carried data in both directions.
     fn close(&self, entry: EntryRef, is_exchange: bool, at: Millis) {
         let own = self
             .fallback

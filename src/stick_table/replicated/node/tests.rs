@@ -1,4 +1,4 @@
-//! One node, called directly.
+//! Tests that call the methods of one cluster node directly.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -56,7 +56,7 @@ fn many_records_are_reported_at_the_next_tick_and_fewer_wait_for_their_time() {
     let mut world = World::new(0, 3, 1, CALM);
     world.run(1_000);
     let host = &mut world.hosts[0];
-    // The time stands still from here on, so no further report is due.
+    // The simulated clock does not advance from here on, so no regular report becomes due.
     host.node.tick(&mut host.tick);
     let before = host.node.records.len();
     let mut records_after_a_tick = |clients: std::ops::Range<usize>| {

@@ -1,5 +1,5 @@
-//! What a node does every [`TICK_MS`]: it follows its phase, repeats lookups, reports connections,
-//! and answers the log's checks for idle entries.
+//! The work that a node does every [`TICK_MS`]: it updates its phase, retries lookups, reports
+//! client activity, and answers the log's idle checks.
 
 use std::time::Duration;
 
@@ -11,44 +11,51 @@ use super::transitions::TransitionState;
 use super::{Node, Phase};
 use crate::config::NoQuorum;
 
-/// How often [`Node::tick`] is to be called, in milliseconds.
+/// The interval at which [`Node::tick`] must be called, in milliseconds.
 pub const TICK_MS: u64 = 20;
-/// How often connections are reported in the shortest `expiration`.
+/// The number of times that client activity is reported to the log within the shortest
+/// `expiration`.
 const REPORTS_PER_EXPIRATION: u64 = 6;
-/// With so many unreported clients they are reported earlier: each takes three times the memory of its entry.
+/// The number of clients with unreported activity at which reports are sent early. This limits
+/// memory: the local record of an unreported client is three times as large as its stick.
 pub(super) const MAX_UNREPORTED: usize = 8_192;
 
-/// While no leader answers, an empty proposal is sent this often to find out whether one does.
+/// The interval between probes while no leader answers. A probe is an empty proposal that tests
+/// whether a leader is back.
 const PROBE_MS: u64 = 200;
-/// Deferred lookups are sent again when something agreed on has changed, and this often. Failed holds and
-/// releases are repeated at most this often.
+/// The interval at which deferred lookups are retried; they are also retried whenever the agreed
+/// state changes. It is also the minimum interval between retries of failed holds and releases of
+/// sticks.
 const RETRY_MS: u64 = 100;
-/// A lease that is not renewed for this long is followed by one such proposal. So `no_quorum_after`
-/// begins at once, and not at the end of the lease.
+/// If the lease has not been renewed for this long, the node sends one empty proposal as a probe.
+/// This starts the `no_quorum_after` timer right away, instead of at the end of the lease.
 const FIRST_PROBE_MS: u64 = 250;
 
-/// What [`Node::tick`] remembers between two calls.
+/// The state that [`Node::tick`] keeps between calls.
 #[derive(Debug, Default)]
 pub struct TickState {
-    /// This process has been registered. Reports about adopted connections would pile up before.
+    /// Whether this process has ever been registered in the log. Regular reports start only then;
+    /// before that, reports about connections taken over in an upgrade would pile up in the queue.
     was_stated: bool,
     reported_at: NodeTime,
     probed_at: NodeTime,
-    /// The end of the last lease, and when it was first seen.
+    /// The end time of the latest lease, and the time at which a tick first saw that lease.
     lease: Option<(NodeTime, NodeTime)>,
     transitions: TransitionState,
     claims: ClaimProgress,
     retried_at: NodeTime,
-    /// The last change of what is agreed on after which lookups were sent again.
+    /// The value of `Agreed::index` when deferred lookups were last retried.
     retried_after: Index,
-    /// The last answer to a check for idle entries.
+    /// Tracks this node's latest answer to an idle check, so that only one is in flight.
     idle_answer: Sending,
-    /// The last answers to operators' questions.
+    /// Tracks this node's latest batch of answers to operators' questions, so that only one is in
+    /// flight.
     answers: Sending,
 }
 
 impl Node {
-    /// Does what is due. To be called by one thread, every [`TICK_MS`].
+    /// Does the node's periodic work, such as updating the phase, retrying lookups and reporting
+    /// client activity. One thread must call this every [`TICK_MS`].
     pub fn tick(&self, state: &mut TickState) {
         let cx = &*self.cx;
         let now = cx.runtime.boot_time();
@@ -64,8 +71,8 @@ impl Node {
         if is_lost || !cx.has_lease() {
             cx.note_cut_off();
         }
-        // Without a lease the answers could not be used. Without a quorum all records are searched,
-        // so not at each tick either.
+        // Retry lookups only with a lease, which is needed to use the answers, or after the quorum
+        // is lost. Do not retry at every tick, because a retry without a quorum scans all records.
         let has_changed = is_new_phase || state.retried_after != agreed.index;
         let is_due = has_changed || now.since(state.retried_at) >= RETRY_MS;
         if is_due && (is_lost || cx.has_lease()) {
@@ -92,7 +99,8 @@ impl Node {
         self.proposer.propose_queued_up_to(MAX_UNANSWERED);
     }
 
-    /// How long no tick is needed, unless the replica's bell rings. `None`: there is work, or the lease may end.
+    /// Returns how long the tick thread may sleep, unless `Replica::bell` wakes it. Returns `None`
+    /// if it must keep ticking, because work is pending or the lease may end soon.
     pub(crate) fn time_to_next_duty(&self, state: &TickState) -> Option<Duration> {
         let now = self.cx.runtime.boot_time();
         let is_calm = self.phase() == Phase::Joined
@@ -109,7 +117,8 @@ impl Node {
             .max(TICK_MS)
     }
 
-    /// Asks whether a leader answers, if no other proposal does.
+    /// Sends an empty proposal to test whether a leader answers, if a probe is due and no other
+    /// proposal is in flight.
     fn probe(&self, state: &mut TickState, is_lost: bool, now: NodeTime) {
         if let Some(until) = self.cx.lease.until(now)
             && state.lease.is_none_or(|(known, _)| known != until)

@@ -1,5 +1,5 @@
-//! Takes a node from one [`Phase`] to the next: collects the facts, prepares the own table, and tells the
-//! other nodes and the operator.
+//! Moves a node from one [`Phase`] to the next. Collects the facts for that decision, prepares the
+//! fallback table, logs a lost or regained leader, and announces the node's state to its peers.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,8 +18,9 @@ use crate::stick_table::replicated::Roles;
 use crate::stick_table::replicated::ops::{CLAIMS, Op, STARTS};
 use crate::util::clock::Millis;
 
-/// A node that a leader answers has a lease within this time, unless it cannot follow the log, as with a failed
-/// disk. It cannot claim then, so no other node may wait for it.
+/// The time within which a node normally gets a lease once a leader answers. A node that takes
+/// longer cannot follow the log, for example because its disk has failed. It then withdraws its
+/// `Op::Claiming`, so that other nodes do not wait for its clients.
 const LEASED_WITHIN: Duration = Duration::from_secs(2);
 
 pub(super) struct Transitions {
@@ -28,18 +29,19 @@ pub(super) struct Transitions {
     fallback: Arc<Fallback>,
 }
 
-/// What [`Transitions`] remembers between two ticks.
+/// The state that [`Transitions`] keeps between ticks.
 #[derive(Debug, Default)]
 pub(super) struct TransitionState {
-    /// When the phase began.
+    /// The time at which the current phase began, or at which the process last woke from a pause.
     since: Millis,
-    /// The operator was told that no leader answers, and not yet that one does.
+    /// Whether the warning that no leader answers has been logged, and the recovery message has not
+    /// followed yet.
     has_warned: bool,
     announcement: Sending,
-    /// The last announcement of claims.
+    /// The value that this node last sent in `Op::Claiming`, if any.
     has_announced: Option<bool>,
-    /// Since when a leader has answered without giving a lease.
-    left_out_since: Option<Millis>,
+    /// The time since which a leader has been answering while this node has had no lease.
+    without_lease_since: Option<Millis>,
 }
 
 impl Transitions {
@@ -51,7 +53,8 @@ impl Transitions {
         }
     }
 
-    /// To be called at each tick. Returns whether the phase has changed.
+    /// Computes the node's next phase and enters it. Returns whether the phase has changed. Call
+    /// this at each tick.
     pub fn advance(&self, state: &mut TransitionState) -> bool {
         let (from, now) = (self.cx.phase.get(), Moment::of(&*self.cx.runtime));
         let facts = self.facts(from, now, state.since);
@@ -71,7 +74,8 @@ impl Transitions {
         to != from
     }
 
-    /// Whether the replica has all that this node can get without a leader.
+    /// Returns whether the replica is ready to route by: it has all the state that this node can
+    /// get without a leader.
     pub fn has_table(&self) -> bool {
         let assigns = self.cx.policy.load().no_quorum == NoQuorum::Assign;
         !self.cx.phase.get().is_starting()
@@ -79,7 +83,8 @@ impl Transitions {
             || (assigns && self.cx.runtime.has_stored_table())
     }
 
-    /// Whether clients wait for something that other nodes have to do first.
+    /// Returns whether this starting node has a leader, but makes clients wait until other nodes
+    /// have added their sticks or statuses to the log.
     pub fn is_behind_others(&self) -> bool {
         match self.cx.phase.get() {
             Phase::Resuming => self.cx.has_lease(),
@@ -105,7 +110,9 @@ impl Transitions {
         }
     }
 
-    /// If no majority has run, the log still has the statuses from before the absence.
+    /// Returns whether the log and this node agree on which groups are usable. They can differ
+    /// after the node has served alone: if no majority ran meanwhile, the log still has the old
+    /// statuses.
     fn has_same_statuses(&self) -> bool {
         let agreed = self.cx.replica.load_agreed();
         let is_same = |it: &Group| it.status().is_usable() == agreed.is_usable(it.stick_id);
@@ -121,7 +128,8 @@ impl Transitions {
     fn enter(&self, from: Phase, to: Phase) {
         let phase = &self.cx.phase;
         if to.is_alone() && !from.is_alone() {
-            // Events of open connections must reach the own table while it takes them over.
+            // Enter `AloneWaiting` first, so that events of open connections reach the fallback
+            // table while those connections are being moved into it.
             self.fallback.begin(|| phase.set(Phase::AloneWaiting));
         }
         let has_returned = from.is_alone() && !to.is_alone();
@@ -156,21 +164,23 @@ impl Transitions {
         }
     }
 
-    /// Without a leader this proposal waits, so it is among the first that the next one gets.
+    /// Proposes `Op::Claiming` and `Op::Starting` if the log's flags for this node are out of date.
+    /// Without a leader the proposal waits, so it is among the first that the next leader receives.
     fn announce(&self, phase: Phase, facts: &Facts, state: &mut TransitionState) {
         let (has_lease, now) = (facts.leased_for.is_some(), self.cx.runtime.running_time());
         let is_left_out = facts.leader == Leader::Answers && !has_lease;
-        state.left_out_since = is_left_out.then(|| state.left_out_since.unwrap_or(now));
+        state.without_lease_since = is_left_out.then(|| state.without_lease_since.unwrap_or(now));
         if !state.announcement.is_free() || !(has_lease || facts.has_table) {
             return;
         }
         let (replica, own) = (&self.cx.replica, self.cx.identity.node);
         let (roles, version) = (replica.roles(), replica.version());
         let can_claim = state
-            .left_out_since
+            .without_lease_since
             .is_none_or(|since| now.since(since) < LEASED_WITHIN);
         let has_claims = can_claim && (phase.decides_alone() || self.fallback.has_claims());
-        // The replica of a node that is left out does not show what it has announced.
+        // If a leader answers but this node has no lease, compare with the last value sent. The
+        // replica is then not being updated, and does not show the announcement.
         let known = state.has_announced.filter(|_| is_left_out);
         let mut ops = Vec::new();
         if version >= CLAIMS && known.unwrap_or(roles.claiming.contains(&own)) != has_claims {
@@ -185,10 +195,12 @@ impl Transitions {
     }
 }
 
-/// What the other nodes have announced.
+/// Summarises what the nodes other than `own` have announced in the log. Returns `None` if there
+/// are no other nodes, or their announcements cannot be trusted.
 ///
-/// Nodes before [`STARTS`] serve whenever they have claims, and their announcements stay when they die. So
-/// those count only in a pair, where the other node runs whenever there is a leader.
+/// Before command version [`STARTS`], a node that announces claims is always serving, and its
+/// announcement remains after it dies. Such announcements are trusted only in a cluster of two, in
+/// which the other node must be running whenever there is a leader.
 fn others(roles: &Roles, version: u16, own: NodeId) -> Option<Others> {
     let knows_starts = version >= STARTS;
     if roles.members < 2 || (roles.members > 2 && !knows_starts) {

@@ -7,7 +7,7 @@ use crate::stick_table::replicated::state::tests::fixtures::*;
 use crate::stick_table::{Cursor, Key, PageLimits};
 use crate::util::clock::Millis;
 
-/// Not used: the replica goes by the log's time.
+/// A dummy time. The replica ignores the caller's clock, and uses log time.
 const NOW: Millis = Millis(0);
 
 fn many(entries: u32) -> TestLog {

@@ -1,4 +1,4 @@
-//! The parts of a snapshot as bytes. Numbers are as in
+//! Encodes and decodes the header and the pages of a snapshot. Numbers are encoded as in
 //! [`codec`](crate::stick_table::replicated::codec).
 
 use std::collections::BTreeMap;
@@ -34,48 +34,51 @@ use crate::util::bytes::{Malformed, Reader, put_option, put_text, put_varint};
 
 type Result<T> = std::result::Result<T, Malformed>;
 
-/// The format that every release reads.
+/// The first snapshot format, which every release can read.
 pub(in super::super) const FORMAT: u8 = 1;
 
-/// The format of a state with idle checks. Written only when every member understands them.
+/// The snapshot format that adds the state of idle checks. It is written only if every member
+/// supports idle checks.
 const FORMAT_WITH_CHECKS: u8 = 2;
 
-/// The same for a state with the past statuses of groups, unanswered clients, witnesses and
-/// orders.
+/// The snapshot format that adds the past statuses of groups, unanswered clients, witnesses, and
+/// drain and disable orders. It is written only if every member supports it.
 const FORMAT_WITH_HISTORY: u8 = 3;
 
-/// The same for a state with the identities of groups, starting nodes and services' expirations. This is the
-/// newest format.
+/// The newest snapshot format. It adds the identities of groups, the flags of starting nodes, and
+/// per-service expirations. It is written only if every member supports it.
 pub(super) const FORMAT_WITH_IDENTITIES: u8 = 4;
 
-/// Most bytes of a header.
+/// The maximum size of a snapshot's header.
 pub(in super::super) const MAX_HEADER_BYTES: u32 = 64 * 1024 * 1024;
 
-/// Most bytes of a page.
+/// The maximum size of one page of sticks in a snapshot.
 pub(in super::super) const MAX_PAGE_BYTES: u32 = 8 * 1024 * 1024;
 
-/// Most groups, including those that are gone.
+/// The maximum number of groups in a snapshot, including removed groups that still have sticks.
 const MAX_GROUPS: usize = 1 << 20;
 
-/// Most bytes of the reason for a group's status.
+/// The maximum length of the reason text for a group's status in a snapshot.
 const MAX_REASON_BYTES: usize = 1024;
 
-/// Everything in a snapshot except the entries.
+/// The contents of a snapshot other than the sticks.
 #[derive(Debug)]
 pub(super) struct Header {
     pub time: LogTime,
     pub index: Index,
-    /// The index of the last change of what is agreed on.
+    /// The log index at which the agreed settings, groups or members last changed.
     pub changed_at: Index,
     pub counts: Counts,
     pub agreement: Agreement,
-    /// The newest version of a command so far, as far as the format tells.
+    /// The newest command version that the state had applied. It is derived from the snapshot's
+    /// format number.
     pub rules: u16,
     pub lagging: LaggingNodes,
     pub evictions_due: u64,
 }
 
-/// The format in which a state is written.
+/// Returns the snapshot format for `state`, which depends on the newest command version that it has
+/// applied.
 pub(super) fn of(state: &TableState) -> u8 {
     match state.rules {
         APPLIED_ORDERS.. => FORMAT_WITH_IDENTITIES,
@@ -85,7 +88,7 @@ pub(super) fn of(state: &TableState) -> u8 {
     }
 }
 
-/// Appends the header of a state.
+/// Appends the snapshot header for `state` to `out`.
 pub(super) fn put_header(out: &mut Vec<u8>, state: &TableState) {
     put_header_parts(
         out,
@@ -98,7 +101,7 @@ pub(super) fn put_header(out: &mut Vec<u8>, state: &TableState) {
     );
 }
 
-/// Appends the header of the state before the log's first entry.
+/// Appends the snapshot header of an empty state, as it is before the first log entry.
 pub(in super::super) fn put_first_header(out: &mut Vec<u8>) {
     let at = (LogTime(0), Index(0));
     put_header_parts(
@@ -155,7 +158,7 @@ fn put_header_parts(
     });
 }
 
-/// Reads the contents of a header.
+/// Decodes a snapshot header. `bytes` is the header without its length prefix.
 pub(super) fn get_header(bytes: &[u8], format: u8) -> Result<Header> {
     let mut reader = Reader::new(bytes);
     let mut header = Header {
@@ -242,7 +245,8 @@ fn get_roles(reader: &mut Reader<'_>, agreement: &mut Agreement) -> Result<()> {
     Ok(())
 }
 
-/// Keys in ascending order, each with its value and index.
+/// Decodes a map of at most `limit` items, each with a key, a value and a log index. The keys must
+/// be in ascending order.
 fn get_logged<K: Ord, V>(
     reader: &mut Reader<'_>,
     limit: usize,
@@ -288,7 +292,7 @@ fn get_history(reader: &mut Reader<'_>) -> Result<StatusHistory> {
 
 fn put_checks(out: &mut Vec<u8>, lagging: &LaggingNodes, agreement: &Agreement) {
     put_varint(out, lagging.overdue.0);
-    put_option(out, lagging.witness, |out, (index, time)| {
+    put_option(out, lagging.latest_check, |out, (index, time)| {
         put_varint(out, index.0);
         put_varint(out, time.0);
     });
@@ -299,11 +303,14 @@ fn put_checks(out: &mut Vec<u8>, lagging: &LaggingNodes, agreement: &Agreement) 
 
 fn get_checks(reader: &mut Reader<'_>, agreement: &mut Agreement) -> Result<LaggingNodes> {
     let overdue = get_index(reader)?;
-    let witness = reader.option(|reader| Ok((get_index(reader)?, get_time(reader)?)))?;
+    let latest_check = reader.option(|reader| Ok((get_index(reader)?, get_time(reader)?)))?;
     for member in agreement.members.values_mut() {
         member.checked = get_index(reader)?;
     }
-    Ok(LaggingNodes { overdue, witness })
+    Ok(LaggingNodes {
+        overdue,
+        latest_check,
+    })
 }
 
 fn put_counts(out: &mut Vec<u8>, counts: &Counts) {
@@ -315,7 +322,8 @@ fn put_counts(out: &mut Vec<u8>, counts: &Counts) {
     put_varint(out, counts.refusals);
 }
 
-/// `entries` is counted while they are read.
+/// Decodes the table's statistics. The field `entries` is not stored and is left at 0; the sticks
+/// are counted as they are restored.
 fn get_counts(reader: &mut Reader<'_>) -> Result<Counts> {
     let mut count = || match reader.varint()? {
         count if count <= MAX_NUMBER => Ok(count),
@@ -465,8 +473,9 @@ fn get_group(reader: &mut Reader<'_>) -> Result<Group> {
     })
 }
 
-/// With the state of an entry: its [`Visits`], or none for a regular client. Formats before
-/// [`FORMAT_WITH_HISTORY`] have only `ONCE`.
+/// This and the following constants encode a stick's [`Visits`] in the upper three bits of its
+/// state byte. If no bit is set, the client is `Regular`. Formats before [`FORMAT_WITH_HISTORY`]
+/// use only `ONCE`.
 const ONCE: u8 = 0x80;
 const UNANSWERED: u8 = 0x40;
 const CONNECTED: u8 = 0xc0;
@@ -474,7 +483,8 @@ const RECONNECTED: u8 = 0xa0;
 const TWICE: u8 = 0x20;
 const VISITS: u8 = 0xe0;
 
-/// Appends the entries of a page; nothing if it has none.
+/// Appends the sticks of one page to `out`, with a length prefix. Appends nothing if the page has
+/// no sticks.
 pub(in super::super) fn put_page(entries: &[Entry], out: &mut Vec<u8>) {
     let used = || entries.iter().filter(|entry| entry.next_free().is_none());
     let count = used().count();
@@ -486,7 +496,8 @@ pub(in super::super) fn put_page(entries: &[Entry], out: &mut Vec<u8>) {
     }
 }
 
-/// Reads the contents of a page. `members` are the bits that entries can have.
+/// Decodes the sticks of one page. `members` is the bit mask of all members; a stick with any other
+/// bit in `nodes` is an error.
 pub(super) fn get_page(bytes: &[u8], members: u64, format: u8) -> Result<Vec<Entry>> {
     let mut reader = Reader::new(bytes);
     let count = reader.varint_count(PAGE_SLOTS)?;
@@ -568,7 +579,7 @@ fn get_entry(reader: &mut Reader<'_>, members: u64, format: u8) -> Result<Entry>
     };
     let is_of_members = entry.nodes & !members == 0;
     let has_maker = u32::from(maker) < u64::BITS && entry.nodes & 1 << maker != 0;
-    let is_possible = match entry.is_asked_about() {
+    let is_possible = match entry.is_under_idle_check() {
         true => entry.nodes == 0 && entry.marked_at != Index(0),
         false => !entry.is_provisional() || has_maker,
     };
@@ -579,13 +590,14 @@ fn get_entry(reader: &mut Reader<'_>, members: u64, format: u8) -> Result<Entry>
     }
 }
 
-/// Appends the end of a snapshot: an empty page, and the serial of the next new entry.
+/// Appends the end marker of a snapshot: an empty page, followed by the serial for the next new
+/// stick.
 pub(in super::super) fn put_end(out: &mut Vec<u8>, next_serial: u64) {
     out.extend_from_slice(&0_u32.to_le_bytes());
     out.extend_from_slice(&next_serial.to_le_bytes());
 }
 
-/// Appends what `put` writes, after its length.
+/// Appends the bytes that `put` writes, prefixed with their length as a `u32`.
 fn put_framed(out: &mut Vec<u8>, put: impl FnOnce(&mut Vec<u8>)) {
     let begin = out.len();
     out.extend_from_slice(&[0; 4]);

@@ -1,4 +1,5 @@
-//! Replaces the state by a snapshot, while workers go on reading the replica.
+//! Replaces the replicated state with the contents of a snapshot, while workers continue to read
+//! the replica.
 
 use std::io::{self, Read};
 use std::sync::Arc;
@@ -18,11 +19,12 @@ use crate::stick_table::store::{StoredEntry, shard_of};
 use crate::util::bytes::Malformed;
 
 impl TableState {
-    /// Reads a snapshot. Its entries replace those with the same keys one by one, then all others
-    /// are removed. Snapshots of the old state can't be read any more.
+    /// Replaces the state with a snapshot. The snapshot's sticks replace those with the same keys
+    /// one by one, and then all other sticks are removed. Any snapshot that is being written of the
+    /// old state fails.
     ///
     /// # Errors
-    /// If the bytes are not a snapshot. Then the state is undefined too.
+    /// Fails if the bytes are not a valid snapshot. The state is then undefined.
     pub fn restore(&mut self, state: &mut dyn Read) -> io::Result<()> {
         let [format] = read_array(state)?;
         if !(FORMAT..=FORMAT_WITH_IDENTITIES).contains(&format) {
@@ -55,7 +57,7 @@ impl TableState {
         let next_serial = u64::from_le_bytes(read_array(state)?);
         serials.sort_unstable();
         if !serials.is_sorted_by(|one, next| one < next) {
-            // Otherwise their order could differ between nodes.
+            // Serials must be unique, or the order of expiry could differ between nodes.
             return Err(disorder("two entries have the same serial"));
         }
         let last_serial = serials.last().copied().unwrap_or(0);
@@ -105,7 +107,8 @@ impl TableState {
     }
 }
 
-/// Adds an entry, or replaces the one with the same key.
+/// Adds a stick from a snapshot, replacing an older stick with the same key. `restored` tags the
+/// stick as coming from this snapshot.
 fn restore_entry(entries: &mut Entries, mut entry: Entry, restored: u8) -> io::Result<()> {
     entry.restored = restored;
     let replica = Arc::clone(&entries.replica);
@@ -125,13 +128,13 @@ fn restore_entry(entries: &mut Entries, mut entry: Entry, restored: u8) -> io::R
     Ok(())
 }
 
-/// Reads bytes after their length.
+/// Reads a `u32` length of at most `most`, and then that many bytes.
 fn read_framed(state: &mut dyn Read, most: u32) -> io::Result<Vec<u8>> {
     let length = u32::from_le_bytes(read_array(state)?);
     if length > most {
         return Err(disorder("a part is longer than allowed"));
     }
-    // Grows with the bytes that arrive, whatever the length says.
+    // Let the buffer grow as bytes arrive, so that a wrong length cannot cause a large allocation.
     let mut bytes = Vec::new();
     state.take(length.into()).read_to_end(&mut bytes)?;
     match bytes.len() == length as usize {

@@ -12,8 +12,8 @@ use crate::stick_table::replicated::snapshot::seed;
 use crate::stick_table::replicated::state::tests::fixtures::*;
 use crate::stick_table::store::StoredEntry;
 
-/// A log with entries of every kind on many pages.
-fn furnished(entries: u32) -> TestLog {
+/// Builds a table with this many sticks, in a mix of states.
+fn filled_log(entries: u32) -> TestLog {
     let mut log = TestLog::new();
     let large = MemberConfig {
         max_entries: 1_000_000,
@@ -50,12 +50,12 @@ fn furnished(entries: u32) -> TestLog {
 
 #[test]
 fn a_snapshot_has_the_state_of_the_moment_when_it_was_started() {
-    let mut log = furnished(20_000);
+    let mut log = filled_log(20_000);
     let was = digest(&log.state);
     let mut source = log.state.snapshot();
     let mut bytes = Vec::new();
     source.next_piece(&mut bytes).unwrap();
-    // While it is read, all entries are removed and as many are added.
+    // While the snapshot is being read, let all sticks expire and add as many new ones.
     log.pass(EXPIRATION * 2);
     for from in (0..20_000_u32).step_by(1000) {
         let assign = |number| Op::Assign {
@@ -77,7 +77,7 @@ fn a_snapshot_has_the_state_of_the_moment_when_it_was_started() {
 
 #[test]
 fn pieces_are_small() {
-    let log = furnished(20_000);
+    let log = filled_log(20_000);
     let mut source = log.state.snapshot();
     let mut pieces = 0;
     loop {
@@ -94,7 +94,7 @@ fn pieces_are_small() {
 
 #[test]
 fn copies_for_a_snapshot_are_freed_with_it() {
-    let mut log = furnished(5000);
+    let mut log = filled_log(5000);
     let source = log.state.snapshot();
     log.pass(EXPIRATION * 2);
     let replica = Arc::clone(&log.state.entries.replica);
@@ -105,7 +105,7 @@ fn copies_for_a_snapshot_are_freed_with_it() {
 
 #[test]
 fn a_second_snapshot_supersedes_the_first() {
-    let mut log = furnished(3000);
+    let mut log = filled_log(3000);
     let mut first = log.state.snapshot();
     let mut bytes = Vec::new();
     first.next_piece(&mut bytes).unwrap();
@@ -120,9 +120,9 @@ fn a_second_snapshot_supersedes_the_first() {
 
 #[test]
 fn restoring_replaces_all_entries_and_updates_the_counts() {
-    let log = furnished(3000);
+    let log = filled_log(3000);
     let bytes = try_read(&mut *log.state.snapshot()).unwrap();
-    let mut other = furnished(500);
+    let mut other = filled_log(500);
     other.given(B, &key(999_999), 1);
     for _ in 0..3 {
         other.state.restore(&mut &bytes[..]).unwrap();
@@ -140,7 +140,7 @@ fn restoring_replaces_all_entries_and_updates_the_counts() {
 
 #[test]
 fn a_new_state_empties_the_replica() {
-    let log = furnished(3000);
+    let log = filled_log(3000);
     let replica = Arc::clone(&log.state.entries.replica);
     let state = crate::stick_table::replicated::state::TableState::new(Arc::clone(&replica));
     assert_eq!((replica.entries(), log.sticks(1)), (0, 0));
@@ -169,7 +169,8 @@ fn entries_of_a_standalone_node_start_with_a_full_expiration() {
         assert_eq!((seen.group, seen.expires.0), (*group, EXPIRATION));
         assert_eq!((seen.made_by, seen.version.0), (None, 1));
     }
-    // No member has sent its configuration yet. Then the group of one key turns out to be gone.
+    // Until a member sends its configuration, the client must wait. The configuration then lacks
+    // the group of key 1, so that client gets a new group.
     log.index = 1;
     log.membership(&[A]);
     let assign = |log: &mut TestLog| log.assign(A, &key(1), 1);
@@ -191,7 +192,7 @@ fn an_empty_table_can_be_the_first_state() {
 
 #[test]
 fn a_truncated_snapshot_is_refused() {
-    let log = furnished(40);
+    let log = filled_log(40);
     let bytes = try_read(&mut *log.state.snapshot()).unwrap();
     for length in 0..bytes.len() {
         let mut part = &bytes[..length];
@@ -202,7 +203,7 @@ fn a_truncated_snapshot_is_refused() {
 
 #[test]
 fn a_wrong_length_allocates_no_more_than_what_arrives() {
-    let log = furnished(10);
+    let log = filled_log(10);
     let mut bytes = try_read(&mut *log.state.snapshot()).unwrap();
     let header = u32::from_le_bytes(bytes[1..5].try_into().unwrap()) as usize;
     bytes.truncate(5 + header);
@@ -217,7 +218,8 @@ fn a_wrong_length_allocates_no_more_than_what_arrives() {
 
 #[test]
 fn entries_with_the_same_serial_are_refused() {
-    // Otherwise which one expires first would depend on its slot.
+    // Serials must be unique. Otherwise the order of expiry would depend on storage slots, which
+    // differ between nodes.
     let snapshot = |serials: [u64; 2]| {
         let entries = serials
             .iter()
@@ -259,14 +261,14 @@ proptest! {
         at in any::<prop::sample::Index>(),
         junk in prop::collection::vec(any::<u8>(), 1..20),
     ) {
-        let log = furnished(20);
+        let log = filled_log(20);
         let mut bytes = try_read(&mut *log.state.snapshot()).expect("it is the latest");
         let at = at.index(bytes.len());
         let end = bytes.len().min(at + junk.len());
         bytes[at..end].copy_from_slice(&junk[..end - at]);
-        let mut other = furnished(10);
+        let mut other = filled_log(10);
         if other.state.restore(&mut &bytes[..]).is_ok() {
-            // The restored state has to be usable.
+            // If the damaged snapshot was accepted, further log entries must apply without a panic.
             other.index = 1 << 40;
             other.given_or_not(A, 3);
             other.membership(&[A]);
@@ -290,7 +292,8 @@ fn a_snapshot_tells_what_a_node_has_missed_once_all_members_can_read_that() {
         log.found(&[], Status::Up);
         let bytes = try_read(&mut *log.state.snapshot()).unwrap();
         assert_eq!(u16::from(bytes[0]), version);
-        // The next version goes on from this snapshot.
+        // Restore the snapshot into an empty state, which the test for the next command version
+        // continues with.
         log.state = TestLog::empty().state;
         log.state.restore(&mut &bytes[..]).unwrap();
         let histories = log.state.entries.replica.histories.load();

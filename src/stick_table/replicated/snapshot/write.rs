@@ -1,4 +1,4 @@
-//! Writes snapshots, piece by piece.
+//! Writes snapshots of the stick table, one piece at a time.
 
 use std::io;
 use std::sync::Arc;
@@ -17,11 +17,13 @@ use crate::stick_table::replicated::state::TableState;
 use crate::stick_table::store::{PAGE_SLOTS, SHARDS};
 use crate::stick_table::{Expirations, Key, Visits};
 
-/// A piece ends when it has this many bytes.
+/// The size at which a piece of a snapshot is complete. The last page of a piece may exceed this
+/// size.
 const PIECE_BYTES: usize = 64 * 1024;
 
 impl TableState {
-    /// A snapshot of the present state, for another thread to read.
+    /// Starts a snapshot of the current state. Another thread can read the snapshot from the
+    /// returned source while the log is applied further.
     pub fn snapshot(&self) -> Box<dyn SnapshotSource> {
         let replica = Arc::clone(&self.entries.replica);
         let number = next_number(&replica);
@@ -47,23 +49,23 @@ impl TableState {
     }
 }
 
-/// The number of a new snapshot. Older ones can't be read any more.
+/// Returns the sequence number for a new snapshot. From now on, reading any older snapshot fails.
 pub(super) fn next_number(replica: &Replica) -> u64 {
     replica.snapshots.fetch_add(1, Ordering::AcqRel) + 1
 }
 
-/// A snapshot being read.
+/// A snapshot in progress, which encodes the table's pages as they are requested.
 struct Snapshot {
     replica: Arc<Replica>,
     number: u64,
-    /// Format and header, until they are read.
+    /// The encoded format number and header. Empty once they have been written.
     head: Vec<u8>,
-    /// The number of pages of each shard.
+    /// The number of pages that each shard had when the snapshot started.
     pages: [usize; SHARDS],
-    /// The next page.
+    /// The shard of the next page to write; `page` is the page's number within that shard.
     shard: usize,
     page: usize,
-    /// Until the end is read.
+    /// The serial to write into the snapshot's end marker. `None` once that marker is written.
     next_serial: Option<u64>,
 }
 
@@ -106,9 +108,9 @@ impl Drop for Snapshot {
     }
 }
 
-/// The table of a standalone node as the first state of a cluster. All entries are active, live for
-/// their `expiration` from log time 0, and have version 1, the index at which the cluster starts. No
-/// key may occur twice.
+/// Returns a snapshot that makes the sticks of a standalone node the initial state of a new
+/// cluster. Each stick is active, expires one `expiration` after log time 0, and has version 1, the
+/// cluster's first log index. No key may occur twice in `entries`.
 pub(crate) fn seed(
     entries: impl Iterator<Item = (Key, StickId)> + Send + 'static,
     expirations: Expirations,
@@ -126,7 +128,7 @@ pub(crate) fn seed(
 }
 
 struct Seed {
-    /// Until all are read.
+    /// The sticks that remain to be written. `None` once the snapshot is complete.
     entries: Option<Box<dyn Iterator<Item = (Key, StickId)> + Send>>,
     expirations: Expirations,
     next_serial: u64,
@@ -180,7 +182,8 @@ impl SnapshotSource for Seed {
     }
 }
 
-/// The whole state as bytes that are the same on every node.
+/// Encodes the whole state in a canonical order, so that tests can compare the states of different
+/// nodes byte for byte.
 #[cfg(any(test, feature = "testing"))]
 pub(in super::super) fn digest(state: &TableState) -> Vec<u8> {
     use crate::stick_table::listing::Shard;

@@ -1,5 +1,5 @@
-//! What follows from the members' configurations and the health checks: the settings in force, and
-//! the status of each group.
+//! Derives the cluster's settings and the status of each group from the members' configurations,
+//! the operators' orders and the health checks.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -18,50 +18,55 @@ use crate::stick_table::replicated::ops::{
     Discovered, GroupOrder, HealthStatus, LoggedOrder, MemberConfig, StickTableFull,
 };
 
-/// One member of the cluster.
+/// The replicated state of one member of the cluster.
 #[derive(Clone, Debug)]
 pub(in super::super) struct Member {
-    /// The number of its bit in
+    /// The position of the member's bit in
     /// [`Entry::nodes`](crate::stick_table::replicated::entry::Entry::nodes).
     pub slot: u8,
     pub voter: bool,
     pub is_witness: bool,
-    /// It has served clients alone that the log lacks.
+    /// Whether the member has served clients without a leader, and has not added them all to the
+    /// log yet.
     pub has_claims: bool,
-    /// Its process has started cold, and has answered no client yet.
+    /// Whether the member has just started (not by an upgrade), and has not served a client yet.
     pub is_starting: bool,
     pub discovered: Arc<[Discovered]>,
     pub service_keys: Arc<[(ServiceId, u64)]>,
-    /// The process that sent its configuration last.
+    /// The random id of the process that last sent the member's configuration.
     pub boot: u64,
-    /// None before it has sent one.
+    /// The member's last configuration. `None` until it has sent one, and for a witness.
     pub config: Option<Arc<MemberConfig>>,
-    /// Its configuration counts for the status of groups.
+    /// Whether the member's configuration is used to decide the statuses of groups. It becomes
+    /// `false` when the leader declares the member absent.
     pub present: bool,
     pub unregistered_at: Index,
     pub is_registered: bool,
-    /// The index up to which this process has answered idle checks.
+    /// The log index up to which the member's process has answered idle checks.
     pub checked: Index,
 }
 
-/// One group.
+/// The replicated state of one group.
 #[derive(Clone, Debug)]
 pub(in super::super) struct Group {
     pub agreed: AgreedGroup,
-    /// Set while the group does not serve its clients.
+    /// Set while the group is Disabled, so that even its known clients cannot use it.
     pub unusable: Option<Unusable>,
     pub history: StatusHistory,
 }
 
-/// A group does not serve its clients.
+/// Records since which log index a group has been Disabled, and whether its clients may get other
+/// groups yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in super::super) struct Unusable {
     pub since: Index,
-    /// Every node knows, so its clients may get another group.
+    /// Whether `Op::Passed` has confirmed that no node still uses the group. Only then may the
+    /// group's clients get other groups.
     pub passed: bool,
 }
 
-/// Who has given an order, and for how long.
+/// The kind of a drain or disable order: given by a health check (`Hold`), by an operator until the
+/// next reload (`Plain`), or by an operator with `--keep` (`Lasting`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum OrderKind {
     Hold,
@@ -81,7 +86,8 @@ impl OrderKind {
     }
 }
 
-/// The settings in force; `None` before any member has sent its configuration.
+/// The stick table settings that the members have agreed on. Each is `None` until a member has sent
+/// its configuration.
 #[derive(Clone, Copy, Debug, Default)]
 pub(in super::super) struct Settings {
     pub expiration_ms: Option<u64>,
@@ -89,48 +95,54 @@ pub(in super::super) struct Settings {
     pub full: Option<StickTableFull>,
 }
 
-/// Everything that is agreed on except the entries.
+/// The replicated state other than the sticks, in the form that the state machine changes. Workers
+/// read the derived [`Agreed`].
 #[derive(Debug, Default)]
 pub(in super::super) struct Agreement {
-    /// Whether the log has said who the members are. In a cluster that starts with the table of a
-    /// standalone node, this comes after the table. Until then, every node that sends its
-    /// configuration is a member.
+    /// Whether a membership entry of the log has been applied. Until then, every node that sends
+    /// its configuration becomes a member. This happens in a cluster that starts from a standalone
+    /// node's table, because that table comes before the first membership entry.
     pub has_membership: bool,
     pub members: BTreeMap<NodeId, Member>,
     pub health_statuses: Vec<HealthStatus>,
     pub settings: Settings,
     pub service_expirations: ServiceExpirations,
-    /// The last change of `expiration`, until every node knows it.
+    /// The log index of the last change of any `expiration`, until `Op::Passed` confirms that no
+    /// node uses the old value.
     pub expiration_fence: Option<Index>,
     pub groups: BTreeMap<StickId, Group>,
-    /// By the identity of each group.
+    /// The last drain, disable or enable order for each group, keyed by the group's identity
+    /// ([`GroupOrder::group`]).
     pub orders: BTreeMap<u64, LoggedOrder>,
     pub labels: Labels,
     pub addresses: Addresses,
-    /// As last published.
+    /// The state that was last published to the workers.
     pub agreed: Arc<Agreed>,
 }
 
 impl Agreement {
-    /// Whether the group serves its clients.
+    /// Returns whether the group exists and serves its known clients, that is, whether it is Up or
+    /// Draining.
     pub fn is_usable(&self, group: StickId) -> bool {
         let group = self.groups.get(&group);
         group.is_some_and(|group| group.unusable.is_none())
     }
 
-    /// Whether clients of an unusable group may get another one.
+    /// Returns whether the group is Disabled and no node uses it any more, so that its clients may
+    /// get other groups.
     pub fn may_reassign(&self, group: StickId) -> bool {
         let unusable = self.groups.get(&group).and_then(|group| group.unusable);
         unusable.is_some_and(|unusable| unusable.passed)
     }
 
-    /// Whether the group gets new clients.
+    /// Returns whether the group may get new clients.
     pub fn takes_new(&self, group: StickId) -> bool {
         let group = self.groups.get(&group);
         group.is_some_and(|group| group.agreed.takes_new)
     }
 
-    /// Every node knows what was decided up to this index.
+    /// Records that no node uses a state older than the log index `passed`. Disabled groups and
+    /// changes of `expiration` up to that index take full effect.
     pub fn pass(&mut self, passed: Index) {
         self.expiration_fence = self.expiration_fence.filter(|&fence| fence > passed);
         for group in self.groups.values_mut() {
@@ -140,8 +152,8 @@ impl Agreement {
         }
     }
 
-    /// Updates settings and groups after a change at this index. Returns whether [`Agreed`] is
-    /// different.
+    /// Recomputes the settings and the group statuses after a change at log index `index`. Returns
+    /// whether [`Agreed`] has changed.
     pub fn update(&mut self, index: Index, entries: &Entries) -> bool {
         self.update_settings(index);
         self.update_groups(index, entries);
@@ -154,7 +166,7 @@ impl Agreement {
         has_changed
     }
 
-    /// As workers see it.
+    /// Builds the [`Agreed`] that workers read. `index` is the log index of its last change.
     pub fn to_agreed(&self, index: Index, entries: &Entries) -> Agreed {
         let members = self.members.iter().filter_map(|(&node, member)| {
             let config = Arc::clone(member.config.as_ref()?);
@@ -214,7 +226,8 @@ impl Agreement {
         }
     }
 
-    /// The ranks above 1. While files differ, that of a majority applies, or else the lowest.
+    /// Returns the rank of each backup group whose rank is above 1. If the members' configurations
+    /// differ, the majority's rank applies, or the lowest rank if there is no majority.
     fn backup_ranks(&self) -> BTreeMap<StickId, BackupRank> {
         let backups = self.groups.iter().filter(|(_, it)| it.agreed.backup);
         let ranks = backups.filter_map(|(&id, _)| {
@@ -224,7 +237,8 @@ impl Agreement {
         ranks.filter(|(_, rank)| rank.0 > 1).collect()
     }
 
-    /// The groups that orders keep out.
+    /// Yields each group that a drain or disable order keeps out, with the ordered status and the
+    /// kind of order.
     fn ordered(&self) -> impl Iterator<Item = (StickId, (Status, OrderKind))> {
         let mut ordered = BTreeMap::new();
         if self.orders.values().any(|it| it.order.keeps_out()) {
@@ -255,8 +269,9 @@ impl Agreement {
         fences.into_iter().take(MAX_FENCES).collect()
     }
 
-    /// A setting has the value that a majority of voters has configured, or else the value it had.
-    /// At first, without a majority: the longest `expiration`, the lowest limit, and no evictions.
+    /// Sets each setting to the value that a majority of the voters has configured. Without a
+    /// majority, a setting keeps its value. If it has no value yet, the longest `expiration`, the
+    /// lowest size limit and `"refuse"` are chosen.
     fn update_settings(&mut self, index: Index) {
         let (members, before) = (&self.members, self.settings);
         let values =
@@ -284,7 +299,9 @@ impl Agreement {
         }
     }
 
-    /// By the same rule. `default_before` is the top level's `expiration` until now.
+    /// Returns the agreed `expiration` of each service that differs from the top level. The
+    /// majority's value applies; without a majority, the previous value; without that, the longest.
+    /// `default_before` is the previous top-level `expiration`.
     fn agreed_service_expirations(&self, default_before: Option<u64>) -> ServiceExpirations {
         let configs = self.members.values().filter_map(|it| it.config.as_deref());
         let stated = configs.flat_map(|it| it.service_expirations.keys());
@@ -315,12 +332,15 @@ impl Agreement {
             .iter()
             .flat_map(|(_, config)| config.groups.iter().map(|group| group.id))
             .collect();
-        // While no member is present, no group counts as gone.
+        // Leave the groups unchanged while no member is present. Otherwise all groups would look
+        // removed.
         if !configs.is_empty() {
             let mut all = configured.clone();
             all.extend(entries.groups());
             all.extend(self.groups.keys());
-            // A dead node would keep clients from every server that is discovered after its death.
+            // For a discovered group, use only the configurations of registered nodes. A dead node
+            // lacks all servers discovered after its death, and would keep new clients away from
+            // them.
             let found = self.members.values().flat_map(|it| it.discovered.iter());
             let discovered: BTreeSet<StickId> = found.map(|it| it.group).collect();
             let mut running = configs.clone();
@@ -365,8 +385,9 @@ impl Agreement {
         });
     }
 
-    /// The most severe status of all present members, of operators and of the health checks. A group that
-    /// only some members have gets no new clients, and one that none has is gone.
+    /// Computes a group's agreed state. Its status is the most severe one that `configs`, the
+    /// operators' `order` or the health checks give it. A group that only some members have is at
+    /// least Draining, and a group that no member has is Disabled.
     fn agreed_group(
         &self,
         id: StickId,
@@ -409,8 +430,8 @@ impl Agreement {
                 _ if by_order == status => {
                     override_reason(status, kind == OrderKind::Lasting).to_owned()
                 }
-                _ if by_members == status => format!("{status} on {}", some_of(&by)),
-                _ => format!("missing from the file of {}", some_of(&lacking)),
+                _ if by_members == status => format!("{status} on {}", format_nodes(&by)),
+                _ => format!("missing from the file of {}", format_nodes(&lacking)),
             };
             (status, reason)
         };
@@ -428,15 +449,16 @@ impl Agreement {
     }
 }
 
-/// The configurations that count for the status of groups.
+/// Returns the configurations of the members that have not been declared absent. Only these decide
+/// the statuses of groups.
 fn present_configs(members: &BTreeMap<NodeId, Member>) -> Vec<(NodeId, Arc<MemberConfig>)> {
     let present = members.iter().filter(|(_, member)| member.present);
     let configs = present.filter_map(|(&node, member)| Some((node, member.config.clone()?)));
     configs.collect()
 }
 
-/// The first nodes, and how many more there are.
-fn some_of(nodes: &[NodeId]) -> String {
+/// Formats a list of nodes for a message: the first three nodes, followed by "and N more".
+fn format_nodes(nodes: &[NodeId]) -> String {
     const MOST: usize = 3;
     let names: Vec<String> = nodes.iter().take(MOST).map(NodeId::to_string).collect();
     match nodes.len().saturating_sub(MOST) {
@@ -445,13 +467,13 @@ fn some_of(nodes: &[NodeId]) -> String {
     }
 }
 
-/// The values of one setting in the configurations of present members.
+/// A tally of the values that the present members have configured for one setting.
 struct Values<T> {
-    /// How many voters have each value.
+    /// The number of voters that have configured each value.
     by_voters: BTreeMap<T, usize>,
     smallest: Option<T>,
     largest: Option<T>,
-    /// All voters of the cluster, except witnesses.
+    /// The total number of voters in the cluster, not counting witnesses.
     voters: usize,
 }
 
@@ -482,7 +504,7 @@ impl<T: Ord + Copy> Values<T> {
         values
     }
 
-    /// The value of more than half of all voters.
+    /// Returns the value that more than half of all voters have configured, if there is one.
     fn majority(&self) -> Option<T> {
         let mut values = self.by_voters.iter();
         let majority = values.find(|&(_, &voters)| voters * 2 > self.voters);

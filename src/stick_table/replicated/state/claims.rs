@@ -1,8 +1,8 @@
-//! What a node has served alone enters the log.
+//! Applies claims: requests to add clients that a node has served without a leader.
 //!
-//! A claim applies unless another side has served the client with another group meanwhile. Then a
-//! majority's group stays, as the majority keeps the strict promise. Between nodes that were both
-//! alone, the group that the client used last wins.
+//! A claim is accepted unless another part of the cluster has served the client with another group
+//! meanwhile. If that other part was a majority, its group stays, because a majority guarantees one
+//! group per client. If both nodes were without a leader, the group that the client used last wins.
 
 use std::sync::Arc;
 
@@ -16,10 +16,12 @@ use crate::stick_table::replicated::entry::{Entry, EntryState, USE_UNKNOWN, afte
 use crate::stick_table::replicated::ops::{Claim, Outcome, STARTS};
 use crate::stick_table::store::shard_of;
 
-/// Claims may fill the table to so many times its limit: it still has the entries that expired
-/// while the log's time stood still.
+/// Clients that were served without a leader may fill the table up to this multiple of its limit.
+/// The room is needed because the table still has sticks that would have expired if log time had
+/// advanced.
 const OVERFILL: u64 = 2;
-/// How long a node may still answer by an older copy. It is part of the rules of the log.
+/// The duration of a lease: the time for which a node may still route by an outdated replica. This
+/// value affects the replicated state, so it must be equal on all nodes.
 const LEASE_MS: u64 = 1_500;
 
 impl TableState {
@@ -28,8 +30,8 @@ impl TableState {
             return Outcome::Stale;
         }
         let outcome = self.decide_claim(now, sender, claim);
-        // A group that came and went while the node was alone must count as gone, or its clients
-        // would never get another.
+        // Add an unknown group as a removed group, so that its clients can get another one. The
+        // group may have been added and removed again while the node had no leader.
         if !self.agreement.groups.contains_key(&claim.group) {
             self.update_agreement(now);
         }
@@ -65,10 +67,11 @@ impl TableState {
         let is_contested = self.is_contested(entry, now, sender, claim);
         let mut has_won = false;
         if entry.group == claim.group {
-            // Other nodes may use the entry, so it keeps its version.
+            // Keep the stick's version, because other nodes may be using the stick.
             let is_newer = !is_contested || self.was_used_later(claim, entry, now);
             let keeps_expiry = claim.majority_since.is_some() || !is_newer;
-            // The time that a crashed node gives it is no use by the client.
+            // After a crash, the claim's expiry is only an estimate. It must not make the stick
+            // look recently used.
             let hides_use = claim.idle_ms.is_none() && self.rules >= STARTS;
             self.entries.change(&mut shard, at, slot, |entry| {
                 entry.visits = if entry.is_provisional() {
@@ -77,7 +80,7 @@ impl TableState {
                     claimed.visits.max(entry.visits)
                 };
                 entry.activate();
-                entry.keep();
+                entry.cancel_idle_check();
                 entry.serial = claimed.serial;
                 if keeps_expiry {
                     if hides_use && claimed.expires > entry.expires {
@@ -96,14 +99,16 @@ impl TableState {
         Outcome::Entry(assigned(shard.entry(slot), None, has_won))
     }
 
-    /// Whether the client may have used the entry since the claiming node left.
+    /// Returns whether the client may have used the existing stick on another node since the
+    /// claiming node lost the leader.
     fn is_contested(&self, entry: &Entry, now: Now, sender: Sender, claim: &Claim) -> bool {
         let of_others = entry.nodes & !sender.bit != 0;
         if entry.has_expired(now.time) {
             return false;
         }
         if entry.is_provisional() {
-            // Without a majority it comes from a proposal that has waited all the time.
+            // A stick without an established connection conflicts only if a majority was running.
+            // Otherwise it comes from an old proposal that was waiting for a leader.
             return of_others && claim.majority_since.is_some();
         }
         let expiration_ms = self.lifetime_ms(entry.ip);
@@ -111,7 +116,8 @@ impl TableState {
         entry.serial >= claim.first_unseen || claim.majority_since.is_some_and(is_used_after)
     }
 
-    /// Whether a claim replaces an entry with another group.
+    /// Returns whether the claimed group replaces the different group of the client's existing
+    /// stick.
     fn replaces(&self, claim: &Claim, entry: &Entry, is_contested: bool, now: Now) -> bool {
         let is_usable = |group| self.agreement.is_usable(group);
         if !is_usable(claim.group) {
@@ -128,8 +134,9 @@ impl TableState {
         !entry.is_held() && claim.idle_ms.is_some_and(is_later)
     }
 
-    /// An entry has expired on a node without a leader. Some node may just have answered by it, so it
-    /// lives until that would be reported.
+    /// Applies `Op::Expire`: a stick has expired by the clock of a node without a leader. The stick
+    /// is not removed at once, because another node may have just used it. It lives just long
+    /// enough for such a use to be reported.
     pub(super) fn expire(&mut self, now: Now, key: &Key, serial: u64, expires: LogTime) -> Outcome {
         let end = after(
             now.time,

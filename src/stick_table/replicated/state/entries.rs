@@ -1,5 +1,5 @@
-//! All entries, for the thread that applies the log. Every change of an entry goes through here, to
-//! keep the counts and the order of expiry up to date.
+//! Write access to the sticks, for the thread that applies the log. Every change of a stick goes
+//! through this module, which keeps the counts and the order of expiry up to date.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
@@ -19,7 +19,7 @@ use crate::stick_table::replicated::shard::Shard;
 use crate::stick_table::store::{SHARDS, SLOTS_PER_LOCK};
 use crate::stick_table::{Counts, Cursor};
 
-/// An entry that an operator removed, at this index.
+/// A stick that was marked for removal at the log index `at`, and is still in the table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Removed {
     at: Index,
@@ -27,34 +27,37 @@ struct Removed {
     position: Cursor,
 }
 
-/// All entries, and what follows from them.
+/// All sticks, with the counts and indexes that are derived from them.
 #[derive(Debug)]
 pub(in super::super) struct Entries {
     pub replica: Arc<Replica>,
     pub orders: ExpiryOrders,
     removed: BTreeSet<Removed>,
-    /// Number of entries of each group that has some.
+    /// The number of sticks of each group. Groups without sticks are not listed.
     groups: BTreeMap<StickId, u64>,
-    /// Number of entries that have each member's bit.
+    /// For each member, the number of sticks that have the member's bit set in `Entry::nodes`.
     bits: [u64; MAX_MEMBERS],
     pub next_serial: u64,
     pub counts: Counts,
-    /// Number of entries of unanswered clients.
+    /// The number of sticks of UDP clients that no server has answered.
     pub unanswered: u64,
-    /// First answers for which no other answered client has been evicted yet.
+    /// The number of clients that have got their first answer from a server, without another
+    /// answered client having been evicted to make room for them yet.
     pub evictions_due: u64,
-    /// The services of the first answers at the present index. `evictions_due` includes them.
+    /// The service of each client that got its first answer in the current log entry.
+    /// `evictions_due` includes these clients.
     pub first_answers: Vec<ServiceId>,
-    /// The set of removals that wait for their fence has changed.
+    /// Whether the set of sticks marked for removal has changed, so that `Agreed::fences` must be
+    /// rebuilt.
     pub fences_changed: bool,
 }
 
 impl Entries {
-    /// No entries. Empties the replica.
+    /// Creates an empty set of sticks, and removes all sticks from `replica`.
     pub fn new(replica: Arc<Replica>) -> Entries {
         for shard in 0..SHARDS {
             let empty = Shard::new(replica.hasher.clone());
-            // Freed without the lock.
+            // Swap the shard out, so that its memory is freed without holding the lock.
             let shard = std::mem::replace(&mut *replica.lock(shard), empty);
             let mut groups: BTreeMap<StickId, u64> = BTreeMap::new();
             for slot in 0..shard.store().slots() {
@@ -84,7 +87,8 @@ impl Entries {
         }
     }
 
-    /// Adds an entry whose key has none.
+    /// Adds a stick to `shard`, whose number is `at`, and returns the stick's storage slot. The key
+    /// must not have a stick yet.
     pub fn insert(&mut self, shard: &mut Shard, at: usize, ip_hash: u64, entry: Entry) -> u32 {
         let slot = shard.insert(ip_hash, entry);
         let entry = shard.entry(slot);
@@ -93,7 +97,8 @@ impl Entries {
         slot
     }
 
-    /// Changes an entry, except its key.
+    /// Calls `change` on a stick, and updates the derived counts and indexes. `change` must not
+    /// alter the key.
     pub fn change(
         &mut self,
         shard: &mut Shard,
@@ -109,46 +114,47 @@ impl Entries {
         self.replica.idle_checks.note(mark_before, Some(entry));
     }
 
-    /// Removes an entry.
+    /// Removes a stick, and updates the derived counts and indexes.
     pub fn remove(&mut self, shard: &mut Shard, at: usize, slot: u32) {
         let entry = shard.remove(slot);
         self.account(Some(Facts::of(&entry, at, slot)), None);
         self.replica.idle_checks.note(mark(&entry), None);
     }
 
-    /// The serial of a new entry.
+    /// Allocates and returns the serial for a new stick.
     pub fn take_serial(&mut self) -> u64 {
         self.next_serial += 1;
         self.next_serial - 1
     }
 
-    /// Number of entries of answered clients.
+    /// Returns the number of sticks, not counting UDP clients that no server has answered.
     pub fn answered(&self) -> u64 {
         self.counts.entries - self.unanswered
     }
 
-    /// Number of entries of a group.
+    /// Returns the number of sticks that belong to `group`.
     pub fn of_group(&self, group: StickId) -> u64 {
         self.groups.get(&group).copied().unwrap_or(0)
     }
 
-    /// The groups that have entries.
+    /// Yields the groups that have at least one stick.
     pub fn groups(&self) -> impl Iterator<Item = StickId> + '_ {
         self.groups.keys().copied()
     }
 
-    /// The indexes at which operators removed entries that still exist, ascending.
+    /// Yields, in ascending order, the log index at which each stick that awaits removal was
+    /// marked.
     pub fn removals(&self) -> impl Iterator<Item = Index> + '_ {
         self.removed.iter().map(|removed| removed.at)
     }
 
-    /// Removes expired entries in the order of their expiry, at most `most`.
+    /// Removes up to `most` sticks that have expired by `time`, earliest expiry first.
     pub fn purge(&mut self, time: LogTime, most: usize) {
         for _ in 0..most {
             let Some(first) = self.orders.next_to_expire(time) else {
                 return;
             };
-            self.remove_first(first);
+            self.remove_by_key(first);
             self.counts.expiries += 1;
         }
     }
@@ -158,24 +164,25 @@ impl Entries {
         shard.entry(key.position.slot).clone()
     }
 
-    /// Asks the nodes whether they have open connections of an entry that is to be evicted.
-    pub fn ask_about(&mut self, key: ExpiryKey, index: Index) {
+    /// Starts an idle check for an eviction candidate: each node must report whether the client has
+    /// open connections. Does nothing if a check is already under way for the stick.
+    pub fn start_idle_check(&mut self, key: ExpiryKey, index: Index) {
         let replica = Arc::clone(&self.replica);
         let (at, slot) = (key.position.shard as usize, key.position.slot);
         let mut shard = replica.lock(at);
-        if !shard.entry(slot).is_asked_about() {
+        if !shard.entry(slot).is_under_idle_check() {
             self.change(&mut shard, at, slot, |entry| {
-                entry.ask_about(EntryState::Evicting, index);
+                entry.start_idle_check(EntryState::Evicting, index);
             });
         }
     }
 
-    /// Removes an entry that is first in one of the orders.
-    pub fn remove_first(&mut self, key: ExpiryKey) {
+    /// Removes the stick that `key` refers to, which is the next to expire or to be evicted.
+    pub fn remove_by_key(&mut self, key: ExpiryKey) {
         self.remove_at(key.position);
     }
 
-    /// Removes what operators removed up to this index.
+    /// Deletes the sticks that were marked for removal at or before the log index `passed`.
     pub fn remove_passed(&mut self, passed: Index) {
         while let Some(removed) = self.removed.first().copied()
             && removed.at <= passed
@@ -190,7 +197,8 @@ impl Entries {
         self.remove(&mut replica.lock(at), at, position.slot);
     }
 
-    /// Some members hold nothing any more. The entries that they held live until `until` at least.
+    /// Ends all holds that `members` (a bit mask) have on sticks. Each affected stick lives at
+    /// least until the time that `until` returns for it.
     pub fn end_holds(&mut self, members: u64, until: impl Fn(&Entry) -> LogTime) {
         self.for_each_of(members, |entries, shard, at, slot| {
             if shard.entry(slot).holders() & members != 0 {
@@ -202,9 +210,11 @@ impl Entries {
         });
     }
 
-    /// Some members have left the cluster: no entry keeps their bits. Provisional entries that only
-    /// they used live until `until` as if a connection was established, because a member that has
-    /// left may not know it yet.
+    /// Clears the bits of `members`, which have left the cluster, from all sticks.
+    ///
+    /// A new stick that only those members were connecting with becomes active, and lives until the
+    /// time that `until` returns. A removed member may not have noticed its removal, and may still
+    /// establish the connection.
     pub fn remove_members(&mut self, members: u64, until: impl Fn(&Entry) -> LogTime) {
         self.end_holds(members, &until);
         self.for_each_of(members, |entries, shard, at, slot| {
@@ -224,7 +234,8 @@ impl Entries {
         });
     }
 
-    /// Calls `visit` for every entry, if any has a bit of these members.
+    /// Calls `visit` for every stick in the table. Skips the whole scan if no stick has a bit of
+    /// `members` set.
     fn for_each_of(
         &mut self,
         members: u64,
@@ -235,7 +246,8 @@ impl Entries {
         }
     }
 
-    /// Calls `visit` for every entry. No shard is locked for more than [`SLOTS_PER_LOCK`] slots.
+    /// Calls `visit` for every stick. A shard's lock is released after every [`SLOTS_PER_LOCK`]
+    /// storage slots, so that workers are not blocked for long.
     pub fn for_each(&mut self, mut visit: impl FnMut(&mut Entries, &mut Shard, usize, u32)) {
         let replica = Arc::clone(&self.replica);
         let mut next = Some(Cursor::START);
@@ -248,7 +260,8 @@ impl Entries {
         }
     }
 
-    /// Updates what follows from an entry after it has changed.
+    /// Updates the counts and indexes after a stick has changed. `before` is `None` for a new
+    /// stick, and `after` is `None` for a removed stick.
     fn account(&mut self, before: Option<Facts>, after: Option<Facts>) {
         self.update_orders(before, after);
         let removed = |facts: Option<Facts>| facts.and_then(|facts| facts.removed);
@@ -311,7 +324,7 @@ impl Entries {
     }
 }
 
-/// What [`Entries`] keeps of an entry.
+/// The properties of one stick that the counts and indexes in [`Entries`] depend on.
 #[derive(Clone, Copy)]
 struct Facts {
     order: Option<ExpiryKey>,
@@ -341,7 +354,7 @@ impl Facts {
     }
 }
 
-/// The numbers of the bits that are set.
+/// Yields the position of each bit that is set in `members`.
 fn bits_of(mut members: u64) -> impl Iterator<Item = usize> {
     std::iter::from_fn(move || {
         let bit = members.trailing_zeros();

@@ -1,4 +1,5 @@
-//! The entries that no node holds, in the order in which they expire or are evicted. Each service has its own.
+//! Keeps each service's sticks in the order in which they expire or are evicted. Sticks that a node
+//! holds for open connections are left out, because they cannot expire.
 
 use std::collections::BTreeMap;
 
@@ -12,11 +13,11 @@ use crate::stick_table::shares::Share;
 use crate::stick_table::store::SHARDS;
 use crate::stick_table::{Cursor, Visits};
 
-/// Which entries a full table evicts first.
+/// The class of a stick for eviction. A full table evicts sticks of lower rank first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum EvictionRank {
     Active(Visits),
-    /// Never: connections are being made on them.
+    /// The stick's first connection is still being established. Such a stick is never evicted.
     Connecting,
 }
 
@@ -31,7 +32,8 @@ impl EvictionRank {
     }
 }
 
-/// An [`ExpiryKey`] without rank, service and padding: there is one for nearly every entry.
+/// A compact form of [`ExpiryKey`], without rank, service and padding. It saves memory, because
+/// nearly every stick has one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(C, packed)]
 struct PackedKey {
@@ -53,8 +55,8 @@ impl From<ExpiryKey> for PackedKey {
     }
 }
 
-/// The order of eviction, and within a rank the order of expiry. Serials are unique, so the
-/// position, which differs between nodes, never decides.
+/// The sort key of a stick: first by eviction rank, then by expiry time, then by serial. Serials
+/// are unique, so the order never depends on `position`, which differs between nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(in super::super) struct ExpiryKey {
     rank: EvictionRank,
@@ -65,7 +67,8 @@ pub(in super::super) struct ExpiryKey {
 }
 
 impl ExpiryKey {
-    /// `None` while a node holds the entry.
+    /// Returns the sort key of a stick, or `None` while a node holds the stick for open
+    /// connections.
     pub fn of(entry: &Entry, position: Cursor) -> Option<ExpiryKey> {
         (!entry.is_held()).then_some(ExpiryKey {
             rank: if entry.is_provisional() {
@@ -81,29 +84,32 @@ impl ExpiryKey {
     }
 }
 
-/// The entries among which one is evicted.
+/// The part of the table from which a stick is evicted.
 #[derive(Clone, Copy, Debug)]
-pub(in super::super) enum Among {
+pub(in super::super) enum EvictionScope {
     Service(ServiceId),
-    /// As in logs before [`SHARES`](crate::stick_table::replicated::ops::SHARES).
+    /// The sticks of all services, as used in command versions before
+    /// [`SHARES`](crate::stick_table::replicated::ops::SHARES).
     All,
 }
 
-/// For each service that has entries.
+/// The order of expiry and eviction for each service that has sticks.
 #[derive(Debug, Default)]
 pub(in super::super) struct ExpiryOrders(BTreeMap<ServiceId, Order>);
 
 #[derive(Debug, Default)]
 struct Order {
-    /// It counts the held entries too.
+    /// The service's numbers of sticks. They include held sticks, which are not in `by_rank`.
     share: Share,
     by_rank: [SortedSet<PackedKey>; EvictionRank::COUNT],
-    /// No entry expires earlier. It only saves time, and may differ between nodes.
+    /// A lower bound for the expiry times in `by_rank`. It is only an optimisation, and may differ
+    /// between nodes.
     not_before: LogTime,
 }
 
 impl ExpiryOrders {
-    /// An entry is counted before its key is inserted, and until its key is removed.
+    /// Adds `change` to the service's number of answered or unanswered sticks. Count a stick before
+    /// inserting its key, and uncount it only after removing its key.
     pub fn count(&mut self, service: ServiceId, is_unanswered: bool, change: i64) {
         let share = &mut self.0.entry(service).or_default().share;
         share.service = service;
@@ -133,7 +139,7 @@ impl ExpiryOrders {
         order.by_rank[key.rank.number()].remove(key.into());
     }
 
-    /// The entry that expires next, if it does so `by` that time.
+    /// Returns the stick that expires first, if it expires at or before the time `by`.
     pub fn next_to_expire(&mut self, by: LogTime) -> Option<ExpiryKey> {
         let age = |key: &ExpiryKey| (key.expires, key.serial);
         let due = self.0.values_mut().filter(|it| it.not_before <= by);
@@ -151,11 +157,16 @@ impl ExpiryOrders {
         firsts.min_by_key(age).filter(|it| it.expires <= by)
     }
 
-    /// The entries of these clients that can be evicted, the first one first.
-    pub fn evictable(&self, among: Among, clients: &[Visits]) -> impl Iterator<Item = ExpiryKey> {
+    /// Yields the eviction candidates whose visits are listed in `clients`, in the order of
+    /// eviction.
+    pub fn evictable(
+        &self,
+        among: EvictionScope,
+        clients: &[Visits],
+    ) -> impl Iterator<Item = ExpiryKey> {
         let orders = match among {
-            Among::Service(service) => self.0.range(service..=service),
-            Among::All => self.0.range(..),
+            EvictionScope::Service(service) => self.0.range(service..=service),
+            EvictionScope::All => self.0.range(..),
         };
         let mut lists = Vec::from_iter(orders.map(|(_, order)| {
             clients

@@ -1,4 +1,5 @@
-//! Who belongs to the cluster, with which configuration, and whose processes are alive.
+//! Applies changes of the cluster's members: who belongs to the cluster, with which configuration,
+//! and which processes are registered.
 
 use std::sync::Arc;
 
@@ -12,7 +13,7 @@ use crate::stick_table::replicated::entry::{Entry, after};
 use crate::stick_table::replicated::ops::{MemberConfig, Outcome, QUESTIONS, STARTS};
 
 impl TableState {
-    /// A process sends its configuration. This registers it.
+    /// Applies `Op::SetConfig`: stores the node's configuration, and registers the process `boot`.
     pub(super) fn set_config(
         &mut self,
         now: Now,
@@ -26,11 +27,13 @@ impl TableState {
         let Some(member) = self.agreement.members.get(&node) else {
             return Outcome::Stale;
         };
-        // After an upgrade the new process has the connections, and answers what the old one has left open.
+        // A new process of a node that is still registered may come from an upgrade, and then has
+        // the old process's connections. It must answer the questions and idle checks that are
+        // still open.
         let takes_over = member.is_registered && member.boot != boot && self.rules >= QUESTIONS;
         if takes_over {
             let questions = &self.entries.replica.questions;
-            questions.pass_on(node, member.boot, boot);
+            questions.transfer_to_new_process(node, member.boot, boot);
         }
         let is_first = member.config.is_none();
         if !is_first && member.boot != boot {
@@ -39,7 +42,8 @@ impl TableState {
         let identities = (!self.agreement.orders.is_empty()).then(|| self.agreement.identities());
         if let Some(member) = self.agreement.members.get_mut(&node) {
             if !takes_over && (is_first || member.boot != boot) {
-                // This process has no connections of earlier entries.
+                // Mark all earlier idle checks as answered, because this process has no connections
+                // from before its start.
                 member.checked = now.index;
                 self.entries.replica.idle_checks.checked(node, now.index);
             }
@@ -59,7 +63,8 @@ impl TableState {
         self.update_agreement(now)
     }
 
-    /// Keeps something that a node says about itself, and that only other nodes act on.
+    /// Applies `change` to a member's state and publishes the result. This is for announcements
+    /// that only inform other nodes, and do not affect settings or groups.
     pub(super) fn announce(&mut self, node: NodeId, change: impl FnOnce(&mut Member)) -> Outcome {
         if let Some(member) = self.agreement.members.get_mut(&node) {
             change(member);
@@ -68,14 +73,16 @@ impl TableState {
         Outcome::Done
     }
 
-    /// No node may wait for the claims of a dead one. If it runs after all, it announces them again.
+    /// Clears a silent node's `has_claims` and `is_starting` flags, so that no other node waits for
+    /// a dead node. If the node is still running, it announces the flags again.
     fn forget_announcements(&mut self, node: NodeId) {
         if self.rules >= STARTS {
             self.announce(node, |it| (it.has_claims, it.is_starting) = (false, false));
         }
     }
 
-    /// The node may have been a proxy before.
+    /// Applies `Op::Witness`: makes the node a witness. Also ends its registration and drops its
+    /// configuration, because the node may have been a proxy before.
     pub(super) fn set_witness(&mut self, now: Now, node: NodeId) -> Outcome {
         self.end_registration(now, node);
         if let Some(member) = self.agreement.members.get_mut(&node) {
@@ -86,7 +93,8 @@ impl TableState {
         Outcome::Done
     }
 
-    /// The leader has not heard from the process for a while, or the process itself ends its holds.
+    /// Applies `Op::Unregister`: ends the registration of the process `boot`, and its holds on
+    /// sticks. The sender `by` is either the leader, if the node is silent, or the node itself.
     pub(super) fn unregister(&mut self, now: Now, by: NodeId, node: NodeId, boot: u64) -> Outcome {
         let member = self.agreement.members.get(&node);
         if !member.is_some_and(|member| member.config.is_some() && member.boot == boot) {
@@ -99,7 +107,8 @@ impl TableState {
         self.update_agreement(now)
     }
 
-    /// The leader has not heard from the node for long.
+    /// Applies `Op::Absent`: stops using the configuration of a node that has been silent for a
+    /// long time.
     pub(super) fn set_absent(&mut self, now: Now, node: NodeId) -> Outcome {
         let Some(member) = self.agreement.members.get_mut(&node) else {
             return Outcome::Stale;
@@ -109,8 +118,8 @@ impl TableState {
         self.update_agreement(now)
     }
 
-    /// Applies who belongs to the cluster. Nodes that have left hold nothing any more, and their
-    /// configurations are forgotten.
+    /// Updates the members to match the Raft membership. Nodes that have left lose their holds on
+    /// sticks, and their configurations are dropped.
     pub(super) fn set_members(&mut self, now: Now, membership: &Membership) {
         self.agreement.has_membership = true;
         let mut left = 0;
@@ -130,7 +139,8 @@ impl TableState {
         }
     }
 
-    /// The entries that the node holds get a full expiration from now on.
+    /// Unregisters the node and ends its holds on sticks. Each stick that it held lives for a full
+    /// `expiration` from now.
     fn end_registration(&mut self, now: Now, node: NodeId) {
         let until = self.full_expiration(now);
         let member = self.agreement.members.get_mut(&node);
@@ -141,14 +151,14 @@ impl TableState {
         }
     }
 
-    /// When an entry expires whose client is active now.
+    /// Returns a function that computes a stick's expiry time as if its client were active now.
     fn full_expiration(&self, now: Now) -> impl Fn(&Entry) -> LogTime + use<> {
         let agreed = Arc::clone(self.agreed());
         move |entry| after(now.time, agreed.expiration_ms_of(entry.ip.service()))
     }
 
-    /// Adds a member, or changes whether it is a voter. There is a slot for every member that a
-    /// cluster can have.
+    /// Adds a member and gives it a free bit in `Entry::nodes`, or updates whether an existing
+    /// member is a voter. There are enough bits for the largest possible cluster.
     fn add_member(&mut self, node: NodeId, voter: bool) {
         let members = &mut self.agreement.members;
         if let Some(member) = members.get_mut(&node) {

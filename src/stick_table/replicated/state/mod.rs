@@ -1,18 +1,18 @@
-//! The state of the stick table's log: what the thread that applies the log owns.
+//! The replicated state of the stick table, owned by the thread that applies the log.
 //!
-//! It depends on the log alone, so that all nodes have the same. Nothing here reads a clock, this
-//! node's configuration, or anything in an order that could differ between nodes.
+//! The state depends only on the log, so it is equal on all nodes. No code here reads a clock or
+//! this node's configuration, or iterates in an order that could differ between nodes.
 
-pub(super) mod agreement; // settings and groups, as the members' configurations agree
-mod claims; // what nodes have served alone
-pub(super) mod entries; // all entries, and their counts
-pub(super) mod expiry_order; // the order in which the entries of each service expire or are evicted
-mod members; // who belongs to the cluster, and what it holds
-mod operations; // on entries: assign, move, hold, renew, release, remove
-mod orders; // what operators have ordered
-mod placements; // an operator gives a client a group
-pub(super) mod servers; // which server a stick id stands for
-mod sorted; // a compact set, for the order of expiry
+pub(super) mod agreement; // derives settings and group statuses from the members' configurations
+mod claims; // adds clients that nodes have served without a leader
+pub(super) mod entries; // changes sticks, and keeps their counts up to date
+pub(super) mod expiry_order; // the order in which each service's sticks expire or are evicted
+mod members; // the members of the cluster, and their registrations
+mod operations; // assigns, moves, holds, renews, releases and removes sticks
+mod orders; // operators' drain, disable and enable orders
+mod placements; // operators' commands that move or import a stick
+pub(super) mod servers; // the labels and addresses that belong to each stick id
+mod sorted; // a memory-efficient sorted set, used for the order of expiry
 #[cfg(test)]
 pub(super) mod tests;
 
@@ -34,52 +34,55 @@ use super::ops::{
 use super::replica::Replica;
 use crate::stick_table::Visits;
 
-/// Most expired entries that are removed at each index of the log.
+/// The maximum number of expired sticks that one pass removes. A pass runs at each log entry.
 const MAX_PURGED: usize = 4096;
 
-/// Most bytes of slices in one batch's result, which has to fit into a frame. Further requests get
-/// [`Outcome::Stale`] and are sent again.
+/// The maximum total size of the key slices (parts of clients' first messages) in one batch's
+/// result, which must fit into a network frame. Lookups beyond this size get [`Outcome::Stale`],
+/// and are sent again.
 const MAX_RESULT_SLICE_BYTES: usize = 512 * 1024;
 
-/// The replicated state.
+/// The complete replicated state of the stick table: sticks, settings, groups and members.
 #[derive(Debug)]
 pub(super) struct TableState {
     pub entries: Entries,
     pub agreement: Agreement,
-    /// The last index that was applied.
+    /// The index of the last applied log entry.
     pub index: Index,
-    /// The log's time there.
+    /// The log time of the last applied log entry.
     pub time: LogTime,
-    /// Alternates between 1 and 2 with each restored snapshot, to tell its entries from older ones.
-    /// New entries have 0.
+    /// The tag for the sticks of the last restored snapshot. It alternates between 1 and 2, so that
+    /// a restore can find and remove the sticks that its snapshot lacks. Newly created sticks have
+    /// the tag 0.
     pub restored: u8,
-    /// The newest version of a command so far. The rules of that version apply from there on. It is
-    /// proposed only when every member understands it.
+    /// The highest command version applied so far. The rules of that version apply to all later log
+    /// entries. A version is proposed only when every member supports it.
     pub rules: u16,
     pub lagging: LaggingNodes,
 }
 
-/// The index and time at which something is applied.
+/// The index and log time of the log entry that is being applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Now {
     pub index: Index,
     pub time: LogTime,
 }
 
-/// The member that sent a batch.
+/// The member that proposed the batch that is being applied.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Sender {
     pub node: NodeId,
-    /// Its bit in [`Entry::nodes`].
+    /// The mask of the member's bit in [`Entry::nodes`].
     pub bit: u64,
-    /// The number of that bit.
+    /// The position of the member's bit in [`Entry::nodes`].
     pub slot: u8,
-    /// Whether the process that sent the batch is the node's latest.
+    /// Whether the batch comes from the process that last sent this node's configuration, and not
+    /// from an earlier process.
     pub is_current: bool,
 }
 
 impl TableState {
-    /// The state before the log's first entry. Empties the replica.
+    /// Creates the empty state before the first log entry, and empties `replica`.
     pub fn new(replica: Arc<Replica>) -> TableState {
         let state = TableState {
             entries: Entries::new(replica),
@@ -95,28 +98,30 @@ impl TableState {
         state
     }
 
-    /// Continues at the next index of the log. Removes what has expired by then.
+    /// Begins applying the log entry with this index and time, and removes sticks that have expired
+    /// by that time.
     pub fn advance(&mut self, index: Index, time: LogTime) -> Now {
         self.index = index;
         self.time = self.time.max(time);
         self.entries.first_answers.clear();
         self.entries.purge(self.time, MAX_PURGED);
-        if self.lagging.witness.is_some() {
+        if self.lagging.latest_check.is_some() {
             self.update_lagging(self.time);
         }
         let time = self.time;
         Now { index, time }
     }
 
-    /// Whether anything depends on the passing of the log's time: entries expire, and drains time out.
+    /// Returns whether log time must keep advancing, because sticks can expire, an idle check can
+    /// time out, or a group is draining.
     pub fn needs_time(&self) -> bool {
         let mut groups = self.agreement.groups.values();
         self.entries.replica.entries() > 0
-            || self.lagging.witness.is_some()
+            || self.lagging.latest_check.is_some()
             || groups.any(|it| it.history.draining_since.is_some())
     }
 
-    /// Applies one command.
+    /// Applies the operations of one batch in order, and returns their outcomes.
     pub fn batch(&mut self, now: Now, batch: Batch) -> BatchResult {
         let Batch { from, boot, ops } = batch;
         let mut slice_bytes_left = MAX_RESULT_SLICE_BYTES;
@@ -171,7 +176,7 @@ impl TableState {
                 activity,
             } => {
                 let note = if self.rules >= IMPORTS {
-                    Entry::note_sender
+                    Entry::note_unanswered_and_cancel_move
                 } else {
                     Entry::note_unanswered
                 };
@@ -196,7 +201,8 @@ impl TableState {
                 self.update_agreement(now)
             }
             Op::Passed(index) => {
-                // Nothing is known of this index or later ones.
+                // Cap the index below this log entry's own, because the proposer cannot have
+                // confirmed this entry or later ones.
                 let passed = index.min(now.index.previous());
                 self.agreement.pass(passed);
                 self.entries.remove_passed(passed);
@@ -242,11 +248,13 @@ impl TableState {
         }
     }
 
-    /// The next command has this version.
+    /// Switches to the rules of the command `version`, if it is newer than the current rules. Call
+    /// this before applying each command.
     pub fn use_version(&mut self, version: u16) {
         if self.rules < APPLIED_ORDERS && version >= APPLIED_ORDERS {
-            // Earlier versions end a lasting order when a file loses its group. Nodes that have saved it
-            // give it again if the log has none.
+            // Drop the records of ended orders. Older versions ended a `--keep` order when its
+            // group was removed from a file. Without such a record, the nodes that have saved the
+            // order send it again.
             self.agreement
                 .orders
                 .retain(|_, it| it.order.status.is_some());
@@ -266,7 +274,8 @@ impl TableState {
         self.publish();
     }
 
-    /// Called when everything of one index is applied.
+    /// Completes the current log entry: evicts sticks beyond the table's limit, and updates the
+    /// list of pending removals in the agreed state.
     pub fn finish(&mut self, now: Now) {
         self.remove_surplus(now);
         if std::mem::take(&mut self.entries.fences_changed) {
@@ -274,12 +283,13 @@ impl TableState {
         }
     }
 
-    /// What is agreed on.
+    /// Returns the agreed settings, groups and members.
     pub fn agreed(&self) -> &Arc<Agreed> {
         &self.agreement.agreed
     }
 
-    /// Shows workers what is agreed on.
+    /// Publishes the agreed state, the roles of nodes and the past statuses of groups to the
+    /// replica, which workers read.
     pub fn publish(&self) {
         let replica = &self.entries.replica;
         let groups = self.agreement.groups.iter();
@@ -289,7 +299,8 @@ impl TableState {
         replica.publish(Arc::clone(&self.agreement.agreed));
     }
 
-    /// Shows workers how far the log is applied.
+    /// Publishes the last applied log index, its time and the table's statistics to the replica,
+    /// which workers read.
     pub fn publish_applied(&self) {
         let (replica, counts) = (&self.entries.replica, self.entries.counts);
         let next_serial = self.entries.next_serial;
@@ -297,8 +308,9 @@ impl TableState {
         replica.set_applied(self.index, self.time, counts);
     }
 
-    /// Updates settings and groups after a change of configurations, health statuses, members or
-    /// removals.
+    /// Recomputes the agreed settings and group statuses, and publishes them if they differ. Call
+    /// this after a change of configurations, health statuses, members or pending removals. Always
+    /// returns `Outcome::Done`.
     fn update_agreement(&mut self, now: Now) -> Outcome {
         self.entries.fences_changed = false;
         if self.agreement.update(now.index, &self.entries) {

@@ -1,7 +1,7 @@
-//! Operations on entries.
+//! Applies the operations on single sticks.
 //!
-//! [`TableState::assign`] finds or creates a client's entry. All others name the version of an existing
-//! one, and do nothing if it has another version by now.
+//! [`TableState::assign`] finds or creates a client's stick. Most other operations name the version
+//! of an existing stick, and do nothing if the stick has another version by now.
 
 use std::time::Duration;
 
@@ -23,19 +23,20 @@ use crate::stick_table::store::shard_of;
 use crate::stick_table::{ClientIp, Key, KeyRef, Lifetime, Visits};
 use crate::util::clock::in_ms;
 
-/// Whether a client may use its existing entry.
+/// Whether a client must keep its existing stick, may get another group, or has to wait.
 enum Standing {
-    /// It may.
+    /// The stick is valid, and the client keeps its group.
     Valid,
-    /// Too early to say: some node may still use the entry, and another one may not any more.
+    /// The client must wait: its stick may not be given out any more, but some node may still be
+    /// using it.
     Fenced,
-    /// No node uses the entry: the client may get another group.
+    /// No node uses the stick any more, so the client may get another group.
     Free { has_expired: bool },
 }
 
 impl TableState {
-    /// Gives a connection the entry of its client. If there is none to use, the client gets the
-    /// `proposed` group. `first`: its visits if it is new.
+    /// Applies `Op::Assign`: returns the client's stick. If the client has no usable stick, it gets
+    /// a new one with the `proposed` group. `first` is the initial visit level of a new client.
     pub(super) fn assign(
         &mut self,
         now: Now,
@@ -53,7 +54,7 @@ impl TableState {
             let Some(group) = proposed else {
                 return Outcome::NotUp;
             };
-            drop(shard); // making room may lock any shard
+            drop(shard); // unlock first, because `make_room` may lock any shard
             if let Err(why) = self.make_room(now, client.ip().service(), first) {
                 self.entries.counts.refusals += u64::from(why == Outcome::Full);
                 return why;
@@ -124,7 +125,7 @@ impl TableState {
 
     fn standing_in_usable_group(&self, entry: &Entry, proposed: Option<StickId>) -> Standing {
         let is_leaving = match entry.state {
-            EntryState::Arriving if !self.is_idle_since(entry.marked_at) => {
+            EntryState::Arriving if !self.is_idle_check_complete(entry.marked_at) => {
                 return Standing::Fenced;
             }
             EntryState::Stranded => self.agreement.agreed.is_out_by_checks(entry.group),
@@ -133,12 +134,15 @@ impl TableState {
         };
         match is_leaving {
             false => Standing::Valid,
-            true if self.is_idle_since(entry.marked_at) => Standing::Free { has_expired: false },
+            true if self.is_idle_check_complete(entry.marked_at) => {
+                Standing::Free { has_expired: false }
+            }
             true => Standing::Fenced,
         }
     }
 
-    /// Gives a valid entry to one more connection.
+    /// Updates a valid stick for one more connection: extends its lifetime and records the visit. A
+    /// new stick can no longer be moved after this.
     fn join(&mut self, shard: &mut Shard, at: usize, slot: u32, now: Now, sender: Sender) {
         let expiration_ms = self.lifetime_ms(shard.entry(slot).ip);
         let pause = pause_before(
@@ -153,14 +157,14 @@ impl TableState {
                 entry.state = EntryState::Pinned;
                 entry.nodes |= sender.bit;
             } else {
-                entry.keep();
+                entry.cancel_idle_check();
                 entry.visits = entry.visits.connected_again(pause);
             }
         });
     }
 
-    /// Gives a client another group. The entry gets a new version, so that references to the old
-    /// one are stale.
+    /// Gives a client another group. The stick gets a new version, so that operations for the old
+    /// version are ignored.
     fn reassign(
         &mut self,
         shard: &mut Shard,
@@ -176,7 +180,7 @@ impl TableState {
         self.entries.change(shard, at, slot, |entry| {
             let slice = entry.slice.take();
             let visits = if entry.has_expired(now.time) {
-                entry.visits.min(first) // only an answer ends `Visits::Unanswered`
+                entry.visits.min(first) // a client stays `Unanswered` until a server answers
             } else if entry.is_provisional() {
                 entry.visits
             } else {
@@ -214,7 +218,7 @@ impl TableState {
         }
     }
 
-    /// How long an entry outlasts its last activity.
+    /// Returns how long a stick of this client lives after its last activity.
     pub(super) fn lifetime_ms(&self, ip: ClientIp) -> u64 {
         let expiration_ms = self.agreed().expiration_ms_of(ip.service());
         match ip.lifetime(Duration::from_millis(expiration_ms)) {
@@ -223,9 +227,12 @@ impl TableState {
         }
     }
 
-    /// Makes sure that there is room for one more entry. If the table is full, removes expired
-    /// entries. If answered clients alone fill it, evicts one if that is agreed on, but not for an
-    /// unanswered one. In all other cases the new entry exceeds the limit for a moment.
+    /// Makes room for one more stick of `service`, or returns the outcome with which the request
+    /// fails.
+    ///
+    /// A full table first removes expired sticks. If answered clients alone still fill it, one of
+    /// them is evicted if the settings allow that, but never for an unanswered UDP client. In the
+    /// other cases, the new stick may exceed the limit for a moment.
     pub(super) fn make_room(
         &mut self,
         now: Now,
@@ -240,7 +247,7 @@ impl TableState {
             return Ok(());
         }
         let is_full = self.entries.answered() >= most;
-        let giving_way = self.giving_way_to(service);
+        let giving_way = self.eviction_scopes_for(service);
         let may_evict =
             self.agreement.settings.full == Some(StickTableFull::Evict) || !giving_way.is_empty();
         if is_full && (!may_evict || most == 0) {
@@ -261,7 +268,7 @@ impl TableState {
         let first = self.entries.orders.next_to_expire(LogTime(u64::MAX));
         let first = first.filter(|&first| self.is_close_to_expiry(first, now.time));
         let first = first.ok_or(Outcome::Full)?;
-        self.entries.remove_first(first);
+        self.entries.remove_by_key(first);
         match first.expires <= now.time {
             true => self.entries.counts.expiries += 1,
             false => self.entries.counts.evictions += 1,
@@ -269,16 +276,20 @@ impl TableState {
         Ok(())
     }
 
-    /// Whether an entry can be evicted without asking the nodes. In the second half of its life no
-    /// node uses it from its own copy, and earlier activity was reported within a sixth of an
-    /// `expiration`. This does not hold while a node may not know the agreed `expiration` yet.
+    /// Returns whether a stick has less than a quarter of its `expiration` left, so that it can be
+    /// evicted without an idle check.
+    ///
+    /// This is safe because no node routes by its replica in the second half of a stick's life, and
+    /// earlier activity is reported within a sixth of `expiration`. Returns `false` while some node
+    /// may still use an old value of `expiration`.
     pub(in super::super) fn is_close_to_expiry(&self, entry: ExpiryKey, time: LogTime) -> bool {
         let left = entry.expires.0.saturating_sub(time.0);
         let is_close = left.saturating_mul(4) < self.agreed().expiration_ms_of(entry.service);
         is_close && self.agreement.expiration_fence.is_none()
     }
 
-    /// The connection that created the entry could not use its group.
+    /// Applies `Op::Move`: moves a new stick to the group `to`, because the connection that created
+    /// the stick could not use its group.
     pub(super) fn move_entry(
         &mut self,
         now: Now,
@@ -287,7 +298,8 @@ impl TableState {
         version: Index,
         to: StickId,
     ) -> Outcome {
-        // A late operation of an earlier process is not about this one's connections.
+        // Ignore a late move from an earlier process of the node, because it does not concern the
+        // current process's connections.
         if !sender.is_current || !self.agreement.takes_new(to) {
             return Outcome::Stale;
         }
@@ -308,7 +320,8 @@ impl TableState {
         })
     }
 
-    /// Gives a client that has to leave its group another one, without a connection.
+    /// Applies `Op::FailOver`: gives the group `to` to a client that has to leave its group,
+    /// without waiting for the client's next connection.
     pub(super) fn fail_over(
         &mut self,
         now: Now,
@@ -336,7 +349,8 @@ impl TableState {
         })
     }
 
-    /// None of the node's connections with the entry was established.
+    /// Applies `Op::GiveUp`: the sender's connection attempts with a new stick have all ended
+    /// without success. Removes the stick, unless another node also uses it.
     pub(super) fn give_up(&mut self, sender: Sender, key: &Key, version: Index) -> Outcome {
         if !sender.is_current {
             return Outcome::Stale;
@@ -359,14 +373,15 @@ impl TableState {
         })
     }
 
-    /// The node has long-lived connections of the client.
+    /// Applies `Op::Hold`: keeps the stick from expiring, because the sender has open connections
+    /// of the client. Also registers the sender again if it was unregistered.
     pub(super) fn hold(&mut self, now: Now, sender: Sender, key: &Key, version: Index) -> Outcome {
         if !sender.is_current {
             return Outcome::Stale;
         }
         let outcome = self.change_entry(key, version, false, |entry| {
             entry.note_answer();
-            entry.keep();
+            entry.cancel_idle_check();
             entry.nodes |= sender.bit;
         });
         let member = self.agreement.members.get_mut(&sender.node);
@@ -379,7 +394,8 @@ impl TableState {
         outcome
     }
 
-    /// A connection of the client was active on a node. `note` records whether it was answered.
+    /// Extends a stick's lifetime, because its client was active at the time `activity`. `note`
+    /// updates the stick for the kind of activity, such as answered or unanswered.
     pub(super) fn renew(
         &mut self,
         now: Now,
@@ -395,7 +411,8 @@ impl TableState {
         })
     }
 
-    /// A node has answered a further connection of the client from its own copy.
+    /// Applies `Op::Returned`: records another visit of a known client, whose connection a node has
+    /// routed by its replica.
     pub(super) fn returned(&mut self, now: Now, key: &Key, version: Index) -> Outcome {
         let (lifetime_ms, rules) = (self.lifetime_ms(key.ip), self.rules);
         self.change_entry(key, version, false, |entry| {
@@ -404,7 +421,8 @@ impl TableState {
         })
     }
 
-    /// The node has no connection of the client any more.
+    /// Applies `Op::Release`: ends the sender's hold on a stick, because the client has no open
+    /// connections on that node any more.
     pub(super) fn release(
         &mut self,
         now: Now,
@@ -421,20 +439,20 @@ impl TableState {
             entry.note_answer();
             entry.nodes &= !sender.bit;
             entry.extend(activity.min(now.time), expiration_ms);
-            // While the entry was held, any node may have answered the client under a lease, after
-            // the last activity that was reported.
+            // Keep the stick for at least five sixths of its lifetime from now. While it was held,
+            // any node may have routed the client by its replica without having reported that yet.
             entry.extend(now.time, expiration_ms - expiration_ms / 6);
         })
     }
 
-    /// An operator removes the entry. No connection gets it any more. Once every node knows, the
-    /// client can get a new one.
+    /// Applies `Op::Remove`: marks a stick for removal, so that no new connection gets it. The
+    /// client can get a new stick once no node can use the old one.
     pub(super) fn remove(&mut self, now: Now, key: &Key) -> Outcome {
         self.with_entry(key, |state, shard, at, slot| {
             if !shard.entry(slot).is_removed() {
                 let entries = &mut state.entries;
                 entries.change(shard, at, slot, |entry| {
-                    entry.keep();
+                    entry.cancel_idle_check();
                     entry.marked_at = now.index;
                 });
             }
@@ -443,15 +461,17 @@ impl TableState {
         self.update_agreement(now)
     }
 
-    /// Another group suits the client better.
+    /// Applies `Op::Leave`, for a client that has a better group available. With `at_once`, marks
+    /// the stick for removal. Otherwise starts an idle check, unless the stick is known to be in
+    /// use.
     pub(super) fn leave(&mut self, now: Now, key: &Key, version: Index, at_once: bool) -> Outcome {
         let outcome = self.change_entry(key, version, false, |entry| {
             let is_idle = entry.state == EntryState::Active && !entry.is_held();
             if at_once {
-                entry.keep();
+                entry.cancel_idle_check();
                 entry.marked_at = now.index;
             } else if is_idle || entry.state == EntryState::Evicting {
-                entry.ask_about(EntryState::Leaving, now.index);
+                entry.start_idle_check(EntryState::Leaving, now.index);
             }
         });
         if at_once {
@@ -460,8 +480,9 @@ impl TableState {
         outcome
     }
 
-    /// Changes an entry if it has this version. One that an operator removed is changed only if
-    /// `even_removed`.
+    /// Calls `change` on the key's stick if it has this version, and otherwise returns
+    /// `Outcome::Stale`. A stick that is marked for removal is changed only if `even_removed` is
+    /// set.
     pub(super) fn change_entry(
         &mut self,
         key: &Key,
@@ -479,8 +500,8 @@ impl TableState {
         })
     }
 
-    /// Calls `with` for the entry of a key, with its shard locked. [`Outcome::Stale`] if there is
-    /// none.
+    /// Locks the key's shard, and calls `with` with the shard, the shard's number and the stick's
+    /// storage slot. Returns [`Outcome::Stale`] if the key has no stick.
     pub(in super::super) fn with_entry(
         &mut self,
         key: &Key,
@@ -498,7 +519,7 @@ impl TableState {
     }
 }
 
-/// The key of an entry that is created for the client.
+/// Returns the key under which a new stick for `client` is created.
 fn new_key(client: &ClientKey) -> KeyRef<'_> {
     match *client {
         ClientKey::Key(ref key) => key.as_ref(),

@@ -1,8 +1,13 @@
-//! Operators' orders. The log applies them to the groups that members have stated with an identity. Nodes
-//! of earlier versions apply them themselves, and state the result with their configuration.
+//! Applies operators' drain, disable and enable orders.
 //!
-//! While files differ, members state one group with several identities, as when it gets another name. All of
-//! them have the same order. An order stays when the last member loses the group.
+//! An order names its group by an *identity*, an id that does not change when the group is
+//! renumbered. The state machine applies an order to the groups that members have sent with that
+//! identity. Nodes of older versions apply orders themselves, and send the resulting status with
+//! their configuration.
+//!
+//! While configuration files differ, members may send one group with several identities, for
+//! example during a rename. All those identities get the same order. An order is kept even after
+//! the last member has removed the group.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -17,7 +22,7 @@ use crate::stick_table::replicated::ops::{
     GroupOrder, LoggedOrder, MemberConfig, NO_GROUP, Outcome,
 };
 
-/// The identities that members have stated, each with its stick id.
+/// The pairs of stick id and group identity that occur in the members' configurations.
 pub(super) struct Identities(BTreeSet<(StickId, u64)>);
 
 impl Identities {
@@ -25,8 +30,9 @@ impl Identities {
         self.0.range((id, 0)..=(id, u64::MAX)).map(|it| it.1)
     }
 
-    /// The ids of identities that are stated under several. Members that start together with differently
-    /// numbered files do that for a moment. Such an id stands for different groups, which share no order.
+    /// Returns the stick ids that share a group identity with another stick id. This happens
+    /// briefly if members start together with differently numbered files. Such a stick id then
+    /// stands for different groups on different members, so those groups must not share an order.
     fn disputed(&self) -> BTreeSet<StickId> {
         let mut ids = BTreeMap::new();
         let pairs = self
@@ -38,7 +44,8 @@ impl Identities {
 }
 
 impl TableState {
-    /// `number`: the group's stick id.
+    /// Applies `Op::Order`: stores a drain, disable or enable order for all identities of its
+    /// group. `number` is the group's stick id.
     pub(super) fn order(
         &mut self,
         now: Now,
@@ -82,7 +89,8 @@ impl TableState {
         self.order(now, sender, order, NO_GROUP)
     }
 
-    /// `enable` overrides the files. What a dead node has stated counts for another minute.
+    /// Sets the group to Up in every member's stored configuration, because `enable` overrides the
+    /// files. This includes dead members, whose configurations are still used for another minute.
     fn enable_everywhere(&mut self, number: StickId) {
         let members = self.agreement.members.values_mut();
         for config in members.filter_map(|member| member.config.as_mut()) {
@@ -105,8 +113,12 @@ impl Agreement {
         )
     }
 
-    /// A member has stated another configuration at this index. A group's new identity gets its order, and
-    /// the old one loses it when the last member replaces it. `is_first`: the member had no configuration.
+    /// Transfers drain and disable orders to new group identities, for example after a rename. Call
+    /// this after a member has sent the configuration `stated` at log index `at`.
+    ///
+    /// A group's new identity inherits the order. The old identity loses it once no member uses
+    /// that identity. `before` has the identities before the change, and `is_first` is `true` if
+    /// the member had no configuration yet.
     pub(super) fn move_orders(
         &mut self,
         before: &Identities,
@@ -115,7 +127,8 @@ impl Agreement {
         at: Index,
     ) {
         let after = self.identities();
-        // In a later configuration, groups have exchanged their names.
+        // Skip ambiguous stick ids only for a member's first configuration. In a later one, an
+        // identity under two ids means that groups have swapped names, so their orders must move.
         let disputed = is_first.then(|| after.disputed());
         let mut changes = Vec::new();
         for &(id, new) in after.0.difference(&before.0) {
@@ -123,14 +136,16 @@ impl Agreement {
                 continue;
             }
             let old = before.of(id).filter_map(|it| self.orders.get(&it));
-            // It may have an order from a node that was cut off.
+            // The new identity may already have an order, from a node that was cut off. The newest
+            // order wins.
             let own = self.orders.get(&new).filter(|it| it.order.status.is_some());
             let newest = old.chain(own).max_by_key(|it| it.at);
             for (newest, group) in newest
                 .into_iter()
                 .flat_map(|it| after.of(id).map(move |group| (it, group)))
             {
-                // That `enable` has overridden the files is past.
+                // Do not pass an enable order on to the new identity: its override of the files has
+                // already been applied.
                 let status = newest.order.status.filter(|it| *it != Status::Up);
                 let order = GroupOrder {
                     group,

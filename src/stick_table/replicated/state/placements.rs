@@ -1,8 +1,11 @@
-//! An operator gives a client a group. The client never has connections to two groups by that.
+//! Applies operators' commands that move a client to a group or import its stick. These commands
+//! never leave a client with connections to two groups.
 //!
-//! Both ways use an idle check. Without `close`, the old entry is marked, and is replaced if no node has
-//! a connection. With `close` it is replaced at once, and the new entry is marked: nodes answer that
-//! check only when they have closed the client's old connections.
+//! Both kinds of move use an idle check, in which every node reports the client's open connections:
+//!
+//! - Without `close`, the old stick is checked, and is replaced only if no node has a connection.
+//! - With `close`, the stick is replaced at once, and the new stick is checked. A node answers that
+//!   check only after it has closed the client's old connections.
 
 use std::sync::Arc;
 
@@ -15,17 +18,17 @@ use crate::stick_table::replicated::ops::Outcome;
 use crate::stick_table::store::shard_of;
 use crate::stick_table::{ImportedStick, Key, Visits};
 
-/// What a placement does to the client's entry.
+/// The next step for a client's existing stick, when an operator moves or imports the client.
 enum Next {
     Wait,
     Refuse,
     AskNodes,
     Replace,
-    /// It has the group.
+    /// The stick already has the requested group, so it is only renewed.
     Confirm,
 }
 
-/// Which command gives the client its group.
+/// The operator's command that gives a client a group: `sticks move` or `sticks import`.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Placement {
     Move { close: bool },
@@ -75,7 +78,9 @@ impl TableState {
         let mut placed = self.new_entry(now, sender, key.as_ref(), group, Visits::Regular);
         placed.activate();
         match how {
-            Placement::Move { close: true } => placed.ask_about(EntryState::Arriving, now.index),
+            Placement::Move { close: true } => {
+                placed.start_idle_check(EntryState::Arriving, now.index)
+            }
             Placement::Move { close: false } => {}
             Placement::Import { left_ms, .. } => {
                 placed.expires = placed.expires.min(after(now.time, left_ms))
@@ -104,11 +109,11 @@ impl TableState {
         self.entries
             .change(&mut shard, at, slot, |entry| match next {
                 Next::Wait | Next::Refuse => {}
-                Next::AskNodes => entry.ask_about(EntryState::Placing, now.index),
+                Next::AskNodes => entry.start_idle_check(EntryState::Placing, now.index),
                 Next::Replace => *entry = placed,
                 Next::Confirm => {
                     entry.activate();
-                    entry.keep();
+                    entry.cancel_idle_check();
                     entry.expires = entry.expires.max(placed.expires);
                 }
             });
@@ -120,7 +125,7 @@ impl TableState {
     }
 
     fn next_step(&self, entry: &Entry, now: Now, group: StickId, how: Placement) -> Next {
-        let is_checked = || self.is_idle_since(entry.marked_at);
+        let is_checked = || self.is_idle_check_complete(entry.marked_at);
         match entry.state {
             _ if entry.has_expired(now.time) => Next::Replace,
             _ if entry.is_removed() => Next::Wait,
@@ -146,7 +151,7 @@ impl TableState {
 }
 
 fn outcome_of(entry: &Entry) -> Outcome {
-    if entry.is_asked_about() {
+    if entry.is_under_idle_check() {
         Outcome::Fenced
     } else {
         Outcome::Entry(assigned(entry, None, false))

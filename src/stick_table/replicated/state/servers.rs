@@ -1,5 +1,6 @@
-//! Which server a stick id stands for: the label of its group, the address in use of each host name,
-//! and what nodes have discovered. The log only keeps them: each node applies them to its own groups.
+//! Stores which servers a stick id stands for: the label of its group, the address in use for each
+//! host name, and the addresses that nodes have discovered. The state machine mostly just stores
+//! these values; each node applies them to its own groups.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -13,7 +14,8 @@ use crate::groups::saved_groups::Label;
 use crate::stick_table::replicated::agreed::MAX_NAMES;
 use crate::stick_table::replicated::ops::{Discovered, GroupName, Logged, Outcome};
 
-/// The most addresses. The oldest one gives way, whose name a file has most likely lost.
+/// The maximum number of stored host name addresses. Beyond this number, the address that was set
+/// longest ago is dropped, because its host name has most likely left the configuration.
 pub(in super::super) const MAX_ADDRESSES: usize = 2 * MAX_NAMES;
 
 impl TableState {
@@ -81,7 +83,8 @@ impl TableState {
 }
 
 impl Agreement {
-    /// Whether entries or a member have this stick id, even a member that is absent.
+    /// Returns whether this stick id is still in use, by sticks or in any member's configuration.
+    /// Absent members are included.
     fn has_group(&self, id: StickId) -> bool {
         let mut configs = self.members.values().filter_map(|it| it.config.as_ref());
         self.groups.contains_key(&id) || configs.any(|config| config.group(id).is_some())

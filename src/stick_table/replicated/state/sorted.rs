@@ -1,19 +1,21 @@
 //! A sorted set that needs little more memory than its values.
 //!
-//! Values mostly come in ascending order. The nodes of a `BTreeSet` stay half empty then.
+//! A `BTreeSet` would waste memory here: values are mostly inserted in ascending order, which
+//! leaves its nodes half empty.
 
 use std::collections::BTreeMap;
 
-/// The most values in a run.
+/// The number of values at which a run (one sorted vector of the set) is split in two.
 const RUN_VALUES: usize = 128;
 
-/// A run grows by so many values at a time.
+/// The number of values by which the capacity of a run (one sorted vector of the set) grows.
 const SPARE_VALUES: usize = 16;
 
 #[derive(Debug)]
 pub(super) struct SortedSet<T> {
-    /// Runs of ascending values, each by a value that is not above its first and is above all of the runs
-    /// before. The first run has `None`, and only it may be empty.
+    /// The values, split into sorted vectors called runs. A run's key is at most its first value,
+    /// and greater than all values of earlier runs. The first run has the key `None`, and is the
+    /// only run that may be empty.
     runs: BTreeMap<Option<T>, Vec<T>>,
 }
 
@@ -37,7 +39,8 @@ impl<T: Copy + Ord> SortedSet<T> {
         run.insert(at, value);
         if run.len() == RUN_VALUES {
             let upper = run.split_off(RUN_VALUES / 2);
-            // A copy: shrinking in place would leave a hole after each run.
+            // Clone the run to shrink it, because shrinking in place would leave a gap in the heap
+            // after each run.
             *run = run.clone();
             self.runs.insert(Some(upper[0]), upper);
         }
@@ -56,13 +59,13 @@ impl<T: Copy + Ord> SortedSet<T> {
         }
     }
 
-    /// Ascending.
+    /// Yields the values in ascending order.
     pub fn iter(&self) -> impl Iterator<Item = T> + '_ {
         self.runs.values().flatten().copied()
     }
 
     fn run_of(&mut self, value: T) -> (Option<T>, &mut Vec<T>) {
-        // Most values belong to the last run, which needs no search.
+        // Check the last run first: most values belong there, and it needs no search.
         let is_last = self
             .runs
             .last_key_value()
@@ -88,7 +91,7 @@ mod tests {
         let (mut set, mut model) = (SortedSet::default(), BTreeSet::new());
         for step in 0..60_000_u64 {
             let value = (step.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 20) % 1_500;
-            // It fills and empties in turn.
+            // Alternate every 10,000 steps between mostly inserting and mostly removing.
             if (step / 10_000 % 2 == 0) == (step % 50 != 0) {
                 set.insert(value);
                 model.insert(value);

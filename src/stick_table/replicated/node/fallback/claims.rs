@@ -1,7 +1,9 @@
-//! A leader answers again: the node claims each client of its own table in the log.
+//! Adds the clients of the fallback table to the log when a leader answers again. The request for
+//! one client is called a *claim*.
 //!
-//! The log decides each claim (`state/claims.rs`). Until then, new connections of that client wait.
-//! Afterwards the node tells the log which of its old entries have expired meanwhile.
+//! The state machine decides each claim (`state/claims.rs`). Until then, new connections of that
+//! client wait. After all claims, the node reports which of the log's older sticks have expired
+//! while there was no leader.
 
 use std::collections::HashSet;
 use std::sync::{Arc, Mutex};
@@ -25,47 +27,56 @@ use crate::stick_table::store::StoredEntry;
 use crate::stick_table::{Cursor, Key, KeyRef};
 use crate::util::clock::in_ms;
 
-/// No further claims are queued while so many operations wait, or batches have no answer. New
-/// clients must not wait behind all of them.
+/// The numbers of queued operations and of unanswered batches at which this node pauses adding its
+/// fallback table's clients to the log. Otherwise new clients would wait behind all of those.
 const MAX_QUEUED: (usize, usize) = (512, 8);
-/// The most entries of one tick.
+/// The number of sticks that one tick examines while the node adds its fallback table to the log.
 const PER_TICK: usize = 2_048;
-/// The leader has ended the holds of a lost node within this time. That is no use of an entry.
+/// The time within which the leader ends the holds of a node that it has lost. Ending a hold
+/// extends the stick's expiry, which must not be mistaken for activity of the client.
 const HOLDS_END_WITHIN: Duration = REGISTRATION_TIMEOUT.saturating_add(Duration::from_secs(2));
 
 static YIELDED: RateLimit = RateLimit::new();
 
-/// How far the claims of one return have come.
+/// The progress of adding the fallback table's clients to the log (claiming them), after a leader
+/// answers again.
 #[derive(Clone, Copy, Debug, Default)]
 pub(in super::super) enum ClaimProgress {
     #[default]
     NotBegun,
-    /// At this position of the own table; `None`: waits for the answers of a pass.
+    /// The node is passing through the fallback table, and continues at this position. `None` means
+    /// that the pass is complete, and the node waits for the log's answers.
     Claiming(Option<Cursor>),
-    /// The log has all clients. At this position of the replica.
+    /// All clients are in the log. The node now scans the replica for sticks that expired while it
+    /// had no leader, and continues at this position.
     Expiring(Cursor),
 }
 
-/// What follows from the log's answer to a claim.
+/// The next step after the log has answered a claim (a request to add a client that was served
+/// without a leader).
 enum AfterClaim {
     LogAnswers,
-    /// The next pass claims the client again, if the own table still has it.
+    /// The claim is not settled. The next pass through the fallback table sends it again, if that
+    /// table still has the client.
     Undecided,
-    /// The log has accepted the claim, but a failed connect has moved the client meanwhile.
+    /// The log has accepted the claimed group, but a failed connect has moved the client to another
+    /// group meanwhile. A second claim must correct the group.
     Correct {
         used: Use,
         expires: LogTime,
     },
 }
 
-/// Passes the own table on to the log.
+/// Adds the clients that this node served without a leader to the log, with one request (a claim)
+/// for each client.
 pub(in super::super) struct Claims {
     cx: Arc<Context>,
     records: Arc<Records>,
     proposer: Arc<Proposer>,
     reports: Arc<Reports>,
     fallback: Arc<Fallback>,
-    /// Keys whose claims wait for the log's answer. A second claim could lose against the first.
+    /// The keys whose claims are in flight. A key is not claimed twice at once, because the second
+    /// claim could lose against the first.
     claims_out: Mutex<HashSet<Key>>,
 }
 
@@ -87,7 +98,8 @@ impl Claims {
         }
     }
 
-    /// Continues with the claims, if there are any. To be called at each tick.
+    /// Does the next step of adding the fallback table's clients to the log, if there is anything
+    /// to add. Call this at each tick.
     pub fn claim_some(&self, progress: &mut ClaimProgress) {
         let Some(absence) = self.absence_to_claim() else {
             *progress = ClaimProgress::NotBegun;
@@ -135,8 +147,9 @@ impl Claims {
         self.fallback.absence().filter(|_| !decides_alone)
     }
 
-    /// The records have forgotten which entries the log holds for this process. So it ends all
-    /// holds, registers again, and reports those that it needs.
+    /// Unregisters this process, to end all its holds on sticks in the log. This is needed because
+    /// the node stopped tracking those holds when it began to serve without a leader. The process
+    /// then registers again, and reports the holds that it still needs.
     fn end_old_holds(&self) {
         let (node, boot) = (self.cx.identity.node, self.cx.identity.boot);
         self.proposer.push(QueuedOp {
@@ -145,7 +158,8 @@ impl Claims {
         });
     }
 
-    /// Claims one key ahead of its turn, because a connection waits for it.
+    /// Sends the claim for one client of the fallback table immediately, because a connection is
+    /// waiting for that client to be in the log.
     pub fn claim_now(&self, key: &Key) {
         let now = self.cx.runtime.running_time();
         if let Some(absence) = self.absence_to_claim()
@@ -176,13 +190,15 @@ impl Claims {
         }
     }
 
-    /// The key is in `claims_out`. See [`Claim`] for the arguments.
+    /// Queues an [`Op::Claim`] for a client whose key is already in `claims_out`. `first_unseen`
+    /// and `majority_since` become the fields of the same name in [`Claim`].
     fn push_claim(&self, used: Use, first_unseen: u64, majority_since: Option<LogTime>) {
         let (state, now) = (self.fallback.state(), self.cx.runtime.running_time());
         let is_known = state.crashed_at.is_none_or(|at| used.active_at > at);
         let mut idle_ms = in_ms(now.since(used.active_at));
         if self.fallback.uses_entry_of(&used.key) {
-            // A connect may succeed before the log answers. The entry must live until that is reported.
+            // Give the stick at least a quarter of `expiration`. A connect may succeed before the
+            // log answers, and the stick must live until that connection is reported.
             let expiration_ms = self.expiration_ms_of(&used.key);
             idle_ms = idle_ms.min(expiration_ms - expiration_ms / 4);
         }
@@ -200,12 +216,14 @@ impl Claims {
         });
     }
 
-    /// The log has decided a claim at this index. `None`: nobody knows, and the next pass repeats it.
-    /// Returns whether the log answers about the key from now on.
+    /// Handles the log's answer to a claim, given as log index and outcome. `answer` is `None` if
+    /// the proposal failed; the next pass then repeats the claim. Returns `true` if the client is
+    /// routed by the log from now on.
     pub fn claim_done(&self, claimed: &Use, answer: Option<(Index, Outcome)>) -> bool {
         let next = self.take_answer(claimed, answer);
         if let AfterClaim::Correct { used, expires } = next {
-            // Only a use on another node since the first claim contests the new group.
+            // Claim the new group. This second claim loses only if another node has used the stick
+            // since the first claim.
             let claimed_at = expires.0.saturating_sub(self.expiration_ms_of(&used.key));
             self.push_claim(used, u64::MAX, Some(LogTime(claimed_at)));
             return false;
@@ -235,7 +253,8 @@ impl Claims {
             return AfterClaim::Undecided;
         };
         if used.group != claimed.group {
-            // An older entry may be the majority's, which stays.
+            // Correct only a stick that this node's claim has created. An older stick may belong to
+            // the majority, whose group must stay.
             let is_own = |it: &AssignedEntry| it.version == index || !self.fallback.had_majority();
             return match given {
                 Some(given) if given.group == claimed.group && is_own(&given) => {
@@ -259,7 +278,8 @@ impl Claims {
         AfterClaim::LogAnswers
     }
 
-    /// Makes the record use the log's entry. It keeps its connections if the group is the same.
+    /// Switches the record in `slot` from the fallback table to the stick that the log has
+    /// returned. The record keeps its connections if the group is unchanged.
     fn use_claimed(
         &self,
         shard: &mut Shard,
@@ -291,14 +311,17 @@ impl Claims {
         entry.may_be_unanswered = !used.visits.is_answered();
         entry.is_answered |= used.visits.is_answered();
         let is_used_since_claim = entry.open > 0 || used.active_at > claimed.active_at;
-        // An older log has taken the claim for a new connection, whose entry is provisional.
+        // Report activity if the client was active after the claim. Also report it in an older
+        // command version, which treats the claim as an `Assign` and leaves the stick provisional.
         if !log_knows_claims || is_used_since_claim {
             entry.note_activity(self.cx.latest_time());
             self.reports.report(shard, slot);
         }
     }
 
-    /// Two sides have served a client with different groups. `agreed`: the other side's has won.
+    /// Counts and logs that this node and another node gave a client different groups while they
+    /// were separated. `agreed` is the other node's group if that one has won, and `None` if the
+    /// group `own` has won.
     fn note_conflict(&self, key: KeyRef<'_>, own: StickId, agreed: Option<StickId>) {
         count(&self.cx.counters.yielded);
         let Some(left_out) = YIELDED.admit(self.cx.runtime.running_time()) else {
@@ -326,11 +349,12 @@ impl Claims {
         }
     }
 
-    /// Tells the log about entries from before the absence that have ended here. Returns where to
-    /// continue.
+    /// Scans part of the replica, starting at `from`, and reports to the log the sticks that
+    /// expired or were removed on this node while it had no leader. Returns the position to
+    /// continue at, or `None` when done.
     fn expire_some(&self, from: Cursor, absence: Absence, contact: Contact) -> Option<Cursor> {
         if contact.had_majority {
-            return None; // the log's own time has expired them
+            return None; // log time kept advancing, so the old sticks expire normally
         }
 
         let (agreed, own) = (
@@ -349,7 +373,9 @@ impl Claims {
         }
         for (key, serial, expires) in old {
             let (_, shard) = self.records.lock_shard(key.as_ref());
-            // The own table has had it, and has let it go. The client may just have come back.
+            // A superseded stick was copied to the fallback table, and has expired or been removed
+            // there. The client may have just returned, so use `Expire` unless an operator removed
+            // it.
             let is_replaced = shard.replaced.contains(&key);
             let lapsed_at = contact.log_time.0 + agreed.expiration_ms_of(key.ip.service());
             let op = if is_replaced && shard.removed.contains(&key) {

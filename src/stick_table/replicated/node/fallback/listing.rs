@@ -1,5 +1,5 @@
-//! The replica and the own table as one, for statistics and commands. Pages list what is left of the
-//! replica first.
+//! Presents the replica and the fallback table as one table, for statistics and commands. A paged
+//! listing shows the replica's remaining sticks first, then those of the fallback table.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -12,9 +12,10 @@ use crate::stick_table::store::SHARDS;
 use crate::stick_table::{ClientIp, Counts, Cursor, KeyRef, PageLimits};
 use crate::util::clock::Millis;
 
-/// Added to the shard of a position in the own table.
+/// The offset added to a cursor's shard number to show that the cursor points into the fallback
+/// table, not into the replica.
 const OWN_SHARDS: u32 = SHARDS as u32;
-/// Before the first position in the own table.
+/// A special cursor that means: continue at the start of the fallback table.
 const OWN_START: Cursor = Cursor {
     shard: 2 * OWN_SHARDS,
     slot: 0,
@@ -22,7 +23,8 @@ const OWN_START: Cursor = Cursor {
 
 type Page = (Vec<EntryView>, Option<Cursor>);
 
-/// The methods are those of [`TableReader`](crate::stick_table::TableReader).
+/// These methods implement [`TableReader`](crate::stick_table::TableReader) for a cluster node, by
+/// combining the replica and the fallback table.
 impl Fallback {
     pub fn entries(&self) -> u64 {
         if self.absence().is_none() {
@@ -32,7 +34,8 @@ impl Fallback {
         self.cx.replica.entries().saturating_sub(outdated) + self.table.entries()
     }
 
-    /// Hits and refusals are counted by the node.
+    /// Returns the combined statistics of the replica and the fallback table. This node's hits and
+    /// refusals are not included; `Node::counters` has them.
     pub fn table_counts(&self) -> Counts {
         let (agreed, own) = (self.cx.replica.counts(), self.table.counts());
         Counts {
@@ -48,10 +51,11 @@ impl Fallback {
 
     pub fn get(&self, key: KeyRef<'_>, now: Millis) -> Option<EntryView> {
         let own = self.table.get(key, now);
-        own.or_else(|| self.if_current(self.cx.replica.get(key, now)?, now))
+        own.or_else(|| self.as_shown(self.cx.replica.get(key, now)?, now))
     }
 
-    /// Whether there is an entry for the key that is not being removed.
+    /// Returns whether the key has a stick that is not marked for removal, in either the fallback
+    /// table or the replica.
     pub fn has_entry(&self, key: KeyRef<'_>) -> bool {
         let now = self.cx.runtime.running_time();
         let is_logged = self.cx.replica.stick(key).is_some_and(|seen| !seen.removed);
@@ -112,7 +116,8 @@ impl Fallback {
         last
     }
 
-    /// Leaves out the replica's entries that have expired during the absence, so that they fill no page.
+    /// Wraps the filter `is_wanted` so that it also skips replica sticks that have expired while
+    /// the node has no leader. Such sticks then take no room in a page of results.
     fn unless_lapsed(
         &self,
         is_wanted: impl Fn(KeyRef<'_>, StickId) -> bool,
@@ -134,7 +139,7 @@ impl Fallback {
         let mut entries = Vec::new();
         if in_own.is_none() {
             let (found, next) = of_replica(from);
-            entries.extend(found.into_iter().filter_map(|it| self.if_current(it, now)));
+            entries.extend(found.into_iter().filter_map(|it| self.as_shown(it, now)));
             if next.is_some() || entries.len() >= limits.limit {
                 return (entries, next.or(Some(OWN_START)));
             }
@@ -148,8 +153,9 @@ impl Fallback {
         (entries, next.map(|it| shift(it, it.shard + OWN_SHARDS)))
     }
 
-    /// An entry of the replica as it counts on this node.
-    fn if_current(&self, entry: EntryView, now: Millis) -> Option<EntryView> {
+    /// Adjusts a stick of the replica for display on this node. Returns `None` if the fallback
+    /// table has superseded the stick, or if it has expired while the node has no leader.
+    fn as_shown(&self, entry: EntryView, now: Millis) -> Option<EntryView> {
         if !self.cx.phase.get().is_alone() {
             let own = self.table.get(entry.key.as_ref(), now);
             return own.is_none().then_some(entry);

@@ -1,15 +1,19 @@
-//! Without a leader and with `no_quorum = "assign"`, a node serves alone, from a standalone
-//! [`Table`] of its own. An *absence* lasts from then until the log has all clients of that table.
+//! Serves clients while no leader answers, if `no_quorum = "assign"`.
 //!
-//! The own table has only the clients that were served alone. A client that the replica knows is
-//! copied into it at its first connection. The log's time stands still without a leader, so the
-//! replica counts for one `expiration`, as a saved table does after a crash. Then it has lapsed, service by
-//! service.
+//! The node then serves *alone*, from its *fallback table*, which is a standalone [`Table`]. An
+//! *absence* lasts from that moment until the log has all clients of the fallback table.
+//!
+//! The fallback table contains only the clients that were served alone. A client that has a stick
+//! in the replica is copied into the fallback table at its first connection.
+//!
+//! Log time does not advance without a leader, so the replica's sticks would never expire. Instead
+//! they stay valid for one `expiration`, like the sticks of a saved table after a crash. After that
+//! they have *lapsed*. Each service lapses after its own `expiration`.
 
-mod claims; // gives the own table to the log when a leader answers again
-mod listing; // both tables as one, for statistics
-mod routing; // routes by the own table, and reports connections to it
-mod unapplied; // the last entries of the log, which the replica lacks
+mod claims; // adds the fallback table's clients to the log when a leader is back
+mod listing; // lists the replica and the fallback table as one table
+mod routing; // routes and tracks connections by the fallback table
+mod unapplied; // finds new clients in log entries that are not applied yet
 
 use std::collections::{BTreeMap, HashMap};
 use std::ops::ControlFlow;
@@ -37,21 +41,25 @@ use crate::util::clock::{Millis, in_ms};
 
 pub(super) use claims::{ClaimProgress, Claims};
 
-/// Where the log stood when a node began to serve alone. It is saved beside the own table.
+/// A period in which this node serves clients without a leader, with the state of the log at its
+/// start. It is saved to disk beside the fallback table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Absence {
-    /// The serial of the log's next entry.
+    /// The serial of the next new stick at the time when the node lost the leader.
     serial: u64,
     log_time_ms: u64,
-    /// The node has been alone for the longest `expiration`, so only endless entries of its replica are valid.
+    /// Whether the node has been without a leader for the longest `expiration` of all services. If
+    /// so, the replica's sticks are treated as expired, except those that never expire.
     has_lapsed: bool,
-    /// The same for the services with at most this `expiration`.
+    /// The replica's sticks are treated as expired in every service whose `expiration` is at most
+    /// this long, because the node has been without a leader for this time.
     #[serde(default)]
     lapsed_ms: u64,
 }
 
 impl Absence {
-    /// That of an own table whose absence was not saved. Its clients lose against the log's.
+    /// A stand-in for a restored fallback table whose `Absence` was not saved. If such a table and
+    /// the log disagree about a client, the log wins.
     const UNKNOWN: Absence = Absence {
         serial: 0,
         log_time_ms: 0,
@@ -59,7 +67,8 @@ impl Absence {
         lapsed_ms: 0,
     };
 
-    /// Whether the replica's entry of this client has expired during the absence.
+    /// Returns whether the replica's stick of this client has expired while the node was without a
+    /// leader.
     fn has_ended(self, client: ClientIp, expirations: &Expirations) -> bool {
         self.has_lapsed_after(expirations.ms_of(client.service())) && !client.has_endless_stick()
     }
@@ -69,16 +78,19 @@ impl Absence {
     }
 }
 
-/// The own table, and what this node remembers about its absence.
+/// Serves clients from a local fallback table while no leader answers, and tracks that period until
+/// the log has those clients.
 pub(crate) struct Fallback {
     cx: Arc<Context>,
     records: Arc<Records>,
     table: Arc<Table>,
-    /// The index of what was agreed on when this node last began to serve alone.
+    /// The value of `Agreed::index` when this node last began to serve without a leader.
     left_at: AtomicU64,
-    /// Statuses in the log up to this index are older than those that this node has served by.
+    /// Group statuses in the log up to this index are ignored for open connections. They are older
+    /// than the statuses that this node used while it had no leader.
     outdated_upto: AtomicU64,
-    /// Clients whose entries were in this node's log when it left, but not applied yet.
+    /// The new clients found in log entries that this node had stored, but not applied, when it
+    /// lost the leader.
     unapplied: Mutex<HashMap<Key, unapplied::ExpectedEntry>>,
     state: Mutex<State>,
 }
@@ -86,30 +98,35 @@ pub(crate) struct Fallback {
 #[derive(Clone, Copy, Debug, Default)]
 struct State {
     absence: Option<Absence>,
-    /// When this process last began to serve alone, or read the own table.
+    /// The time at which this process last began to serve without a leader, or restored the
+    /// fallback table.
     since: Millis,
-    /// When the own table was read after a crash. Nobody knows when those entries were used.
+    /// The time at which the fallback table was restored after a crash, if it was. The last
+    /// activity of the restored sticks is unknown.
     crashed_at: Option<Millis>,
     contact: Option<Contact>,
 }
 
-/// The first lease of a process, or after it has begun to serve alone.
+/// Describes the first lease that a process got after its start, or after it began to serve without
+/// a leader.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Contact {
     pub at: Millis,
     log_time: LogTime,
-    /// A majority has run without this node.
+    /// Whether a majority of the cluster kept running while this node was cut off.
     pub had_majority: bool,
 }
 
-/// For the process around the node.
+/// Methods that code outside the node calls to configure, save and restore the fallback table.
 impl Fallback {
-    /// The table of the clients that this node has served alone. Its owner saves and sweeps it.
+    /// Returns the fallback table, with the clients that this node has served without a leader. The
+    /// caller is responsible for saving the table and removing its expired sticks.
     pub fn table(&self) -> &Arc<Table> {
         &self.table
     }
 
-    /// New clients get their groups by hash, so that all nodes without a leader choose alike.
+    /// Applies `config` to the fallback table. The table always balances by hash, so that all nodes
+    /// without a leader choose the same group for a new client.
     pub fn configure(&self, config: &ProcessSettings) {
         let (balance, before) = (Balance::Hash, self.table.expirations());
         self.table.configure(
@@ -125,11 +142,13 @@ impl Fallback {
         }
     }
 
-    /// Continues with what an earlier process has saved. Call it before the first tick.
+    /// Restores the fallback table that an earlier process has saved. Sets the phase to `Resuming`
+    /// if that process had not finished rejoining the cluster. Call this before the first tick.
     pub fn restore(&self, entries: Vec<RestoredEntry>, was_clean: bool, absence: Option<Absence>) {
         let now = self.cx.runtime.running_time();
         self.table.restore_sticks(entries, now);
-        // The connections of an upgrade have come before the table.
+        // Count the open connections in the restored table. In an upgrade they were taken over
+        // before the table was loaded.
         self.link_records(false, now);
         let absence = absence.or((self.table.entries() > 0).then_some(Absence::UNKNOWN));
         *lock(&self.state) = State {
@@ -143,7 +162,8 @@ impl Fallback {
         }
     }
 
-    /// Groups have got other stick ids, by their old ones. Clients served alone stay with them.
+    /// Replaces stick ids in the fallback table and its connections, so that clients stay with
+    /// their groups. `new_ids` maps each old id to the new id.
     pub fn change_ids(&self, new_ids: &HashMap<StickId, StickId>) {
         self.table.change_ids(new_ids);
         self.records.for_each_slot(|shard, slot| {
@@ -153,21 +173,22 @@ impl Fallback {
         });
     }
 
-    /// `None` once the log has everything that this node has served alone.
+    /// Returns the current period of serving without a leader. It lasts until the log has all
+    /// clients served in that period; after that, this returns `None`.
     pub fn absence(&self) -> Option<Absence> {
         self.state().absence
     }
 
-    /// Whether the log lacks clients that this node has served alone.
+    /// Returns whether this node has served clients without a leader that are not in the log yet.
     pub fn has_claims(&self) -> bool {
         self.may_be_absent() && self.table.entries() > 0
     }
 }
 
-/// The start and the end of serving alone.
+/// Methods for starting and ending a period of serving without a leader.
 impl Fallback {
     pub(super) fn new(cx: &Arc<Context>, records: &Arc<Records>) -> Fallback {
-        // Until [`Fallback::configure`].
+        // These settings are placeholders until `Fallback::configure` is called.
         let settings = Settings {
             expiration: Duration::from_secs(300),
             max_entries: cx.policy.load().max_entries,
@@ -189,12 +210,14 @@ impl Fallback {
         *lock(&self.state)
     }
 
-    /// If not, the own table is empty and no record uses it. This takes no lock.
+    /// Returns whether the fallback table may be in use. If this is `false`, the table is empty and
+    /// no record refers to it. The check takes no lock.
     fn may_be_absent(&self) -> bool {
         self.cx.phase.get() != Phase::Joined
     }
 
-    /// The key that must be claimed before the log or the replica may answer about this client.
+    /// Returns the client's key if the client is still in the fallback table. Such a client must be
+    /// added to the log (claimed) before the log or the replica may be used to route it.
     pub(super) fn unclaimed(&self, client: Client<'_>) -> Option<Key> {
         self.may_be_absent().then(|| self.table.key_of(client))?
     }
@@ -211,7 +234,8 @@ impl Fallback {
         self.state().contact.is_some()
     }
 
-    /// Whether a connection of this node has been given the client's entry.
+    /// Returns whether this node has given the client's stick to one of its connections, and still
+    /// has a record of that.
     fn uses_entry_of(&self, key: &Key) -> bool {
         let record = self.records.find(key.as_ref());
         record.is_some_and(|(shard, slot)| shard.entry(slot).is_some())
@@ -221,7 +245,8 @@ impl Fallback {
         self.state().contact.is_some_and(|it| it.had_majority)
     }
 
-    /// `None` without a lease.
+    /// Returns the first lease since the process started or last lost the leader, and records it if
+    /// it is new. Returns `None` if the node has no lease now.
     pub(super) fn contact(&self) -> Option<Contact> {
         if !self.cx.has_lease() {
             return None;
@@ -231,7 +256,8 @@ impl Fallback {
         Some(*state.contact.get_or_insert_with(|| {
             let (at, log_time) = (self.cx.runtime.running_time(), self.cx.replica.time());
             let absent_ms = in_ms(at.since(since)) + self.cx.policy.load().no_quorum_after_ms;
-            // The log's time passes only with a majority.
+            // Measure how far log time has advanced. It advances only with a majority, so this
+            // shows whether one ran without this node.
             let passed_ms = absence.map_or(0, |it| log_time.0.saturating_sub(it.log_time_ms));
             Contact {
                 at,
@@ -241,8 +267,8 @@ impl Fallback {
         }))
     }
 
-    /// Makes the own table ready to answer all connections. `leave_log` is called before open connections
-    /// move into it.
+    /// Prepares the fallback table for routing all connections, and moves the open connections into
+    /// it. `leave_log` is called before that move.
     pub(super) fn begin(&self, leave_log: impl FnOnce()) {
         let (replica, now) = (&self.cx.replica, self.cx.runtime.running_time());
         {
@@ -256,7 +282,8 @@ impl Fallback {
                 has_lapsed: false,
                 lapsed_ms: 0,
             });
-            // If the log has moved on, the replica has entries that are valid.
+            // If the log has created sticks since the absence began, the replica has fresh sticks,
+            // so no longer treat it as expired.
             if serial > absence.serial {
                 (absence.has_lapsed, absence.lapsed_ms) = (false, 0);
             }
@@ -274,7 +301,8 @@ impl Fallback {
         self.link_records(true, now);
     }
 
-    /// To be called at each tick while the node is alone.
+    /// Marks the replica's sticks of a service as expired once the node has been without a leader
+    /// for that service's `expiration`. Call this at each tick while the node serves alone.
     pub(super) fn lapse_if_due(&self) {
         let expirations = self.table.expirations();
         let mut state = lock(&self.state);
@@ -294,7 +322,8 @@ impl Fallback {
         }
     }
 
-    /// The node is about to go back to the log's answers.
+    /// Prepares for routing by the log again. If no majority ran while this node served alone,
+    /// marks the log's group statuses so far as outdated.
     pub(super) fn note_return(&self) {
         if self.state().contact.is_some_and(|it| !it.had_majority) {
             let index = self.cx.replica.peek_agreed().index;
@@ -302,7 +331,8 @@ impl Fallback {
         }
     }
 
-    /// The log has all clients.
+    /// Clears the state from serving without a leader. Call this once the log has all clients of
+    /// the fallback table.
     fn end_absence(&self) {
         *lock(&self.unapplied) = HashMap::new();
         self.forget_replaced();
@@ -312,7 +342,8 @@ impl Fallback {
         self.cx.runtime.phase_changed();
     }
 
-    /// How much longer the replica's entries with this `expiration` are valid.
+    /// Returns how much longer the replica's sticks with this `expiration` stay valid while the
+    /// node has no leader.
     fn replica_left(&self, expiration: Duration) -> Duration {
         let state = self.state();
         if state
@@ -324,13 +355,16 @@ impl Fallback {
         (state.since + expiration).since(self.cx.runtime.running_time())
     }
 
-    /// [`Absence::has_ended`], as it is now.
+    /// Returns a predicate that is `true` for a client whose stick in the replica has expired, as
+    /// of now, while the node was without a leader.
     fn ended_clients(&self) -> impl Fn(ClientIp) -> bool + use<> {
         let (absence, expirations) = (self.absence(), self.table.expirations());
         move |client| absence.is_some_and(|it| it.has_ended(client, &expirations))
     }
 
-    /// The groups no longer count the replica's entries that have lapsed.
+    /// Updates each group's count of outdated sticks, once some of the replica's sticks have
+    /// expired for lack of a leader. Outdated sticks are subtracted from the group's number of
+    /// sticks.
     fn count_lapsed(&self) {
         if !self
             .absence()
@@ -368,7 +402,8 @@ impl Fallback {
         }
     }
 
-    /// Visits some entries from a position on, and returns the next position.
+    /// Calls `visit` for a limited number of the replica's sticks, starting at `from`. Returns the
+    /// position to continue at, or `None` at the end.
     fn visit_replica(&self, from: Cursor, mut visit: impl FnMut(&Entry)) -> Option<Cursor> {
         let (_, next) = self.cx.replica.visit(from, SLOTS_PER_LOCK, |shard, slot| {
             visit(&shard.store()[slot]);
@@ -377,7 +412,7 @@ impl Fallback {
         next
     }
 
-    /// The own table's entries replace those of the replica.
+    /// Marks the replica's stick as superseded for every key that the fallback table has.
     fn replace_known_keys(&self, now: Millis) {
         let mut next = Some(Cursor::START);
         while let Some(from) = next {
@@ -390,8 +425,8 @@ impl Fallback {
         }
     }
 
-    /// From now on only the own table decides about a key. Returns the group and the visits that
-    /// the replica has for it, if those were valid until now.
+    /// Marks the replica's stick for `key` as superseded, so that only the fallback table is used
+    /// for this key. Returns that stick's group and visits, if the stick was valid until now.
     fn replace(&self, shard: &mut Shard, key: KeyRef<'_>) -> Option<(StickId, Visits)> {
         let seen = self.cx.replica.stick(key)?;
         if self.ended_clients()(key.ip) || !shard.replaced.insert(key.to_key()) {
@@ -412,8 +447,8 @@ impl Fallback {
         }
     }
 
-    /// Counts the connections of records in the own table. `all`: also those that use an entry of
-    /// the log.
+    /// Moves the connections of this node's records into the fallback table. If `all` is `false`,
+    /// moves only connections that were routed without a leader.
     fn link_records(&self, all: bool, now: Millis) {
         self.records.for_each_slot(|shard, slot| {
             if shard.entry(slot).is_some_and(|it| all || it.is_fallback()) {

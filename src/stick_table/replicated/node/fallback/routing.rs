@@ -1,8 +1,9 @@
-//! Connections of a node that serves alone.
+//! Routes and tracks connections while the node serves without a leader.
 //!
-//! They refer to records as always. A fallback record passes each of their events on to its entry
-//! in the own table, so both count the same connections. That is why open connections need no
-//! change when the node leaves the cluster or returns to it.
+//! Connections refer to this node's per-key records, as they do with a leader. A record passes each
+//! connection event on to its stick in the fallback table, so the record and the table count the
+//! same connections. Open connections therefore need no change when the node loses or regains the
+//! leader.
 
 use tcpffee_raft::ids::LogTime;
 
@@ -19,7 +20,8 @@ use crate::stick_table::{
 use crate::util::clock::Millis;
 
 impl Fallback {
-    /// Answers a connection by the own table.
+    /// Routes a new connection by the fallback table. If the replica has a valid stick for the
+    /// client, copies that stick into the fallback table first.
     pub(in super::super) fn route_alone(&self, request: &RouteRequest<'_>) -> Route {
         let (table, key) = (&self.table, request.client.new_key());
         let (ip_hash, mut shard) = self.records.lock_shard(key);
@@ -35,7 +37,8 @@ impl Fallback {
                 table.add_known(key, group, visits, request.now);
             }
         }
-        // A free slot must not decide: other nodes without a leader would choose differently.
+        // Ignore any slot that the connection has already reserved in a group, so that all nodes
+        // without a leader choose the same group.
         let route = table.route(&RouteRequest {
             slot_in: None,
             ..*request
@@ -48,7 +51,8 @@ impl Fallback {
         self.record_route(&mut shard, route)
     }
 
-    /// Counts the connection of an answer of the own table in the record of its key.
+    /// Counts a connection that the fallback table has routed in the record of its key. Returns the
+    /// same route, but referring to that record.
     fn record_route(&self, shard: &mut Shard, route: Route) -> Route {
         let Route::Group(own) = route else {
             return route;
@@ -63,8 +67,8 @@ impl Fallback {
         answer.map_or(Route::Refuse(Refusal::NoGroup), Route::Group)
     }
 
-    /// Moves a record's entry into the own table, with its connections. An entry that the log has
-    /// replaced, or is moving, stays as it is.
+    /// Moves the stick of the record in `slot` into the fallback table, with its connections. Does
+    /// nothing if the log has replaced the stick, or a move of the stick is in flight.
     pub(super) fn link(&self, shard: &mut Shard, slot: u32, now: Millis) {
         let record = shard.record(slot);
         let Some((key, entry)) = record.and_then(|it| Some((&it.key, it.entry.as_ref()?))) else {
@@ -95,14 +99,15 @@ impl Fallback {
         }
     }
 
-    /// Calls `pass_on` with a connection's entry, if that is in the own table.
+    /// Calls `pass_on` with the fallback table and the connection's stick, and returns the result.
+    /// Returns `None` if the connection does not use the fallback table.
     pub(in super::super) fn with_own<T>(
         &self,
         stick: EntryRef,
         now: Millis,
         pass_on: impl FnOnce(&Table, &mut LocalEntry) -> T,
     ) -> Option<T> {
-        // Without an absence no record uses the own table, and no shard need be locked.
+        // In normal operation no record uses the fallback table, so return without locking a shard.
         if !self.may_be_absent() && !mutated!(SkipsTheLog) {
             return None;
         }
@@ -116,7 +121,8 @@ impl Fallback {
         Some(result)
     }
 
-    /// Another group by the own table, if the connection's entry is there or the node is alone.
+    /// Uses the fallback table to find another group for a connection that could not use its group.
+    /// Returns `None` if the log is responsible for the connection's stick.
     pub(in super::super) fn reassign_alone(
         &self,
         ask: &RouteRequest<'_>,
@@ -149,7 +155,9 @@ impl Fallback {
         Some(route)
     }
 
-    /// The cluster may have other plans, so nothing is valid for certain.
+    /// Returns whether an open connection's client still belongs to `group`, while the node has no
+    /// leader. The result is only ever `Moved` or `Unknown`, because the rest of the cluster may
+    /// have given the client another group.
     pub(in super::super) fn standing_alone(&self, key: KeyRef<'_>, group: StickId) -> Standing {
         match self.table.standing(EntryRef::STALE, key, group) {
             Standing::Moved => Standing::Moved,
@@ -157,7 +165,8 @@ impl Fallback {
         }
     }
 
-    /// Removes a client for an operator.
+    /// Removes a client on an operator's command while the node has no leader. The removal is
+    /// passed on to the log later.
     pub(in super::super) fn remove_alone(&self, key: &Key) {
         let (_, mut shard) = self.records.lock_shard(key.as_ref());
         self.replace(&mut shard, key.as_ref());
@@ -168,7 +177,7 @@ impl Fallback {
         self.table.remove_stick(key.as_ref(), now);
     }
 
-    /// [`Table::fail_over`] for a node that serves alone.
+    /// Calls [`Table::fail_over`] on the fallback table, for a node without a leader.
     pub(in super::super) fn fail_over_alone(
         &self,
         key: KeyRef<'_>,
@@ -180,17 +189,19 @@ impl Fallback {
         });
     }
 
-    /// [`Table::place`] for a node that serves alone.
+    /// Calls [`Table::place`] on the fallback table, for a node without a leader. Returns `false`
+    /// if the client is new and the table is full.
     pub fn place_alone(&self, key: KeyRef<'_>, group: StickId) -> bool {
         self.with_own_entry(key, |now| self.table.place(key, group, now))
     }
 
-    /// [`Table::import`] for a node that serves alone.
+    /// Calls [`Table::import`] on the fallback table, for a node without a leader.
     pub(in super::super) fn import_alone(&self, stick: &ImportedStick) -> Result<(), NotImported> {
         self.with_own_entry(stick.key.as_ref(), |now| self.table.import(stick, now))
     }
 
-    /// Calls `change` when the own table has the client's entry and connections, if there are any.
+    /// Moves the client's stick and connections into the fallback table, if there are any, and then
+    /// calls `change` with the current time.
     fn with_own_entry<T>(&self, key: KeyRef<'_>, change: impl FnOnce(Millis) -> T) -> T {
         let now = self.cx.runtime.running_time();
         let (ip_hash, mut shard) = self.records.lock_shard(key);
@@ -204,7 +215,7 @@ impl Fallback {
     }
 }
 
-/// The events of a connection whose entry is in the own table.
+/// Methods that count a connection's events both in this record and in the fallback table.
 impl LocalEntry {
     fn count_in(&mut self, table: &Table, used: &UsedEntry, now: Millis) {
         for number in 0..self.open + self.connecting {

@@ -1,5 +1,6 @@
-//! The last entries of this node's log may have been committed without its knowledge, and another node may
-//! have served those clients.
+//! Takes into account the log entries that this node has stored, but not applied, when it loses the
+//! leader. Those entries may have been committed, so another node may already be serving the
+//! clients that they assign.
 
 use std::collections::{HashMap, HashSet};
 
@@ -10,11 +11,14 @@ use crate::stick_table::replicated::ops::{Batch, ClientKey, Op};
 use crate::stick_table::{Key, Visits};
 use crate::util::clock::Millis;
 
-/// What an unapplied operation makes. A claim must not take it for an entry from after the node had left.
+/// A stick that an operation in the unapplied end of the log is expected to create. When the node
+/// rejoins, it must not mistake this stick for one that was created while it had no leader.
 #[derive(Clone, Copy)]
 pub(super) struct ExpectedEntry {
     group: StickId,
-    /// The entry's own is higher if claims or placements came before it. It counts as newer then.
+    /// The serial that the stick is expected to get. The actual serial is higher if claims or
+    /// operators' moves came before it in the log; the stick is then treated as created after the
+    /// node lost the leader.
     serial: u64,
 }
 
@@ -26,11 +30,13 @@ impl Fallback {
         self.copy_unapplied(unapplied, now);
     }
 
-    /// The serial from which on the log's entry of this client is newer than the absence.
+    /// Returns the lowest serial at which the log's stick for this client is treated as created
+    /// after this node lost the leader.
     pub(super) fn first_unseen(&self, key: &Key, absence: Absence) -> u64 {
         let group = || self.cx.replica.stick(key.as_ref()).map(|it| it.group);
         let expected = lock(&self.unapplied).get(key).copied();
-        // Another leader may have dropped the end of this node's log.
+        // Use the expected stick only if the replica now has the same group, because a new leader
+        // may have discarded the end of this node's log.
         let made = expected.filter(|it| Some(it.group) == group());
         made.map_or(absence.serial, |it| it.serial + 1)
     }
@@ -65,13 +71,15 @@ impl Fallback {
         }
     }
 
-    /// Whether the log has given the client's entry to this node, or to several.
-    fn is_shared(&self, key: &Key) -> bool {
+    /// Returns whether the client's stick is also used by a connection on this node, or by more
+    /// than one connection anywhere. The log refuses to move such a stick.
+    fn is_used_by_several(&self, key: &Key) -> bool {
         self.uses_entry_of(key)
             || self.cx.replica.state_of(key.as_ref()) == Some(EntryState::Pinned)
     }
 
-    /// Puts the clients of other nodes into the own table.
+    /// Copies into the fallback table the clients that other nodes have assigned or moved in the
+    /// unapplied `batches`.
     fn copy_unapplied(&self, batches: Vec<Batch>, now: Millis) {
         if self.absence().is_some_and(|it| it.has_lapsed) {
             return;
@@ -86,9 +94,10 @@ impl Fallback {
             let (client, group, visits) = match op {
                 Op::Assign { client, group } => (client, group, Visits::Connected),
                 Op::AssignUnanswered { client, group } => (client, group, Visits::Unanswered),
-                // The log refuses the move of an entry that it has given to this node too.
+                // Follow another node's move, unless this node also uses the stick: the log then
+                // refuses the move.
                 Op::Move { key, to, .. }
-                    if !is_own && !asked.contains(&key) && !self.is_shared(&key) =>
+                    if !is_own && !asked.contains(&key) && !self.is_used_by_several(&key) =>
                 {
                     assigned.insert(key, (to, Visits::Connected));
                     continue;

@@ -1,9 +1,10 @@
-//! Lookups that this node cannot answer by itself: they go to the log, and their connections wait.
+//! Looks up clients through the log if this node cannot route them by its replica. Their
+//! connections wait for the answer.
 //!
-//! Connections that need the same answer share one lookup. If the log cannot answer yet, the lookup
-//! is deferred, and a later tick sends it again.
+//! Connections of the same client share one lookup. If the log cannot answer yet, the lookup is
+//! deferred, and a later tick sends it again.
 
-mod reassign; // another group for a connection that cannot use its own
+mod reassign; // finds another group for a connection that cannot use its group
 
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
@@ -29,7 +30,8 @@ use super::proposals::{Proposer, Purpose, QueuedOp};
 use super::records::{LookupKind, PendingLookup, Proposed, Records, Shard, Waiter};
 use super::stats::count;
 
-/// Asks the log for the groups of connections.
+/// Looks up or assigns clients' groups through the log, and keeps their connections waiting until
+/// the answer arrives.
 pub(super) struct Lookups {
     cx: Arc<Context>,
     records: Arc<Records>,
@@ -57,7 +59,8 @@ impl Lookups {
         }
     }
 
-    /// Lets a connection wait for the log's answer.
+    /// Starts a lookup of the client's group through the log, or joins a lookup that is already
+    /// pending. Returns `Route::Wait`; the connection gets its group later.
     pub fn ask_log(&self, ask: &RouteRequest<'_>) -> Route {
         count(&self.cx.counters.waits);
         let (key, kind) = match ask.client {
@@ -74,7 +77,8 @@ impl Lookups {
             return Route::Wait;
         }
         let entry = record.entry.as_ref();
-        // The result of a move or a give-up has to come first.
+        // Defer the lookup while a move or give-up of the stick is in flight, because its result
+        // must come first.
         let is_deferred = entry.is_some_and(|entry| entry.is_moving);
         let proposed = if is_deferred {
             None
@@ -111,9 +115,10 @@ impl Lookups {
         }
     }
 
-    /// Chooses a group for a new key, for a connection at this port that may have a slot already.
-    /// The group counts one more stick until [`Lookups::settle_proposed`]. `now` is None for a lookup
-    /// that is sent again.
+    /// Chooses the group to propose for a new client. `at` is the connection's port, and the group
+    /// in which it has already reserved a slot, if any. `now` is `None` if the lookup is a retry.
+    ///
+    /// The group's stick count includes the client until [`Lookups::settle_proposed`] is called.
     fn choose_group(
         &self,
         groups: &Groups,
@@ -123,7 +128,8 @@ impl Lookups {
     ) -> Option<Proposed> {
         let now = self.balancer.time(now);
         let balance = self.cx.policy.load().balance;
-        // Another node may have served this client alone, and not have claimed it yet.
+        // While any node has clients from a time without a leader to add to the log, choose by hash
+        // as that node did. It may have served this client already.
         let replica = &self.cx.replica;
         let group =
             if replica.roles.load().claiming.is_empty() || replica.version() < HASHED_STICK_IDS {
@@ -138,7 +144,8 @@ impl Lookups {
         })
     }
 
-    /// The log has answered, or will not be asked: the proposed group no longer counts the extra stick.
+    /// Undoes the increment of the proposed group's stick count. Call this when the lookup has been
+    /// answered or dropped.
     fn settle_proposed(&self, proposed: Option<Proposed>) {
         if let Some(Proposed { group, .. }) = proposed {
             self.cx.registry.counters_of(group).remove_sticks(1);
@@ -168,7 +175,8 @@ impl Lookups {
         });
     }
 
-    /// The log has answered a lookup at this index.
+    /// Handles the outcome of a lookup that the log has applied at `index`: routes or refuses the
+    /// waiting connections, or defers the lookup.
     pub fn lookup_done(&self, index: Index, asked: &Key, kind: LookupKind, outcome: Outcome) {
         let refusal = match outcome {
             Outcome::Entry(given) => return self.answer_waiters(index, asked, kind, &given),
@@ -185,8 +193,9 @@ impl Lookups {
         }
     }
 
-    /// Gives the log's entry to the connections that wait for it, once this node has a lease to use
-    /// it.
+    /// Routes the connections that wait for a lookup by the stick that the log has returned. Defers
+    /// the lookup instead if this node has no lease, or if the fallback table is responsible for
+    /// the client.
     fn answer_waiters(&self, index: Index, asked: &Key, kind: LookupKind, given: &AssignedEntry) {
         let is_own =
             self.cx.uses_fallback() || self.fallback.unclaimed(kind.client(asked)).is_some();
@@ -206,7 +215,7 @@ impl Lookups {
         let (mut shard, slot) = self.records.find_or_insert(key);
         let known = shard.entry(slot);
         if lookup.waiters.is_empty() {
-            // Its connections were answered otherwise in the meantime.
+            // No connection waits any more. If the log has created a stick for nobody, give it up.
             if given.provisional && known.is_none() {
                 shard.use_entry(slot, given.into());
                 if let Some(answer) = shard.answer(slot, false) {
@@ -217,7 +226,8 @@ impl Lookups {
             return;
         }
         if known.is_some_and(|known| known.is_moving || known.version > given.version) {
-            // The answer is outdated.
+            // Repeat the lookup later, because this node is moving the stick or already has a newer
+            // version of it.
             shard.remove_if_unused(slot);
             drop(shard);
             return self.put_back(asked, kind, lookup);
@@ -239,7 +249,8 @@ impl Lookups {
         }
     }
 
-    /// Ends a lookup for which no connection waits any more. Returns whether it has.
+    /// Drops the lookup if no connection is waiting for it any more. Returns whether the lookup was
+    /// dropped.
     pub fn drop_if_abandoned(&self, key: &Key, kind: LookupKind) -> bool {
         let is_abandoned = !self.is_awaited(key, kind);
         if is_abandoned {
@@ -248,7 +259,8 @@ impl Lookups {
         is_abandoned
     }
 
-    /// The log has decided the claim of this key: lookups that have waited for that are sent.
+    /// Sends the deferred lookups of this client again. Call this once the client, which this node
+    /// served without a leader, has been added to the log.
     pub fn retry_claimed(&self, key: &Key) {
         let (ip, slice) = (key.ip, None);
         self.retry_if_deferred(key, LookupKind::Key);
@@ -266,7 +278,7 @@ impl Lookups {
             })
     }
 
-    /// Whether a group was proposed with the lookup.
+    /// Returns whether the pending lookup has proposed a group for the client.
     fn has_proposed(&self, key: &Key, kind: LookupKind) -> bool {
         self.records
             .find(key.as_ref())
@@ -276,7 +288,7 @@ impl Lookups {
             })
     }
 
-    /// Takes a lookup out of its record.
+    /// Removes the pending lookup from the key's record, and returns it.
     fn take_lookup(&self, key: &Key, kind: LookupKind) -> Option<PendingLookup> {
         let (mut shard, slot) = self.records.find(key.as_ref())?;
         let mut lookup = shard.record_mut(slot)?.lookups[kind as usize].take();
@@ -287,7 +299,8 @@ impl Lookups {
         lookup
     }
 
-    /// Has a lookup sent again at a later tick, if a connection still waits for it then.
+    /// Marks a pending lookup to be sent again at a later tick, if a connection is still waiting
+    /// for it then.
     pub fn defer_lookup(&self, key: &Key, kind: LookupKind) {
         let Some((mut shard, slot)) = self.records.find(key.as_ref()) else {
             return;
@@ -300,7 +313,8 @@ impl Lookups {
         }
     }
 
-    /// Defers a lookup that was taken out of its record.
+    /// Returns a lookup from [`Lookups::take_lookup`] to the key's record, to be sent again at a
+    /// later tick. If a newer lookup is pending, the connections wait for that one.
     fn put_back(&self, key: &Key, kind: LookupKind, mut lookup: PendingLookup) {
         lookup.is_deferred = true;
 
@@ -330,7 +344,8 @@ impl Lookups {
         }
     }
 
-    /// Sends a deferred lookup again.
+    /// Sends a deferred lookup again, with a newly chosen group. Drops the lookup if all its
+    /// connections have timed out.
     fn retry_lookup(&self, key: &Key, kind: LookupKind) {
         let Some(mut lookup) = self.take_lookup(key, kind) else {
             return;
@@ -341,7 +356,8 @@ impl Lookups {
             return;
         };
         let at = (first.port, first.slot_in);
-        // A connection must not wait with the sessions of a flood.
+        // Send the lookup as a TCP lookup if any TCP connection waits for it. UDP lookups can be
+        // delayed during a flood.
         let mut ports = lookup.waiters.iter().map(|waiter| waiter.port);
         let port = ports.find(|port| !port.is_udp()).unwrap_or(first.port);
         let chosen = self
@@ -358,7 +374,8 @@ impl Lookups {
         let (mut shard, slot) = self.records.find_or_insert(key.as_ref());
         if let Some(record) = shard.record_mut(slot) {
             if let Some(newer) = &mut record.lookups[kind as usize] {
-                // Another connection has asked in the meantime: all wait for that answer.
+                // Another connection has started a lookup for this client meanwhile, so join that
+                // lookup.
                 newer.waiters.extend(lookup.waiters);
                 drop(shard);
                 return self.settle_proposed(proposed);
@@ -373,16 +390,18 @@ impl Lookups {
         self.queue_lookup(key.clone(), kind, port, group);
     }
 
-    /// Whether the log may have an entry for the key, so that a lookup without a group makes sense.
+    /// Returns whether the log may have a stick for the key. If so, a lookup is useful even without
+    /// a group to propose.
     fn may_have_entry(&self, key: &Key) -> bool {
-        let is_absent = self.fallback.absence().is_some(); // the replica may not have a claim yet
+        // While the node is rejoining, the log may have a stick that the replica does not show yet.
+        let is_absent = self.fallback.absence().is_some();
         is_absent
             || self.cx.replica.stick(key.as_ref()).is_some()
             || self.cx.replica.latest_stick(key.ip).is_some()
     }
 
-    /// Answers the connections that wait for a lookup as `no_quorum` says. The lookup stays at the
-    /// log: its answer shows that a leader is back.
+    /// Routes or refuses the connections that wait for a lookup, according to `no_quorum`. The
+    /// proposal stays in flight, because its answer will show that a leader is back.
     fn answer_without_quorum(&self, key: &Key, kind: LookupKind) {
         let waiters = self
             .records
@@ -410,7 +429,8 @@ impl Lookups {
         }
     }
 
-    /// Sends deferred lookups again. Without a quorum, answers all connections that wait.
+    /// Sends the deferred lookups again. If the quorum `is_lost`, routes or refuses all waiting
+    /// connections according to `no_quorum` instead.
     pub fn retry_lookups(&self, is_lost: bool) {
         if is_lost {
             for (key, kind) in awaited_lookups(&self.records) {
@@ -424,13 +444,15 @@ impl Lookups {
     }
 }
 
-/// Takes the deferred lookups that may be sent again now.
+/// Removes from the shard's `deferred` list the lookups that may be sent again now, and returns
+/// them.
 fn deferred_lookups(shard: &Mutex<Shard>) -> Vec<(Key, LookupKind)> {
     let mut shard = lock(shard);
     let mut deferred = std::mem::take(&mut shard.deferred);
     deferred.sort_unstable_by_key(|(slot, kind)| (*slot, *kind as u8));
     deferred.dedup();
-    // A lookup that overtook a move, or a give-up, would get the entry that is about to go.
+    // Keep a lookup deferred while a move or give-up of its stick is in flight. Otherwise the
+    // lookup could return the stick that is about to be replaced.
     let is_moving = |&(slot, _): &(u32, LookupKind)| {
         let entry = shard.entry(slot);
         entry.is_some_and(|entry| entry.is_moving)
@@ -446,7 +468,7 @@ fn deferred_lookups(shard: &Mutex<Shard>) -> Vec<(Key, LookupKind)> {
         .collect()
 }
 
-/// All lookups that connections wait for.
+/// Returns the key and kind of every lookup that has waiting connections.
 fn awaited_lookups(records: &Records) -> Vec<(Key, LookupKind)> {
     let mut found = Vec::new();
     records.for_each_slot(|shard, slot| {

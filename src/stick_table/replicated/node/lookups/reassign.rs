@@ -1,10 +1,13 @@
-//! A connection could not use the group that it was given: another group, if its key may have one.
+//! Finds another group for a connection that cannot use the group it was given, if its client may
+//! change groups.
 //!
-//! - A new key, given to one connection only, is moved.
-//! - A known key stays, unless its server is dead and no connection of the client is open on any
-//!   node. Then the log assigns another group.
-//! - A known key also leaves a group that is outranked or whose address is gone, once no connection of it is open.
-//! - If the last connection leaves an entry on which nothing was ever connected, it is given up.
+//! - A new client with only one connection is moved.
+//! - A known client stays, unless its server is dead and the client has no open connection on any
+//!   node. In that case the log assigns another group.
+//! - A known client without open connections also leaves its group if a preferred group is
+//!   available, or if the group's address is gone.
+//! - A stick with which no connection was ever established is given up when its last connection
+//!   attempt ends.
 
 use tcpffee_raft::ids::{Index, LogTime};
 
@@ -24,7 +27,8 @@ use crate::stick_table::replicated::node::proposals::{Purpose, QueuedOp};
 use crate::stick_table::replicated::node::records::{Hold, LocalEntry, LookupKind, Shard, Waiter};
 
 impl Lookups {
-    /// Finds another group for a connection. `refused`: the group's server did not take it.
+    /// Finds another group for a connection that cannot use the group in `answer`, or refuses the
+    /// connection. `refused` is `true` if the connect to that group's server has failed.
     pub fn reassign(
         &self,
         ask: &RouteRequest<'_>,
@@ -42,7 +46,8 @@ impl Lookups {
         };
         let Some((key, entry)) = shard.referenced(answer.stick) else {
             drop(shard);
-            // Another connection of the client may have got another group in the meantime.
+            // The stick was replaced: another connection of the client may have got a new group
+            // meanwhile. If the server is dead, look the client up again.
             return match refused && self.is_dead(failed) {
                 true => self.ask_log(ask),
                 false => keeps_group,
@@ -58,7 +63,8 @@ impl Lookups {
         let Some(to) = next.flatten().map(|it| it.stick_id) else {
             let has_lost_server = refused && self.has_lost_server(entry, key.as_ref(), ask, tried);
             let version = entry.version;
-            // Another node may have found the server dead first.
+            // Check whether the client has a new group already, because another node may have found
+            // the server dead first.
             let seen = self.cx.replica.stick(key.as_ref());
             let has_left =
                 seen.is_some_and(|it| it.version > version && !tried.contains(&it.group));
@@ -94,9 +100,9 @@ impl Lookups {
         Route::Wait
     }
 
-    /// Whether a known client's server is dead, as far as this node can tell: only failing checks
-    /// keep its group from taking new keys, and no node has a connection open on the entry. Without
-    /// a leader nobody can tell.
+    /// Returns whether a known client should get another group because its server is dead. That
+    /// requires that only failing health checks keep its group out, that no open connection of the
+    /// client is known, and that another group is available. Always `false` without a leader.
     fn has_lost_server(
         &self,
         entry: &LocalEntry,
@@ -116,13 +122,16 @@ impl Lookups {
             && !candidates_for(ask.groups, ask.port, key, tried, ask.now).is_empty()
     }
 
-    /// Whether clients of a group may leave it because failing checks took it out.
+    /// Returns whether failing health checks alone have taken the group out, so that its clients
+    /// may get another group.
     fn is_dead(&self, group: StickId) -> bool {
         let is_understood = self.cx.replica.version() >= IDLE_CHECKS;
         is_understood && self.cx.replica.peek_agreed().is_out_by_checks(group)
     }
 
-    /// Asks the log for another group, if one suits a known client better and the client may leave.
+    /// Asks the log for another group if a known client should leave its current one, because a
+    /// preferred group is available or the group's address is gone. Returns `None` if the client
+    /// stays.
     pub fn leave_if_outranked(&self, ask: &RouteRequest<'_>) -> Option<Route> {
         if !ask.groups.has_preferences() || self.cx.replica.version() < SERVICES {
             return None;
@@ -151,7 +160,8 @@ impl Lookups {
         if has_to_leave && candidates_for(ask.groups, ask.port, key, &[], ask.now).is_empty() {
             return Some(Route::Refuse(Refusal::NoGroup));
         }
-        // A further port of a session is no reason to move it.
+        // Move a client to a preferred group only if it is identified by its full key. A lookup by
+        // address is for a further port of an existing session, which must not move.
         let leaves = has_to_leave
             || (matches!(ask.client, Client::Key(_))
                 && self.cx.has_lease()
@@ -165,8 +175,8 @@ impl Lookups {
         leaves.then(|| self.ask_for_another(ask, &key.to_key(), leave))
     }
 
-    /// Has the log give a client another group, unless some node has a connection of it. The
-    /// connection waits for the group that the log has for it then.
+    /// Queues the operation built by `op`, which lets the client leave its group, followed by a
+    /// lookup. The connection waits, and then uses whichever group the log has for the client.
     fn ask_for_another(&self, ask: &RouteRequest<'_>, key: &Key, op: impl Fn(Key) -> Op) -> Route {
         self.proposer.push(QueuedOp {
             op: op(key.clone()),
@@ -176,7 +186,8 @@ impl Lookups {
         self.ask_log(&RouteRequest { client, ..*ask })
     }
 
-    /// The log has moved an entry at this index.
+    /// Handles a move that the log has applied at `index`: routes the waiting connection to the
+    /// stick's new group.
     pub fn move_done(
         &self,
         index: Index,
@@ -207,7 +218,8 @@ impl Lookups {
         }
     }
 
-    /// The log has not moved the entry, because another connection or node uses it.
+    /// Handles a move that the log has rejected, for example because another connection also uses
+    /// the stick. Refuses the waiting connection.
     pub fn move_refused(&self, key: &Key, serial: u64, waiter: Waiter) {
         if let Some((mut shard, slot)) = self.records.find(key.as_ref())
             && let Some(entry) = shard.entry_mut(slot)
@@ -221,8 +233,8 @@ impl Lookups {
             .complete(waiter, Route::Refuse(Refusal::ConnectFailed));
     }
 
-    /// A connection that was given an entry ends before it was connected. If it was the last one
-    /// and nothing was ever connected on the entry, the entry is given up.
+    /// Records that a connection has ended before it was established. If this was the stick's last
+    /// connection and none was ever established, proposes `Op::GiveUp` to remove the stick.
     pub fn leave(&self, shard: &mut Shard, stick: EntryRef) {
         let Some(entry) = shard.referenced_mut(stick) else {
             return;
@@ -230,7 +242,8 @@ impl Lookups {
         entry.end_connecting();
         let is_unused = entry.connecting == 0 && entry.open == 0 && entry.activity == LogTime(0);
         let is_given_up = is_unused && entry.is_provisional && !entry.is_fallback();
-        // The answer to a pending lookup may give the entry to a connection again.
+        // Keep the stick while a lookup is pending, because the answer may give the stick to
+        // another connection.
         if is_given_up
             && !entry.is_moving
             && !self.has_pending_lookup(shard, stick.slot)
@@ -253,8 +266,8 @@ impl Lookups {
         shard.remove_if_unused(stick.slot);
     }
 
-    /// Whether a lookup is pending for the record, or for the newest entry of its address (which is
-    /// in the same shard).
+    /// Returns whether a lookup is pending for the record in `slot`, or for the newest stick of the
+    /// record's address. The records of one address are all in the same shard.
     fn has_pending_lookup(&self, shard: &Shard, slot: u32) -> bool {
         let Some(record) = shard.record(slot) else {
             return false;
@@ -265,7 +278,8 @@ impl Lookups {
         latest.is_some() || record.lookups.iter().any(Option::is_some)
     }
 
-    /// The log has noted, at this index, that this node gave up an entry.
+    /// Handles an `Op::GiveUp` that the log has applied at `index`: drops the stick from the key's
+    /// record, and retries the lookups that waited for this.
     pub fn give_up_done(&self, index: Index, key: &Key, serial: u64) {
         let (ip_hash, mut shard) = self.records.lock_shard(key.as_ref());
         shard.note_changed(index);

@@ -1,4 +1,4 @@
-//! The entry that the connections of one key use on this node.
+//! This node's local state for the stick that one key's connections use.
 
 use tcpffee_raft::ids::{Index, LogTime};
 
@@ -9,82 +9,95 @@ use crate::stick_table::route::Assignment;
 use crate::stick_table::{EntryRef, Key, Silence, UsedEntry, Visits};
 use crate::util::clock::Millis;
 
-/// The version of entries that this node assigned without a leader: the log does not know them.
+/// The version number that marks a stick as belonging to the fallback table, which this node uses
+/// without a leader. The log has no stick with this version.
 pub(in super::super) const FALLBACK: Index = Index(0);
 
-/// The limit of activity times reported before anything is known of the log's time. It leaves room
-/// for later activity.
+/// The cap on reported activity times. Before the first lease, the upper bound for log time is
+/// `u64::MAX`; the cap leaves room to report later activity with a higher time.
 pub(super) const LATEST_ACTIVITY: u64 = u64::MAX / 2;
 
-/// The entry that a record's connections use.
+/// This node's local state for one stick: its connections, and what has been reported to the log.
 #[derive(Clone, Debug)]
 pub(in super::super) struct LocalEntry {
-    /// Identifies this assignment in a [`EntryRef`]: a later one of the same key has another.
+    /// A local id that connections store in their [`EntryRef`]. It changes when the key gets
+    /// another stick, which makes the old references stale.
     pub serial: u64,
     pub group: StickId,
-    /// The entry's version in the log, or [`FALLBACK`].
+    /// The stick's version in the log, or [`FALLBACK`] if the stick belongs to the fallback table.
     pub version: Index,
-    /// The entry in the own table that counts the same connections. Only for a fallback entry.
+    /// The stick in the fallback table that counts the same connections. It is `EntryRef::STALE` if
+    /// the fallback table is not used for this key.
     pub own: EntryRef,
-    /// When it expires, by the log's last answer to this node.
+    /// The stick's expiry time, as of the log's last answer to this node.
     pub expires: LogTime,
-    /// The last index of the log that this node knew when a connection was last given the entry.
+    /// The latest log index that this node had seen when it last gave the stick to a connection.
     pub known_at: Index,
-    /// One connection of this node created it, and no other was given it: it may be moved.
+    /// Whether the stick may be moved to another group: one connection of this node created it, and
+    /// no other connection has used it.
     pub is_movable: bool,
-    /// A move or a give-up is on its way to the log. Until then new connections ask the log.
+    /// Whether a move or a give-up of the stick is in flight. Until it is answered, new connections
+    /// must be looked up through the log.
     pub is_moving: bool,
-    /// Established connections.
+    /// The number of established connections that use the stick.
     pub open: u32,
-    /// Connections that were given the entry and are still connecting.
+    /// The number of connections that use the stick and are still connecting.
     pub connecting: u32,
-    /// The log's time at the last activity, or later. 0: nothing was ever connected or delivered.
+    /// An upper bound for the log time of the client's last activity. 0 if no connection was ever
+    /// established and no datagram delivered.
     pub activity: LogTime,
-    /// The activity that was last sent to the log.
+    /// The activity time that was last sent to the log.
     pub sent: LogTime,
-    /// The activity that the log has acknowledged.
+    /// The latest activity time that the log has acknowledged.
     pub acknowledged: LogTime,
-    /// As far as the log knows, nothing was ever connected on the entry.
+    /// Whether the stick is new, and no established connection with it is known yet.
     pub is_provisional: bool,
-    /// The log may count the client as unanswered.
+    /// Whether the log may still list the client as one that no server has answered.
     pub may_be_unanswered: bool,
-    /// One of this node's connections was established.
+    /// Whether a connection of this node has been established with the stick.
     pub is_answered: bool,
-    /// One of those that count as `connecting` may be a session that delivers without an answer.
+    /// Whether `connecting` may include a UDP session that delivers datagrams without getting an
+    /// answer.
     pub has_sender: bool,
-    /// The log has at least these, or was told of them. That is not repeated if it gets lost: the
-    /// client's next record reports it again.
+    /// The highest visit level that the log is known to have for the client, or that this node has
+    /// reported. A lost report is not repeated; the level is reported again when the client gets a
+    /// new record.
     pub visits: Visits,
-    /// Its first connection is established, and no report has been queued since.
+    /// Whether the stick's first connection has been established, and the report about it has not
+    /// been queued yet.
     pub is_first_use_due: bool,
     pub hold: Hold,
-    /// When a connection was last established or shared its activity, by this node's clock.
+    /// The time, by this node's clock, at which a connection of the client was last established or
+    /// reported activity.
     pub active_at: Millis,
 }
 
-/// Whether the log holds an entry for this node, so that it does not expire.
+/// Whether this node holds a stick in the log, which keeps the stick from expiring.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in super::super) enum Hold {
     No,
-    /// A hold or a release is on its way to the log.
+    /// An `Op::Hold` or `Op::Release` for the stick is in flight.
     Changing,
-    /// It may or may not: an answer was lost. The next report is a hold or a release.
+    /// The log may or may not have the hold, for example because an answer was lost. The next
+    /// report is an `Op::Hold` or `Op::Release`, to settle this.
     Unknown,
     Yes,
 }
 
 impl LocalEntry {
-    /// Whether no connection uses it and the log knows all there is to know.
+    /// Returns whether this state can be dropped: no connection uses the stick, and the log has
+    /// acknowledged all reports.
     pub fn is_unused(&self) -> bool {
         let has_connections = self.open > 0 || self.connecting > 0 || self.hold != Hold::No;
         let is_reported = self.is_fallback() || self.acknowledged >= self.activity;
         !self.is_moving && !has_connections && is_reported
     }
 
-    /// A connection is active. `latest` is the latest that the log's time may be.
+    /// Records activity of the client. `latest` is an upper bound for the current log time.
     ///
-    /// Without a leader the log's time stands still and `latest` runs ahead of it. A later, smaller
-    /// `latest` must still count as new activity, so the time is raised above what was sent before.
+    /// The recorded time is always raised above the last reported one, so that the activity gets
+    /// reported. This matters after a time without a leader: the estimate in `latest` ran ahead of
+    /// log time then, so a later `latest` can be smaller.
     pub fn note_activity(&mut self, latest: LogTime) {
         let latest = latest.0.min(LATEST_ACTIVITY);
         let unsent = match self.is_fallback() {
@@ -94,18 +107,20 @@ impl LocalEntry {
         self.activity = LogTime(self.activity.0.max(latest).max(unsent));
     }
 
-    /// Whether only UDP sessions without an answer are known to have used it.
+    /// Returns whether the stick has, as far as this node has seen, been used only by UDP sessions
+    /// that got no answer.
     pub fn is_unanswered(&self) -> bool {
         self.may_be_unanswered && !self.is_answered
     }
 
-    /// A connection does not count as `connecting` any more.
+    /// Removes one connection from the `connecting` count, because it was established or has ended.
     pub fn end_connecting(&mut self) {
         self.connecting = self.connecting.saturating_sub(1);
         self.has_sender &= self.connecting > 0;
     }
 
-    /// While its server is silent, an established connection counts as one that is being made.
+    /// Moves a connection from the `open` count to the `connecting` count when its server stops
+    /// acknowledging data, and back when the server responds again.
     pub fn count_silence(&mut self, silence: Silence) {
         let (from, to) = match silence {
             Silence::Begins => (&mut self.open, &mut self.connecting),
@@ -116,7 +131,8 @@ impl LocalEntry {
         *to += 1;
     }
 
-    /// The entry for another table.
+    /// Returns a description of the stick from which another table can adopt its connections: the
+    /// fallback table, or the table of another process.
     pub fn describe(&self, key: &Key) -> UsedEntry {
         UsedEntry {
             key: key.clone(),
@@ -132,24 +148,28 @@ impl LocalEntry {
         }
     }
 
-    /// Whether the connection that was given this answer may move the entry. If the log's answer was late,
-    /// another connection may have come and gone by the replica's entry.
+    /// Returns whether the connection that received `answer` may move the stick to another group.
+    /// It may not if any other connection has used the stick. That can happen through the replica,
+    /// if the log's answer arrived late.
     pub fn is_movable_by(&self, answer: Assignment) -> bool {
         answer.created && self.is_movable && self.connecting == 1 && self.activity == LogTime(0)
     }
 
-    /// Whether the log holds the entry although no connection is open on it any more.
+    /// Returns whether this node still holds the stick in the log, although the client has no open
+    /// connection here.
     pub fn is_held_needlessly(&self) -> bool {
         self.open == 0 && self.hold == Hold::Yes
     }
 
-    /// Whether this node assigned the group without a leader.
+    /// Returns whether the stick belongs to the fallback table, which this node uses without a
+    /// leader.
     pub fn is_fallback(&self) -> bool {
         self.version == FALLBACK
     }
 }
 
-/// An entry as the log has it.
+/// The fields of a replicated stick that a node's record copies, from the replica or from the log's
+/// answer. This is not an entry of the Raft log.
 #[derive(Clone, Copy, Debug)]
 pub(in super::super) struct LogEntry {
     pub group: StickId,

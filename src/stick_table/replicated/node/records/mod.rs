@@ -1,7 +1,7 @@
-//! What this node knows about the keys of its own connections: the entry each key uses, how many
-//! connections are open on it, and what of that the log knows.
+//! This node's local state for the keys of its connections. The *record* of a key has the stick
+//! that the key uses, the number of connections, and what has been reported to the log.
 
-mod entry; // the entry that the connections of one key use
+mod entry; // the local state of the stick that one key's connections use
 
 use std::collections::HashSet;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -24,28 +24,30 @@ use crate::util::clock::Millis;
 use super::lock;
 pub(super) use entry::{FALLBACK, Hold, LocalEntry, LogEntry};
 
-/// The most records that are visited under one lock of their shard.
+/// The maximum number of records that are visited before their shard's lock is released again.
 pub(super) const RECORDS_PER_LOCK: u32 = 4096;
 
-/// The records of all keys, in shards by address.
+/// This node's local state for each key that has connections, pending lookups or unreported
+/// activity. It is sharded by client address.
 pub(super) struct Records {
     shards: Box<[CachePadded<Mutex<Shard>>]>,
-    /// Some record has become due since the last tick. Otherwise the tick locks no shard for first uses.
-    has_news: Arc<AtomicBool>,
+    /// Whether any record has got something to report since the last tick. If not, the tick skips
+    /// locking the shards to look for newly used sticks.
+    has_new_reports: Arc<AtomicBool>,
     hasher: KeyHasher,
 }
 
 impl Records {
     pub fn new(bell: &Arc<Bell>) -> Records {
-        let (hasher, has_news) = (KeyHasher::default(), Arc::<AtomicBool>::default());
+        let (hasher, has_new_reports) = (KeyHasher::default(), Arc::<AtomicBool>::default());
         let shard = |number| Shard {
             bell: Arc::clone(bell),
-            ..Shard::new(number, hasher.clone(), Arc::clone(&has_news))
+            ..Shard::new(number, hasher.clone(), Arc::clone(&has_new_reports))
         };
         let shards = (0..SHARDS as u32).map(|it| CachePadded::new(Mutex::new(shard(it))));
         Records {
             shards: shards.collect(),
-            has_news,
+            has_new_reports,
             hasher,
         }
     }
@@ -54,41 +56,46 @@ impl Records {
         self.shards.iter().map(|shard| &**shard)
     }
 
-    /// The number of keys about which this node knows more than its replica.
+    /// Returns the number of keys for which this node keeps a record.
     pub fn len(&self) -> usize {
         self.shards().map(|shard| lock(shard).len()).sum()
     }
 
-    /// Whether some record has become due since the last call.
-    pub fn take_news(&self) -> bool {
-        self.has_news.swap(false, Ordering::Relaxed)
+    /// Returns whether any record has got something to report since the last call, and clears that
+    /// flag.
+    pub fn take_has_new_reports(&self) -> bool {
+        self.has_new_reports.swap(false, Ordering::Relaxed)
     }
 
     pub fn shard_of(&self, stick: EntryRef) -> Option<MutexGuard<'_, Shard>> {
         Some(lock(self.shards.get(stick.shard as usize)?))
     }
 
-    /// Locks the shard of a key. Also returns the hash of the key's address.
+    /// Locks the shard that `key` belongs to. Returns the hash of the key's address, and the locked
+    /// shard.
     pub fn lock_shard(&self, key: KeyRef<'_>) -> (u64, MutexGuard<'_, Shard>) {
         let ip_hash = self.hasher.ip(key.ip);
         (ip_hash, lock(&self.shards[shard_of(ip_hash)]))
     }
 
-    /// The record of a key: its shard, locked, and its slot there.
+    /// Finds the record of `key`. Returns its locked shard and its position in that shard, or
+    /// `None` if the key has no record.
     pub fn find(&self, key: KeyRef<'_>) -> Option<(MutexGuard<'_, Shard>, u32)> {
         let (ip_hash, shard) = self.lock_shard(key);
         let slot = shard.find(ip_hash, key)?;
         Some((shard, slot))
     }
 
-    /// The same, with a new record if the key has none.
+    /// Finds the record of `key`, and creates it if necessary. Returns its locked shard and its
+    /// position in that shard.
     pub fn find_or_insert(&self, key: KeyRef<'_>) -> (MutexGuard<'_, Shard>, u32) {
         let (ip_hash, mut shard) = self.lock_shard(key);
         let slot = shard.find_or_insert(ip_hash, key);
         (shard, slot)
     }
 
-    /// Visits every slot, free ones included. Each shard is unlocked now and then.
+    /// Calls `visit` for every record position in every shard, including unused positions. The
+    /// shard's lock is released after every [`RECORDS_PER_LOCK`] positions.
     pub fn for_each_slot(&self, mut visit: impl FnMut(&mut Shard, u32)) {
         for shard in self.shards() {
             for from in (0..).step_by(RECORDS_PER_LOCK as usize) {
@@ -104,40 +111,43 @@ impl Records {
     }
 }
 
-/// A lookup that waits for the log's answer.
+/// A lookup of a client's group that the log has not answered yet, with the connections that wait
+/// for it.
 #[derive(Debug, Default)]
 pub(super) struct PendingLookup {
     pub waiters: Vec<Waiter>,
-    /// The group proposed for a new key. Until the answer, it counts one more stick.
+    /// The group proposed in case the client is new. That group's stick count includes the client
+    /// until the answer arrives.
     pub proposed: Option<Proposed>,
-    /// The log could not answer yet: the lookup is to be sent again.
+    /// Whether the lookup must be sent again later, because it could not be answered yet.
     pub is_deferred: bool,
 }
 
-/// A connection that waits for a lookup.
+/// A connection that waits for the log to return its group.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Waiter {
     pub ticket: Ticket,
     pub port: Port,
-    /// The group in which the connection has a slot already.
+    /// The group in which the connection has already reserved a connection slot, if any.
     pub slot_in: Option<GroupId>,
-    /// When it gives up. Time in which this process does not run is left out.
+    /// The time at which the connection stops waiting, by the clock that excludes pauses of the
+    /// process.
     pub until: Millis,
 }
 
-/// What a lookup asks for. A record may have one of each kind pending.
+/// How a lookup identifies its client. A key's record can have one pending lookup of each kind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum LookupKind {
-    /// The entry of the key.
+    /// Looks up the stick with exactly this key.
     Key = 0,
-    /// The newest entry of the key's address.
+    /// Looks up the newest stick of the key's IP address.
     Latest = 1,
 }
 
 impl LookupKind {
     pub const ALL: [LookupKind; 2] = [LookupKind::Key, LookupKind::Latest];
 
-    /// The client that a lookup in the record of this key is about.
+    /// Returns the client that a lookup of this kind for `key` refers to.
     pub fn client(self, key: &Key) -> Client<'_> {
         match self {
             LookupKind::Key => Client::Key(key.as_ref()),
@@ -146,14 +156,14 @@ impl LookupKind {
     }
 }
 
-/// One key.
+/// This node's local state for one client key: the stick in use, and the pending lookups.
 #[derive(Debug)]
 pub(super) struct Record {
     pub key: Key,
     pub entry: Option<LocalEntry>,
-    /// By [`LookupKind`].
+    /// The key's pending lookups, indexed by [`LookupKind`].
     pub lookups: [Option<PendingLookup>; 2],
-    /// Is in the shard's `due` list.
+    /// Whether the record is in [`Shard::due`], the list of records with something to report.
     pub is_due: bool,
 }
 
@@ -164,7 +174,8 @@ impl Record {
     }
 }
 
-/// The records of some addresses.
+/// One separately locked part of this node's per-key records. All keys of one IP address are in the
+/// same shard.
 #[derive(Debug)]
 pub(super) struct Shard {
     number: u32,
@@ -172,28 +183,32 @@ pub(super) struct Shard {
     hasher: KeyHasher,
     slots: Vec<Option<Record>>,
     free: Vec<u32>,
-    /// Records with something to report to the log.
+    /// The positions of the records that have something to report to the log.
     pub due: Vec<u32>,
-    /// Records whose first use is reported at the next tick.
+    /// The positions of the records whose first established connection must be reported at the next
+    /// tick.
     pub first_uses: Vec<u32>,
-    /// Shared by all shards: some record has become due since the last tick.
-    has_news: Arc<AtomicBool>,
+    /// Whether any record has got something to report since the last tick. All shards share this
+    /// flag.
+    has_new_reports: Arc<AtomicBool>,
     bell: Arc<Bell>,
-    /// Lookups to be sent again.
+    /// The lookups that must be sent again, each as its record's position and its kind.
     pub deferred: Vec<(u32, LookupKind)>,
-    /// Keys whose entries in the replica do not count, because the own table has decided about them.
+    /// The keys whose sticks in the replica are superseded: while there was no leader, the fallback
+    /// table took over these keys.
     pub replaced: HashSet<Key>,
-    /// Those of them that an operator has removed.
+    /// The keys in `replaced` that an operator removed while there was no leader.
     pub removed: HashSet<Key>,
     next_serial: u64,
-    /// The index in the log at which this node last moved an entry of the shard, or gave one up.
+    /// The log index at which this node last moved or gave up a stick of this shard.
     changed_at: Index,
-    /// The index of this node's last claim of an entry of the shard.
+    /// The log index at which this node last claimed a stick of this shard, that is, added a client
+    /// that it had served without a leader.
     pub claimed_at: Index,
 }
 
 impl Shard {
-    pub fn new(number: u32, hasher: KeyHasher, has_news: Arc<AtomicBool>) -> Shard {
+    pub fn new(number: u32, hasher: KeyHasher, has_new_reports: Arc<AtomicBool>) -> Shard {
         Shard {
             number,
             index: SlotIndex::default(),
@@ -202,7 +217,7 @@ impl Shard {
             free: Vec::new(),
             due: Vec::new(),
             first_uses: Vec::new(),
-            has_news,
+            has_new_reports,
             bell: Arc::default(),
             deferred: Vec::new(),
             replaced: HashSet::new(),
@@ -213,23 +228,24 @@ impl Shard {
         }
     }
 
-    /// This node has moved an entry, or given it up, at this index of the log.
+    /// Records that the log has applied a move or give-up of a stick by this node at `index`.
     pub fn note_changed(&mut self, index: Index) {
         self.changed_at = self.changed_at.max(index);
     }
 
-    /// Whether a replica that has applied the log up to `applied` shows this node's own moves and
-    /// give-ups. The log's answer may arrive earlier, and its record be removed again.
+    /// Returns whether a replica that is applied up to `applied` includes all of this node's moves
+    /// and give-ups in this shard. The replica can lag behind the log's answer, and by then the
+    /// key's record may be gone.
     pub fn has_own_changes(&self, applied: Index) -> bool {
         applied >= self.changed_at
     }
 
-    /// The hash of an address, for [`Shard::find`].
+    /// Returns the hash of an address, to pass to [`Shard::find`].
     pub fn hash_of(&self, ip: ClientIp) -> u64 {
         self.hasher.ip(ip)
     }
 
-    /// The slot of a key's record.
+    /// Returns the position of the key's record in this shard, if the key has a record.
     pub fn find(&self, ip_hash: u64, key: KeyRef<'_>) -> Option<u32> {
         let hash = self.hasher.key(ip_hash, key);
         self.index.find(hash, |slot| {
@@ -238,7 +254,7 @@ impl Shard {
         })
     }
 
-    /// The slot of a key's record, which is created if it does not exist.
+    /// Returns the position of the key's record in this shard, and creates the record if necessary.
     pub fn find_or_insert(&mut self, ip_hash: u64, key: KeyRef<'_>) -> u32 {
         if let Some(slot) = self.find(ip_hash, key) {
             return slot;
@@ -256,7 +272,7 @@ impl Shard {
             }
             None => {
                 self.slots.push(Some(record));
-                (self.slots.len() - 1) as u32 // there are far fewer connections
+                (self.slots.len() - 1) as u32 // fits: a node has far fewer than 2^32 connections
             }
         };
         self.index.insert(self.hasher.key(ip_hash, key), slot);
@@ -283,21 +299,23 @@ impl Shard {
         self.record(slot)?.lookups[kind as usize].as_ref()
     }
 
-    /// The key and entry behind a reference, unless the key was assigned again since.
+    /// Returns the key and the local stick that a connection's reference points to. Returns `None`
+    /// if the key has got another stick since.
     pub fn referenced(&self, stick: EntryRef) -> Option<(&Key, &LocalEntry)> {
         let record = self.record(stick.slot)?;
         let entry = record.entry.as_ref()?;
         (entry.serial == stick.version).then_some((&record.key, entry))
     }
 
-    /// The same entry, to be changed.
+    /// Returns the local stick that a connection's reference points to, for changing it. Returns
+    /// `None` if the key has got another stick since.
     pub fn referenced_mut(&mut self, stick: EntryRef) -> Option<&mut LocalEntry> {
         let entry = self.entry_mut(stick.slot)?;
         (entry.serial == stick.version).then_some(entry)
     }
 
-    /// Makes a record use another entry from now on. Open connections of the previous one continue,
-    /// and hold nothing.
+    /// Gives the record in `slot` a new stick, and returns it. Open connections of the previous
+    /// stick continue, but their references become stale, so they no longer keep any stick alive.
     pub fn assign(
         &mut self,
         slot: u32,
@@ -333,7 +351,8 @@ impl Shard {
         }))
     }
 
-    /// Gives the record's entry to one more connection.
+    /// Counts one more connecting connection on the stick of the record in `slot`, and returns the
+    /// assignment for that connection.
     pub fn answer(&mut self, slot: u32, created: bool) -> Option<Assignment> {
         let entry = self.entry_mut(slot)?;
         entry.connecting += 1;
@@ -355,9 +374,10 @@ impl Shard {
 
     /// Notes that the record has something to report to the log.
     pub fn mark_due(&mut self, slot: u32) {
-        // Only the first worker in a tick writes to the shared cache line.
-        if !self.has_news.load(Ordering::Relaxed) {
-            self.has_news.store(true, Ordering::Relaxed);
+        // Read the flag before writing it, so that only the first worker in each tick writes to the
+        // shared cache line.
+        if !self.has_new_reports.load(Ordering::Relaxed) {
+            self.has_new_reports.store(true, Ordering::Relaxed);
             self.bell.ring();
         }
         if let Some(record) = self.record_mut(slot)
@@ -368,7 +388,8 @@ impl Shard {
         }
     }
 
-    /// Removes the record if it holds nothing worth keeping.
+    /// Removes the record in `slot` if it has no connections, no pending lookups and nothing to
+    /// report.
     pub fn remove_if_unused(&mut self, slot: u32) {
         let Some(record) = self.record(slot).filter(|record| record.is_unused()) else {
             return;
@@ -380,18 +401,19 @@ impl Shard {
         self.free.push(slot);
     }
 
-    /// The number of slots, free ones included.
+    /// Returns the number of record positions in this shard, including unused positions.
     pub fn slots(&self) -> u32 {
         self.slots.len() as u32
     }
 
-    /// The number of records.
+    /// Returns the number of records in this shard.
     pub fn len(&self) -> usize {
         self.slots.len() - self.free.len()
     }
 
-    /// Makes a record use an entry of the log, unless it does already. A fallback entry with the
-    /// same group becomes that entry and keeps its connections; one with another group is replaced.
+    /// Makes the record in `slot` use the log's stick `new`. If the record has a stick from a time
+    /// without a leader with the same group, its connections carry over to `new`. Any other stick
+    /// with a different version is replaced.
     pub fn use_entry(&mut self, slot: u32, new: LogEntry) {
         let Some(record) = self.record_mut(slot) else {
             return;
@@ -420,7 +442,8 @@ impl Shard {
     }
 }
 
-/// The group that is proposed for a new key. Its load includes that client meanwhile.
+/// The group proposed to the log for a new client. While this value exists, the group's load
+/// includes that client.
 #[derive(Debug)]
 pub(super) struct Proposed {
     pub group: StickId,

@@ -124,7 +124,8 @@ fn an_expired_entry_is_replaced_in_its_slot() {
         slot.expect("it is there")
     };
     let counts = log.state.entries.counts;
-    // Without the purge before each command, which may have stopped after 4,096 other entries.
+    // Apply the batch directly, skipping the usual removal of expired sticks. That removal stops
+    // after 4,096 sticks, so a command can meet an expired stick.
     let now = crate::stick_table::replicated::state::Now {
         index: tcpffee_raft::ids::Index(log.index + 1),
         time: tcpffee_raft::ids::LogTime(EXPIRATION),
@@ -153,7 +154,7 @@ fn the_latest_entry_of_an_address_is_the_newest_valid_one_on_a_usable_group() {
     let mut log = TestLog::new();
     log.given(A, &sliced(1, "old"), 1);
     log.given(A, &sliced(1, "new"), 2);
-    log.given(A, &sliced(1, "old"), 1); // asked for later, but created earlier
+    log.given(A, &sliced(1, "old"), 1); // "old" is looked up last, but "new" was created last
     let Outcome::Entry(latest) = latest_of(&mut log, 1, Some(3)) else {
         panic!("there are two");
     };
@@ -233,7 +234,7 @@ fn by_the_first_rules_only_entries_close_to_expiry_are_evicted() {
     let held = log.given(A, &key(1), 1);
     log.hold(A, &key(1), held.version);
     log.given(A, &key(2), 1);
-    log.given(A, &key(3), 1); // expires with key 2, but was made later
+    log.given(A, &key(3), 1); // expires at the same time as key 2, but was created later
     log.pass(EXPIRATION - EXPIRATION / 4);
     assert_eq!(
         log.assign(A, &key(4), 1),
@@ -259,7 +260,7 @@ fn nothing_is_evicted_while_a_node_may_use_another_expiration() {
     log.set_config(A, &small(EXPIRATION));
     log.set_config(B, &small(EXPIRATION));
     log.given(A, &key(1), 1);
-    // So much longer that less than a quarter is left.
+    // Raise `expiration` so far that the existing stick has less than a quarter of it left.
     log.set_config(A, &small(5 * EXPIRATION));
     log.set_config(B, &small(5 * EXPIRATION));
     assert_eq!(log.state.agreed().expiration_ms, 5 * EXPIRATION);

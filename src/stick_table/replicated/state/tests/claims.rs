@@ -1,4 +1,5 @@
-//! Claims of nodes that were alone, orders, and witnesses.
+//! Tests claims (requests to add clients that were served without a leader), operators' orders, and
+//! witnesses.
 
 use tcpffee_raft::ids::LogTime;
 
@@ -13,7 +14,7 @@ pub(super) fn newest() -> TestLog {
     log
 }
 
-/// A client of group 1 that has connected through node B.
+/// Makes client 1 connect to group 1 through node B, and reports that activity.
 fn connect(log: &mut TestLog) {
     let version = log.given(B, &key(1), 1).version;
     let (key, activity) = (key(1), LogTime(log.time));
@@ -25,7 +26,8 @@ fn connect(log: &mut TestLog) {
     assert_eq!(log.op(B, renew), Outcome::Done);
 }
 
-/// Node A has just served that client with group 2, and has left the log now.
+/// Returns a claim for client 1 with group 2, from a node that lost the leader at the log's current
+/// position and has just served the client.
 fn claim(log: &TestLog, has_majority: bool) -> Claim {
     Claim {
         key: key(1),

@@ -25,7 +25,8 @@ fn at_most_4096_entries_are_purged_at_each_index() {
     }
     log.pass(EXPIRATION);
     assert_eq!(log.state.entries.counts.entries, 5000 - 4096);
-    // It has expired but still exists: older entries are removed first.
+    // One pass removes only the 4,096 oldest sticks, so key 4096 still exists although it has
+    // expired.
     assert!(log.look(&key(4095)).is_none() && log.look(&key(4096)).is_some());
     log.pass(0);
     assert_eq!(log.state.entries.counts.entries, 0);

@@ -1,4 +1,4 @@
-//! One state with its own log, for tests.
+//! Test fixtures: a replicated state to which tests apply log entries directly, without Raft.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,14 +18,14 @@ use crate::stick_table::replicated::state::TableState;
 use crate::stick_table::{ClientIp, Key};
 use crate::util::clock::Millis;
 
-/// `expiration` in all configurations here.
+/// The `expiration` of the test configurations, in milliseconds.
 pub const EXPIRATION: u64 = 60_000;
 
 pub const A: NodeId = NodeId(10);
 pub const B: NodeId = NodeId(11);
 pub const C: NodeId = NodeId(12);
 
-/// A state, and the position of its log.
+/// A replicated state for tests, with the index and time of its last log entry.
 pub struct TestLog {
     pub state: TableState,
     pub registry: Arc<GroupRegistry>,
@@ -35,7 +35,7 @@ pub struct TestLog {
 }
 
 impl TestLog {
-    /// Before the log's first entry.
+    /// Creates an empty state that has applied no log entry.
     pub fn empty() -> TestLog {
         let registry = Arc::new(GroupRegistry::new(1));
         TestLog {
@@ -47,7 +47,8 @@ impl TestLog {
         }
     }
 
-    /// Three voters that all have the groups 1, 2 and 3, Up.
+    /// Creates a cluster of the voters A, B and C, each configured with the groups 1, 2 and 3, all
+    /// Up.
     pub fn new() -> TestLog {
         let mut log = TestLog::empty();
         log.membership(&[A, B, C]);
@@ -57,7 +58,8 @@ impl TestLog {
         log
     }
 
-    /// The same with idle checks.
+    /// Creates a cluster of the voters A, B and C that all have `config`, in the command version
+    /// that introduced idle checks.
     pub fn with_idle_checks(config: &MemberConfig) -> TestLog {
         let mut log = TestLog::new();
         log.state.use_version(IDLE_CHECKS);
@@ -88,7 +90,8 @@ impl TestLog {
         self.state.publish_applied();
     }
 
-    /// Applies a batch of several operations.
+    /// Applies `ops` as one log entry from the process `boot` of node `from`, and returns their
+    /// outcomes.
     pub fn batch(&mut self, from: NodeId, boot: u64, ops: Vec<Op>) -> Vec<Outcome> {
         let written = encode(&Batch { from, boot, ops });
         let batch = Batch::decode(&written).expect("it was just written");
@@ -104,7 +107,7 @@ impl TestLog {
         result.outcomes
     }
 
-    /// Applies one operation of a node's present process.
+    /// Applies one operation from the current process of node `from`, and returns its outcome.
     pub fn op(&mut self, from: NodeId, op: Op) -> Outcome {
         let boot = self.boot(from);
         self.batch(from, boot, vec![op]).remove(0)
@@ -114,7 +117,7 @@ impl TestLog {
         self.boots.get(&node).copied().unwrap_or(1)
     }
 
-    /// Time passes, as it does at an entry without a command.
+    /// Advances log time by `ms`, by applying a log entry without a command.
     pub fn pass(&mut self, ms: u64) {
         self.index += 1;
         self.time += ms;
@@ -133,7 +136,8 @@ impl TestLog {
         self.op(node, Op::Assign { client, group })
     }
 
-    /// The entry that a node gets.
+    /// Applies an `Op::Assign` from `node` that proposes `group`, and returns the client's stick.
+    /// Panics on any other outcome.
     pub fn given(&mut self, node: NodeId, key: &Key, group: u32) -> AssignedEntry {
         match self.assign(node, key, group) {
             Outcome::Entry(given) => given,
@@ -141,7 +145,7 @@ impl TestLog {
         }
     }
 
-    /// Assigns some keys, whatever the outcome.
+    /// Applies an `Op::Assign` for each of the first `keys` keys, and ignores the outcomes.
     pub fn given_or_not(&mut self, node: NodeId, keys: u32) {
         for number in 0..keys {
             self.assign(node, &key(number), 1);
@@ -197,14 +201,14 @@ impl TestLog {
         self.op(A, Op::Passed(index))
     }
 
-    /// What the log asks a node, by key.
+    /// Returns the keys that `node` still has to check for open connections.
     pub fn asked(&self, node: NodeId) -> Vec<Key> {
         let check = self.state.entries.replica.idle_check(node);
         let entries = check.map_or_else(Vec::new, |check| check.entries);
         entries.into_iter().map(|(key, _)| key).collect()
     }
 
-    /// A node has checked everything that it was asked about.
+    /// Applies an `Op::Checked` in which `node` answers all idle checks so far.
     pub fn checked(&mut self, node: NodeId) -> Outcome {
         let upto = Index(self.index);
         self.op(node, Op::Checked(upto))
@@ -216,12 +220,12 @@ impl TestLog {
         }
     }
 
-    /// The health checks find these groups Disabled, and all others Up.
+    /// Applies health check results in which `groups` are Disabled and all other groups are Up.
     pub fn down(&mut self, groups: &[u32]) {
         self.found(groups, Status::Disabled);
     }
 
-    /// The health checks give these groups a status, and all others are Up.
+    /// Applies health check results in which `groups` have `status` and all other groups are Up.
     pub fn found(&mut self, groups: &[u32], status: Status) {
         let health = |&group| HealthStatus {
             group: StickId(group),
@@ -236,13 +240,13 @@ impl TestLog {
         self.state.entries.replica.stick(key.as_ref())
     }
 
-    /// An entry as statistics show it.
+    /// Returns the key's stick as the statistics show it.
     pub fn view(&self, key: &Key) -> Option<EntryView> {
         let replica = &self.state.entries.replica;
         replica.get(key.as_ref(), Millis(0))
     }
 
-    /// When an entry expires; `u64::MAX` while it is held.
+    /// Returns the expiry time of the key's stick, or `u64::MAX` while a node holds the stick.
     pub fn expires(&self, key: &Key) -> u64 {
         self.look(key).expect("there is an entry").expires.0
     }
@@ -261,7 +265,7 @@ impl TestLog {
     }
 }
 
-/// A configuration with these groups, all Up.
+/// Returns a member's configuration with these groups, all Up.
 pub fn config_of(groups: &[u32]) -> MemberConfig {
     let group = |&id| MemberGroup {
         identity: None,
@@ -298,7 +302,7 @@ pub fn sliced(number: u32, slice: &str) -> Key {
     }
 }
 
-/// All bytes of a snapshot; `None` if another one was started meanwhile.
+/// Reads a snapshot to its end. Returns `None` if a newer snapshot was started meanwhile.
 pub fn try_read(source: &mut dyn SnapshotSource) -> Option<Vec<u8>> {
     let mut bytes = Vec::new();
     loop {

@@ -1,5 +1,5 @@
-//! Idle checks: eviction from a full table, and another group for clients
-//! of dead servers.
+//! Tests idle checks, in which all nodes report a client's open connections. They precede an
+//! eviction from a full table, and the move of a client whose server is dead.
 
 use super::fixtures::*;
 use crate::groups::{Status, StickId};
@@ -7,7 +7,7 @@ use crate::stick_table::Key;
 use crate::stick_table::replicated::ops::*;
 use crate::stick_table::replicated::snapshot::digest;
 
-/// A table that evicts entries.
+/// Creates a cluster whose table has room for `max_entries` sticks, and evicts when it is full.
 fn small(max_entries: u64) -> TestLog {
     TestLog::with_idle_checks(&MemberConfig {
         max_entries,
@@ -16,13 +16,13 @@ fn small(max_entries: u64) -> TestLog {
     })
 }
 
-/// A client connects and leaves, and its node has reported the activity.
+/// Simulates one short connection of a client: assigns its stick, and reports the activity.
 fn visit(log: &mut TestLog, key: &Key) {
     let given = log.given(A, key, 1);
     log.renew(A, key, given.version, log.time);
 }
 
-/// A client returns, and is answered from a node's own copy.
+/// Simulates another connection of a known client, which node B routes by its replica.
 fn return_to(log: &mut TestLog, key: &Key) {
     let version = log.look(key).unwrap().version;
     let key = key.clone();
@@ -49,7 +49,7 @@ fn a_full_table_evicts_as_soon_as_all_nodes_have_checked() {
     }
     assert!(log.given(A, &key(3), 1).created);
     assert!(log.look(&key(1)).is_none() && log.look(&key(2)).is_some());
-    // The second is known to be idle as well.
+    // Key 2 was checked together with key 1, so it can be evicted without waiting.
     assert!(log.given(B, &key(4), 1).created);
     let counts = log.state.entries.counts;
     assert_eq!((counts.evictions, counts.refusals), (2, 0));
@@ -63,7 +63,8 @@ fn new_clients_do_not_wait_while_nodes_check_in_time() {
     log.all_checked();
     for from in (1_000..3_000).step_by(100) {
         (from..from + 100).for_each(|number| visit(&mut log, &key(number)));
-        // Entries that nodes are asked about can't be used from a node's own copy.
+        // Only a few sticks may be under an idle check at once, because nodes cannot route those by
+        // their replicas.
         assert!(log.asked(A).len() <= 256);
         log.all_checked();
     }
@@ -81,7 +82,7 @@ fn an_entry_with_an_open_connection_on_any_node_stays() {
     log.all_checked();
     assert!(log.given(A, &key(3), 1).created);
     assert!(log.look(&key(1)).is_some() && log.look(&key(2)).is_none());
-    // Now one is held, and the other one is provisional.
+    // Neither stick can be evicted now: key 1 is held, and key 3 has no established connection yet.
     assert_eq!(log.assign(A, &key(4), 1), Outcome::Full);
     assert_eq!(log.state.entries.counts.refusals, 1);
 }
@@ -94,7 +95,7 @@ fn clients_that_came_once_are_evicted_first() {
         log.pass(10);
     }
     return_to(&mut log, &key(1));
-    log.given(B, &key(2), 1); // asks the log: that is a return as well
+    log.given(B, &key(2), 1); // a lookup through the log also counts as a return visit
     let mut gone = Vec::new();
     for stranger in 10..14 {
         let there: Vec<u32> = (1..=4).filter(|&n| log.look(&key(n)).is_some()).collect();
@@ -151,7 +152,7 @@ fn checks_of_an_earlier_process_do_not_count() {
     assert_eq!(log.assign(A, &key(2), 1), Outcome::Fenced);
     log.boots.insert(C, 2);
     assert_eq!(log.checked(C), Outcome::Stale);
-    // A new process has no connections of earlier entries.
+    // A newly registered process has no older connections, so it has no sticks to check.
     log.set_config(C, &config_of(&[1, 2, 3]));
     assert!(log.asked(C).is_empty());
 }
@@ -206,7 +207,8 @@ fn a_client_stays_if_it_is_connected_or_its_server_is_not_dead() {
     assert_eq!(unreached(&mut log, &key(1)), Outcome::Stale, "C drains it");
     log.set_config(C, &config_of(&[1, 2, 3]));
     assert_eq!(unreached(&mut log, &key(1)), Outcome::Done);
-    // A node has a connection that it had not reported.
+    // Node C answers the idle check by holding the stick, for a connection that it had not reported
+    // yet.
     log.hold(C, &key(1), version);
     log.all_checked();
     assert_eq!(log.given(A, &key(1), 2).group, StickId(1));

@@ -64,12 +64,13 @@ fn a_member_that_leaves_holds_nothing_and_frees_its_bit() {
     log.pass(1000);
     log.membership(&[A, B]);
     assert_eq!(log.expires(&key(1)), 1000 + EXPIRATION);
-    // It may have connected, without knowing that it has left.
+    // The new stick of key 2 becomes active, because C may have connected without noticing its
+    // removal.
     assert_eq!(log.look(&key(2)).unwrap().made_by, None);
     assert_eq!(log.expires(&key(2)), 1000 + EXPIRATION);
     assert_eq!(log.look(&key(3)).unwrap().made_by, Some(A));
     assert!(!log.state.agreed().members.contains_key(&C));
-    // D gets C's slot, and nothing of C's.
+    // The new member D reuses C's bit, but must not inherit C's holds or its use of new sticks.
     let d = NodeId(20);
     log.membership(&[A, B, d]);
     log.set_config(d, &config_of(&[1, 2, 3]));

@@ -1,4 +1,5 @@
-//! The same rules in their simplest form, with a list of entries.
+//! A reference model of the replicated stick table, for comparison in random tests. It implements
+//! the rules of the first command version with a plain list of sticks.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,10 +23,10 @@ pub struct Entry {
     pub version: u64,
     pub serial: u64,
     pub expires: u64,
-    /// The nodes that hold it, or use it while it is provisional.
+    /// The nodes that hold the stick for open connections, or that are making its first connection.
     pub nodes: BTreeSet<NodeId>,
     pub kind: EntryPhase,
-    /// The node that may move it, while it is provisional.
+    /// The node that may move the stick to another group, until a connection is established.
     pub maker: Option<NodeId>,
     pub removed_at: u64,
 }
@@ -49,7 +50,8 @@ pub struct Model {
     most: Option<u64>,
     full: Option<StickTableFull>,
     expiration_fence: Option<u64>,
-    /// Since when a group is unusable, and whether that has passed.
+    /// For each disabled group: the log index at which it was disabled, and whether `Op::Passed`
+    /// has confirmed that index.
     unusable: BTreeMap<u32, (u64, bool)>,
     known: BTreeSet<u32>,
     up: BTreeSet<u32>,
@@ -104,7 +106,7 @@ impl Model {
                 entry.expires = entry.expires.max(until);
             }
         }
-        self.hand_on();
+        self.replace_missing_makers();
         for &node in nodes {
             self.members.entry(node).or_default();
             let taken: Vec<usize> = self.slots.values().copied().collect();
@@ -114,8 +116,9 @@ impl Model {
         self.reckon(index);
     }
 
-    /// If the maker gives up a provisional entry, the first other user takes its place.
-    fn hand_on(&mut self) {
+    /// For each new stick whose creating node no longer uses it, passes the right to move the stick
+    /// to the first remaining user.
+    fn replace_missing_makers(&mut self) {
         let slots = &self.slots;
         for entry in &mut self.entries {
             if entry
@@ -165,7 +168,7 @@ impl Model {
                     self.entries.retain(|entry| {
                         entry.kind == EntryPhase::Active || !entry.nodes.is_empty()
                     });
-                    self.hand_on();
+                    self.replace_missing_makers();
                     Outcome::Done
                 }
             },
@@ -260,7 +263,7 @@ impl Model {
                 self.reckon(index);
                 Outcome::Done
             }
-            // Not in the first version.
+            // The model covers only command version 1, which does not have these operations.
             Op::Returned { .. }
             | Op::Unreached { .. }
             | Op::Checked(_)

@@ -1,10 +1,11 @@
-//! An operator gives a client a group.
+//! Tests the operator's commands that move a client to another group.
 
 use super::fixtures::*;
 use crate::groups::StickId;
 use crate::stick_table::replicated::ops::{Op, Outcome, QUESTIONS};
 
-/// Client 1 has group 1, and node B has or has had a connection of it.
+/// Creates a cluster in which client 1 has group 1. If `is_held`, the client has an open connection
+/// on node B; otherwise that connection has closed.
 fn with_client(is_held: bool) -> TestLog {
     let mut log = TestLog::with_idle_checks(&config_of(&[1, 2, 3]));
     log.state.use_version(QUESTIONS);

@@ -1,4 +1,4 @@
-//! Random logs with snapshots, compared with the model.
+//! Applies random logs with snapshots, and compares the resulting state with the reference model.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -20,17 +20,18 @@ use crate::stick_table::store::{SHARDS, StoredEntry};
 
 const NODES: [NodeId; 4] = [A, B, C, NodeId(13)];
 
-/// One step. Operations on an entry name its present version, unless `wrong`.
+/// One step of a random test. An operation on a stick uses the stick's current version, unless its
+/// `bool` asks for a wrong version.
 #[derive(Clone, Debug)]
 enum Step {
     Ops(usize, u64, Vec<Act>),
     Pass(u64),
     Members(u8),
-    /// Another replica restores this one's state and continues with it.
+    /// A second replica restores a snapshot of the first, and then applies the same log entries.
     Restore,
-    /// The other replica applies nothing until it restores this one's state again.
+    /// The second replica stops applying log entries until the next `Restore`.
     Lag,
-    /// A snapshot is started, and the one before is read.
+    /// Reads and checks the snapshot from the previous `Mark`, and starts a new snapshot.
     Mark,
 }
 
@@ -180,7 +181,7 @@ impl Act {
     }
 }
 
-/// The entries in the model's form.
+/// Returns all sticks of `state`, converted to the reference model's type.
 fn entries_of(state: &TableState) -> Vec<Entry> {
     let replica = &state.entries.replica;
     let mut entries = Vec::new();
@@ -219,7 +220,7 @@ fn entries_of(state: &TableState) -> Vec<Entry> {
     entries
 }
 
-/// What has to be true for every state.
+/// Asserts that the replicated state matches the reference model.
 fn check(log: &TestLog, model: &Model) {
     let state = &log.state;
     let mut expected = model.entries.clone();
@@ -312,7 +313,8 @@ fn run(steps: Vec<Step>) {
                 let bytes = try_read(&mut *log.state.snapshot()).expect("it is the latest");
                 match &mut twin {
                     None => twin = Some(restored_from(&log, &bytes)),
-                    // It replaces whatever state there is.
+                    // Restore into the existing second replica: the snapshot must replace all of
+                    // its state.
                     Some(twin) => {
                         twin.state.restore(&mut &bytes[..]).expect("it is a state");
                         (twin.index, twin.time) = (log.index, log.time);
@@ -322,7 +324,8 @@ fn run(steps: Vec<Step>) {
             }
             Step::Lag => lags = true,
             Step::Mark => {
-                // The snapshot is read only now, but has the state of its start.
+                // Read the earlier snapshot only now. It must still show the state from when it was
+                // started.
                 if let Some((mut source, was)) = marked.take()
                     && let Some(bytes) = try_read(&mut *source)
                 {

@@ -1,4 +1,4 @@
-//! The labels of groups, and the addresses of their names.
+//! Tests how the log stores the labels of groups and the addresses of host names.
 
 use std::net::IpAddr;
 

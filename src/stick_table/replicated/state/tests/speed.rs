@@ -1,5 +1,8 @@
-//! Figures, printed, each in a process of its own, for the memory's sake:
-//! `cargo test --release --lib -- --ignored --nocapture a_million_addresses`, `a_million_slices`.
+//! Benchmarks that print timings and memory use. Run each in its own process, so that the memory
+//! figures are correct:
+//!
+//! `cargo test --release --lib -- --ignored --nocapture a_million_addresses`, and likewise
+//! `a_million_slices`.
 
 use std::time::{Duration, Instant};
 
@@ -71,7 +74,8 @@ fn measure(is_sliced: bool) {
     let begin = Instant::now();
     let mut source = log.state.snapshot();
     println!("  mark               {:?}", begin.elapsed());
-    // Each page is copied before its first change.
+    // Measure the slowest assignment during a snapshot, when each page is copied before its first
+    // change.
     let mut worst = Duration::ZERO;
     for number in (0..ENTRIES).step_by(97) {
         let begin = Instant::now();

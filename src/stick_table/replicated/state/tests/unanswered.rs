@@ -1,4 +1,5 @@
-//! Clients whose servers do not answer: they keep their groups, and give way to all others.
+//! Tests UDP clients that no server has answered. They keep their groups, but a full table evicts
+//! them before all other clients.
 
 use proptest::prelude::*;
 use tcpffee_raft::ids::LogTime;
@@ -10,8 +11,8 @@ use crate::stick_table::replicated::snapshot::digest;
 
 const POLICIES: [StickTableFull; 2] = [StickTableFull::Refuse, StickTableFull::Evict];
 
-/// After this long, nodes are asked about a surplus entry.
-const A_WHILE: u64 = 3_000;
+/// The idle time in milliseconds after which a stick beyond the table's limit gets an idle check.
+const CHECK_DELAY_MS: u64 = 3_000;
 
 fn limit(max_entries: u64, full: StickTableFull) -> MemberConfig {
     MemberConfig {
@@ -27,7 +28,7 @@ fn small(max_entries: u64, full: StickTableFull) -> TestLog {
     log
 }
 
-/// The steps of the clients, by their numbers.
+/// Helpers that simulate the actions of clients. Each client is identified by a number.
 impl TestLog {
     fn ask_udp(&mut self, number: u32, group: u32) -> Outcome {
         let (client, group) = (ClientKey::Key(key(number)), Some(StickId(group)));
@@ -69,13 +70,14 @@ impl TestLog {
             .is_unanswered(key(number).as_ref())
     }
 
-    /// The clients below 100 that have entries.
+    /// Returns the numbers of the clients from 0 to 99 that have a stick.
     fn known(&self) -> Vec<u32> {
         let has_entry = |&number: &u32| self.look(&key(number)).is_some();
         (0..100).filter(has_entry).collect()
     }
 
-    /// Continues with a state that is restored from a snapshot.
+    /// Replaces the state with one restored from its own snapshot, and asserts that nothing has
+    /// changed.
     fn restart(&mut self) {
         let was = digest(&self.state);
         let bytes = try_read(&mut *self.state.snapshot()).unwrap();
@@ -166,7 +168,7 @@ fn new_clients_do_not_wait_for_the_eviction_of_senders() {
         log.visit(1);
         log.send(2);
         log.send(3);
-        log.pass(A_WHILE);
+        log.pass(CHECK_DELAY_MS);
         log.visit(4);
         assert_eq!(log.known(), [1, 2, 3, 4]);
         assert_eq!(log.asked(B), [key(2), key(3)]);
@@ -183,7 +185,7 @@ fn a_sender_that_goes_on_stays_and_is_left_alone_for_a_while() {
     log.visit(1);
     log.send(2);
     for _ in 0..3 {
-        log.pass(A_WHILE - 1);
+        log.pass(CHECK_DELAY_MS - 1);
         assert_eq!(log.asked(A), []);
         log.pass(1);
         assert_eq!(log.asked(A), [key(2)]);
@@ -191,7 +193,7 @@ fn a_sender_that_goes_on_stays_and_is_left_alone_for_a_while() {
         log.all_checked();
         assert_eq!(log.known(), [1, 2]);
     }
-    log.pass(A_WHILE);
+    log.pass(CHECK_DELAY_MS);
     log.all_checked();
     assert_eq!(log.known(), [1]);
 }
@@ -206,7 +208,7 @@ fn a_session_evicts_an_answered_client_only_when_it_is_answered() {
     assert_eq!(log.known(), [1, 2, 3]);
     log.answer(3);
     log.restart();
-    log.pass(A_WHILE);
+    log.pass(CHECK_DELAY_MS);
     log.all_checked();
     assert_eq!(log.known(), [2, 3]);
 }
@@ -229,7 +231,7 @@ fn under_a_lower_limit_each_first_answer_evicts_one_client() {
     }
     log.send(6);
     log.answer(6);
-    log.pass(A_WHILE);
+    log.pass(CHECK_DELAY_MS);
     log.all_checked();
     log.all_checked();
     assert_eq!(log.known(), [2, 3, 4, 5, 6]);
@@ -248,7 +250,7 @@ fn without_idle_checks_a_flood_is_stopped_and_connections_are_not() {
     log.visit(2);
     for _ in 0..4 {
         log.all_checked();
-        log.pass(A_WHILE);
+        log.pass(CHECK_DELAY_MS);
     }
     assert_eq!(
         (log.known(), log.state.entries.counts.entries),
@@ -272,7 +274,8 @@ fn older_versions_have_no_unanswered_clients() {
 
 const MOST: usize = 4;
 
-/// Takes random steps, in much less time than an `expiration`.
+/// Applies random client actions to a small table, and checks the table after each. The whole run
+/// takes much less than one `expiration`, so no stick expires.
 fn run(full: StickTableFull, steps: Vec<(u8, u32)>) {
     let mut log = small(MOST as u64, full);
     let answered = |log: &TestLog| {
@@ -310,7 +313,7 @@ fn run(full: StickTableFull, steps: Vec<(u8, u32)>) {
         assert_eq!(log.state.entries.answered(), found.len() as u64);
     }
     for _ in 0..3 {
-        log.pass(A_WHILE);
+        log.pass(CHECK_DELAY_MS);
         log.all_checked();
     }
     let most = match full {
